@@ -23,7 +23,7 @@ from ..terminal import output, progress
 
 if TYPE_CHECKING:
     from heroctl_core.backup.catalog import Location
-    from heroctl_core.backup.storage.base import Storage
+    from heroctl_core.backup.storage.base import BackupStorage
 
 
 @click.command(
@@ -146,7 +146,7 @@ def _request_archive_rescan() -> None:
 
 
 def _rewrap_storage(
-    storage: Storage, machine: local.LocalMachine, errors: list[ArchiveError | StorageDenied]
+    storage: BackupStorage, machine: local.LocalMachine, errors: list[ArchiveError | StorageDenied]
 ) -> dict[str, str]:
     from heroctl_core.backup.names import parse_archive_name
     from heroctl_core.backup.run import rewrap_object

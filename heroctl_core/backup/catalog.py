@@ -34,7 +34,7 @@ from ..snapshot.reader import peek_manifest
 from .destination_contents import read_archive_record
 from .names import ArchiveName, SegmentName, build_archive_name, parse_archive_name
 from .segments import SegmentStore, Warn, timeline_of
-from .storage.base import Storage
+from .storage.base import BackupStorage
 from .storage.factory import open_segment_storage, open_storage
 from .storage.sources import local_backup_destination
 from .timelines import Point, Timeline, group_timelines
@@ -51,8 +51,8 @@ class Location:
     """The snapshots and change segments of one destination. A node's own directory has no
     segments."""
 
-    snapshots: Storage
-    segments: Storage | None = None
+    snapshots: BackupStorage
+    segments: BackupStorage | None = None
 
     @property
     def name(self) -> str:
@@ -87,7 +87,7 @@ class StoredSnapshot:
 
     name: str
     parsed: ArchiveName
-    storages: list[Storage] = field(default_factory=list)
+    storages: list[BackupStorage] = field(default_factory=list)
     header: ManifestHeader | None = None
     errors: list[ArchiveError | StorageError] = field(default_factory=list)
 
@@ -115,7 +115,7 @@ class Catalog:
         self.other_clusters: set[str] = set()
         self._keys = keys
         self._manifests = {} if manifests is None else manifests
-        self._outages: dict[Storage, StorageUnavailable] = {}
+        self._outages: dict[BackupStorage, StorageUnavailable] = {}
 
     @cached_property
     def snapshots(self) -> dict[str, StoredSnapshot]:
@@ -219,7 +219,7 @@ def point_of(header: ManifestHeader, name: str) -> Point:
     )
 
 
-def read_header(storage: Storage, name: str) -> ManifestHeader:
+def read_header(storage: BackupStorage, name: str) -> ManifestHeader:
     """Read the manifest of a stored snapshot without downloading the rest.
 
     Raises:
@@ -244,13 +244,13 @@ def read_header(storage: Storage, name: str) -> ManifestHeader:
 
 
 def list_former_snapshots(
-    storages: Sequence[Storage], is_wanted: Callable[[ArchiveName], bool]
-) -> list[tuple[Storage, str]]:
+    storages: Sequence[BackupStorage], is_wanted: Callable[[ArchiveName], bool]
+) -> list[tuple[BackupStorage, str]]:
     """Return the newest deleted or overwritten snapshots that a versioned bucket still keeps.
 
     Credentials need not allow this, so a destination that refuses has none.
     """
-    found: list[tuple[tuple[object, ...], Storage, str]] = []
+    found: list[tuple[tuple[object, ...], BackupStorage, str]] = []
     for storage in storages:
         with suppress(StorageError):
             wanted = [

@@ -28,7 +28,7 @@ from ..errors import ArchiveError, ObjectMissing
 from ..snapshot.archive import open_archive, outline
 from .names import ArchiveName, parse_archive_name, strip_version
 from .object_metadata import build_archive_record, read_metadata
-from .storage.base import ListedObject, ObjectHead, Storage
+from .storage.base import BackupStorage, ListedObject, ObjectHead
 from .storage.sources import fetch
 
 # The other half is reserved for new runs, because the oldest record is evicted at the limit.
@@ -66,7 +66,7 @@ class ListedSnapshot:
         }
 
 
-def list_stored_archives(storage: Storage) -> dict[str, ListedObject]:
+def list_stored_archives(storage: BackupStorage) -> dict[str, ListedObject]:
     """List the snapshots of all clusters at a destination, by name."""
     return {listed.name: listed for listed in storage.list() if parse_archive_name(listed.name)}
 
@@ -127,7 +127,7 @@ def compare_with_listing(
     )
 
 
-def reconcile(backups: Backups, storage: Storage, cluster_id: str, now_ms: int) -> Difference:
+def reconcile(backups: Backups, storage: BackupStorage, cluster_id: str, now_ms: int) -> Difference:
     """Correct a destination's records from a listing, and return the differences found.
 
     If there are too many orphans to record, the newest ones are adopted.
@@ -174,7 +174,7 @@ def _find_rewrapped_names(missing: Iterable[str], stored_names: Iterable[str]) -
 
 
 def _move_copy_record(
-    backups: Backups, storage: Storage, old: Archive, new: str, now_ms: int
+    backups: Backups, storage: BackupStorage, old: Archive, new: str, now_ms: int
 ) -> None:
     """Move a copy's record to the snapshot's new name, keeping its verification state."""
     copy = replace(old.copies[storage.name], tried_ms=now_ms, opened_ms=None)
@@ -223,7 +223,7 @@ def _record_found_copy(backups: Backups, archive: Archive, destination: str, cop
     backups.change_archive(archive.name, add_copy)
 
 
-def read_archive_record(storage: Storage, name: str) -> Archive | None:
+def read_archive_record(storage: BackupStorage, name: str) -> Archive | None:
     """Return the snapshot that an object holds, or None if it is missing, truncated or invalid."""
     try:
         head = storage.head(name)
@@ -233,7 +233,7 @@ def read_archive_record(storage: Storage, name: str) -> Archive | None:
     return archive if archive is not None and archive.size_bytes == head.size_bytes else None
 
 
-def identify_archive(storage: Storage, name: str, head: ObjectHead) -> Archive | None:
+def identify_archive(storage: BackupStorage, name: str, head: ObjectHead) -> Archive | None:
     """Identify a snapshot from an object's metadata, or return None if it is not a snapshot.
 
     An object that was copied without its metadata is downloaded and identified from its manifest,
@@ -254,7 +254,9 @@ def identify_archive(storage: Storage, name: str, head: ObjectHead) -> Archive |
     return archive if archive.name == strip_version(name) else None
 
 
-def find_verification_error(storage: Storage, name: str, keys: Sequence[BackupKey]) -> str | None:
+def find_verification_error(
+    storage: BackupStorage, name: str, keys: Sequence[BackupKey]
+) -> str | None:
     """Download and verify a snapshot, and return why that failed, or None if it succeeded.
 
     The name and metadata are not trusted, because anyone with write access can set them.

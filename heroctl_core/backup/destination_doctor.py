@@ -33,7 +33,7 @@ from .former_keys import find_former_key_use
 from .names import VERSION_SEPARATOR, ArchiveName, parse_archive_name
 from .object_metadata import KEY_IDS
 from .retention import DAY_MS
-from .storage.base import Storage
+from .storage.base import BackupStorage
 
 PROBE: Final = "heroctl-probe-"
 PROBE_BYTES: Final = 1 << 20
@@ -93,7 +93,7 @@ def finding_from_error(subject: str, error: HeroctlError, level: Level = Level.F
 
 
 def check_destination(
-    storage: Storage,
+    storage: BackupStorage,
     key_ids: Iterable[str],
     clock: Clock,
     is_ours: Callable[[ArchiveName], bool] = lambda _: True,
@@ -152,7 +152,7 @@ def _warn_if_denied(destination: str, check: Callable[[], list[Finding]]) -> lis
         return [finding_from_error(destination, error, Level.WARN)]
 
 
-def _upload_probe(storage: Storage, name: str, data: bytes) -> float:
+def _upload_probe(storage: BackupStorage, name: str, data: bytes) -> float:
     """Upload the probe object and return the elapsed seconds."""
     with (
         wrap_os_errors(tempfile.gettempdir()),
@@ -165,7 +165,7 @@ def _upload_probe(storage: Storage, name: str, data: bytes) -> float:
         return time.monotonic() - started_s
 
 
-def _check_probe_listed(storage: Storage, name: str) -> list[Finding]:
+def _check_probe_listed(storage: BackupStorage, name: str) -> list[Finding]:
     """Report a probe that is missing from the listing. A denied listing is reported elsewhere."""
     try:
         if _is_listed(storage, name):
@@ -179,7 +179,7 @@ def _check_probe_listed(storage: Storage, name: str) -> list[Finding]:
 
 
 def _check_probe_download(
-    storage: Storage, name: str, data: bytes, put_s: float, clock: Clock, versions_rule: str
+    storage: BackupStorage, name: str, data: bytes, put_s: float, clock: Clock, versions_rule: str
 ) -> list[Finding]:
     """Download the probe, and report throughput, clock skew, versioning and object locks."""
     destination, sink = storage.name, io.BytesIO()
@@ -240,7 +240,7 @@ def _unreadable_locks_finding(destination: str, *, is_known: bool) -> Finding:
 
 
 def _check_newest_snapshot(
-    storage: Storage, key_ids: set[str], now_ms: int, is_ours: Callable[[ArchiveName], bool]
+    storage: BackupStorage, key_ids: set[str], now_ms: int, is_ours: Callable[[ArchiveName], bool]
 ) -> list[Finding]:
     """Report the number of snapshots, and warn if no configured key decrypts the newest.
 
@@ -269,7 +269,7 @@ def _check_newest_snapshot(
     return findings
 
 
-def delete_probe(storage: Storage, name: str) -> list[Finding]:
+def delete_probe(storage: BackupStorage, name: str) -> list[Finding]:
     """Delete the probe object, and warn if deletion is denied.
 
     Append-only credentials may be deliberate, but then only the store itself can prune backups.
@@ -399,7 +399,7 @@ def check_keys(
     ]
 
 
-def check_segment_storage(storage: Storage, backup: Backup) -> Finding:
+def check_segment_storage(storage: BackupStorage, backup: Backup) -> Finding:
     """Test put, list and delete in a destination's location for change segments.
 
     Write-only credentials are treated as deliberate, but the bucket's lifecycle rule must then not
@@ -437,8 +437,8 @@ def check_segment_storage(storage: Storage, backup: Backup) -> Finding:
 
 
 def check_former_key(
-    snapshots: Storage,
-    segments: Storage,
+    snapshots: BackupStorage,
+    segments: BackupStorage,
     is_ours: Callable[[ArchiveName], bool],
     key_ids: Sequence[str],
     backup: Backup,
@@ -460,7 +460,7 @@ def check_former_key(
     return [Finding(Level.WARN, snapshots.name, text, action)]
 
 
-def _is_listed(storage: Storage, name: str) -> bool:
+def _is_listed(storage: BackupStorage, name: str) -> bool:
     """Return whether a listing shows `name`, without paging through the names before it."""
     return name in (listed.name for listed in islice(storage.list(name[:-1]), 2))
 

@@ -15,7 +15,7 @@ from ..errors import ArchiveError, ObjectMissing
 from ..snapshot.change_segment import read_key_ids
 from .names import ArchiveName, parse_archive_name, parse_segment_name, segment_listing_marker
 from .retention import DAY_MS
-from .storage.base import Storage
+from .storage.base import BackupStorage
 
 # The number of listed objects to try before giving up, since some may be damaged.
 _ATTEMPTS: Final = 8
@@ -45,8 +45,8 @@ class FormerKeyUse:
 
 
 def find_former_key_use(
-    snapshots: Storage,
-    segments: Storage,
+    snapshots: BackupStorage,
+    segments: BackupStorage,
     is_ours: Callable[[ArchiveName], bool],
     key_ids: Sequence[str],
 ) -> FormerKeyUse | None:
@@ -81,7 +81,7 @@ def find_former_key_use(
     )
 
 
-def _read_next_key_ids(segments: Storage, cluster_id: str, revision: int) -> tuple[str, ...]:
+def _read_next_key_ids(segments: BackupStorage, cluster_id: str, revision: int) -> tuple[str, ...]:
     """Return the keys of the first readable segment above `revision`, or () if there is none."""
     for listed in islice(segments.list(segment_listing_marker(cluster_id, revision)), _ATTEMPTS):
         name = parse_segment_name(listed.name)

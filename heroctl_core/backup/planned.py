@@ -24,7 +24,7 @@ from ..state.outcome import Applied
 from .rehearsal import refuse_in_rehearsal
 from .run import ERROR_CHARACTERS, store_locally
 from .scheduling import find_stranded_copies, iter_upcoming_times
-from .storage.base import Storage
+from .storage.base import BackupStorage
 
 _UPCOMING_RUNS: Final = 5
 _TIME_FIELDS: Final = ("scheduled", "started", "ended", "tried", "verified", "opened", "failing")
@@ -103,7 +103,7 @@ class Planned:
         block: Backup,
         *,
         node: str,
-        local: Callable[[], Storage],
+        local: Callable[[], BackupStorage],
         sent: Mapping[str, int] | None = None,
     ) -> None:
         """Set up the service for one node.

@@ -42,7 +42,7 @@ from .names import VERSION_SEPARATOR, segment_listing_marker
 from .restore_test_history import filter_readable
 from .retention import DAY_MS, Plan, holds_segments, plan_retention, plan_versions
 from .segment_retention import SegmentPrunePlan, delete_within_time_limit, plan_segment_deletion
-from .storage.base import Storage
+from .storage.base import BackupStorage
 
 log: Final = logging.getLogger("heroctl.backup")
 
@@ -78,12 +78,12 @@ class Retention:
         self,
         replicator: Replicator,
         backups: Backups,
-        storage: Storage,
+        storage: BackupStorage,
         policy: Policy,
         *,
         node: str,
         keys: Sequence[BackupKey] = (),
-        changes: Storage | None = None,
+        changes: BackupStorage | None = None,
         destinations: Sequence[str] = (),
     ) -> None:
         """`keys` open backups. `changes` has the pieces of continuous backup; a node's own folder

@@ -41,7 +41,7 @@ from ..raft.interface import Replicator
 from ..snapshot.archive import KeyWrapper, outline, rewrap
 from .object_metadata import DIGEST, KEY_IDS, build_archive_record, build_metadata
 from .save import SnapshotSaver
-from .storage.base import ProgressCallback, Storage, no_progress
+from .storage.base import BackupStorage, ProgressCallback, no_progress
 
 # A snapshot's record holds one error for each copy, so errors are truncated.
 ERROR_CHARACTERS: Final = 300
@@ -87,7 +87,7 @@ class Runner:
         *,
         node: str,
         spool_dir: Path,
-        local: Storage,
+        local: BackupStorage,
         destinations: Sequence[str],
         prepare: Callable[[Run], None] = lambda _: None,
     ) -> None:
@@ -181,7 +181,7 @@ class Runner:
 
 
 def store_locally(
-    path: Path, run: Run, local: Storage, destinations: Iterable[str], now_ms: int
+    path: Path, run: Run, local: BackupStorage, destinations: Iterable[str], now_ms: int
 ) -> Archive:
     """Copy a run's snapshot from `path` into this node's backup directory and return its record.
 
@@ -197,7 +197,7 @@ def store_locally(
     return replace(archive, copies=copies)
 
 
-def check_copy(storage: Storage, archive: Archive) -> None:
+def check_copy(storage: BackupStorage, archive: Archive) -> None:
     """Raise Damaged unless a destination reports the snapshot's expected size and digest."""
     head = storage.head(archive.name)
     actual = (head.size_bytes, head.metadata.get(DIGEST))
@@ -224,7 +224,7 @@ def format_error_for_record(error: Exception) -> str:
 
 
 def rewrap_object(
-    storage: Storage,
+    storage: BackupStorage,
     name: str,
     keys: Sequence[BackupKey],
     wrappers: Sequence[KeyWrapper],

@@ -18,7 +18,7 @@ from typing import Any, Final
 from ..base.clock import rfc3339
 from ..catalogue.backup_records import RetentionHold
 from .names import parse_archive_name, parse_segment_name, segment_listing_marker, strip_version
-from .storage.base import ListedObject, Storage
+from .storage.base import BackupStorage, ListedObject
 
 DELETE_THREADS: Final = 8
 DELETE_BUDGET_S: Final = 10.0
@@ -76,7 +76,7 @@ def plan_segment_deletion(
 
 
 def delete_within_time_limit(
-    storage: Storage, names: deque[str], seconds: float = DELETE_BUDGET_S
+    storage: BackupStorage, names: deque[str], seconds: float = DELETE_BUDGET_S
 ) -> int:
     """Delete objects from the front of `names` for up to `seconds`, and return the count.
 

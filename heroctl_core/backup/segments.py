@@ -39,7 +39,7 @@ from .names import (
     segment_listing_marker,
     strip_version,
 )
-from .storage.base import ListedObject, ProgressCallback, Storage, no_progress
+from .storage.base import BackupStorage, ListedObject, ProgressCallback, no_progress
 from .timelines import format_timeline_id
 
 _THREADS: Final = 16
@@ -72,7 +72,7 @@ def filter_following(segments: Mapping[str, SegmentName], header: ManifestHeader
 class _Stored:
     segment: SegmentName
     size_bytes: int
-    storages: list[Storage] = field(default_factory=list)
+    storages: list[BackupStorage] = field(default_factory=list)
 
 
 class SegmentStore:
@@ -82,13 +82,15 @@ class SegmentStore:
     `warn` is called for each destination that cannot be listed and each unusable segment.
     """
 
-    def __init__(self, storages: Sequence[Storage], warn: Warn = lambda _: None) -> None:
+    def __init__(self, storages: Sequence[BackupStorage], warn: Warn = lambda _: None) -> None:
         self.errors: list[StorageError] = []
         self.key_error: ArchiveError | None = None  # why the first intact segment did not open
         self._storages = list(storages)
         self._warn = warn
         self._stored: dict[str, _Stored] = {}
-        self._listed_from: dict[tuple[Storage, str], str] = {}  # complete from this name onward
+        self._listed_from: dict[
+            tuple[BackupStorage, str], str
+        ] = {}  # complete from this name onward
 
     def list_after(
         self,
@@ -148,7 +150,7 @@ class SegmentStore:
 
     def _scan(
         self,
-        storage: Storage,
+        storage: BackupStorage,
         cluster_id: str,
         start: str,
         is_relevant: Callable[[SegmentName], bool],
@@ -163,7 +165,7 @@ class SegmentStore:
         return None
 
     def _register(
-        self, storage: Storage, cluster_id: str, listing: Iterable[ListedObject]
+        self, storage: BackupStorage, cluster_id: str, listing: Iterable[ListedObject]
     ) -> Iterator[tuple[str, SegmentName]]:
         for listed in listing:
             segment = parse_segment_name(strip_version(listed.name))
@@ -186,7 +188,7 @@ class SegmentStore:
         }
 
     @contextmanager
-    def _skip_on_error(self, storage: Storage) -> Iterator[None]:
+    def _skip_on_error(self, storage: BackupStorage) -> Iterator[None]:
         try:
             yield
         except StorageError as error:

@@ -14,12 +14,12 @@ from ..catalogue.backups import Backups
 from ..errors import StorageError
 from ..raft.interface import Replicator
 from .destination_doctor import Finding, Level, ok_finding
-from .storage.base import Storage
+from .storage.base import BackupStorage
 
 VISIBLE: Final = "visible/"  # The prefix of the record names, followed by DESTINATION/NODE.
 
 
-def can_see_newest_snapshot(backups: Backups, storage: Storage) -> bool | None:
+def can_see_newest_snapshot(backups: Backups, storage: BackupStorage) -> bool | None:
     """Return whether this node finds the newest recorded snapshot, or None if there is none."""
     for archive in backups.archives():
         copy = archive.copies.get(storage.name)
@@ -33,7 +33,7 @@ def can_see_newest_snapshot(backups: Backups, storage: Storage) -> bool | None:
 
 
 def publish_visibility(
-    replicator: Replicator, backups: Backups, storage: Storage, node: str
+    replicator: Replicator, backups: Backups, storage: BackupStorage, node: str
 ) -> None:
     """Record what this node sees, if there are other nodes and the result has changed."""
     status = replicator.status()
@@ -48,7 +48,7 @@ def publish_visibility(
 
 
 def check_visibility(
-    backups: Backups, storage: Storage, node: str, members: Sequence[str]
+    backups: Backups, storage: BackupStorage, node: str, members: Sequence[str]
 ) -> list[Finding]:
     """Report which `members` see the newest snapshot: `node` as of now, the others as recorded."""
     sees_here = can_see_newest_snapshot(backups, storage)

@@ -46,7 +46,7 @@ from .scheduling import (
     is_full_verification_due,
     retry_after_ms,
 )
-from .storage.base import Storage
+from .storage.base import BackupStorage
 
 log: Final = logging.getLogger("heroctl.backup")
 
@@ -58,7 +58,7 @@ class SnapshotUploader:
         self,
         replicator: Replicator,
         backups: Backups,
-        storage: Storage,
+        storage: BackupStorage,
         keys: Sequence[BackupKey],
         clock: Clock,
         counters: BackupCounters,

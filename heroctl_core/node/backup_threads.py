@@ -18,7 +18,7 @@ from ..backup.run import BackupCounters, Runner
 from ..backup.save import SnapshotSaver
 from ..backup.scheduler import DestinationTasks, RunPlanner, Scheduler
 from ..backup.shared_directory import publish_visibility
-from ..backup.storage.base import Storage
+from ..backup.storage.base import BackupStorage
 from ..backup.storage.factory import open_segment_storage, open_storage
 from ..backup.timeline_monitor import Advance, TimelineMonitor
 from ..backup.upload import SnapshotUploader
@@ -87,7 +87,7 @@ def open_scheduler(
         monitor.check_due()
         retention.prune_due()
 
-    def build_destination(storage: Storage) -> DestinationTasks:
+    def build_destination(storage: BackupStorage) -> DestinationTasks:
         uploads = SnapshotUploader(
             replicator,
             backups,

@@ -11,7 +11,7 @@ from ..backup.destination_contents import (
     merge_listings,
 )
 from ..backup.prune import Retention
-from ..backup.storage.base import Storage
+from ..backup.storage.base import BackupStorage
 from ..backup.storage.directory import DirectoryStorage
 from ..backup.storage.factory import open_segment_storage, open_storage
 from ..backup.stored_archives import (
@@ -33,7 +33,7 @@ def open_retention(
     config: Config,
     replicator: Replicator,
     backups: Backups,
-    storage: Storage,
+    storage: BackupStorage,
     keys: Sequence[BackupKey] = (),
 ) -> Retention:
     """Build the retention service for one destination. `keys` decrypt its archives."""
@@ -53,7 +53,7 @@ def open_retention(
     )
 
 
-def open_local_storage(config: Config, folder: DataDirectory) -> Storage:
+def open_local_storage(config: Config, folder: DataDirectory) -> BackupStorage:
     """Return the storage for the archives that this node keeps in its data directory."""
     return DirectoryStorage(LOCAL_PREFIX + config.node.name, folder.backups)
 
@@ -75,7 +75,7 @@ def open_stored_backups(
     )
 
 
-def list_archives(storages: Sequence[Storage]) -> SnapshotListing:
+def list_archives(storages: Sequence[BackupStorage]) -> SnapshotListing:
     """List the archives of all clusters at these destinations, without a running node."""
     listings, warnings = split_results_and_errors(
         call_in_parallel({s.name: partial(list_stored_archives, s) for s in storages})

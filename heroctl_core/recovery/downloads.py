@@ -13,7 +13,7 @@ from typing import Final
 from .. import limits
 from ..backup.catalog import StoredSnapshot, list_former_snapshots
 from ..backup.names import parse_archive_name, strip_version
-from ..backup.storage.base import ProgressCallback, Storage, no_progress
+from ..backup.storage.base import BackupStorage, ProgressCallback, no_progress
 from ..backup.storage.sources import fetch
 from ..base.files import AtomicFile, wrap_os_errors
 from ..crypto.keys import BackupKey
@@ -67,7 +67,7 @@ class Downloader:
     def __init__(
         self, keys: Sequence[BackupKey], reporter: Reporter, stack: ExitStack, spool: Path | None
     ) -> None:
-        self.errors: dict[Storage, StorageError] = {}
+        self.errors: dict[BackupStorage, StorageError] = {}
         self._keys = keys
         self._reporter = reporter
         self._stack = stack
@@ -84,7 +84,7 @@ class Downloader:
                     self.report_failure(storage, error)
         return self._downloads.get(snapshot.name)
 
-    def report_failure(self, storage: Storage, error: ArchiveError | StorageError) -> None:
+    def report_failure(self, storage: BackupStorage, error: ArchiveError | StorageError) -> None:
         """Warn about an unusable copy. A destination that refuses is reported only once."""
         if not isinstance(error, StorageError) or isinstance(error, ObjectMissing):
             self._reporter.warn(f"{error}: the next copy is taken")
@@ -92,7 +92,7 @@ class Downloader:
             self.errors[storage] = error
             self._reporter.warn(f"{error}: the next destination is asked")
 
-    def _download_copy(self, storage: Storage, name: str) -> Download:
+    def _download_copy(self, storage: BackupStorage, name: str) -> Download:
         label = f"{storage.name}/{name}"
         with ExitStack() as copy:  # a rejected copy is deleted immediately, as there may be many
             path = copy.enter_context(_spool(storage, name, label, self._reporter, self._spool))
@@ -105,7 +105,9 @@ class Downloader:
 
 
 @contextmanager
-def download_object(storage: Storage, name: str, label: str, reporter: Reporter) -> Iterator[Path]:
+def download_object(
+    storage: BackupStorage, name: str, label: str, reporter: Reporter
+) -> Iterator[Path]:
     """Download one object that an operator named as `label`.
 
     Raises ObjectMissing or Damaged, whose hint names a former version if the bucket has one.
@@ -154,7 +156,7 @@ def temporary_directory(spool: Path | None) -> Iterator[Path]:
 
 @contextmanager
 def _spool(
-    storage: Storage, name: str, label: str, reporter: Reporter, spool: Path | None
+    storage: BackupStorage, name: str, label: str, reporter: Reporter, spool: Path | None
 ) -> Iterator[Path]:
     head = storage.head(name)
     with temporary_directory(spool) as directory:

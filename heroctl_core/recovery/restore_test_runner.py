@@ -22,7 +22,7 @@ from ..backup.restore_test_history import choose_destination
 from ..backup.run import format_error_for_record, record_copy
 from ..backup.scheduling import next_test_retry_ms
 from ..backup.segments import SegmentStore, filter_following
-from ..backup.storage.base import Storage
+from ..backup.storage.base import BackupStorage
 from ..backup.timelines import find_abandoned, list_ancestry
 from ..base.clock import Clock, is_future_dated
 from ..base.files import wrap_os_errors
@@ -86,13 +86,13 @@ class Drills:
         self,
         replicator: Replicator,
         backups: Backups,
-        storages: Sequence[Storage],
+        storages: Sequence[BackupStorage],
         target: RestoreTestTarget | None,
         spool_dir: Path,
         clock: Clock,
         node: str,
         keep: Callable[[RestoreTest], object] = lambda _: None,
-        changes: Sequence[Storage] = (),
+        changes: Sequence[BackupStorage] = (),
         adds_changes: SegmentReplayer | None = None,
     ) -> None:
         """`target` is None where no key opens the archives. `keep` makes a report of each test.
@@ -100,7 +100,9 @@ class Drills:
         `storages`, beginning with the first."""
         self._replicator = replicator
         self._backups = backups
-        self._storages: Mapping[str, Storage] = {storage.name: storage for storage in storages}
+        self._storages: Mapping[str, BackupStorage] = {
+            storage.name: storage for storage in storages
+        }
         self._target = target
         self._spool_dir = spool_dir
         self._clock = clock

@@ -11,7 +11,7 @@ from typing import Any, Final, Literal
 from ..backup.catalog import Catalog, Location, point_of
 from ..backup.coverage import measure_coverage
 from ..backup.segments import Segments, SegmentStore
-from ..backup.storage.base import Storage
+from ..backup.storage.base import BackupStorage
 from ..backup.storage.sources import fetch
 from ..backup.timelines import Point
 from ..base.cancellation import iter_cancellable
@@ -146,7 +146,7 @@ class _Verifier:
             except (ArchiveError, StorageError) as error:
                 self._record(name, error)
 
-    def _verify_segments(self, storage: Storage, cluster_ids: Collection[str]) -> None:
+    def _verify_segments(self, storage: BackupStorage, cluster_ids: Collection[str]) -> None:
         store, listed = SegmentStore([storage]), Segments()
         for cluster_id in cluster_ids:
             listed |= store.list_after(cluster_id, 0)

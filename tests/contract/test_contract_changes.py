@@ -10,7 +10,7 @@ import pytest
 
 from heroctl_core.backup.destination_doctor import Level, check_segment_storage
 from heroctl_core.backup.segment_retention import delete_within_time_limit
-from heroctl_core.backup.storage.base import Storage
+from heroctl_core.backup.storage.base import BackupStorage
 from heroctl_core.backup.storage.factory import open_segment_storage, open_storage
 from heroctl_core.backup.storage.s3_errors import S3RetryPolicy
 from heroctl_core.config.model import Backup, Continuous
@@ -24,13 +24,13 @@ AT_ONCE = S3RetryPolicy(idle_timeout_s=1.0, waits_s=(0.0, 0.0))
 BACKUP = Backup(continuous=Continuous())
 
 
-def fetched(storage: Storage, name: str) -> bytes:
+def fetched(storage: BackupStorage, name: str) -> bytes:
     sink = io.BytesIO()
     storage.get(name, sink)
     return sink.getvalue()
 
 
-def storage_at(server: S3Server) -> Storage:
+def storage_at(server: S3Server) -> BackupStorage:
     return open_segment_storage(server.storage(), AT_ONCE)
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from s3_servers import S3_SERVERS
 
-from heroctl_core.backup.storage.base import ListedObject, Storage
+from heroctl_core.backup.storage.base import BackupStorage, ListedObject
 from heroctl_core.backup.storage.factory import open_segment_storage, open_storage
 from heroctl_core.config import model
 from heroctl_core.errors import FileFault, ObjectMissing, UsageError
@@ -26,7 +26,7 @@ KINDS = ["memory", "local", "folder below", *S3_SERVERS]
 
 
 @pytest.fixture(params=KINDS)
-def storage(request: pytest.FixtureRequest, tmp_path: Path) -> Storage:
+def storage(request: pytest.FixtureRequest, tmp_path: Path) -> BackupStorage:
     """An empty destination."""
     if request.param == "memory":
         return MemoryStorage()
@@ -45,17 +45,17 @@ def source(tmp_path: Path) -> Path:
     return path
 
 
-def fetched(storage: Storage, name: str) -> bytes:
+def fetched(storage: BackupStorage, name: str) -> bytes:
     sink = io.BytesIO()
     storage.get(name, sink)
     return sink.getvalue()
 
 
-def names(storage: Storage) -> list[str]:
+def names(storage: BackupStorage) -> list[str]:
     return [listed.name for listed in storage.list()]
 
 
-def test_what_was_put_comes_back(storage: Storage, source: Path) -> None:
+def test_what_was_put_comes_back(storage: BackupStorage, source: Path) -> None:
     """The same bytes, and whoever watches is told of each of them, in both directions."""
     sent: list[int] = []
     got: list[int] = []
@@ -66,7 +66,7 @@ def test_what_was_put_comes_back(storage: Storage, source: Path) -> None:
     assert sum(sent) == sum(got) == source.stat().st_size
 
 
-def test_read_start_returns_only_the_first_bytes(storage: Storage) -> None:
+def test_read_start_returns_only_the_first_bytes(storage: BackupStorage) -> None:
     storage.put_bytes("digits", b"0123456789")
     storage.put_bytes("empty", b"")
     assert storage.read_start("digits", 4) == b"0123"
@@ -76,7 +76,7 @@ def test_read_start_returns_only_the_first_bytes(storage: Storage) -> None:
         storage.read_start("absent", 4)
 
 
-def test_the_head_says_size_time_and_metadata(storage: Storage, source: Path) -> None:
+def test_the_head_says_size_time_and_metadata(storage: BackupStorage, source: Path) -> None:
     """An object tells what was stored beside it, without being fetched."""
     storage.put("a.tar.gz", source, METADATA)
     head = storage.head("a.tar.gz")
@@ -85,7 +85,9 @@ def test_the_head_says_size_time_and_metadata(storage: Storage, source: Path) ->
     assert head.locked_until_ms is None
 
 
-def test_a_second_put_replaces_the_first(storage: Storage, source: Path, tmp_path: Path) -> None:
+def test_a_second_put_replaces_the_first(
+    storage: BackupStorage, source: Path, tmp_path: Path
+) -> None:
     """Bytes and metadata are those of the last put; an empty object is one too."""
     empty = tmp_path / "empty"
     empty.touch()
@@ -96,7 +98,7 @@ def test_a_second_put_replaces_the_first(storage: Storage, source: Path, tmp_pat
     assert names(storage) == ["a.tar.gz"]
 
 
-def test_small_objects_are_stored_at_once(storage: Storage) -> None:
+def test_small_objects_are_stored_at_once(storage: BackupStorage) -> None:
     """Whole, under their name, also when the same bytes come a second time."""
     data = os.urandom(10_000)
     for _ in range(2):
@@ -137,7 +139,7 @@ def test_changes_lie_where_no_listing_of_snapshots_looks(
     assert names(snapshots) == [] and fetched(changes, "a") == b"changes"
 
 
-def test_a_listing_is_sorted_and_says_sizes(storage: Storage, source: Path) -> None:
+def test_a_listing_is_sorted_and_says_sizes(storage: BackupStorage, source: Path) -> None:
     """By the bytes of the names, so capital letters come first."""
     assert list(storage.list()) == []
     for name in ("b.tar.gz", "a é+&%?.txt", "Z", "a"):
@@ -153,7 +155,7 @@ def test_a_listing_is_sorted_and_says_sizes(storage: Storage, source: Path) -> N
     assert fetched(storage, "a é+&%?.txt") == source.read_bytes()
 
 
-def test_what_is_not_there_is_missing(storage: Storage, source: Path) -> None:
+def test_what_is_not_there_is_missing(storage: BackupStorage, source: Path) -> None:
     """Reading says so; deleting is content, also the second time."""
     with pytest.raises(ObjectMissing, match=r"a\.tar\.gz"):
         storage.head("a.tar.gz")
@@ -167,7 +169,7 @@ def test_what_is_not_there_is_missing(storage: Storage, source: Path) -> None:
 
 @pytest.mark.parametrize("name", ["", ".", "..", "a/b", "/a", "a\nb", "x" * 201, "a.partial"])
 def test_a_name_that_could_leave_the_destination_is_refused(
-    storage: Storage, source: Path, name: str
+    storage: BackupStorage, source: Path, name: str
 ) -> None:
     """Each call refuses it, before anybody is asked."""
     for call in (storage.head, storage.delete, lambda name: storage.get(name, io.BytesIO())):
@@ -177,7 +179,7 @@ def test_a_name_that_could_leave_the_destination_is_refused(
         storage.put(name, source, METADATA)
 
 
-def test_a_source_that_cannot_be_read_changes_nothing(storage: Storage, source: Path) -> None:
+def test_a_source_that_cannot_be_read_changes_nothing(storage: BackupStorage, source: Path) -> None:
     """It is no fault of the destination, and what was there stays."""
     storage.put("a.tar.gz", source, METADATA)
     with pytest.raises(FileFault, match="nowhere"):
@@ -186,7 +188,7 @@ def test_a_source_that_cannot_be_read_changes_nothing(storage: Storage, source: 
     assert dict(storage.head("a.tar.gz").metadata) == METADATA
 
 
-def test_who_watches_can_end_a_transfer(storage: Storage, source: Path) -> None:
+def test_who_watches_can_end_a_transfer(storage: BackupStorage, source: Path) -> None:
     """A node that stops does not wait for an upload; what was there stays."""
 
     def stop(_bytes: int) -> None:
@@ -200,7 +202,7 @@ def test_who_watches_can_end_a_transfer(storage: Storage, source: Path) -> None:
     assert fetched(storage, "a.tar.gz") == source.read_bytes()
 
 
-def test_many_threads_may_use_one_destination(storage: Storage, source: Path) -> None:
+def test_many_threads_may_use_one_destination(storage: BackupStorage, source: Path) -> None:
     """Eight writers at a time, each of whose objects is whole."""
     wanted = [f"{number:02}.tar.gz" for number in range(16)]
     with ThreadPoolExecutor(8) as pool:
@@ -211,7 +213,9 @@ def test_many_threads_may_use_one_destination(storage: Storage, source: Path) ->
     assert [storage.head(name).metadata["name"] for name in wanted] == wanted
 
 
-def test_whether_old_versions_are_kept(storage: Storage, request: pytest.FixtureRequest) -> None:
+def test_whether_old_versions_are_kept(
+    storage: BackupStorage, request: pytest.FixtureRequest
+) -> None:
     """A bucket with object lock does, a folder cannot know. Asking never fails."""
     known = {"local": None, "folder below": None, "ceph": True}
     assert storage.has_versions() is known.get(request.node.callspec.params["storage"], False)

@@ -11,7 +11,7 @@ from random import Random
 from heroctl_core.backup.continuous.segment_writer import group_by_revision
 from heroctl_core.backup.names import build_segment_name
 from heroctl_core.backup.save import write_view
-from heroctl_core.backup.storage.base import Storage
+from heroctl_core.backup.storage.base import BackupStorage
 from heroctl_core.base.codec import pack_canonical, unpack
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.crypto.sealed import Keyring
@@ -206,7 +206,7 @@ class ChangingCluster:
         write_view(file, view, head, [KEY], keyring, file.parent, self.machine.audit.head())
         return head
 
-    def upload(self, storage: Storage) -> None:
+    def upload(self, storage: BackupStorage) -> None:
         """Puts all that was stored there."""
         for name, data in self.files.items():
             storage.put_bytes(name, data)

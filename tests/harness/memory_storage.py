@@ -19,7 +19,7 @@ from heroctl_core.errors import ObjectMissing, StorageError
 
 
 class MemoryStorage:
-    """See base.Storage. `failures`: what put, get, head, list or delete raises from now on."""
+    """See BackupStorage. `failures`: what put, get, head, list or delete raises from now on."""
 
     def __init__(self, name: str = "memory", clock: Clock | None = None) -> None:
         self.name = name

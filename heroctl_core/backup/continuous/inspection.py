@@ -19,7 +19,7 @@ from ...errors import RecoveryError, StorageDenied
 from ...raft.interface import RaftStatus, Replicator
 from ..names import SegmentName, parse_segment_name, segment_listing_marker
 from ..scheduling import build_snapshot_history
-from ..storage.base import ListedObject, Storage
+from ..storage.base import BackupStorage, ListedObject
 from .progress import find_newest_snapshot_at
 
 INSPECTION_INTERVAL_S: Final = 3600.0
@@ -45,7 +45,7 @@ class SegmentInspection:
     """
 
     def __init__(
-        self, storage: Storage, replicator: Replicator, backups: Backups, clock: Clock
+        self, storage: BackupStorage, replicator: Replicator, backups: Backups, clock: Clock
     ) -> None:
         """Set up the check for `storage`, the destination's location for change segments."""
         self._storage = storage

@@ -14,7 +14,7 @@ from ...catalogue.backups import Backups
 from ...errors import HeroctlError, ObjectMissing, StorageDenied
 from ...raft.interface import Replicator
 from ..scheduler import is_active_leader
-from ..storage.base import Storage
+from ..storage.base import BackupStorage
 from .inspection import INSPECTION_INTERVAL_S, SegmentInspection
 from .progress import SpooledSegment, advance_progress, find_next_segment
 from .spool import Spool
@@ -36,7 +36,7 @@ class SegmentSender:
         self,
         replicator: Replicator,
         backups: Backups,
-        storage: Storage,
+        storage: BackupStorage,
         spool: Spool,
         clock: Clock,
     ) -> None:

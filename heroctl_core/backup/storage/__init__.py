@@ -1,1 +1,1 @@
-"""Backup destinations: the `Storage` interface and an adapter for each storage type."""
+"""Backup destinations: the `BackupStorage` interface and an adapter for each storage type."""

@@ -72,7 +72,7 @@ class ObjectHead:
     version: str | None = None
 
 
-class Storage(Protocol):
+class BackupStorage(Protocol):
     """A backup destination. Implementations are thread-safe.
 
     `head`, `get` and `delete` take the name of an object, or that of a version from

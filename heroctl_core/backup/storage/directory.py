@@ -57,7 +57,7 @@ _FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 
 
 class DirectoryStorage:
-    """A `Storage` in the directory `path`, or in a subdirectory that is created on demand."""
+    """A `BackupStorage` in the directory `path`, or in a subdirectory that is created on demand."""
 
     def __init__(self, name: str, path: Path, subdirectory: str = "") -> None:
         self.name = name

@@ -8,7 +8,7 @@ from typing import Final
 from ...config.model import Storage as StorageConfig
 from ...config.s3_providers import check_bucket
 from ...errors import ConfigError
-from .base import Storage
+from .base import BackupStorage
 from .directory import DirectoryStorage
 from .s3 import DEFAULT_RETRY_POLICY, S3Storage
 from .s3_errors import S3RetryPolicy
@@ -18,14 +18,14 @@ CHANGES: Final = "changes/"
 
 def open_storage(
     config: StorageConfig, retry_policy: S3RetryPolicy = DEFAULT_RETRY_POLICY
-) -> Storage:
+) -> BackupStorage:
     """Return the snapshot storage that `config` describes. No request is made until it is used."""
     return _create_adapter(config, "", retry_policy)
 
 
 def open_segment_storage(
     config: StorageConfig, retry_policy: S3RetryPolicy = DEFAULT_RETRY_POLICY
-) -> Storage:
+) -> BackupStorage:
     """Return a destination's storage for change segments.
 
     It is a subdirectory of the snapshot storage, so snapshot listings do not include it.
@@ -35,7 +35,7 @@ def open_segment_storage(
 
 def _create_adapter(
     config: StorageConfig, subdirectory: str, retry_policy: S3RetryPolicy
-) -> Storage:
+) -> BackupStorage:
     if config.type == "local" and config.path is not None:
         return DirectoryStorage(config.name, config.path, subdirectory)
     if config.type == "s3" and config.bucket:

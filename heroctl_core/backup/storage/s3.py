@@ -34,7 +34,7 @@ _FOREVER_MS: Final = 253_402_300_799_000
 
 
 class S3Storage:
-    """A `Storage` for the objects under a prefix in an S3-compatible bucket."""
+    """A `BackupStorage` for the objects under a prefix in an S3-compatible bucket."""
 
     def __init__(self, config: Storage, retry_policy: S3RetryPolicy = DEFAULT_RETRY_POLICY) -> None:
         self.name = config.name

@@ -15,7 +15,7 @@ from ...config.s3_providers import check_bucket
 from ...errors import Damaged, ObjectMissing, StorageError, UsageError
 from ..names import VERSION_SEPARATOR, parse_archive_name
 from ..object_metadata import DIGEST, matches_object_name
-from .base import ObjectHead, ProgressCallback, Storage, no_progress
+from .base import BackupStorage, ObjectHead, ProgressCallback, no_progress
 
 _S3: Final = "s3://"
 
@@ -64,7 +64,7 @@ def resolve_location(text: str, storages: Iterable[model.Storage]) -> ObjectLoca
 
 
 def fetch(
-    storage: Storage,
+    storage: BackupStorage,
     name: str,
     head: ObjectHead,
     path: Path,
@@ -84,7 +84,7 @@ def fetch(
         raise Damaged(f"{name} at {storage.name} differs from the snapshot that was stored there")
 
 
-def fetch_first_intact(storages: Sequence[Storage], name: str, directory: Path) -> Path:
+def fetch_first_intact(storages: Sequence[BackupStorage], name: str, directory: Path) -> Path:
     """Download the first intact copy of an object into `directory`, and return its path.
 
     Raises ObjectMissing, or the error of a destination that may have it.

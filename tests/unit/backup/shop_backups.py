@@ -9,7 +9,7 @@ from pathlib import Path
 from heroctl_core.backup.object_metadata import build_archive_record, build_metadata
 from heroctl_core.backup.prune import Retention
 from heroctl_core.backup.retention import DAY_MS
-from heroctl_core.backup.storage.base import Storage
+from heroctl_core.backup.storage.base import BackupStorage
 from heroctl_core.catalogue.backup_records import Archive, Copy, CopyState, Run, RunState
 from heroctl_core.catalogue.backups import Backups
 from heroctl_core.catalogue.catalogue import Catalogue
@@ -53,7 +53,7 @@ class Shop:
         self._source = folder / "archive"
         self._source.write_bytes(bytes(1000))
 
-    def put(self, storage: Storage, outline: Outline) -> str:
+    def put(self, storage: BackupStorage, outline: Outline) -> str:
         """Stores an archive that nobody remembers; its name."""
         name = build_archive_record(outline).name
         storage.put(name, self._source, build_metadata(outline))
@@ -77,12 +77,12 @@ class Shop:
 
     def retention(
         self,
-        storage: Storage,
+        storage: BackupStorage,
         *,
         days: int = 5,
         node: str = "n1",
         keys: Sequence[BackupKey] = (),
-        changes: Storage | None = None,
+        changes: BackupStorage | None = None,
         changes_days: int = 0,
     ) -> Retention:
         """That of a destination, on a node."""
@@ -95,7 +95,7 @@ class Shop:
             destinations=("near", "far"),
         )
 
-    def fill(self, storage: Storage, days: Iterable[int]) -> list[str]:
+    def fill(self, storage: BackupStorage, days: Iterable[int]) -> list[str]:
         """Stores and remembers a verified archive of each of these days, the newest of which is
         the last run's; their names."""
         names = []
@@ -106,6 +106,6 @@ class Shop:
         return names
 
 
-def names_at(storage: Storage) -> set[str]:
+def names_at(storage: BackupStorage) -> set[str]:
     """Of all objects there."""
     return {listed.name for listed in storage.list()}

@@ -12,7 +12,7 @@ from shop_backups import NOW_MS, OURS, THEIRS, Shop, names_at, outline_of
 
 from heroctl_core.backup.names import strip_version
 from heroctl_core.backup.retention import DAY_MS
-from heroctl_core.backup.storage.base import ObjectHead, Storage
+from heroctl_core.backup.storage.base import BackupStorage, ObjectHead
 from heroctl_core.backup.storage.factory import open_storage
 from heroctl_core.base.codec import pack
 from heroctl_core.catalogue.backup_records import Copy, CopyState, with_copy
@@ -38,7 +38,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[S3Server]:
 
 
 @pytest.fixture(params=["local", "s3"])
-def storage(request: pytest.FixtureRequest, tmp_path: Path) -> Storage:
+def storage(request: pytest.FixtureRequest, tmp_path: Path) -> BackupStorage:
     """Each test has a prefix or a folder of its own."""
     if request.param == "s3":
         server: S3Server = request.getfixturevalue("server")
@@ -47,7 +47,7 @@ def storage(request: pytest.FixtureRequest, tmp_path: Path) -> Storage:
     return open_storage(model.Storage("local", "far", path=tmp_path / "far"))
 
 
-def test_a_new_verified_backup_lets_old_ones_go(shop: Shop, storage: Storage) -> None:
+def test_a_new_verified_backup_lets_old_ones_go(shop: Shop, storage: BackupStorage) -> None:
     """Objects and their records; once for each run."""
     names = shop.fill(storage, range(7))
     retention = shop.retention(storage)
@@ -89,7 +89,7 @@ def test_a_time_that_is_ahead_makes_no_backup_old(shop: Shop, *, is_clock_ahead:
     assert names_at(storage) == set(names)
 
 
-def test_objects_of_others_stay(shop: Shop, storage: Storage, tmp_path: Path) -> None:
+def test_objects_of_others_stay(shop: Shop, storage: BackupStorage, tmp_path: Path) -> None:
     """Another cluster's in the same place, one whose metadata say that it is
     another's although its name does not, and a file of somebody."""
     shop.fill(storage, range(6))
@@ -195,7 +195,9 @@ def test_more_objects_than_a_page_below_a_prefix(shop: Shop, server: S3Server) -
     assert (folder.parent / old).exists()
 
 
-def test_a_renamed_node_cleans_up_what_the_old_name_left(shop: Shop, storage: Storage) -> None:
+def test_a_renamed_node_cleans_up_what_the_old_name_left(
+    shop: Shop, storage: BackupStorage
+) -> None:
     """At a destination everything belongs to the cluster."""
     names = shop.fill(storage, range(1, 7))
     newest = outline_of(0)

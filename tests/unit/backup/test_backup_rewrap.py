@@ -14,7 +14,7 @@ from shop_backups import NOW_MS, OURS, Shop
 from heroctl_core.backup.names import VERSION_SEPARATOR
 from heroctl_core.backup.object_metadata import build_archive_record, build_metadata, read_metadata
 from heroctl_core.backup.run import rewrap_object
-from heroctl_core.backup.storage.base import ListedObject, Storage
+from heroctl_core.backup.storage.base import BackupStorage, ListedObject
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.backup.stored_archives import StoredBackups
 from heroctl_core.crypto.keys import BackupKey
@@ -30,7 +30,7 @@ OLD, NEW = BackupKey(bytes(32), source="old.key"), BackupKey(bytes(range(32)), s
 HEADER = ManifestHeader("prod", "c" * 32, ((1, "ab"),), 1, 41, 57, 3, 10**12, 10**12, "node-1")
 
 
-def stored(storage: Storage, folder: Path, header: ManifestHeader = HEADER) -> str:
+def stored(storage: BackupStorage, folder: Path, header: ManifestHeader = HEADER) -> str:
     """The name of an archive of the old key that is at the destination."""
     path = folder / "archive"
     sections = [Section(name, 1, []) for name in SECTIONS if name != DIGESTS]
@@ -41,11 +41,11 @@ def stored(storage: Storage, folder: Path, header: ManifestHeader = HEADER) -> s
     return name
 
 
-def names(storage: Storage) -> list[str]:
+def names(storage: BackupStorage) -> list[str]:
     return [listed.name for listed in storage.list()]
 
 
-def opened(storage: Storage, name: str, key: BackupKey, folder: Path) -> None:
+def opened(storage: BackupStorage, name: str, key: BackupKey, folder: Path) -> None:
     """Nothing when the key opens all of the object."""
     path = folder / "fetched"
     with path.open("wb") as sink:

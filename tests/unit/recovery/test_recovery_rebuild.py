@@ -10,7 +10,7 @@ import pytest
 
 from heroctl_core.backup.names import build_segment_name
 from heroctl_core.backup.segments import SegmentStore
-from heroctl_core.backup.storage.base import Storage
+from heroctl_core.backup.storage.base import BackupStorage
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.backup.storage.factory import open_segment_storage
 from heroctl_core.base.clock import rfc3339
@@ -44,7 +44,7 @@ class Place:
         self.cluster.upload(self.near)
         self.told: list[str] = []
 
-    def _open(self, name: str) -> Storage:
+    def _open(self, name: str) -> BackupStorage:
         (self.folder / name).mkdir()
         return open_segment_storage(model.Storage("local", name, path=self.folder / name))
 
