@@ -1,4 +1,4 @@
-"""The public surface: what it has, and what loading it must not load."""
+"""Tests of the names that heroctl_core exports and the libraries that it imports."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 
 import heroctl_core
 
-# Of the server, the command line and the storages; an embedded node needs none of them.
+# Only the server, the CLI and the storage backends need these; an embedded node does not.
 HEAVY = ("boto3", "botocore", "click", "httptools", "prometheus_client", "pydantic", "yaml")
 EMBEDDED = """
 from heroctl_core import ControlPlane
@@ -22,24 +22,24 @@ with ControlPlane.open(data_dir={folder!r}) as cp:
 """
 
 
-def loaded_after(statement: str) -> set[str]:
-    """The top-level modules that a fresh interpreter has loaded after `statement`."""
+def list_modules_loaded_by(statement: str) -> set[str]:
+    """Return the top-level modules that a new interpreter has loaded after `statement`."""
     code = f"{statement}\nimport sys\nprint(*{{name.split('.')[0] for name in sys.modules}})"
     return set(subprocess.check_output([sys.executable, "-c", code], text=True).split())
 
 
-def place(name: str) -> tuple[bool, bool, str]:
-    """The order of ruff's RUF022: constants, then classes, then the rest, each by the alphabet."""
+def get_sort_key(name: str) -> tuple[bool, bool, str]:
+    """Return the sort key of ruff's RUF022: constants, then classes, then other names."""
     return (not name.isupper(), not name[0].isupper(), name)
 
 
 def test_names_are_sorted_and_appear_once() -> None:
-    """`__all__` is sorted, so that a new name has one place and a double one is seen."""
-    assert list(heroctl_core.__all__) == sorted(set(heroctl_core.__all__), key=place)
+    """`__all__` is sorted and contains no duplicates."""
+    assert list(heroctl_core.__all__) == sorted(set(heroctl_core.__all__), key=get_sort_key)
 
 
-def test_the_three_lists_agree() -> None:
-    """What type checkers see, what is loaded and what is promised are the same names."""
+def test_typed_lazy_and_exported_names_match() -> None:
+    """The TYPE_CHECKING imports, the lazy import table and `__all__` list the same names."""
     tree = ast.parse(Path(heroctl_core.__file__).read_text(encoding="utf-8"))
     typed = {
         alias.asname or alias.name: (node.module, alias.name)
@@ -49,51 +49,53 @@ def test_the_three_lists_agree() -> None:
         if isinstance(node, ast.ImportFrom)
         for alias in node.names
     }
-    there = heroctl_core._ORIGINAL_NAMES
-    assert typed == {n: (home, there.get(n, n)) for n, home in heroctl_core._MODULE_BY_NAME.items()}
+    original_names = heroctl_core._ORIGINAL_NAMES
+    assert typed == {
+        n: (home, original_names.get(n, n)) for n, home in heroctl_core._MODULE_BY_NAME.items()
+    }
     assert set(typed) == set(heroctl_core.__all__)
 
 
 @pytest.mark.parametrize("name", heroctl_core.__all__)
 def test_every_name_resolves(name: str) -> None:
-    """Each promised name can be loaded, and `dir` shows it."""
+    """Each exported name can be loaded and appears in `dir`."""
     assert getattr(heroctl_core, name) is not None
     assert name in dir(heroctl_core)
 
 
 def test_an_unknown_name_is_an_attribute_error() -> None:
-    """A misspelt name fails as on any module."""
+    """A misspelled name raises AttributeError, as on any module."""
     with pytest.raises(AttributeError, match="Contrl"):
         _ = heroctl_core.Contrl
 
 
-def test_import_is_light() -> None:
-    """`import heroctl_core` loads no library at all, not even the engine's."""
-    loaded = loaded_after("import heroctl_core")
+def test_package_import_loads_no_libraries() -> None:
+    """`import heroctl_core` loads no third-party library, not even pysyncobj."""
+    loaded = list_modules_loaded_by("import heroctl_core")
     assert "heroctl_core" in loaded
     assert not loaded & {*HEAVY, "cryptography", "msgpack", "pysyncobj", "zstandard"}
 
 
-def test_an_embedded_node_is_light(tmp_path: Path) -> None:
-    """A node without peers and socket, written to and read, loads none of the heavy libraries."""
-    loaded = loaded_after(EMBEDDED.format(folder=str(tmp_path / "state")))
+def test_embedded_node_loads_no_heavy_libraries(tmp_path: Path) -> None:
+    """Using a node without peers or a socket loads none of the heavy libraries."""
+    loaded = list_modules_loaded_by(EMBEDDED.format(folder=str(tmp_path / "state")))
     assert "pysyncobj" in loaded
     assert not loaded & {*HEAVY}
 
 
-def test_the_look_at_loaded_modules_can_fail() -> None:
-    """The probe of this file does see a library that was loaded."""
-    assert "yaml" in loaded_after("import yaml")
+def test_loaded_library_is_detected() -> None:
+    """The helper that these tests rely on detects a loaded library."""
+    assert "yaml" in list_modules_loaded_by("import yaml")
 
 
-def test_values_bring_no_engine_with_them() -> None:
-    """A program that only talks to a cluster imports `Job` in a few milliseconds."""
+def test_value_types_do_not_import_the_engine() -> None:
+    """Importing value types such as `Job` loads no engine libraries."""
     values = "Change, HeldLock, Job, Node, Policy, Secret, Setting, Task, Token, Written"
     libraries = {"cryptography", "msgpack", "pysyncobj", "zstandard", *HEAVY}
-    assert not libraries & loaded_after(f"from heroctl_core import {values}")
+    assert not libraries & list_modules_loaded_by(f"from heroctl_core import {values}")
 
 
-def test_a_control_plane_costs_little_until_it_is_opened() -> None:
-    """A program may import it for a type, or for later."""
+def test_importing_control_plane_does_not_import_the_engine() -> None:
+    """Importing ControlPlane, for example for an annotation, loads no engine libraries."""
     engine = {"cryptography", "logging", "pysyncobj", "ssl", "zstandard", *HEAVY}
-    assert not engine & loaded_after("from heroctl_core import ControlPlane")
+    assert not engine & list_modules_loaded_by("from heroctl_core import ControlPlane")

@@ -1,5 +1,4 @@
-"""The public surface for who checks types: what a control plane gives can be named, and the Python
-of the documents passes the strictest check."""
+"""Type checks of the public API: returned types are exported, and the docs pass mypy."""
 
 from __future__ import annotations
 
@@ -19,15 +18,15 @@ from heroctl_core import ControlPlane, Extension, generate_key_file
 from heroctl_core.state.command_kinds import KINDS
 
 ROOT = Path(__file__).parents[1]
-# Of these a program needs no more than the name: they are there for the server.
-SERVERS = {"BackupRepository", "DrillHost", "Leases", "Lifecycle", "Planned", "StoredBackups"}
-# Inside a plan of a restore, for who looks at what it was made of.
-NOT_NAMED = {"Configuration", "MemberSpec", "Options", "StoredEnds", "TargetFacts"}
+# These classes exist for the server, so only their names need to be exported.
+SERVER_ONLY = {"BackupRepository", "DrillHost", "Leases", "Lifecycle", "Planned", "StoredBackups"}
+# These types are only reached by inspecting the inputs of a restore plan.
+NOT_EXPORTED = {"Configuration", "MemberSpec", "Options", "StoredEnds", "TargetFacts"}
 PYTHON = re.compile(r"^```python(?: run| title=\S+)?\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 
 
-def promised(kind: type) -> Iterator[tuple[str, str]]:
-    """The module and the annotation of all that public calls and fields of a class give."""
+def iter_public_annotations(kind: type) -> Iterator[tuple[str, str]]:
+    """Yield the module and annotation of each public return value and field of a class."""
     for name, member in inspect.getmembers(kind):
         if isinstance(member, property):
             member = member.fget
@@ -40,8 +39,8 @@ def promised(kind: type) -> Iterator[tuple[str, str]]:
         yield from ((kind.__module__, str(field.type)) for field in public)
 
 
-def named_in(module: str, annotation: str) -> Iterator[type]:
-    """The classes of ours in an annotation, also of names that only type checkers import."""
+def iter_annotated_classes(module: str, annotation: str) -> Iterator[type]:
+    """Yield the HeroCtl classes in an annotation, including TYPE_CHECKING imports."""
     imported = {
         alias.asname or alias.name: ("." * node.level + (node.module or ""), alias.name)
         for node in ast.walk(ast.parse(inspect.getsource(sys.modules[module])))
@@ -49,14 +48,14 @@ def named_in(module: str, annotation: str) -> Iterator[type]:
         for alias in node.names
     }
     for word in re.findall(r"\w+", annotation):
-        home, name = imported.get(word, (module, word))
-        found = getattr(import_module(home, module.rpartition(".")[0]), name, None)
-        if inspect.isclass(found) and found.__module__.startswith("heroctl_core"):
-            yield found
+        source_module, name = imported.get(word, (module, word))
+        candidate = getattr(import_module(source_module, module.rpartition(".")[0]), name, None)
+        if inspect.isclass(candidate) and candidate.__module__.startswith("heroctl_core"):
+            yield candidate
 
 
-def test_what_a_control_plane_gives_can_be_named(tmp_path: Path) -> None:
-    """In a signature, without an import from inside: each part of it, and what those return."""
+def test_types_returned_by_control_plane_are_exported(tmp_path: Path) -> None:
+    """Each service of a control plane, and each type that it returns, is exported."""
     generate_key_file(tmp_path / "key")
     table = Extension("flags", lambda *_: {})
     with ControlPlane.open(
@@ -64,25 +63,29 @@ def test_what_a_control_plane_gives_can_be_named(tmp_path: Path) -> None:
     ) as cp:
         parts = [getattr(cp, name) for name in dir(cp) if not name.startswith("_")]
         parts += [cp.extensions["flags"], cp.acl.policies, cp.acl.roles, cp.acl.tokens]
-    waiting = [type(part) for part in parts if type(part).__module__.startswith("heroctl_core")]
+    pending = [type(part) for part in parts if type(part).__module__.startswith("heroctl_core")]
     public = [getattr(heroctl_core, name) for name in heroctl_core.__all__]
-    seen = {*KINDS.values()}  # Command names them
+    seen = {*KINDS.values()}  # The Command type covers these.
     missing = set()
-    while waiting:
-        kind = waiting.pop()
-        if kind in seen or kind.__name__ in NOT_NAMED:
+    while pending:
+        kind = pending.pop()
+        if kind in seen or kind.__name__ in NOT_EXPORTED:
             continue
         seen.add(kind)
         if kind not in public:
             missing.add(kind)
-        if kind is not heroctl_core.Config and kind.__name__ not in SERVERS:
-            waiting += [found for each in promised(kind) for found in named_in(*each)]
+        if kind is not heroctl_core.Config and kind.__name__ not in SERVER_ONLY:
+            pending += [
+                found
+                for each in iter_public_annotations(kind)
+                for found in iter_annotated_classes(*each)
+            ]
     assert len(seen) > 100
     assert not missing
 
 
-def test_help_says_how_long_a_call_waits_and_how_it_fails(tmp_path: Path) -> None:
-    """Each call of a control plane that writes or reads rows."""
+def test_docstrings_state_timeout_and_errors(tmp_path: Path) -> None:
+    """Every method that reads or writes rows documents its timeout and its errors."""
     with ControlPlane.open(data_dir=tmp_path, extensions=[Extension("e", lambda *_: {})]) as cp:
         parts = (
             *(cp.jobs, cp.secrets, cp.settings, cp.ingress, cp.nodes, cp.metrics, cp.audit),
@@ -91,17 +94,17 @@ def test_help_says_how_long_a_call_waits_and_how_it_fails(tmp_path: Path) -> Non
         tables = (cp.acl.policies, cp.acl.roles, cp.acl.tokens, cp.extensions["e"])
         calls = [member for part in (*parts, *tables) for _, member in inspect.getmembers(part)]
         calls += [cp.transaction, cp.view]
-    told = 0
+    checked = 0
     for call in filter(inspect.ismethod, calls):
         arguments, text = inspect.signature(call).parameters, inspect.getdoc(call) or ""
         if call.__name__.startswith("_") or call.__name__ in ("expire", "put_first"):
             continue
         if {"request_id", "consistency"} & {*arguments}:
-            told += 1
+            checked += 1
             assert "waits at most 5 s" in text, call
             assert "CommandRejected" in text and "NotApplied" in text, call
             assert ("OutcomeUnknown" in text) == ("request_id" in arguments), call
-    assert told > 30
+    assert checked > 30
 
 
 PROGRAM = """
@@ -136,19 +139,19 @@ def anywhere(node: ControlPlane, client: Client) -> int:
 """
 
 
-def test_the_python_of_the_documents_passes_mypy(tmp_path: Path) -> None:
-    """Each block as a module of its own, in strict mode; and a program with names in signatures."""
+def test_documentation_examples_pass_mypy(tmp_path: Path) -> None:
+    """Each code block in the docs, and a program that uses exported types, passes strict mypy."""
     (tmp_path / "program.py").write_text(PROGRAM)
     pages = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
     for page in pages:
         for number, code in enumerate(PYTHON.findall(page.read_text(encoding="utf-8")), 1):
-            if "heroctl_core" in code:  # else it shows how somebody does without
+            if "heroctl_core" in code:  # Other blocks show code that does not use HeroCtl.
                 (tmp_path / f"{page.stem.replace('-', '_')}_{number}.py").write_text(code)
     assert len(list(tmp_path.iterdir())) > 10
-    done = subprocess.run(
+    process = subprocess.run(
         [sys.executable, "-m", "mypy", "--config-file", ROOT / "pyproject.toml", tmp_path],
         cwd=ROOT,
         capture_output=True,
         text=True,
     )
-    assert done.returncode == 0, done.stdout
+    assert process.returncode == 0, process.stdout

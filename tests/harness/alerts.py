@@ -1,4 +1,4 @@
-"""Who is on an alert, over the in-memory replicator."""
+"""Alert acknowledgements backed by the in-memory replicator."""
 
 from __future__ import annotations
 
@@ -10,5 +10,5 @@ from .replicator import InMemoryReplicator
 
 
 def acknowledged(replicator: InMemoryReplicator, node: str = "n1") -> Acknowledgements:
-    """Those that a node sees."""
+    """Return the alert acknowledgements as `node` sees them."""
     return Acknowledgements(Catalogue(replicator, Keyring.create).backups, node)

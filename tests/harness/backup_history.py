@@ -1,5 +1,7 @@
-"""A cluster that has lived for a year, for pages about it: backups, tests, metrics. Everything is
-dated from the clock of the node."""
+"""Seed a node with a history of backups, restore tests and metrics for console tests.
+
+All timestamps are relative to the node's clock.
+"""
 
 from __future__ import annotations
 
@@ -32,8 +34,11 @@ ID: Final = "00" * 16
 def backed_up(
     node: MemoryNode, days: int = 16, *, made_by: str = "memory", **newest: CopyState
 ) -> list[str]:
-    """A backup of each day, the first one an hour ago, whole at `near` and `far`; the states of the
-    two newest are `newest`. Their names."""
+    """Record one backup per day and return the archive names, newest first.
+
+    The newest backup is an hour old. Every copy at `near` and `far` is intact, except that `newest`
+    overrides the copy states of the two newest backups.
+    """
     names = []
     for ago in reversed(range(days)):
         made_ms = node.replicator.clock_ms() - ago * DAY_MS - 3_600_000
@@ -48,7 +53,7 @@ def backed_up(
         name = build_archive_name("memory", ID, 1, revision, made_ms, f"{ago:064x}")
         size = 4_800_000 - ago * 30_000
         archive = Archive(name, ID, 1, revision, made_ms, size, f"{ago:064x}", copies=copies)
-        node.backups.change_archive(name, partial(_kept, archive))
+        node.backups.change_archive(name, partial(_replace_record, archive))
         run = Run(made_ms, made_ms, made_by, "m1", state=RunState.DONE, archive=name)
         node.backups.put_run(run)
         names.append(name)
@@ -58,7 +63,7 @@ def backed_up(
     return names[::-1]
 
 
-def _kept(record: T, _: object) -> T:
+def _replace_record(record: T, _: object) -> T:
     return record
 
 
@@ -70,25 +75,28 @@ def _months_before(time_ms: int, months: int) -> int:
 
 
 def drilled(node: MemoryNode, *, newest: Verdict = Verdict.PASSED) -> None:
-    """A restore test each month of the last year, each a little slower; the last one said that."""
+    """Record twelve monthly restore tests, each slightly slower than the previous one.
+
+    `newest` is the verdict of the last test.
+    """
     for number in range(12):
         at_ms = _months_before(node.replicator.clock_ms() - 3_600_000, 11 - number)
         verdict = newest if number == 11 else Verdict.PASSED
-        took = 24.0 + number
+        duration_s = 24.0 + number
         test = RestoreTest(
             at_ms,
-            at_ms + int(took * 1000),
+            at_ms + int(duration_s * 1000),
             verdict,
             archive="a",
             error=None if verdict is Verdict.PASSED else "1 of 287 secrets did not open",
             destination="far" if number % 2 else "near",
-            seconds={"restore": took},
+            seconds={"restore": duration_s},
         )
-        node.backups.change(TEST_PREFIX + test.name, partial(_kept, test))
+        node.backups.change(TEST_PREFIX + test.name, partial(_replace_record, test))
 
 
 def measured(node: MemoryNode) -> None:
-    """Seven days of what nodes tell of themselves, a sample an hour."""
+    """Record seven days of hourly node metrics."""
     now_ms = node.replicator.clock_ms() // 3_600_000 * 3_600_000
     hours = [(now_ms - ago * 3_600_000, 168 - ago) for ago in reversed(range(168))]
     wave = [(at, 0.5 + 0.4 * math.sin(hour / 4)) for at, hour in hours]

@@ -1,4 +1,4 @@
-"""A real browser for the console: Debian's Chromium, driven by Playwright."""
+"""A real browser for console tests: Debian's Chromium, driven by Playwright."""
 
 from __future__ import annotations
 
@@ -13,9 +13,13 @@ from playwright.sync_api import Browser, BrowserContext, ConsoleMessage, Page, s
 
 AXE: Final = Path(__file__).parents[2] / ".run/axe-core/node_modules/axe-core/axe.min.js"
 _RULES: Final = ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "wcag22aa", "best-practice"]
-# Without them it looks for its makers' servers at every start.
-_QUIET: Final = ["--disable-quic", "--disable-background-networking", "--disable-component-update"]
-_WIDER: Final = """() => {
+# Without these flags, Chromium contacts its vendor's servers at every start.
+_OFFLINE_FLAGS: Final = [
+    "--disable-quic",
+    "--disable-background-networking",
+    "--disable-component-update",
+]
+_FIND_OVERFLOW_JS: Final = """() => {
   const room = document.documentElement.clientWidth;
   if (document.documentElement.scrollWidth <= room) return [];
   return [...document.querySelectorAll('body *')]
@@ -26,10 +30,11 @@ _WIDER: Final = """() => {
 
 @contextmanager
 def chromium() -> Iterator[Browser]:
-    """The browser of this machine."""
+    """Launch the locally installed Chromium."""
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(
-            executable_path=os.environ.get("CHROMIUM") or shutil.which("chromium"), args=_QUIET
+            executable_path=os.environ.get("CHROMIUM") or shutil.which("chromium"),
+            args=_OFFLINE_FLAGS,
         )
         yield browser
         browser.close()
@@ -39,32 +44,34 @@ def chromium() -> Iterator[Browser]:
 def window(
     browser: Browser, *, width: int = 1600, scheme: Any = "light", cookies: Any = ()
 ) -> Iterator[Page]:
-    """A window of its own, with the cookies of another one. What a page complains of is an error:
-    a script that fails, a style that its policy forbids. That no node answers is none (503)."""
+    """Open a page in a new browser context, optionally with existing cookies.
+
+    Any error that the page reports, such as a failed script or a style that its content security
+    policy forbids, fails the test. A 503 response (no node is available) does not.
+    """
     context: BrowserContext = browser.new_context(
         viewport={"width": width, "height": 900}, color_scheme=scheme
     )
     context.add_cookies(list(cookies))
-    page, complaints = context.new_page(), list[str]()
-    page.on("pageerror", lambda error: complaints.append(str(error)))
+    page, errors = context.new_page(), list[str]()
+    page.on("pageerror", lambda error: errors.append(str(error)))
 
-    def hear(told: ConsoleMessage) -> None:
-        if told.type == "error":
-            complaints.append(f"{told.text} {told.location['url']}")
+    def record_error(message: ConsoleMessage) -> None:
+        if message.type == "error":
+            errors.append(f"{message.text} {message.location['url']}")
 
-    page.on("console", hear)
+    page.on("console", record_error)
     yield page
     context.close()
-    wrong = [each for each in complaints if " 503 " not in each]
-    assert not wrong, wrong
+    unexpected = [item for item in errors if " 503 " not in item]
+    assert not unexpected, unexpected
 
 
 def findings(page: Page) -> list[str]:
-    """What keeps people from using the page as it is now: by the checker axe-core, and what stands
-    outside of the window."""
+    """Return the page's axe-core accessibility violations and overflowing elements."""
     page.evaluate(AXE.read_text(encoding="utf-8"))
-    told = page.evaluate("rules => axe.run(document, { runOnly: rules })", _RULES)
+    results = page.evaluate("rules => axe.run(document, { runOnly: rules })", _RULES)
     return [
-        *(f"{each['id']}: {each['nodes'][0]['failureSummary']}" for each in told["violations"]),
-        *(f"wider than the window: {each}" for each in page.evaluate(_WIDER)),
+        *(f"{item['id']}: {item['nodes'][0]['failureSummary']}" for item in results["violations"]),
+        *(f"wider than the window: {item}" for item in page.evaluate(_FIND_OVERFLOW_JS)),
     ]

@@ -45,8 +45,8 @@ class VersionedStorage(MemoryStorage):
         self.counts["downloaded"] += 1
         super().get(name, sink, progress)
 
-    def _object(self, operation: str, name: str) -> tuple[bytes, ObjectHead]:
-        return self._versions.get(name) or super()._object(operation, name)
+    def _get_object(self, operation: str, name: str) -> tuple[bytes, ObjectHead]:
+        return self._versions.get(name) or super()._get_object(operation, name)
 
 
 class Bucket:
@@ -61,9 +61,9 @@ class Bucket:
         """Store a snapshot of the cluster and return its name."""
         self._file.unlink(missing_ok=True)
         cluster.save(self._file)
-        found = outline(self._file)
-        name = build_archive_record(found).name
-        self.snapshots.put(name, self._file, build_metadata(found))
+        archive_outline = outline(self._file)
+        name = build_archive_record(archive_outline).name
+        self.snapshots.put(name, self._file, build_metadata(archive_outline))
         return name
 
     def send(self, cluster: ChangingCluster) -> str:

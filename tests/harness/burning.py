@@ -1,10 +1,10 @@
-"""Clusters that burn while they are written: python -m tests.harness.burning --runs 100
+"""Destroy whole clusters under write load: python -m tests.harness.burning --runs 100
 
-Each run starts three nodes with continuous backup to a folder and to a bucket, and writes without a
-pause. At a random moment every node is killed and every disk deleted. What the destinations have is
-restored, and must be the state that the cluster had at that revision: its log, which only the judge
-has kept, is applied up to there, and the fingerprints are compared. Nothing may be missing that was
-acknowledged more than the promised seconds before.
+Each run starts three nodes with continuous backup to a directory and a bucket, and writes
+continuously. At a random moment, every node is killed and every disk is removed. The state restored
+from the destinations must equal the cluster's state at that revision: the checker keeps the
+cluster's log, replays it up to that revision and compares fingerprints. No write that was
+acknowledged before the promised recovery point may be missing.
 """
 
 from __future__ import annotations
@@ -48,38 +48,38 @@ from .write_record import (
     wrong,
 )
 
-_PAUSE_S: Final = 0.01  # between writes, for each cluster more that runs at once
-TOLD_LATE_S: Final = 2.0  # nodes look once a second what a destination lacks
+_PAUSE_S: Final = 0.01  # The pause between writes, for each additional concurrent cluster.
+TOLD_LATE_S: Final = 2.0  # Nodes recompute the backup lag once a second.
 WRITING_S: Final = (12.0, 30.0)
 NAME: Final = "burned"
-_choosing_ports: Final = threading.Lock()
-# What a restore does not bring back as it was: metrics are of the snapshot, the keyring is wrapped
-# anew, and records of backups are about archives.
+_port_allocation_lock: Final = threading.Lock()
+# A restore does not reproduce these kinds exactly: metrics come from the snapshot, the keyring is
+# wrapped again, and backup records describe archives.
 _NOT_COMPARED: Final = {"metrics", "keyring", "backups"}
 
 
 @dataclass(frozen=True, slots=True)
 class Burned:
-    """What one run showed. Good when nothing is in `faults`."""
+    """The result of one site-loss run. The run passed if `violations` is empty."""
 
-    words: str  # what happened before the fire
+    words: str  # What happened before the site loss.
     writes: int
     lost: Sequence[Write]
-    lost_s: float  # before the fire the oldest of them was acknowledged
+    lost_s: float  # The age of the oldest lost write at the time of the site loss.
     restore_s: float
     faults: Sequence[str]
 
     def line(self) -> str:
-        """The run as people read it."""
-        told = f"{self.writes} writes, {self.words}, the last {self.lost_s:.1f} s"
-        told += f" ({len(self.lost)} writes) lost, restored in {self.restore_s:.1f} s"
-        return "\n".join([told, *(f"  VIOLATION: {fault}" for fault in self.faults)])
+        """Format the result for the terminal."""
+        summary = f"{self.writes} writes, {self.words}, the last {self.lost_s:.1f} s"
+        summary += f" ({len(self.lost)} writes) lost, restored in {self.restore_s:.1f} s"
+        return "\n".join([summary, *(f"  VIOLATION: {fault}" for fault in self.faults)])
 
 
-def blocks(bucket: S3Server, folder: Path, prefix: str) -> dict[str, dict[str, Any]]:
-    """What server.yaml says of backups: a folder and a bucket, both of which survive."""
+def blocks(bucket: S3Server, directory: Path, prefix: str) -> dict[str, dict[str, Any]]:
+    """Return the `backup` section of server.yaml with two offsite destinations."""
     far = yaml.safe_load(bucket.entry("far", f"{prefix}/")) | {"offsite": True}
-    near = {"type": "local", "name": "disk", "path": str(folder), "offsite": True}
+    near = {"type": "local", "name": "disk", "path": str(directory), "offsite": True}
     return {
         "backup": {
             "enabled": True,
@@ -89,48 +89,55 @@ def blocks(bucket: S3Server, folder: Path, prefix: str) -> dict[str, dict[str, A
     }
 
 
-def burn(folder: Path, bucket: S3Server, rng: random.Random, *, pause_s: float = 0.0) -> Burned:
-    """One run in a new folder; `pause_s` is between two writes of a client."""
-    disk = folder / "disk"
+def burn(directory: Path, bucket: S3Server, rng: random.Random, *, pause_s: float = 0.0) -> Burned:
+    """Run one site-loss scenario in a new directory.
+
+    `pause_s` is the pause between two writes of a client.
+    """
+    disk = directory / "disk"
     disk.mkdir(parents=True)
-    backup = blocks(bucket, disk, folder.name)
-    with _choosing_ports:
-        opened = LocalCluster(folder / "nodes", name=NAME, blocks=backup)
+    backup = blocks(bucket, disk, directory.name)
+    with _port_allocation_lock:
+        opened = LocalCluster(directory / "nodes", name=NAME, blocks=backup)
     with opened as cluster:
         cluster.start()
         cluster.wait_for_all_voters()
         with next(iter(cluster.nodes.values())).client() as client:
             client.write("PUT", "/v1/secrets/first", {"value": "opens"})
-        cluster.wait(lambda: _is_saved(cluster), "the first snapshot is at both destinations")
+        cluster.wait(
+            lambda: _has_snapshot_everywhere(cluster), "the first snapshot is at both destinations"
+        )
         writers = Writers([node.client for node in cluster.nodes.values()], pause_s=pause_s)
         writers.start()
-        what, happen = rng.choice(list(_BEFORE.items()))
+        event, trigger_event = rng.choice(list(_PRECEDING_EVENTS.items()))
         seconds = rng.uniform(*WRITING_S)
         at_s = rng.uniform(0, seconds)
         writers.go_on(at_s)
-        happen(cluster)
+        trigger_event(cluster)
         writers.go_on(seconds - at_s)
-        told_s = _told_s(cluster, rng)
-        burned_s = time.monotonic()
+        reported_lag_s = _fetch_reported_lag_s(cluster, rng)
+        destroyed_at_s = time.monotonic()
         cluster.kill()
         written = writers.stop()
-        kept = [node.data_dir.rename(folder / node.name) for node in cluster.nodes.values()]
-        return _judge(cluster, kept, written, burned_s, told_s, f"{seconds:.0f} s, {what}")
+        data_dirs = [node.data_dir.rename(directory / node.name) for node in cluster.nodes.values()]
+        return _restore_and_check(
+            cluster, data_dirs, written, destroyed_at_s, reported_lag_s, f"{seconds:.0f} s, {event}"
+        )
 
 
-def _judge(
+def _restore_and_check(
     cluster: LocalCluster,
-    kept: Sequence[Path],
+    data_dirs: Sequence[Path],
     written: list[Write],
-    burned_s: float,
-    told_s: float,
-    words: str,
+    destroyed_at_s: float,
+    reported_lag_s: float,
+    description: str,
 ) -> Burned:
-    """Restores on one machine and compares."""
+    """Restore on one machine and compare the result with the acknowledged writes."""
     first = next(iter(cluster.nodes.values()))
     command = [sys.executable, "-m", "heroctl_cli", "snapshot", "restore", "--latest"]
     began_s = time.monotonic()
-    done = subprocess.run(
+    process = subprocess.run(
         [*command, "--yes", "--confirm-cluster", NAME],
         env=os.environ | {"HEROCTL_CONFIG": str(first.config_file)},
         capture_output=True,
@@ -139,47 +146,54 @@ def _judge(
     )
     restore_s = time.monotonic() - began_s
     acknowledged = sum(write.revision is not None for write in written)
-    if done.returncode:
-        return Burned(words, acknowledged, written, 0.0, restore_s, [done.stdout + done.stderr])
+    if process.returncode:
+        return Burned(
+            description, acknowledged, written, 0.0, restore_s, [process.stdout + process.stderr]
+        )
     restored, revision = machine_in(first.data_dir), restored_revision(first.data_dir)
     rows = restored.view().items("jobs", PREFIX)
     jobs = {name: int(unpack(unpack(row)["spec"])["count"]) for name, row in rows}
-    faults = wrong(written, revision, jobs)
-    faults += different(restored, revision, kept)
+    violations = wrong(written, revision, jobs)
+    violations += different(restored, revision, data_dirs)
     lost = missing(written, revision)
-    lost_s = burned_s - min((write.at_s for write in lost), default=burned_s)
+    lost_s = destroyed_at_s - min((write.at_s for write in lost), default=destroyed_at_s)
     if lost_s > EVERY_S + UPLOAD_S:
-        faults.append(f"{lost_s:.1f} s are lost, {EVERY_S} and the upload are promised")
-    if lost_s > told_s + TOLD_LATE_S:
-        faults.append(f"{lost_s:.1f} s are lost, a node said {told_s:.1f} s before the fire")
-    return Burned(words, acknowledged, lost, lost_s, restore_s, faults)
+        violations.append(f"{lost_s:.1f} s were lost; the limit is {EVERY_S} s plus the upload")
+    if lost_s > reported_lag_s + TOLD_LATE_S:
+        violations.append(f"{lost_s:.1f} s were lost, but a node reported {reported_lag_s:.1f} s")
+    return Burned(description, acknowledged, lost, lost_s, restore_s, violations)
 
 
-def different(restored: StateMachine, revision: int, kept: Sequence[Path]) -> list[str]:
-    """In which kinds a restored state is not what the burned nodes had at that revision."""
-    for data_dir in kept:
-        true = machine_in(data_dir, revision)
-        if true.revision == revision:  # another one had not applied so much
-            prints, others = restored.fingerprints(), true.fingerprints()
-            kinds = (prints.keys() | others.keys()) - _NOT_COMPARED
+def different(restored: StateMachine, revision: int, data_dirs: Sequence[Path]) -> list[str]:
+    """Describe each row kind in which the restored state differs from the original."""
+    for data_dir in data_dirs:
+        original = machine_in(data_dir, revision)
+        if original.revision == revision:  # Otherwise this node had not reached the revision.
+            actual, expected = restored.fingerprints(), original.fingerprints()
+            kinds = (actual.keys() | expected.keys()) - _NOT_COMPARED
             return [
-                f"{kind} are not as they were at revision {revision}"
+                f"{kind} differ from the original at revision {revision}"
                 for kind in sorted(kinds)
-                if prints.get(kind) != others.get(kind)
+                if actual.get(kind) != expected.get(kind)
             ]
-    return [f"no log of the burned nodes reaches revision {revision}"]
+    return [f"no log of the destroyed nodes reaches revision {revision}"]
 
 
 def machine_in(data_dir: Path, revision: int | None = None) -> StateMachine:
-    """The state in a stopped folder; with `revision` only the commands up to that one, where no
-    dump is newer."""
-    with closing(DataDirectory.open_existing(data_dir)) as folder:
-        assert folder.header is not None
+    """Load the state machine from the data directory of a stopped node.
+
+    With `revision`, replay only the commands up to that revision. This requires that no Raft
+    snapshot is newer.
+    """
+    with closing(DataDirectory.open_existing(data_dir)) as directory:
+        assert directory.header is not None
         if revision is None:
-            path, header = folder.generation_directory, folder.header
+            path, header = directory.generation_directory, directory.header
             return read_stored_state(path, header, include_uncommitted=True).machine
         machine = StateMachine()
-        for data, index, _ in scan_log(folder.generation_directory / "log").replay.list_entries():
+        for data, index, _ in scan_log(
+            directory.generation_directory / "log"
+        ).replay.list_entries():
             if data[:1] != bytes([guard.REGULAR]):
                 continue
             time_ms, commands = unpack(memoryview(data)[1:])
@@ -190,72 +204,76 @@ def machine_in(data_dir: Path, revision: int | None = None) -> StateMachine:
         return machine
 
 
-def _told_s(cluster: LocalCluster, rng: random.Random) -> float:
-    """What would be lost now, by one of the nodes."""
+def _fetch_reported_lag_s(cluster: LocalCluster, rng: random.Random) -> float:
+    """Return the recovery point that a randomly chosen node reports, in seconds."""
     name = rng.choice([name for name, node in cluster.nodes.items() if node.is_running])
     destinations = cluster.status(name)["exposure"]["destinations"]
-    return float(min(each["lacks_s"] for each in destinations.values()))
+    return float(min(lag["lacks_s"] for lag in destinations.values()))
 
 
-def _is_saved(cluster: LocalCluster) -> bool:
+def _has_snapshot_everywhere(cluster: LocalCluster) -> bool:
     with next(iter(cluster.nodes.values())).client() as client:
         runs = client.get("/v1/backup/runs").body["items"]
-    places = ("disk", "far")
-    return any(all(run["copies"].get(p, {}).get("state") == "ok" for p in places) for run in runs)
+    destinations = ("disk", "far")
+    return any(
+        all(run["copies"].get(p, {}).get("state") == "ok" for p in destinations) for run in runs
+    )
 
 
-def _lead_elsewhere(cluster: LocalCluster) -> None:
-    """The leader burns first."""
+def _kill_leader(cluster: LocalCluster) -> None:
     cluster.kill(cluster.wait_leader())
 
 
-def _ask(path: str) -> Callable[[LocalCluster], None]:
-    def ask(cluster: LocalCluster) -> None:
+def _make_post_action(path: str) -> Callable[[LocalCluster], None]:
+    def post(cluster: LocalCluster) -> None:
         with next(iter(cluster.nodes.values())).client() as client:
             client.write("POST", path, {}, retry=False)
 
-    return ask
+    return post
 
 
-_BEFORE: Final[Mapping[str, Callable[[LocalCluster], None]]] = {
+_PRECEDING_EVENTS: Final[Mapping[str, Callable[[LocalCluster], None]]] = {
     "nothing else happened": lambda _: None,
-    "the leader was lost before": _lead_elsewhere,
-    "another node led before": _ask("/v1/cluster/transfer-leader"),
-    "a snapshot was made": _ask("/v1/backup/runs"),
-    "the secrets got another key": _ask("/v1/keyring/rotate"),
+    "the leader was killed first": _kill_leader,
+    "leadership was transferred": _make_post_action("/v1/cluster/transfer-leader"),
+    "a snapshot was made": _make_post_action("/v1/backup/runs"),
+    "the secrets key was rotated": _make_post_action("/v1/keyring/rotate"),
 }
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """0 when every run brought back what was promised, else 1."""
+    """Run the scenarios. Return 0 if every restore met the guarantees, otherwise 1."""
     parser = argparse.ArgumentParser(prog="scripts/burn", description="destroys whole clusters")
-    parser.add_argument("--runs", type=int, default=100, metavar="N", help="how many (100)")
+    parser.add_argument("--runs", type=int, default=100, metavar="N", help="run count (100)")
     parser.add_argument("--at-once", type=int, default=1, metavar="N", help="clusters (1)")
-    parser.add_argument("--seed", type=int, default=None, metavar="S", help="of the moments")
-    given = parser.parse_args(arguments)
-    seed = int.from_bytes(os.urandom(4)) if given.seed is None else given.seed
-    folder = Path(tempfile.mkdtemp(prefix="heroctl-burn-"))
-    print(f"scripts/burn --runs {given.runs} --seed {seed}; in {folder}", flush=True)
-    bad, longest_s, pause_s = 0, 0.0, _PAUSE_S * (given.at_once - 1)
-    (folder / "provider").mkdir()
-    with s3_server(folder / "provider") as bucket, ThreadPoolExecutor(given.at_once) as pool:
+    parser.add_argument("--seed", type=int, default=None, metavar="S", help="random seed")
+    options = parser.parse_args(arguments)
+    seed = int.from_bytes(os.urandom(4)) if options.seed is None else options.seed
+    directory = Path(tempfile.mkdtemp(prefix="heroctl-burn-"))
+    print(f"scripts/burn --runs {options.runs} --seed {seed}; in {directory}", flush=True)
+    failures, longest_s, pause_s = 0, 0.0, _PAUSE_S * (options.at_once - 1)
+    (directory / "provider").mkdir()
+    with s3_server(directory / "provider") as bucket, ThreadPoolExecutor(options.at_once) as pool:
 
         def run(number: int) -> Burned:
             rng = random.Random(f"{seed} {number}")
-            burned = burn(folder / f"run-{number}", bucket, rng, pause_s=pause_s)
-            if not burned.faults:
-                shutil.rmtree(folder / f"run-{number}")
-            return burned
+            result = burn(directory / f"run-{number}", bucket, rng, pause_s=pause_s)
+            if not result.faults:
+                shutil.rmtree(directory / f"run-{number}")
+            return result
 
-        for number, burned in enumerate(pool.map(run, range(given.runs)), 1):
-            print(f"{number}: {burned.line()}", flush=True)
-            longest_s = max(longest_s, burned.lost_s)
-            bad += bool(burned.faults)
-    print(f"{given.runs - bad} of {given.runs} good, at most {longest_s:.1f} s lost", flush=True)
-    if bad:
-        print(f"nodes, logs and destinations of the others: {folder}", file=sys.stderr)
+        for number, result in enumerate(pool.map(run, range(options.runs)), 1):
+            print(f"{number}: {result.line()}", flush=True)
+            longest_s = max(longest_s, result.lost_s)
+            failures += bool(result.faults)
+    print(
+        f"{options.runs - failures} of {options.runs} good, at most {longest_s:.1f} s lost",
+        flush=True,
+    )
+    if failures:
+        print(f"nodes, logs and destinations of the failed runs: {directory}", file=sys.stderr)
         return 1
-    shutil.rmtree(folder)
+    shutil.rmtree(directory)
     return 0
 
 

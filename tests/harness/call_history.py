@@ -1,8 +1,9 @@
-"""What the clients of real nodes were told, and whether all of it can be true.
+"""Record the responses that clients of real nodes receive, and check their consistency.
 
-Filled by many threads while faults happen; judged in between and at the end. Two kinds of keys:
-contended ones, whose history must be linearizable, and kept ones, each written once, which must be
-there at the end when they were acknowledged and must not when they were certainly not applied.
+Many threads record into the history while faults are injected; it is checked during and after the
+run. There are two kinds of keys. The history of a contended key must be linearizable. A write-once
+key must exist at the end if its write was acknowledged, and must not exist if its write was
+definitely not applied.
 """
 
 from __future__ import annotations
@@ -19,29 +20,32 @@ from typing import Final
 
 from .linearizability import Kind, Operation, State, is_linearizable
 
-CALL_S: Final = 5.0  # the deadline of a call in the engine
-SLACK_S: Final = 4.0  # for HTTP, and for a machine that has much else to do
+CALL_S: Final = 5.0  # The engine's deadline for a call.
+SLACK_S: Final = 4.0  # Allows for HTTP and for a heavily loaded machine.
 
 
 @dataclass(slots=True)
 class CallHistory:
-    """Everything that was answered. `violations` are the promises that were broken; `failed` is set
-    with the first."""
+    """All recorded responses.
+
+    `violations` lists the broken guarantees; `failed` is set when the first one is recorded.
+    """
 
     violations: list[str] = field(default_factory=list)
     failed: threading.Event = field(default_factory=threading.Event)
     counts: Counter[str] = field(default_factory=Counter)
-    acknowledged_s: list[float] = field(default_factory=list)  # moments, in order
+    acknowledged_s: list[float] = field(default_factory=list)  # Timestamps, in order.
     kept: set[str] = field(default_factory=set)
     refused: set[str] = field(default_factory=set)
-    served_s: dict[str, float] = field(default_factory=dict)  # node: start of its newest write
+    # The start time of the newest acknowledged write, by node.
+    served_s: dict[str, float] = field(default_factory=dict)
     _operations: dict[str, list[Operation]] = field(default_factory=lambda: defaultdict(list))
     _revisions: dict[int, str] = field(default_factory=dict)
-    _bad: set[str] = field(default_factory=set)
+    _non_linearizable_keys: set[str] = field(default_factory=set)
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
     def wrote(self, node: str, started_s: float, key: str, revision: int, *, once: bool) -> None:
-        """A write was acknowledged; `once`: to a key that nothing else writes."""
+        """Record an acknowledged write. `once` marks a key that nothing else writes."""
         with self._lock:
             self.counts["writes acknowledged"] += 1
             self.acknowledged_s.append(time.monotonic())
@@ -49,63 +53,65 @@ class CallHistory:
             if once:
                 self.kept.add(key)
             if (other := self._revisions.setdefault(revision, key)) != key:
-                self.broken(f"revision {revision} was told for {key} and for {other}")
+                self.broken(f"revision {revision} was returned for {key} and for {other}")
 
     def saw(self, key: str, operation: Operation) -> None:
-        """One operation on a contended key has ended, or never will."""
+        """Record an operation on a contended key that has finished or never will."""
         with self._lock:
             self._operations[key].append(operation)
 
-    def count(self, what: str) -> None:
-        """One more of something that the report shows."""
+    def count(self, counter: str) -> None:
+        """Increment a counter of the report."""
         with self._lock:
-            self.counts[what] += 1
+            self.counts[counter] += 1
 
-    def broken(self, what: str) -> None:
-        """A promise was broken."""
-        self.violations.append(what)
+    def broken(self, message: str) -> None:
+        """Record a violated guarantee and signal the failure."""
+        self.violations.append(message)
         self.failed.set()
 
     def longest_silence_s(self, began_s: float) -> float:
-        """The longest time since `began_s` in which no write was acknowledged to anybody."""
+        """Return the longest interval without an acknowledged write since `began_s`."""
         moments = self.acknowledged_s
         moments = [began_s, *moments[bisect(moments, began_s) :]]
         return max((b - a for a, b in pairwise(moments)), default=0.0)
 
     def judge(self, keys: Iterable[str], final: dict[str, State] | None = None) -> int:
-        """Checks what was seen of contended keys; how many of them cannot be explained. With
-        `final`, what every later read gives must fit too."""
-        bad = 0
+        """Check the histories of contended keys and return how many are not linearizable.
+
+        With `final`, each history must also be consistent with the key's final value.
+        """
+        failures = 0
         for key in keys:
             with self._lock:
-                seen = list(self._operations[key])
+                operations = list(self._operations[key])
             if final is not None:
                 now = time.monotonic()
-                seen.append(Operation(Kind.READ, final.get(key), now, now))
-            if not is_linearizable(seen):
-                bad += 1
-                self._bad.add(key)
+                operations.append(Operation(Kind.READ, final.get(key), now, now))
+            if not is_linearizable(operations):
+                failures += 1
+                self._non_linearizable_keys.add(key)
                 self.broken(f"what clients saw of {key} is not linearizable")
-        return bad
+        return failures
 
     def contended(self) -> list[str]:
-        """The contended keys so far."""
+        """Return the contended keys that have been used so far."""
         with self._lock:
             return sorted(self._operations)
 
-    def missing(self, node: str, found: set[str]) -> int:
-        """How many acknowledged writes a node lacks that shows the keys `found`."""
-        lost = self.kept - found
+    def missing(self, node: str, present_keys: set[str]) -> int:
+        """Return how many acknowledged writes are missing from the keys that a node has."""
+        lost = self.kept - present_keys
         if lost:
-            self.broken(f"{node} lost {len(lost)} acknowledged writes, as {min(lost)}")
-        for key in sorted(self.refused & found):
+            self.broken(f"{node} lost {len(lost)} acknowledged writes, such as {min(lost)}")
+        for key in sorted(self.refused & present_keys):
             self.broken(f"{node} has {key}, whose writer was told that it was not applied")
         return len(lost)
 
     def unexplained(self) -> str:
-        """Every operation on the keys that cannot be explained, in the order of their starts."""
+        """Format all operations on the non-linearizable keys, ordered by start time."""
         with self._lock:
-            seen = {key: self._operations[key] for key in sorted(self._bad)}
+            seen = {key: self._operations[key] for key in sorted(self._non_linearizable_keys)}
         lines = []
         for key, operations in seen.items():
             ordered = sorted(operations, key=lambda operation: operation.started)
@@ -114,5 +120,5 @@ class CallHistory:
 
 
 def unknown(kind: Kind, value: State, started_s: float) -> Operation:
-    """A write that may have happened at any time since, or never."""
+    """Return a write that may have taken effect at any time after its start, or never."""
     return Operation(kind, value, started_s, math.inf, None)

@@ -1,8 +1,8 @@
-"""Clients of real nodes: threads that read and write through all of them while faults happen.
+"""Client threads that read and write through all real nodes while faults are injected.
 
-Each call has a request id and is tried again through other nodes with the same id, as a careful
-client does. Half of the clients wait for an answer as long as the engine may take; the others ask
-elsewhere after a second.
+Each call has a request id and is retried through other nodes with the same id, as a careful client
+would do. Half of the clients wait for a response as long as the engine may take; the others try
+another node after one second.
 """
 
 from __future__ import annotations
@@ -21,19 +21,23 @@ from heroctl_core.errors import CommandRejected, HeroctlError, NotApplied, Unrea
 from .call_history import CALL_S, SLACK_S, CallHistory, unknown
 from .linearizability import Kind, Operation, State
 
-KEYS: Final = 4  # contended at a time
-ROTATE_S: Final = 3.0  # then others are: a history must stay short enough to be judged
+KEYS: Final = 4  # The number of keys that are contended at a time.
+# The keys change this often, so that each history stays short enough to check.
+ROTATE_S: Final = 3.0
 ATTEMPTS: Final = 5
-PACE_S: Final = 0.01  # between the calls of one client
-_IMPATIENT_S: Final = 1.0
-_PATIENT_S: Final = 30.0
-_KEPT_SHARE: Final = 0.2
+PACE_S: Final = 0.01  # The pause between the calls of one client.
+_SHORT_TIMEOUT_S: Final = 1.0
+_LONG_TIMEOUT_S: Final = 30.0
+_WRITE_ONCE_SHARE: Final = 0.2
 
 
 @dataclass(frozen=True, slots=True)
 class Nodes:
-    """Where clients call: a client of each node by name and patience in seconds, and how many
-    seconds of a span of time the named node was made to stand still."""
+    """The nodes that the clients call.
+
+    `client` creates a client from a node name and a timeout in seconds. `paused_s` returns how many
+    seconds of an interval the named node was paused.
+    """
 
     names: tuple[str, ...]
     client: Callable[[str, float], Client]
@@ -41,10 +45,10 @@ class Nodes:
 
 
 class CallLoad:
-    """Client threads, from start() to stop()."""
+    """Client threads that run from start() until stop()."""
 
     def __init__(self, nodes: Nodes, history: CallHistory, *, seed: int) -> None:
-        """Two clients, a patient and an impatient one, call each node first."""
+        """Create two clients per node, one with a long timeout and one with a short one."""
         self._stopped = threading.Event()
         self._clients = [
             _LoadClient(number, nodes, history, random.Random(f"{seed} {number}"), self._stopped)
@@ -56,12 +60,12 @@ class CallLoad:
         ]
 
     def start(self) -> None:
-        """Calls begin."""
+        """Start the client threads."""
         for thread in self._threads:
             thread.start()
 
     def stop(self) -> None:
-        """No new calls; returns when all have ended."""
+        """Stop making calls and wait for those in flight."""
         self._stopped.set()
         for thread in self._threads:
             thread.join()
@@ -69,7 +73,7 @@ class CallLoad:
 
 @dataclass(slots=True)
 class _LoadClient:
-    """One client. Uses its own connections; remembers the newest revision that it was shown."""
+    """A client with its own connections that tracks the newest revision it has seen."""
 
     number: int
     nodes: Nodes
@@ -81,29 +85,29 @@ class _LoadClient:
     _revision: int = 0
 
     def run(self) -> None:
-        """Calls until the load is stopped."""
+        """Make calls until the load is stopped."""
         while not self.stopped.wait(PACE_S * self.rng.uniform(0.5, 1.5)):
             self._calls += 1
             try:
-                if self.rng.random() < _KEPT_SHARE:
-                    self._keep()
+                if self.rng.random() < _WRITE_ONCE_SHARE:
+                    self._create_unique_key()
                 else:
-                    self._contend()
-            except Exception as error:  # noqa: BLE001 – a bug of ours must end the run, not a thread
+                    self._access_contended_key()
+            except Exception as error:  # noqa: BLE001 – a bug must fail the whole run
                 self.history.broken(f"client {self.number} failed: {error!r}")
                 return
         for connection in self._connections.values():
             connection.close()
 
-    def _keep(self) -> None:
-        """Makes a key that nothing else writes."""
+    def _create_unique_key(self) -> None:
+        """Create a key that nothing else writes."""
         key = f"kept-{self.number}-{self._calls}"
         accepted = self._write(Kind.CREATE, key, self._calls, once=True)
         if accepted is False:
             self.history.refused.add(key)
 
-    def _contend(self) -> None:
-        """Reads or writes a key that others use too."""
+    def _access_contended_key(self) -> None:
+        """Read or write a key that other clients also use."""
         moment = int(time.monotonic() / ROTATE_S)
         key = f"shared-{moment}-{self.rng.randrange(KEYS)}"
         kind = self.rng.choices(list(Kind), (45, 40, 8, 7))[0]
@@ -115,48 +119,52 @@ class _LoadClient:
 
     def _read(self, key: str) -> None:
         started_s = time.monotonic()
-        for node in self._route():
+        for node in self._choose_nodes():
             try:
-                answer = self._timed(node, lambda at: at.get(build_path("jobs", key)))
-                value = int(answer.body["spec"]["v"])
+                response = self._attempt_call(node, lambda at: at.get(build_path("jobs", key)))
+                value = int(response.body["spec"]["v"])
             except CommandRejected as error:
                 self._expect(error.reason == "not_found", f"reading {key}: {error}")
                 value = None
             except HeroctlError:
-                continue  # reads have no effect: ask elsewhere
+                continue  # Reads have no effect, so try another node.
             self.history.count("reads answered")
             self.history.saw(key, Operation(Kind.READ, value, started_s, time.monotonic()))
             return
 
     def _write(self, kind: Kind, key: str, value: State, *, once: bool) -> bool | None:
-        """Whether the write was applied; None when nobody knows."""
+        """Write a key and return whether the write was applied, or None if that is unknown."""
         started_s = time.monotonic()
         request_id = new_request_id()
-        maybe = False
-        for node in self._route():
+        maybe_applied = False
+        for node in self._choose_nodes():
             began_s = time.monotonic()
             try:
-                answer = self._timed(node, lambda at: _send(at, kind, key, value, request_id))
+                response = self._attempt_call(
+                    node, lambda at: _send_write(at, kind, key, value, request_id)
+                )
             except (NotApplied, Unreachable):
                 continue
             except CommandRejected as error:
-                return self._rejected(kind, key, value, started_s, error, maybe=maybe, once=once)
-            except HeroctlError:  # OutcomeUnknown, or a node that is just stopping
-                maybe = True
+                return self._record_rejection(
+                    kind, key, value, started_s, error, maybe_applied=maybe_applied, once=once
+                )
+            except HeroctlError:  # OutcomeUnknown, or the node is shutting down.
+                maybe_applied = True
                 continue
-            revision = int(answer.body["revision"])
+            revision = int(response.body["revision"])
             self.history.wrote(node, began_s, key, revision, once=once)
             if not once:
                 ended_s = time.monotonic()
-                seen = Operation(kind, value, started_s, ended_s, revision=revision)
-                self.history.saw(key, seen)
+                operation = Operation(kind, value, started_s, ended_s, revision=revision)
+                self.history.saw(key, operation)
             return True
-        self.history.count("writes unknown" if maybe else "writes refused")
-        if maybe and not once:
+        self.history.count("writes unknown" if maybe_applied else "writes refused")
+        if maybe_applied and not once:
             self.history.saw(key, unknown(kind, value, started_s))
-        return None if maybe else False
+        return None if maybe_applied else False
 
-    def _rejected(
+    def _record_rejection(
         self,
         kind: Kind,
         key: str,
@@ -164,55 +172,60 @@ class _LoadClient:
         started_s: float,
         error: CommandRejected,
         *,
-        maybe: bool,
+        maybe_applied: bool,
         once: bool,
     ) -> bool | None:
         self.history.count(f"writes {error.reason}")
         if error.reason == "request_expired":
-            if maybe and not once:
+            if maybe_applied and not once:
                 self.history.saw(key, unknown(kind, value, started_s))
-            return None if maybe else False
-        wanted = {Kind.CREATE: "conflict", Kind.DELETE: "not_found"}.get(kind)
-        self._expect(not once and error.reason == wanted, f"{kind.value} of {key}: {error}")
-        seen = Operation(kind, value, started_s, time.monotonic(), accepted=False)
-        self.history.saw(key, seen)
+            return None if maybe_applied else False
+        expected_reason = {Kind.CREATE: "conflict", Kind.DELETE: "not_found"}.get(kind)
+        self._expect(
+            not once and error.reason == expected_reason, f"{kind.value} of {key}: {error}"
+        )
+        operation = Operation(kind, value, started_s, time.monotonic(), accepted=False)
+        self.history.saw(key, operation)
         return False
 
-    def _route(self) -> list[str]:
-        """The nodes to try, the client's own first."""
+    def _choose_nodes(self) -> list[str]:
+        """Return the nodes to try, starting with the client's preferred node."""
         names = list(self.nodes.names)
         self.rng.shuffle(names)
         own = self.nodes.names[self.number // 2 % len(names)]
         return [own, *(name for name in names * 2 if name != own)][:ATTEMPTS]
 
-    def _timed(self, node: str, ask: Callable[[Client], Answer]) -> Answer:
-        """One attempt, which must end in time unless its node was made to stand still; what it
-        shows must not be older than what this client was shown before."""
-        patience_s = _IMPATIENT_S if self.number % 2 else _PATIENT_S
+    def _attempt_call(self, node: str, request: Callable[[Client], Answer]) -> Answer:
+        """Make one attempt and check its deadline and revision.
+
+        The attempt must finish in time, not counting time during which the node was paused. Its
+        revision must not be older than the last one that this client saw.
+        """
+        timeout_s = _SHORT_TIMEOUT_S if self.number % 2 else _LONG_TIMEOUT_S
         if node not in self._connections:
-            self._connections[node] = self.nodes.client(node, patience_s)
+            self._connections[node] = self.nodes.client(node, timeout_s)
         began_s, revision = time.monotonic(), self._revision
         try:
-            answer = ask(self._connections[node])
+            response = request(self._connections[node])
         finally:
             ended_s = time.monotonic()
             late_s = ended_s - began_s - self.nodes.stood_still_s(node, began_s, ended_s)
             self._expect(late_s < CALL_S + SLACK_S, f"a call to {node} took {late_s:.1f} s")
-        self._revision = answer.revision or 0
+        self._revision = response.revision or 0
         self._expect(
             self._revision >= revision,
             f"client {self.number} saw revision {revision}, then {self._revision} on {node}",
         )
-        return answer
+        return response
 
-    def _expect(self, kept: bool, promise: str) -> None:
-        if not kept:
-            self.history.broken(promise)
+    def _expect(self, condition: bool, message: str) -> None:
+        if not condition:
+            self.history.broken(message)
 
 
-def _send(at: Client, kind: Kind, key: str, value: State, request_id: str) -> Answer:
+def _send_write(client: Client, kind: Kind, key: str, value: State, request_id: str) -> Answer:
     if kind is Kind.DELETE:
-        return at.write("DELETE", build_path("jobs", key), request_id=request_id)
+        return client.write("DELETE", build_path("jobs", key), request_id=request_id)
     body: Mapping[str, object] = {"spec": {"v": value}}
     expect = 0 if kind is Kind.CREATE else None
-    return at.write("PUT", build_path("jobs", key), body, expect=expect, request_id=request_id)
+    return client.write("PUT", build_path("jobs", key), body, expect=expect, request_id=request_id)

@@ -1,4 +1,4 @@
-"""A cluster in memory that changes at random and backs itself up continuously, piece by piece."""
+"""An in-memory cluster that makes random changes and backs them up as change segments."""
 
 from __future__ import annotations
 
@@ -50,14 +50,17 @@ CLUSTER_ID = "c1" * 16
 NAMES = 12
 
 
-def _flag(_: object, payload: bytes, __: object) -> Mapping[str, bytes | None]:
+def _apply_flag(_: object, payload: bytes, __: object) -> Mapping[str, bytes | None]:
     key, _, value = payload.decode().partition("=")
     return {key: value.encode() or None}
 
 
 class ChangingCluster:
-    """One state machine, its keyring, and what it has stored: `files` by the names of pieces.
-    `seen` has the fingerprints at each revision. `key` opens what is stored from now on."""
+    """A state machine with its keyring and its stored change segments.
+
+    `files` holds the segments by name, and `seen` holds the fingerprints at each revision. `key`
+    encrypts the segments that are stored from now on.
+    """
 
     def __init__(self, seed: int = 0) -> None:
         self.random = Random(seed)
@@ -66,26 +69,26 @@ class ChangingCluster:
         self.cluster_id = CLUSTER_ID
         self.lineage = LINEAGE
         self.replaces: dict[str, int] = {}
-        self.clock_offset_ms = 7  # how far the wall clock is ahead of the state's time
+        self.clock_offset_ms = 7  # How far the wall clock is ahead of the state's time.
         self.files: dict[str, bytes] = {}
         self.seen: dict[int, dict[str, int]] = {}
         self.time_ms = START_MS
         self._ids = count(seed << 64)
         self._keyring = Keyring.create()
-        self.machine = self._machine()
+        self.machine = self._create_machine()
         self.stored = 0
         self.do(PutKeyring(self._keyring.wrap(KEY)))
 
-    def _machine(self) -> StateMachine:
+    def _create_machine(self) -> StateMachine:
         machine = StateMachine()
-        machine.register([Extension("flags", _flag, version=3)])
+        machine.register([Extension("flags", _apply_flag, version=3)])
         machine.journal = Journal(0)
         return machine
 
     def copy(self, seed: int) -> ChangingCluster:
-        """Another cluster from the same disks, which has stored nothing yet."""
+        """Return a cluster with the same state that has not stored any segments yet."""
         other = ChangingCluster(seed)
-        other.machine, view = self._machine(), self.machine.view()
+        other.machine, view = self._create_machine(), self.machine.view()
         other.machine.load(
             view.rows(),
             revision=view.revision,
@@ -97,19 +100,21 @@ class ChangingCluster:
         return other
 
     def do(self, command: Command) -> bool:
-        """Whether the command was applied, a moment after the last one."""
+        """Advance the clock slightly, apply a command, and return whether it was accepted."""
         self.time_ms += self.random.randrange(2000)
         envelope = Envelope(next(self._ids).to_bytes(16), self.time_ms, "root", "t", command)
-        done = isinstance(self.machine.apply(encode(envelope), Stamp(1, self.time_ms)), Applied)
+        is_applied = isinstance(
+            self.machine.apply(encode(envelope), Stamp(1, self.time_ms)), Applied
+        )
         self.seen[self.machine.revision] = self.machine.fingerprints()
-        return done
+        return is_applied
 
     def change(self, times: int = 1) -> None:
-        """Does something of all that people and nodes do."""
+        """Apply `times` random commands."""
         for _ in range(times):
-            self.do(self._any())
+            self.do(self._make_random_command())
 
-    def _any(self) -> Command:
+    def _make_random_command(self) -> Command:
         rng, name = self.random, f"n{self.random.randrange(NAMES)}"
         kind = rng.choices(range(10), [8, 8, 3, 5, 1, 2, 2, 4, 3, 3])[0]
         match kind:
@@ -136,7 +141,7 @@ class ChangingCluster:
         return Transaction([to_operation(job) for job in jobs])
 
     def rotate(self) -> None:
-        """Seals every secret anew, and forgets the old data key, as `heroctl key rotate` does."""
+        """Re-encrypt every secret and drop the old data key, as `heroctl key rotate` does."""
         both = self._keyring.with_new_key()
         self.do(PutKeyring(both.wrap(KEY)))
         for name, row in list(self.machine.view().items("secrets")):
@@ -148,13 +153,13 @@ class ChangingCluster:
         self.do(CloseKeyring(self._keyring.wrap(KEY), self._keyring.active))
 
     def store(self, *, after: int | None = None) -> str:
-        """The name of the file with what came since the last one, or above the revision `after`."""
+        """Store the changes since the last segment, or since `after`, and return the name."""
         machine, start = self.machine, self.stored if after is None else after
         journal = machine.journal
         assert journal is not None and journal.floor <= start < machine.revision
         head = SegmentHeader(self.cluster_id, self.lineage, machine.epoch, start, machine.revision)
         view = machine.view()
-        piece = ChangeSegment(
+        segment = ChangeSegment(
             head,
             machine.time_ms,
             machine.time_ms + self.clock_offset_ms,
@@ -164,30 +169,33 @@ class ChangingCluster:
             group_by_revision(journal.read_after(start)),
         )
         data = encode_segment(
-            piece, self._opened(machine.get("keyring", KEYRING_KEY)), [self.key], self._opened
+            segment,
+            self._unwrap_keyring(machine.get("keyring", KEYRING_KEY)),
+            [self.key],
+            self._unwrap_keyring,
         )
         name = build_segment_name(head, sha256(data).hexdigest())
         self.files[name] = data
         self.stored = machine.revision
         return name
 
-    def _opened(self, row: bytes | None) -> Keyring | None:
+    def _unwrap_keyring(self, row: bytes | None) -> Keyring | None:
         return None if row is None else Keyring.unwrap(unpack(row)["wrapped"], [KEY])
 
     def state(self) -> State:
-        """The present state as a restore has it from a snapshot."""
+        """Return the current state as a restore would load it from a snapshot."""
         view = self.machine.view()
         tables = {}
         for kind in view.kinds:
             if kind != "backups":
                 table = tables[kind] = Table(kind)
-                table.bulk_load(self._archived(kind, list(view.items(kind))))
+                table.bulk_load(self._convert_to_archive_rows(kind, list(view.items(kind))))
                 table.version = view.versions.get(kind, 0)
         now = Moment(view.revision, view.time_ms, view.time_ms + 7, view.versions, b"")
         return State(tables, now)
 
     def save(self, file: Path) -> ManifestHeader:
-        """A snapshot in a file, and what it says of itself."""
+        """Write a snapshot to `file` and return its manifest header."""
         view = self.machine.view()
         head = ManifestHeader(
             cluster_name=self.name,
@@ -202,19 +210,19 @@ class ChangingCluster:
             node="node-1",
             replaces=tuple(sorted(self.replaces.items())),
         )
-        keyring = self._opened(view.get("keyring", KEYRING_KEY))
+        keyring = self._unwrap_keyring(view.get("keyring", KEYRING_KEY))
         write_view(file, view, head, [KEY], keyring, file.parent, self.machine.audit.head())
         return head
 
     def upload(self, storage: BackupStorage) -> None:
-        """Puts all that was stored there."""
+        """Upload all stored segments to `storage`."""
         for name, data in self.files.items():
             storage.put_bytes(name, data)
 
-    def _archived(
+    def _convert_to_archive_rows(
         self, kind: str, rows: Sequence[tuple[str, bytes]]
     ) -> Sequence[tuple[str, bytes]]:
         if kind != "keyring":
             return rows
-        keyrings = ((key, self._opened(row)) for key, row in rows)
+        keyrings = ((key, self._unwrap_keyring(row)) for key, row in rows)
         return [(key, keyring.export()) for key, keyring in keyrings if keyring]

@@ -1,4 +1,4 @@
-"""A repository of its own with what a build of this source tree needs."""
+"""Create a separate Git repository with the files needed to build this source tree."""
 
 from __future__ import annotations
 
@@ -11,31 +11,31 @@ ROOT = Path(__file__).resolve().parents[2]
 
 
 def run(*command: object, cwd: Path) -> str:
-    """What a command printed; the test fails with its error when it does."""
-    words = [str(word) for word in command]
-    done = subprocess.run(words, cwd=cwd, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
-    return done.stdout.strip()
+    """Run a command and return its output. Fail the test if the command fails."""
+    arguments = [str(word) for word in command]
+    process = subprocess.run(arguments, cwd=cwd, capture_output=True, text=True, check=False)
+    assert process.returncode == 0, process.stderr
+    return process.stdout.strip()
 
 
-def make_checkout(folder: Path) -> Path:
-    """The folder, now a repository whose only commit is the release."""
+def make_checkout(directory: Path) -> Path:
+    """Turn a directory into a repository whose only commit is the release."""
     for name in ("heroctl_core", "heroctl_cli", "examples"):
-        shutil.copytree(ROOT / name, folder / name, ignore=shutil.ignore_patterns("__pycache__"))
+        shutil.copytree(ROOT / name, directory / name, ignore=shutil.ignore_patterns("__pycache__"))
     for path in ROOT.iterdir():
         if path.is_file() and path.name != ".git":
-            shutil.copy(path, folder)
-    run("git", "init", "--quiet", cwd=folder)
-    commit(folder, "Release")
-    return folder
+            shutil.copy(path, directory)
+    run("git", "init", "--quiet", cwd=directory)
+    commit(directory, "Release")
+    return directory
 
 
-def commit(folder: Path, subject: str) -> str:
-    """The short name of a new commit with everything that is in the folder."""
-    who = ("-c", "user.name=test", "-c", "user.email=test@localhost")
-    run("git", "add", "--all", cwd=folder)
-    run("git", *who, "commit", "--quiet", "--allow-empty", "--message", subject, cwd=folder)
-    return run("git", "rev-parse", "--short=7", "HEAD", cwd=folder)
+def commit(directory: Path, subject: str) -> str:
+    """Commit everything in the directory and return the abbreviated commit hash."""
+    identity = ("-c", "user.name=test", "-c", "user.email=test@localhost")
+    run("git", "add", "--all", cwd=directory)
+    run("git", *identity, "commit", "--quiet", "--allow-empty", "--message", subject, cwd=directory)
+    return run("git", "rev-parse", "--short=7", "HEAD", cwd=directory)
 
 
 def install_pure(source: Path, target: Path) -> None:

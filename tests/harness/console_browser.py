@@ -1,4 +1,4 @@
-"""A browser without a screen: cookies, headers and forms by hand, for the console on loopback."""
+"""A minimal HTTP client for the console that handles cookies, headers and forms manually."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _TOKEN = re.compile(r'name="token" value="([0-9a-f]+)"')
 
 @dataclass(frozen=True, slots=True)
 class Shown:
-    """What the console answered."""
+    """A response from the console."""
 
     status: int
     headers: dict[str, str]
@@ -21,40 +21,42 @@ class Shown:
 
     @property
     def text(self) -> str:
-        """The words of the page as one reads them."""
+        """The text of the page, without markup."""
         return " ".join(unescape(re.sub(r"<[^>]*>", " ", self.html)).split())
 
     @property
     def token(self) -> str:
-        """That of its first form."""
-        found = _TOKEN.search(self.html)
-        assert found, self.html
-        return found[1]
+        """The CSRF token of the page's first form."""
+        match = _TOKEN.search(self.html)
+        assert match, self.html
+        return match[1]
 
 
 @dataclass(slots=True)
 class ConsoleBrowser:
-    """Talks to the console whose link it was given. `headers` go with each request."""
+    """A client for the console at `link`. `headers` are sent with every request."""
 
     link: str
     headers: dict[str, str] = field(default_factory=dict)
 
     def enter(self) -> Shown:
-        """Opens the link and keeps the cookie."""
-        shown = self.get(self.link.partition(urlsplit(self.link).netloc)[2])
-        self.headers["Cookie"] = shown.headers["Set-Cookie"].partition(";")[0]
-        return shown
+        """Open the login link and keep the session cookie."""
+        response = self.get(self.link.partition(urlsplit(self.link).netloc)[2])
+        self.headers["Cookie"] = response.headers["Set-Cookie"].partition(";")[0]
+        return response
 
     def get(self, path: str, **headers: str) -> Shown:
-        """One page."""
-        return self._ask("GET", path, None, headers)
+        """Fetch a page."""
+        return self._send_request("GET", path, None, headers)
 
     def post(self, path: str, form: dict[str, str], **headers: str) -> Shown:
-        """What comes after a form was sent."""
-        kind = {"Content-Type": "application/x-www-form-urlencoded"}
-        return self._ask("POST", path, urlencode(form), {**kind, **headers})
+        """Submit a form and return the response."""
+        content_type = {"Content-Type": "application/x-www-form-urlencoded"}
+        return self._send_request("POST", path, urlencode(form), {**content_type, **headers})
 
-    def _ask(self, method: str, path: str, body: str | None, headers: dict[str, str]) -> Shown:
+    def _send_request(
+        self, method: str, path: str, body: str | None, headers: dict[str, str]
+    ) -> Shown:
         connection = HTTPConnection(urlsplit(self.link).netloc, timeout=30)
         try:
             connection.request(method, path, body, {**self.headers, **headers})

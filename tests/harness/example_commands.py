@@ -138,7 +138,7 @@ def load_dump(dump: DumpState) -> StateMachine:
 
 
 @cache
-def _example_dump() -> DumpState:
+def _build_example_dump() -> DumpState:
     machine = StateMachine()
     machine.register([NOTES])
     for number, command in enumerate(_SETUP, 1):
@@ -149,4 +149,4 @@ def _example_dump() -> DumpState:
 
 def example_machine() -> StateMachine:
     """Return a new machine on which each of EXAMPLE_BODIES applies."""
-    return load_dump(_example_dump())
+    return load_dump(_build_example_dump())

@@ -1,6 +1,6 @@
-"""What can go wrong with a cluster of real nodes.
+"""The faults that can be injected into a cluster of real nodes.
 
-Each fault is a value: what it does, how it is taken back, and for how long it stays.
+Each fault is a value that says how to inject it, how to undo it, and how long it lasts.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ PAUSE_S: Final = 5.0
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """One thing that goes wrong for `hold_s` seconds; `end` takes it back."""
+    """A fault that lasts `hold_s` seconds. `begin` injects it and `end` undoes it."""
 
     kind: str
     words: str
@@ -27,8 +27,8 @@ class Fault:
 
 
 @dataclass(frozen=True, slots=True)
-class _Choice:
-    """What a fault is made from: who leads (or anybody, when nobody does), and the others."""
+class _FaultContext:
+    """The inputs for building a fault. `leader` is a random node if there is no leader."""
 
     cluster: FaultyCluster
     rng: random.Random
@@ -43,20 +43,20 @@ class _Choice:
 
     @property
     def most(self) -> int:
-        """How many nodes are a majority."""
+        """The number of nodes that form a majority."""
         return (len(self.others) + 1) // 2 + 1
 
 
-def _killed(choice: _Choice, victims: list[str]) -> Fault:
-    cluster, words = choice.cluster, f"SIGKILL {' '.join(victims)}"
+def _build_kill(choice: _FaultContext, victims: list[str]) -> Fault:
+    cluster, description = choice.cluster, f"SIGKILL {' '.join(victims)}"
 
     def end() -> None:
         cluster.start(*victims)
 
-    return Fault("kill", words, choice.hold_s(0.1, 3.0), lambda: cluster.kill(*victims), end)
+    return Fault("kill", description, choice.hold_s(0.1, 3.0), lambda: cluster.kill(*victims), end)
 
 
-def _paused(choice: _Choice, victim: str) -> Fault:
+def _build_pause(choice: _FaultContext, victim: str) -> Fault:
     cluster = choice.cluster
     return Fault(
         "pause",
@@ -67,121 +67,128 @@ def _paused(choice: _Choice, victim: str) -> Fault:
     )
 
 
-def _cut(choice: _Choice, kind: str, words: str, links: list[tuple[list[str], list[str]]]) -> Fault:
+def _build_link_cut(
+    choice: _FaultContext, kind: str, description: str, links: list[tuple[list[str], list[str]]]
+) -> Fault:
     network = choice.cluster.network
-    loses = network.breaks and choice.rng.random() < 0.5
+    drops_in_flight = network.breaks and choice.rng.random() < 0.5
 
     def begin() -> None:
         for sources, targets in links:
             network.cut(sources, targets)
 
     def end() -> None:
-        if loses:
+        if drops_in_flight:
             network.reset()
         network.heal()
 
-    words += "; what was under way is lost" if loses else ""
-    return Fault(kind, words, choice.hold_s(1.0, 5.0), begin, end)
+    description += "; data in flight is lost" if drops_in_flight else ""
+    return Fault(kind, description, choice.hold_s(1.0, 5.0), begin, end)
 
 
-def _partitioned(choice: _Choice, minority: list[str]) -> Fault:
+def _build_partition(choice: _FaultContext, minority: list[str]) -> Fault:
     rest = [n for n in (choice.leader, *choice.others) if n not in minority]
-    words = f"partition {' '.join(minority)} | {' '.join(rest)}"
-    return _cut(choice, "partition", words, [(minority, rest), (rest, minority)])
+    description = f"partition {' '.join(minority)} | {' '.join(rest)}"
+    return _build_link_cut(choice, "partition", description, [(minority, rest), (rest, minority)])
 
 
-def _one_way(choice: _Choice, sources: list[str], targets: list[str]) -> Fault:
+def _build_one_way_partition(
+    choice: _FaultContext, sources: list[str], targets: list[str]
+) -> Fault:
     targets = [name for name in targets if name not in sources]
-    words = f"one-way partition {' '.join(sources)} -/-> {' '.join(targets)}"
-    return _cut(choice, "one-way", words, [(sources, targets)])
+    description = f"one-way partition {' '.join(sources)} -/-> {' '.join(targets)}"
+    return _build_link_cut(choice, "one-way", description, [(sources, targets)])
 
 
-def _bridge(choice: _Choice) -> Fault:
-    """Two nodes do not reach each other; both reach the others."""
+def _build_bridge_partition(choice: _FaultContext) -> Fault:
+    """Build a fault in which two nodes cannot reach each other but reach all others."""
     a, b = [choice.leader], choice.rng.sample(choice.others, 1)
-    words = f"no way between {a[0]} and {b[0]}"
-    return _cut(choice, "bridge", words, [(a, b), (b, a)])
+    description = f"no link between {a[0]} and {b[0]}"
+    return _build_link_cut(choice, "bridge", description, [(a, b), (b, a)])
 
 
-def _slow(choice: _Choice, nodes: list[str]) -> Fault:
-    network, everybody = choice.cluster.network, [choice.leader, *choice.others]
+def _build_delay(choice: _FaultContext, nodes: list[str]) -> Fault:
+    network, all_nodes = choice.cluster.network, [choice.leader, *choice.others]
     delay_s = choice.rng.choice((0.01, 0.05, 0.2))
 
     def begin() -> None:
-        network.slow(nodes, everybody, delay_s)
-        network.slow(everybody, nodes, delay_s)
+        network.slow(nodes, all_nodes, delay_s)
+        network.slow(all_nodes, nodes, delay_s)
 
-    words = f"{delay_s * 1000:.0f} ms of delay from and to {' '.join(nodes)}"
-    return Fault("delay", words, choice.hold_s(), begin, network.heal)
+    description = f"{delay_s * 1000:.0f} ms of delay from and to {' '.join(nodes)}"
+    return Fault("delay", description, choice.hold_s(), begin, network.heal)
 
 
-def _reset(choice: _Choice) -> Fault:
+def _build_connection_reset(choice: _FaultContext) -> Fault:
     network = choice.cluster.network
     return Fault("reset", "all connections break", 0.2, network.reset, lambda: None)
 
 
-def _clock(choice: _Choice, victim: str) -> Fault:
+def _build_clock_jump(choice: _FaultContext, victim: str) -> Fault:
     clocks = choice.cluster.clocks
     assert clocks is not None
     seconds = choice.rng.choice((-86400, -3600, -61, 61, 700, 3600, 86400))
-    words = f"the clock of {victim} jumps by {seconds} s"
+    description = f"the clock of {victim} jumps by {seconds} s"
 
     def end() -> None:
         clocks.set(victim, 0.0)
 
-    return Fault("clock", words, choice.hold_s(), lambda: clocks.set(victim, seconds), end)
+    return Fault("clock", description, choice.hold_s(), lambda: clocks.set(victim, seconds), end)
 
 
-def _lost_disk(choice: _Choice, victim: str) -> Fault:
-    cluster, words = choice.cluster, f"{victim} loses its disk"
+def _build_disk_loss(choice: _FaultContext, victim: str) -> Fault:
+    cluster, description = choice.cluster, f"{victim} loses its disk"
 
     def end() -> None:
         cluster.start(victim)
 
     return Fault(
-        "lost disk", words, choice.hold_s(0.1, 2.0), lambda: cluster.lose_disk(victim), end
+        "lost disk", description, choice.hold_s(0.1, 2.0), lambda: cluster.lose_disk(victim), end
     )
 
 
-def _full_disk(choice: _Choice) -> Fault:
+def _build_full_disk(choice: _FaultContext) -> Fault:
     cluster = choice.cluster
     assert cluster.disk is not None
-    words = f"full disk of {cluster.small.name}"
-    return Fault("full disk", words, choice.hold_s(), cluster.write_until_full, cluster.disk.free)
+    description = f"full disk of {cluster.small.name}"
+    return Fault(
+        "full disk", description, choice.hold_s(), cluster.write_until_full, cluster.disk.free
+    )
 
 
-KINDS: Final[dict[str, Callable[[_Choice], Fault]]] = {
-    "kill leader": lambda c: _killed(c, [c.leader]),
-    "kill one": lambda c: _killed(c, c.some(1)),
-    "kill most": lambda c: _killed(c, c.some(c.most)),
-    "kill all": lambda c: _killed(c, [c.leader, *c.others]),
-    "pause leader": lambda c: _paused(c, c.leader),
-    "pause one": lambda c: _paused(c, c.some(1)[0]),
-    "isolate leader": lambda c: _partitioned(c, [c.leader]),
-    "partition": lambda c: _partitioned(c, c.some(len(c.others) // 2)),
-    "leader unheard": lambda c: _one_way(c, [c.leader], c.others),
-    "leader deaf": lambda c: _one_way(c, c.others, [c.leader]),
-    "one-way": lambda c: _one_way(c, c.some(1), c.others),
-    "bridge": _bridge,
-    "slow leader": lambda c: _slow(c, [c.leader]),
-    "slow network": lambda c: _slow(c, [c.leader, *c.others]),
-    "reset": _reset,
-    "lost disk": lambda c: _lost_disk(c, c.some(1)[0]),
+KINDS: Final[dict[str, Callable[[_FaultContext], Fault]]] = {
+    "kill leader": lambda c: _build_kill(c, [c.leader]),
+    "kill one": lambda c: _build_kill(c, c.some(1)),
+    "kill most": lambda c: _build_kill(c, c.some(c.most)),
+    "kill all": lambda c: _build_kill(c, [c.leader, *c.others]),
+    "pause leader": lambda c: _build_pause(c, c.leader),
+    "pause one": lambda c: _build_pause(c, c.some(1)[0]),
+    "isolate leader": lambda c: _build_partition(c, [c.leader]),
+    "partition": lambda c: _build_partition(c, c.some(len(c.others) // 2)),
+    "leader unheard": lambda c: _build_one_way_partition(c, [c.leader], c.others),
+    "leader deaf": lambda c: _build_one_way_partition(c, c.others, [c.leader]),
+    "one-way": lambda c: _build_one_way_partition(c, c.some(1), c.others),
+    "bridge": _build_bridge_partition,
+    "slow leader": lambda c: _build_delay(c, [c.leader]),
+    "slow network": lambda c: _build_delay(c, [c.leader, *c.others]),
+    "reset": _build_connection_reset,
+    "lost disk": lambda c: _build_disk_loss(c, c.some(1)[0]),
 }
-CLOCK_KINDS: Final[dict[str, Callable[[_Choice], Fault]]] = {
-    "clock of leader": lambda c: _clock(c, c.leader),
-    "clock of one": lambda c: _clock(c, c.some(1)[0]),
+CLOCK_KINDS: Final[dict[str, Callable[[_FaultContext], Fault]]] = {
+    "clock of leader": lambda c: _build_clock_jump(c, c.leader),
+    "clock of one": lambda c: _build_clock_jump(c, c.some(1)[0]),
 }
 
 
-DISK_KINDS: Final[dict[str, Callable[[_Choice], Fault]]] = {"full disk": _full_disk}
-# A disk fills by what its node is sent, and is made good again by the others.
+DISK_KINDS: Final[dict[str, Callable[[_FaultContext], Fault]]] = {"full disk": _build_full_disk}
+# These faults need all other nodes to be healthy: a disk fills with what its node receives, and a
+# lost disk is rebuilt from the other nodes.
 ALONE: Final = {"full disk", "lost disk"}
 
 
 def fault(kind: str, cluster: FaultyCluster, rng: random.Random) -> Fault:
-    """A fault of a kind, for the cluster as it is now."""
+    """Build a fault of the given kind for the current state of the cluster."""
     names = list(cluster.nodes)
     leader = cluster.leader() or rng.choice(names)
-    choice = _Choice(cluster, rng, leader, [name for name in names if name != leader])
+    choice = _FaultContext(cluster, rng, leader, [name for name in names if name != leader])
     return (KINDS | CLOCK_KINDS | DISK_KINDS)[kind](choice)

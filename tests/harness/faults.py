@@ -1,9 +1,9 @@
-"""Faults on real processes under load: python -m tests.harness.faults --minutes 30
+"""Inject faults into real processes under load: python -m tests.harness.faults --minutes 30
 
-Every few seconds something goes wrong and is taken back; clients read and write all the time. A run
-is good when nothing that was acknowledged is lost, the clients' history is linearizable, revisions
-never go back, each call ends by its deadline, no node stops itself, and after each fault every node
-serves again. The seed decides the order of the faults, not the machine's timing.
+Every few seconds a fault is injected and then undone, while clients read and write continuously. A
+run passes if no acknowledged write is lost, the client history is linearizable, revisions never
+decrease, every call finishes by its deadline, no node exits on its own, and every node serves again
+after each fault. The seed determines the order of the faults, but not the timing.
 """
 
 from __future__ import annotations
@@ -29,14 +29,16 @@ from .fault_kinds import ALONE, CLOCK_KINDS, DISK_KINDS, KINDS, Fault, fault
 from .faulty_cluster import FaultyCluster
 from .linearizability import State
 
-RECOVERY_S: Final = 30.0  # a healed cluster serves again within this time
-_TOGETHER: Final = 0.25  # of the faults come with a second one
-_AT_ONCE: Final = 0.3  # are followed by the next before the cluster has recovered
+RECOVERY_S: Final = 30.0  # A healed cluster must serve again within this time.
+_COMBINED_SHARE: Final = 0.25  # The share of faults that are combined with a second one.
+_NO_RECOVERY_SHARE: Final = (
+    0.3  # The share of faults after which the next does not wait for recovery.
+)
 
 
 @dataclass(slots=True)
 class Report:
-    """What a run showed. Good when there is no violation."""
+    """The result of a run. The run passed if there are no violations."""
 
     seconds: float = 0.0
     faults: Counter[str] = field(default_factory=Counter)
@@ -49,7 +51,7 @@ class Report:
     violations: list[str] = field(default_factory=list)
 
     def lines(self) -> list[str]:
-        """The report as people read it."""
+        """Format the report for the terminal."""
         counted = ", ".join(f"{n} {what}" for what, n in sorted(self.counts.items()))
         faults = ", ".join(f"{n} {kind}" for kind, n in sorted(self.faults.items()))
         return [
@@ -64,13 +66,13 @@ class Report:
 
 
 class FaultRun:
-    """One cluster under load. `say` gets a line for each fault."""
+    """A fault-injection run on one cluster under load. `log` gets a line per fault."""
 
-    def __init__(self, cluster: FaultyCluster, *, seed: int, say: Callable[[str], None]) -> None:
+    def __init__(self, cluster: FaultyCluster, *, seed: int, log: Callable[[str], None]) -> None:
         self.history = CallHistory()
         self._cluster = cluster
         self._rng = random.Random(seed)
-        self._say = say
+        self._log = log
         self._report = Report()
         nodes = Nodes(
             tuple(cluster.nodes),
@@ -80,78 +82,83 @@ class FaultRun:
         self._load = CallLoad(nodes, self.history, seed=seed)
 
     def run(self, kinds: Iterable[tuple[str, ...]]) -> Report:
-        """Lets the faults happen, each tuple of them at once, until one breaks a promise."""
+        """Inject the faults, those of each tuple together, and stop at the first violation."""
         self._cluster.start()
         self._cluster.wait_ready()
         began_s = time.monotonic()
         self._load.start()
         try:
             for together in kinds:
-                self._happen(together, began_s)
+                self._inject_and_undo(together, began_s)
                 if self.history.violations:
                     break
         finally:
-            self._heal()
+            self._heal_cluster()
             self._load.stop()
         report = self._report
         report.seconds = time.monotonic() - began_s
         report.longest_silence_s = self.history.longest_silence_s(began_s)
         if not self.history.violations:
-            self._judge()
+            self._check_final_state()
         report.counts, report.violations = self.history.counts, self.history.violations
         return report
 
-    def _happen(self, kinds: tuple[str, ...], began_s: float) -> None:
-        if ALONE.intersection(kinds):  # they need every node, also after a fault without a pause
-            self._until_served(time.monotonic())
+    def _inject_and_undo(self, kinds: tuple[str, ...], began_s: float) -> None:
+        if ALONE.intersection(kinds):  # These faults need every node, so wait for recovery first.
+            self._wait_until_all_serve(time.monotonic())
         at_s = time.monotonic() - began_s
         faults = [fault(kind, self._cluster, self._rng) for kind in kinds]
-        for each in faults:
-            self._begin(each)
-        self.history.failed.wait(max(each.hold_s for each in faults))
-        self._notice_deaths()
+        for injected in faults:
+            self._inject_fault(injected)
+        self.history.failed.wait(max(injected.hold_s for injected in faults))
+        self._check_for_exited_nodes()
         healed_s = time.monotonic()
-        for each in faults:
-            each.end()
-        back = ""
-        if self._rng.random() > _AT_ONCE:
-            back = f", all back after {self._until_served(healed_s):.1f} s"
-        words = "; ".join(each.words for each in faults)
+        for injected in faults:
+            injected.end()
+        recovery_note = ""
+        if self._rng.random() > _NO_RECOVERY_SHARE:
+            recovery_note = f", all back after {self._wait_until_all_serve(healed_s):.1f} s"
+        description = "; ".join(injected.words for injected in faults)
         written = self.history.counts["writes acknowledged"]
         silence_s = self.history.longest_silence_s(began_s + at_s)
-        self._say(f"[{at_s:6.1f} s] {words}: {written} writes, none for {silence_s:.1f} s{back}")
+        self._log(
+            f"[{at_s:6.1f} s] {description}: {written} writes, "
+            f"none for {silence_s:.1f} s{recovery_note}"
+        )
 
-    def _begin(self, fault: Fault) -> None:
+    def _inject_fault(self, fault: Fault) -> None:
         self._report.faults[fault.kind] += 1
         try:
             fault.begin()
         except HeroctlError as error:
             self.history.broken(f"{fault.words}: {error.message}")
 
-    def _notice_deaths(self) -> None:
+    def _check_for_exited_nodes(self) -> None:
         for name in self._cluster.ended():
-            self.history.broken(f"{name} ended by itself:\n{self._cluster.read_log_tail(name)}")
+            self.history.broken(f"{name} exited unexpectedly:\n{self._cluster.read_log_tail(name)}")
 
-    def _until_served(self, since_s: float) -> float:
-        """Waits until every node has acknowledged a write that began after `since_s`."""
+    def _wait_until_all_serve(self, since_s: float) -> float:
+        """Wait until every node has acknowledged a write that began after `since_s`."""
         served, nodes = self.history.served_s, self._cluster.nodes
 
-        def missing() -> str:
+        def format_pending_nodes() -> str:
             return " ".join(name for name in nodes if served.get(name, 0.0) <= since_s)
 
         try:
             self._cluster.wait(
-                lambda: self.history.violations or not missing(),
+                lambda: self.history.violations or not format_pending_nodes(),
                 "every node serves",
                 timeout_s=RECOVERY_S,
             )
         except NodeFault as error:
-            self.history.broken(f"{missing() or 'nobody'} does not serve: {error.message}")
+            self.history.broken(
+                f"{format_pending_nodes() or 'nobody'} does not serve: {error.message}"
+            )
         took_s = time.monotonic() - since_s
         self._report.slowest_recovery_s = max(took_s, self._report.slowest_recovery_s)
         return took_s
 
-    def _heal(self) -> None:
+    def _heal_cluster(self) -> None:
         cluster = self._cluster
         cluster.network.heal()
         if cluster.disk is not None:
@@ -162,12 +169,12 @@ class FaultRun:
                 cluster.clocks.set(name, 0.0)
         cluster.start()
 
-    def _judge(self) -> None:
-        """The state at the end, which must be the same everywhere, against all that was told."""
+    def _check_final_state(self) -> None:
+        """Check that all nodes have the same final state and that it matches the history."""
         report, history = self._report, self.history
         try:
             self._cluster.wait_ready(timeout_s=RECOVERY_S)
-            rows = self._cluster.wait(self._same_everywhere, "all nodes show the same rows")
+            rows = self._cluster.wait(self._fetch_rows_if_equal, "all nodes show the same rows")
         except NodeFault as error:
             history.broken(error.message)
             return
@@ -175,12 +182,12 @@ class FaultRun:
         keys = history.contended()
         report.keys, report.unexplained = len(keys), history.judge(keys, rows)
 
-    def _same_everywhere(self) -> dict[str, State] | None:
-        shown = [self._rows(name) for name in self._cluster.nodes]
-        return shown[0] if all(rows == shown[0] for rows in shown) else None
+    def _fetch_rows_if_equal(self) -> dict[str, State] | None:
+        rows_by_node = [self._fetch_rows(name) for name in self._cluster.nodes]
+        return rows_by_node[0] if all(rows == rows_by_node[0] for rows in rows_by_node) else None
 
-    def _rows(self, name: str) -> dict[str, State]:
-        """Every job that a node shows to linearizable reads."""
+    def _fetch_rows(self, name: str) -> dict[str, State]:
+        """Return every job that a node serves to linearizable reads."""
         rows: dict[str, State] = {}
         after: str | None = None
         with self._cluster.nodes[name].client() as client:
@@ -194,43 +201,50 @@ class FaultRun:
 def random_kinds(
     rng: random.Random, seconds: float, choices: Sequence[str]
 ) -> Iterator[tuple[str, ...]]:
-    """Kinds of faults until the time is over."""
+    """Yield random combinations of fault kinds until `seconds` have passed."""
     end_s = time.monotonic() + seconds
     while time.monotonic() < end_s:
-        together = tuple(rng.sample(choices, 2 if rng.random() < _TOGETHER else 1))
+        together = tuple(rng.sample(choices, 2 if rng.random() < _COMBINED_SHARE else 1))
         alone = [kind for kind in together if kind in ALONE]
         yield tuple(alone[:1]) or together
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """0 when every promise was kept, else 1."""
+    """Run the fault test. Return 0 if no guarantee was violated, otherwise 1."""
     parser = argparse.ArgumentParser(prog="scripts/faults", description="breaks real nodes")
-    parser.add_argument("--minutes", type=float, default=30.0, metavar="M", help="how long (30)")
-    parser.add_argument("--nodes", type=int, choices=(3, 5), default=3, help="how many (3)")
+    parser.add_argument("--minutes", type=float, default=30.0, metavar="M", help="duration (30)")
+    parser.add_argument("--nodes", type=int, choices=(3, 5), default=3, help="node count (3)")
     parser.add_argument("--seed", type=int, default=None, metavar="S", help="order of the faults")
-    given = parser.parse_args(arguments)
-    seed = int.from_bytes(os.urandom(4)) if given.seed is None else given.seed
+    options = parser.parse_args(arguments)
+    seed = int.from_bytes(os.urandom(4)) if options.seed is None else options.seed
     clocks, disk = shutil.which("gcc") is not None, os.geteuid() == 0
     kinds = [*KINDS, *(CLOCK_KINDS if clocks else ()), *(DISK_KINDS if disk else ())]
-    folder = Path(tempfile.mkdtemp(prefix="heroctl-faults-"))
-    again = f"scripts/faults --minutes {given.minutes:g} --nodes {given.nodes} --seed {seed}"
-    print(f"{again}; the nodes are in {folder}", flush=True)
+    directory = Path(tempfile.mkdtemp(prefix="heroctl-faults-"))
+    command = f"scripts/faults --minutes {options.minutes:g} --nodes {options.nodes} --seed {seed}"
+    print(f"{command}; the nodes are in {directory}", flush=True)
     if not clocks:
         print("gcc is missing: no clock jumps", flush=True)
     if not disk:
         print("not root: no full disk", flush=True)
     with FaultyCluster(
-        folder, size=given.nodes, election_timeout_ms=1000, clocks=clocks, small_disk=disk, tls=True
+        directory,
+        size=options.nodes,
+        election_timeout_ms=1000,
+        clocks=clocks,
+        small_disk=disk,
+        tls=True,
     ) as cluster:
-        run = FaultRun(cluster, seed=seed, say=lambda line: print(line, flush=True))
-        report = run.run(random_kinds(random.Random(seed), given.minutes * 60, kinds))
+        run = FaultRun(cluster, seed=seed, log=lambda line: print(line, flush=True))
+        report = run.run(random_kinds(random.Random(seed), options.minutes * 60, kinds))
     print("\n".join(report.lines()), flush=True)
     if report.violations:
-        (folder / "history.txt").write_text(run.history.unexplained())
-        words = f"the same faults again: {again}\nnodes, their logs, history.txt: {folder}"
-        print(words, file=sys.stderr)
+        (directory / "history.txt").write_text(run.history.unexplained())
+        description = (
+            f"to repeat the faults: {command}\nnodes, their logs, history.txt: {directory}"
+        )
+        print(description, file=sys.stderr)
         return 1
-    shutil.rmtree(folder)
+    shutil.rmtree(directory)
     return 0
 
 

@@ -1,8 +1,7 @@
-"""Real nodes to which everything happens that happens to machines.
+"""A cluster of real node processes that supports fault injection.
 
-Nodes are processes; the network between them is tests/harness/link_proxy.py unless told otherwise.
-Clocks that jump need gcc, a disk that fills needs root; the rest needs neither. What goes wrong is
-for tests/harness/fault_kinds.py.
+By default, the nodes are connected through tests/harness/link_proxy.py. Clock jumps need gcc, and a
+full disk needs root. The faults are defined in tests/harness/fault_kinds.py.
 """
 
 from __future__ import annotations
@@ -23,14 +22,17 @@ from .skewed_clock import SkewedClocks
 from .small_disk import SmallDisk
 
 _DISK_MB: Final = 256
-_FULL_S: Final = 30.0
-_LEVEL_S: Final = 30.0
+_FILL_TIMEOUT_S: Final = 30.0
+_CATCH_UP_TIMEOUT_S: Final = 30.0
 _BULK: Final = {"v": 0, "pad": "x" * 150_000}
 
 
 class Network(Protocol):
-    """What lies between the nodes. `addresses` says where each node is dialed, `breaks` whether
-    connections can be broken."""
+    """The network between the nodes.
+
+    `addresses` holds the address at which each node is dialed. `can_reset` says whether connections
+    can be reset.
+    """
 
     addresses: dict[str, str]
     breaks: bool
@@ -47,7 +49,7 @@ class FaultyCluster(ForkedCluster):
 
     def __init__(
         self,
-        folder: Path,
+        directory: Path,
         *,
         size: int,
         election_timeout_ms: int,
@@ -56,17 +58,19 @@ class FaultyCluster(ForkedCluster):
         tls: bool = False,
         network: Callable[[Mapping[str, str], Pids], Network] = LinkProxy,
     ) -> None:
-        """With `small_disk` the first node has a disk that can be filled."""
+        """Create the cluster. With `small_disk`, the first node gets a disk that can be filled."""
         self._make_network = network
         self._paused: dict[str, list[tuple[float, float]]] = {}
         if tls:
-            _certify(folder / "tls", [f"node-{number}" for number in range(1, size + 1)])
+            _issue_certificates(
+                directory / "tls", [f"node-{number}" for number in range(1, size + 1)]
+            )
         super().__init__(
-            folder,
+            directory,
             size=size,
             name="faults",
             election_timeout_ms=election_timeout_ms,
-            map_peer_addresses=self._through_network,
+            map_peer_addresses=self._route_through_network,
             tls=tls,
         )
         self.clocks = SkewedClocks(self.directory / "clocks", list(self.nodes)) if clocks else None
@@ -78,23 +82,23 @@ class FaultyCluster(ForkedCluster):
         if self.disk is not None:
             self.disk.mount()
 
-    def _through_network(self, raft: Mapping[str, str]) -> Mapping[str, str]:
-        self.network = self._make_network(raft, self._pids)
+    def _route_through_network(self, raft: Mapping[str, str]) -> Mapping[str, str]:
+        self.network = self._make_network(raft, self._get_names_by_pid)
         return self.network.addresses
 
-    def _pids(self) -> dict[int, str]:
+    def _get_names_by_pid(self) -> dict[int, str]:
         running = [n for n in self.nodes.values() if n.process is not None]
         return {n.process.pid: n.name for n in running if n.process is not None}
 
     def pause(self, name: str) -> None:
-        """SIGSTOP: it stands still, and does not know it."""
+        """Pause a node with SIGSTOP."""
         node = self.nodes[name]
         if node.process is not None and node.is_running:
             self._paused.setdefault(name, []).append((time.monotonic(), float("inf")))
             node.process.send_signal(signal.SIGSTOP)
 
     def resume(self, name: str) -> None:
-        """SIGCONT, when it was paused."""
+        """Resume a node with SIGCONT if it is paused."""
         node, pauses = self.nodes[name], self._paused.get(name, [])
         if pauses and pauses[-1][1] == float("inf"):
             pauses[-1] = (pauses[-1][0], time.monotonic())
@@ -102,13 +106,13 @@ class FaultyCluster(ForkedCluster):
                 node.process.send_signal(signal.SIGCONT)
 
     def stood_still_s(self, name: str, began_s: float, ended_s: float) -> float:
-        """How many of the seconds between two moments the node was paused."""
+        """Return how many seconds between `began_s` and `ended_s` the node was paused."""
         spans = list(self._paused.get(name, ()))
         return sum(max(0.0, min(ended_s, e) - max(began_s, b)) for b, e in spans)
 
     def leader(self) -> str | None:
-        """Who says that it leads, in the highest term; None when nobody answers so."""
-        found: list[tuple[int, str]] = []
+        """Return the node that claims leadership in the highest term, or None."""
+        leaders: list[tuple[int, str]] = []
         for name, node in self.nodes.items():
             try:
                 with node.client(timeout_s=0.5) as client:
@@ -116,16 +120,16 @@ class FaultyCluster(ForkedCluster):
             except HeroctlError:
                 continue
             if status["role"] == "leader":
-                found.append((status["term"], name))
-        return max(found)[1] if found else None
+                leaders.append((status["term"], name))
+        return max(leaders)[1] if leaders else None
 
     def ended(self) -> list[str]:
-        """The nodes that ended although nobody stopped them."""
+        """Return the nodes that exited without being stopped."""
         nodes = self.nodes.values()
         return [n.name for n in nodes if n.process is not None and n.process.poll() is not None]
 
     def close(self) -> None:
-        """Stops whatever still runs, and the network."""
+        """Stop all remaining nodes and the network."""
         for name in self.nodes:
             self.resume(name)
         try:
@@ -136,29 +140,36 @@ class FaultyCluster(ForkedCluster):
                 self.disk.unmount()
 
     def write_until_full(self) -> None:
-        """Fills the small disk, and writes until its node says that it has no room."""
+        """Fill the small disk and write until its node reports that it has no space."""
         assert self.disk is not None
         self.disk.fill()
-        number, end_s = 0, time.monotonic() + _FULL_S
-        while not self._lacks_room():
+        number, end_s = 0, time.monotonic() + _FILL_TIMEOUT_S
+        while not self._reports_full_disk():
             name = list(self.nodes)[number % len(self.nodes)]
             number += 1
             try:
                 with self.nodes[name].client(timeout_s=2.0) as client:
                     client.write("PUT", f"/v1/jobs/bulk-{number % 8}", {"spec": _BULK})
             except HeroctlError:
-                pass  # the full node, or one that hears nothing of the others yet
+                pass  # The node with the full disk, or one that has not reconnected yet.
             if time.monotonic() > end_s:
-                raise NodeFault(f"{self.small.name} goes on although its disk is full")
+                raise NodeFault(f"{self.small.name} keeps writing although its disk is full")
 
     def lose_disk(self, name: str) -> None:
-        """SIGKILL, and the data folder is gone. First all nodes must be level: a second copy that
-        is lost before the first one is made again may be the last."""
-        self.wait(self._is_level, "all nodes are voters and level", timeout_s=_LEVEL_S)
+        """Kill a node and delete its data directory.
+
+        Wait for all nodes to catch up first: if a second replica is lost before the first is
+        rebuilt, it may have been the last one.
+        """
+        self.wait(
+            self._are_all_caught_up,
+            "all nodes are voters and up to date",
+            timeout_s=_CATCH_UP_TIMEOUT_S,
+        )
         self.kill(name)
         self.destroy(name)
 
-    def _is_level(self) -> bool:
+    def _are_all_caught_up(self) -> bool:
         leader = self.leader()
         if leader is None:
             return False
@@ -168,14 +179,14 @@ class FaultyCluster(ForkedCluster):
         others = [m for m in behind if m["name"] != leader]
         return len(members) == len(status["members"]) == len(self.nodes) and not others
 
-    def _lacks_room(self) -> bool:
+    def _reports_full_disk(self) -> bool:
         with self.small.client(timeout_s=2.0) as client:
             return "no space" in str(client.get("/v1/status").body["warnings"])
 
 
-def _certify(folder: Path, names: Sequence[str]) -> None:
-    """Certificates of two days ago: a node whose clock was set back by one may start again."""
-    made = datetime.now(UTC) - timedelta(days=2)
-    create_ca(folder, "faults", now=made)
+def _issue_certificates(directory: Path, names: Sequence[str]) -> None:
+    """Issue certificates dated two days ago, so that nodes can start a day in the past."""
+    issued_at = datetime.now(UTC) - timedelta(days=2)
+    create_ca(directory, "faults", now=issued_at)
     for name in names:
-        issue_certificate(folder, name, addresses=["127.0.0.1", "localhost"], now=made)
+        issue_certificate(directory, name, addresses=["127.0.0.1", "localhost"], now=issued_at)

@@ -1,6 +1,6 @@
-"""Command lines and nodes in processes of their own, which have loaded HeroCtl when they begin.
+"""Run CLI commands and nodes in processes that have already imported HeroCtl.
 
-They are forked from a process that did so once; loading it takes longer than most commands.
+The processes come from a fork server, because importing HeroCtl takes longer than most commands.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode
 from heroctl_cli.main import COMMANDS, main
 from heroctl_cli.terminal.launch import PR_SET_PDEATHSIG
 
-_FORKED: Final = multiprocessing.get_context("forkserver")
-_FORKED.set_forkserver_preload(
+_FORK_SERVER: Final = multiprocessing.get_context("forkserver")
+_FORK_SERVER.set_forkserver_preload(
     [
         __name__,
         *(f"heroctl_cli.commands.{module}" for module, _ in COMMANDS.values()),
-        # What a node loads when it starts.
+        # The modules that a node imports when it starts.
         *("heroctl_core.alerts.alerts", "heroctl_core.node.hooks", "heroctl_core.node.opening"),
         "heroctl_core.server.http.api_server",
     ]
@@ -34,22 +34,25 @@ _FORKED.set_forkserver_preload(
 
 
 class ForkedCluster(LocalCluster):
-    """Nodes that start with a tenth of the work; one with an environment of its own is begun as
-    usual, since that may be for its interpreter."""
+    """A cluster whose nodes are forked, which takes a tenth of the work of a normal start.
+
+    A node with its own environment is started normally, because the variables may be meant for its
+    interpreter.
+    """
 
     def _spawn_process(self, node: LocalNode, arguments: list[str]) -> subprocess.Popen[bytes]:
         if node.env or node.command_prefix:
             return super()._spawn_process(node, arguments)
         here = (dict(os.environ), node.directory, node.log_file, node.log_file)
-        process = _FORKED.Process(target=_command, args=(arguments, *here))
+        process = _FORK_SERVER.Process(target=_run_cli_in_child, args=(arguments, *here))
         process.start()
         return _ForkedNode(process)
 
 
 class _ForkedNode(subprocess.Popen[bytes]):
-    """The process of a node, whose parent is not this process."""
+    """A handle for a node process that is a child of the fork server."""
 
-    _child_created = False  # so that nobody waits for it as for a child
+    _child_created = False  # Keeps Popen from waiting for it as a child process.
 
     def __init__(self, process: ForkServerProcess) -> None:
         assert process.pid is not None
@@ -68,17 +71,17 @@ class _ForkedNode(subprocess.Popen[bytes]):
 
 
 def run_command(
-    *words: object,
+    *argv: object,
     env: Mapping[str, str] = os.environ,
     cwd: Path | None = None,
-    timeout_s: float = 120.0,  # a busy machine may take as long
+    timeout_s: float = 120.0,  # A heavily loaded machine may need this long.
 ) -> subprocess.CompletedProcess[str]:
-    """What `heroctl` does with these words, run to its end."""
-    arguments = [str(word) for word in words]
-    with tempfile.TemporaryDirectory() as folder:
-        told = [Path(folder, name) for name in ("stdout", "stderr")]
-        process = _FORKED.Process(
-            target=_command, args=(arguments, dict(env), cwd or Path.cwd(), *told)
+    """Run `heroctl` with the given arguments and wait for it to exit."""
+    arguments = [str(word) for word in argv]
+    with tempfile.TemporaryDirectory() as directory:
+        output_files = [Path(directory, name) for name in ("stdout", "stderr")]
+        process = _FORK_SERVER.Process(
+            target=_run_cli_in_child, args=(arguments, dict(env), cwd or Path.cwd(), *output_files)
         )
         process.start()
         process.join(timeout_s)
@@ -86,21 +89,23 @@ def run_command(
             process.kill()
             process.join()
             raise subprocess.TimeoutExpired(arguments, timeout_s)
-        texts = [path.read_text(encoding="utf-8") for path in told]
+        texts = [path.read_text(encoding="utf-8") for path in output_files]
     return subprocess.CompletedProcess(arguments, process.exitcode, *texts)
 
 
-def _command(
+def _run_cli_in_child(
     arguments: list[str], env: dict[str, str], cwd: Path, stdout: Path, stderr: Path
 ) -> None:
-    """Takes the place of a new interpreter: its environment, folder and standard streams."""
+    """Set up the environment, directory and standard streams, then run the CLI."""
     os.setsid()
     ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGTERM)
     os.chdir(cwd)
     os.environ.clear()
     os.environ.update(env)
-    new = os.O_CREAT | os.O_WRONLY | os.O_APPEND
-    for number, (path, flags) in enumerate(((Path(os.devnull), 0), (stdout, new), (stderr, new))):
+    append_flags = os.O_CREAT | os.O_WRONLY | os.O_APPEND
+    for number, (path, flags) in enumerate(
+        ((Path(os.devnull), 0), (stdout, append_flags), (stderr, append_flags))
+    ):
         os.dup2(os.open(path, flags, 0o644), number)
     sys.stdin = os.fdopen(0, closefd=False)
     sys.stdout, sys.stderr = (os.fdopen(number, "w", closefd=False) for number in (1, 2))

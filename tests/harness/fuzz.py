@@ -1,8 +1,9 @@
-"""Hostile peers, the long form: python -m tests.harness.fuzz --connections 20000
+"""Fuzz the Raft port at length: python -m tests.harness.fuzz --connections 20000
 
-First connections with rubbish in the place of a TLS handshake to one of three real nodes, which
-serve meanwhile; then spoiled greetings, hellos and frames in this process. Ends with 1, and says
-why, when a node crashed, forgot something, changed its state, or kept memory or descriptors.
+The first phase sends garbage instead of a TLS handshake to one of three real nodes while they serve
+writes. The second phase feeds corrupted handshakes and frames to the code in this process. The exit
+code is 1, with the reason, if a node crashed, lost data, changed its state, or leaked memory or
+file descriptors.
 """
 
 from __future__ import annotations
@@ -26,13 +27,13 @@ from . import fuzz_parsers
 from .hostile_connections import Strangers, descriptors, resident_bytes
 from .hostile_inputs import Attack
 
-_MEMORY_BYTES: Final = 16 << 20  # what may be gained by a run, whatever its length
-_DESCRIPTORS: Final = 8
-_STATE: Final = ("cluster_id", "generation", "restore_id", "fencing")
+_MEMORY_BYTES: Final = 16 << 20  # The allowed memory growth, regardless of the length of a run.
+_EXTRA_DESCRIPTORS_MAX: Final = 8
+_PROTECTED_KEYS: Final = ("cluster_id", "generation", "restore_id", "fencing")
 
 
 class Writes:
-    """Writes through a cluster without a pause, until it is closed."""
+    """A background thread that writes to a cluster continuously until it is closed."""
 
     def __init__(self, cluster: LocalCluster) -> None:
         self._cluster = cluster
@@ -44,7 +45,7 @@ class Writes:
         self._thread.start()
 
     def close(self) -> None:
-        """Waits for the last write."""
+        """Stop writing and wait for the last write."""
         self._stopped.set()
         self._thread.join()
 
@@ -62,34 +63,39 @@ class Writes:
 
 
 def attack_port(cluster: LocalCluster, name: str, count: int, seed: int) -> dict[str, Any]:
-    """What `count` hostile connections did to a node; AssertionError when they did harm."""
+    """Make `count` malformed connections to a node and return statistics.
+
+    Raise AssertionError if they harmed the node.
+    """
     node = cluster.nodes[name]
     assert node.process is not None
     pid = node.process.pid
-    strangers = Strangers(node.raft, random.Random(seed))
-    before = _state(cluster, name)
+    fuzzer = Strangers(node.raft, random.Random(seed))
+    before = _fetch_protected_state(cluster, name)
     files = descriptors(pid)
     writes = Writes(cluster)
     began_s = time.monotonic()
     try:
-        while strangers.count < count // 2:
-            strangers.knock()
+        while fuzzer.count < count // 2:
+            fuzzer.knock()
     finally:
         writes.close()
-    memory = resident_bytes(pid)  # from here on nothing but strangers could take more
-    while strangers.count < count:
-        strangers.knock()
-    strangers.hang_up()
+    memory = resident_bytes(pid)  # From here on, only the fuzzed connections can use more memory.
+    while fuzzer.count < count:
+        fuzzer.knock()
+    fuzzer.hang_up()
     took_s = time.monotonic() - began_s
-    cluster.wait(lambda: descriptors(pid) <= files + _DESCRIPTORS, "descriptors are given back")
+    cluster.wait(
+        lambda: descriptors(pid) <= files + _EXTRA_DESCRIPTORS_MAX, "descriptors are released"
+    )
     gained = resident_bytes(pid) - memory
-    after = _state(cluster, name)
+    after = _fetch_protected_state(cluster, name)
     assert before == after, f"the state changed: {before} became {after}"
     assert writes.written > 0, "the cluster did not serve"
     assert gained < _MEMORY_BYTES, f"the node kept {gained} bytes"
     return {
-        "connections": strangers.count,
-        "per_s": round(strangers.count / took_s),
+        "connections": fuzzer.count,
+        "per_s": round(fuzzer.count / took_s),
         "cut_off": cluster.status(name)["peers_cut_off"],
         "memory_gained_bytes": gained,
         "writes_meanwhile": writes.written,
@@ -99,14 +105,17 @@ def attack_port(cluster: LocalCluster, name: str, count: int, seed: int) -> dict
 
 
 def attack_code(count: int, seed: int) -> dict[str, Any]:
-    """What `count` spoiled inputs did in this process; whatever they break is raised."""
-    attack = Attack(random.Random(seed))
+    """Feed `count` corrupted inputs to in-process code and return statistics.
+
+    Any unexpected exception propagates.
+    """
+    fuzzer = Attack(random.Random(seed))
     for _ in range(count // 10):
-        attack.strike()
+        fuzzer.strike()
     gc.collect()
     memory, began_s = resident_bytes(os.getpid()), time.monotonic()
     for _ in range(count - count // 10):
-        attack.strike()
+        fuzzer.strike()
     took_s = time.monotonic() - began_s
     gc.collect()
     gained = resident_bytes(os.getpid()) - memory
@@ -115,12 +124,12 @@ def attack_code(count: int, seed: int) -> dict[str, Any]:
         "inputs": count,
         "per_s": round(count * 0.9 / took_s),
         "memory_gained_bytes": gained,
-        "outcomes": dict(sorted(attack.outcomes.items())),
+        "outcomes": dict(sorted(fuzzer.outcomes.items())),
     }
 
 
 def main() -> int:
-    """Runs both and prints what they gave."""
+    """Run the selected fuzzers and print their statistics."""
     parser = argparse.ArgumentParser(
         prog="scripts/fuzz", description="Fuzz the Raft port, or the request parsers."
     )
@@ -129,33 +138,36 @@ def main() -> int:
     parser.add_argument("--connections", type=int, default=20_000)
     parser.add_argument("--inputs", type=int, default=1_000_000)
     parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(2**32))
-    chosen = parser.parse_args()
-    print(f"seed {chosen.seed}", file=sys.stderr)
-    if chosen.parsers:
-        print(json.dumps(fuzz_parsers.run_for(chosen.seconds, chosen.seed)))
+    options = parser.parse_args()
+    print(f"seed {options.seed}", file=sys.stderr)
+    if options.parsers:
+        print(json.dumps(fuzz_parsers.run_for(options.seconds, options.seed)))
         return 0
     try:
         with (
-            tempfile.TemporaryDirectory(prefix="heroctl-fuzz-") as folder,
-            LocalCluster(Path(folder) / "cluster", name="fuzz", tls=True) as cluster,
+            tempfile.TemporaryDirectory(prefix="heroctl-fuzz-") as directory,
+            LocalCluster(Path(directory) / "cluster", name="fuzz", tls=True) as cluster,
         ):
             cluster.start()
             cluster.wait_ready()
-            port = attack_port(cluster, "node-1", chosen.connections, chosen.seed)
+            port = attack_port(cluster, "node-1", options.connections, options.seed)
             print(json.dumps(port), flush=True)
             assert not port["writes_failed"], "writes failed"
-        print(json.dumps(attack_code(chosen.inputs, chosen.seed)))
+        print(json.dumps(attack_code(options.inputs, options.seed)))
     except AssertionError as error:
         print(f"error: {error}", file=sys.stderr)
         return 1
     return 0
 
 
-def _state(cluster: LocalCluster, name: str) -> dict[str, Any]:
-    """What strangers must not change. The revision is the writers' business."""
+def _fetch_protected_state(cluster: LocalCluster, name: str) -> dict[str, Any]:
+    """Return the status fields that unauthenticated clients must not be able to change.
+
+    The revision is excluded because the background writes change it.
+    """
     status = cluster.status(name)
     members = [(m["name"], m["member_id"], m["address"], m["role"]) for m in status["members"]]
-    return {**{key: status[key] for key in _STATE}, "members": members}
+    return {**{key: status[key] for key in _PROTECTED_KEYS}, "members": members}
 
 
 if __name__ == "__main__":

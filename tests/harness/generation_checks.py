@@ -1,11 +1,11 @@
-"""What must hold while generations come and go.
+"""The invariants that must hold while restores create and replace generations.
 
-- In one generation: what holds in any Raft cluster (tests/harness/invariants.py).
-- Once a generation is confirmed by counting, no generation before it acknowledges or commits
-  anything any more.
-- Of two forks at most one is confirmed by counting.
-- What was acknowledged in the generation that survives is there; what was acknowledged in another
-  one is on some disk.
+- Within one generation, the usual Raft invariants hold (tests/harness/invariants.py).
+- Once a generation is confirmed by counting members, no earlier generation acknowledges or commits
+  anything.
+- At most one of two forks is confirmed by counting members.
+- Every write acknowledged in the surviving generation is present. Every write acknowledged in
+  another generation is on some disk.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ from .invariants import Invariants, Violation
 if TYPE_CHECKING:
     from .simulated_member import Disk, Member
 
-Lineage = tuple[str, ...]  # restore ids
+Lineage = tuple[str, ...]  # Restore ids.
 
 
 class Acknowledged(NamedTuple):
-    """A client was told that its write is durable."""
+    """A write that was acknowledged to a client as durable."""
 
     job: str
     request_id: bytes
@@ -35,49 +35,57 @@ class Acknowledged(NamedTuple):
 
 @dataclass(slots=True)
 class GenerationChecks:
-    """Everything that was seen in one run."""
+    """The observations of one run and the checks on them."""
 
     writes: list[Acknowledged] = field(default_factory=list)
-    confirmed: dict[Lineage, int] = field(default_factory=dict)  # what its parents had committed
-    decided: bool = False  # an operator gave generations up: their nodes count for others too
-    _raft: dict[str, Invariants] = field(default_factory=dict)  # by restore id
+    # The parent's commit index at the time of confirmation, by lineage.
+    confirmed: dict[Lineage, int] = field(default_factory=dict)
+    # Set once an operator abandons a generation, whose nodes then count for others too.
+    decided: bool = False
+    _raft: dict[str, Invariants] = field(default_factory=dict)  # By restore id.
     _committed: dict[Lineage, int] = field(default_factory=dict)
-    _of: dict[int, str] = field(default_factory=dict)  # id(node): restore id
-    _fault: str | None = None
+    _restore_id_by_node: dict[int, str] = field(default_factory=dict)  # By id(node).
+    _violation: str | None = None
 
     def acknowledged(self, job: str, request_id: bytes, lineage: Lineage) -> None:
-        """A client was told so, just now."""
+        """Record that a write was just acknowledged to a client."""
         self.writes.append(Acknowledged(job, request_id, lineage))
-        if child := self._confirmed_child(lineage):
-            self._fault = f"{_short(lineage)} acknowledged after {_short(child)} was confirmed"
+        if child := self._find_confirmed_descendant(lineage):
+            self._violation = (
+                f"{_format_lineage(lineage)} acknowledged after "
+                f"{_format_lineage(child)} was confirmed"
+            )
 
     def forget(self, node: RaftNode) -> None:
-        """The node is gone; another object may get its id()."""
-        if restore_id := self._of.pop(id(node), None):
+        """Forget a stopped node, because another object may reuse its id()."""
+        if restore_id := self._restore_id_by_node.pop(id(node), None):
             self._raft[restore_id].forget(node)
 
     def look(self, members: Iterable[Member]) -> None:
-        """After every step of the world."""
+        """Check the invariants. Call this after every simulation step."""
         by_id: dict[str, list[RaftNode]] = {}
         for member in members:
             if member.node is not None and member.lineage:
                 by_id.setdefault(member.lineage[-1], []).append(member.node)
-                self._of[id(member.node)] = member.lineage[-1]
-                self._note_commit(member.lineage, member.node.core.commit_index)
-                self._note_confirmed(member)
+                self._restore_id_by_node[id(member.node)] = member.lineage[-1]
+                self._record_commit(member.lineage, member.node.core.commit_index)
+                self._record_confirmation(member)
         for restore_id, nodes in by_id.items():
             self._raft.setdefault(restore_id, Invariants()).check(nodes)
-        if self._fault is not None:
-            raise Violation(self._fault)
+        if self._violation is not None:
+            raise Violation(self._violation)
 
-    def _note_commit(self, lineage: Lineage, index: int) -> None:
+    def _record_commit(self, lineage: Lineage, index: int) -> None:
         before = self._committed.get(lineage, 0)
         if index > before:
             self._committed[lineage] = index
-            if child := self._confirmed_child(lineage):
-                self._fault = f"{_short(lineage)} committed after {_short(child)} was confirmed"
+            if child := self._find_confirmed_descendant(lineage):
+                self._violation = (
+                    f"{_format_lineage(lineage)} committed after "
+                    f"{_format_lineage(child)} was confirmed"
+                )
 
-    def _note_confirmed(self, member: Member) -> None:
+    def _record_confirmation(self, member: Member) -> None:
         lineage, folder = member.lineage, member.folder
         assert folder is not None
         if (
@@ -91,15 +99,18 @@ class GenerationChecks:
         for other in self.confirmed:
             forks = other[: len(lineage)] != lineage and lineage[: len(other)] != other
             if forks and not self.decided:
-                self._fault = f"both {_short(lineage)} and its fork {_short(other)} are confirmed"
+                self._violation = (
+                    f"both {_format_lineage(lineage)} and its fork "
+                    f"{_format_lineage(other)} are confirmed"
+                )
         self.confirmed[lineage] = self._committed.get(lineage[:-1], 0)
 
-    def _confirmed_child(self, lineage: Lineage) -> Lineage | None:
+    def _find_confirmed_descendant(self, lineage: Lineage) -> Lineage | None:
         longer = (c for c in self.confirmed if len(c) > len(lineage))
         return next((c for c in longer if c[: len(lineage)] == lineage), None)
 
     def converged(self, members: Iterable[Member]) -> bool:
-        """Whether all members serve one generation, and have all that it has."""
+        """Check whether all members serve the same generation and have its whole log."""
         members = list(members)
         nodes = [m.node for m in members if m.node is not None]
         leaders = [node for node in nodes if node.leading and node.has_quorum()]
@@ -113,34 +124,36 @@ class GenerationChecks:
         )
 
     def end(self, members: Iterable[Member]) -> None:
-        """After the end: what clients were told is true, or on some disk."""
+        """Check that every acknowledged write is in the final state or on some disk."""
         members = list(members)
         node, survivor = members[0].node, members[0].lineage
         assert node is not None
         for write in self.writes:
             if write.lineage == survivor and node.machine.get("jobs", write.job) is None:
                 raise Violation(f"{write.job}, acknowledged by the survivor, is gone")
-        if missing := self._on_no_disk(members):
+        if missing := self._find_writes_on_no_disk(members):
             job, _, lineage = missing[0]
-            raise Violation(f"{job} of {_short(lineage)} is on no disk")
+            raise Violation(f"{job} of {_format_lineage(lineage)} is on no disk")
 
     def disk_lost(self, left: Iterable[Member]) -> None:
-        """What was only on a disk that is gone now cannot be asked for any more."""
-        gone = set(self._on_no_disk(left))
+        """Stop expecting the writes that existed only on a disk that was lost."""
+        gone = set(self._find_writes_on_no_disk(left))
         self.writes = [write for write in self.writes if write not in gone]
 
-    def _on_no_disk(self, members: Iterable[Member]) -> list[Acknowledged]:
+    def _find_writes_on_no_disk(self, members: Iterable[Member]) -> list[Acknowledged]:
         disks = [disk for member in members for disk in member.disks.values()]
         everywhere = b"".join(data for disk in disks for data, *_ in disk.log.entries)
         return [
-            w for w in self.writes if w.request_id not in everywhere and not _in_dumps(disks, w.job)
+            w
+            for w in self.writes
+            if w.request_id not in everywhere and not _is_job_in_dumps(disks, w.job)
         ]
 
 
-def _in_dumps(disks: Iterable[Disk], job: str) -> bool:
+def _is_job_in_dumps(disks: Iterable[Disk], job: str) -> bool:
     stored = (s for disk in disks for s in disk.dumps.stored.values())
     return any(s.state.view.get("jobs", job) is not None for s in stored)
 
 
-def _short(lineage: Lineage) -> str:
+def _format_lineage(lineage: Lineage) -> str:
     return "/".join(restore_id[:4] for restore_id in lineage)

@@ -1,7 +1,8 @@
-"""The operator in the simulation of generations: saves, restores, and ends what nodes cannot end.
+"""The simulated operator, who saves and restores snapshots and resolves conflicts.
 
-A restore is planned by the real plan, which refuses while a peer that is reached serves; and
-afterwards the operator follows what the status says: `resume`, or `yield` where a rival answers.
+Restores use the real restore plan, which refuses while a reachable peer is serving. Afterwards the
+operator follows the advice in the status: `resume`, or `yield` if a conflicting generation
+responds.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
     from .simulated_generations import Generations
 
 _ROUNDS = 8
-_PATIENCE_S = 10.0  # nobody has to decide what ends by itself
+_SELF_RECOVERY_S = 10.0  # The operator gives the cluster this long to converge by itself.
 
 
 class _Archive(NamedTuple):
@@ -38,19 +39,19 @@ class _Archive(NamedTuple):
 
 
 class Operator:
-    """What a person does on the machines of one world."""
+    """The manual actions that an operator takes in one simulation."""
 
     def __init__(self, world: Generations) -> None:
         self._world = world
         self._archives: list[_Archive] = []
 
     def save(self) -> None:
-        """A snapshot through a node that serves."""
+        """Save a snapshot through each leader that has a quorum."""
         for member in self._world.up:
-            node, folder = member.node, member.folder
-            if node is None or not node.leading or not node.has_quorum() or folder is None:
+            node, directory = member.node, member.folder
+            if node is None or not node.leading or not node.has_quorum() or directory is None:
                 continue
-            header = folder.header
+            header = directory.header
             assert header is not None
             lineage = tuple((g.number, g.restore_id) for g in header.lineage)
             index = node.core.applied_index
@@ -58,27 +59,29 @@ class Operator:
             self._world.stats["snapshots"] += 1
 
     def restore(self, member: Member) -> None:
-        """A forced restore on one machine: stopped, sometimes after its disk was lost, restored,
-        started again. Refused while a peer that is reached serves."""
+        """Stop a machine, force a restore on it, and start it again.
+
+        Sometimes its disk is lost first. The restore is refused while a reachable peer is serving.
+        """
         world = self._world
         if not self._archives:
             return
         archive = world.rng.choice(self._archives[-3:])
         empty = world.rng.random() < 0.15 and not world.stats["disks lost"]
         member.stop()
-        if self._plan(member, archive).refusals:
+        if self._plan_restore(member, archive).refusals:
             world.stats["restores refused"] += 1
         else:
             if empty:
                 world.stats["disks lost"] += 1
                 member.wipe()
                 world.checks.disk_lost(world.members.values())
-            plan = self._plan(member, archive)
-            member.put_generation(_header(member, plan), archive.state)
+            plan = self._plan_restore(member, archive)
+            member.put_generation(_build_header(member, plan), archive.state)
             world.stats["restores"] += 1
         world.boot(member)
 
-    def _plan(self, member: Member, archive: _Archive) -> RestorePlan:
+    def _plan_restore(self, member: Member, archive: _Archive) -> RestorePlan:
         world = self._world
         head = ManifestHeader(
             CLUSTER, archive.cluster_id, archive.lineage, 1, 1, archive.raft_index, 1,
@@ -86,55 +89,61 @@ class Operator:
         )  # fmt: skip
         return make_plan(
             ArchiveFacts("archive", "0" * 64, 1, head, encrypted=True, counts={}),
-            _present(member),
-            self._peers(member),
+            _read_target_facts(member),
+            self._probe_peers(member),
             RestoreOptions(force_bootstrap=True),
             restore_id=world.new_id()[:16],
             now_ms=world.time_ms(),
         )
 
-    def _peers(self, member: Member) -> list[ProbedPeer]:
-        """Who answers a probe."""
-        world, found = self._world, []
+    def _probe_peers(self, member: Member) -> list[ProbedPeer]:
+        """Return the peers that respond to a probe from `member`."""
+        world, peers = self._world, []
         for other in world.up:
-            ways = {(member.name, other.name), (other.name, member.name)}
-            if other is not member and not ways & world.links.cut and other.generations is not None:
-                said = other.generations.build_hello()
-                if said.cluster_id:
-                    found.append(
-                        ProbedPeer(other.address, other.name, said.cluster_id, said.has_quorum,
-                             said.lineage)
+            directions = {(member.name, other.name), (other.name, member.name)}
+            if (
+                other is not member
+                and not directions & world.links.cut
+                and other.generations is not None
+            ):
+                hello = other.generations.build_hello()
+                if hello.cluster_id:
+                    peers.append(
+                        ProbedPeer(other.address, other.name, hello.cluster_id, hello.has_quorum,
+                             hello.lineage)
                     )  # fmt: skip
-        return found
+        return peers
 
-    # -- the end of a run
+    # -- The end of a run
 
     def bring_together(self, seconds: float) -> None:
-        """Waits until all members serve one generation; what only an operator can end, is ended.
-        Violation when a cluster does not come together although nobody has to decide anything."""
+        """Wait until all members serve one generation, resolving conflicts where necessary.
+
+        Raise Violation if the cluster does not converge although nothing is left to decide.
+        """
         world = self._world
         for _ in range(_ROUNDS):
-            if world.until(lambda: world.checks.converged(world.up), _PATIENCE_S):
+            if world.until(lambda: world.checks.converged(world.up), _SELF_RECOVERY_S):
                 return
-            if not self._contested() and world.until(
+            if not self._list_conflicted() and world.until(
                 lambda: world.checks.converged(world.up), seconds
             ):
                 return
             world.checks.decided = True
-            if not self._decide():
+            if not self._resolve_one_conflict():
                 break
             world.stats["decisions of an operator"] += 1
-        shown = "; ".join(_shown(member) for member in world.up)
-        raise Violation(f"the generations did not come together: {shown}")
+        summary = "; ".join(_describe_member(member) for member in world.up)
+        raise Violation(f"the generations did not converge: {summary}")
 
-    def _contested(self) -> list[GenerationActions]:
-        found = [m.generations for m in self._world.up if m.generations is not None]
-        return [s for s in found if s.contested is not None or s.was_contested]
+    def _list_conflicted(self) -> list[GenerationActions]:
+        running = [m.generations for m in self._world.up if m.generations is not None]
+        return [s for s in running if s.contested is not None or s.was_contested]
 
-    def _decide(self) -> bool:
-        """One decision; whether there was anything to decide, by the words of the nodes."""
+    def _resolve_one_conflict(self) -> bool:
+        """Make one decision that the nodes' status calls for. Return whether there was one."""
         world = self._world
-        for generations in self._contested():
+        for generations in self._list_conflicted():
             try:
                 operator_decisions.resume_generation(
                     generations, world.now_s, others_destroyed=world.rng.random() < 0.5
@@ -149,26 +158,32 @@ class Operator:
         for member in world.up:
             generations = member.running
             if member.folder is not None and markers.read_departure_record(member.folder):
-                hosts = [h for h in self._heard(generations, Relation.HOST) if not h.suspended]
+                hosts = [
+                    h
+                    for h in self._list_recent_hellos(generations, Relation.HOST)
+                    if not h.suspended
+                ]
                 if hosts:
                     operator_decisions.yield_to_generation(
                         generations, world.now_s, hosts[0].lineage[-1][1]
                     )
                     return True
-            if forks := self._heard(generations, Relation.FORK):
+            if forks := self._list_recent_hellos(generations, Relation.FORK):
                 operator_decisions.yield_to_generation(
                     generations, world.now_s, forks[0].lineage[-1][1]
                 )
                 return True
-        return self._restore_what_is_dead()
+        return self._restore_if_no_leader()
 
-    def _heard(self, generations: GenerationActions, relation: Relation) -> list[Hello]:
-        """Those that a node would yield to: it refuses who was not heard of lately."""
+    def _list_recent_hellos(
+        self, generations: GenerationActions, relation: Relation
+    ) -> list[Hello]:
+        """Return the recent hellos with this relation; a node refuses to yield to others."""
         seen = generations.neighbours.list_observations(self._world.now_s)
         return [m.hello for m in seen if m.relation is relation and m.age_s <= rules.HELLO_VALID_S]
 
-    def _restore_what_is_dead(self) -> bool:
-        """Where nobody serves and nobody can: the restore that the status advises."""
+    def _restore_if_no_leader(self) -> bool:
+        """Run the restore that the status advises if no node serves. Return whether it ran."""
         up = self._world.up
         if any(m.node is not None and m.node.leading and m.node.has_quorum() for m in up):
             return False
@@ -176,22 +191,22 @@ class Operator:
         return True
 
 
-def _present(member: Member) -> TargetFacts:
-    """The facts of a stopped folder, as recovery/offline_target.py reads them."""
-    folder = member.locked()
+def _read_target_facts(member: Member) -> TargetFacts:
+    """Read the facts of a stopped data directory, as recovery/offline_target.py does."""
+    directory = member.locked()
     try:
-        header = folder.header
+        header = directory.header
         if header is None:
-            return TargetFacts(member.name, folder.member_id, CLUSTER)
+            return TargetFacts(member.name, directory.member_id, CLUSTER)
         fenced = member.newest_configuration(header)
         voters = Configuration({m: s for m, s in fenced.members.items() if s.voter})
         last = member.disk_of(header).log.entries[-1]
         known = (voters, last[2], last[1])
-        if not markers.is_confirmed(folder):
+        if not markers.is_confirmed(directory):
             known = (header.parent, header.known_term, header.known_index)
         return TargetFacts(
             member.name,
-            folder.member_id,
+            directory.member_id,
             CLUSTER,
             cluster_id=header.cluster_id,
             lineage=tuple((g.number, g.restore_id) for g in header.lineage),
@@ -201,18 +216,18 @@ def _present(member: Member) -> TargetFacts:
             known_index=known[2],
         )
     finally:
-        folder.close()
+        directory.close()
 
 
-def _header(member: Member, plan: RestorePlan) -> Header:
-    folder = member.locked()
-    folder.close()
+def _build_header(member: Member, plan: RestorePlan) -> Header:
+    directory = member.locked()
+    directory.close()
     spec = MemberSpec(member.name, member.address, voter=True)
     return Header(
         cluster_id=plan.cluster_id,
         cluster_name=CLUSTER,
         lineage=tuple(Generation(number, restore_id) for number, restore_id in plan.lineage),
-        members=Configuration({folder.member_id: spec}),
+        members=Configuration({directory.member_id: spec}),
         origin="restore",
         created_at="2026-01-01T00:00:00Z",
         parent=plan.parent,
@@ -221,7 +236,7 @@ def _header(member: Member, plan: RestorePlan) -> Header:
     )
 
 
-def _shown(member: Member) -> str:
+def _describe_member(member: Member) -> str:
     generations, node = member.generations, member.node
     assert generations is not None
     role = "empty" if node is None else node.suspended or ("votes" if node.may_vote else "asks")

@@ -1,4 +1,4 @@
-"""An HTTP server that takes what webhooks send, for tests of alerts."""
+"""An HTTP server that receives webhook requests, for alert tests."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from typing import Any
 
 @dataclass
 class Hook:
-    """An HTTP server. `status` is what it answers, None: nothing until the test ends."""
+    """A webhook receiver. It responds with `status`, or hangs until the test ends if None."""
 
     url: str = ""
     status: int | None = 200
@@ -22,25 +22,29 @@ class Hook:
 
     @property
     def told(self) -> list[Any]:
-        """The JSON of every request."""
+        """The decoded JSON body of every request."""
         return [json.loads(body) for body in self.bodies]
 
 
 @contextmanager
-def hook(status: int | None = 200, answer: dict[str, str] | None = None) -> Iterator[Hook]:
-    """A running one, with these headers in its answers. Its address has a secret in it, as those of
-    chats have."""
-    taken, ended = Hook(status=status), Event()
+def hook(
+    status: int | None = 200, response_headers: dict[str, str] | None = None
+) -> Iterator[Hook]:
+    """Run a webhook receiver that adds the given headers to its responses.
+
+    Its URL contains a secret, as the webhook URLs of chat services do.
+    """
+    receiver, finished = Hook(status=status), Event()
 
     class Handler(BaseHTTPRequestHandler):
         def do_POST(self) -> None:
-            taken.headers.append({name.lower(): value for name, value in self.headers.items()})
-            taken.bodies.append(self.rfile.read(int(self.headers["Content-Length"])))
-            if taken.status is None:
-                ended.wait()
+            receiver.headers.append({name.lower(): value for name, value in self.headers.items()})
+            receiver.bodies.append(self.rfile.read(int(self.headers["Content-Length"])))
+            if receiver.status is None:
+                finished.wait()
                 return
-            self.send_response(taken.status)
-            for name, value in {"Location": "/elsewhere", **(answer or {})}.items():
+            self.send_response(receiver.status)
+            for name, value in {"Location": "/elsewhere", **(response_headers or {})}.items():
                 self.send_header(name, value)
             self.send_header("Content-Length", "0")
             self.end_headers()
@@ -49,13 +53,13 @@ def hook(status: int | None = 200, answer: dict[str, str] | None = None) -> Iter
             pass
 
     server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
-    taken.url = f"http://127.0.0.1:{server.server_port}/T000/s3cret"
+    receiver.url = f"http://127.0.0.1:{server.server_port}/T000/s3cret"
     thread = Thread(target=server.serve_forever, args=(0.01,))
     thread.start()
     try:
-        yield taken
+        yield receiver
     finally:
-        ended.set()
+        finished.set()
         server.shutdown()
         thread.join()
         server.server_close()

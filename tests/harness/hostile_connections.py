@@ -1,4 +1,4 @@
-"""Connections of strangers to the Raft port of a real node: rubbish instead of a TLS handshake."""
+"""Connections to a real node's Raft port that send garbage instead of a TLS handshake."""
 
 from __future__ import annotations
 
@@ -14,54 +14,58 @@ from typing import Final
 
 from heroctl_core.raft.network.channel import FRAME_HEAD
 
-_HELD: Final = 200  # connections kept open at a time, more than a node lets strangers have
+_OPEN_CONNECTIONS_MAX: Final = (
+    200  # More open connections than a node allows unauthenticated clients.
+)
 _TIMEOUT_S: Final = 10.0
 
 
 @dataclass
 class Strangers:
-    """Connects from a seed; `count` connections were made."""
+    """A seeded source of malformed connections. `count` is the number made so far."""
 
     address: str
     rng: random.Random
     count: int = 0
-    _held: deque[socket.socket] = field(default_factory=deque)
+    _open_sockets: deque[socket.socket] = field(default_factory=deque)
     _client_hello: bytes = b""
 
     def __post_init__(self) -> None:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-        there = ssl.MemoryBIO()
+        outgoing = ssl.MemoryBIO()
         with suppress(ssl.SSLWantReadError):
-            context.wrap_bio(ssl.MemoryBIO(), there).do_handshake()
-        self._client_hello = there.read()
+            context.wrap_bio(ssl.MemoryBIO(), outgoing).do_handshake()
+        self._client_hello = outgoing.read()
 
     def knock(self) -> None:
-        """One connection: it sends something, then it is held for a while, closed or reset."""
+        """Open a connection, send garbage, and then keep it open, close it or reset it."""
         host, _, port = self.address.rpartition(":")
         sock = socket.create_connection((host, int(port)), timeout=_TIMEOUT_S)
         self.count += 1
-        with suppress(OSError):  # it hung up while we were sending
-            sock.sendall(self._rubbish())
+        with suppress(OSError):  # The node may disconnect while the data is being sent.
+            sock.sendall(self._generate_garbage())
             if self.rng.random() < 0.3:
                 sock.setblocking(False)
                 sock.recv(1 << 16)
-        self._held.append(sock)
-        while len(self._held) > self.rng.choice((0, _HELD, _HELD)):
-            self._hang_up(self._held.popleft())
+        self._open_sockets.append(sock)
+        while len(self._open_sockets) > self.rng.choice(
+            (0, _OPEN_CONNECTIONS_MAX, _OPEN_CONNECTIONS_MAX)
+        ):
+            self._close_socket(self._open_sockets.popleft())
 
     def hang_up(self) -> None:
-        """Ends all connections."""
-        while self._held:
-            self._hang_up(self._held.popleft())
+        """Close all connections."""
+        while self._open_sockets:
+            self._close_socket(self._open_sockets.popleft())
 
-    def _hang_up(self, sock: socket.socket) -> None:
-        if self.rng.random() < 0.3:  # a reset instead of an end
+    def _close_socket(self, sock: socket.socket) -> None:
+        if self.rng.random() < 0.3:  # Reset the connection instead of closing it cleanly.
             with suppress(OSError):
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         sock.close()
 
-    def _rubbish(self) -> bytes:
+    def _generate_garbage(self) -> bytes:
         rng, hello = self.rng, bytearray(self._client_hello)
         kind = rng.randrange(8)
         if kind == 0:
@@ -70,7 +74,7 @@ class Strangers:
             return rng.randbytes(rng.randrange(1, 2000))
         if kind == 2:
             return bytes(hello[: rng.randrange(len(hello))])
-        if kind == 3:  # a whole one, then nothing or rubbish in the place of a certificate
+        if kind == 3:  # A complete ClientHello, then nothing or garbage instead of a certificate.
             return bytes(hello) + rng.randbytes(rng.choice((0, 0, 5, 500)))
         if kind == 4:
             for _ in range(rng.choice((1, 2, 20))):
@@ -84,11 +88,11 @@ class Strangers:
 
 
 def resident_bytes(pid: int) -> int:
-    """The memory of a process."""
+    """Return the resident memory of a process."""
     pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])
     return pages * 4096
 
 
 def descriptors(pid: int) -> int:
-    """How many files and sockets a process has open."""
+    """Return the number of open file descriptors of a process."""
     return len(list(Path(f"/proc/{pid}/fd").iterdir()))

@@ -1,8 +1,8 @@
-"""Inputs that a hostile peer could send, for the frame decoder, the handshake and the engine.
+"""Inputs that a hostile peer could send to the frame decoder, handshake and engine.
 
-Valid greetings, hellos and frames of every kind are spoiled: in their bytes, in their fields, and
-in their bytes with a proof that fits again, as only one that has the key could send them. Whatever
-comes, the receiving side must end with a ValueError, a reason, or a value; anything else is a bug.
+Valid greetings, hellos and frames of every kind are corrupted in their bytes or fields. Some get a
+valid proof afterwards, which only a holder of the key could produce. For every input, the receiver
+must raise ValueError, give a refusal reason, or return a value; anything else is a bug.
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ from .crash_disk import PowerCut
 from .simulator import World
 
 KEY: Final = b"derived from the cluster's secrets key"
-_WORLD_INPUTS: Final = 2_000  # a node that took this many is left for a new one
-_ODD: Final[tuple[Any, ...]] = (
+_WORLD_INPUTS: Final = 2_000  # The simulated cluster is replaced after this many inputs.
+_ODD_VALUES: Final[tuple[Any, ...]] = (
     *(None, True, False, 0, -1, 1, 2**31, 2**63 - 1, 2**64 - 1, -(2**63), 0.5, float("nan")),
     *("", "a", "../../etc", "x" * 600, "\x00", b"", b"\x80", bytes(64), [], [[]], {}, {"a": 1}),
     *([[1, "first"]], [["a", b"b"]], {"format": 1}, [None] * 40),
@@ -37,7 +37,7 @@ _ODD: Final[tuple[Any, ...]] = (
 
 
 def hello_of(member_id: str) -> Hello:
-    """What a member of a small cluster says."""
+    """Return the hello of a member of a small cluster."""
     members = Configuration({member_id: MemberSpec("node", "127.0.0.1:7101", voter=True)})
     lineage = (Generation(1, "first"),)
     header = Header("c" * 32, "prod", lineage, members, "bootstrap", "2026-01-01T00:00:00Z")
@@ -55,8 +55,8 @@ def hello_of(member_id: str) -> Hello:
     )
 
 
-class _Bytes(PeerStream):
-    """A stream that gives what it was made of."""
+class _FixedStream(PeerStream):
+    """A stream that returns fixed data."""
 
     def __init__(self, data: bytes) -> None:
         self._data: bytes | None = data
@@ -71,86 +71,96 @@ class _Bytes(PeerStream):
 
 @dataclass
 class Attack:
-    """Sends spoiled inputs from a seed; `outcomes` counts how they ended."""
+    """A seeded source of corrupted inputs. `outcomes` counts how they were handled."""
 
     rng: random.Random
     outcomes: Counter[str] = field(default_factory=Counter)
-    _mine: Hello = field(default_factory=lambda: hello_of("a" * 32))
-    _theirs: Hello = field(default_factory=lambda: hello_of("b" * 32))
+    _acceptor_hello: Hello = field(default_factory=lambda: hello_of("a" * 32))
+    _dialer_hello: Hello = field(default_factory=lambda: hello_of("b" * 32))
     _world: World | None = None
     _world_inputs: int = 0
 
     def strike(self) -> None:
-        """One input of a random kind; raises what no input may cause."""
+        """Send one input of a random kind. Unexpected exceptions propagate."""
         kinds: tuple[Callable[[], None], ...] = (
-            self._rubbish,
-            self._spoiled_greeting,
-            self._spoiled_proof,
-            self._spoiled_hello,
-            self._proven_rubbish,
-            self._frame_of_a_stranger,
-            self._frame_of_a_peer,
+            self._send_garbage,
+            self._send_corrupt_greeting,
+            self._send_corrupt_proof,
+            self._send_corrupt_hello,
+            self._send_authenticated_garbage,
+            self._send_unauthenticated_frames,
+            self._send_peer_frame,
         )
         self.rng.choice(kinds)()
 
-    # -- strangers: nothing that they say may count
+    # -- Unauthenticated clients: nothing that they send may be trusted
 
-    def _rubbish(self) -> None:
-        self._stranger(self.rng.randbytes(self.rng.randrange(200)))
+    def _send_garbage(self) -> None:
+        self._send_unauthenticated(self.rng.randbytes(self.rng.randrange(200)))
 
-    def _spoiled_greeting(self) -> None:
-        self._stranger(self._spoil(_framed(self._introduction(dialed=True).build_greeting_frame())))
+    def _send_corrupt_greeting(self) -> None:
+        self._send_unauthenticated(
+            self._corrupt_bytes(
+                _encode_frame(self._create_handshake(dialed=True).build_greeting_frame())
+            )
+        )
 
-    def _spoiled_proof(self) -> None:
-        greeting, answer = self._conversation(self._theirs.to_value())
-        self._stranger(greeting + self._spoil(answer), said=self._theirs)
+    def _send_corrupt_proof(self) -> None:
+        greeting, hello_frame = self._build_dialer_frames(self._dialer_hello.to_value())
+        self._send_unauthenticated(
+            greeting + self._corrupt_bytes(hello_frame), genuine=self._dialer_hello
+        )
 
-    def _frame_of_a_stranger(self) -> None:
-        self._stranger(b"".join(_framed(self._frame()) for _ in range(self.rng.randrange(1, 4))))
+    def _send_unauthenticated_frames(self) -> None:
+        self._send_unauthenticated(
+            b"".join(_encode_frame(self._generate_frame()) for _ in range(self.rng.randrange(1, 4)))
+        )
 
-    def _stranger(self, data: bytes, said: Hello | None = None) -> None:
-        """The acceptor's side of a connection; any hello but the one that was said, if one was,
-        would be a forgery."""
-        hello = self._converse(data)
-        if hello is not None and (said is None or hello.to_value() != said.to_value()):
-            raise AssertionError(f"a stranger was believed: {data.hex()}")
+    def _send_unauthenticated(self, data: bytes, genuine: Hello | None = None) -> None:
+        """Feed data to an acceptor and fail if it accepts any hello other than `genuine`."""
+        hello = self._run_acceptor(data)
+        if hello is not None and (genuine is None or hello.to_value() != genuine.to_value()):
+            raise AssertionError(f"an unauthenticated hello was accepted: {data.hex()}")
 
-    # -- who has the key: it is believed, but can break nothing
+    # -- Key holders: they are trusted, but must not be able to break anything
 
-    def _spoiled_hello(self) -> None:
-        value = self._theirs.to_value()
+    def _send_corrupt_hello(self) -> None:
+        value = self._dialer_hello.to_value()
         for _ in range(self.rng.randrange(1, 4)):
-            self._replace(value)
-        self._converse(b"".join(self._conversation(value)))
+            self._corrupt_field(value)
+        self._run_acceptor(b"".join(self._build_dialer_frames(value)))
 
-    def _proven_rubbish(self) -> None:
-        body = self._spoil(codec.pack_frame(self._theirs.to_value()))
-        greeting, answer = self._conversation(body)
-        self._converse(greeting + answer)
+    def _send_authenticated_garbage(self) -> None:
+        body = self._corrupt_bytes(codec.pack_frame(self._dialer_hello.to_value()))
+        greeting, hello_frame = self._build_dialer_frames(body)
+        self._run_acceptor(greeting + hello_frame)
 
-    def _frame_of_a_peer(self) -> None:
+    def _send_peer_frame(self) -> None:
         if self._world is None or self._world_inputs >= _WORLD_INPUTS:
-            self._world, self._world_inputs = _serving_world(self.rng.randrange(2**32)), 0
+            self._world, self._world_inputs = (
+                _create_world_with_leader(self.rng.randrange(2**32)),
+                0,
+            )
         self._world_inputs += 1
         node = self.rng.choice(self._world.nodes)
-        data = codec.pack_frame(self._frame())
+        data = codec.pack_frame(self._generate_frame())
         try:
-            frame = codec.unpack(self._spoil(data) if self.rng.random() < 0.5 else data)
+            frame = codec.unpack(self._corrupt_bytes(data) if self.rng.random() < 0.5 else data)
             if isinstance(frame, list) and frame:
                 sender = self.rng.choice(sorted(node.configuration.members))
                 self.outcomes["cut off" if node.receive(sender, frame) else "taken"] += 1
         except ValueError:
             self.outcomes["refused"] += 1
-        except PowerCut:  # of the simulated machine, which has its own faults
+        except PowerCut:  # The simulated machine has its own injected faults.
             self._world = None
-        except NodeFault:  # what contradicts Raft itself stops the node, loudly
+        except NodeFault:  # A frame that contradicts Raft itself stops the node with an error.
             self.outcomes["node stopped"] += 1
             self._world = None
 
-    # -- the parts
+    # -- Building blocks
 
-    def _introduction(self, *, dialed: bool, nonce: bytes | None = None) -> PeerHandshake:
-        hello = self._theirs if dialed else self._mine
+    def _create_handshake(self, *, dialed: bool, nonce: bytes | None = None) -> PeerHandshake:
+        hello = self._dialer_hello if dialed else self._acceptor_hello
         return PeerHandshake(
             lambda: hello,
             KEY,
@@ -159,33 +169,35 @@ class Attack:
             nonce=nonce or self.rng.randbytes(NONCE_BYTES),
         )
 
-    def _conversation(self, value: object) -> tuple[bytes, bytes]:
-        """Greeting and proven hello of a dialer, for the acceptor whose nonce is all zeros.
-        `value` may be bytes: the hello as it is packed."""
-        dialer = self._introduction(dialed=True)
+    def _build_dialer_frames(self, value: object) -> tuple[bytes, bytes]:
+        """Return a dialer's greeting and authenticated hello for an all-zero acceptor nonce.
+
+        If `value` is bytes, it is used as the packed hello.
+        """
+        dialer = self._create_handshake(dialed=True)
         greeting = dialer.build_greeting_frame()
-        acceptor = self._introduction(dialed=False, nonce=bytes(NONCE_BYTES))
+        acceptor = self._create_handshake(dialed=False, nonce=bytes(NONCE_BYTES))
         dialer.handle_frame(list(acceptor.build_greeting_frame()))
         body = value if isinstance(value, bytes) else codec.pack_frame(value)
-        return _framed(greeting), _framed(["hello", body, dialer.compute_proof(body)])
+        return _encode_frame(greeting), _encode_frame(["hello", body, dialer.compute_proof(body)])
 
-    def _converse(self, data: bytes) -> Hello | None:
-        """What the acceptor's side makes of all that came on a connection."""
-        channel = PeerChannel(_Bytes(data), None, 0.0, "a peer")
-        channel.handshake = self._introduction(dialed=False, nonce=bytes(NONCE_BYTES))
+    def _run_acceptor(self, data: bytes) -> Hello | None:
+        """Run the acceptor's side of the handshake and return the hello that it accepts."""
+        channel = PeerChannel(_FixedStream(data), None, 0.0, "a peer")
+        channel.handshake = self._create_handshake(dialed=False, nonce=bytes(NONCE_BYTES))
         try:
             channel.fill_read_buffer()
             while (frame := channel.next_frame()) is not None:
                 value = codec.unpack(frame[1])
                 if not isinstance(value, list) or not value:
-                    raise ValueError("a frame that is no list")
-                taken = channel.handshake.handle_frame(value)
-                if taken.hello is not None:
-                    validate_hello_header(taken.hello)
-                    relation = classify_peer(self._mine, taken.hello).relation
+                    raise ValueError("the frame is not a list")
+                result = channel.handshake.handle_frame(value)
+                if result.hello is not None:
+                    validate_hello_header(result.hello)
+                    relation = classify_peer(self._acceptor_hello, result.hello).relation
                     self.outcomes[f"met: {relation.value}"] += 1
-                    return taken.hello
-                if taken.refusal:
+                    return result.hello
+                if result.refusal:
                     self.outcomes["refused"] += 1
                     return None
         except ValueError:
@@ -194,69 +206,69 @@ class Attack:
         self.outcomes["waits for more"] += 1
         return None
 
-    def _frame(self) -> list[object]:
+    def _generate_frame(self) -> list[object]:
         kind = self.rng.choice(sorted(FRAME_SCHEMAS))
-        return [kind, *(self._value(shape) for shape in FRAME_SCHEMAS[kind])]
+        return [kind, *(self._generate_value(schema) for schema in FRAME_SCHEMAS[kind])]
 
-    def _value(self, shape: object) -> object:
-        """Mostly what the shape says, else anything."""
+    def _generate_value(self, schema: object) -> object:
+        """Generate a value that usually matches the schema."""
         rng = self.rng
         if rng.random() < 0.1:
-            return rng.choice(_ODD)
-        if isinstance(shape, list):
-            return [self._value(shape[0]) for _ in range(rng.randrange(4))]
-        if isinstance(shape, tuple):
-            return [self._value(item) for item in shape]
-        if shape is bool:
+            return rng.choice(_ODD_VALUES)
+        if isinstance(schema, list):
+            return [self._generate_value(schema[0]) for _ in range(rng.randrange(4))]
+        if isinstance(schema, tuple):
+            return [self._generate_value(item) for item in schema]
+        if schema is bool:
             return rng.random() < 0.5
-        if shape is bytes:
+        if schema is bytes:
             return rng.randbytes(rng.randrange(40))
-        if shape is str:
+        if schema is str:
             return rng.choice(["", "a" * 32, "b" * 64, "ü"])
         return rng.choice([0, 1, 2, 3, 5, 100, 2**40, 2**63 - 1])
 
-    def _replace(self, value: dict[str, Any]) -> None:
-        """One field of a map, or of a map in it, becomes something odd or goes."""
+    def _corrupt_field(self, value: dict[str, Any]) -> None:
+        """Replace one field of a map, or of a nested map, with an odd value, or remove it."""
         name = self.rng.choice(sorted(value))
         if isinstance(value[name], dict) and value[name] and self.rng.random() < 0.7:
             value[name] = dict(value[name])
             if all(isinstance(key, str) for key in value[name]):
-                self._replace(value[name])
+                self._corrupt_field(value[name])
         elif self.rng.random() < 0.1:
             del value[name]
             value["another"] = 1
         else:
-            value[name] = self.rng.choice(_ODD)
+            value[name] = self.rng.choice(_ODD_VALUES)
 
-    def _spoil(self, data: bytes) -> bytes:
-        """Flipped, cut, doubled, put in, or another length."""
-        rng, spoiled = self.rng, bytearray(data)
+    def _corrupt_bytes(self, data: bytes) -> bytes:
+        """Corrupt data by flipping, truncating, duplicating, inserting or changing its length."""
+        rng, corrupted = self.rng, bytearray(data)
         for _ in range(rng.choice((1, 1, 1, 2, 8))):
-            at = rng.randrange(len(spoiled) or 1)
-            what = rng.randrange(5)
-            if what == 0 and spoiled:
-                spoiled[at] ^= 1 << rng.randrange(8)
-            elif what == 1:
-                del spoiled[at:]
-            elif what == 2:
-                spoiled[at:at] = rng.randbytes(rng.randrange(1, 9))
-            elif what == 3:
-                spoiled[at:at] = spoiled[: rng.randrange(64)]
-            elif len(spoiled) >= FRAME_HEAD.size:
-                struct.pack_into(">I", spoiled, 0, rng.choice((0, 1, 2**16, 2**31, 2**32 - 1)))
-        return bytes(spoiled)
+            at = rng.randrange(len(corrupted) or 1)
+            mutation = rng.randrange(5)
+            if mutation == 0 and corrupted:
+                corrupted[at] ^= 1 << rng.randrange(8)
+            elif mutation == 1:
+                del corrupted[at:]
+            elif mutation == 2:
+                corrupted[at:at] = rng.randbytes(rng.randrange(1, 9))
+            elif mutation == 3:
+                corrupted[at:at] = corrupted[: rng.randrange(64)]
+            elif len(corrupted) >= FRAME_HEAD.size:
+                struct.pack_into(">I", corrupted, 0, rng.choice((0, 1, 2**16, 2**31, 2**32 - 1)))
+        return bytes(corrupted)
 
 
-def _framed(frame: list[object]) -> bytes:
+def _encode_frame(frame: list[object]) -> bytes:
     body = codec.pack_frame(frame)
     return FRAME_HEAD.pack(len(body), NO_TAG) + body
 
 
-def _serving_world(seed: int) -> World:
-    """Three simulated nodes of which one leads."""
+def _create_world_with_leader(seed: int) -> World:
+    """Return a simulated three-node cluster that has elected a leader."""
     world = World(seed=seed, voters=3)
     for _ in range(20_000):
         world.step()
         if any(node.leading for node in world.nodes):
             return world
-    raise AssertionError("nobody was elected")
+    raise AssertionError("no leader was elected")

@@ -29,7 +29,7 @@ class Level(IntEnum):
     HIGH = 80
 
 
-def _cyclic_list() -> list[Any]:
+def _make_cyclic_list() -> list[Any]:
     value: list[Any] = []
     value.append(value)
     return value
@@ -76,7 +76,7 @@ HOSTILE: dict[str, Any] = ENCODABLE | {
     "text beyond an entry": "x" * limits.ENTRY_BYTES,
     "deeper list": nested(5000),
     "deep ordered map": OrderedDict(a=nested(5000)),
-    "cyclic list": _cyclic_list(),
+    "cyclic list": _make_cyclic_list(),
     "tuple": (1, 2),
     "set": {"a"},
     "text enum": Color.RED,

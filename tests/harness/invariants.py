@@ -1,4 +1,4 @@
-"""What must hold after every turn of a simulated cluster: Figure 3 of the Raft paper, and more."""
+"""The invariants of a simulated cluster: Figure 3 of the Raft paper, and more."""
 
 from __future__ import annotations
 
@@ -19,12 +19,14 @@ if TYPE_CHECKING:
 
 
 class Violation(AssertionError):
-    """A promise was broken; the message says which, the seed repeats it."""
+    """A guarantee was violated. The message names it, and the seed reproduces it."""
 
 
 class Committed(NamedTuple):
-    """An entry that some node applied. `seen_term` is that node's term: it was committed in that
-    term or before."""
+    """An entry that some node applied.
+
+    `seen_term` is that node's term, so the entry was committed in that term or earlier.
+    """
 
     data: bytes
     term: int
@@ -33,17 +35,17 @@ class Committed(NamedTuple):
 
 @dataclass(slots=True)
 class Invariants:
-    """Everything ever seen to be committed, by index."""
+    """A record of all committed entries and elected leaders, and the checks on them."""
 
-    leaders: dict[int, str] = field(default_factory=dict)  # by term
-    entries: dict[int, Committed] = field(default_factory=dict)  # by index
+    leaders: dict[int, str] = field(default_factory=dict)  # By term.
+    entries: dict[int, Committed] = field(default_factory=dict)  # By index.
     applications: Applications = field(default_factory=Applications)
     _fingerprints: dict[int, tuple[int, ...]] = field(default_factory=dict)
-    _applied: dict[int, int] = field(default_factory=dict)  # id(node): index
+    _applied: dict[int, int] = field(default_factory=dict)  # The applied index, by id(node).
     _elected: set[tuple[int, str]] = field(default_factory=set)
 
     def check(self, nodes: Iterable[RaftNode]) -> None:
-        """After every step of the world."""
+        """Check the invariants. Call this after every simulation step."""
         nodes = [node for node in nodes if node.suspended is None]
         for node in nodes:
             self.check_kept(node)
@@ -55,13 +57,16 @@ class Invariants:
                 self._check_leader(node)
 
     def check_kept(self, node: RaftNode) -> None:
-        """What a node applied stays in its log."""
+        """Check that a node's log still contains the entries that it applied."""
         if node.log.entries[-1][1] < node.core.applied_index:
             raise Violation(f"{node.member_id[:4]} cut off committed entries")
 
     def check_applied(self, node: RaftNode) -> None:
-        """What a node applied is what everybody applied; also in the middle of its last turn, when
-        it may have taken a term that its disk refused, and seem to lead in it."""
+        """Check that a node applied the same entries as all other nodes.
+
+        This check is also valid for a node that crashed during an iteration. Such a node may have
+        adopted a term that its disk failed to store, and may appear to lead in it.
+        """
         applied = node.core.applied_index
         seen = self._applied.get(id(node), 0)
         if seen == applied:
@@ -81,7 +86,7 @@ class Invariants:
             raise Violation(f"{node.member_id[:4]} differs in state at index {applied}")
 
     def _check_leader(self, node: RaftNode) -> None:
-        """Election safety and leader completeness."""
+        """Check election safety and leader completeness."""
         term = node.core.term
         if self.leaders.setdefault(term, node.member_id) != node.member_id:
             raise Violation(f"two leaders in term {term}")
@@ -96,11 +101,11 @@ class Invariants:
                 raise Violation(f"the leader of term {term} lacks committed entry {index}")
 
     def forget(self, node: RaftNode) -> None:
-        """The node is gone; another object may get its id()."""
+        """Forget a stopped node, because another object may reuse its id()."""
         self._applied.pop(id(node), None)
 
     def check_end(self, nodes: Iterable[RaftNode]) -> None:
-        """After the calm: every acknowledged write is in the committed history."""
+        """Check at the end of a run that every acknowledged write is in the committed history."""
         reached = max((node.machine.revision for node in nodes), default=0)
         for revision in self.applications.acknowledged:
             if revision > reached:
@@ -110,8 +115,7 @@ class Invariants:
                 raise Violation(f"revision {effect.revision} is not in entry {effect.at}")
 
     def committed_changes(self) -> Counter[str]:
-        """What committed entries did besides commands: voters added, members removed, states
-        compared."""
+        """Count the added voters, removed members and state comparisons in committed entries."""
         changes: Counter[str] = Counter()
         before: Configuration | None = None
         for _, entry in sorted(self.entries.items()):
@@ -125,7 +129,7 @@ class Invariants:
         return changes
 
     def digest(self, stats: Mapping[str, int], *more: int) -> str:
-        """One value for the whole history: two runs of a seed must give the same."""
+        """Return a hash of the whole history. Two runs of a seed must give the same hash."""
         history = (
             sorted(self.leaders.items()),
             sorted(self.entries.items()),

@@ -1,10 +1,10 @@
-"""Whether what clients saw of one key can be explained by one order of their operations.
+"""Check whether the client operations on one key are linearizable.
 
-The search of Wing and Gong with the memory of Lowe ("Testing for linearizability", 2016): take any
-operation that nothing else ended before, see whether its result fits, go on; a set of operations
-already taken with the same state is looked at once. Every written value must be another one. Knows
-nothing of nodes or time: `started` and `ended` only have to be ordered as the client saw them.
-Writes that were told their revision must in addition fit in the order of the revisions.
+This is the search of Wing and Gong with Lowe's memoization ("Testing for linearizability", 2016):
+pick an operation that started before any remaining one ended, check its result, and continue. Each
+combination of linearized operations and state is visited once. All written values must be distinct.
+`started` and `ended` need not be times; they only have to be ordered as the client saw them. Writes
+with a known revision must also be linearized in revision order.
 """
 
 from __future__ import annotations
@@ -15,63 +15,69 @@ from dataclasses import dataclass, replace
 from enum import Enum
 from typing import Final
 
-State = int | None  # what the key holds
-_UNREAD: Final = -1  # stands for every value that nobody read
+State = int | None  # The value of the key.
+_UNREAD: Final = -1  # Represents every value that was never read.
 
 
 class Kind(Enum):
-    """What a client asked for."""
+    """The kind of a client operation."""
 
     READ = "read"
-    PUT = "put"  # write, whatever is there
-    CREATE = "create"  # write only when nothing is there
-    DELETE = "delete"  # refused when nothing is there
+    PUT = "put"  # Writes unconditionally.
+    CREATE = "create"  # Writes only if the key does not exist.
+    DELETE = "delete"  # Is rejected if the key does not exist.
 
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """One call of one client. `accepted` is None when the client never learned the outcome; such a
-    call may have taken effect at any time after its start, or never, and `ended` is infinite."""
+    """One call by one client.
+
+    `accepted` is None if the client never learned the outcome. Such a call may have taken effect at
+    any time after its start, or never, and its `ended` is infinite.
+    """
 
     kind: Kind
-    value: State  # what was read or written
+    value: State  # The value that was read or written.
     started: float
     ended: float
     accepted: bool | None = True
-    revision: int | None = None  # of a write that was applied
+    revision: int | None = None  # Set for a write that was applied.
 
 
 def is_linearizable(operations: Iterable[Operation]) -> bool:
-    """Whether the operations on one key, which holds nothing at first, are linearizable."""
-    calls = _simplified(sorted(operations, key=lambda call: call.started))
+    """Check whether the operations on one initially absent key are linearizable."""
+    calls = _simplify_calls(sorted(operations, key=lambda call: call.started))
     certain = sum(1 << at for at, call in enumerate(calls) if call.ended < math.inf)
     written = [at for at, call in enumerate(calls) if call.revision is not None]
     written.sort(key=lambda at: calls[at].revision or 0)
-    tried: set[tuple[int, State]] = set()
-    ways: list[tuple[int, State]] = [(0, None)]
-    while ways:
-        taken, state = ways.pop()
-        if taken & certain == certain:
+    visited: set[tuple[int, State]] = set()
+    successors: list[tuple[int, State]] = [(0, None)]
+    while successors:
+        linearized, state = successors.pop()
+        if linearized & certain == certain:
             return True
-        first_written = next((at for at in written if not taken >> at & 1), None)
-        for way in _ways(calls, taken, state, first_written):
-            if way not in tried:
-                tried.add(way)
-                ways.append(way)
+        first_written = next((at for at in written if not linearized >> at & 1), None)
+        for successor in _list_successors(calls, linearized, state, first_written):
+            if successor not in visited:
+                visited.add(successor)
+                successors.append(successor)
     return False
 
 
-def _simplified(calls: Sequence[Operation]) -> list[Operation]:
-    """The same calls: what was read took effect before the read ended, and a value that nobody
-    read is as good as any other such value."""
+def _simplify_calls(calls: Sequence[Operation]) -> list[Operation]:
+    """Return equivalent calls that are cheaper to search.
+
+    A write whose value was read took effect before that read ended, and all values that were never
+    read are interchangeable.
+    """
     read: dict[State, float] = {}
     for call in calls:
         if call.kind is Kind.READ:
             read[call.value] = min(call.ended, read.get(call.value, math.inf))
-    return [_simple(call, read) for call in calls]
+    return [_simplify_call(call, read) for call in calls]
 
 
-def _simple(call: Operation, read: dict[State, float]) -> Operation:
+def _simplify_call(call: Operation, read: dict[State, float]) -> Operation:
     if call.kind not in (Kind.PUT, Kind.CREATE):
         return call
     if call.value not in read:
@@ -81,68 +87,72 @@ def _simple(call: Operation, read: dict[State, float]) -> Operation:
     return call
 
 
-def _ways(
-    calls: Sequence[Operation], taken: int, state: State, first_written: int | None
+def _list_successors(
+    calls: Sequence[Operation], linearized: int, state: State, first_written: int | None
 ) -> list[tuple[int, State]]:
-    """Where one more certain call can lead to; the most likely one is the last.
+    """Return the search states after one more call with a known outcome, likeliest last.
 
-    A call of unknown outcome can always be left out, or come later, unless the very next certain
-    call needs what it did. So it is taken only together with that one; whether the key holds
-    anything is all that it can do for it, and among equal ones the first is as good as any other.
+    A call with an unknown outcome can always be omitted or postponed, unless the very next known
+    call depends on its effect. It is therefore only linearized together with that call. All it can
+    change for that call is whether the key exists, so the first of several equivalent calls is
+    enough.
     """
-    ways: list[tuple[int, State]] = []
-    candidates = _next(calls, taken)
+    successors: list[tuple[int, State]] = []
+    candidates = _list_candidates(calls, linearized)
     unknown = [at for at in candidates if calls[at].accepted is None]
     for at in candidates[len(unknown) :]:
         call = calls[at]
         if call.revision is not None and at != first_written:
             continue
-        fits, after = _apply(call, state)
-        if fits and after == state and call.kind is not Kind.PUT:
-            return [(taken | 1 << at, state)]  # changes nothing: now is as good as later
-        if fits:
-            ways.append((taken | 1 << at, after))
-        elif (other := _opposite(calls, unknown, state)) is not None:
-            fits, after = _apply(call, _UNREAD if state is None else None)
-            if fits:
-                ways.append((taken | 1 << at | 1 << other, after))
-    return ways
+        is_consistent, after = _apply_call(call, state)
+        if is_consistent and after == state and call.kind is not Kind.PUT:
+            # It changes nothing, so linearizing it now is as good as later.
+            return [(linearized | 1 << at, state)]
+        if is_consistent:
+            successors.append((linearized | 1 << at, after))
+        elif (other := _find_toggling_call(calls, unknown, state)) is not None:
+            is_consistent, after = _apply_call(call, _UNREAD if state is None else None)
+            if is_consistent:
+                successors.append((linearized | 1 << at | 1 << other, after))
+    return successors
 
 
-def _opposite(calls: Sequence[Operation], unknown: list[int], state: State) -> int | None:
-    """The first of the calls `unknown` that makes a full key empty, or an empty one full."""
+def _find_toggling_call(calls: Sequence[Operation], unknown: list[int], state: State) -> int | None:
+    """Return the first call in `unknown` that toggles whether the key exists."""
     for at in unknown:
         if (calls[at].kind is Kind.DELETE) == (state is not None):
             return at
     return None
 
 
-def _next(calls: Sequence[Operation], taken: int) -> list[int]:
-    """The calls that may come next: each started before any other that is left had ended. Calls
-    without an end come first, in the order of their starts; then those that ended last."""
-    left: list[int] = []
+def _list_candidates(calls: Sequence[Operation], linearized: int) -> list[int]:
+    """Return the calls that started before any remaining call ended.
+
+    Calls without an end come first, in start order, followed by the others, latest end first.
+    """
+    candidates: list[int] = []
     first_end = math.inf
-    for at in range((~taken & taken + 1).bit_length() - 1, len(calls)):
+    for at in range((~linearized & linearized + 1).bit_length() - 1, len(calls)):
         call = calls[at]
-        if taken >> at & 1:
+        if linearized >> at & 1:
             continue
         if call.started > first_end:
             break
-        left.append(at)
+        candidates.append(at)
         first_end = min(first_end, call.ended)
-    return sorted(left, key=lambda at: -calls[at].ended)
+    return sorted(candidates, key=lambda at: -calls[at].ended)
 
 
-def _apply(call: Operation, state: State) -> tuple[bool, State]:
-    """Whether the call's result fits a key that holds `state`, and what it holds afterwards."""
+def _apply_call(call: Operation, state: State) -> tuple[bool, State]:
+    """Return whether the call's result is consistent with `state`, and the next state."""
     match call.kind:
         case Kind.READ:
             return call.value == state, state
         case Kind.PUT:
             return True, call.value
         case Kind.CREATE:
-            done = state is None
-            return call.accepted in (None, done), call.value if done else state
+            succeeds = state is None
+            return call.accepted in (None, succeeds), call.value if succeeds else state
         case Kind.DELETE:
-            done = state is not None
-            return call.accepted in (None, done), None
+            succeeds = state is not None
+            return call.accepted in (None, succeeds), None

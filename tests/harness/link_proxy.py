@@ -1,9 +1,9 @@
-"""A network between real nodes that can be cut, slowed down and broken, each direction for itself.
+"""A network between real nodes that can be cut, delayed and reset in each direction.
 
-One proxy stands in front of each node's Raft port, all of them in one thread. Who dials is looked
-up in the kernel's table of sockets (Linux), so it works without root and below TLS. A cut link
-holds bytes back as TCP does until the network is whole again: what was under way arrives late. New
-connections over it stay silent.
+One proxy listens in front of each node's Raft port, all in one thread. The dialing node is looked
+up in the Linux socket table, so this works without root and below TLS. Like TCP, a cut link holds
+data back until the network heals, so data in flight arrives late. New connections over a cut link
+stay silent.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ from pathlib import Path
 from typing import Final
 
 _CHUNK: Final = 65_536
-_CHUNKS: Final = 64  # under way on one slow connection
-_STARTED_S: Final = 10.0
-_BROKEN: Final = (OSError, EOFError)
+_CHUNKS: Final = 64  # The number of chunks in flight on one delayed connection.
+_START_TIMEOUT_S: Final = 10.0
+_CONNECTION_ERRORS: Final = (OSError, EOFError)
 
 Pids = Callable[[], Mapping[int, str]]
 
@@ -33,54 +33,57 @@ class _Link:
 
 
 class LinkProxy:
-    """Connections between nodes. Any thread may call the public methods; close() ends all."""
+    """A proxy for the connections between nodes. The public methods are thread-safe."""
 
-    breaks = True  # connections can be broken
+    breaks = True
 
     def __init__(self, targets: Mapping[str, str], pids: Pids) -> None:
-        """`targets`: node name to its Raft address. `pids`: the nodes' processes as they are now.
-        `addresses` says where to dial instead."""
+        """Start the proxies. Afterwards `addresses` holds the address to dial for each node.
+
+        `targets` maps node names to Raft addresses. `pids` returns the current node names by
+        process id.
+        """
         self.addresses: dict[str, str] = {}
         self._targets = dict(targets)
         self._pids = pids
         self._links = {(a, b): _Link() for a in targets for b in targets if a != b}
         self._writers: set[asyncio.StreamWriter] = set()
-        self._rng = random.Random()  # jitter only: when what arrives is never the same anyway
+        self._rng = random.Random()  # Only for jitter; real timing is not reproducible anyway.
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._run, name="link-proxy", daemon=True)
         self._thread.start()
-        asyncio.run_coroutine_threadsafe(self._listen(), self._loop).result(_STARTED_S)
+        asyncio.run_coroutine_threadsafe(self._listen(), self._loop).result(_START_TIMEOUT_S)
 
     def cut(self, sources: Iterable[str], targets: Iterable[str]) -> None:
-        """Nothing more arrives from any of `sources` at any of `targets`."""
-        for link in self._between(sources, targets):
+        """Block all traffic from `sources` to `targets`."""
+        for link in self._select_links(sources, targets):
             self._loop.call_soon_threadsafe(link.whole.clear)
 
     def slow(self, sources: Iterable[str], targets: Iterable[str], delay_s: float) -> None:
-        """What goes from `sources` to `targets` takes about so long."""
-        for link in self._between(sources, targets):
+        """Delay traffic from `sources` to `targets` by about `delay_s` seconds."""
+        for link in self._select_links(sources, targets):
             link.delay_s = delay_s
 
     def heal(self) -> None:
-        """Every link is whole and fast; what was held back arrives now."""
+        """Remove all cuts and delays, and deliver the data that was held back."""
         for link in self._links.values():
             link.delay_s = 0.0
             self._loop.call_soon_threadsafe(link.whole.set)
 
     def reset(self) -> None:
-        """Breaks every connection; what was held back is lost."""
-        self._loop.call_soon_threadsafe(self._abort)
+        """Reset every connection and discard the data that was held back."""
+        self._loop.call_soon_threadsafe(self._abort_connections)
 
     def close(self) -> None:
-        """Ends every connection and the thread."""
+        """Close every connection and stop the thread."""
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()
 
-    def _between(self, sources: Iterable[str], targets: Iterable[str]) -> list[_Link]:
-        wanted = {(a, b) for a in sources for b in list(targets)}
-        return [link for pair, link in self._links.items() if pair in wanted]
+    def _select_links(self, sources: Iterable[str], targets: Iterable[str]) -> list[_Link]:
+        pairs = {(a, b) for a in sources for b in list(targets)}
+        return [link for pair, link in self._links.items() if pair in pairs]
 
-    # -- in the thread
+    # -- Methods that run on the proxy thread
 
     def _run(self) -> None:
         asyncio.set_event_loop(self._loop)
@@ -112,30 +115,30 @@ class LinkProxy:
         try:
             source = dialer(writer.get_extra_info("peername")[1], self._pids())
             if source is None or source == target:
-                return  # gone already, or itself: its own address is no link
-            there, back = self._links[source, target], self._links[target, source]
-            await there.whole.wait()
+                return  # The dialer has exited, or a node dialed its own address.
+            outbound, inbound = self._links[source, target], self._links[target, source]
+            await outbound.whole.wait()
             host, _, port = self._targets[target].rpartition(":")
-            far_reader, far_writer = await asyncio.open_connection(host, int(port))
-            self._writers.add(far_writer)
+            target_reader, target_writer = await asyncio.open_connection(host, int(port))
+            self._writers.add(target_writer)
             try:
                 async with asyncio.TaskGroup() as both:
-                    both.create_task(self._pump(there, reader, far_writer))
-                    both.create_task(self._pump(back, far_reader, writer))
+                    both.create_task(self._forward_bytes(outbound, reader, target_writer))
+                    both.create_task(self._forward_bytes(inbound, target_reader, writer))
             finally:
-                self._drop(far_writer)
-        except* _BROKEN:
-            pass  # one of the two ends is gone: so is the other
+                self._close_writer(target_writer)
+        except* _CONNECTION_ERRORS:
+            pass  # One end has closed, so the other is closed too.
         finally:
-            self._drop(writer)
+            self._close_writer(writer)
 
-    async def _pump(
+    async def _forward_bytes(
         self, link: _Link, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
-        """Carries bytes until one end closes; then it raises, which ends the other direction."""
+        """Forward bytes until one end closes, then raise to stop the other direction."""
         waiting: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue(_CHUNKS)
 
-        async def take() -> None:
+        async def read_chunks() -> None:
             data = b"first"
             while data:
                 try:
@@ -145,7 +148,7 @@ class LinkProxy:
                 due = self._loop.time() + link.delay_s * self._rng.uniform(0.5, 1.5)
                 await waiting.put((due, data))
 
-        taking = asyncio.create_task(take())
+        read_task = asyncio.create_task(read_chunks())
         try:
             while True:
                 due, data = await waiting.get()
@@ -157,32 +160,32 @@ class LinkProxy:
                 writer.write(data)
                 await writer.drain()
         finally:
-            taking.cancel()
+            read_task.cancel()
 
-    def _drop(self, writer: asyncio.StreamWriter) -> None:
+    def _close_writer(self, writer: asyncio.StreamWriter) -> None:
         self._writers.discard(writer)
         writer.close()
 
-    def _abort(self) -> None:
+    def _abort_connections(self) -> None:
         for writer in list(self._writers):
             writer.transport.abort()
 
 
 def dialer(port: int, pids: Mapping[int, str]) -> str | None:
-    """The name of the process that has the local end of a connection from `port` of 127.0.0.1."""
-    inode = _inode(port)
+    """Return the name of the node that owns the connection from loopback port `port`."""
+    inode = _find_socket_inode(port)
     for pid, name in pids.items() if inode else ():
         for descriptor in Path(f"/proc/{pid}/fd").glob("*"):
             try:
                 if str(descriptor.readlink()) == f"socket:[{inode}]":
                     return name
             except OSError:
-                continue  # closed meanwhile
+                continue  # The descriptor was closed in the meantime.
     return None
 
 
-def _inode(port: int) -> str | None:
-    """The socket whose local port is `port`, as proc(5) shows it; None when there is none."""
+def _find_socket_inode(port: int) -> str | None:
+    """Return the inode of the socket with this local port, as in proc(5), or None."""
     local = f"0100007F:{port:04X}"
     for line in Path("/proc/net/tcp").read_text().splitlines()[1:]:
         fields = line.split()

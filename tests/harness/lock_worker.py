@@ -1,10 +1,10 @@
-"""One member of a cluster that raises a counter whenever it has the lock:
+"""A cluster member that increments a counter while it holds the lock.
 
-    python -m tests.harness.lock_worker FOLDER NAME NAME=HOST:PORT ...
+Usage: python -m tests.harness.lock_worker DIRECTORY NAME NAME=HOST:PORT ...
 
-Each line that it prints is a fact: `held FENCE SECONDS`, it believed at that time (of the machine's
-steady clock) that it had the lock; `done` or `unknown`, what became of one step of the counter. At
-SIGUSR1 it `rests`, and its node goes on.
+It prints one line per event. `held FENCE SECONDS` means that it believed it held the lock at that
+time on the machine's monotonic clock. `done` or `unknown` is the outcome of one increment. On
+SIGUSR1 it stops incrementing and prints `rests`, while its node keeps running.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _STEPS_MAX: Final = 200
 
 
 def raise_counter(cp: ControlPlane, lock: Lock) -> str:
-    """One step. It trusts in the lock alone: two holders would lose steps of each other."""
+    """Increment the counter, relying only on the lock. Two holders would lose updates."""
     count = cp.settings.get(LOCK).value
     try:
         cp.transaction([cp.settings.put_command(LOCK, count + 1)], under=lock)
@@ -36,14 +36,15 @@ def raise_counter(cp: ControlPlane, lock: Lock) -> str:
     return "done"
 
 
-def work(cp: ControlPlane, resting: threading.Event) -> None:
-    """Takes the lock, for some steps or until it is lost."""
+def work(cp: ControlPlane, stop_requested: threading.Event) -> None:
+    """Acquire the lock and increment the counter several times, or until the lock is lost."""
     try:
         with cp.lock(LOCK, ttl_s=TTL_S, wait_s=1) as lock:
             for _ in range(random.randrange(_STEPS_MAX)):
-                if resting.is_set():
+                if stop_requested.is_set():
                     return
-                now_s = seconds_since_boot()  # first: a pause may come in between
+                # Read the time first, because the process may be paused after the check.
+                now_s = seconds_since_boot()
                 lock.check()
                 print("held", lock.fence, now_s, flush=True)
                 print(raise_counter(cp, lock), flush=True)
@@ -51,20 +52,20 @@ def work(cp: ControlPlane, resting: threading.Event) -> None:
         print("refused", error, flush=True)
 
 
-def main(folder: str, name: str, *members: str) -> None:
+def main(directory: str, name: str, *members: str) -> None:
     addresses = dict(member.split("=") for member in members)
     listen = addresses.pop(name)
     config = Config(
         cluster=Cluster(name="locks"),
-        node=Node(name=name, data_dir=Path(folder) / name),
+        node=Node(name=name, data_dir=Path(directory) / name),
         raft=Raft(listen=listen, peers=addresses, election_timeout_ms=500),
-        secrets=Secrets(key_file=Path(folder) / "key"),
+        secrets=Secrets(key_file=Path(directory) / "key"),
     )
-    resting = threading.Event()
-    signal.signal(signal.SIGUSR1, lambda *_: resting.set())
+    stop_requested = threading.Event()
+    signal.signal(signal.SIGUSR1, lambda *_: stop_requested.set())
     with ControlPlane.open(config) as cp:
-        while not resting.is_set():
-            work(cp, resting)
+        while not stop_requested.is_set():
+            work(cp, stop_requested)
         print("rests", flush=True)
         signal.pause()
 

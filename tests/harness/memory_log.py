@@ -1,5 +1,4 @@
-"""A log in memory with power cuts: the simulator's stand-in for raft/log/entry_log.py, and very
-fast."""
+"""A fast in-memory replacement for raft/log/entry_log.py that simulates power cuts."""
 
 from __future__ import annotations
 
@@ -11,27 +10,29 @@ from heroctl_core.raft.log.replay import ANCHOR_DATA, Entry, LogState
 
 
 class MemoryLog(LogState):
-    """The same calls and meanings as Log; `crash` gives back what a disk would have kept."""
+    """An in-memory log with the interface of RaftLog. `crash` returns its durable part."""
 
     def __init__(self, base: LogCheckpoint, entries: list[Entry]) -> None:
         super().__init__(base, entries)
         self._dirty = False
         self._durable = base
         self._durable_entries = list(entries)
-        self._changed_from = entries[-1][1] + 1  # entries below are the durable ones
+        self._changed_from = entries[-1][1] + 1  # Entries below this index are durable.
 
     @classmethod
     def create(
         cls, *, anchor_index: int = 1, anchor_term: int = 0, dump: DumpRef | None = None
     ) -> Self:
-        """A new log. With a dump the anchor is the dump's place."""
+        """Create an empty log. With `dump`, it is anchored at that Raft snapshot."""
         base = records.make_initial_checkpoint(anchor_index, anchor_term, dump)
         return cls(base, [(ANCHOR_DATA, base.anchor_index, base.anchor_term)])
 
     def crash(self, *, keep_unsynced: bool = False) -> Self:
-        """The log after a power cut: what was synced. With `keep_unsynced` the cut came in the
-        middle of a sync whose frame reached the disk as a whole; any other torn write is cut off
-        at open, which is the same as losing it."""
+        """Return the log as it would be after a power cut, with only the synced data.
+
+        With `keep_unsynced`, the cut interrupted a sync whose frame reached the disk completely.
+        Any other torn write is truncated when the log is opened, which is the same as losing it.
+        """
         if keep_unsynced and self._dirty:
             commit = max(self._durable.commit_index, min(self.commit_index, self.last_index))
             return type(self)(self._build_checkpoint(commit), list(self.entries))
@@ -39,7 +40,7 @@ class MemoryLog(LogState):
 
     @property
     def dirty(self) -> bool:
-        """Whether something waits for `sync`."""
+        """Whether there are unsynced changes."""
         return self._dirty
 
     def append(self, data: bytes, index: int, term: int) -> None:
@@ -101,4 +102,4 @@ class MemoryLog(LogState):
         self._durable = self._build_checkpoint(commit)
 
     def close(self) -> None:
-        """Nothing to do."""
+        """Do nothing; there are no resources to release."""

@@ -1,6 +1,6 @@
-"""A node without disk: the real catalogue over the in-memory replicator, for tests of the edges.
+"""A diskless node for API and CLI tests: the real catalogue on the in-memory replicator.
 
-It has all that server/ asks of a node, and saves real archives.
+It provides everything that the server needs from a node, and saves real archives.
 """
 
 from __future__ import annotations
@@ -50,35 +50,38 @@ from heroctl_core.state.rows import KINDS
 from .memory_storage import MemoryStorage
 from .replicator import InMemoryReplicator
 
-CLUSTER: Final = "memory"  # its name, and the node's
-KEY: Final = BackupKey(bytes(range(32)), source="memory")  # seals its archives
+CLUSTER: Final = "memory"  # The name of both the cluster and the node.
+KEY: Final = BackupKey(bytes(range(32)), source="memory")  # Encrypts the archives.
 
 
 @dataclass(frozen=True, slots=True)
 class MemoryReport:
-    """What MemoryLifecycle.force_bootstrap() was asked for."""
+    """A record of the arguments of a restore or forced bootstrap."""
 
     sha256: str
     options: RestoreOptions
 
     def to_json(self) -> dict[str, Any]:
-        """As the API answers."""
+        """Return the report as the API serializes it."""
         return {"sha256": self.sha256, "dry_run": self.options.dry_run}
 
 
 @dataclass(slots=True)
 class MemoryLifecycle:
-    """Keeps what it was asked for; refuses while there is a quorum, as a real node does."""
+    """A fake lifecycle that records requests.
+
+    Like a real node, it refuses a forced bootstrap while there is a quorum.
+    """
 
     replicator: InMemoryReplicator
     reports: list[MemoryReport] = field(default_factory=list)
 
     def join(self, address: str) -> None:
-        """Refused: it leads a cluster of its own."""
+        """Refuse to join, because this node leads its own cluster."""
         raise RecoveryError(f"this node has a cluster, it does not join that of {address}")
 
     def force_bootstrap(self, archive: Path, options: RestoreOptions) -> MemoryReport:
-        """The report of a bootstrap that changed nothing."""
+        """Record a forced bootstrap without changing anything."""
         if _has_quorum(self.replicator):
             raise RecoveryError("this node has a quorum", hint="nothing has to be forced")
         report = MemoryReport(sha256(archive.read_bytes()).hexdigest(), options)
@@ -86,35 +89,37 @@ class MemoryLifecycle:
         return report
 
     def restore_online(self, archive: Path, options: RestoreOptions, actor: Actor) -> MemoryReport:
-        """The report of a restore that changed nothing."""
+        """Record an online restore without changing anything."""
         actor.check("restore", "snapshot", "*")
         self.reports.append(MemoryReport(sha256(archive.read_bytes()).hexdigest(), options))
         return self.reports[-1]
 
     def resume(self, *, others_destroyed: bool, actor: Actor = OPERATOR) -> None:
-        """Nothing contests a node in memory."""
+        """Refuse to resume, because an in-memory node never has a generation conflict."""
         raise RecoveryError("this node is not contested")
 
     def yield_to(self, name: str, *, confirm_cluster: str) -> str:
-        """Nobody else is there."""
+        """Refuse to yield, because there is no other generation."""
         raise RecoveryError(f"no other generation is known as {name!r}")
 
 
 class NoDrills:
-    """A node that must not be wiped."""
+    """A restore test host that refuses all tests, like a node that must not be wiped."""
 
     def admit(self, authorization: str) -> None:
-        """Denied, whoever asks."""
+        """Deny every request."""
         raise CommandRejected("denied", "this cluster does not say that it may be wiped")
 
     def test(self, archive: Path, key: BackupKey) -> RestoreTestResult:
-        """Nobody was admitted."""
+        """Fail, because no request is ever admitted."""
         raise AssertionError(f"{archive.name} must not be restored here")
 
 
 class MemoryNode(CatalogueParts):
-    """One node in memory. `replicator` has the switches for a lost quorum or a lost answer;
-    `far` keeps its backups."""
+    """An in-memory node.
+
+    `replicator` can simulate a lost quorum or a lost response. `far` stores the backups.
+    """
 
     def __init__(
         self, spool_dir: Path, *, clock: Clock | None = None, extensions: Iterable[Extension] = ()
@@ -124,7 +129,7 @@ class MemoryNode(CatalogueParts):
         self.replicator = InMemoryReplicator(clock)
         clock = clock or SystemClock()
         self.replicator.machine.register(extensions)
-        catalogue = Catalogue(self.replicator, self._seals, extensions=extensions)
+        catalogue = Catalogue(self.replicator, self._get_keyring, extensions=extensions)
         super().__init__(catalogue)
         self._keyring = KeyringSource(self.replicator, catalogue.writer, [KEY])
         self.rotation = Rotation(self.replicator, catalogue.writer, catalogue.reader, self._keyring)
@@ -138,7 +143,7 @@ class MemoryNode(CatalogueParts):
             node=CLUSTER,
         )
         self.lifecycle = MemoryLifecycle(self.replicator)
-        block = Backup(enabled=True)  # of its runs nobody does any
+        block = Backup(enabled=True)  # Nothing executes the scheduled runs.
         own = MemoryStorage(LOCAL_PREFIX + CLUSTER, clock)
         config = Config(node=Node(data_dir=spool_dir.parent), backup=block)
         self.planned = Planned(
@@ -168,7 +173,7 @@ class MemoryNode(CatalogueParts):
             block,
             lambda: Drills(self.replicator, self.backups, [], None, spool_dir, clock, CLUSTER),
         )
-        self.outlook: LagSummary | None = None  # what it says of continuous backup
+        self.outlook: LagSummary | None = None  # The continuous backup lag that the status reports.
         self.far = MemoryStorage("far", clock)
         self.changes = MemoryStorage("far", clock)
         retention = Retention(
@@ -179,11 +184,11 @@ class MemoryNode(CatalogueParts):
             node=CLUSTER,
             changes=self.changes,
         )
-        places = {
+        destinations = {
             "near": DestinationTraits("disk", False),
             "far": DestinationTraits("object store", offsite=True),
         }
-        self.stored = StoredBackups(self.replicator, self.backups, [retention], places)
+        self.stored = StoredBackups(self.replicator, self.backups, [retention], destinations)
         self.continuous_backup = ContinuousBackup(
             self.replicator, self.backups, lambda: None, clock
         )
@@ -197,14 +202,14 @@ class MemoryNode(CatalogueParts):
 
     @property
     def revision(self) -> int:
-        """Of the state."""
+        """The current revision of the state."""
         return self.replicator.machine.revision
 
-    def _seals(self) -> Keyring:
+    def _get_keyring(self) -> Keyring:
         return self._keyring.get_or_create()
 
     def status(self) -> Status:
-        """The look that a real node gives."""
+        """Return the status in the same form as a real node."""
         machine = self.replicator.machine
         return Status(
             cluster=CLUSTER,
@@ -231,7 +236,7 @@ class MemoryNode(CatalogueParts):
 
 @dataclass(slots=True)
 class ServedNode:
-    """A node in memory behind a real server, on TCP and on a unix socket."""
+    """An in-memory node behind a real server that listens on TCP and a Unix socket."""
 
     node: MemoryNode
     address: str
@@ -240,13 +245,13 @@ class ServedNode:
     _clients: list[Client] = field(default_factory=list)
 
     def client(self, token: str | None = None) -> Client:
-        """A client: over TCP with a token, over the socket without."""
+        """Return a client that uses TCP if given a token, and the Unix socket otherwise."""
         target = f"unix:{self.socket}" if token is None else self.address
         self._clients.append(Client(target, token=token))
         return self._clients[-1]
 
     def token(self, *rules: dict[str, Any]) -> str:
-        """A token that may do what the rules say; everything without any."""
+        """Create a token with the given rules, or with all permissions if there are none."""
         everything = {"resource": "*", "name": "*", "actions": ["*"]}
         self.node.acl.put_policy("test", rules or [everything])
         text = self.node.acl.put_token("test", ["test"]).text
@@ -257,16 +262,16 @@ class ServedNode:
 
 @contextmanager
 def serve(
-    folder: Path,
+    directory: Path,
     *,
     limit: Limits | None = None,
     extensions: Sequence[Extension] = (),
     metrics_require_token: bool = False,
 ) -> Iterator[ServedNode]:
-    """A served node whose spool and socket are in `folder`."""
-    spool = folder / "spool"
+    """Serve an in-memory node whose spool and socket are in `directory`."""
+    spool = directory / "spool"
     spool.mkdir()
-    node, path = MemoryNode(spool, extensions=extensions), folder / "heroctl.sock"
+    node, path = MemoryNode(spool, extensions=extensions), directory / "heroctl.sock"
     address = f"127.0.0.1:{find_free_ports(1)[0]}"
     with ApiServer(
         node,

@@ -1,4 +1,4 @@
-"""A destination for backups in memory, which can be told to fail."""
+"""An in-memory backup destination with failure injection."""
 
 from __future__ import annotations
 
@@ -19,7 +19,10 @@ from heroctl_core.errors import ObjectMissing, StorageError
 
 
 class MemoryStorage:
-    """See BackupStorage. `failures`: what put, get, head, list or delete raises from now on."""
+    """An in-memory BackupStorage.
+
+    `failures` maps an operation (put, get, head, list or delete) to the error that it raises.
+    """
 
     def __init__(self, name: str = "memory", clock: Clock | None = None) -> None:
         self.name = name
@@ -35,7 +38,7 @@ class MemoryStorage:
         progress: ProgressCallback = no_progress,
     ) -> None:
         check_object_name(name)
-        self._fail("put")
+        self._raise_injected_failure("put")
         with wrap_os_errors(source):
             data = source.read_bytes()
         progress(len(data))
@@ -43,19 +46,19 @@ class MemoryStorage:
 
     def put_bytes(self, name: str, data: bytes) -> None:
         check_object_name(name)
-        self._fail("put")
+        self._raise_injected_failure("put")
         self._objects[name] = data, ObjectHead(len(data), self._clock.time_ms(), {})
 
     def get(self, name: str, sink: BinaryIO, progress: ProgressCallback = no_progress) -> None:
-        data, _ = self._object("get", name)
+        data, _ = self._get_object("get", name)
         sink.write(data)
         progress(len(data))
 
     def read_start(self, name: str, size_bytes: int) -> bytes:
-        return self._object("get", name)[0][:size_bytes]
+        return self._get_object("get", name)[0][:size_bytes]
 
     def head(self, name: str) -> ObjectHead:
-        return self._object("head", name)[1]
+        return self._get_object("head", name)[1]
 
     def has_versions(self) -> bool | None:
         return False
@@ -65,7 +68,7 @@ class MemoryStorage:
         return True
 
     def list(self, after: str = "") -> Iterator[ListedObject]:
-        self._fail("list")
+        self._raise_injected_failure("list")
         for name, (_, head) in sorted(self._objects.items()):
             if name > after:
                 yield ListedObject(name, head.size_bytes, head.modified_ms)
@@ -75,21 +78,21 @@ class MemoryStorage:
 
     def delete(self, name: str) -> None:
         check_object_name(name)
-        self._fail("delete")
+        self._raise_injected_failure("delete")
         self._objects.pop(name, None)
 
     def damage(self, name: str, data: bytes) -> None:
-        """Other bytes in the place of an object's, with the metadata of before."""
+        """Replace the content of an object and keep its metadata."""
         _, head = self._objects[name]
         self._objects[name] = data, ObjectHead(len(data), head.modified_ms, head.metadata)
 
-    def _object(self, operation: str, name: str) -> tuple[bytes, ObjectHead]:
+    def _get_object(self, operation: str, name: str) -> tuple[bytes, ObjectHead]:
         check_object_name(name)
-        self._fail(operation)
+        self._raise_injected_failure(operation)
         if name not in self._objects:
             raise ObjectMissing(f"{self.name}: there is no {name}")
         return self._objects[name]
 
-    def _fail(self, operation: str) -> None:
+    def _raise_injected_failure(self, operation: str) -> None:
         if operation in self.failures:
             raise self.failures[operation]

@@ -1,6 +1,6 @@
-"""A real MinIO over TLS for tests: versions, locks, quotas, and keys that may not do everything.
+"""A real MinIO over TLS, for testing versioning, object locks, quotas and restricted keys.
 
-`scripts/test --system` installs it in the project's folder, from conda-forge.
+`scripts/test --system` installs it from conda-forge into the project directory.
 """
 
 from __future__ import annotations
@@ -38,50 +38,50 @@ _REGION: Final = "us-east-1"
 
 @dataclass(frozen=True, slots=True)
 class Role:
-    """A key that may do only what a policy says, as the AWS tools find it in the environment."""
+    """Credentials that a policy restricts, as AWS environment variables."""
 
     environment: Mapping[str, str]
 
     def take(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        """Gives the key to this process for as long as a test runs."""
+        """Put the credentials into the environment for the duration of a test."""
         for name, value in self.environment.items():
             monkeypatch.setenv(name, value)
 
     def storage(self, storage: model.Storage) -> model.Storage:
-        """The same destination for whoever has this key in the environment."""
+        """Return the destination without credentials, so that it uses the environment."""
         return replace(storage, access_key_id=None, secret_access_key=None)
 
 
 @dataclass(slots=True)
 class Minio:
-    """`server` is what a client must know of it, with the first bucket."""
+    """A MinIO process. `server` holds the connection details and the first bucket."""
 
     server: S3Server
     _ports: Sequence[int] = field(default_factory=lambda: find_free_ports(2))
     _process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
-        """Returns when it answers. What it stored before is there again."""
-        folder = self.server.ca_file.parent
+        """Start the server with its existing data and wait until it responds."""
+        directory = self.server.ca_file.parent
         port, console_port = self._ports
-        command = [PROGRAM, "server", "--quiet", f"--certs-dir={folder / 'certs'}"]
+        command = [PROGRAM, "server", "--quiet", f"--certs-dir={directory / 'certs'}"]
         command += [f"--address=127.0.0.1:{port}", f"--console-address=127.0.0.1:{console_port}"]
         settings = {
-            "HOME": str(folder),
+            "HOME": str(directory),
             "MINIO_BROWSER": "off",
             "MINIO_ROOT_USER": self.server.access_key_id,
             "MINIO_ROOT_PASSWORD": self.server.secret_access_key,
         }
-        with (folder / "minio.log").open("ab") as log:
+        with (directory / "minio.log").open("ab") as log:
             self._process = subprocess.Popen(
                 [*map(str, command), str(self.server.folder)],
                 env={"PATH": os.environ["PATH"], **settings},
                 stdout=log,
                 stderr=log,
             )
-        wait(self._answers, _START_S)
+        wait(self._is_responding, _START_S)
 
-    def _answers(self) -> bool:
+    def _is_responding(self) -> bool:
         try:
             self.client().list_buckets()
         except (EndpointConnectionError, ClientError):
@@ -91,13 +91,13 @@ class Minio:
         return True
 
     def kill(self) -> None:
-        """Ends it in the middle of whatever it does."""
+        """Kill the server immediately."""
         if self._process is not None:
             self._process.kill()
             self._process.wait()
 
     def client(self, service: str = "s3") -> Any:
-        """boto3's client, with all rights."""
+        """Return a boto3 client with all permissions."""
         return boto3.client(
             service,
             endpoint_url=self.server.endpoint_url,
@@ -109,7 +109,7 @@ class Minio:
         )
 
     def bucket(self, name: str, *, versions: bool = False, lock_days: int = 0) -> S3Server:
-        """The same server with a new bucket; one that locks what it gets keeps versions, too."""
+        """Create a bucket and return its connection details. Object lock implies versioning."""
         client = self.client()
         client.create_bucket(Bucket=name, ObjectLockEnabledForBucket=lock_days > 0)
         if versions:
@@ -122,58 +122,60 @@ class Minio:
             )
         return replace(self.server, bucket=name)
 
-    def role(self, bucket: str, prefix: str, rights: Sequence[str]) -> Role:
-        """A key for what is below a prefix of a bucket, and nothing else there."""
+    def role(self, bucket: str, prefix: str, permissions: Sequence[str]) -> Role:
+        """Create credentials with the given permissions on one prefix of a bucket."""
         arn = f"arn:aws:s3:::{bucket}"
 
         def allow(chosen: list[str], resource: str, **more: object) -> list[dict[str, object]]:
             statement = {"Effect": "Allow", "Action": chosen, "Resource": [resource], **more}
             return [statement] if chosen else []
 
-        lists = [right for right in rights if right.startswith("s3:List")]
-        asks = [right for right in rights if right.startswith("s3:GetBucket")]
-        others = [right for right in rights if right not in (*lists, *asks)]
+        list_actions = [action for action in permissions if action.startswith("s3:List")]
+        bucket_actions = [action for action in permissions if action.startswith("s3:GetBucket")]
+        object_actions = [
+            action for action in permissions if action not in (*list_actions, *bucket_actions)
+        ]
         below = {"StringLike": {"s3:prefix": [f"{prefix}*"]}}
-        statements = allow(others, f"{arn}/{prefix}*") + allow(asks, arn)
-        statements += allow(lists, arn, Condition=below)
+        statements = allow(object_actions, f"{arn}/{prefix}*") + allow(bucket_actions, arn)
+        statements += allow(list_actions, arn, Condition=below)
         policy = {"Version": "2012-10-17", "Statement": statements}
-        made = self.client("sts").assume_role(
+        credentials = self.client("sts").assume_role(
             RoleArn="arn:aws:iam::tests:role", RoleSessionName="tests", Policy=json.dumps(policy)
         )["Credentials"]
         return Role(
             {
-                "AWS_ACCESS_KEY_ID": made["AccessKeyId"],
-                "AWS_SECRET_ACCESS_KEY": made["SecretAccessKey"],
-                "AWS_SESSION_TOKEN": made["SessionToken"],
+                "AWS_ACCESS_KEY_ID": credentials["AccessKeyId"],
+                "AWS_SECRET_ACCESS_KEY": credentials["SecretAccessKey"],
+                "AWS_SESSION_TOKEN": credentials["SessionToken"],
             }
         )
 
     def set_quota(self, bucket: str, size_bytes: int) -> None:
-        """No more than this fits into the bucket."""
+        """Set a hard size limit on a bucket."""
         url = f"{self.server.endpoint_url}/minio/admin/v3/set-bucket-quota?bucket={bucket}"
         body = json.dumps({"quota": size_bytes, "size": size_bytes, "quotatype": "hard"}).encode()
         host = self.server.endpoint_url.removeprefix("https://")
         request = AWSRequest("PUT", url, data=body, headers={"Host": host})
         keys = Credentials(self.server.access_key_id, self.server.secret_access_key)
         S3SigV4Auth(keys, "s3", _REGION).add_auth(request)
-        asked = urllib.request.Request(url, body, dict(request.headers), method="PUT")
-        with urllib.request.urlopen(asked, context=self.server.client_tls()):
+        signed_request = urllib.request.Request(url, body, dict(request.headers), method="PUT")
+        with urllib.request.urlopen(signed_request, context=self.server.client_tls()):
             pass
 
 
 @contextmanager
-def minio(folder: Path) -> Iterator[Minio]:
-    """A server on a free port of this machine, with an empty bucket; it starts in a second."""
-    assert PROGRAM.exists(), "there is no MinIO: scripts/test --system installs it"
-    pki.create_ca(folder, "minio")
-    issued = pki.issue_certificate(folder, "s3", addresses=["127.0.0.1"])
-    (folder / "certs").mkdir()
-    (folder / "objects").mkdir()
-    shutil.copy(issued.cert_file, folder / "certs" / "public.crt")
-    shutil.copy(issued.key_file, folder / "certs" / "private.key")
+def minio(directory: Path) -> Iterator[Minio]:
+    """Run a server with an empty bucket on a free local port. It starts in about a second."""
+    assert PROGRAM.exists(), "MinIO is missing: scripts/test --system installs it"
+    pki.create_ca(directory, "minio")
+    issued = pki.issue_certificate(directory, "s3", addresses=["127.0.0.1"])
+    (directory / "certs").mkdir()
+    (directory / "objects").mkdir()
+    shutil.copy(issued.cert_file, directory / "certs" / "public.crt")
+    shutil.copy(issued.key_file, directory / "certs" / "private.key")
     ports = find_free_ports(2)
     address = f"https://127.0.0.1:{ports[0]}"
-    running = Minio(S3Server(address, folder / "ca.crt", folder / "objects"), ports)
+    running = Minio(S3Server(address, directory / "ca.crt", directory / "objects"), ports)
     try:
         running.start()
         running.bucket(running.server.bucket)

@@ -1,6 +1,6 @@
-"""Waiting for what tells nobody when it happens, as the state of a real node.
+"""Poll for conditions that send no notification, such as the state of a real node.
 
-What can be awaited is awaited: an event, a future, a process, a socket.
+Where possible, wait on an event, a future, a process or a socket instead.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 
 def wait(condition: Callable[[], T | None], timeout_s: float = 120.0) -> T:
-    """The first true result of the condition; what a HeroctlError stops counts as not yet."""
+    """Poll `condition` and return its first truthy result. A HeroctlError counts as false."""
     end_s = time.monotonic() + timeout_s
     while True:
         last: object = None

@@ -1,7 +1,7 @@
-"""Backups of a small cluster, one good and the others bad: for each check of a restore test there
-is one that nothing else finds.
+"""Good and defective backups of a small cluster, for testing restore tests.
 
-They are whole archives, sealed with the right key, of a state in which a change was at work.
+For each check of a restore test, there is a backup whose defect only that check detects. All are
+valid archives, encrypted with the right key, whose rows were modified.
 """
 
 from __future__ import annotations
@@ -32,21 +32,22 @@ from heroctl_core.state.outcome import Applied, Stamp
 from heroctl_core.state.secrets import KEYRING_KEY
 from heroctl_core.state.tables import Table
 
-SAVED_MS: Final = 1_700_000_000_000  # years ago: a backup is as good as on its first day
-KEY_LINE: Final = b"a2tra2tra2tra2tra2tra2tra2tra2tra2tra2tra2s=\n"  # of a key file
+# Years ago, because the age of a backup must not affect the checks.
+SAVED_MS: Final = 1_700_000_000_000
+KEY_LINE: Final = b"a2tra2tra2tra2tra2tra2tra2tra2tra2tra2tra2s=\n"  # The content of a key file.
 KEY: Final = parse_key(KEY_LINE, "the line")
 KEYRING: Final = Keyring.create()
 
-Change = Callable[[Row], Row | None]  # None: the row is left out
+Change = Callable[[Row], Row | None]  # Returning None omits the row.
 
 
 def as_it_is(row: Row) -> Row:
-    """The row, as in a good backup."""
+    """Return the row unchanged, as in a good backup."""
     return row
 
 
 def edited(kind: str, key: str, **fields: object) -> Change:
-    """Exchanges fields of one row."""
+    """Return a change that replaces fields of one row."""
 
     def change(row: Row) -> Row:
         if row[:2] != (kind, key):
@@ -57,13 +58,13 @@ def edited(kind: str, key: str, **fields: object) -> Change:
 
 
 def without(kind: str, key: str) -> Change:
-    """Leaves one row out."""
+    """Return a change that omits one row."""
     return lambda row: None if row[:2] == (kind, key) else row
 
 
 @dataclass(frozen=True, slots=True)
 class Bad:
-    """What is wrong with a backup, and what the check says of it among other words."""
+    """A defect in a backup, and a part of the message that the check must report."""
 
     change: Change
     told: str
@@ -93,8 +94,10 @@ BAD: Final = {
 
 
 def small_state(sampled_ms: int = SAVED_MS, *, bootstrap: bool = True) -> StateMachine:
-    """A small cluster with one row of each kind, and two tokens; `bootstrap`: one of them is the
-    administrator's."""
+    """Build a small state with one row of each kind and two tokens.
+
+    The administrator's token is only included if `bootstrap` is set.
+    """
     machine = StateMachine()
     route = {"host": "shop.example.org", "path": "/", "job": "web", "port": 80, "tls": True}
     commands: tuple[Command, ...] = (
@@ -112,20 +115,20 @@ def small_state(sampled_ms: int = SAVED_MS, *, bootstrap: bool = True) -> StateM
 
 
 def apply(machine: StateMachine, command: Command) -> None:
-    """Writes to the small cluster; nothing may be refused."""
+    """Apply a command to the state machine and assert that it is accepted."""
     envelope = Envelope(os.urandom(16), SAVED_MS, "root", "test", command)
     outcome = machine.apply(encode(envelope), Stamp(1, SAVED_MS))
     assert isinstance(outcome, Applied), outcome
 
 
 def prepared_backup(
-    folder: Path, machine: StateMachine, change: Change = as_it_is, created_ms: int = SAVED_MS
+    directory: Path, machine: StateMachine, change: Change = as_it_is, created_ms: int = SAVED_MS
 ) -> Path:
-    """The archive of a state in which `change` was at work."""
+    """Write an archive of the state with `change` applied to each row."""
     tables = {name: Table(name) for name in SECTIONS if name not in ("keyring", DIGESTS)}
     for row in machine.view().rows():
-        if row[0] in tables and (kept := change(row)) is not None:
-            tables[kept[0]].put(*kept[1:])
+        if row[0] in tables and (changed_row := change(row)) is not None:
+            tables[changed_row[0]].put(*changed_row[1:])
     sections = [
         Section(name, 1, table.current_rows().items(), table.count, table.fingerprint)
         for name, table in tables.items()
@@ -135,6 +138,6 @@ def prepared_backup(
     header = ManifestHeader(
         "prod", "c" * 32, lineage, 1, machine.revision, 9, 1, created_ms, time_ms, "node-1"
     )
-    path = folder / "snap.tar.gz"
-    write_archive(path, [keyring, *sections], header, [KEY], folder)
+    path = directory / "snap.tar.gz"
+    write_archive(path, [keyring, *sections], header, [KEY], directory)
     return path

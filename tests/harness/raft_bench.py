@@ -1,8 +1,8 @@
-"""Raft nodes on a bench: a clock that stands still, frames that wait to be delivered.
+"""A test bench of Raft nodes with a manual clock and manual frame delivery.
 
-For stories with exact numbers; tests/harness/simulator.py is for everything that nobody thought of.
-Nothing runs by itself: `turn` lets a node work, `deliver` lets frames arrive, `run` does both for a
-while. Member ids are the letters a to f.
+Use it for scripted scenarios with exact numbers, and tests/harness/simulator.py for randomized
+ones. Nothing runs by itself: `run_iteration` lets one node work, `deliver` delivers frames, and
+`run` does both for a while. Member ids are the letters a to f.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _STEP_S = 0.01
 
 
 class Sent(NamedTuple):
-    """One frame that waits for delivery."""
+    """A frame that is waiting for delivery."""
 
     source: str
     target: str
@@ -42,20 +42,20 @@ class Sent(NamedTuple):
 
 
 def members(letters: str, learners: str = "") -> Configuration:
-    """A configuration of voters, and learners."""
+    """Return a configuration with the given voters and learners."""
     specs = {m: MemberSpec(f"node-{m}", f"{m}:1", voter=m not in learners) for m in letters}
     return Configuration(specs | {m: MemberSpec(f"node-{m}", f"{m}:1", False) for m in learners})
 
 
 def job(number: int) -> tuple[bytes, bytes]:
-    """A command that writes one job, and its request id."""
+    """Return a command that writes one job, and its request id."""
     request_id = number.to_bytes(16, "big")
     put = PutJob(f"job-{number}", number.to_bytes(4, "big"), {}, None)
     return encode(Envelope(request_id, 1_700_000_000_000, "bench", "bench", put)), request_id
 
 
 def entries(first: int, last: int, term: int = 1) -> list[Entry]:
-    """Entries without effect, with the indexes first to last."""
+    """Return no-op entries with the indexes `first` to `last`."""
     return [(b"\x01", index, term) for index in range(first, last + 1)]
 
 
@@ -67,14 +67,14 @@ def append_entries(
     commit: int = 1,
     seq: int = 1,
 ) -> list[Any]:
-    """The frame of a leader; `previous` is (index, term) of the entry before the first."""
+    """Build an AppendEntries frame. `previous` is the preceding entry's (index, term)."""
     index, at = previous if previous is not None else (None, 0)
     return ["ae", term, seq, index, at, [list(entry) for entry in batch], commit]
 
 
 @dataclass(slots=True)
 class RaftBench:
-    """Some nodes, of a kind. `sent` holds what they sent and nobody has got yet."""
+    """A set of nodes of class `node`. `sent` holds their undelivered frames."""
 
     clock: ManualClock = field(default_factory=ManualClock)
     nodes: dict[str, RaftNode] = field(default_factory=dict)
@@ -89,7 +89,7 @@ class RaftBench:
     def start(
         self, letter: str, configuration: Configuration, log: MemoryLog | RaftLog | None = None
     ) -> RaftNode:
-        """A node over `log`, or over an empty one; connected to all that are there."""
+        """Start a node on `log`, or on an empty log, and connect it to all other nodes."""
         self._boots += 1
         kept = self.logs[letter] = log or MemoryLog.create()  # type: ignore[assignment]
         disk = self.disks.setdefault(letter, DumpDisk())
@@ -120,45 +120,45 @@ class RaftBench:
         return node
 
     def cluster(self, letters: str = "abc", leader: str = "a") -> RaftNode:
-        """Nodes of one cluster, led by one of them, whose no-op is applied everywhere."""
+        """Start a cluster, elect `leader`, and apply its no-op entry everywhere."""
         for letter in letters:
             self.start(letter, members(letters))
         return self.elect(leader)
 
     def stop(self, letter: str) -> None:
-        """The power goes: what was not synced is gone, what the node sent is under way."""
+        """Cut a node's power. Unsynced data is lost, but sent frames stay in flight."""
         self.nodes.pop(letter).stop(lambda: NodeFault("power cut"))
         self.logs[letter] = self.logs[letter].crash()
         for node in self.nodes.values():
             node.set_connected(letter, connected=False)
 
     def restart(self, letter: str, log: MemoryLog | None = None) -> RaftNode:
-        """The node again, from its disk, or from another state of it."""
+        """Restart a node from its own log, or from `log`."""
         if letter in self.nodes:
             self.stop(letter)
         return self.start(letter, self.initial[letter], log or self.logs[letter])
 
-    # -- what happens
+    # -- Driving the nodes
 
     def turn(self, letter: str) -> RaftNode:
-        """One turn of one node."""
+        """Run one event-loop iteration of a node."""
         self.nodes[letter].run_iteration()
         self.nodes[letter].notify_callers()
         return self.nodes[letter]
 
     def receive(self, letter: str, sender: str, frame: list[Any]) -> list[list[Any]]:
-        """Gives a node one frame, and a turn; the frames that it then sent to the sender."""
+        """Deliver one frame, run one iteration, and return the node's replies to the sender."""
         before = len(self.sent)
         fault = self.nodes[letter].receive(sender, wire(frame))
         if fault is not None:
             raise ConnectionError(fault)
         self.turn(letter)
-        answers = [s for s in self.sent[before:] if s.target == sender]
-        self.sent = [s for s in self.sent if s not in answers]
-        return [s.frame for s in answers]
+        replies = [s for s in self.sent[before:] if s.target == sender]
+        self.sent = [s for s in self.sent if s not in replies]
+        return [s.frame for s in replies]
 
     def deliver(self, cut: str = "") -> None:
-        """Lets all frames arrive, and what follows from them, except from and to `cut`."""
+        """Deliver frames until none are left, dropping those from and to the nodes in `cut`."""
         for _ in range(200):
             if not self.sent:
                 return
@@ -168,10 +168,10 @@ class RaftBench:
                     self.nodes[target].receive(source, wire(frame))
             for letter in self.nodes:
                 self.turn(letter)
-        raise TimeoutError("the nodes never stop talking")
+        raise TimeoutError("the nodes never stop sending frames")
 
     def run(self, seconds: float, cut: str = "") -> None:
-        """Time goes by, everybody works."""
+        """Advance the clock by `seconds`, running all nodes and delivering their frames."""
         for _ in range(round(seconds / _STEP_S)):
             self.clock.advance(_STEP_S)
             for letter in self.nodes:
@@ -179,7 +179,7 @@ class RaftBench:
             self.deliver(cut)
 
     def elect(self, letter: str, cut: str = "") -> RaftNode:
-        """Makes a node campaign as after a won pre-vote, and everybody answer; it need not win."""
+        """Start an election as after a successful pre-vote. The node does not have to win."""
         node = self.nodes[letter]
         node.core.campaign()
         self.turn(letter)
@@ -188,11 +188,11 @@ class RaftBench:
         return node
 
     def write(self, letter: str, number: int) -> Future[Outcome]:
-        """A write through a node."""
+        """Propose a write through a node."""
         return self.nodes[letter].propose(*job(number))
 
     def write_dump(self, letter: str) -> DumpRef:
-        """Makes a node write a dump of what it has applied, and cut its log there."""
+        """Make a node write a Raft snapshot of its applied state and compact its log."""
         node = self.nodes[letter]
         applied = node.core.applied_index
         node.begin_dump()
@@ -203,10 +203,10 @@ class RaftBench:
         raise TimeoutError("the dump was never written")
 
     def indexes(self, letter: str) -> list[tuple[int, int]]:
-        """(index, term) of what a node's log holds."""
+        """Return the (index, term) of each entry in a node's log."""
         return [(index, term) for _, index, term in self.nodes[letter].log.entries]
 
 
 def wire(frame: list[Any]) -> list[Any]:
-    """The frame as msgpack would give it: lists for tuples."""
+    """Return the frame as msgpack would decode it, with lists instead of tuples."""
     return [wire(list(v)) if isinstance(v, list | tuple) else v for v in frame]

@@ -1,6 +1,6 @@
-"""The replicator's port in memory: one voter, applied at once, for tests without disk and threads.
+"""An in-memory, single-voter Replicator for tests that need no disk or threads.
 
-It passes the suite of the real engine, tests/contract/test_contract_replicator.py.
+It passes the same contract tests as the real engine: tests/contract/test_contract_replicator.py.
 """
 
 from __future__ import annotations
@@ -46,88 +46,94 @@ MEMBER_ID = "00" * 16
 
 
 class InMemoryReplicator:
-    """Applies each proposal under a lock, in the caller's thread.
+    """A replicator that applies each proposal under a lock, on the caller's thread.
 
-    Switches for tests: `go_read_only` and `go_normal`; `lose_outcomes` applies writes and answers
-    OutcomeUnknown; `stall` takes writes and never answers; `fall_behind` forgets what was applied.
+    Tests can inject faults. `go_read_only` and `go_normal` lose and regain the quorum.
+    `lose_outcomes` applies writes but raises OutcomeUnknown. `stall` accepts writes and never
+    responds. `fall_behind` hides the applied state.
     """
 
     def __init__(self, clock: Clock | None = None, machine: StateMachine | None = None) -> None:
         self.machine = machine if machine is not None else StateMachine()
         self._clock = clock if clock is not None else SystemClock()
         self._lock = threading.RLock()
-        self.restore_id = "00" * 16  # another one: another cluster, or a restored one
-        self._index = 1  # of the leader's own no-op entry
+        self.restore_id = "00" * 16  # Change it to simulate another or a restored cluster.
+        self._index = 1  # The leader's no-op entry.
         self._time_ms = 0
         self._mode = Mode.NORMAL
         self._mode_since_ms = self._clock.time_ms()
         self._quorum_until_s = self._clock.monotonic_s()
-        self._losing = False
+        self._loses_outcomes = False
         self._term = 1
         self._stalled: list[Future[Outcome]] | None = None
-        self._newest: StateMachine | None = None  # what the cluster has, while this node is behind
+        self._current_machine: StateMachine | None = (
+            None  # The cluster's state, while this node is behind.
+        )
         self._fault: HeroctlError | None = None
         self._listener: Callable[[], None] = lambda: None
-        self._heard: dict[str, float] = {}
+        self._heartbeat_at_s: dict[str, float] = {}
         self._listens_since_s = self._clock.monotonic_s()
-        self._leases, self._turns = LeaseTracker(), LockWaitQueues()
+        self._leases, self._wait_queues = LeaseTracker(), LockWaitQueues()
 
     def propose(self, command: bytes, request_id: bytes) -> Future[Outcome]:
-        """The outcome, already there; or the failure that the switches ask for."""
+        """Return a future with the outcome or the injected failure, unless stalled."""
         future: Future[Outcome] = Future()
         with self._lock:
-            fault = self._fault or self._no_quorum("a write")
+            fault = self._fault or self._make_quorum_error("a write")
             if fault is not None:
                 future.set_exception(fault)
             elif self._stalled is not None:
                 self._stalled.append(future)
-            elif (held := self._refuses(command)) is not None:
-                future.set_exception(held)
+            elif (conflict := self._find_lock_conflict(command)) is not None:
+                future.set_exception(conflict)
             else:
                 self._apply(command, future)
         return future
 
     def write(self, command: bytes, request_id: bytes, timeout_s: float) -> Outcome:
-        """The outcome, at once unless the replicator stalls."""
+        """Apply a command and return its outcome. This only blocks while stalled."""
         return self.propose(command, request_id).result(timeout_s)
 
     def time_ms(self) -> int:
-        """The clock's, or the state's when that is ahead."""
+        """Return the wall-clock time, or the state's time if that is later."""
         return max(self._clock.time_ms(), self.machine.time_ms)
 
     def clock_ms(self) -> int:
-        """The clock's."""
+        """Return the wall-clock time."""
         return self._clock.time_ms()
 
     def read_barrier(self) -> Future[int]:
-        """The index of the last entry: everything is applied at once."""
+        """Return a completed future with the index of the last entry."""
         future: Future[int] = Future()
         with self._lock:
-            fault = self._fault or self._no_quorum("a linearizable read")
+            fault = self._fault or self._make_quorum_error("a linearizable read")
             if fault is not None:
                 future.set_exception(fault)
             else:
-                self.machine, self._newest = self._newest or self.machine, None
+                self.machine, self._current_machine = self._current_machine or self.machine, None
                 future.set_result(self._index)
         return future
 
     def on_change(self, listener: Callable[[], None]) -> None:
-        """Calls it in the thread that proposes, and after a `call`, which may load the machine."""
+        """Set the listener that runs on the caller's thread after each write and `call`.
+
+        It runs after `call` because the function may have loaded a new state.
+        """
         self._listener = listener
 
     def call(self, function: Callable[[], T]) -> Future[T]:
-        """The result of `function`, run between two entries."""
+        """Run `function` between two entries and return a future with its result."""
         future: Future[T] = Future()
         with self._lock:
             try:
                 future.set_result(function())
-            except Exception as error:  # noqa: BLE001 – it belongs to who waits for the future
+            except Exception as error:  # noqa: BLE001 – the future passes it on
                 future.set_exception(error)
             self._listener()
         return future
 
     def status(self) -> RaftStatus:
-        """One voter that leads itself, or hears nobody."""
+        """Return the status of a single voter that is either the leader or isolated."""
         with self._lock:
             leads = self._mode is Mode.NORMAL
             age_s = 0.0 if leads else self._clock.monotonic_s() - self._quorum_until_s
@@ -166,11 +172,11 @@ class InMemoryReplicator:
     def send_admin_request(
         self, order: AdminOperation, member: str = ""
     ) -> Future[tuple[Member, ...]]:
-        """The one member, which can neither be removed nor hand over to another."""
+        """Return the only member. Removing it or transferring leadership away fails."""
         future: Future[tuple[Member, ...]] = Future()
         with self._lock:
             [only] = self.status().members
-            fault = self._fault or self._no_quorum("an order")
+            fault = self._fault or self._make_quorum_error("an order")
             if fault is not None:
                 future.set_exception(fault)
             elif member not in ("", SYNC_TIME, only.name, only.member_id):
@@ -184,88 +190,92 @@ class InMemoryReplicator:
         return future
 
     def heartbeat(self, node: str = "") -> Future[NodeHeartbeats]:
-        """Kept until `lead_anew`."""
+        """Record a node's heartbeat, or return all heartbeat ages since the leader changed."""
         future: Future[NodeHeartbeats] = Future()
         with self._lock:
             now = self._clock.monotonic_s()
-            if (fault := self._fault or self._no_quorum("a heartbeat")) is not None:
+            if (fault := self._fault or self._make_quorum_error("a heartbeat")) is not None:
                 future.set_exception(fault)
             else:
                 if node:
-                    self._heard[node] = now
-                ages = {} if node else {name: now - at_s for name, at_s in self._heard.items()}
+                    self._heartbeat_at_s[node] = now
+                ages = (
+                    {}
+                    if node
+                    else {name: now - at_s for name, at_s in self._heartbeat_at_s.items()}
+                )
                 future.set_result(NodeHeartbeats(ages, now - self._listens_since_s))
         return future
 
     def renew_leases(
         self, leases: Collection[bytes] = (), waiting: Collection[Waiter] = ()
     ) -> Future[Renewal]:
-        """At once. Locks whose holders are silent go when somebody calls this or writes."""
+        """Renew leases immediately. Expired locks are only dropped here and on writes."""
         future: Future[Renewal] = Future()
         with self._lock:
             now = self._clock.monotonic_s()
-            if (fault := self._fault or self._no_quorum("a renewal")) is not None:
+            if (fault := self._fault or self._make_quorum_error("a renewal")) is not None:
                 future.set_exception(fault)
                 return future
-            self._drop_silent()
+            self._drop_expired_locks()
             machine = self.machine
             self._leases.record_renewals(leases, machine.leases, now)
             alive = self._leases.filter_valid_leases(leases, machine.leases)
             if not leases and not waiting:
-                future.set_result(Renewal(alive, waiting=self._turns.list_waiters(now)))
+                future.set_result(Renewal(alive, waiting=self._wait_queues.list_waiters(now)))
                 return future
-            may_try = self._turns.poll_waiters(
+            may_try = self._wait_queues.poll_waiters(
                 waiting, lambda name: machine.get(LOCKS, name) is not None,
                 machine.lock_changes, now,
             )  # fmt: skip
             future.set_result(Renewal(alive, may_try))
         return future
 
-    def _refuses(self, command: bytes) -> HeroctlError | None:
-        self._drop_silent()
+    def _find_lock_conflict(self, command: bytes) -> HeroctlError | None:
+        self._drop_expired_locks()
         return find_lock_conflict(self.machine, command) if command[1] == TakeLock.kind else None
 
-    def _drop_silent(self) -> None:
+    def _drop_expired_locks(self) -> None:
         now, machine = self._clock.monotonic_s(), self.machine
         if machine.leases and (
-            silent := self._leases.collect_expired(machine.leases, now, self._listens_since_s)
+            expired := self._leases.collect_expired(machine.leases, now, self._listens_since_s)
         ):
             request_id = new_request_id(self.time_ms(), (self._index + 1).to_bytes(10))
-            drop = Envelope(request_id, self.time_ms(), "leader", "raft", DropLocks(silent))
+            drop = Envelope(request_id, self.time_ms(), "leader", "raft", DropLocks(expired))
             self._apply(encode(drop), Future())
 
     def lead_anew(self) -> None:
-        """As when another node leads from now on: a new term, and nothing in its memory."""
+        """Simulate a new leader: start a new term and clear the leader's in-memory state."""
         with self._lock:
             self._term += 1
-            self._heard.clear()
-            self._leases, self._turns = LeaseTracker(), LockWaitQueues()
+            self._heartbeat_at_s.clear()
+            self._leases, self._wait_queues = LeaseTracker(), LockWaitQueues()
             self._listens_since_s = self._clock.monotonic_s()
 
     def close(self) -> None:
-        """Stops taking part; what stalls fails. Idempotent."""
+        """Stop the replicator and fail all stalled writes. This is idempotent."""
         self._stop(NodeFault("the replicator is closed"))
 
     def go_read_only(self) -> None:
-        """As when no majority of voters is heard any more."""
-        self._go(Mode.READ_ONLY)
+        """Simulate the loss of the quorum."""
+        self._set_mode(Mode.READ_ONLY)
 
     def go_normal(self) -> None:
-        """As when the quorum is back."""
-        self._go(Mode.NORMAL)
+        """Simulate the return of the quorum."""
+        self._set_mode(Mode.NORMAL)
 
     def lose_outcomes(self, *, losing: bool = True) -> None:
-        """From now on writes are applied, and their answers get lost."""
+        """Apply subsequent writes, but fail them with OutcomeUnknown."""
         with self._lock:
-            self._losing = losing
+            self._loses_outcomes = losing
 
-    def fall_behind(self, shown: StateMachine | None = None) -> None:
-        """As after a start: `shown`, or nothing, is what was applied until a barrier is reached."""
+    def fall_behind(self, stale_state: StateMachine | None = None) -> None:
+        """Serve `stale_state`, or an empty state, until the next read barrier."""
         with self._lock:
-            self._newest, self.machine = self.machine, shown or StateMachine()
+            self._current_machine, self.machine = self.machine, stale_state or StateMachine()
 
     def stall(self) -> None:
-        """From now on writes wait until `close`."""
+        """Make subsequent writes wait until `close` is called."""
         with self._lock:
             self._stalled = []
 
@@ -278,18 +288,18 @@ class InMemoryReplicator:
             future.set_exception(defect)
             self._stop(defect)
             return
-        if self._losing:
+        if self._loses_outcomes:
             future.set_exception(OutcomeUnknown("the answer got lost"))
         else:
             future.set_result(outcome)
         self._listener()
 
-    def _no_quorum(self, what: str) -> ReadOnly | None:
+    def _make_quorum_error(self, operation: str) -> ReadOnly | None:
         if self._mode is Mode.READ_ONLY:
-            return ReadOnly(f"no majority of voters is heard, so {what} is refused")
+            return ReadOnly(f"no majority of voters is heard, so {operation} is refused")
         return None
 
-    def _go(self, mode: Mode) -> None:
+    def _set_mode(self, mode: Mode) -> None:
         with self._lock:
             if self._mode is Mode.NORMAL:
                 self._quorum_until_s = self._clock.monotonic_s()

@@ -1,4 +1,4 @@
-"""A real S3 server over TLS for tests, with an authority of its own: rclone, on a folder."""
+"""A real S3 server for tests: rclone serving a directory over TLS with its own CA."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _KEY: Final = ("AKIAEXAMPLE", "not-a-real-secret")
 
 @dataclass(frozen=True, slots=True)
 class S3Server:
-    """What a client must know. The objects of `bucket` are plain files in `folder`."""
+    """The connection details of a server. The objects of `bucket` are files in `directory`."""
 
     endpoint_url: str
     ca_file: Path
@@ -35,7 +35,7 @@ class S3Server:
     secret_access_key: str = _KEY[1]
 
     def storage(self, name: str = "far", prefix: str = "prod/") -> model.Storage:
-        """The entry of `backup.storage` for it."""
+        """Return the `backup.storage` entry for this server."""
         return model.Storage(
             "s3",
             name,
@@ -48,11 +48,11 @@ class S3Server:
         )
 
     def client_tls(self) -> ssl.SSLContext:
-        """For a client that trusts its authority, and nobody else's."""
+        """Return a client TLS context that trusts only this server's CA."""
         return ssl.create_default_context(cafile=self.ca_file)
 
     def entry(self, name: str = "far", prefix: str = "prod/") -> str:
-        """The same as server.yaml has it, on one line."""
+        """Return the `backup.storage` entry for this server as one line of YAML."""
         return (
             f"{{type: s3, name: {name}, bucket: {self.bucket}, prefix: {prefix}, "
             f"endpoint_url: '{self.endpoint_url}', ca_file: {self.ca_file}, "
@@ -61,25 +61,29 @@ class S3Server:
 
 
 @contextmanager
-def s3_server(folder: Path, *, now: datetime | None = None) -> Iterator[S3Server]:
-    """A server on a free port of this machine, whose files are in `folder`; it starts in 0.1 s. Its
-    certificate is of `now`."""
-    pki.create_ca(folder, "tests")
-    issued = pki.issue_certificate(folder, "s3", addresses=["127.0.0.1"], now=now)
-    objects = folder / "buckets" / _BUCKET
+def s3_server(directory: Path, *, now: datetime | None = None) -> Iterator[S3Server]:
+    """Run a server on a free local port, with its files in `directory`.
+
+    It starts in about 0.1 s. Its certificate is issued at `now`.
+    """
+    pki.create_ca(directory, "tests")
+    issued = pki.issue_certificate(directory, "s3", addresses=["127.0.0.1"], now=now)
+    objects = directory / "buckets" / _BUCKET
     objects.mkdir(parents=True)
     rclone = shutil.which("rclone", path=Path(sys.executable).parent) or "rclone"
     command = [rclone, "--config=", "serve", "s3", str(objects.parent), "--addr=127.0.0.1:0"]
-    command += ["--dir-cache-time=1ms"]  # a file that a test puts there is seen; 0 spins
+    # Files that a test adds must be visible immediately, but 0 causes a busy loop.
+    command += ["--dir-cache-time=1ms"]
     command += [f"--cert={issued.cert_file}", f"--key={issued.key_file}"]
     command += [f"--auth-key={','.join(_KEY)}"]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
         assert process.stderr is not None
         try:
             started = process.stderr.readline()
-            found = _ADDRESS.search(started)
-            assert found, f"rclone did not start: {started}"
-            threading.Thread(target=process.stderr.read, daemon=True).start()  # never block it
-            yield S3Server(found[0], folder / "ca.crt", objects)
+            match = _ADDRESS.search(started)
+            assert match, f"rclone did not start: {started}"
+            # Drain stderr so that rclone never blocks on it.
+            threading.Thread(target=process.stderr.read, daemon=True).start()
+            yield S3Server(match[0], directory / "ca.crt", objects)
         finally:
             process.kill()

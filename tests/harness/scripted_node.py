@@ -1,4 +1,4 @@
-"""A node that answers what a test tells it to, for clients."""
+"""A fake node that sends scripted responses, for client tests."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ OK: Final = (
 
 
 class ScriptedNode:
-    """Answers the n-th connection with the n-th script: bytes to send, or None to hang up."""
+    """A server that answers the n-th connection with the n-th script.
+
+    A script is the bytes to send, or None to disconnect.
+    """
 
     def __init__(self, *scripts: bytes | None) -> None:
         self.requests: list[bytes] = []
@@ -37,14 +40,14 @@ class ScriptedNode:
         self._listener.close()
 
     def close(self) -> None:
-        with suppress(OSError):  # it may have ended
-            self._listener.shutdown(socket.SHUT_RDWR)  # or `accept` would go on waiting
+        with suppress(OSError):  # The listener may already be closed.
+            self._listener.shutdown(socket.SHUT_RDWR)  # Wakes up the blocked `accept`.
         self._listener.close()
         self._thread.join(5)
 
 
-def problem(status: int, **told: object) -> bytes:
-    """A response with a problem document."""
-    body = json.dumps({"detail": "x", **told}).encode()
+def problem(status: int, **fields: object) -> bytes:
+    """Build an HTTP response with a problem document."""
+    body = json.dumps({"detail": "x", **fields}).encode()
     head = f"HTTP/1.1 {status} No\r\nContent-Type: application/problem+json\r\n"
     return f"{head}Content-Length: {len(body)}\r\n\r\n".encode() + body

@@ -1,12 +1,14 @@
-"""Runs many seeds of the simulator: python -m tests.harness.simulate --seeds 500
+"""Run the simulator with many seeds: python -m tests.harness.simulate --seeds 500
 
-A seed decides everything: one, three or five nodes, the log in memory or (each fifth seed) the real
-one on files, every fault. A seed that breaks a promise is printed with the command that shows it
-again; the exit code is then 1. With `--without guard` or `--without sync` a protection is taken
-away, to see that the simulator notices. `--generations` runs restores and old nodes that come back
-instead (tests/harness/simulated_generations.py); `--without fencing` means that world. `--locks`
-runs processes that want one lock (tests/harness/simulated_locks.py), as `--without lock-...` does.
-`--backups` and `--without backup-...` check restores (tests/harness/simulated_backups.py).
+The seed determines everything: whether there are one, three or five nodes, whether the log is in
+memory or on real files (every fifth seed), and every fault. A seed that violates a guarantee is
+printed with the command that reproduces it, and the exit code is 1.
+
+`--without guard` or `--without sync` removes a safeguard, to show that the simulator detects the
+result. `--generations` and `--without fencing` simulate restores and returning old nodes
+(tests/harness/simulated_generations.py). `--locks` and `--without lock-...` simulate processes that
+compete for one lock (tests/harness/simulated_locks.py). `--backups` and `--without backup-...`
+check restores (tests/harness/simulated_backups.py).
 """
 
 from __future__ import annotations
@@ -35,17 +37,17 @@ from .weakened import WITHOUT, Parts
 from .weakened_backups import BACKUPS_WITHOUT, remove_rule
 from .weakened_locks import LOCKS_WITHOUT, Rules
 
-SECONDS: Final = 20.0  # simulated, with faults; then it has to calm down
+SECONDS: Final = 20.0  # Simulated seconds with faults, after which the cluster must recover.
 LOCKS_SECONDS: Final = 30.0
 LOCKS_VOTERS: Final = (3, 5, 3, 1)
 VOTERS: Final = (1, 3, 5)
-FENCING: Final = "fencing"  # the protection of the other world
-FILES_EACH: Final = 5  # each so many-th seed runs on files
+FENCING: Final = "fencing"  # The safeguard that the generations simulation can remove.
+FILES_EACH: Final = 5  # Every n-th seed uses real log files.
 
 
 @dataclass(frozen=True, slots=True)
 class Run:
-    """What one seed gave: `violation` is None when every promise was kept."""
+    """The result of one seed. `violation` is None if all guarantees held."""
 
     seed: int
     violation: str | None
@@ -54,25 +56,25 @@ class Run:
     world: str = ""  # "", "generations", "locks" or "backups"
 
     def command(self, without: str | None = None) -> str:
-        """What shows it again."""
-        weaker = f" --without {without}" if without else ""
+        """Return the command that reproduces this run."""
+        without_flag = f" --without {without}" if without else ""
         world = f" --{self.world}" if self.world else ""
-        return f"scripts/simulate --seeds 1 --start {self.seed}{world}{weaker}"
+        return f"scripts/simulate --seeds 1 --start {self.seed}{world}{without_flag}"
 
 
 def run_seed(seed: int, without: str | None = None, seconds: float = SECONDS) -> Run:
-    """One run; the same seed gives the same run everywhere."""
+    """Run the Raft simulation once. A seed gives the same run on every machine."""
     parts = Parts() if without is None else WITHOUT[without]
-    with tempfile.TemporaryDirectory(prefix="heroctl-sim-") as folder:
+    with tempfile.TemporaryDirectory(prefix="heroctl-sim-") as directory:
         files = seed % FILES_EACH == FILES_EACH - 1 and without is None
         world = World(
-            seed, VOTERS[seed % len(VOTERS)], parts=parts, folder=Path(folder) if files else None
+            seed, VOTERS[seed % len(VOTERS)], parts=parts, folder=Path(directory) if files else None
         )
         try:
             world.run(seconds)
         except DEFECTS as error:
-            what = str(error) if isinstance(error, Violation) else f"a defect: {error!r}"
-            violation = f"after {world.now_s:.2f} s: {what}"
+            message = str(error) if isinstance(error, Violation) else f"a defect: {error!r}"
+            violation = f"after {world.now_s:.2f} s: {message}"
             return Run(seed, violation, world.stats, world.digest())
         finally:
             world.close()
@@ -80,11 +82,11 @@ def run_seed(seed: int, without: str | None = None, seconds: float = SECONDS) ->
 
 
 def run_generations(seed: int, without: str | None = None) -> Run:
-    """One run of three machines whose operator restores; the same everywhere."""
-    with tempfile.TemporaryDirectory(prefix="heroctl-sim-") as folder:
-        world = Generations(seed, Path(folder), UNFENCED if without == FENCING else Fencing())
+    """Run the deterministic simulation of three machines and an operator who restores."""
+    with tempfile.TemporaryDirectory(prefix="heroctl-sim-") as directory:
+        world = Generations(seed, Path(directory), UNFENCED if without == FENCING else Fencing())
         violation = None
-        logging.disable(logging.CRITICAL)  # nodes say loudly what is all part of it here
+        logging.disable(logging.CRITICAL)  # Nodes log errors for events that are expected here.
         try:
             world.run()
         except Violation as error:
@@ -96,7 +98,7 @@ def run_generations(seed: int, without: str | None = None) -> Run:
 
 
 def run_locks(seed: int, without: str | None = None) -> Run:
-    """One run of processes that want a lock; the same everywhere."""
+    """Run the deterministic simulation of processes that compete for a lock."""
     rules = Rules() if without is None else LOCKS_WITHOUT[without]
     world, violation = run_world(seed, rules, LOCKS_VOTERS[seed % len(LOCKS_VOTERS)], LOCKS_SECONDS)
     return Run(seed, violation, world.stats, world.digest(), "locks")
@@ -124,7 +126,7 @@ _WORLDS: Final = {
 def run_seeds(
     seeds: Iterable[int], without: str | None = None, jobs: int = 1, *, world: str = ""
 ) -> Iterator[Run]:
-    """The runs, in processes of their own when `jobs` is above 1, as they end."""
+    """Yield the runs as they finish, using worker processes if `jobs` is above 1."""
     run = partial(_WORLDS[world], without=without)
     if jobs == 1:
         yield from map(run, seeds)
@@ -134,49 +136,55 @@ def run_seeds(
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """0 when every seed kept every promise, else 1."""
+    """Run the seeds. Return 0 if no guarantee was violated, otherwise 1."""
     parser = argparse.ArgumentParser(
         prog="scripts/simulate", description="runs the deterministic simulation of a cluster"
     )
-    parser.add_argument("--seeds", type=int, default=100, metavar="N", help="how many (100)")
-    parser.add_argument("--start", type=int, default=0, metavar="S", help="the first (0)")
+    parser.add_argument("--seeds", type=int, default=100, metavar="N", help="seed count (100)")
+    parser.add_argument("--start", type=int, default=0, metavar="S", help="first seed (0)")
     parser.add_argument(
         "--without",
         choices=sorted({*WITHOUT, *LOCKS_WITHOUT, *BACKUPS_WITHOUT, FENCING}),
-        help="take a protection away",
+        help="remove a safeguard",
     )
     parser.add_argument(
         "--generations", dest="world", action="store_const", const="generations",
-        help="restores, and old nodes that come back",
+        help="simulate restores and returning old nodes",
     )  # fmt: skip
     parser.add_argument(
-        "--locks", dest="world", action="store_const", const="locks", help="who has a lock"
+        "--locks",
+        dest="world",
+        action="store_const",
+        const="locks",
+        help="simulate lock contention",
     )
     parser.add_argument(
         "--backups", dest="world", action="store_const", const="backups",
-        help="which state a restore selects",
+        help="check which state a restore selects",
     )  # fmt: skip
     parser.add_argument(
         "--jobs", type=int, default=min(2, os.cpu_count() or 1), metavar="J", help="processes"
     )
-    given = parser.parse_args(arguments)
+    options = parser.parse_args(arguments)
     started_s = time.monotonic()
     stats: Counter[str] = Counter()
     failed = 0
-    seeds = range(given.start, given.start + given.seeds)
-    own = "generations" if given.without == FENCING else "locks"
-    own = "backups" if given.without in BACKUPS_WITHOUT else own
-    world = given.world or ("" if given.without in {None, *WITHOUT} else own)
-    if given.without is not None and world != ("" if given.without in WITHOUT else own):
-        parser.error(f"--without {given.without} is for another world: leave --{world} out")
-    jobs = min(given.jobs, given.seeds)
-    for run in run_seeds(seeds, given.without, jobs, world=world):
+    seeds = range(options.start, options.start + options.seeds)
+    safeguard_world = "generations" if options.without == FENCING else "locks"
+    safeguard_world = "backups" if options.without in BACKUPS_WITHOUT else safeguard_world
+    world = options.world or ("" if options.without in {None, *WITHOUT} else safeguard_world)
+    if options.without is not None and world != (
+        "" if options.without in WITHOUT else safeguard_world
+    ):
+        parser.error(f"--without {options.without} is for another world: leave --{world} out")
+    jobs = min(options.jobs, options.seeds)
+    for run in run_seeds(seeds, options.without, jobs, world=world):
         stats.update(run.stats)
         if run.violation is not None:
             failed += 1
-            print(f"seed {run.seed}: {run.violation} | {run.command(given.without)}", flush=True)
-    print(f"{given.seeds} seeds, {failed} failed, {time.monotonic() - started_s:.0f} s")
-    print(", ".join(f"{count} {what}" for what, count in sorted(stats.items())))
+            print(f"seed {run.seed}: {run.violation} | {run.command(options.without)}", flush=True)
+    print(f"{options.seeds} seeds, {failed} failed, {time.monotonic() - started_s:.0f} s")
+    print(", ".join(f"{count} {message}" for message, count in sorted(stats.items())))
     return 1 if failed else 0
 
 

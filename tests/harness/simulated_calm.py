@@ -1,4 +1,4 @@
-"""What must happen to a simulated cluster once nothing goes wrong any more: it serves, soon."""
+"""Liveness checks: a simulated cluster must serve again soon after the faults stop."""
 
 from __future__ import annotations
 
@@ -11,31 +11,31 @@ from .invariants import Violation
 if TYPE_CHECKING:
     from .simulator import World
 
-SERVES_S: Final = 10.0  # after the last fault
+SERVES_S: Final = 10.0  # Measured from the last fault.
 QUIET_S: Final = 40.0
-_ASKED_S: Final = 0.5  # between two rounds of calls
+_PROBE_INTERVAL_S: Final = 0.5  # The pause between two rounds of calls.
 
 
 def settle(world: World) -> None:
-    """Waits until the cluster serves through every member, then until every call has ended."""
-    calm_s, asked_s = world.now_s, 0.0
+    """Run until the cluster serves through every member and every call has finished."""
+    healed_at_s, probed_at_s = world.now_s, 0.0
     world.clients.served.clear()
-    while _unserved(world) or not _converged(world):
-        if world.now_s > calm_s + SERVES_S:
+    while _list_members_not_serving(world) or not _has_converged(world):
+        if world.now_s > healed_at_s + SERVES_S:
             raise Violation(f"the healed cluster does not serve after {SERVES_S:g} s")
-        if world.now_s > asked_s + _ASKED_S:
-            asked_s = world.now_s
-            world.clients.ask(_unserved(world), world.now_s)
+        if world.now_s > probed_at_s + _PROBE_INTERVAL_S:
+            probed_at_s = world.now_s
+            world.clients.ask(_list_members_not_serving(world), world.now_s)
         world.step()
-    world.stats["served after ms"] = round((world.now_s - calm_s) * 1000)
-    while world.clients.open or world.operators.open or not _converged(world):
-        if world.now_s > calm_s + QUIET_S:  # each call has a deadline of its own, far before
+    world.stats["served after ms"] = round((world.now_s - healed_at_s) * 1000)
+    while world.clients.open or world.operators.open or not _has_converged(world):
+        if world.now_s > healed_at_s + QUIET_S:  # Each call's own deadline is much earlier.
             raise Violation(f"the healed cluster is not quiet after {QUIET_S:g} s")
         world.step()
 
 
-def _members(world: World) -> list[RaftNode]:
-    """Those of the newest leader's configuration that are up; none without a leader."""
+def _list_running_members(world: World) -> list[RaftNode]:
+    """Return the running members of the newest leader's configuration, if any."""
     leaders = [n for n in world.nodes if n.leading and n.core.noop_index is not None]
     if not leaders:
         return []
@@ -43,14 +43,14 @@ def _members(world: World) -> list[RaftNode]:
     return [n for n in world.nodes if n.member_id in members]
 
 
-def _unserved(world: World) -> list[RaftNode]:
-    """Members through which no read or no write succeeded yet."""
+def _list_members_not_serving(world: World) -> list[RaftNode]:
+    """Return the members that have not yet served both a read and a write."""
     served = world.clients.served
-    return [n for n in _members(world) if served[n.member_id] != {True, False}]
+    return [n for n in _list_running_members(world) if served[n.member_id] != {True, False}]
 
 
-def _converged(world: World) -> bool:
-    """Whether all members hold, and have applied, the same log."""
-    members = _members(world)
+def _has_converged(world: World) -> bool:
+    """Check whether all members have stored and applied the same log."""
+    members = _list_running_members(world)
     last = {node.log.entries[-1][1] for node in members}
     return len(last) == 1 and all(node.core.applied_index in last for node in members)

@@ -1,9 +1,9 @@
-"""Clients of a simulated cluster, and what they were told.
+"""The clients of a simulated cluster and the responses that they received.
 
-Each call goes through one node; what comes back unknown is now and then tried again with the same
-request id through another. `check_end` says whether the answers can all be true: the history of
-each key is linearizable, and nothing that was certainly not applied is in the log. Stale reads are
-checked at once.
+Each call goes through one node. A call with an unknown outcome is sometimes retried through another
+node with the same request id. `check_end` verifies that the history of each key is linearizable and
+that the log contains no write that was reported as not applied. Stale reads are checked
+immediately.
 """
 
 from __future__ import annotations
@@ -31,15 +31,16 @@ from .linearizability import Kind, Operation, State, is_linearizable
 from .simulated_machine import Applications, value_of
 
 KEYS: Final = 6
-CALL_S: Final = 10.0  # the engine's deadline, by a slow clock, behind the longest stall of a disk
+CALL_S: Final = 10.0  # The engine's deadline on a slow clock, plus the longest disk stall.
 ATTEMPTS: Final = 4
 LATE_S: Final = 10.0
-STALE_S: Final = 6.0  # a stale read may be older than it says by an election, a stall and a way
+# A stale read may exceed its reported age by an election, a disk stall and a network delay.
+STALE_S: Final = 6.0
 
 
 @dataclass(slots=True, eq=False)
 class Call:
-    """One call, through all its attempts."""
+    """One client call, including all its attempts."""
 
     number: int
     key: str
@@ -48,17 +49,20 @@ class Call:
     request_id: bytes
     node: RaftNode
     started: int
-    attempt_s: float  # when the present attempt began
+    attempt_s: float  # The start of the current attempt.
     attempts: int = 1
-    again_s: float = 0.0  # when to try again, if it failed
-    told: bool = False  # the present attempt has ended
-    unknown: bool = False  # some attempt may have taken effect
+    again_s: float = 0.0  # When to retry after a failure.
+    told: bool = False  # The current attempt has finished.
+    unknown: bool = False  # Some attempt may have taken effect.
 
 
 @dataclass(slots=True)
 class Clients:
-    """All clients. `stats` counts how calls ended, `served` holds for each member whether a read
-    (True) and a write (False) through it succeeded."""
+    """All simulated clients.
+
+    `stats` counts the call outcomes. `served` records for each member whether it has served a read
+    (True) and a write (False).
+    """
 
     rng: random.Random
     applications: Applications
@@ -66,67 +70,71 @@ class Clients:
     history: dict[str, list[Operation]] = field(default_factory=dict)
     open: list[Call] = field(default_factory=list)
     served: defaultdict[str, set[bool]] = field(default_factory=lambda: defaultdict(set))
-    _failed: list[Call] = field(default_factory=list)  # whose last attempt has ended
-    _look_s: float = 0.0
+    _failed: list[Call] = field(default_factory=list)  # Calls whose last attempt failed.
+    _next_deadline_check_s: float = 0.0
     _refused_ids: list[bytes] = field(default_factory=list)
-    _told_s: list[float] = field(default_factory=list)  # when the revision below was acknowledged
-    _told_revisions: list[int] = field(default_factory=list)  # the highest so far
+    # When each of the revisions below was acknowledged.
+    _acknowledged_at_s: list[float] = field(default_factory=list)
+    _acknowledged_revisions: list[int] = field(default_factory=list)  # The running maximum.
     _now_s: float = 0.0
-    _fault: str | None = None
-    _numbers: int = 0
-    _moment: int = 0
+    _violation: str | None = None
+    _call_count: int = 0
+    _timestamp: int = 0
 
-    def _tick(self) -> int:
-        """Orders starts and ends."""
-        self._moment += 1
-        return self._moment
+    def _next_timestamp(self) -> int:
+        """Return the next logical timestamp, which orders the starts and ends of calls."""
+        self._timestamp += 1
+        return self._timestamp
 
     def call(self, node: RaftNode, now_s: float, kind: Kind | None = None) -> None:
-        """A new call through `node`."""
+        """Start a new call through `node`."""
         rng = self.rng
-        self._numbers += 1
+        self._call_count += 1
         key = f"job-{rng.randrange(KEYS)}"
         kind = kind or rng.choices(list(Kind), (40, 45, 8, 7))[0]
         request_id = rng.getrandbits(128).to_bytes(16, "big")
         command = b""
         if kind is not Kind.READ:
             stamp_ms = node.clock.time_ms()
-            if rng.random() < 0.02:  # a client whose clock is wrong
+            if rng.random() < 0.02:  # Simulate a client with a wrong clock.
                 stamp_ms += rng.randint(0, 3_600_000)
-            body = self._command(key, kind)
+            body = self._build_command(key, kind)
             command = encode(Envelope(request_id, stamp_ms, "sim", "sim", body))
-        call = Call(self._numbers, key, kind, command, request_id, node, self._tick(), now_s)
+        call = Call(
+            self._call_count, key, kind, command, request_id, node, self._next_timestamp(), now_s
+        )
         self.open.append(call)
-        self._attempt(call)
+        self._start_attempt(call)
 
     def ask(self, nodes: Iterable[RaftNode], now_s: float) -> None:
-        """A read and a write through each."""
+        """Start a read and a write through each of the nodes."""
         for node in nodes:
             self.call(node, now_s, Kind.READ)
             self.call(node, now_s, Kind.PUT)
 
     def look(self, node: RaftNode, now_s: float) -> None:
-        """A stale read: a moment of the history, and no older than it says."""
+        """Check that a stale read returns a past state that is no older than reported."""
         self.stats["stale reads"] += 1
         key = f"job-{self.rng.randrange(KEYS)}"
         revision, age_s = node.machine.revision, compute_staleness_s(node, node.clock.monotonic_s())
         if value_of(node.machine, key) != self.applications.value_at(key, revision):
             raise Violation(f"a stale read of {key} shows what revision {revision} never had")
-        at = bisect_right(self._told_s, now_s - age_s / 0.9 - STALE_S)
-        if at and self._told_revisions[at - 1] > revision:
+        at = bisect_right(self._acknowledged_at_s, now_s - age_s / 0.9 - STALE_S)
+        if at and self._acknowledged_revisions[at - 1] > revision:
             raise Violation(
                 f"a stale read says it is {age_s:.2f} s old, but lacks revision "
-                f"{self._told_revisions[at - 1]}, acknowledged {now_s - self._told_s[at - 1]:.2f} s"
+                f"{self._acknowledged_revisions[at - 1]}, acknowledged "
+                f"{now_s - self._acknowledged_at_s[at - 1]:.2f} s"
                 f" ago, and shows {revision}"
             )
 
-    def _command(self, key: str, kind: Kind) -> PutJob | DeleteJob:
+    def _build_command(self, key: str, kind: Kind) -> PutJob | DeleteJob:
         if kind is Kind.DELETE:
             return DeleteJob(key, None)
-        spec = codec.pack(self._numbers)
+        spec = codec.pack(self._call_count)
         return PutJob(key, spec, {}, 0 if kind is Kind.CREATE else None)
 
-    def _attempt(self, call: Call) -> None:
+    def _start_attempt(self, call: Call) -> None:
         call.told = False
         try:
             future: Future[Any] = (
@@ -135,117 +143,121 @@ class Clients:
                 else call.node.propose(call.command, call.request_id)
             )
         except NotApplied:
-            self._ended(call, NotApplied("refused at once"))
+            self._handle_error(call, NotApplied("refused at once"))
             return
-        future.add_done_callback(partial(self._told, call))
+        future.add_done_callback(partial(self._on_attempt_done, call))
 
-    def _told(self, call: Call, future: Future[Any]) -> None:
-        """The attempt's answer, at the moment in which the node gives it."""
+    def _on_attempt_done(self, call: Call, future: Future[Any]) -> None:
+        """Handle the result of an attempt as soon as the node delivers it."""
         error = future.exception()
         if error is None:
-            self._answered(call, future.result())
+            self._handle_response(call, future.result())
         elif isinstance(error, HeroctlError):
-            self._ended(call, error)
+            self._handle_error(call, error)
         else:
-            self._fault = f"call {call.number} ended with {error!r}"  # a callback may not raise
+            # A future's callback must not raise.
+            self._violation = f"call {call.number} ended with {error!r}"
 
-    def _answered(self, call: Call, outcome: Outcome | int) -> None:
+    def _handle_response(self, call: Call, outcome: Outcome | int) -> None:
         call.told = True
         self.open.remove(call)
         if isinstance(outcome, int):
-            self._count(call, "answered")
+            self._count_outcome(call, "answered")
             self.served[call.node.member_id].add(True)
-            self._seen(call, value_of(call.node.machine, call.key), accepted=True)
+            self._record_operation(call, value_of(call.node.machine, call.key), accepted=True)
         elif isinstance(outcome, Applied):
-            self._applied(call, outcome)
+            self._handle_applied(call, outcome)
         elif outcome.reason == "request_expired":
-            self._count(call, "expired")
+            self._count_outcome(call, "expired")
             self.served[call.node.member_id].add(False)
             if call.unknown:
-                self._seen(call, self._written(call), accepted=None)
+                self._record_operation(call, self._get_written_value(call), accepted=None)
         elif call.kind in (Kind.CREATE, Kind.DELETE):
-            self._count(call, "rejected")
-            self._seen(call, self._written(call), accepted=False)
+            self._count_outcome(call, "rejected")
+            self._record_operation(call, self._get_written_value(call), accepted=False)
         else:
-            self._fault = f"call {call.number} was refused: {outcome}"
+            self._violation = f"call {call.number} was refused: {outcome}"
 
-    def _applied(self, call: Call, outcome: Applied) -> None:
-        self._count(call, "applied")
+    def _handle_applied(self, call: Call, outcome: Applied) -> None:
+        self._count_outcome(call, "applied")
         self.served[call.node.member_id].add(False)
-        self._fault = self.applications.acknowledge(call.request_id, outcome) or self._fault
-        self._seen(call, self._written(call), accepted=True, revision=outcome.revision)
-        if not self._told_revisions or outcome.revision > self._told_revisions[-1]:
-            self._told_s.append(self._now_s)
-            self._told_revisions.append(outcome.revision)
+        self._violation = self.applications.acknowledge(call.request_id, outcome) or self._violation
+        self._record_operation(
+            call, self._get_written_value(call), accepted=True, revision=outcome.revision
+        )
+        if not self._acknowledged_revisions or outcome.revision > self._acknowledged_revisions[-1]:
+            self._acknowledged_at_s.append(self._now_s)
+            self._acknowledged_revisions.append(outcome.revision)
 
-    def _ended(self, call: Call, error: HeroctlError) -> None:
+    def _handle_error(self, call: Call, error: HeroctlError) -> None:
         call.told = True
         not_applied = isinstance(error, NotApplied)
         call.unknown = call.unknown or not not_applied
-        self._count(call, "not applied" if not_applied else "unknown")
-        # Often at once, through another node; now and then long after, by what a snapshot brought.
+        self._count_outcome(call, "not applied" if not_applied else "unknown")
+        # Usually retry immediately through another node. Sometimes retry much later, so that the
+        # request is deduplicated by state that came from a Raft snapshot.
         call.again_s = self._now_s + self.rng.choice((0.0, 0.0, 0.0, self.rng.uniform(0, LATE_S)))
         self._failed.append(call)
 
-    def _written(self, call: Call) -> State:
+    def _get_written_value(self, call: Call) -> State:
         return None if call.kind is Kind.DELETE else call.number
 
-    def _seen(
+    def _record_operation(
         self, call: Call, value: State, *, accepted: bool | None, revision: int | None = None
     ) -> None:
-        ended = math.inf if accepted is None else self._tick()
+        ended = math.inf if accepted is None else self._next_timestamp()
         operation = Operation(call.kind, value, call.started, ended, accepted, revision)
         self.history.setdefault(call.key, []).append(operation)
 
-    def _count(self, call: Call, end: str) -> None:
+    def _count_outcome(self, call: Call, end: str) -> None:
         self.stats[f"{'reads' if call.kind is Kind.READ else 'writes'} {end}"] += 1
 
     def go_on(self, live: list[RaftNode], now_s: float, *, give_up: bool) -> None:
-        """Tries again what did not work, or leaves it; every attempt must end in time."""
+        """Retry or abandon failed calls, and check that every attempt finishes in time."""
         self._now_s = now_s
-        if self._fault is not None:
-            raise Violation(self._fault)
-        if now_s >= self._look_s:
-            self._look_s = now_s + 0.5
+        if self._violation is not None:
+            raise Violation(self._violation)
+        if now_s >= self._next_deadline_check_s:
+            self._next_deadline_check_s = now_s + 0.5
             for call in self.open:
                 if not call.told and now_s - call.attempt_s > CALL_S:
                     raise Violation(f"{call.kind.value} {call.number} never ended")
         failed, self._failed = self._failed, []
         for call in failed:
             if give_up or call.attempts == ATTEMPTS:
-                self._leave(call)
+                self._abandon_call(call)
             elif not live or now_s < call.again_s:
                 self._failed.append(call)
             elif self.rng.random() < 0.7:
-                self._again(call, self.rng.choice(live), now_s)
+                self._retry_call(call, self.rng.choice(live), now_s)
             else:
-                self._leave(call)
+                self._abandon_call(call)
 
-    def _again(self, call: Call, node: RaftNode, now_s: float) -> None:
+    def _retry_call(self, call: Call, node: RaftNode, now_s: float) -> None:
         call.node = node
         if call.kind is Kind.READ:
-            call.started = self._tick()  # a read that failed has done nothing
+            call.started = self._next_timestamp()  # A failed read has no effect.
         call.attempts, call.attempt_s = call.attempts + 1, now_s
-        self._count(call, "tried again")
-        self._attempt(call)
+        self._count_outcome(call, "tried again")
+        self._start_attempt(call)
 
-    def _leave(self, call: Call) -> None:
+    def _abandon_call(self, call: Call) -> None:
         self.open.remove(call)
         if call.kind is Kind.READ:
             return
         if call.unknown:
-            self._seen(call, self._written(call), accepted=None)
+            self._record_operation(call, self._get_written_value(call), accepted=None)
         else:
             self._refused_ids.append(call.request_id)
 
     def crashed(self, node: RaftNode) -> None:
-        """`node` stopped: all its calls must have ended."""
+        """Check that all calls through a stopped node have finished."""
         for call in self.open:
             if call.node is node and not call.told:
                 raise Violation(f"{call.kind.value} {call.number} hangs although its node stopped")
 
     def check_end(self, committed: Iterable[bytes]) -> None:
-        """Whether all that clients were told is true."""
+        """Check that all responses are consistent with each other and with the log."""
         everything = b"".join(committed)
         for request_id in self._refused_ids:
             if request_id in everything:

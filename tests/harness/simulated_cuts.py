@@ -1,5 +1,7 @@
-"""What a simulated network does to connections: cuts that the two ends notice or not, in one or
-both directions, new connections, stalls, other weather.
+"""Network faults of a simulated cluster.
+
+These are detected and undetected cuts in one or both directions, reconnections, stalls, and changes
+of the network conditions.
 """
 
 from __future__ import annotations
@@ -16,63 +18,63 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True)
 class NetworkFaults:
-    """The faults of the network of one world."""
+    """The network faults of one simulation."""
 
     world: World = field(repr=False)
 
     def table(self) -> list[tuple[float, Callable[[], None]]]:
-        """Chances in one hundredth of a second."""
+        """Return each fault with its probability per 10 ms step."""
         return [
-            (0.003, self._isolate),
+            (0.003, self._isolate_random_host),
             (0.002, self._isolate_leader),
             (0.001, self._cut_one_way),
-            (0.001, self._split),
-            (0.002, self._notice),
+            (0.001, self._split_in_half),
+            (0.002, self._detect_cuts),
             (0.012, self.heal),
             (0.003, self._reconnect),
             (0.001, self._stall_connection),
-            (0.001, self._change_weather),
+            (0.001, self._change_conditions),
         ]
 
-    def _isolate(self) -> None:
-        self._cut_off(self.world.rng.choice(list(self.world.hosts)))
+    def _isolate_random_host(self) -> None:
+        self._isolate_host(self.world.rng.choice(list(self.world.hosts)))
 
     def _isolate_leader(self) -> None:
         if leader := self.world.leader():
-            self._cut_off(leader.member_id)
+            self._isolate_host(leader.member_id)
 
-    def _cut_off(self, lonely: str) -> None:
-        way = self.world.rng.choice(("both", "both", "into", "out"))
-        others = [member_id for member_id in self.world.hosts if member_id != lonely]
-        ways = [(lonely, other) for other in others if way in ("both", "out")]
-        ways += [(other, lonely) for other in others if way in ("both", "into")]
-        self._cut(ways, f"partitions {way}")
+    def _isolate_host(self, isolated: str) -> None:
+        direction = self.world.rng.choice(("both", "both", "into", "out"))
+        others = [member_id for member_id in self.world.hosts if member_id != isolated]
+        links = [(isolated, other) for other in others if direction in ("both", "out")]
+        links += [(other, isolated) for other in others if direction in ("both", "into")]
+        self._cut_links(links, f"partitions {direction}")
 
     def _cut_one_way(self) -> None:
         if len(self.world.hosts) > 1:
             source, target = self.world.rng.sample(list(self.world.hosts), 2)
-            self._cut([(source, target)], "partitions one way")
+            self._cut_links([(source, target)], "partitions one way")
 
-    def _split(self) -> None:
+    def _split_in_half(self) -> None:
         members = list(self.world.hosts)
         self.world.rng.shuffle(members)
         left, right = members[: len(members) // 2], members[len(members) // 2 :]
-        self._cut([way for a in left for b in right for way in ((a, b), (b, a))], "splits")
+        self._cut_links([way for a in left for b in right for way in ((a, b), (b, a))], "splits")
 
-    def _cut(self, ways: Iterable[tuple[str, str]], what: str) -> None:
+    def _cut_links(self, links: Iterable[tuple[str, str]], counter: str) -> None:
         noticed = self.world.rng.random() < 0.6
-        self.world.stats[what] += 1
+        self.world.stats[counter] += 1
         self.world.stats["cuts that nobody noticed at once"] += not noticed
-        self.world.network.cut_off(ways, noticed=noticed)
+        self.world.network.cut_off(links, noticed=noticed)
         self.world.connect()
 
-    def _notice(self) -> None:
-        """The ends of connections see that nothing comes through."""
+    def _detect_cuts(self) -> None:
+        """Let both ends of every cut connection detect the cut."""
         self.world.network.unnoticed.clear()
         self.world.connect()
 
     def _reconnect(self) -> None:
-        """A connection breaks and is made anew."""
+        """Break a random connection and establish it again."""
         world = self.world
         if len(world.hosts) < 2:
             return
@@ -87,14 +89,14 @@ class NetworkFaults:
         world.stats["reconnections"] += 1
 
     def _stall_connection(self) -> None:
-        """Nothing arrives for a while, then everything; behind what a new connection carries."""
+        """Hold back a connection's frames, so that those of a new connection can overtake them."""
         world = self.world
         if len(world.hosts) > 1:
             source, target = world.rng.sample(list(world.hosts), 2)
             world.network.stall(source, target, world.now_s + world.rng.uniform(0.5, 5.0))
             world.stats["stalled connections"] += 1
 
-    def _change_weather(self) -> None:
+    def _change_conditions(self) -> None:
         self.world.network.weather = self.world.rng.choice(WEATHERS)
 
     def heal(self) -> None:

@@ -1,6 +1,6 @@
-"""A node's disk in the simulator: a log that loses what was not synced, and dumps in memory.
+"""A simulated node's disk: a log that loses unsynced data, and in-memory Raft snapshots.
 
-Two kinds of log: one in memory, fast, and the real one on files whose unsynced pages may be torn.
+The log is either a fast in-memory one, or the real log on files whose unsynced pages may be torn.
 """
 
 from __future__ import annotations
@@ -26,31 +26,34 @@ from .crash_disk import CrashDisk
 from .memory_log import MemoryLog
 from .simulated_machine import loaded
 
-SEGMENT_BYTES: Final = 16 * 1024  # small, so that a run goes through many
+SEGMENT_BYTES: Final = 16 * 1024  # Small, so that a run uses many segments.
 
-Step = Callable[[str], None]  # told of each step of a disk; may raise PowerCut or OSError
+Step = Callable[[str], None]  # Called at each disk operation; may raise PowerCut or OSError.
 
 
 class Storage(Protocol):
-    """Where the log of one node lives, through all its lives. `Step` raises PowerCut, or OSError:
-    no space for what is written or created, a failure of what is synced."""
+    """The storage of one node's log, which survives restarts.
+
+    Its hook raises PowerCut or OSError. An OSError means a full disk for a write or a creation, and
+    an I/O failure for a sync.
+    """
 
     def open(self) -> LogState:
-        """The log as the disk has it."""
+        """Open the log as it is on disk."""
         ...
 
     def lose_power(self, rng: random.Random) -> None:
-        """Takes away what was not synced."""
+        """Discard unsynced data."""
 
 
 class SteppedLog(MemoryLog):
-    """A log in memory that tells of its steps, before and after each."""
+    """An in-memory log that calls a hook before and after its disk operations."""
 
     step: Step = staticmethod(lambda _: None)
 
     def sync(self) -> None:
         if self.dirty:
-            self._write()
+            self._simulate_write_and_sync()
             super().sync()
             self.step("synced")
 
@@ -60,7 +63,7 @@ class SteppedLog(MemoryLog):
         super().truncate_from(index)
 
     def install(self, dump: DumpRef) -> None:
-        self._write()
+        self._simulate_write_and_sync()
         super().install(dump)
         self.step("installed")
 
@@ -69,7 +72,7 @@ class SteppedLog(MemoryLog):
         super().compact(dump, keep_from)
         self.step("compacted")
 
-    def _write(self) -> None:
+    def _simulate_write_and_sync(self) -> None:
         try:
             self.step("write")
         except OSError as error:
@@ -81,7 +84,7 @@ class SteppedLog(MemoryLog):
 
 
 class MemoryStorage:
-    """A log in memory."""
+    """Storage for an in-memory log."""
 
     def __init__(self, step: Step, kind: type[SteppedLog] = SteppedLog) -> None:
         self._step = step
@@ -95,8 +98,8 @@ class MemoryStorage:
         self._log = self._log.crash(keep_unsynced=rng.random() < 0.2)
 
 
-class _SteppedFileLog(RaftLog):
-    """The real log; its disk tells of every write, sync, creation and unlink."""
+class _HookedFileLog(RaftLog):
+    """The real log, with a hook for truncation, snapshot installation and compaction."""
 
     step: Step = staticmethod(lambda _: None)
 
@@ -114,28 +117,28 @@ class _SteppedFileLog(RaftLog):
         self.step("compacted")
 
 
-class _SteppedDisk(CrashDisk):
+class _HookedDisk(CrashDisk):
     def __init__(self, step: Step) -> None:
         super().__init__()
-        self._told = step
+        self._hook = step
 
-    def _step(self, what: str) -> None:
-        super()._step(what)
-        self._told(what)
+    def _begin_operation(self, operation: str) -> None:
+        super()._begin_operation(operation)
+        self._hook(operation)
 
 
 class FileStorage:
-    """The real log on real files in `folder`."""
+    """Storage for the real log, on real files in `directory`."""
 
-    def __init__(self, folder: Path, step: Step) -> None:
-        self._folder = folder
+    def __init__(self, directory: Path, step: Step) -> None:
+        self._directory = directory
         self._step = step
         self._disk = CrashDisk()
-        RaftLog.create(folder, segment_bytes=SEGMENT_BYTES).close()
+        RaftLog.create(directory, segment_bytes=SEGMENT_BYTES).close()
 
     def open(self) -> RaftLog:
-        self._disk = _SteppedDisk(self._step)
-        log = _SteppedFileLog.open(self._folder, segment_bytes=SEGMENT_BYTES, disk=self._disk)
+        self._disk = _HookedDisk(self._step)
+        log = _HookedFileLog.open(self._directory, segment_bytes=SEGMENT_BYTES, disk=self._disk)
         log.step = self._step
         return log
 
@@ -144,35 +147,35 @@ class FileStorage:
 
 
 @dataclass(slots=True)
-class _Stored:
+class _StoredDump:
     configuration: Configuration
     state: DumpState
 
 
 @dataclass(slots=True)
 class DumpDisk:
-    """What survives a crash: finished dumps by name. Nothing can be written while it is full."""
+    """The finished Raft snapshots by name, which survive a crash. Writes fail if `full`."""
 
-    stored: dict[str, _Stored] = field(default_factory=dict)
+    stored: dict[str, _StoredDump] = field(default_factory=dict)
     full: bool = False
 
 
-class _Bytes:
-    """A dump travels as its name, padded to a few chunks, so that transfers can be interrupted."""
+class _PlaceholderDumpSource:
+    """A stand-in for a Raft snapshot's bytes, long enough for a transfer to be interrupted."""
 
-    size = 4 * DUMP_CHUNK_BYTES - 1  # as many as are under way at a time
+    size = 4 * DUMP_CHUNK_BYTES - 1  # As many chunks as can be in flight at once.
 
-    def __init__(self, stored: _Stored) -> None:
+    def __init__(self, stored: _StoredDump) -> None:
         self.stored = stored
 
     def read(self, offset: int, length: int) -> bytes:
         return bytes(min(length, self.size - offset))
 
     def close(self) -> None:
-        """Nothing to do."""
+        """Do nothing; there are no resources to release."""
 
 
-class _Sink:
+class _CountingDumpSink:
     def __init__(self) -> None:
         self.received = 0
 
@@ -184,14 +187,17 @@ class _Sink:
 
 
 class SimulatedDumps:
-    """Dumps that take a few turns to write and to load. `sent` holds every dump that was ever
-    written: the bytes on the wire stand for what is there."""
+    """A Raft snapshot store that takes a few iterations to write or load a snapshot.
+
+    `sent` holds every snapshot that was ever written. A receiver takes the content from there,
+    because the transferred bytes are only placeholders.
+    """
 
     def __init__(
         self,
         disk: DumpDisk,
         rng: random.Random,
-        sent: dict[str, _Stored],
+        sent: dict[str, _StoredDump],
         new_machine: Callable[[], StateMachine] = StateMachine,
     ) -> None:
         self._disk = disk
@@ -199,7 +205,7 @@ class SimulatedDumps:
         self._rng = rng
         self._sent = sent
         self.write_error: str | None = None
-        self._writing: tuple[int, DumpRef, _Stored] | None = None
+        self._writing: tuple[int, DumpRef, _StoredDump] | None = None
         self._loading: tuple[int, DumpRef] | None = None
 
     def start_write(
@@ -208,7 +214,7 @@ class SimulatedDumps:
         state = machine.dump()
         sha256 = hashlib.sha256(f"{index}-{term}-{state.view.revision}".encode()).hexdigest()
         ref = DumpRef(index, term, sha256, f"{index}-{term}.dump")
-        self._writing = (self._rng.randint(1, 10), ref, _Stored(configuration, state))
+        self._writing = (self._rng.randint(1, 10), ref, _StoredDump(configuration, state))
 
     @property
     def is_writing(self) -> bool:
@@ -217,9 +223,9 @@ class SimulatedDumps:
     def poll_written(self) -> DumpRef | None:
         if self._writing is None:
             return None
-        turns, ref, stored = self._writing
-        if turns > 0:
-            self._writing = (turns - 1, ref, stored)
+        iterations_left, ref, stored = self._writing
+        if iterations_left > 0:
+            self._writing = (iterations_left - 1, ref, stored)
             return None
         self._writing = None
         self.write_error = "no space for the dump" if self._disk.full else None
@@ -228,11 +234,11 @@ class SimulatedDumps:
         self._disk.stored[ref.name] = self._sent[ref.name] = stored
         return ref
 
-    def open_source(self, ref: DumpRef) -> _Bytes:
-        return _Bytes(self._disk.stored[ref.name])
+    def open_source(self, ref: DumpRef) -> _PlaceholderDumpSource:
+        return _PlaceholderDumpSource(self._disk.stored[ref.name])
 
-    def open_sink(self, ref: DumpRef, size: int) -> _Sink:
-        return _Sink()
+    def open_sink(self, ref: DumpRef, size: int) -> _CountingDumpSink:
+        return _CountingDumpSink()
 
     def start_load(self, ref: DumpRef, sink: object) -> None:
         self._loading = (self._rng.randint(0, 5), ref)
@@ -240,21 +246,21 @@ class SimulatedDumps:
     def poll_loaded(self) -> InstallableDump | LoadFailed | None:
         if self._loading is None:
             return None
-        turns, ref = self._loading
-        if turns > 0:
-            self._loading = (turns - 1, ref)
+        iterations_left, ref = self._loading
+        if iterations_left > 0:
+            self._loading = (iterations_left - 1, ref)
             return None
         self._loading = None
         if self._disk.full or self._rng.random() < 0.1:
-            return LoadFailed("damaged on the way, or no space")
+            return LoadFailed("damaged in transit, or the disk is full")
         stored = self._disk.stored[ref.name] = self._sent[ref.name]
         return InstallableDump(ref, stored.configuration, loaded(self._new_machine(), stored.state))
 
     def close(self) -> None:
-        """Nothing to end."""
+        """Do nothing; there is no background work to stop."""
 
     def free_entries(self, entries: list[Entry]) -> None:
-        """Nobody waits here."""
+        """Do nothing; freeing entries cannot delay a simulated node."""
 
     def delete_all_except(self, ref: DumpRef) -> None:
         for name in [n for n in self._disk.stored if n != ref.name]:

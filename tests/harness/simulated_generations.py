@@ -1,9 +1,9 @@
-"""Restores, forced bootstraps and old nodes that come back, in one thread under a virtual clock.
+"""Simulate restores, forced bootstraps and returning old nodes under a virtual clock.
 
-Data folders, nodes and what they decide (raft/generations/) are real; the network, time, logs and
-crashes are simulated. An operator restores where the real plan
-of a restore allows it, and at the end ends what only an operator can end.
-`tests/harness/generation_checks.py` says what must hold.
+The data directories, the nodes and their decisions (raft/generations/) are real. The network, time,
+logs and crashes are simulated in one thread. An operator restores whenever the real restore plan
+allows it, and finally resolves the conflicts that need an operator. The invariants are in
+tests/harness/generation_checks.py.
 """
 
 from __future__ import annotations
@@ -33,15 +33,15 @@ from .simulated_member import Member
 STEP_S: Final = 0.05
 START_MS: Final = 1_700_000_000_000
 FAULTS_S: Final = 60.0
-_LOOK_S: Final = 0.1
+_RULE_CHECK_INTERVAL_S: Final = 0.1
 _REDIAL_S: Final = 0.25
-_SETTLE_S: Final = 90.0  # within this time a healed cluster serves, or needs an operator
+_SETTLE_S: Final = 90.0  # Within this time, a healed cluster must serve or need an operator.
 _NAMES: Final = ("n1", "n2", "n3")
 
 
 @dataclass(slots=True)
 class Generations:
-    """Three machines and everything around them. `run` does the whole; `stats` counts."""
+    """A simulation of three machines. `run` executes it, and `stats` counts its events."""
 
     seed: int
     folder: Path
@@ -55,7 +55,7 @@ class Generations:
     operator: Operator = field(init=False)
     links: Links = field(init=False)
     _sent: dict[str, dict[str, Any]] = field(default_factory=dict)
-    _numbers: int = 0
+    _write_count: int = 0
 
     def __post_init__(self) -> None:
         self.rng = random.Random(self.seed)
@@ -64,7 +64,7 @@ class Generations:
         for name in _NAMES:
             self.members[name] = Member(self, name, self.folder / name)
 
-    # -- what members use
+    # -- Services for the members
 
     def monotonic_s(self) -> float:
         return self.now_s
@@ -73,34 +73,34 @@ class Generations:
         return START_MS + int(self.now_s * 1000)
 
     def new_id(self) -> str:
-        """32 hex digits."""
+        """Return a random id of 32 hex digits."""
         return f"{self.rng.getrandbits(128):032x}"
 
     def sent_dumps(self, restore_id: str) -> dict[str, Any]:
-        """Every dump of a generation that was ever written."""
+        """Return every Raft snapshot that a generation has ever written, by name."""
         return self._sent.setdefault(restore_id, {})
 
     def folder_step(self) -> None:
-        """Around each durable change of a folder the process may be killed."""
+        """Possibly kill the process before or after a durable change to its data directory."""
         if not self.calm and self.rng.random() < 0.05:
             raise PowerCut
 
     def forget(self, node: RaftNode) -> None:
-        """A node object ends."""
+        """Tell the checks that a node object is no longer in use."""
         self.checks.forget(node)
 
     @property
     def up(self) -> list[Member]:
         return [m for m in self.members.values() if m.generations is not None]
 
-    # -- faults
+    # -- Faults
 
     def boot(self, member: Member) -> None:
-        """Starts a process."""
+        """Start a member's process."""
         self.stats["boots"] += 1
         member.act(member.boot)
 
-    def _disturb(self) -> None:
+    def _maybe_inject_fault(self) -> None:
         rng, chance = self.rng, self.rng.random()
         down = [m for m in self.members.values() if m.generations is None]
         if chance < 0.006 and self.up:
@@ -117,14 +117,14 @@ class Generations:
         elif chance < 0.059:
             self.operator.restore(rng.choice(list(self.members.values())))
 
-    # -- clients
+    # -- Clients
 
-    def _call(self, member: Member) -> None:
+    def _propose_write(self, member: Member) -> None:
         node, lineage = member.node, member.lineage
         if node is None:
             return
-        self._numbers += 1
-        name, request_id = f"job-{self._numbers}", self.rng.getrandbits(128).to_bytes(16)
+        self._write_count += 1
+        name, request_id = f"job-{self._write_count}", self.rng.getrandbits(128).to_bytes(16)
         command = encode(
             Envelope(request_id, self.time_ms(), "sim", "sim", PutJob(name, b"\x01", {}, None))
         )
@@ -133,40 +133,40 @@ class Generations:
         except HeroctlError:
             return
 
-        def told(done: Any) -> None:
+        def record_acknowledgement(done: Any) -> None:
             if done.exception() is None and isinstance(done.result(), Applied):
                 self.stats["acknowledged"] += 1
                 self.checks.acknowledged(name, request_id, lineage)
 
-        future.add_done_callback(told)
+        future.add_done_callback(record_acknowledgement)
 
-    # -- time
+    # -- Time
 
     def step(self) -> None:
-        """One twentieth of a second."""
+        """Advance the simulation by 50 ms."""
         self.now_s += STEP_S
         self.links.deliver()
         for member in self.up:
-            member.act(partial(self._turn, member))
+            member.act(partial(self._run_iteration, member))
         for member in self.up:
             if member.node is not None and self.rng.random() < 0.1:
-                self._call(member)
+                self._propose_write(member)
         self.checks.look(self.up)
 
-    def _turn(self, member: Member) -> None:
+    def _run_iteration(self, member: Member) -> None:
         try:
             if member.node is not None:
                 member.node.run_iteration()
                 member.node.notify_callers()
             if member.next_check_s <= self.now_s and member.generations is not None:
-                member.next_check_s = self.now_s + _LOOK_S
+                member.next_check_s = self.now_s + _RULE_CHECK_INTERVAL_S
                 member.generations.apply_rules(self.now_s)
                 self.links.dial(member)
         except (NodeFault, AssertionError, KeyError, IndexError, ValueError) as error:
             raise Violation(f"{member.name} stopped itself: {error!r}") from error
 
     def until(self, condition: Callable[[], object], seconds: float) -> bool:
-        """Lets time pass until the condition holds; False when it never does."""
+        """Run until the condition holds or `seconds` have passed, and return whether it holds."""
         end_s = self.now_s + seconds
         while self.now_s < end_s:
             if condition():
@@ -175,13 +175,13 @@ class Generations:
         return bool(condition())
 
     def run(self, seconds: float = FAULTS_S) -> None:
-        """Faults, then calm, then an operator where one is needed; everything must hold."""
+        """Inject faults, heal them, let the operator resolve conflicts, and check the result."""
         for member in self.members.values():
             self.boot(member)
         self.until(lambda: self.checks.converged(self.up), 15.0)
         end_s = self.now_s + seconds
         while self.now_s < end_s:
-            self._disturb()
+            self._maybe_inject_fault()
             self.step()
         self.calm = True
         self.links.heal()
@@ -192,11 +192,11 @@ class Generations:
         self.checks.end(self.members.values())
 
     def digest(self) -> str:
-        """One value for everything that happened."""
+        """Return a hash of the whole history."""
         history = (self.checks.writes, sorted(self.checks.confirmed), sorted(self.stats.items()))
         return hashlib.sha256(repr(history).encode()).hexdigest()
 
     def close(self) -> None:
-        """Stops what still runs."""
+        """Stop all running members."""
         for member in self.up:
             member.stop()

@@ -1,6 +1,6 @@
-"""A machine of a simulated cluster: what survives its crashes, and its clocks.
+"""A machine in a simulated cluster: its clocks, and the state that survives its crashes.
 
-No two machines agree on what time it is, nor on how fast it goes.
+Each machine's clock has its own offset and its own rate.
 """
 
 from __future__ import annotations
@@ -16,42 +16,45 @@ from .simulated_disk import DumpDisk, Storage
 if TYPE_CHECKING:
     from .simulator import World
 
-TURN_S: Final = 0.01  # one step of the world
+TURN_S: Final = 0.01  # One simulation step.
 START_MS: Final = 1_700_000_000_000
-LOOK_S: Final = 0.0003  # each look at the clock takes this long: long work shows
+LOOK_S: Final = 0.0003  # Each clock read takes this long, so that long work takes simulated time.
 
 
 @dataclass(slots=True, eq=False)
 class VirtualClock:
-    """Both clocks of one machine. Fields count the world's seconds, methods tell the machine's."""
+    """The monotonic and wall clocks of one machine.
+
+    The fields are in simulation time; the methods return the machine's own time.
+    """
 
     world: World = field(repr=False)
-    skew_ms: int = 0  # of the clock that people read
+    skew_ms: int = 0  # The offset of the wall clock.
     busy_until_s: float = 0.0
-    lag_s: float = 0.0  # what this turn took so far
-    rate: float = 1.0  # seconds of this machine in one of the world's
-    _since_s: float = 0.0  # when it got this rate
-    _gone_s: float = 0.0  # how far it had gone then
-    origin_s: float = 0.0  # what the steady clock showed at first
+    lag_s: float = 0.0  # The time that the current iteration has taken so far.
+    rate: float = 1.0  # Machine seconds per simulated second.
+    _rate_changed_at_s: float = 0.0  # When the rate last changed.
+    _elapsed_at_change_s: float = 0.0  # The machine's elapsed time at that moment.
+    origin_s: float = 0.0  # The initial value of the monotonic clock.
 
     def change_rate(self, rate: float) -> None:
-        """Goes faster or slower from now on; never back."""
-        self._gone_s, self._since_s = self._elapsed_s(), self.now_s
+        """Change the speed of the clock from now on, without making it jump."""
+        self._elapsed_at_change_s, self._rate_changed_at_s = self._elapsed_s(), self.now_s
         self.rate = rate
 
     def monotonic_s(self) -> float:
-        # What `_elapsed_s` gives, without its calls: nothing else is asked so often.
+        # This inlines `_elapsed_s`, because it is the most frequent call in the simulation.
         self.lag_s = lag_s = self.lag_s + LOOK_S
         now_s, until_s = self.world.now_s, self.busy_until_s
-        since_s = (now_s if now_s > until_s else until_s) + lag_s - self._since_s
-        return self.origin_s + self._gone_s + since_s * self.rate
+        since_s = (now_s if now_s > until_s else until_s) + lag_s - self._rate_changed_at_s
+        return self.origin_s + self._elapsed_at_change_s + since_s * self.rate
 
     def _elapsed_s(self) -> float:
-        return self._gone_s + (self.now_s - self._since_s) * self.rate
+        return self._elapsed_at_change_s + (self.now_s - self._rate_changed_at_s) * self.rate
 
     @property
     def now_s(self) -> float:
-        """The world's time, plus what this turn took so far."""
+        """The simulation time plus the time that the current iteration has taken so far."""
         now_s, until_s = self.world.now_s, self.busy_until_s
         return (now_s if now_s > until_s else until_s) + self.lag_s
 
@@ -60,21 +63,24 @@ class VirtualClock:
 
     @property
     def busy(self) -> bool:
-        """Whether the last turn still goes on; less than a step of the world does not count, or a
-        node that gets a frame in each step would never come to its turn."""
+        """Whether the last iteration is still running.
+
+        Less than one simulation step does not count. Otherwise a node that receives a frame in
+        every step would never run an iteration.
+        """
         return self.busy_until_s > self.world.now_s + TURN_S
 
     def end_turn(self) -> None:
-        """What the turn took keeps the node from doing anything else meanwhile."""
+        """End an iteration, and keep the node busy for the time that it took."""
         self.busy_until_s, self.lag_s = self.now_s, 0.0
 
 
 @dataclass(slots=True, eq=False)
 class Host:
-    """A machine: its disk survives crashes, its node does not."""
+    """A simulated machine. Its disk survives crashes, but its node does not."""
 
     member_id: str
-    names: Candidate  # what it says of itself
+    names: Candidate  # The name and address that it announces.
     clock: VirtualClock
     initial: Configuration
     storage: Storage
@@ -82,16 +88,16 @@ class Host:
     node: RaftNode | None = None
     wakes_s: float = 0.0
     boots: int = 0
-    slow_s: float = 0.0  # how long a sync may take
+    slow_s: float = 0.0  # The maximum duration of a sync.
     _configuration: Configuration | None = None
 
     @property
     def configuration(self) -> Configuration:
-        """The newest one that its node knows, or knew before it went down."""
+        """The newest configuration that the node knows, or knew before it stopped."""
         if self.node is not None:
             self._configuration = self.node.configuration
         return self._configuration or self.initial
 
     def wake(self) -> None:
-        """The node has its turn in this step."""
+        """Schedule the node to run in the current step."""
         self.wakes_s = 0.0

@@ -1,7 +1,7 @@
 """The connections between members in the simulation of generations.
 
-Who connects says hello first, and both judge for themselves; Raft frames flow only between peers,
-on a connection that ends with either process or its generation.
+A connection starts with an exchange of hellos, and each side classifies the other. Raft frames flow
+only between peers. A connection ends when either process stops or changes its generation.
 """
 
 from __future__ import annotations
@@ -26,33 +26,35 @@ if TYPE_CHECKING:
     from .simulated_member import Member
 
 _REDIAL_S: Final = 0.25
-_CUTS: Final = ((True, True), (True, True), (True, False), (False, True))  # into, out of a machine
+_CUTS: Final = ((True, True), (True, True), (True, False), (False, True))  # (inbound, outbound)
 
 
 @dataclass(frozen=True, slots=True)
 class Fencing:
-    """How nodes judge each other and what they do about it. Only the simulator weakens it."""
+    """The functions that classify peers and decide how to react. Tests can weaken them."""
 
     judge: Callable[[Hello, Hello], PeerClassification] = classify_peer
     decide: Callable[[RuleInputs], GenerationStep] = rules.decide_next_step
 
 
-def _judge_cluster_only(mine: Hello, theirs: Hello) -> PeerClassification:
-    """Whoever is of the same cluster is a peer, as it is with pysyncobj alone."""
-    judgement = classify_peer(mine, theirs)
+def _classify_by_cluster_only(local: Hello, remote: Hello) -> PeerClassification:
+    """Treat every node of the same cluster as a peer, as plain pysyncobj does."""
+    classification = classify_peer(local, remote)
     related = (Relation.NEWER, Relation.OLDER, Relation.FORK, Relation.SUSPENDED_PEER)
-    return PeerClassification(Relation.PEER) if judgement.relation in related else judgement
+    return (
+        PeerClassification(Relation.PEER) if classification.relation in related else classification
+    )
 
 
-def _decide_alone(situation: RuleInputs) -> GenerationStep:
-    """Nobody stands aside, leaves or is contested."""
+def _decide_without_fencing(situation: RuleInputs) -> GenerationStep:
+    """Decide the next step without ever suspending, leaving or reporting a conflict."""
     step = rules.decide_next_step(situation)
     if step.kind in (StepKind.SUSPEND, StepKind.LEAVE, StepKind.CONTEST):
         return GenerationStep(StepKind.WAIT if situation.voting else StepKind.VOTE)
     return step
 
 
-UNFENCED: Final = Fencing(_judge_cluster_only, _decide_alone)
+UNFENCED: Final = Fencing(_classify_by_cluster_only, _decide_without_fencing)
 
 
 class _Frame(NamedTuple):
@@ -65,18 +67,18 @@ class _Frame(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class _Link:
-    """A connection from one process to another: Raft frames flow on it."""
+    """A connection that carries Raft frames from one process to another."""
 
     source_id: str
     target_id: str
 
 
 class Links:
-    """All connections of one world, and what is under way on them."""
+    """All connections of one simulation, and the frames in flight on them."""
 
     def __init__(self, world: Generations) -> None:
         self._world = world
-        self.cut: set[tuple[str, str]] = set()  # (source, target), one direction each
+        self.cut: set[tuple[str, str]] = set()  # Directed (source, target) pairs.
         self._links: dict[tuple[str, str], _Link] = {}
         self._frames: list[_Frame] = []
         self._sent = 0
@@ -90,11 +92,11 @@ class Links:
                 heapq.heappush(self._frames, _Frame(due_s, self._sent, way, link, wire))
 
     def hang_up(self, member: Member) -> None:
-        """All connections of a process end, at both ends."""
+        """Close all connections of a member, at both ends."""
         for way in [w for w in self._links if member.name in w]:
-            self._close(way)
+            self._close_link(way)
 
-    def _close(self, way: tuple[str, str]) -> None:
+    def _close_link(self, way: tuple[str, str]) -> None:
         link = self._links.pop(way)
         source, target = (self._world.members[name].node for name in way)
         if source is not None:
@@ -117,19 +119,24 @@ class Links:
             elif target.generations is None:
                 generations.neighbours.record_unreachable(address, refused=True)
             else:
-                self._greet(member, target)
+                self._exchange_hellos(member, target)
 
-    def _greet(self, source: Member, target: Member) -> None:
-        """Both sides say hello, each judges for itself."""
-        there, here, world = target.running, source.running, self._world
-        mine, theirs = here.build_hello(), there.build_hello()
-        told = world.fencing.judge(theirs, mine), world.fencing.judge(mine, theirs)
-        accepted = there.handle_hello(None, mine, told[0], world.now_s)
-        judged = here.handle_hello(target.address, theirs, told[1], world.now_s)
+    def _exchange_hellos(self, source: Member, target: Member) -> None:
+        """Exchange hellos, let each side classify the other, and connect them if they are peers."""
+        acceptor, dialer, world = target.running, source.running, self._world
+        dialer_hello, acceptor_hello = dialer.build_hello(), acceptor.build_hello()
+        classifications = (
+            world.fencing.judge(acceptor_hello, dialer_hello),
+            world.fencing.judge(dialer_hello, acceptor_hello),
+        )
+        accepted = acceptor.handle_hello(None, dialer_hello, classifications[0], world.now_s)
+        judged = dialer.handle_hello(
+            target.address, acceptor_hello, classifications[1], world.now_s
+        )
         if accepted.relation is judged.relation is Relation.PEER and source.node is not None:
-            link = _Link(mine.member_id, theirs.member_id)
+            link = _Link(dialer_hello.member_id, acceptor_hello.member_id)
             self._links[source.name, target.name] = link
-            source.node.set_connected(theirs.member_id, connected=True)
+            source.node.set_connected(acceptor_hello.member_id, connected=True)
 
     def deliver(self) -> None:
         while self._frames and self._frames[0].due_s <= self._world.now_s:
@@ -147,23 +154,23 @@ class Links:
             raise Violation(f"an honest peer was cut off: {fault}")
 
     def split(self) -> None:
-        """One machine loses both directions or one; the connections may not notice."""
+        """Cut one machine off in one or both directions. Its connections may stay open."""
         names = list(self._world.members)
-        lonely = self._world.rng.choice(names)
+        isolated = self._world.rng.choice(names)
         into, out = self._world.rng.choice(
             ((True, True), (True, True), (True, False), (False, True))
         )
         for other in names:
-            if other != lonely:
-                self.cut |= {(other, lonely)} if into else set()
-                self.cut |= {(lonely, other)} if out else set()
+            if other != isolated:
+                self.cut |= {(other, isolated)} if into else set()
+                self.cut |= {(isolated, other)} if out else set()
         self._world.stats["partitions"] += 1
-        for way in [w for w in self._links if lonely in w]:
+        for way in [w for w in self._links if isolated in w]:
             if self._world.rng.random() < 0.7:
-                self._close(way)
+                self._close_link(way)
 
     def heal(self) -> None:
-        """The network is whole; what was silent is connected anew."""
+        """Remove all cuts, and close the affected connections so that they are dialed again."""
         for way in [w for w in self._links if w in self.cut or w[::-1] in self.cut]:
-            self._close(way)
+            self._close_link(way)
         self.cut.clear()

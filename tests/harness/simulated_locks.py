@@ -1,8 +1,8 @@
-"""Processes that want one lock of a simulated cluster, under all its faults, and a restore.
+"""Simulate processes that compete for one lock, under all faults and across a restore.
 
-Each goes by its own clock, at its own rate; it sleeps, dies, loses answers, and talks through any
-node. Never do two believe at once that they have the lock; fencing tokens rise; and the lock of a
-dead holder is free one ttl after the last election.
+Each process has its own clock rate. It can pause, die, lose responses, and use any node. The
+simulation checks that two processes never believe they hold the lock at the same time, that fencing
+tokens increase, and that a dead holder's lock is free one TTL after the last election.
 """
 
 from __future__ import annotations
@@ -39,30 +39,30 @@ if TYPE_CHECKING:
 LOCK: Final = "invoices"
 TTL_S: Final = 5.0
 LOCKERS: Final = 4
-FREE_S: Final = TTL_S / 0.9 + 1.0  # by the slowest clock, and the way of the drop
-SERVES_S: Final = 15.0  # after the last fault there is a leader
+FREE_S: Final = TTL_S / 0.9 + 1.0  # The TTL on the slowest clock, plus time to commit the release.
+SERVES_S: Final = 15.0  # There must be a leader this long after the last fault.
 
 
 @dataclass(slots=True)
 class Asked:
-    """Something under way, with when it was sent by the clock of who did."""
+    """A request in flight, with its send time on the sender's clock."""
 
     sent_s: float
     future: Future[Any]
-    lost: bool  # the answer will not come
+    lost: bool  # The response will be lost.
 
 
 @dataclass(slots=True, eq=False)
 class Locker:
-    """One process. Seconds are those of its own clock where nothing else is said."""
+    """A process that competes for the lock. Times are on its own clock unless noted."""
 
     lockers: Lockers = field(repr=False)
     number: int
     rate: float
-    until_s: float = -math.inf  # so long it believes that it has the lock
+    until_s: float = -math.inf  # It believes that it holds the lock until this time.
     lease: bytes = b""
     fence: int = 0
-    sleeps_until_s: float = 0.0  # the world's
+    sleeps_until_s: float = 0.0  # In simulation time.
     next_s: float = 0.0
     taking: Asked | None = None
     envelope: tuple[bytes, bytes] = (b"", b"")
@@ -70,65 +70,67 @@ class Locker:
     waits_since_s: float = 0.0
 
     def believes(self, now_s: float) -> bool:
-        """Whether it would still work under the lock at this second of the world."""
+        """Check whether the process believes it holds the lock at this simulation time."""
         return now_s * self.rate < self.until_s
 
     def go_on(self, now_s: float, node: RaftNode) -> None:
-        """Does what is due; through `node` if it has to ask."""
-        rng, mine_s = self.lockers.rng, now_s * self.rate
+        """Perform the actions that are due, sending any request through `node`."""
+        rng, local_s = self.lockers.rng, now_s * self.rate
         if now_s < self.sleeps_until_s:
             return
         if rng.random() < 0.002:
             self.sleeps_until_s = now_s + rng.uniform(0.5, 12)
-        self._hear(mine_s)
-        if mine_s < self.until_s:
-            self._hold(mine_s, node)
+        self._process_responses(local_s)
+        if local_s < self.until_s:
+            self._act_as_holder(local_s, node)
         elif self.taking is not None:
-            if mine_s >= self.taking.sent_s + self.lockers.rules.trust_s:
-                self.taking = None  # whatever is answered now
-            elif self.taking.future.done() and mine_s >= self.next_s:
-                self._send(mine_s, node, self.taking.sent_s)  # again, with the same request id
-        elif mine_s >= self.next_s:
-            self._want(mine_s, node)
+            if local_s >= self.taking.sent_s + self.lockers.rules.trust_s:
+                self.taking = None  # Any response would now come too late.
+            elif self.taking.future.done() and local_s >= self.next_s:
+                self._send_acquire(
+                    local_s, node, self.taking.sent_s
+                )  # Retry with the same request id.
+        elif local_s >= self.next_s:
+            self._seek_lock(local_s, node)
 
-    def _hold(self, mine_s: float, node: RaftNode) -> None:
+    def _act_as_holder(self, local_s: float, node: RaftNode) -> None:
         rng = self.lockers.rng
-        if mine_s < self.next_s:
+        if local_s < self.next_s:
             return
-        self.next_s = mine_s + rng.uniform(0.3, 1.2)
+        self.next_s = local_s + rng.uniform(0.3, 1.2)
         fate = rng.random()
         if fate < 0.08:
             self.until_s, lease, self.lease = -math.inf, self.lease, b""
             self.lockers.stats["released"] += 1
             self.lockers.propose(node, DropLocks([[LOCK, lease]]))
-        elif fate < 0.11:  # it dies, and another process comes in its place
+        elif fate < 0.11:  # The process dies, and a new one replaces it.
             self.until_s, self.lease = -math.inf, b""
             self.lockers.stats["died"] += 1
         else:
             future = node.admin_requests.renew_leases([self.lease], ())
-            self.renewals.append(Asked(mine_s, future, rng.random() < 0.05))
+            self.renewals.append(Asked(local_s, future, rng.random() < 0.05))
 
-    def _want(self, mine_s: float, node: RaftNode) -> None:
-        """Waits for its turn, or just tries."""
+    def _seek_lock(self, local_s: float, node: RaftNode) -> None:
+        """Poll the wait queue, or try to acquire the lock directly."""
         rng = self.lockers.rng
-        self.next_s = mine_s + rng.uniform(0.1, 0.6)
+        self.next_s = local_s + rng.uniform(0.1, 0.6)
         if rng.random() < 0.3:
-            waited_ms = int((mine_s - self.waits_since_s) * 1000)
+            waited_ms = int((local_s - self.waits_since_s) * 1000)
             waiter = Waiter(self.number.to_bytes(16), LOCK, f"sim-{self.number}", waited_ms)
             self.renewals.append(
-                Asked(mine_s, node.admin_requests.renew_leases((), [waiter]), lost=False)
+                Asked(local_s, node.admin_requests.renew_leases((), [waiter]), lost=False)
             )
         else:
-            self._take(mine_s, node)
+            self._start_acquire(local_s, node)
 
-    def _take(self, mine_s: float, node: RaftNode) -> None:
+    def _start_acquire(self, local_s: float, node: RaftNode) -> None:
         self.lease = self.lockers.rng.getrandbits(128).to_bytes(16)
         take = TakeLock(LOCK, self.lease, f"sim-{self.number}", int(TTL_S * 1000))
         self.envelope = self.lockers.enveloped(node, take)
-        self._send(mine_s, node, mine_s)
+        self._send_acquire(local_s, node, local_s)
 
-    def _send(self, mine_s: float, node: RaftNode, first_s: float) -> None:
-        self.next_s = mine_s + self.lockers.rng.uniform(0.1, 0.6)
+    def _send_acquire(self, local_s: float, node: RaftNode, first_s: float) -> None:
+        self.next_s = local_s + self.lockers.rng.uniform(0.1, 0.6)
         try:
             sent = node.propose(*self.envelope)
         except HeroctlError:
@@ -136,87 +138,89 @@ class Locker:
             return
         self.taking = Asked(first_s, sent, self.lockers.rng.random() < 0.05)
 
-    def _hear(self, mine_s: float) -> None:
-        """Takes in what was answered."""
+    def _process_responses(self, local_s: float) -> None:
+        """Process the responses that have arrived."""
         rules = self.lockers.rules
         taking = self.taking
         if taking is not None and taking.future.done() and not taking.lost:
             error = taking.future.exception()
             outcome = None if error else taking.future.result()
-            from_s = mine_s if rules.counts_from_answer else taking.sent_s
-            if isinstance(outcome, Applied) and mine_s < from_s + rules.trust_s:
+            from_s = local_s if rules.counts_from_answer else taking.sent_s
+            if isinstance(outcome, Applied) and local_s < from_s + rules.trust_s:
                 self.taking, self.until_s = None, from_s + rules.trust_s
-                self.waits_since_s = mine_s
+                self.waits_since_s = local_s
                 self.lockers.granted(self, outcome.revision)
             elif error is None or getattr(error, "reason", "") != "outcome_unknown":
                 self.taking = None
-        for asked in [each for each in self.renewals if each.future.done()]:
-            self.renewals.remove(asked)
-            if asked.lost or asked.future.exception() is not None:
+        for request in [process for process in self.renewals if process.future.done()]:
+            self.renewals.remove(request)
+            if request.lost or request.future.exception() is not None:
                 continue
-            renewal: Renewal = asked.future.result()
-            # A yes that comes late counts, too: the leader must not give one that is worth nothing.
+            renewal: Renewal = request.future.result()
+            # A late renewal also counts, because the leader must never grant one that is invalid.
             if self.lease in renewal.alive and self.taking is None:
-                from_s = mine_s if rules.counts_from_answer else asked.sent_s
+                from_s = local_s if rules.counts_from_answer else request.sent_s
                 self.until_s = max(self.until_s, from_s + rules.trust_s)
                 self.lockers.stats["renewed"] += 1
-            elif renewal.may_try and self.taking is None and mine_s >= self.until_s:
+            elif renewal.may_try and self.taking is None and local_s >= self.until_s:
                 self.lockers.stats["told to try"] += 1
                 self.next_s = 0.0
 
 
 @dataclass(slots=True)
 class Lockers:
-    """All processes. They outlive a restore of their cluster."""
+    """All competing processes. They outlive a restore of their cluster."""
 
     rng: Any
     rules: Rules
     stats: Counter[str]
     all: list[Locker] = field(default_factory=list)
-    highest: int = 0  # fence
+    highest: int = 0  # The highest fencing token granted so far.
     _sent: int = 0
 
     def __post_init__(self) -> None:
         self.all = [Locker(self, n, self.rng.uniform(0.9, 1.1)) for n in range(LOCKERS)]
 
     def enveloped(self, node: RaftNode, command: Command) -> tuple[bytes, bytes]:
-        """A command as a client of this node sends it, and its request id."""
+        """Encode a command as a client of `node` would, and return it with its request id."""
         request_id = self.rng.getrandbits(128).to_bytes(16)
         return encode(Envelope(request_id, node.time_ms(), "sim", "sim", command)), request_id
 
     def propose(self, node: RaftNode, command: Command) -> Future[Outcome] | None:
-        """Sends it and does not care."""
+        """Propose a command. Return None if the node refuses it immediately."""
         try:
             return node.propose(*self.enveloped(node, command))
         except HeroctlError:
             return None
 
     def granted(self, locker: Locker, fence: int) -> None:
-        """One has the lock, as it believes."""
+        """Record that a process acquired the lock, and check that the fencing token increased."""
         self.stats["granted"] += 1
         if fence <= self.highest:
             raise Violation(f"fence {fence} came after {self.highest}")
         self.highest = locker.fence = fence
 
     def go_on(self, world: LockWorld) -> None:
-        """A step of everybody, and whether at most one believes that it has the lock."""
+        """Step every process, and check that at most one believes it holds the lock."""
         nodes, now_s = world.nodes, world.now_s
         for locker in self.all if nodes else ():
             locker.go_on(now_s, self.rng.choice(nodes))
-        holders = [each for each in self.all if each.believes(now_s)]
+        holders = [process for process in self.all if process.believes(now_s)]
         if len(holders) > 1:
-            who = " and ".join(f"{each.number} with fence {each.fence}" for each in holders)
-            raise Violation(f"two have the lock: {who}")
+            description = " and ".join(
+                f"{process.number} with fence {process.fence}" for process in holders
+            )
+            raise Violation(f"two have the lock: {description}")
 
 
 @dataclass(slots=True, eq=False)
 class LockWorld(World):
-    """One generation of the cluster. `lockers` are set before its first step."""
+    """One generation of the cluster. Set `lockers` before the first step."""
 
-    restored: tuple[View, int] | None = None  # what it began with: rows, and its revision
-    opens_s: float = -math.inf  # the world's second from which it gives locks
+    restored: tuple[View, int] | None = None  # The restored rows and the initial revision.
+    opens_s: float = -math.inf  # The simulation time from which it grants locks.
     lockers: Any = None
-    _known: dict[str, int] = field(default_factory=dict)
+    _schemas: dict[str, int] = field(default_factory=dict)
 
     def boot(self, host: Host) -> None:
         World.boot(self, host)
@@ -225,11 +229,11 @@ class LockWorld(World):
             host.node.locks.grants_from_s = host.clock.monotonic_s() + left_s
 
     def connect(self) -> None:
-        """Everybody knows what the others can apply, also of those who are down."""
+        """Update the connections, and tell every node the schema of all hosts, running or not."""
         World.connect(self)
-        self._known |= dict.fromkeys(self.hosts, SCHEMA)
+        self._schemas |= dict.fromkeys(self.hosts, SCHEMA)
         for node in self.nodes:
-            node.schemas.update(self._known)
+            node.schemas.update(self._schemas)
 
     def _new_machine(self) -> WatchedMachine:
         machine = World._new_machine(self)
@@ -240,21 +244,21 @@ class LockWorld(World):
         return machine
 
     def live(self, until_s: float) -> Iterator[None]:
-        """Faults, and processes that want the lock."""
+        """Run faults and lock clients until `until_s`, yielding after each step."""
         while self.now_s < until_s:
-            if self.rng.random() < 0.1:  # or hardly anybody ever gets the lock
+            if self.rng.random() < 0.1:  # With more faults, the lock would rarely be acquired.
                 self.faults.disturb()
             if self.rng.random() < 0.002:
-                self._sleep()
+                self._suspend_random_host()
             if self.rng.random() < 0.0005:
                 self._restore_online()
-            self.operators.open.clear()  # who sleeps for long answers late
+            self.operators.open.clear()  # A long-suspended node responds after the deadline.
             self.step()
             self.lockers.go_on(self)
             yield
 
-    def _sleep(self) -> None:
-        """A process is stopped, or its machine, whose steady clock then stands still meanwhile."""
+    def _suspend_random_host(self) -> None:
+        """Suspend a process, or its whole machine, in which case the monotonic clock stops too."""
         if up := [h for h in self.hosts.values() if h.node is not None and not h.clock.busy]:
             host, slept_s = self.rng.choice(up), self.rng.uniform(0.5, 9)
             host.clock.lag_s += slept_s
@@ -264,7 +268,7 @@ class LockWorld(World):
             self.stats["suspended"] += 1
 
     def _restore_online(self) -> None:
-        """An archive without rows takes the place of all: locks stay."""
+        """Restore an empty archive into the running cluster. Locks must survive this."""
         if nodes := self.nodes:
             node = self.rng.choice(nodes)
             for command in (StageRows("r", "", []), CommitRestore("r", 0, 0, {})):
@@ -272,7 +276,7 @@ class LockWorld(World):
             self.stats["restored online"] += 1
 
     def settle(self) -> None:
-        """Nothing goes wrong any more, and every process is dead: the lock is free in time."""
+        """Stop all faults and lock clients, and check that the lock is released in time."""
         self.calm, self.network.weather = True, CALM
         self.faults.end()
         self.operators.open.clear()
@@ -286,10 +290,12 @@ class LockWorld(World):
                 if self.now_s > began_s + SERVES_S:
                     raise Violation(f"no leader {SERVES_S:g} s after the last fault")
                 continue
-            # What the dead had sent may still come, and the leader's machine may still sleep.
-            open_ones = [a for one in self.lockers.all for a in one.renewals if not a.future.done()]
+            # Renewals from dead processes may still arrive, and the leader may still be suspended.
+            pending_renewals = [
+                a for one in self.lockers.all for a in one.renewals if not a.future.done()
+            ]
             sleeps = self.hosts[leader.member_id].clock.busy
-            if leader.core.term != term or open_ones or sleeps:
+            if leader.core.term != term or pending_renewals or sleeps:
                 term, elected_s = leader.core.term, self.now_s
             if (
                 leader.machine.get(LOCKS, LOCK) is None
@@ -303,21 +309,24 @@ class LockWorld(World):
 
 
 def run_world(seed: int, rules: Rules, voters: int, seconds: float) -> tuple[World, str | None]:
-    """The last world of a seed, and what was broken. In each third one the cluster is restored from
-    an archive, in the middle: its nodes are gone, and their clients know nothing of it."""
+    """Run one seed and return the final simulation and the violation, if any.
+
+    For every third seed, the cluster is restored from an archive halfway through. Its old nodes
+    disappear without their clients noticing.
+    """
     world = LockWorld(seed, voters, parts=rules.parts)
     world.lockers = lockers = Lockers(world.rng, rules, world.stats)
     violation = None
     try:
         if seed % 3 == 2:
-            view, made_ms, due_s = world.nodes[0].machine.view(), 0, seconds / 4
+            view, snapshot_ms, due_s = world.nodes[0].machine.view(), 0, seconds / 4
             for _ in world.live(seconds / 2):
                 if world.nodes and world.now_s > due_s:
                     view, due_s = world.nodes[0].machine.view(), math.inf
-                    made_ms = int(world.now_s * 1000)
+                    snapshot_ms = int(world.now_s * 1000)
             revision, now_ms = view.revision, ORIGIN_MS + int(world.now_s * 1000)
             if rules.raises_revision:
-                revision = choose_revision(now_ms, [(revision, ORIGIN_MS + made_ms)])
+                revision = choose_revision(now_ms, [(revision, ORIGIN_MS + snapshot_ms)])
             before = world
             world = LockWorld(
                 seed + 1_000_000, voters, parts=rules.parts, now_s=before.now_s,

@@ -1,7 +1,7 @@
-"""State machines that tell what each command did, and the memory of it over all nodes and lives.
+"""State machines that report each applied command to a record shared by all nodes.
 
-A request has its effect at one index of the log and never again, and whoever applies an entry gets
-what everybody else got.
+The record checks that a request takes effect at only one log index, and that every node that
+applies an entry gets the same result, including after restarts.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ M = TypeVar("M", bound=StateMachine)
 
 
 class Result(NamedTuple):
-    """What a command at its place in the log gave, and what the jobs were after it."""
+    """The outcome of a command, and the revision and jobs fingerprint after it."""
 
     outcome: Outcome
     revision: int
@@ -29,57 +29,61 @@ class Result(NamedTuple):
 
 
 class Effect(NamedTuple):
-    """The one time that a request changed something."""
+    """The single point at which a request changed the state."""
 
-    at: int  # index of the log
+    at: int  # The log index.
     revision: int
 
 
 @dataclass(slots=True)
 class Applications:
-    """Everything ever applied. `fault` says what was wrong with it, if anything was."""
+    """A record of all applied commands. `violation` describes an inconsistency, if any."""
 
     fault: str | None = None
-    effects: dict[bytes, Effect] = field(default_factory=dict)  # by request id
-    acknowledged: list[int] = field(default_factory=list)  # revisions that clients were told
+    effects: dict[bytes, Effect] = field(default_factory=dict)  # By request id.
+    acknowledged: list[int] = field(default_factory=list)  # Revisions returned to clients.
     _results: dict[tuple[int, int], Result] = field(default_factory=dict)
     _values: dict[str, tuple[list[int], list[State]]] = field(default_factory=dict)
 
     def applied(
         self,
         machine: StateMachine,
-        place: tuple[int, int],
+        position: tuple[int, int],
         command: bytes,
         outcome: Outcome,
         before: int,
     ) -> None:
-        """`machine`, at revision `before`, applied the command at `place`: index of the entry,
-        number in it."""
-        now = Result(outcome, machine.revision, machine.fingerprint("jobs"))
-        known = self._results.setdefault(place, now)
-        if known != now:
-            self.fault = f"command {place[1]} at index {place[0]} gave {now}, elsewhere {known}"
-        elif known is now and now.revision > before:
-            self._changed(machine, Effect(place[0], now.revision), command)
+        """Record that `machine` applied a command while it was at revision `before`.
 
-    def _changed(self, machine: StateMachine, effect: Effect, command: bytes) -> None:
+        `position` is the index of the entry and the number of the command within it.
+        """
+        now = Result(outcome, machine.revision, machine.fingerprint("jobs"))
+        known = self._results.setdefault(position, now)
+        if known != now:
+            self.fault = (
+                f"command {position[1]} at index {position[0]} gave {now}, elsewhere {known}"
+            )
+        elif known is now and now.revision > before:
+            self._record_effect(machine, Effect(position[0], now.revision), command)
+
+    def _record_effect(self, machine: StateMachine, effect: Effect, command: bytes) -> None:
         request_id = read_request_id(command)
         known = self.effects.setdefault(request_id, effect)
         if known != effect:
             self.fault = f"request {request_id.hex()[:8]} took effect twice: {known} and {effect}"
-        key = str(decode_parts(command)[-1][0])  # of a job its name
+        key = str(decode_parts(command)[-1][0])  # The name of the job.
         revisions, values = self._values.setdefault(key, ([], []))
         revisions.append(effect.revision)
         values.append(value_of(machine, key))
 
     def value_at(self, key: str, revision: int) -> State:
-        """What the key held at a revision."""
+        """Return the value of a key at a revision."""
         revisions, values = self._values.get(key, ([], []))
         at = bisect_right(revisions, revision)
         return values[at - 1] if at else None
 
     def acknowledge(self, request_id: bytes, outcome: Applied) -> str | None:
-        """A client was told this; what is wrong with it, or None."""
+        """Record an acknowledgement, and return the violation that it reveals, or None."""
         effect = self.effects.get(request_id)
         self.acknowledged.append(outcome.revision)
         if effect is None:
@@ -90,22 +94,22 @@ class Applications:
 
 
 class WatchedMachine(StateMachine):
-    """A real state machine; tells `watched` what it did."""
+    """A real state machine that reports each applied command to `watched`."""
 
     watched: Applications | None = None
-    _place = (0, 0)
+    _position = (0, 0)
 
     def apply(self, command: bytes, stamp: Stamp) -> Outcome:
-        before, (index, number) = self.revision, self._place
-        self._place = (stamp.index, number + 1 if stamp.index == index else 0)
+        before, (index, number) = self.revision, self._position
+        self._position = (stamp.index, number + 1 if stamp.index == index else 0)
         outcome = super().apply(command, stamp)
         if self.watched is not None:
-            self.watched.applied(self, self._place, command, outcome, before)
+            self.watched.applied(self, self._position, command, outcome, before)
         return outcome
 
 
 def loaded(machine: M, state: DumpState) -> M:
-    """`machine` with the content of a dump."""
+    """Load a Raft snapshot into `machine` and return the machine."""
     view = state.view
     machine.load_dump(
         view.rows(),
@@ -120,6 +124,6 @@ def loaded(machine: M, state: DumpState) -> M:
 
 
 def value_of(machine: StateMachine, key: str) -> State:
-    """What a job of the simulation holds in a machine: the number of the call that wrote it."""
+    """Return the value of a simulated job, which is the number of the call that wrote it."""
     row = machine.get("jobs", key)
     return None if row is None else int(codec.unpack(codec.unpack(row)["spec"]))

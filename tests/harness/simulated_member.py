@@ -1,7 +1,7 @@
-"""A machine in the simulation of generations: a real data folder, and real actions on it.
+"""A machine in the simulation of generations, with a real data directory.
 
-What the folder says – member id, generation, marks – is on real files; logs and dumps are in
-memory, one of each generation, and stay there when the generation is put away.
+The member id, generation header and marker files are real files. Each generation has its own log
+and Raft snapshots in memory, which are kept when the generation is retired.
 """
 
 from __future__ import annotations
@@ -36,15 +36,17 @@ CLUSTER: Final = "sim"
 
 @dataclass(slots=True)
 class Disk:
-    """The log and the dumps of one generation; they outlive every process."""
+    """The log and Raft snapshots of one generation, which survive process restarts."""
 
     log: MemoryLog
     dumps: DumpDisk = field(default_factory=DumpDisk)
 
 
 class SteppedFolder(DataDirectory):
-    """A data folder without a log of its own; `step` is called around each durable change, and may
-    raise PowerCut."""
+    """A data directory without a log that calls `step` around each durable change.
+
+    `step` may raise PowerCut.
+    """
 
     step: Callable[[], None] = staticmethod(lambda: None)
     put_away: Callable[[str], None] = staticmethod(lambda _: None)
@@ -60,11 +62,11 @@ class SteppedFolder(DataDirectory):
         self.step()
 
     def _create_generation(self, header: Header) -> None:
-        folder = self.generations / header.directory_name
-        shutil.rmtree(folder, ignore_errors=True)
-        folder.mkdir(parents=True)
+        directory = self.generations / header.directory_name
+        shutil.rmtree(directory, ignore_errors=True)
+        directory.mkdir(parents=True)
         self.put_away(header.directory_name)
-        self.write_header(folder, header)
+        self.write_header(directory, header)
         self.make_current(header)
 
     def _reset_to_empty(self) -> None:
@@ -74,21 +76,24 @@ class SteppedFolder(DataDirectory):
 
 
 class Member:
-    """One machine, as actions.Host. `node` and `generations` live as long as the process."""
+    """One machine, implementing actions.Host.
 
-    def __init__(self, world: Generations, name: str, folder: Path) -> None:
+    `node` and `generations` exist only while its process runs.
+    """
+
+    def __init__(self, world: Generations, name: str, directory: Path) -> None:
         self.world = world
         self.name = name
         self.address = f"{name}:1"
-        self.path = folder
-        self.disks: dict[str, Disk] = {}  # by the name of the generation's folder
+        self.path = directory
+        self.disks: dict[str, Disk] = {}  # By the name of the generation's directory.
         self.folder: SteppedFolder | None = None
         self.generations: GenerationActions | None = None
         self.up_node: RaftNode | None = None
         self.next_dial_s: dict[str, float] = {}
         self.next_check_s = 0.0
 
-    # -- what GenerationActions asks of its host
+    # -- The host interface that GenerationActions uses
 
     @property
     def node(self) -> RaftNode | None:
@@ -104,10 +109,10 @@ class Member:
 
     def reopen(self) -> None:
         self.close_generation()
-        folder, generations = self.open_folder, self.generations
-        folder.reload()
-        if folder.header is not None:
-            self.up_node = self._open_node(folder, folder.header)
+        directory, generations = self.open_folder, self.generations
+        directory.reload()
+        if directory.header is not None:
+            self.up_node = self._open_node(directory, directory.header)
         self.disconnect_all()
         if generations is not None:
             generations.start_peer_check(self.world.now_s)
@@ -117,10 +122,10 @@ class Member:
         self.next_dial_s.clear()
 
     def disconnect_member(self, member_id: str) -> None:
-        """All connections come back with a new hello, also that of the one which is meant."""
+        """Close all connections, including the member's, so that hellos are exchanged again."""
         self.disconnect_all()
 
-    # -- the process
+    # -- The process
 
     @property
     def open_folder(self) -> SteppedFolder:
@@ -130,34 +135,34 @@ class Member:
 
     @property
     def running(self) -> GenerationActions:
-        """The GenerationActions of a process that runs."""
+        """The GenerationActions of the running process."""
         if self.generations is None:
             raise NodeFault(f"{self.name} does not run")
         return self.generations
 
     @property
     def lineage(self) -> tuple[str, ...]:
-        """The restore ids of the generation that this member is in; none while it is empty."""
+        """The restore ids of the member's generation; empty if it has no generation."""
         header = None if self.folder is None else self.folder.header
         return tuple(g.restore_id for g in header.lineage) if header else ()
 
     def boot(self) -> None:
-        """Starts the process; the folder may cut the power even here."""
+        """Start the process. The data directory may raise PowerCut even during startup."""
         world = self.world
-        folder = self.folder = self.locked()
-        folder.step = world.folder_step
+        directory = self.folder = self.locked()
+        directory.step = world.folder_step
         others = {m.name: m.address for m in world.members.values() if m is not self}
         settings = RaftSettings(
             self.name, CLUSTER, "key", listen=self.address, peers=others, expect=3
         )
         self.generations = GenerationActions(
-            self, folder, settings, self.address, decide=world.fencing.decide
+            self, directory, settings, self.address, decide=world.fencing.decide
         )
         self.reopen()
 
     def stop(self) -> None:
-        """The process is gone; the disk stays."""
-        folder, self.folder, self.generations = self.folder, None, None
+        """Kill the process and keep its disk."""
+        directory, self.folder, self.generations = self.folder, None, None
         if self.up_node is not None:
             self.world.forget(self.up_node)
             self.up_node.stop(lambda: NodeFault("crash"))
@@ -165,19 +170,21 @@ class Member:
         self.disconnect_all()
         for disk in self.disks.values():
             disk.log = disk.log.crash()
-        if folder is not None:
-            folder.close()
+        if directory is not None:
+            directory.close()
 
     def wipe(self) -> None:
-        """The disk is lost, with all that was on it."""
+        """Kill the process and erase its disk."""
         self.stop()
         shutil.rmtree(self.path, ignore_errors=True)
         self.disks.clear()
 
     def put_generation(self, header: Header, state: DumpState) -> None:
-        """What a restore leaves in the folder of a stopped node: a dump, a log that begins there,
-        and the one rename."""
-        folder = self.locked()
+        """Install a generation in a stopped node's data directory, as a restore does.
+
+        This writes a Raft snapshot and a log that starts there, then makes the generation current.
+        """
+        directory = self.locked()
         machine = loaded(StateMachine(), state)
         disk = DumpDisk()
         dumps = SimulatedDumps(disk, random.Random(0), self.world.sent_dumps(header.restore_id))
@@ -185,14 +192,14 @@ class Member:
         while (ref := dumps.poll_written()) is None:
             pass
         self.disks[header.directory_name] = Disk(MemoryLog.create(dump=ref), disk)
-        place = folder.generations / header.directory_name
-        place.mkdir()
-        folder.write_header(place, header)
-        folder.make_current(header)
-        folder.close()
+        generation_directory = directory.generations / header.directory_name
+        generation_directory.mkdir()
+        directory.write_header(generation_directory, header)
+        directory.make_current(header)
+        directory.close()
 
     def locked(self) -> SteppedFolder:
-        """The data folder, opened; ids come from the world's seed."""
+        """Open and lock the data directory. New ids come from the simulation's seed."""
 
         def put_away(name: str) -> None:
             if name in self.disks:
@@ -201,11 +208,11 @@ class Member:
         class Folder(SteppedFolder):
             new_id = staticmethod(self.world.new_id)
 
-        folder = Folder.open(self.path, node_name=self.name, cluster_name=CLUSTER)
-        folder.put_away = put_away
-        return folder
+        directory = Folder.open(self.path, node_name=self.name, cluster_name=CLUSTER)
+        directory.put_away = put_away
+        return directory
 
-    def _open_node(self, folder: DataDirectory, header: Header) -> RaftNode:
+    def _open_node(self, directory: DataDirectory, header: Header) -> RaftNode:
         world = self.world
         disk = self.disk_of(header)
         machine, configuration = StateMachine(), header.members
@@ -213,7 +220,7 @@ class Member:
             stored = disk.dumps.stored[disk.log.dump.name]
             machine, configuration = loaded(machine, stored.state), stored.configuration
         return RaftNode(
-            folder.member_id,
+            directory.member_id,
             log=disk.log,  # type: ignore[arg-type]
             dumps=SimulatedDumps(
                 disk.dumps,
@@ -230,20 +237,20 @@ class Member:
             wake=lambda: None,
         )
 
-    def act(self, what: Callable[[], object]) -> None:
-        """Lets the process do something; it may be killed in the middle of it."""
+    def act(self, action: Callable[[], object]) -> None:
+        """Run an action in the process, which may be killed in the middle of it."""
         try:
-            what()
+            action()
         except PowerCut:
             self.world.stats["kills inside a step"] += 1
             self.stop()
 
     def disk_of(self, header: Header) -> Disk:
-        """Log and dumps of a generation, empty ones where a kill came before the first node."""
+        """Return a generation's disk, which is empty if no node has run on it yet."""
         return self.disks.setdefault(header.directory_name, Disk(MemoryLog.create()))
 
     def newest_configuration(self, header: Header) -> Configuration:
-        """The voters that a restore over this generation has to fence."""
+        """Return the configuration whose voters a restore over this generation must fence."""
         from heroctl_core.raft import guard
         from heroctl_core.raft.members import membership
 

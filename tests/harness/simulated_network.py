@@ -1,7 +1,7 @@
-"""The network between simulated nodes: frames that are late, lost, doubled or overtaken.
+"""The network between simulated nodes, which delays, drops, duplicates and reorders frames.
 
-Between two nodes frames keep their order as on one connection, until the connection is another one:
-what was under way on the old one may then arrive behind what the new one carries.
+Frames between two nodes stay in order until the connection is replaced. Frames in flight on the old
+connection may then arrive after those on the new one.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 
 
 class Arrival(NamedTuple):
-    """One frame on its way. `boots` tells which life of the target it was meant for."""
+    """A frame in flight. `boots` identifies the target's process that it was sent to."""
 
     due_s: float
     number: int
@@ -25,7 +25,7 @@ class Arrival(NamedTuple):
 
 
 class Weather(NamedTuple):
-    """Chances for one frame, and seconds that it takes."""
+    """Network conditions: the fault probabilities and latencies for each frame."""
 
     lost: float
     doubled: float
@@ -44,79 +44,82 @@ WEATHERS: Final = (USUAL, USUAL, FAR, ROUGH)
 
 @dataclass(slots=True)
 class Network:
-    """All ways between all nodes."""
+    """The directed links between all nodes."""
 
     rng: random.Random
     weather: Weather = USUAL
-    cut: set[tuple[str, str]] = field(default_factory=set)  # (source, target), one direction each
-    unnoticed: set[tuple[str, str]] = field(default_factory=set)  # cut, and no end knows it yet
+    cut: set[tuple[str, str]] = field(default_factory=set)  # Directed (source, target) pairs.
+    # Cuts that neither end has detected yet.
+    unnoticed: set[tuple[str, str]] = field(default_factory=set)
     sent: int = 0
     _arrivals: list[Arrival] = field(default_factory=list)
     _last_due_s: dict[tuple[str, str], float] = field(default_factory=dict)
 
     def send(self, source: str, target: str, boots: int, frame: list[object], at_s: float) -> None:
-        """Sends a frame at `at_s`, if the way is open and the frame is not lost."""
-        rng, weather, way = self.rng, self.weather, (source, target)
+        """Send a frame at `at_s`, unless the link is cut or the frame is dropped."""
+        rng, conditions, link = self.rng, self.weather, (source, target)
         chance = rng.random()
-        if way in self.cut or chance < weather.lost:
+        if link in self.cut or chance < conditions.lost:
             return
-        takes_s = weather.takes_slow_s if chance > 1 - weather.slow else weather.takes_s
+        takes_s = conditions.takes_slow_s if chance > 1 - conditions.slow else conditions.takes_s
         due_s = at_s + rng.uniform(*takes_s)
-        last_s = self._last_due_s.get(way, 0.0)
+        last_s = self._last_due_s.get(link, 0.0)
         if due_s <= last_s:
             due_s = last_s + 1e-6
-        self._last_due_s[way] = due_s
-        wire = _listed(frame)
-        self._post(due_s, source, target, boots, wire)
-        if rng.random() < weather.doubled:
-            behind_s = rng.uniform(0, weather.double_behind_s)
-            self._post(due_s + behind_s, source, target, boots, wire)
+        self._last_due_s[link] = due_s
+        wire = _convert_tuples_to_lists(frame)
+        self._enqueue_frame(due_s, source, target, boots, wire)
+        if rng.random() < conditions.doubled:
+            behind_s = rng.uniform(0, conditions.double_behind_s)
+            self._enqueue_frame(due_s + behind_s, source, target, boots, wire)
 
-    def _post(self, due_s: float, source: str, target: str, boots: int, frame: list[Any]) -> None:
+    def _enqueue_frame(
+        self, due_s: float, source: str, target: str, boots: int, frame: list[Any]
+    ) -> None:
         self.sent += 1
         heapq.heappush(self._arrivals, Arrival(due_s, self.sent, source, target, boots, frame))
 
     def arrivals(self, now_s: float) -> Iterator[Arrival]:
-        """What has arrived by now, in order."""
+        """Yield the frames that have arrived by `now_s`, in order."""
         while self._arrivals and self._arrivals[0].due_s <= now_s:
             arrival = heapq.heappop(self._arrivals)
             if (arrival.source, arrival.target) not in self.cut:
                 yield arrival
 
     def postpone(self, arrival: Arrival, due_s: float) -> None:
-        """The target is busy: its frame waits in front of it."""
+        """Delay a frame until `due_s`, because its target is busy."""
         heapq.heappush(self._arrivals, arrival._replace(due_s=due_s))
 
     def seems_open(self, source: str, target: str) -> bool:
-        """Whether the two ends believe that the way is open."""
-        way = (source, target)
-        return way not in self.cut or way in self.unnoticed
+        """Check whether both ends believe that the link is open."""
+        link = (source, target)
+        return link not in self.cut or link in self.unnoticed
 
-    def cut_off(self, ways: Iterable[tuple[str, str]], *, noticed: bool) -> None:
-        """Cuts these ways. Unnoticed, connections stay open and what is sent is lost."""
-        new = set(ways) - self.cut
+    def cut_off(self, links: Iterable[tuple[str, str]], *, noticed: bool) -> None:
+        """Cut the links. If the cut is unnoticed, connections stay open and frames are lost."""
+        new = set(links) - self.cut
         self.cut |= new
         if not noticed:
             self.unnoticed |= new
-        for way in new:
-            self._last_due_s.pop(way, None)
+        for link in new:
+            self._last_due_s.pop(link, None)
 
     def stall(self, source: str, target: str, until_s: float) -> None:
-        """What is sent on this connection from now on arrives behind `until_s`, in its order."""
-        way = (source, target)
-        self._last_due_s[way] = max(until_s, self._last_due_s.get(way, 0.0))
+        """Delay the connection's subsequent frames until after `until_s`, keeping their order."""
+        link = (source, target)
+        self._last_due_s[link] = max(until_s, self._last_due_s.get(link, 0.0))
 
     def reconnect(self, source: str, target: str) -> None:
-        """A new connection: what the old one carries may arrive behind what this one will."""
+        """Replace a connection, so that new frames may overtake those in flight."""
         self._last_due_s.pop((source, target), None)
 
     def heal(self) -> None:
-        """Opens every way, with new connections."""
+        """Restore every link, with new connections."""
         self.cut.clear()
         self.unnoticed.clear()
         self._last_due_s.clear()
 
 
-def _listed(value: list[object]) -> list[Any]:
-    """The frame as it arrives: lists, as msgpack makes them."""
-    return [_listed(list(v)) if isinstance(v, list | tuple) else v for v in value]
+def _convert_tuples_to_lists(value: list[object]) -> list[Any]:
+    """Return the frame as msgpack would decode it, with lists instead of tuples."""
+    return [_convert_tuples_to_lists(list(v)) if isinstance(v, list | tuple) else v for v in value]

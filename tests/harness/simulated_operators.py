@@ -1,6 +1,6 @@
-"""Operators of a simulated cluster: they remove members and hand over leadership, through any node.
+"""Simulated operators who remove members and transfer leadership through any node.
 
-Each order must end, and who was removed must stay away.
+Every admin request must finish, and a removed member must never rejoin.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from heroctl_core.raft.node import RaftNode
 
 from .invariants import Committed, Violation
 
-ORDER_S: Final = 16.0  # the engine's deadline, by a slow clock, behind the longest stall of a disk
+ORDER_S: Final = 16.0  # The engine's deadline on a slow clock, plus the longest disk stall.
 
 
 @dataclass(slots=True)
-class _Given:
+class _PendingAdminRequest:
     what: str
     at_s: float
     future: Future[Any]
@@ -32,44 +32,52 @@ class _Given:
 
 @dataclass(slots=True)
 class Operators:
-    """All orders. `stats` counts how they ended."""
+    """All admin requests of one simulation. `stats` counts their outcomes."""
 
     rng: random.Random
     stats: Counter[str]
-    open: list[_Given] = field(default_factory=list)
+    open: list[_PendingAdminRequest] = field(default_factory=list)
 
     def remove(self, node: RaftNode, now_s: float) -> None:
-        """Some member, by its name or its id, as `node` knows it."""
+        """Ask `node` to remove a random member, identified by name or by id."""
         member_id, spec = self.rng.choice(sorted(node.configuration.members.items()))
-        self._give(node, AdminOperation.REMOVE, self.rng.choice((member_id, spec.name)), now_s)
+        self._submit_request(
+            node, AdminOperation.REMOVE, self.rng.choice((member_id, spec.name)), now_s
+        )
 
     def hand_over(self, node: RaftNode, now_s: float) -> None:
-        """To a named member, or to any other one."""
+        """Ask `node` to transfer leadership to a random member, or to any other member."""
         member = self.rng.choice(["", *sorted(node.configuration.members)])
-        self._give(node, AdminOperation.TRANSFER, member, now_s)
+        self._submit_request(node, AdminOperation.TRANSFER, member, now_s)
 
-    def _give(self, node: RaftNode, order: AdminOperation, member: str, now_s: float) -> None:
-        given = _Given(order.value, now_s, node.admin_requests.submit(order, member))
-        self.open.append(given)
+    def _submit_request(
+        self, node: RaftNode, operation: AdminOperation, member: str, now_s: float
+    ) -> None:
+        request = _PendingAdminRequest(
+            operation.value, now_s, node.admin_requests.submit(operation, member)
+        )
+        self.open.append(request)
 
     def go_on(self, now_s: float) -> None:
-        """Counts what has ended; nothing may wait for ever."""
-        for given in [given for given in self.open if given.future.done()]:
-            self.open.remove(given)
-            error = given.future.exception()
+        """Count the finished requests, and check that none has exceeded its deadline."""
+        for request in [request for request in self.open if request.future.done()]:
+            self.open.remove(request)
+            error = request.future.exception()
             if error is not None and not isinstance(error, HeroctlError):
-                raise Violation(f"{given.what} ended with {error!r}")
-            self.stats[f"{given.what}: {error.reason if error else 'done'}"] += 1
-        for given in self.open:
-            if now_s - given.at_s > ORDER_S:
-                raise Violation(f"the order {given.what} never ended")
+                raise Violation(f"{request.what} ended with {error!r}")
+            self.stats[f"{request.what}: {error.reason if error else 'done'}"] += 1
+        for request in self.open:
+            if now_s - request.at_s > ORDER_S:
+                raise Violation(f"the admin request {request.what} never ended")
 
     def check_end(self, entries: Iterable[tuple[int, Committed]]) -> None:
-        """Whether everybody who was removed stayed away."""
+        """Check that no removed member ever became a member again."""
         removed: set[str] = set()
         for index, entry in entries:
             if entry.data[0] == MEMBERSHIP:
                 now = decode(entry.data[1:])
                 removed |= now.removed.keys()
-                if back := removed & now.members.keys():
-                    raise Violation(f"removed {min(back)[:4]} is a member again at index {index}")
+                if rejoined := removed & now.members.keys():
+                    raise Violation(
+                        f"removed {min(rejoined)[:4]} is a member again at index {index}"
+                    )

@@ -1,5 +1,7 @@
-"""What people do to a simulated cluster: machines are added, replaced after a disk was lost, moved
-to another address, removed; leadership is handed over.
+"""Membership changes in a simulated cluster.
+
+Machines are added, replaced after a disk loss, moved to another address and removed, and leadership
+is transferred.
 """
 
 from __future__ import annotations
@@ -13,75 +15,75 @@ from heroctl_core.raft.members.membership import Candidate, Configuration
 if TYPE_CHECKING:
     from .simulator import World
 
-_WIPES: Final = 2
-_MACHINES: Final = 9  # those that were removed count too
+_REPLACEMENTS_MAX: Final = 2
+_MACHINES_MAX: Final = 9  # Includes removed machines.
 
 
 @dataclass(slots=True)
 class People:
-    """What they do, and how often."""
+    """The membership changes of one simulation, and their probabilities."""
 
     world: World = field(repr=False)
     _wiped: int = 0
     _added: int = 0
 
     def table(self) -> list[tuple[float, Callable[[], None]]]:
-        """Chances in one hundredth of a second."""
+        """Return each change with its probability per 10 ms step."""
         return [
-            (0.0015, self._join),
-            (0.0007, self._wipe),
-            (0.0004, self._move),
-            (0.0008, self._remove),
-            (0.001, self._hand_over),
+            (0.0015, self._join_new_host),
+            (0.0007, self._replace_host),
+            (0.0004, self._change_address),
+            (0.0008, self._remove_member),
+            (0.001, self._transfer_leadership),
         ]
 
-    def _join(self) -> None:
+    def _join_new_host(self) -> None:
         world = self.world
         removed = {m for node in world.nodes for m in node.configuration.removed}
-        here = len(world.hosts.keys() - removed)
-        if here < world.voters + 2 and len(world.hosts) < _MACHINES:
-            self._add(f"x{self._added}")
+        member_count = len(world.hosts.keys() - removed)
+        if member_count < world.voters + 2 and len(world.hosts) < _MACHINES_MAX:
+            self._add_empty_host(f"x{self._added}")
             self._added += 1
             world.stats["joins"] += 1
 
-    def _wipe(self) -> None:
-        """A machine loses its disk and comes back under its old name, as a new member.
+    def _replace_host(self) -> None:
+        """Erase a machine's disk and bring it back as a new member with the same name.
 
-        Only while every voter that any machine knows still has its disk: a cluster that lost a
-        majority for good cannot be helped here.
+        This only happens while every voter that any machine knows of still has its disk, because
+        this simulation cannot recover from the permanent loss of a majority.
         """
         world = self.world
-        known = [host.configuration for host in world.hosts.values()]
-        voters = [configuration.voters for configuration in known if configuration.members]
-        whole = all(len(v) > 2 and v <= world.hosts.keys() for v in voters)
-        if not whole or self._wiped == _WIPES:
+        configurations = [host.configuration for host in world.hosts.values()]
+        voters = [configuration.voters for configuration in configurations if configuration.members]
+        all_voters_intact = all(len(v) > 2 and v <= world.hosts.keys() for v in voters)
+        if not all_voters_intact or self._wiped == _REPLACEMENTS_MAX:
             return
         host = world.rng.choice(list(world.hosts.values()))
-        if not any(host.member_id in configuration.members for configuration in known):
+        if not any(host.member_id in configuration.members for configuration in configurations):
             return
         if host.node is not None:
             world.crash(host)
         del world.hosts[host.member_id]
         self._wiped += 1
-        self._add(host.names.name)
+        self._add_empty_host(host.names.name)
         world.stats["replacements"] += 1
 
-    def _add(self, name: str) -> None:
+    def _add_empty_host(self, name: str) -> None:
         names = Candidate(name, f"{name}:1")
         self.world.add_host(self.world.new_id(), names, Configuration({}))
 
-    def _move(self) -> None:
-        """A machine gets another address; others see it when they meet it again."""
+    def _change_address(self) -> None:
+        """Change a machine's address. The others learn it when they next connect."""
         world = self.world
         host = world.rng.choice(list(world.hosts.values()))
         host.names = replace(host.names, address=f"{host.names.name}:{world.rng.randint(2, 9)}")
         world.stats["other addresses"] += 1
         world.connect()
 
-    def _remove(self) -> None:
+    def _remove_member(self) -> None:
         if nodes := [node for node in self.world.nodes if len(node.configuration.members) > 1]:
             self.world.operators.remove(self.world.rng.choice(nodes), self.world.now_s)
 
-    def _hand_over(self) -> None:
+    def _transfer_leadership(self) -> None:
         if nodes := self.world.nodes:
             self.world.operators.hand_over(self.world.rng.choice(nodes), self.world.now_s)

@@ -1,9 +1,9 @@
-"""A whole cluster in one thread under a virtual clock: one seed, one run, the same every time.
+"""A deterministic simulation of a whole cluster in one thread under a virtual clock.
 
-Real nodes (raft/node.py), real state machines, the real guard, if wanted the real log; network,
-disks and time are simulated, with the faults of tests/harness/simulated_faults.py.
-`tests/harness/invariants.py` says what must hold after every turn,
-`tests/harness/simulated_clients.py` what clients may be told.
+The nodes (raft/node.py), state machines, guard and optionally the log are real. The network, disks
+and time are simulated, with the faults in tests/harness/simulated_faults.py.
+tests/harness/invariants.py checks the cluster after every step, and
+tests/harness/simulated_clients.py checks the responses to clients.
 """
 
 from __future__ import annotations
@@ -32,18 +32,18 @@ from .simulated_network import CALM, Network
 from .simulated_operators import Operators
 from .weakened import Parts
 
-RATES: Final = (0.95, 1.05)  # of the clocks, at first
+RATES: Final = (0.95, 1.05)  # The range of initial clock rates.
 DEFECTS: Final = (NodeFault, AssertionError, LookupError, TypeError, ValueError)
-COMPARED_S: Final = 3.0  # how often nodes compare their states: a false alarm stops one
-MISSING: Final = 3  # election timeouts until a member may be replaced: a run has 20
+COMPARED_S: Final = 3.0  # How often nodes compare their states. A false alarm stops a node.
+MISSING: Final = 3  # Election timeouts until a member may be replaced. A run lasts 20.
 
 
 @dataclass(slots=True, eq=False)
 class World:
-    """The cluster and everything around it. Create one for each run; `run` does the whole.
+    """A simulated cluster and its environment. Create one for each run and call `run`.
 
-    With `folder` each log is the real one, in files there. `parts` is what the nodes are made of.
-    `stats` counts what happened.
+    With `directory`, each node uses the real log on files there. `parts` selects the classes that
+    nodes are built from. `stats` counts the events.
     """
 
     seed: int
@@ -60,7 +60,8 @@ class World:
     invariants: Invariants = field(default_factory=Invariants)
     stats: Counter[str] = field(default_factory=Counter)
     calm: bool = False
-    _acted: dict[Host, None] = field(default_factory=dict)  # in this step, in order
+    # The hosts that ran in this step, in order.
+    _acted: dict[Host, None] = field(default_factory=dict)
     _dumps: dict[str, Any] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
@@ -76,14 +77,14 @@ class World:
             self.add_host(member_id, names[member_id], Configuration(specs))
 
     def new_id(self) -> str:
-        """A random member id."""
+        """Return a random member id."""
         return f"{self.rng.getrandbits(128):032x}"
 
     def add_host(self, member_id: str, names: Candidate, initial: Configuration) -> None:
-        """A new machine with an empty disk; it starts at once."""
+        """Add a machine with an empty disk and start it."""
 
-        def step(what: str) -> None:
-            self.faults.disk_step(host, what)
+        def step(operation: str) -> None:
+            self.faults.disk_step(host, operation)
 
         storage: Storage = MemoryStorage(step, self.parts.log)
         if self.folder is not None:
@@ -95,19 +96,19 @@ class World:
         self.boot(host)
 
     def leader(self) -> Host | None:
-        """Somebody who believes that it leads."""
+        """Return a random host whose node believes it is the leader, or None."""
         leading = [h for h in self.hosts.values() if h.node is not None and h.node.leading]
         return self.rng.choice(leading) if leading else None
 
     @property
     def nodes(self) -> list[RaftNode]:
-        """Every node that is up."""
+        """The running nodes."""
         return [host.node for host in self.hosts.values() if host.node is not None]
 
-    # -- hosts
+    # -- Hosts
 
     def boot(self, host: Host) -> None:
-        """Starts a node from what its disk holds."""
+        """Start a node from the contents of its disk."""
         host.boots += 1
         try:
             log = host.storage.open()
@@ -129,7 +130,7 @@ class World:
             clock=host.clock,
             rng=random.Random(self.rng.getrandbits(64)),
             timing=Timing(1.0, missing_timeouts=MISSING),
-            send=self._sender(host),
+            send=self._make_send_function(host),
             flush=lambda: None,
             wake=host.wake,
             kept_entries=self.rng.choice((0, 5, 50)),
@@ -146,12 +147,13 @@ class World:
         return machine
 
     def crash(self, host: Host) -> None:
-        """A power cut: the node is gone, its disk keeps what was synced."""
+        """Cut a host's power. The node stops, and the disk keeps only the synced data."""
         node = host.node
         assert node is not None
         self.stats["crashes"] += 1
-        assert host.configuration is node.configuration  # remembered
-        self.invariants.check_applied(node)  # also what it applied in its last moment
+        assert host.configuration is node.configuration  # Reading the property caches it.
+        # Include the entries that it applied just before the crash.
+        self.invariants.check_applied(node)
         node.stop(lambda: NodeFault("power cut"))
         self.clients.crashed(node)
         self.invariants.forget(node)
@@ -161,7 +163,7 @@ class World:
         self.connect()
 
     def connect(self) -> None:
-        """Tells every node whom it reaches, who closed a connection, and who asks to join."""
+        """Update each node's connections, disconnections and join candidates."""
         for a, host in self.hosts.items():
             if host.node is None:
                 continue
@@ -178,7 +180,7 @@ class World:
             met = sorted(self.hosts.keys() & host.node.connected)
             host.node.candidates = {m: self.hosts[m].names for m in met}
 
-    def _sender(self, host: Host) -> Callable[[str, list[object]], None]:
+    def _make_send_function(self, host: Host) -> Callable[[str, list[object]], None]:
         def send(target: str, frame: list[object]) -> None:
             self.faults.before_send()
             if other := self.hosts.get(target):
@@ -187,19 +189,19 @@ class World:
 
         return send
 
-    def act(self, host: Host, what: Callable[[RaftNode], object]) -> None:
-        """Lets a node do something; the power may be cut anywhere in it."""
+    def act(self, host: Host, action: Callable[[RaftNode], object]) -> None:
+        """Run an action on a host's node. The power may be cut at any point during it."""
         node = host.node
         assert node is not None
         self.faults.in_turn = True
         self._acted[host] = None
         try:
-            what(node)
+            action(node)
         except PowerCut:
             self.faults.in_turn = False
             self.crash(host)
         except (LogFull, LogFault) as error:
-            # The node stops itself. What its disk lacks then is no less than after a power cut.
+            # The node stops itself. Its disk is then in no worse a state than after a power cut.
             self.faults.in_turn = False
             self.stats[f"stopped: {error.reason}"] += 1
             self.crash(host)
@@ -210,10 +212,10 @@ class World:
             host.clock.end_turn()
         self.faults.in_turn = False
 
-    # -- time
+    # -- Time
 
     def step(self) -> None:
-        """One hundredth of a second."""
+        """Advance the simulation by 10 ms."""
         self.now_s += TURN_S
         for arrival in self.network.arrivals(self.now_s):
             host = self.hosts.get(arrival.target)
@@ -226,7 +228,7 @@ class World:
             self.act(host, lambda n, a=arrival: self._receive(n, a.source, a.frame))  # type: ignore[misc]
         for host in list(self.hosts.values()):
             if host.node is not None and self.now_s >= host.wakes_s and not host.clock.busy:
-                self.act(host, lambda node, host=host: self._turn(node, host))  # type: ignore[misc]
+                self.act(host, lambda node, host=host: self._run_iteration(node, host))  # type: ignore[misc]
         self.invariants.check([h.node for h in self._acted if h.node is not None])
         self._acted.clear()
         self.clients.go_on(self.nodes, self.now_s, give_up=self.calm)
@@ -236,20 +238,20 @@ class World:
         if fault := node.receive(source, frame):
             raise Violation(f"an honest peer was cut off: {fault}")
 
-    def _turn(self, node: RaftNode, host: Host) -> None:
+    def _run_iteration(self, node: RaftNode, host: Host) -> None:
         wait_s = node.run_iteration()
         node.notify_callers()
         host.wakes_s = host.clock.now_s + min(wait_s, 0.1)
 
-    # -- the run
+    # -- The run
 
     def run(self, seconds: float = 20.0) -> None:
-        """Faults for `seconds`, then calm, then everything that clients were told must be true."""
+        """Inject faults for `seconds`, let the cluster recover, and check the whole history."""
         while self.now_s < seconds:
             self.faults.disturb()
             for host in self.hosts.values():
                 if host.node is not None:
-                    self._maybe_call(host.node)
+                    self._maybe_start_client_call(host.node)
             self.step()
         self.calm = True
         self.network.weather = CALM
@@ -261,7 +263,7 @@ class World:
         self.stats["leaders"] = len(self.invariants.leaders)
         self.stats.update(self.invariants.committed_changes())
 
-    def _maybe_call(self, node: RaftNode) -> None:
+    def _maybe_start_client_call(self, node: RaftNode) -> None:
         chance, share = self.rng.random(), min(0.1, 0.25 / len(self.hosts))
         if chance < share:
             self.clients.call(node, self.now_s)
@@ -269,11 +271,10 @@ class World:
             self.clients.look(node, self.now_s)
 
     def close(self) -> None:
-        """Closes what is open, as power cuts do."""
+        """Close all open files by cutting the power of every host."""
         for host in self.hosts.values():
             host.storage.lose_power(self.rng)
 
     def digest(self) -> str:
-        """One value for everything that happened; the number is another one when anything at all
-        was decided by another draw."""
+        """Return a hash of the whole history, which also covers the random generator's state."""
         return self.invariants.digest(self.stats, self.network.sent, self.rng.getrandbits(64))

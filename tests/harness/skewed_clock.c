@@ -1,7 +1,7 @@
-/* Moves the wall clock of a process while it runs; the steady clock is left alone.
+/* Shifts the wall clock of a running process. The monotonic clock is not affected.
  *
- * To be named by LD_PRELOAD. HEROCTL_CLOCK_SKEW names a file of eight bytes, the nanoseconds to add
- * (native byte order); it is mapped, so that a change counts from the next look on.
+ * Load it with LD_PRELOAD. HEROCTL_CLOCK_SKEW names an eight-byte file with the nanoseconds to add
+ * (native byte order); the file is mapped, so a change applies from the next clock read.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>

@@ -1,4 +1,4 @@
-"""A file system of its own for one folder, which can be filled to the last byte. Needs root."""
+"""A small file system for one directory that can be filled completely. Requires root."""
 
 from __future__ import annotations
 
@@ -11,25 +11,25 @@ _BLOCK: Final = 65_536
 
 
 class SmallDisk:
-    """A tmpfs at `folder`, from mount() to unmount()."""
+    """A tmpfs that covers `directory` from mount() until unmount()."""
 
-    def __init__(self, folder: Path, megabytes: int) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path, megabytes: int) -> None:
+        self.folder = directory
         self._megabytes = megabytes
-        self._ballast = folder / "ballast"
+        self._ballast = directory / "ballast"
 
     def mount(self) -> None:
-        """Covers the folder, which is made when it is not there."""
+        """Mount the file system, creating the directory if necessary."""
         self.folder.mkdir(parents=True, exist_ok=True)
         options = f"size={self._megabytes}m,mode=0700"
         subprocess.run(["mount", "-t", "tmpfs", "-o", options, "small", self.folder], check=True)
 
     def unmount(self) -> None:
-        """What was in it is gone."""
+        """Unmount the file system and discard its contents."""
         subprocess.run(["umount", "--lazy", self.folder], check=True)
 
-    def fill(self, *, but: int = 0) -> None:
-        """Takes all the room that is left, but so many bytes."""
+    def fill(self, *, leave_bytes: int = 0) -> None:
+        """Use up all free space except for `leave_bytes`."""
         with self._ballast.open("ab", buffering=0) as file:
             try:
                 while True:
@@ -37,8 +37,8 @@ class SmallDisk:
             except OSError as error:
                 if error.errno != errno.ENOSPC:
                     raise
-            file.truncate(max(0, file.tell() - but))
+            file.truncate(max(0, file.tell() - leave_bytes))
 
     def free(self) -> None:
-        """Gives the room back."""
+        """Release the space that `fill` used."""
         self._ballast.unlink(missing_ok=True)

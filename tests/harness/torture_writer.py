@@ -1,8 +1,8 @@
-"""A node that writes until it is killed; run by torture.py: `... torture_writer FOLDER`.
+"""A node that writes until it is killed. torture.py runs it with a data directory.
 
-The first line on stdout is what it found: a list of [thread, slot, number]. Then one line
-"THREAD NUMBER" for each write that was acknowledged. A thread's number n stands in its slot
-n % SLOTS, so the state stays small while the log and the dumps turn over.
+The first line of output lists the existing jobs as [thread, slot, number]. It is followed by one
+line "THREAD NUMBER" for each acknowledged write. A thread stores number n in slot n % SLOTS, so the
+state stays small while the log and the Raft snapshots are replaced.
 """
 
 from __future__ import annotations
@@ -21,26 +21,26 @@ _THREADS: Final = 4
 _DUMP_AFTER_ENTRIES: Final = 150
 
 
-def main(folder: str) -> None:
-    """Writes for ever."""
+def main(directory: str) -> None:
+    """Print the existing jobs, then write until the process is killed."""
     compaction.DUMP_AFTER_ENTRIES = _DUMP_AFTER_ENTRIES  # type: ignore[misc]
-    with ControlPlane.open(data_dir=folder) as plane:
-        found = [
+    with ControlPlane.open(data_dir=directory) as plane:
+        existing = [
             [*map(int, job.name.split("-")), int(job.spec["number"])] for job in plane.jobs.list()
         ]
-        os.write(1, json.dumps(found).encode() + b"\n")
+        os.write(1, json.dumps(existing).encode() + b"\n")
         threads = [
-            threading.Thread(target=_write, args=(plane, thread, found))
+            threading.Thread(target=_write_forever, args=(plane, thread, existing))
             for thread in range(_THREADS)
         ]
-        for each in threads:
-            each.start()
-        for each in threads:
-            each.join()
+        for writer in threads:
+            writer.start()
+        for writer in threads:
+            writer.join()
 
 
-def _write(plane: ControlPlane, thread: int, found: list[list[int]]) -> None:
-    number = max((n for owner, _, n in found if owner == thread), default=0)
+def _write_forever(plane: ControlPlane, thread: int, existing: list[list[int]]) -> None:
+    number = max((n for owner, _, n in existing if owner == thread), default=0)
     while True:
         number += 1
         content = {"number": number, "filling": "x" * (number % 7 * 300)}

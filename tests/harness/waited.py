@@ -1,4 +1,4 @@
-"""The client of asyncio for tests that are written once for every kind of control plane."""
+"""A blocking adapter for the asyncio client, so that one test covers every kind of client."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ OWN = ("heroctl_core.client.aio", "heroctl_core.cache.async_cache")
 
 
 class Waited:
-    """Whatever `inner` has, where each coroutine is run to its end on one loop."""
+    """A proxy for `inner` that runs each coroutine to completion on one event loop."""
 
     def __init__(self, inner: Any, loop: asyncio.AbstractEventLoop) -> None:
         self._inner, self._loop = inner, loop
 
     def __getattr__(self, name: str) -> Any:
-        return self._shown(getattr(self._inner, name))
+        return self._wrap_value(getattr(self._inner, name))
 
     def __getitem__(self, name: str) -> Any:
-        return self._shown(self._inner[name])
+        return self._wrap_value(self._inner[name])
 
     def __iter__(self) -> Iterator[Any]:
         changes = aiter(self._inner)
@@ -37,9 +37,9 @@ class Waited:
     def __exit__(self, *_: object) -> None:
         self._loop.run_until_complete(self._inner.__aexit__(None, None, None))
 
-    def _shown(self, found: Any) -> Any:
-        if inspect.iscoroutine(found):
-            return self._shown(self._loop.run_until_complete(found))
-        if inspect.ismethod(found):
-            return lambda *args, **named: self._shown(found(*args, **named))
-        return Waited(found, self._loop) if type(found).__module__.startswith(OWN) else found
+    def _wrap_value(self, value: Any) -> Any:
+        if inspect.iscoroutine(value):
+            return self._wrap_value(self._loop.run_until_complete(value))
+        if inspect.ismethod(value):
+            return lambda *args, **kwargs: self._wrap_value(value(*args, **kwargs))
+        return Waited(value, self._loop) if type(value).__module__.startswith(OWN) else value

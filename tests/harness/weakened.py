@@ -1,7 +1,7 @@
-"""What a simulated node is made of, and the same with one protection taken away.
+"""The components of a simulated node, and variants that each lack one safeguard.
 
-Each weaker part shows what its protection is for: some run of the simulator must fail with it.
-The engine knows nothing of this.
+Each variant shows why its safeguard is needed: some run of the simulator must fail with it. The
+engine contains no code for these variants.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from .simulated_machine import WatchedMachine
 
 
 class Unguarded(RaftNode):
-    """Hands AppendEntries on as stock pysyncobj gets them."""
+    """A node that passes AppendEntries to pysyncobj without the guard's checks."""
 
     def receive(self, sender: str, frame: list[Any]) -> str | None:
         if frame[0] != "ae":
@@ -38,8 +38,10 @@ class Unguarded(RaftNode):
 
 
 class TermBlind(RaftNode):
-    """Takes every acknowledgement and vote for one of its own term, as messages without a term
-    would be taken (row 13 of docs/explanation/pysyncobj.md)."""
+    """A node that treats every acknowledgement and vote as belonging to its own term.
+
+    This is how messages without a term would be handled (row 13 of docs/explanation/pysyncobj.md).
+    """
 
     def receive(self, sender: str, frame: list[Any]) -> str | None:
         if frame[0] in ("next", "vote"):
@@ -47,7 +49,7 @@ class TermBlind(RaftNode):
         return super().receive(sender, frame)
 
 
-class _Unconfirmed(Reads):
+class _ReadsWithoutQuorum(Reads):
     __slots__ = ()
 
     def confirm_read_rounds(self, quorum_seq: int, answer: Callable[[str, int, int], None]) -> None:
@@ -55,15 +57,15 @@ class _Unconfirmed(Reads):
 
 
 class UnconfirmedReads(RaftNode):
-    """Answers reads without asking anybody whether it still leads."""
+    """A node that serves reads without confirming that it is still the leader."""
 
     def __init__(self, member_id: str, **parts: Any) -> None:
         super().__init__(member_id, **parts)
-        self.reads = _Unconfirmed(self.reads.clock, self.reads.wake, self.reads.number)
+        self.reads = _ReadsWithoutQuorum(self.reads.clock, self.reads.wake, self.reads.number)
 
 
 class UnsyncedLog(SteppedLog):
-    """Says that it is synced; only what rides with a term, a dump or a snapshot really is."""
+    """A log that claims to sync, but only does so on a term change or Raft snapshot."""
 
     def sync(self) -> None:
         self.synced_index = self.last_index
@@ -78,14 +80,14 @@ class UnsyncedLog(SteppedLog):
 
 
 class UnsyncedVoteLog(SteppedLog):
-    """Writes term and vote down only with the next entries."""
+    """A log that persists the term and vote only together with the next entries."""
 
     def set_term(self, term: int, vote: str | None) -> None:
         self.term, self.vote = term, vote
 
 
 class ForgetfulMachine(WatchedMachine):
-    """Knows no request id again."""
+    """A state machine that does not deduplicate request ids."""
 
     def apply(self, command: bytes, stamp: Stamp) -> Outcome:
         self._requests = RequestTable()
@@ -94,7 +96,10 @@ class ForgetfulMachine(WatchedMachine):
 
 @dataclass(frozen=True, slots=True)
 class Parts:
-    """The kinds of a node, its log in memory, its machine. A weaker log is never one on files."""
+    """The node, log and state machine classes to simulate.
+
+    A weakened log is always in memory, never on files.
+    """
 
     node: type[RaftNode] = RaftNode
     log: type[SteppedLog] = SteppedLog

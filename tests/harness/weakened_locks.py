@@ -1,6 +1,6 @@
-"""The rules that keep a lock with one holder, and the same with one of them taken away.
+"""The rules that keep a lock exclusive, and variants that each lack one rule.
 
-Each weaker set shows what its rule is for: some run of the simulator must fail with it.
+Each variant shows why its rule is needed: some run of the simulator must fail with it.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ from .simulated_machine import WatchedMachine
 from .weakened import Parts
 
 
-class _AnyRound(LeaseManager):
-    """Says yes after any round, also one that the next leader confirmed."""
+class _AnyRoundLeaseManager(LeaseManager):
+    """A lease manager that renews after any read round, even one that a later leader confirmed."""
 
     def renew_leases(
         self,
@@ -36,7 +36,7 @@ class _AnyRound(LeaseManager):
         waiting: Collection[Waiter],
         respond: Callable[[Renewal], object],
     ) -> None:
-        node = self._node
+        node = self._make_node_class
         self._leases.record_renewals(leases, node.machine.leases, node.clock.monotonic_s())
 
         node.reads.submit(
@@ -44,8 +44,8 @@ class _AnyRound(LeaseManager):
         )
 
 
-class _NoRound(LeaseManager):
-    """Asks nobody whether it still leads."""
+class _NoRoundLeaseManager(LeaseManager):
+    """A lease manager that renews without confirming that it is still the leader."""
 
     def renew_leases(
         self,
@@ -53,41 +53,41 @@ class _NoRound(LeaseManager):
         waiting: Collection[Waiter],
         respond: Callable[[Renewal], object],
     ) -> None:
-        node = self._node
+        node = self._make_node_class
         self._leases.record_renewals(leases, node.machine.leases, node.clock.monotonic_s())
         respond(self._build_renewal_response(leases, waiting))
 
 
-class _QueuedDrop(LeaseManager):
-    """Sends its drops the way of everybody's writes."""
+class _QueuedDropLeaseManager(LeaseManager):
+    """A lease manager that queues the release of expired locks like an ordinary write."""
 
     def expire_leases(self, now: float) -> None:
-        node = self._node
-        silent = self._leases.collect_expired(
+        node = self._make_node_class
+        expired = self._leases.collect_expired(
             node.machine.leases, now, node.leadership.listening_since_s
         )
-        if silent:
+        if expired:
             time_ms = node.time_ms()
             request_id = new_request_id(time_ms, node.log.entries[-1][1].to_bytes(10))
-            drop = encode(Envelope(request_id, time_ms, "leader", "raft", DropLocks(silent)))
+            drop = encode(Envelope(request_id, time_ms, "leader", "raft", DropLocks(expired)))
             node.propose(drop, request_id)
 
 
-class _Renewed(LeaseTracker):
-    """Renews what it is about to drop."""
+class _RenewDroppedTracker(LeaseTracker):
+    """A lease tracker that renews leases that it is about to drop."""
 
     def filter_valid_leases(self, leases: Iterable[bytes], held: HeldLeases) -> frozenset[bytes]:
         return frozenset(lease for lease in leases if lease in held)
 
 
-class _RenewsDropped(LeaseManager):
+class _RenewDroppedLeaseManager(LeaseManager):
     def on_become_leader(self) -> None:
         super().on_become_leader()
-        self._leases = _Renewed()
+        self._leases = _RenewDroppedTracker()
 
 
-class _Impatient(LeaseTracker):
-    """Takes everybody for silent whom it has not heard itself."""
+class _NoGraceTracker(LeaseTracker):
+    """A lease tracker that expires every lease whose renewal it has not seen itself."""
 
     def collect_expired(
         self, held: HeldLeases, now_s: float, listening_since_s: float
@@ -96,59 +96,59 @@ class _Impatient(LeaseTracker):
         return super().collect_expired(held, now_s, 0.0)
 
 
-class _NoPatience(LeaseManager):
+class _NoGraceLeaseManager(LeaseManager):
     def on_become_leader(self) -> None:
         super().on_become_leader()
-        self._leases = _Impatient()
+        self._leases = _NoGraceTracker()
 
 
-def _node(duties: type[LeaseManager]) -> type[RaftNode]:
+def _make_node_class(manager_class: type[LeaseManager]) -> type[RaftNode]:
     class Weaker(RaftNode):
         def __init__(self, member_id: str, **parts: Any) -> None:
             super().__init__(member_id, **parts)
-            self.locks = duties(self)
+            self.locks = manager_class(self)
 
     return Weaker
 
 
-def _commit_all(rows: StateRows, body: list[Any]) -> None:
+def _commit_restore_and_drop_locks(rows: StateRows, body: list[Any]) -> None:
     staging.commit_restore(rows, body)
     rows.tables[LOCKS], rows.leases = Table(LOCKS), {}
 
 
-class _ForgetsLocks(WatchedMachine):
-    """A restore into the running cluster takes locks for rows like all others."""
+class _LockDroppingMachine(WatchedMachine):
+    """A state machine whose online restore replaces locks like all other rows."""
 
     def apply(self, command: bytes, stamp: Stamp) -> Outcome:
         rules = state_rules.RULES
-        kept = rules[CommitRestore.kind]
-        rules[CommitRestore.kind] = _commit_all
+        original_rule = rules[CommitRestore.kind]
+        rules[CommitRestore.kind] = _commit_restore_and_drop_locks
         try:
             return super().apply(command, stamp)
         finally:
-            rules[CommitRestore.kind] = kept
+            rules[CommitRestore.kind] = original_rule
 
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """What nodes are made of, and how holders and restores behave."""
+    """The node components, and the behavior of lock holders and restores."""
 
     parts: Parts = field(default_factory=Parts)
-    trust_s: float = TTL_S * 0.8  # so long a holder goes by its own clock
+    trust_s: float = TTL_S * 0.8  # How long a holder trusts its lease, on its own clock.
     counts_from_answer: bool = False
     raises_revision: bool = True
     waits_after_restore: bool = True
 
 
 LOCKS_WITHOUT: Final = {
-    "lock-term": Rules(Parts(node=_node(_AnyRound))),
-    "lock-round": Rules(Parts(node=_node(_NoRound))),
-    "lock-dropped": Rules(Parts(node=_node(_RenewsDropped))),
-    "lock-drop-in-turn": Rules(Parts(node=_node(_QueuedDrop))),
-    "lock-full-ttl": Rules(Parts(node=_node(_NoPatience))),
+    "lock-term": Rules(Parts(node=_make_node_class(_AnyRoundLeaseManager))),
+    "lock-round": Rules(Parts(node=_make_node_class(_NoRoundLeaseManager))),
+    "lock-dropped": Rules(Parts(node=_make_node_class(_RenewDroppedLeaseManager))),
+    "lock-drop-in-turn": Rules(Parts(node=_make_node_class(_QueuedDropLeaseManager))),
+    "lock-full-ttl": Rules(Parts(node=_make_node_class(_NoGraceLeaseManager))),
     "lock-own-clock": Rules(trust_s=TTL_S * 1.25),
     "lock-from-sending": Rules(counts_from_answer=True),
     "lock-restore-wait": Rules(waits_after_restore=False),
     "lock-restore-revision": Rules(raises_revision=False),
-    "lock-restore-online": Rules(Parts(machine=_ForgetsLocks)),
+    "lock-restore-online": Rules(Parts(machine=_LockDroppingMachine)),
 }

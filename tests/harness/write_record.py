@@ -1,6 +1,6 @@
-"""Clients that write without a pause, and which of their writes a restored state must have.
+"""Clients that write continuously, and checks of a restored state against their writes.
 
-Each client writes jobs that nobody else writes, so the newest write of a job decides what it is.
+Each client writes its own jobs, so the newest write of a job determines its value.
 """
 
 from __future__ import annotations
@@ -18,51 +18,57 @@ from typing import Final
 from heroctl_core.client.http_client import Client, build_path
 from heroctl_core.errors import HeroctlError
 
-EVERY_S: Final = 10  # the shortest that backup.continuous takes
-UPLOAD_S: Final = 5.0  # a busy machine cuts, encrypts and stores a piece within this time
-PREFIX: Final = "written-"  # of their names
-JOBS: Final = 40  # of each client, written in turn
-_DELETED_EACH: Final = 13  # write of a client
+EVERY_S: Final = 10  # The shortest interval that backup.continuous accepts.
+# A loaded machine writes, encrypts and uploads a change segment within this time.
+UPLOAD_S: Final = 5.0
+PREFIX: Final = "written-"  # The prefix of the job names.
+JOBS: Final = 40  # The number of jobs that each client writes in rotation.
+_DELETED_EACH: Final = 13  # Every n-th write of a client is a deletion.
 _AFTER_FAILURE_S: Final = 0.05
 
 
 @dataclass(frozen=True, slots=True)
 class Write:
-    """One write of a job. `revision` is the one that it was acknowledged with, None when no answer
-    came; `at_s` is when the client heard of it, by time.monotonic()."""
+    """One write of a job.
+
+    `revision` is the acknowledged revision, or None if there was no response. `at_s` is the
+    time.monotonic() value at which the call returned.
+    """
 
     job: str
-    value: int | None  # None: deleted
+    value: int | None  # None for a deletion.
     revision: int | None
     at_s: float
 
 
 class Writers:
-    """One thread for each client, from start() to stop()."""
+    """One writer thread for each client, running from start() until stop()."""
 
     def __init__(self, clients: Iterable[Callable[[], Client]], *, pause_s: float = 0.0) -> None:
-        """`pause_s`: between two writes of a client."""
+        """Create the threads. `pause_s` is the pause between two writes of a client."""
         self._stopped, self._failed = threading.Event(), threading.Event()
         self._pause_s = pause_s
         self._written: list[list[Write]] = []
         self._threads = []
         for number, connect in enumerate(clients):
-            mine: list[Write] = []
-            self._written.append(mine)
-            thread = threading.Thread(target=self._run, args=(number, connect, mine), daemon=True)
+            client_writes: list[Write] = []
+            self._written.append(client_writes)
+            thread = threading.Thread(
+                target=self._run, args=(number, connect, client_writes), daemon=True
+            )
             self._threads.append(thread)
 
     def start(self) -> None:
-        """Writes begin."""
+        """Start the writer threads."""
         for thread in self._threads:
             thread.start()
 
     def go_on(self, seconds: float) -> None:
-        """Lets them write for so long; one that ends before is a defect."""
-        assert not self._failed.wait(seconds), "a writer ended by itself"
+        """Let the clients write for `seconds`, and fail if a writer exits early."""
+        assert not self._failed.wait(seconds), "a writer exited unexpectedly"
 
     def stop(self) -> list[Write]:
-        """All writes, those of each client in their order; returns when none is under way."""
+        """Wait for the writes in flight and return all writes, in order for each client."""
         self._stopped.set()
         for thread in self._threads:
             thread.join()
@@ -70,8 +76,12 @@ class Writers:
 
     @property
     def acknowledged(self) -> int:
-        """How many writes were, until now."""
-        return sum(write.revision is not None for each in self._written for write in [*each])
+        """The number of writes acknowledged so far."""
+        return sum(
+            write.revision is not None
+            for client_writes in self._written
+            for write in [*client_writes]
+        )
 
     def _run(self, number: int, connect: Callable[[], Client], written: list[Write]) -> None:
         count = 0
@@ -84,10 +94,10 @@ class Writers:
                 value = None if count % _DELETED_EACH == 0 and count > JOBS else count
                 path, body = build_path("jobs", job), {"spec": {"count": count}}
                 try:
-                    answer = client.write("DELETE", path) if value is None else client.write(
+                    response = client.write("DELETE", path) if value is None else client.write(
                         "PUT", path, body
                     )  # fmt: skip
-                    revision = int(answer.body["revision"])
+                    revision = int(response.body["revision"])
                 except HeroctlError:
                     revision = None
                     self._stopped.wait(_AFTER_FAILURE_S)
@@ -95,26 +105,28 @@ class Writers:
 
 
 def restored_revision(data_dir: Path) -> int:
-    """Up to which revision a folder got the changes, by the report of its last restore: it goes on
-    from a higher one."""
+    """Return the last revision that a restore recovered, according to its report.
+
+    The restored node itself continues from a higher revision.
+    """
     reports = (data_dir / "reports").glob("*.json")
     archive = json.loads(max(reports).read_text())["archive"]
-    found = re.search(r" up to revision (\d+)$", archive) or re.search(r"-r(\d+)-", archive)
-    assert found, archive
-    return int(found[1])
+    match = re.search(r" up to revision (\d+)$", archive) or re.search(r"-r(\d+)-", archive)
+    assert match, archive
+    return int(match[1])
 
 
 def missing(writes: Iterable[Write], revision: int) -> list[Write]:
-    """The acknowledged writes that a state of this revision is too old for, the oldest first."""
+    """Return the acknowledged writes that are newer than `revision`, oldest first."""
     late = [write for write in writes if write.revision is not None and write.revision > revision]
     return sorted(late, key=lambda write: write.revision or 0)
 
 
 def wrong(writes: Iterable[Write], revision: int, jobs: Mapping[str, int]) -> list[str]:
-    """What a state of this revision must have otherwise, in words; `jobs` has what it has."""
+    """Describe each job in `jobs` whose value is impossible at `revision`."""
     allowed: dict[str, set[int | None]] = {}
     for write in writes:
-        if write.revision is None:  # it may have been applied, or not
+        if write.revision is None:  # The write may or may not have been applied.
             allowed.setdefault(write.job, {None}).add(write.value)
         elif write.revision <= revision:
             allowed[write.job] = {write.value}

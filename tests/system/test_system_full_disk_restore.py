@@ -74,7 +74,7 @@ def test_into_the_running_cluster(tmp_path: Path) -> None:
         assert code == 1 and "no space left" in said and "free some space" in said
         put(node, "new-2")
         disk.free()
-        disk.fill(but=archive.stat().st_size + MIB)
+        disk.fill(leave_bytes=archive.stat().st_size + MIB)
         code, said = restore(node, archive, "--online")
         assert code == 4 and "before anything was changed: no space for the log" in said
         assert "no space" in str(cluster.status("node-1")["warnings"])
@@ -99,7 +99,7 @@ def test_a_forced_bootstrap(tmp_path: Path) -> None:
         lose_quorum(cluster)
         only_archive = archive.stat().st_size + MIB
         for but, hint in ((0, "free some space"), (only_archive, "free up space")):
-            disk.fill(but=but)
+            disk.fill(leave_bytes=but)
             code, said = restore(node, archive, "--force-bootstrap")
             assert code == 1 and "no space left" in said and hint in said
             assert newer(node) == ["new-1"]
