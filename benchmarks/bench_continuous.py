@@ -58,7 +58,7 @@ def main(as_json: bool) -> int:
     figures = in_new_process(_applying)
     with tempfile.TemporaryDirectory(prefix="heroctl-bench-") as name, s3_server(Path(name)) as far:
         backup = Backup(enabled=True, continuous=Continuous(day.EVERY_S), storage=(far.storage(),))
-        figures |= run_on_leader(partial(_sending, far.folder), backup=backup)
+        figures |= run_on_leader(partial(_sending, far.directory), backup=backup)
         figures |= run_on_leader(_plain)
     with tempfile.TemporaryDirectory(prefix="heroctl-bench-") as name:
         figures |= _restored(Path(name))

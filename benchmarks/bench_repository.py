@@ -199,7 +199,7 @@ def _store_placeholders(bucket: S3Server, names: list[str]) -> None:
     """Upload one object and copy its directory on MinIO's disk, which saves minutes of requests."""
     storage = bucket.storage()
     open_segment_storage(storage).put_bytes(names[0], b"placeholder")
-    directory = bucket.folder / bucket.bucket / storage.prefix / "changes"
+    directory = bucket.directory / bucket.bucket / storage.prefix / "changes"
     content = (directory / names[0] / "xl.meta").read_bytes()  # a small object is inline
     for name in names[1:]:
         (directory / name).mkdir()

@@ -27,8 +27,8 @@ from heroctl_cli.main import run  # noqa: E402
 from heroctl_core import ControlPlane  # noqa: E402
 from heroctl_core.base.clock import rfc3339  # noqa: E402
 from heroctl_core.client.http_client import Client  # noqa: E402
-from tests.harness.backup_history import drilled  # noqa: E402
-from tests.harness.browser import chromium  # noqa: E402
+from tests.harness.backup_history import seed_restore_tests  # noqa: E402
+from tests.harness.browser import launch_chromium  # noqa: E402
 from tests.harness.skewed_clock import SkewedClocks  # noqa: E402
 
 FOLDER = ROOT / "docs/pictures"
@@ -131,11 +131,11 @@ def _remember(plane: ControlPlane) -> None:
             plane.jobs.put_status(job.name, {"running": wanted, "nodes": nodes})
     nine_days_ago_ms = int((time.time() - 9 * DAY_S) * 1000)
     clock = SimpleNamespace(clock_ms=lambda: nine_days_ago_ms)
-    drilled(SimpleNamespace(replicator=clock, backups=plane.backups))  # type: ignore[arg-type]
+    seed_restore_tests(SimpleNamespace(replicator=clock, backups=plane.backups))  # type: ignore[arg-type]
 
 
 def _take(link: str) -> None:
-    with chromium() as browser:
+    with launch_chromium() as browser:
         context = browser.new_context(viewport={"width": WIDTH, "height": 900})
         context.new_page().goto(link)
         cookies: Any = context.cookies()

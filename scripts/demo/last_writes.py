@@ -6,7 +6,14 @@ import time
 from dataclasses import dataclass
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
-from tests.harness.write_record import EVERY_S, UPLOAD_S, Write, Writers, missing, restored_revision
+from tests.harness.write_record import (
+    EVERY_S,
+    UPLOAD_S,
+    Write,
+    Writers,
+    find_lost_writes,
+    read_restored_revision,
+)
 
 from .screen import StoryFailed, say
 
@@ -25,7 +32,7 @@ class LastWrites:
         than was promised."""
         first_node = next(iter(cluster.nodes.values()))
         acknowledged = [write for write in self.written if write.revision is not None]
-        lost = missing(acknowledged, restored_revision(first_node.data_dir))
+        lost = find_lost_writes(acknowledged, read_restored_revision(first_node.data_dir))
         say(f"{len(acknowledged):,} writes were acknowledged until the end")
         if not lost:
             say("none is missing")

@@ -40,7 +40,7 @@ def test_a_key_that_may_only_write_sends_changes(
     """A thief of the node deletes nothing, and the doctor says what the bucket has to do."""
     server = minio_running.bucket("only-write")
     role = minio_running.role(server.bucket, "prod/", ("s3:PutObject",))
-    role.take(monkeypatch)
+    role.set_environment(monkeypatch)
     storage = open_segment_storage(role.storage(server.storage()), AT_ONCE)
     for _ in range(2):
         storage.put_bytes("a", b"changes")

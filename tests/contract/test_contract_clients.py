@@ -23,7 +23,7 @@ from heroctl_core import (
     UsageError,
     new_request_id,
 )
-from tests.harness.waited import Waited
+from tests.harness.waited import BlockingAdapter
 
 KINDS: Final = ("alone", "member", "client", "async client")
 
@@ -55,7 +55,7 @@ def planes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]]
         client = stack.enter_context(Client(address, token=token))
         loop = asyncio.new_event_loop()
         stack.callback(loop.close)
-        waited = stack.enter_context(Waited(AsyncClient(address, token=token), loop))
+        waited = stack.enter_context(BlockingAdapter(AsyncClient(address, token=token), loop))
         yield dict(zip(KINDS, (alone, member, client, waited), strict=True))
 
 

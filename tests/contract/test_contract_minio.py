@@ -54,7 +54,7 @@ def test_a_key_for_its_own_prefix_tells_what_is_missing(
     """A copy that is gone can be taken off the record; that needs no right to the whole bucket."""
     server = minio_running.server
     role = minio_running.role(server.bucket, "own/", (*OWN_OBJECTS, "s3:ListBucket"))
-    role.take(monkeypatch)
+    role.set_environment(monkeypatch)
     storage = S3Storage(role.storage(server.storage(prefix="own/")), AT_ONCE)
     with pytest.raises(ObjectMissing):
         storage.head("gone")
@@ -89,7 +89,7 @@ def test_a_key_that_does_not_see_locks_is_told_so(
     bucket = f"locked-{str(sees).lower()}"
     server = minio_running.bucket(bucket, lock_days=1)
     role = minio_running.role(bucket, "prod/", (*OWN_OBJECTS, "s3:ListBucket", *rights))
-    role.take(monkeypatch)
+    role.set_environment(monkeypatch)
     storage = S3Storage(role.storage(server.storage()), AT_ONCE)
     found = check_destination(storage, [], SystemClock())
     warned = [finding.action for finding in found if finding.level == "warn"]

@@ -61,7 +61,7 @@ def test_row_25_what_waits_ends_when_a_snapshot_jumps_over_it() -> None:
     bench = RaftBench()
     bench.cluster()
     waiting = bench.write("a", 1)
-    bench.turn("a")
+    bench.run_iteration("a")
     bench.sent.clear()
     bench.elect("b", cut="a")
     bench.write("b", 2)

@@ -28,7 +28,7 @@ def candidate(bench: RaftBench, letters: str = "abcde") -> int:
     for other in letters[1:]:
         bench.nodes["a"].set_connected(other, connected=True)
     bench.nodes["a"].core.campaign()
-    return bench.turn("a").core.term
+    return bench.run_iteration("a").core.term
 
 
 def test_row_7_a_vote_counts_once() -> None:
@@ -92,7 +92,7 @@ def test_row_8_no_index_and_term_get_two_commands() -> None:
         bench.write("a", number)
         for _ in range(2):
             bench.clock.advance(0.01)
-            bench.turn("a")
+            bench.run_iteration("a")
         for data, index, term in bench.nodes["a"].log.entries:
             assert seen.setdefault((index, term), data) == data
         bench.restart("a")
@@ -148,7 +148,7 @@ def test_row_10_somebody_elses_entry_is_no_answer() -> None:
     bench = RaftBench()
     bench.cluster()
     mine = bench.write("b", 1)
-    bench.turn("b")
+    bench.run_iteration("b")
     bench.deliver(cut="a")  # the forwarded write never arrives
     bench.stop("a")
     bench.elect("c")
@@ -216,7 +216,7 @@ def test_row_13_an_answer_of_an_earlier_term_does_not_count() -> None:
     assert leader.leading
     assert leader.core.term == 3
     told = bench.write("a", 1)
-    bench.turn("a")
+    bench.run_iteration("a")
     bench.sent.clear()
     last = leader.log.entries[-1][1]
     for sender in "bc":

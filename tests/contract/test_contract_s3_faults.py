@@ -278,7 +278,7 @@ def test_who_may_only_write_can_keep_copies(
     large = tmp_path / "large"
     large.write_bytes(os.urandom(PART_BYTES + 1))
     storage.put("large", large, {})
-    assert (proxy.behind.folder / "prod/large").read_bytes() == large.read_bytes()
+    assert (proxy.upstream.directory / "prod/large").read_bytes() == large.read_bytes()
 
 
 def test_credentials_that_were_renewed_are_read_again(
@@ -322,11 +322,11 @@ def test_a_signature_that_grew_old_on_the_way_is_made_anew(
 
 def test_a_listing_has_more_than_one_page(behind: S3Server, storage: S3Storage) -> None:
     """2 345 objects under a prefix are all there, and nothing from beside it."""
-    folder = behind.folder / "many"
+    folder = behind.directory / "many"
     folder.mkdir()
     for number in range(2345):
         (folder / f"{number:04}").write_bytes(b"x")
-    (behind.folder / "many-more").touch()
+    (behind.directory / "many-more").touch()
     many = S3Storage(behind.storage(prefix="many/"))
     assert [listed.name for listed in many.list()] == [f"{number:04}" for number in range(2345)]
 

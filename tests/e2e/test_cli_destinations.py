@@ -92,7 +92,7 @@ def test_who_may_list_but_not_read_is_told_which_right_is_missing(
     """Once for the destination, however many archives it has."""
     for number in range(3):
         other = copies.name.replace("-r", f"-r{number}")
-        (copies.server.folder / "prod" / other).write_bytes(b"one more")
+        (copies.server.directory / "prod" / other).write_bytes(b"one more")
     with s3_faults(copies.server) as proxy:
         proxy.plan("(GET|HEAD) /backups/prod/", Fault(status=403, code="AccessDenied"), times=99)
         config = tmp_path / "server.yaml"
@@ -107,7 +107,7 @@ def test_who_may_list_but_not_read_is_told_which_right_is_missing(
 def test_the_newest_archive_needs_no_name(copies: Copies, tmp_path: Path) -> None:
     """A copy that is damaged or gone is told, and the next one is taken."""
     newer = copies.name.replace("-r", "-r9")
-    (copies.server.folder / "prod" / newer).write_bytes(b"no archive")
+    (copies.server.directory / "prod" / newer).write_bytes(b"no archive")
     here = {"HEROCTL_CONFIG": str(copies.config_file)}
     words = ("snapshot", "restore", "--latest", "--dry-run", "--data-dir", tmp_path / "new")
     done = heroctl(*words, **here)
@@ -124,7 +124,7 @@ def test_the_newest_archive_needs_no_name(copies: Copies, tmp_path: Path) -> Non
 @pytest.mark.system
 def test_a_bucket_whose_backups_were_all_overwritten(copies: Copies, tmp_path: Path) -> None:
     """By whoever had the key of a node. The bucket keeps what was there, and the hint brings it."""
-    saved, forged = copies.server.folder / "prod" / copies.name, tmp_path / "forged"
+    saved, forged = copies.server.directory / "prod" / copies.name, tmp_path / "forged"
     forged.write_bytes(b"pay me")
     with minio(tmp_path) as running:
         server = running.bucket("kept", versions=True)

@@ -51,7 +51,7 @@ def test_what_dev_says_to_type_works(tmp_path: Path) -> None:
             env=environment(),
         )
         browser = ConsoleBrowser(said.partition(", open ")[2].partition("\n")[0])
-        browser.enter()
+        browser.log_in()
         shown = browser.get("/jobs")
         wait(lambda: list((tmp_path / "a b" / "backups").glob("*.tar.gz")))
         recovered = subprocess.run(

@@ -8,14 +8,14 @@ import sys
 from pathlib import Path
 
 from tests.harness.forked import ForkedCluster
-from tests.harness.hook import hook
+from tests.harness.hook import run_webhook_receiver
 from tests.harness.polling import wait
 
 
 def test_people_hear_of_a_backup_that_cannot_be_made(tmp_path: Path) -> None:
     """A channel is added while the server runs, tried, and hears of the next thing that is wrong;
     so do the status and Prometheus. The address of the channel is in no log."""
-    with ForkedCluster(tmp_path, size=1) as cluster, hook() as taken:
+    with ForkedCluster(tmp_path, size=1) as cluster, run_webhook_receiver() as taken:
         node = cluster.nodes["node-1"]
         config = node.read_config()
         config["secrets"] = {"key_file": config.pop("backup")["encryption_key_file"]}
@@ -40,8 +40,8 @@ def test_people_hear_of_a_backup_that_cannot_be_made(tmp_path: Path) -> None:
         ]
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         assert (done.returncode, done.stdout) == (0, "CHANNEL  RESULT\nchat     ok\n"), done.stderr
-        assert "test" in [alert["event"] for told in taken.told for alert in told["alerts"]]
-        wait(lambda: "key_missing" in [a["name"] for t in taken.told for a in t["alerts"]])
+        assert "test" in [alert["event"] for told in taken.payloads for alert in told["alerts"]]
+        wait(lambda: "key_missing" in [a["name"] for t in taken.payloads for a in t["alerts"]])
         assert "key_missing" in [alert["name"] for alert in cluster.status("node-1")["alerts"]]
         with node.client() as client:
             assert 'heroctl_alerts{name="key_missing",severity="critical"} 1' in client.get_text(

@@ -70,7 +70,7 @@ class Site:
 
     def objects(self) -> list[Path]:
         """The archives in the bucket."""
-        return sorted((self.server.folder / "cluster-prod").glob("*.tar.gz"))
+        return sorted((self.server.directory / "cluster-prod").glob("*.tar.gz"))
 
 
 def at(server: S3Server) -> dict[str, str]:

@@ -19,6 +19,6 @@ def test_a_fire_under_writes_takes_no_more_than_promised(
     monkeypatch.setattr(burning, "WRITING_S", (12.0, 14.0))
     (tmp_path / "provider").mkdir()
     with s3_server(tmp_path / "provider") as bucket:
-        burned = burning.burn(tmp_path / "run", bucket, random.Random(), pause_s=0.01)
-    assert burned.faults == [], burned.line()
+        burned = burning.run_site_loss(tmp_path / "run", bucket, random.Random(), pause_s=0.01)
+    assert burned.violations == [], burned.format_summary()
     assert len(burned.lost) < burned.writes

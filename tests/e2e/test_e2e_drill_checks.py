@@ -20,11 +20,11 @@ from heroctl_core.recovery.target import RestoreTestTarget
 from heroctl_core.snapshot.archive import rewrap
 from tests.harness.forked import ForkedCluster
 from tests.harness.prepared_backups import (
-    BAD,
+    DEFECTS_BY_CHECK,
     KEY,
     KEY_LINE,
-    prepared_backup,
-    small_state,
+    build_small_state,
+    write_prepared_backup,
 )
 
 
@@ -52,7 +52,7 @@ def target(
 
 def test_a_good_backup_passes(target: RestoreTestTarget, tmp_path: Path) -> None:
     """However old it is. All checks pass, and the recovery time is known in its parts."""
-    found = target.test_archive(prepared_backup(tmp_path, small_state()))
+    found = target.test_archive(write_prepared_backup(tmp_path, build_small_state()))
     assert [(check.name, check.passed, check.told) for check in found.checks] == [
         ("jobs", True, "1 row"),
         ("secrets", True, "1 row"),
@@ -70,7 +70,7 @@ def test_no_code_of_the_present_folder_is_run(
     """A service that was started in /tmp gave its backup key to whoever had put a json.py there."""
     (tmp_path / "json.py").write_text("raise SystemExit(3)")
     monkeypatch.chdir(tmp_path)
-    assert failed(target, prepared_backup(tmp_path, small_state())) == {}
+    assert failed(target, write_prepared_backup(tmp_path, build_small_state())) == {}
 
 
 def test_several_at_once(
@@ -81,7 +81,7 @@ def test_several_at_once(
     folders = [tmp_path / name for name in "abc"]
     for folder in folders:
         folder.mkdir()
-    backups = [prepared_backup(folder, small_state()) for folder in folders]
+    backups = [write_prepared_backup(folder, build_small_state()) for folder in folders]
     with ThreadPoolExecutor() as pool:
         assert list(pool.map(partial(failed, target), backups)) == [{}, {}, {}]
 
@@ -90,22 +90,24 @@ def test_a_cluster_that_never_had_an_administrator_passes(
     target: RestoreTestTarget, tmp_path: Path
 ) -> None:
     """It is managed over the sockets of its nodes, and its tokens are for machines."""
-    path = prepared_backup(tmp_path, small_state(bootstrap=False))
+    path = write_prepared_backup(tmp_path, build_small_state(bootstrap=False))
     assert failed(target, path) == {}
 
 
-@pytest.mark.parametrize("name", BAD)
+@pytest.mark.parametrize("name", DEFECTS_BY_CHECK)
 def test_a_bad_backup_fails_one_check(target: RestoreTestTarget, tmp_path: Path, name: str) -> None:
     """Whole archives, sealed with the right key: only a restore shows what is wrong with them."""
-    bad = BAD[name]
-    found = failed(target, prepared_backup(tmp_path, small_state(bad.sampled_ms), bad.change))
+    bad = DEFECTS_BY_CHECK[name]
+    found = failed(
+        target, write_prepared_backup(tmp_path, build_small_state(bad.sampled_ms), bad.change)
+    )
     assert list(found) == [name]
-    assert bad.told in found[name]
+    assert bad.message in found[name]
 
 
 def test_a_damaged_archive(target: RestoreTestTarget, tmp_path: Path) -> None:
     """Nothing of it is restored."""
-    path = prepared_backup(tmp_path, small_state())
+    path = write_prepared_backup(tmp_path, build_small_state())
     data = bytearray(path.read_bytes())
     data[len(data) // 2] ^= 1
     path.write_bytes(data)
@@ -114,7 +116,7 @@ def test_a_damaged_archive(target: RestoreTestTarget, tmp_path: Path) -> None:
 
 def test_an_archive_of_another_key(target: RestoreTestTarget, tmp_path: Path) -> None:
     """It may be a good one: whoever has the key has to say."""
-    path = prepared_backup(tmp_path, small_state())
+    path = write_prepared_backup(tmp_path, build_small_state())
     rewrap(path, [KEY], [BackupKey(b"o" * KEY_BYTES)])
     with pytest.raises(WrongKey, match=KEY.key_id):
         target.test_archive(path)

@@ -15,7 +15,7 @@ from heroctl_core.errors import Busy, NodeFault
 from heroctl_core.node import restore_test_host
 from heroctl_core.node.lifecycle import Lifecycle
 from tests.harness.polling import wait
-from tests.harness.prepared_backups import KEY, prepared_backup, small_state
+from tests.harness.prepared_backups import KEY, build_small_state, write_prepared_backup
 
 
 @pytest.fixture
@@ -39,7 +39,10 @@ def test_another_node_waits_for_its_turn(
 ) -> None:
     """Two clusters with one schedule may name two nodes: one would wipe what the other looks at.
     Who waits is told before the archive is sent."""
-    archive, check = prepared_backup(tmp_path, small_state()), restore_test_host.check_state
+    archive, check = (
+        write_prepared_backup(tmp_path, build_small_state()),
+        restore_test_host.check_state,
+    )
     one, other = staging.nodes["n1"].drill_host, staging.nodes["n2"].drill_host
     refused = []
 
@@ -79,7 +82,9 @@ def test_the_others_wipe_what_a_lost_node_has_left(
         patch.setattr(Lifecycle, "wipe", killed)
         patch.setattr(restore_test_host.DrillHost, "finish", lambda _: None)
         with pytest.raises(NodeFault, match="killed"):
-            staging.nodes["n1"].drill_host.test(prepared_backup(tmp_path, small_state()), KEY)
+            staging.nodes["n1"].drill_host.test(
+                write_prepared_backup(tmp_path, build_small_state()), KEY
+            )
         staging.stop("n1")
     left = staging.nodes["n2"]
     wait(lambda: left.view().count("secrets") == 0 and not left.status().is_paused)

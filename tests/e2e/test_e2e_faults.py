@@ -17,8 +17,8 @@ def test_nothing_acknowledged_is_lost_whatever_happens(tmp_path: Path) -> None:
     shown: list[str] = []
     with FaultyCluster(tmp_path / "cluster", size=3, election_timeout_ms=300, tls=True) as cluster:
         report = FaultRun(cluster, seed=7, log=shown.append).run((kind,) for kind in FAULTS)
-    assert not report.violations, "\n".join([*shown, *report.lines()])
+    assert not report.violations, "\n".join([*shown, *report.format_lines()])
     assert report.faults == {"kill": 1, "pause": 1, "partition": 1, "one-way": 1, "delay": 1}
-    assert report.lost == report.unexplained == 0 < report.keys
+    assert report.lost == report.non_linearizable == 0 < report.keys
     assert report.counts["writes acknowledged"] > len(FAULTS)
     assert report.counts["reads answered"] > len(FAULTS)

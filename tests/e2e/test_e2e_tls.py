@@ -20,7 +20,7 @@ import pytest
 from heroctl_cli.cluster.local_cluster import LocalCluster
 from heroctl_core.crypto.pki import issue_certificate
 from heroctl_core.errors import HeroctlError
-from tests.harness.fuzz import attack_port
+from tests.harness.fuzz import fuzz_raft_port
 
 NODES = ("node-1", "node-2", "node-3")
 
@@ -216,7 +216,7 @@ def test_strangers_change_nothing(cluster: LocalCluster) -> None:
     memory nor descriptors, its state stays as it is, and the cluster serves. scripts/fuzz is the
     long form."""
     seed = random.SystemRandom().randrange(2**32)
-    report = attack_port(cluster, "node-2", 300, seed)
+    report = fuzz_raft_port(cluster, "node-2", 300, seed)
     assert report["cut_off"] > 50, (seed, report)
     assert report["writes_meanwhile"] > 0, (seed, report)
 

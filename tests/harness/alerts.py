@@ -9,6 +9,6 @@ from heroctl_core.crypto.sealed import Keyring
 from .replicator import InMemoryReplicator
 
 
-def acknowledged(replicator: InMemoryReplicator, node: str = "n1") -> Acknowledgements:
+def make_acknowledgements(replicator: InMemoryReplicator, node: str = "n1") -> Acknowledgements:
     """Return the alert acknowledgements as `node` sees them."""
     return Acknowledgements(Catalogue(replicator, Keyring.create).backups, node)

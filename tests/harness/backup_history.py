@@ -31,7 +31,7 @@ OK: Final = CopyState.OK
 ID: Final = "00" * 16
 
 
-def backed_up(
+def seed_backups(
     node: MemoryNode, days: int = 16, *, made_by: str = "memory", **newest: CopyState
 ) -> list[str]:
     """Record one backup per day and return the archive names, newest first.
@@ -74,7 +74,7 @@ def _months_before(time_ms: int, months: int) -> int:
     return time_ms
 
 
-def drilled(node: MemoryNode, *, newest: Verdict = Verdict.PASSED) -> None:
+def seed_restore_tests(node: MemoryNode, *, newest: Verdict = Verdict.PASSED) -> None:
     """Record twelve monthly restore tests, each slightly slower than the previous one.
 
     `newest` is the verdict of the last test.
@@ -95,7 +95,7 @@ def drilled(node: MemoryNode, *, newest: Verdict = Verdict.PASSED) -> None:
         node.backups.change(TEST_PREFIX + test.name, partial(_replace_record, test))
 
 
-def measured(node: MemoryNode) -> None:
+def seed_metrics(node: MemoryNode) -> None:
     """Record seven days of hourly node metrics."""
     now_ms = node.replicator.clock_ms() // 3_600_000 * 3_600_000
     hours = [(now_ms - ago * 3_600_000, 168 - ago) for ago in reversed(range(168))]

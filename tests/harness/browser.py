@@ -29,7 +29,7 @@ _FIND_OVERFLOW_JS: Final = """() => {
 
 
 @contextmanager
-def chromium() -> Iterator[Browser]:
+def launch_chromium() -> Iterator[Browser]:
     """Launch the locally installed Chromium."""
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(
@@ -41,7 +41,7 @@ def chromium() -> Iterator[Browser]:
 
 
 @contextmanager
-def window(
+def open_page(
     browser: Browser, *, width: int = 1600, scheme: Any = "light", cookies: Any = ()
 ) -> Iterator[Page]:
     """Open a page in a new browser context, optionally with existing cookies.
@@ -67,7 +67,7 @@ def window(
     assert not unexpected, unexpected
 
 
-def findings(page: Page) -> list[str]:
+def find_accessibility_problems(page: Page) -> list[str]:
     """Return the page's axe-core accessibility violations and overflowing elements."""
     page.evaluate(AXE.read_text(encoding="utf-8"))
     results = page.evaluate("rules => axe.run(document, { runOnly: rules })", _RULES)

@@ -73,7 +73,7 @@ class Bucket:
         return name
 
 
-def timeline_id(cluster: ChangingCluster) -> str:
+def get_timeline_id(cluster: ChangingCluster) -> str:
     """Return the id of the cluster's current timeline."""
     return format_timeline_id(cluster.cluster_id, *cluster.lineage[-1])
 

@@ -43,13 +43,13 @@ from .write_record import (
     UPLOAD_S,
     Write,
     Writers,
-    missing,
-    restored_revision,
-    wrong,
+    find_lost_writes,
+    find_wrong_jobs,
+    read_restored_revision,
 )
 
 _PAUSE_S: Final = 0.01  # The pause between writes, for each additional concurrent cluster.
-TOLD_LATE_S: Final = 2.0  # Nodes recompute the backup lag once a second.
+REPORT_DELAY_S: Final = 2.0  # Nodes recompute the backup lag once a second.
 WRITING_S: Final = (12.0, 30.0)
 NAME: Final = "burned"
 _port_allocation_lock: Final = threading.Lock()
@@ -59,24 +59,26 @@ _NOT_COMPARED: Final = {"metrics", "keyring", "backups"}
 
 
 @dataclass(frozen=True, slots=True)
-class Burned:
+class SiteLossResult:
     """The result of one site-loss run. The run passed if `violations` is empty."""
 
-    words: str  # What happened before the site loss.
+    description: str  # What happened before the site loss.
     writes: int
     lost: Sequence[Write]
     lost_s: float  # The age of the oldest lost write at the time of the site loss.
     restore_s: float
-    faults: Sequence[str]
+    violations: Sequence[str]
 
-    def line(self) -> str:
+    def format_summary(self) -> str:
         """Format the result for the terminal."""
-        summary = f"{self.writes} writes, {self.words}, the last {self.lost_s:.1f} s"
+        summary = f"{self.writes} writes, {self.description}, the last {self.lost_s:.1f} s"
         summary += f" ({len(self.lost)} writes) lost, restored in {self.restore_s:.1f} s"
-        return "\n".join([summary, *(f"  VIOLATION: {fault}" for fault in self.faults)])
+        return "\n".join([summary, *(f"  VIOLATION: {fault}" for fault in self.violations)])
 
 
-def blocks(bucket: S3Server, directory: Path, prefix: str) -> dict[str, dict[str, Any]]:
+def build_backup_config(
+    bucket: S3Server, directory: Path, prefix: str
+) -> dict[str, dict[str, Any]]:
     """Return the `backup` section of server.yaml with two offsite destinations."""
     far = yaml.safe_load(bucket.entry("far", f"{prefix}/")) | {"offsite": True}
     near = {"type": "local", "name": "disk", "path": str(directory), "offsite": True}
@@ -89,14 +91,16 @@ def blocks(bucket: S3Server, directory: Path, prefix: str) -> dict[str, dict[str
     }
 
 
-def burn(directory: Path, bucket: S3Server, rng: random.Random, *, pause_s: float = 0.0) -> Burned:
+def run_site_loss(
+    directory: Path, bucket: S3Server, rng: random.Random, *, pause_s: float = 0.0
+) -> SiteLossResult:
     """Run one site-loss scenario in a new directory.
 
     `pause_s` is the pause between two writes of a client.
     """
     disk = directory / "disk"
     disk.mkdir(parents=True)
-    backup = blocks(bucket, disk, directory.name)
+    backup = build_backup_config(bucket, disk, directory.name)
     with _port_allocation_lock:
         opened = LocalCluster(directory / "nodes", name=NAME, blocks=backup)
     with opened as cluster:
@@ -112,9 +116,9 @@ def burn(directory: Path, bucket: S3Server, rng: random.Random, *, pause_s: floa
         event, trigger_event = rng.choice(list(_PRECEDING_EVENTS.items()))
         seconds = rng.uniform(*WRITING_S)
         at_s = rng.uniform(0, seconds)
-        writers.go_on(at_s)
+        writers.run_for(at_s)
         trigger_event(cluster)
-        writers.go_on(seconds - at_s)
+        writers.run_for(seconds - at_s)
         reported_lag_s = _fetch_reported_lag_s(cluster, rng)
         destroyed_at_s = time.monotonic()
         cluster.kill()
@@ -132,7 +136,7 @@ def _restore_and_check(
     destroyed_at_s: float,
     reported_lag_s: float,
     description: str,
-) -> Burned:
+) -> SiteLossResult:
     """Restore on one machine and compare the result with the acknowledged writes."""
     first = next(iter(cluster.nodes.values()))
     command = [sys.executable, "-m", "heroctl_cli", "snapshot", "restore", "--latest"]
@@ -147,27 +151,29 @@ def _restore_and_check(
     restore_s = time.monotonic() - began_s
     acknowledged = sum(write.revision is not None for write in written)
     if process.returncode:
-        return Burned(
+        return SiteLossResult(
             description, acknowledged, written, 0.0, restore_s, [process.stdout + process.stderr]
         )
-    restored, revision = machine_in(first.data_dir), restored_revision(first.data_dir)
+    restored, revision = load_state_machine(first.data_dir), read_restored_revision(first.data_dir)
     rows = restored.view().items("jobs", PREFIX)
     jobs = {name: int(unpack(unpack(row)["spec"])["count"]) for name, row in rows}
-    violations = wrong(written, revision, jobs)
-    violations += different(restored, revision, data_dirs)
-    lost = missing(written, revision)
+    violations = find_wrong_jobs(written, revision, jobs)
+    violations += find_state_differences(restored, revision, data_dirs)
+    lost = find_lost_writes(written, revision)
     lost_s = destroyed_at_s - min((write.at_s for write in lost), default=destroyed_at_s)
     if lost_s > EVERY_S + UPLOAD_S:
         violations.append(f"{lost_s:.1f} s were lost; the limit is {EVERY_S} s plus the upload")
-    if lost_s > reported_lag_s + TOLD_LATE_S:
+    if lost_s > reported_lag_s + REPORT_DELAY_S:
         violations.append(f"{lost_s:.1f} s were lost, but a node reported {reported_lag_s:.1f} s")
-    return Burned(description, acknowledged, lost, lost_s, restore_s, violations)
+    return SiteLossResult(description, acknowledged, lost, lost_s, restore_s, violations)
 
 
-def different(restored: StateMachine, revision: int, data_dirs: Sequence[Path]) -> list[str]:
+def find_state_differences(
+    restored: StateMachine, revision: int, data_dirs: Sequence[Path]
+) -> list[str]:
     """Describe each row kind in which the restored state differs from the original."""
     for data_dir in data_dirs:
-        original = machine_in(data_dir, revision)
+        original = load_state_machine(data_dir, revision)
         if original.revision == revision:  # Otherwise this node had not reached the revision.
             actual, expected = restored.fingerprints(), original.fingerprints()
             kinds = (actual.keys() | expected.keys()) - _NOT_COMPARED
@@ -179,7 +185,7 @@ def different(restored: StateMachine, revision: int, data_dirs: Sequence[Path]) 
     return [f"no log of the destroyed nodes reaches revision {revision}"]
 
 
-def machine_in(data_dir: Path, revision: int | None = None) -> StateMachine:
+def load_state_machine(data_dir: Path, revision: int | None = None) -> StateMachine:
     """Load the state machine from the data directory of a stopped node.
 
     With `revision`, replay only the commands up to that revision. This requires that no Raft
@@ -255,17 +261,17 @@ def main(arguments: Sequence[str] | None = None) -> int:
     (directory / "provider").mkdir()
     with s3_server(directory / "provider") as bucket, ThreadPoolExecutor(options.at_once) as pool:
 
-        def run(number: int) -> Burned:
+        def run(number: int) -> SiteLossResult:
             rng = random.Random(f"{seed} {number}")
-            result = burn(directory / f"run-{number}", bucket, rng, pause_s=pause_s)
-            if not result.faults:
+            result = run_site_loss(directory / f"run-{number}", bucket, rng, pause_s=pause_s)
+            if not result.violations:
                 shutil.rmtree(directory / f"run-{number}")
             return result
 
         for number, result in enumerate(pool.map(run, range(options.runs)), 1):
-            print(f"{number}: {result.line()}", flush=True)
+            print(f"{number}: {result.format_summary()}", flush=True)
             longest_s = max(longest_s, result.lost_s)
-            failures += bool(result.faults)
+            failures += bool(result.violations)
     print(
         f"{options.runs - failures} of {options.runs} good, at most {longest_s:.1f} s lost",
         flush=True,

@@ -20,7 +20,7 @@ from typing import Final
 
 from .linearizability import Kind, Operation, State, is_linearizable
 
-CALL_S: Final = 5.0  # The engine's deadline for a call.
+CALL_DEADLINE_S: Final = 5.0  # The engine's deadline for a call.
 SLACK_S: Final = 4.0  # Allows for HTTP and for a heavily loaded machine.
 
 
@@ -35,8 +35,8 @@ class CallHistory:
     failed: threading.Event = field(default_factory=threading.Event)
     counts: Counter[str] = field(default_factory=Counter)
     acknowledged_s: list[float] = field(default_factory=list)  # Timestamps, in order.
-    kept: set[str] = field(default_factory=set)
-    refused: set[str] = field(default_factory=set)
+    acknowledged_keys: set[str] = field(default_factory=set)
+    refused_keys: set[str] = field(default_factory=set)
     # The start time of the newest acknowledged write, by node.
     served_s: dict[str, float] = field(default_factory=dict)
     _operations: dict[str, list[Operation]] = field(default_factory=lambda: defaultdict(list))
@@ -44,18 +44,20 @@ class CallHistory:
     _non_linearizable_keys: set[str] = field(default_factory=set)
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
-    def wrote(self, node: str, started_s: float, key: str, revision: int, *, once: bool) -> None:
+    def record_write(
+        self, node: str, started_s: float, key: str, revision: int, *, once: bool
+    ) -> None:
         """Record an acknowledged write. `once` marks a key that nothing else writes."""
         with self._lock:
             self.counts["writes acknowledged"] += 1
             self.acknowledged_s.append(time.monotonic())
             self.served_s[node] = max(started_s, self.served_s.get(node, 0.0))
             if once:
-                self.kept.add(key)
+                self.acknowledged_keys.add(key)
             if (other := self._revisions.setdefault(revision, key)) != key:
-                self.broken(f"revision {revision} was returned for {key} and for {other}")
+                self.record_violation(f"revision {revision} was returned for {key} and for {other}")
 
-    def saw(self, key: str, operation: Operation) -> None:
+    def record_operation(self, key: str, operation: Operation) -> None:
         """Record an operation on a contended key that has finished or never will."""
         with self._lock:
             self._operations[key].append(operation)
@@ -65,18 +67,20 @@ class CallHistory:
         with self._lock:
             self.counts[counter] += 1
 
-    def broken(self, message: str) -> None:
+    def record_violation(self, message: str) -> None:
         """Record a violated guarantee and signal the failure."""
         self.violations.append(message)
         self.failed.set()
 
-    def longest_silence_s(self, began_s: float) -> float:
+    def longest_write_gap_s(self, began_s: float) -> float:
         """Return the longest interval without an acknowledged write since `began_s`."""
         moments = self.acknowledged_s
         moments = [began_s, *moments[bisect(moments, began_s) :]]
         return max((b - a for a, b in pairwise(moments)), default=0.0)
 
-    def judge(self, keys: Iterable[str], final: dict[str, State] | None = None) -> int:
+    def check_linearizability(
+        self, keys: Iterable[str], final: dict[str, State] | None = None
+    ) -> int:
         """Check the histories of contended keys and return how many are not linearizable.
 
         With `final`, each history must also be consistent with the key's final value.
@@ -91,24 +95,28 @@ class CallHistory:
             if not is_linearizable(operations):
                 failures += 1
                 self._non_linearizable_keys.add(key)
-                self.broken(f"what clients saw of {key} is not linearizable")
+                self.record_violation(f"what clients saw of {key} is not linearizable")
         return failures
 
-    def contended(self) -> list[str]:
+    def list_contended_keys(self) -> list[str]:
         """Return the contended keys that have been used so far."""
         with self._lock:
             return sorted(self._operations)
 
-    def missing(self, node: str, present_keys: set[str]) -> int:
+    def count_lost_writes(self, node: str, present_keys: set[str]) -> int:
         """Return how many acknowledged writes are missing from the keys that a node has."""
-        lost = self.kept - present_keys
+        lost = self.acknowledged_keys - present_keys
         if lost:
-            self.broken(f"{node} lost {len(lost)} acknowledged writes, such as {min(lost)}")
-        for key in sorted(self.refused & present_keys):
-            self.broken(f"{node} has {key}, whose writer was told that it was not applied")
+            self.record_violation(
+                f"{node} lost {len(lost)} acknowledged writes, such as {min(lost)}"
+            )
+        for key in sorted(self.refused_keys & present_keys):
+            self.record_violation(
+                f"{node} has {key}, whose writer was told that it was not applied"
+            )
         return len(lost)
 
-    def unexplained(self) -> str:
+    def format_failed_histories(self) -> str:
         """Format all operations on the non-linearizable keys, ordered by start time."""
         with self._lock:
             seen = {key: self._operations[key] for key in sorted(self._non_linearizable_keys)}
@@ -119,6 +127,6 @@ class CallHistory:
         return "\n".join(lines)
 
 
-def unknown(kind: Kind, value: State, started_s: float) -> Operation:
+def make_unknown_write(kind: Kind, value: State, started_s: float) -> Operation:
     """Return a write that may have taken effect at any time after its start, or never."""
     return Operation(kind, value, started_s, math.inf, None)

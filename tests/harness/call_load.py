@@ -18,7 +18,7 @@ from heroctl_core.client.http_client import Client, build_path, new_request_id
 from heroctl_core.client.wire import Answer
 from heroctl_core.errors import CommandRejected, HeroctlError, NotApplied, Unreachable
 
-from .call_history import CALL_S, SLACK_S, CallHistory, unknown
+from .call_history import CALL_DEADLINE_S, SLACK_S, CallHistory, make_unknown_write
 from .linearizability import Kind, Operation, State
 
 KEYS: Final = 4  # The number of keys that are contended at a time.
@@ -32,7 +32,7 @@ _WRITE_ONCE_SHARE: Final = 0.2
 
 
 @dataclass(frozen=True, slots=True)
-class Nodes:
+class LoadTargets:
     """The nodes that the clients call.
 
     `client` creates a client from a node name and a timeout in seconds. `paused_s` returns how many
@@ -41,13 +41,13 @@ class Nodes:
 
     names: tuple[str, ...]
     client: Callable[[str, float], Client]
-    stood_still_s: Callable[[str, float, float], float]
+    paused_s: Callable[[str, float, float], float]
 
 
 class CallLoad:
     """Client threads that run from start() until stop()."""
 
-    def __init__(self, nodes: Nodes, history: CallHistory, *, seed: int) -> None:
+    def __init__(self, nodes: LoadTargets, history: CallHistory, *, seed: int) -> None:
         """Create two clients per node, one with a long timeout and one with a short one."""
         self._stopped = threading.Event()
         self._clients = [
@@ -76,7 +76,7 @@ class _LoadClient:
     """A client with its own connections that tracks the newest revision it has seen."""
 
     number: int
-    nodes: Nodes
+    nodes: LoadTargets
     history: CallHistory
     rng: random.Random
     stopped: threading.Event
@@ -94,7 +94,7 @@ class _LoadClient:
                 else:
                     self._access_contended_key()
             except Exception as error:  # noqa: BLE001 – a bug must fail the whole run
-                self.history.broken(f"client {self.number} failed: {error!r}")
+                self.history.record_violation(f"client {self.number} failed: {error!r}")
                 return
         for connection in self._connections.values():
             connection.close()
@@ -104,7 +104,7 @@ class _LoadClient:
         key = f"kept-{self.number}-{self._calls}"
         accepted = self._write(Kind.CREATE, key, self._calls, once=True)
         if accepted is False:
-            self.history.refused.add(key)
+            self.history.refused_keys.add(key)
 
     def _access_contended_key(self) -> None:
         """Read or write a key that other clients also use."""
@@ -129,7 +129,9 @@ class _LoadClient:
             except HeroctlError:
                 continue  # Reads have no effect, so try another node.
             self.history.count("reads answered")
-            self.history.saw(key, Operation(Kind.READ, value, started_s, time.monotonic()))
+            self.history.record_operation(
+                key, Operation(Kind.READ, value, started_s, time.monotonic())
+            )
             return
 
     def _write(self, kind: Kind, key: str, value: State, *, once: bool) -> bool | None:
@@ -153,15 +155,15 @@ class _LoadClient:
                 maybe_applied = True
                 continue
             revision = int(response.body["revision"])
-            self.history.wrote(node, began_s, key, revision, once=once)
+            self.history.record_write(node, began_s, key, revision, once=once)
             if not once:
                 ended_s = time.monotonic()
                 operation = Operation(kind, value, started_s, ended_s, revision=revision)
-                self.history.saw(key, operation)
+                self.history.record_operation(key, operation)
             return True
         self.history.count("writes unknown" if maybe_applied else "writes refused")
         if maybe_applied and not once:
-            self.history.saw(key, unknown(kind, value, started_s))
+            self.history.record_operation(key, make_unknown_write(kind, value, started_s))
         return None if maybe_applied else False
 
     def _record_rejection(
@@ -178,14 +180,14 @@ class _LoadClient:
         self.history.count(f"writes {error.reason}")
         if error.reason == "request_expired":
             if maybe_applied and not once:
-                self.history.saw(key, unknown(kind, value, started_s))
+                self.history.record_operation(key, make_unknown_write(kind, value, started_s))
             return None if maybe_applied else False
         expected_reason = {Kind.CREATE: "conflict", Kind.DELETE: "not_found"}.get(kind)
         self._expect(
             not once and error.reason == expected_reason, f"{kind.value} of {key}: {error}"
         )
         operation = Operation(kind, value, started_s, time.monotonic(), accepted=False)
-        self.history.saw(key, operation)
+        self.history.record_operation(key, operation)
         return False
 
     def _choose_nodes(self) -> list[str]:
@@ -209,8 +211,10 @@ class _LoadClient:
             response = request(self._connections[node])
         finally:
             ended_s = time.monotonic()
-            late_s = ended_s - began_s - self.nodes.stood_still_s(node, began_s, ended_s)
-            self._expect(late_s < CALL_S + SLACK_S, f"a call to {node} took {late_s:.1f} s")
+            late_s = ended_s - began_s - self.nodes.paused_s(node, began_s, ended_s)
+            self._expect(
+                late_s < CALL_DEADLINE_S + SLACK_S, f"a call to {node} took {late_s:.1f} s"
+            )
         self._revision = response.revision or 0
         self._expect(
             self._revision >= revision,
@@ -220,7 +224,7 @@ class _LoadClient:
 
     def _expect(self, condition: bool, message: str) -> None:
         if not condition:
-            self.history.broken(message)
+            self.history.record_violation(message)
 
 
 def _send_write(client: Client, kind: Kind, key: str, value: State, request_id: str) -> Answer:

@@ -71,13 +71,13 @@ class ChangingCluster:
         self.replaces: dict[str, int] = {}
         self.clock_offset_ms = 7  # How far the wall clock is ahead of the state's time.
         self.files: dict[str, bytes] = {}
-        self.seen: dict[int, dict[str, int]] = {}
+        self.fingerprints_by_revision: dict[int, dict[str, int]] = {}
         self.time_ms = START_MS
         self._ids = count(seed << 64)
         self._keyring = Keyring.create()
         self.machine = self._create_machine()
         self.stored = 0
-        self.do(PutKeyring(self._keyring.wrap(KEY)))
+        self.apply_command(PutKeyring(self._keyring.wrap(KEY)))
 
     def _create_machine(self) -> StateMachine:
         machine = StateMachine()
@@ -99,20 +99,20 @@ class ChangingCluster:
         other.time_ms, other._keyring, other.stored = self.time_ms, self._keyring, view.revision
         return other
 
-    def do(self, command: Command) -> bool:
+    def apply_command(self, command: Command) -> bool:
         """Advance the clock slightly, apply a command, and return whether it was accepted."""
         self.time_ms += self.random.randrange(2000)
         envelope = Envelope(next(self._ids).to_bytes(16), self.time_ms, "root", "t", command)
         is_applied = isinstance(
             self.machine.apply(encode(envelope), Stamp(1, self.time_ms)), Applied
         )
-        self.seen[self.machine.revision] = self.machine.fingerprints()
+        self.fingerprints_by_revision[self.machine.revision] = self.machine.fingerprints()
         return is_applied
 
     def change(self, times: int = 1) -> None:
         """Apply `times` random commands."""
         for _ in range(times):
-            self.do(self._make_random_command())
+            self.apply_command(self._make_random_command())
 
     def _make_random_command(self) -> Command:
         rng, name = self.random, f"n{self.random.randrange(NAMES)}"
@@ -143,14 +143,14 @@ class ChangingCluster:
     def rotate(self) -> None:
         """Re-encrypt every secret and drop the old data key, as `heroctl key rotate` does."""
         both = self._keyring.with_new_key()
-        self.do(PutKeyring(both.wrap(KEY)))
+        self.apply_command(PutKeyring(both.wrap(KEY)))
         for name, row in list(self.machine.view().items("secrets")):
             texts = [
                 both.seal(name, both.open(name, text)) for text in list_ciphertexts(unpack(row))
             ]
-            self.do(ResealSecret(name, texts))
+            self.apply_command(ResealSecret(name, texts))
         self._keyring = both.without_old_keys()
-        self.do(CloseKeyring(self._keyring.wrap(KEY), self._keyring.active))
+        self.apply_command(CloseKeyring(self._keyring.wrap(KEY), self._keyring.active))
 
     def store(self, *, after: int | None = None) -> str:
         """Store the changes since the last segment, or since `after`, and return the name."""

@@ -12,7 +12,7 @@ _TOKEN = re.compile(r'name="token" value="([0-9a-f]+)"')
 
 
 @dataclass(frozen=True, slots=True)
-class Shown:
+class ConsoleResponse:
     """A response from the console."""
 
     status: int
@@ -39,28 +39,30 @@ class ConsoleBrowser:
     link: str
     headers: dict[str, str] = field(default_factory=dict)
 
-    def enter(self) -> Shown:
+    def log_in(self) -> ConsoleResponse:
         """Open the login link and keep the session cookie."""
         response = self.get(self.link.partition(urlsplit(self.link).netloc)[2])
         self.headers["Cookie"] = response.headers["Set-Cookie"].partition(";")[0]
         return response
 
-    def get(self, path: str, **headers: str) -> Shown:
+    def get(self, path: str, **headers: str) -> ConsoleResponse:
         """Fetch a page."""
         return self._send_request("GET", path, None, headers)
 
-    def post(self, path: str, form: dict[str, str], **headers: str) -> Shown:
+    def post(self, path: str, form: dict[str, str], **headers: str) -> ConsoleResponse:
         """Submit a form and return the response."""
         content_type = {"Content-Type": "application/x-www-form-urlencoded"}
         return self._send_request("POST", path, urlencode(form), {**content_type, **headers})
 
     def _send_request(
         self, method: str, path: str, body: str | None, headers: dict[str, str]
-    ) -> Shown:
+    ) -> ConsoleResponse:
         connection = HTTPConnection(urlsplit(self.link).netloc, timeout=30)
         try:
             connection.request(method, path, body, {**self.headers, **headers})
             response = connection.getresponse()
-            return Shown(response.status, dict(response.headers), response.read().decode())
+            return ConsoleResponse(
+                response.status, dict(response.headers), response.read().decode()
+            )
         finally:
             connection.close()

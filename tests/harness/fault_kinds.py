@@ -20,7 +20,7 @@ class Fault:
     """A fault that lasts `hold_s` seconds. `begin` injects it and `end` undoes it."""
 
     kind: str
-    words: str
+    description: str
     hold_s: float
     begin: Callable[[], None]
     end: Callable[[], None]
@@ -35,14 +35,14 @@ class _FaultContext:
     leader: str
     others: list[str] = field(default_factory=list)
 
-    def hold_s(self, least: float = 1.0, most: float = 4.0) -> float:
+    def choose_duration_s(self, least: float = 1.0, most: float = 4.0) -> float:
         return self.rng.uniform(least, most)
 
-    def some(self, count: int) -> list[str]:
+    def sample_nodes(self, count: int) -> list[str]:
         return sorted(self.rng.sample([self.leader, *self.others], count))
 
     @property
-    def most(self) -> int:
+    def majority(self) -> int:
         """The number of nodes that form a majority."""
         return (len(self.others) + 1) // 2 + 1
 
@@ -53,7 +53,9 @@ def _build_kill(choice: _FaultContext, victims: list[str]) -> Fault:
     def end() -> None:
         cluster.start(*victims)
 
-    return Fault("kill", description, choice.hold_s(0.1, 3.0), lambda: cluster.kill(*victims), end)
+    return Fault(
+        "kill", description, choice.choose_duration_s(0.1, 3.0), lambda: cluster.kill(*victims), end
+    )
 
 
 def _build_pause(choice: _FaultContext, victim: str) -> Fault:
@@ -71,7 +73,7 @@ def _build_link_cut(
     choice: _FaultContext, kind: str, description: str, links: list[tuple[list[str], list[str]]]
 ) -> Fault:
     network = choice.cluster.network
-    drops_in_flight = network.breaks and choice.rng.random() < 0.5
+    drops_in_flight = network.can_reset and choice.rng.random() < 0.5
 
     def begin() -> None:
         for sources, targets in links:
@@ -83,7 +85,7 @@ def _build_link_cut(
         network.heal()
 
     description += "; data in flight is lost" if drops_in_flight else ""
-    return Fault(kind, description, choice.hold_s(1.0, 5.0), begin, end)
+    return Fault(kind, description, choice.choose_duration_s(1.0, 5.0), begin, end)
 
 
 def _build_partition(choice: _FaultContext, minority: list[str]) -> Fault:
@@ -116,7 +118,7 @@ def _build_delay(choice: _FaultContext, nodes: list[str]) -> Fault:
         network.slow(all_nodes, nodes, delay_s)
 
     description = f"{delay_s * 1000:.0f} ms of delay from and to {' '.join(nodes)}"
-    return Fault("delay", description, choice.hold_s(), begin, network.heal)
+    return Fault("delay", description, choice.choose_duration_s(), begin, network.heal)
 
 
 def _build_connection_reset(choice: _FaultContext) -> Fault:
@@ -133,7 +135,9 @@ def _build_clock_jump(choice: _FaultContext, victim: str) -> Fault:
     def end() -> None:
         clocks.set(victim, 0.0)
 
-    return Fault("clock", description, choice.hold_s(), lambda: clocks.set(victim, seconds), end)
+    return Fault(
+        "clock", description, choice.choose_duration_s(), lambda: clocks.set(victim, seconds), end
+    )
 
 
 def _build_disk_loss(choice: _FaultContext, victim: str) -> Fault:
@@ -143,50 +147,58 @@ def _build_disk_loss(choice: _FaultContext, victim: str) -> Fault:
         cluster.start(victim)
 
     return Fault(
-        "lost disk", description, choice.hold_s(0.1, 2.0), lambda: cluster.lose_disk(victim), end
+        "lost disk",
+        description,
+        choice.choose_duration_s(0.1, 2.0),
+        lambda: cluster.lose_disk(victim),
+        end,
     )
 
 
 def _build_full_disk(choice: _FaultContext) -> Fault:
     cluster = choice.cluster
     assert cluster.disk is not None
-    description = f"full disk of {cluster.small.name}"
+    description = f"full disk of {cluster.small_disk_node.name}"
     return Fault(
-        "full disk", description, choice.hold_s(), cluster.write_until_full, cluster.disk.free
+        "full disk",
+        description,
+        choice.choose_duration_s(),
+        cluster.write_until_full,
+        cluster.disk.free,
     )
 
 
 KINDS: Final[dict[str, Callable[[_FaultContext], Fault]]] = {
     "kill leader": lambda c: _build_kill(c, [c.leader]),
-    "kill one": lambda c: _build_kill(c, c.some(1)),
-    "kill most": lambda c: _build_kill(c, c.some(c.most)),
+    "kill one": lambda c: _build_kill(c, c.sample_nodes(1)),
+    "kill most": lambda c: _build_kill(c, c.sample_nodes(c.majority)),
     "kill all": lambda c: _build_kill(c, [c.leader, *c.others]),
     "pause leader": lambda c: _build_pause(c, c.leader),
-    "pause one": lambda c: _build_pause(c, c.some(1)[0]),
+    "pause one": lambda c: _build_pause(c, c.sample_nodes(1)[0]),
     "isolate leader": lambda c: _build_partition(c, [c.leader]),
-    "partition": lambda c: _build_partition(c, c.some(len(c.others) // 2)),
+    "partition": lambda c: _build_partition(c, c.sample_nodes(len(c.others) // 2)),
     "leader unheard": lambda c: _build_one_way_partition(c, [c.leader], c.others),
     "leader deaf": lambda c: _build_one_way_partition(c, c.others, [c.leader]),
-    "one-way": lambda c: _build_one_way_partition(c, c.some(1), c.others),
+    "one-way": lambda c: _build_one_way_partition(c, c.sample_nodes(1), c.others),
     "bridge": _build_bridge_partition,
     "slow leader": lambda c: _build_delay(c, [c.leader]),
     "slow network": lambda c: _build_delay(c, [c.leader, *c.others]),
     "reset": _build_connection_reset,
-    "lost disk": lambda c: _build_disk_loss(c, c.some(1)[0]),
+    "lost disk": lambda c: _build_disk_loss(c, c.sample_nodes(1)[0]),
 }
 CLOCK_KINDS: Final[dict[str, Callable[[_FaultContext], Fault]]] = {
     "clock of leader": lambda c: _build_clock_jump(c, c.leader),
-    "clock of one": lambda c: _build_clock_jump(c, c.some(1)[0]),
+    "clock of one": lambda c: _build_clock_jump(c, c.sample_nodes(1)[0]),
 }
 
 
 DISK_KINDS: Final[dict[str, Callable[[_FaultContext], Fault]]] = {"full disk": _build_full_disk}
 # These faults need all other nodes to be healthy: a disk fills with what its node receives, and a
 # lost disk is rebuilt from the other nodes.
-ALONE: Final = {"full disk", "lost disk"}
+EXCLUSIVE_KINDS: Final = {"full disk", "lost disk"}
 
 
-def fault(kind: str, cluster: FaultyCluster, rng: random.Random) -> Fault:
+def build_fault(kind: str, cluster: FaultyCluster, rng: random.Random) -> Fault:
     """Build a fault of the given kind for the current state of the cluster."""
     names = list(cluster.nodes)
     leader = cluster.leader() or rng.choice(names)

@@ -24,8 +24,8 @@ from typing import Final
 from heroctl_core.errors import HeroctlError, NodeFault
 
 from .call_history import CallHistory
-from .call_load import CallLoad, Nodes
-from .fault_kinds import ALONE, CLOCK_KINDS, DISK_KINDS, KINDS, Fault, fault
+from .call_load import CallLoad, LoadTargets
+from .fault_kinds import CLOCK_KINDS, DISK_KINDS, EXCLUSIVE_KINDS, KINDS, Fault, build_fault
 from .faulty_cluster import FaultyCluster
 from .linearizability import State
 
@@ -37,30 +37,30 @@ _NO_RECOVERY_SHARE: Final = (
 
 
 @dataclass(slots=True)
-class Report:
+class FaultReport:
     """The result of a run. The run passed if there are no violations."""
 
     seconds: float = 0.0
     faults: Counter[str] = field(default_factory=Counter)
     counts: Counter[str] = field(default_factory=Counter)
-    longest_silence_s: float = 0.0
+    longest_write_gap_s: float = 0.0
     slowest_recovery_s: float = 0.0
     lost: int = 0
     keys: int = 0
-    unexplained: int = 0
+    non_linearizable: int = 0
     violations: list[str] = field(default_factory=list)
 
-    def lines(self) -> list[str]:
+    def format_lines(self) -> list[str]:
         """Format the report for the terminal."""
         counted = ", ".join(f"{n} {what}" for what, n in sorted(self.counts.items()))
         faults = ", ".join(f"{n} {kind}" for kind, n in sorted(self.faults.items()))
         return [
             f"{self.seconds:.0f} s, {self.faults.total()} faults: {faults}",
             counted,
-            f"longest time without an acknowledged write: {self.longest_silence_s:.1f} s",
+            f"longest time without an acknowledged write: {self.longest_write_gap_s:.1f} s",
             f"slowest return of all nodes after a fault: {self.slowest_recovery_s:.1f} s",
             f"acknowledged writes lost: {self.lost}",
-            f"linearizable: {self.keys - self.unexplained} of {self.keys} histories",
+            f"linearizable: {self.keys - self.non_linearizable} of {self.keys} histories",
             *(f"VIOLATION: {violation}" for violation in self.violations),
         ]
 
@@ -73,15 +73,15 @@ class FaultRun:
         self._cluster = cluster
         self._rng = random.Random(seed)
         self._log = log
-        self._report = Report()
-        nodes = Nodes(
+        self._report = FaultReport()
+        nodes = LoadTargets(
             tuple(cluster.nodes),
             lambda name, patience_s: cluster.nodes[name].client(timeout_s=patience_s),
-            cluster.stood_still_s,
+            cluster.paused_s,
         )
         self._load = CallLoad(nodes, self.history, seed=seed)
 
-    def run(self, kinds: Iterable[tuple[str, ...]]) -> Report:
+    def run(self, kinds: Iterable[tuple[str, ...]]) -> FaultReport:
         """Inject the faults, those of each tuple together, and stop at the first violation."""
         self._cluster.start()
         self._cluster.wait_ready()
@@ -97,17 +97,19 @@ class FaultRun:
             self._load.stop()
         report = self._report
         report.seconds = time.monotonic() - began_s
-        report.longest_silence_s = self.history.longest_silence_s(began_s)
+        report.longest_write_gap_s = self.history.longest_write_gap_s(began_s)
         if not self.history.violations:
             self._check_final_state()
         report.counts, report.violations = self.history.counts, self.history.violations
         return report
 
     def _inject_and_undo(self, kinds: tuple[str, ...], began_s: float) -> None:
-        if ALONE.intersection(kinds):  # These faults need every node, so wait for recovery first.
+        if EXCLUSIVE_KINDS.intersection(
+            kinds
+        ):  # These faults need every node, so wait for recovery first.
             self._wait_until_all_serve(time.monotonic())
         at_s = time.monotonic() - began_s
-        faults = [fault(kind, self._cluster, self._rng) for kind in kinds]
+        faults = [build_fault(kind, self._cluster, self._rng) for kind in kinds]
         for injected in faults:
             self._inject_fault(injected)
         self.history.failed.wait(max(injected.hold_s for injected in faults))
@@ -118,9 +120,9 @@ class FaultRun:
         recovery_note = ""
         if self._rng.random() > _NO_RECOVERY_SHARE:
             recovery_note = f", all back after {self._wait_until_all_serve(healed_s):.1f} s"
-        description = "; ".join(injected.words for injected in faults)
+        description = "; ".join(injected.description for injected in faults)
         written = self.history.counts["writes acknowledged"]
-        silence_s = self.history.longest_silence_s(began_s + at_s)
+        silence_s = self.history.longest_write_gap_s(began_s + at_s)
         self._log(
             f"[{at_s:6.1f} s] {description}: {written} writes, "
             f"none for {silence_s:.1f} s{recovery_note}"
@@ -131,11 +133,13 @@ class FaultRun:
         try:
             fault.begin()
         except HeroctlError as error:
-            self.history.broken(f"{fault.words}: {error.message}")
+            self.history.record_violation(f"{fault.description}: {error.message}")
 
     def _check_for_exited_nodes(self) -> None:
-        for name in self._cluster.ended():
-            self.history.broken(f"{name} exited unexpectedly:\n{self._cluster.read_log_tail(name)}")
+        for name in self._cluster.list_exited_nodes():
+            self.history.record_violation(
+                f"{name} exited unexpectedly:\n{self._cluster.read_log_tail(name)}"
+            )
 
     def _wait_until_all_serve(self, since_s: float) -> float:
         """Wait until every node has acknowledged a write that began after `since_s`."""
@@ -151,7 +155,7 @@ class FaultRun:
                 timeout_s=RECOVERY_S,
             )
         except NodeFault as error:
-            self.history.broken(
+            self.history.record_violation(
                 f"{format_pending_nodes() or 'nobody'} does not serve: {error.message}"
             )
         took_s = time.monotonic() - since_s
@@ -176,11 +180,11 @@ class FaultRun:
             self._cluster.wait_ready(timeout_s=RECOVERY_S)
             rows = self._cluster.wait(self._fetch_rows_if_equal, "all nodes show the same rows")
         except NodeFault as error:
-            history.broken(error.message)
+            history.record_violation(error.message)
             return
-        report.lost = history.missing("the cluster", set(rows))
-        keys = history.contended()
-        report.keys, report.unexplained = len(keys), history.judge(keys, rows)
+        report.lost = history.count_lost_writes("the cluster", set(rows))
+        keys = history.list_contended_keys()
+        report.keys, report.non_linearizable = len(keys), history.check_linearizability(keys, rows)
 
     def _fetch_rows_if_equal(self) -> dict[str, State] | None:
         rows_by_node = [self._fetch_rows(name) for name in self._cluster.nodes]
@@ -198,14 +202,14 @@ class FaultRun:
                     return rows
 
 
-def random_kinds(
+def generate_fault_kinds(
     rng: random.Random, seconds: float, choices: Sequence[str]
 ) -> Iterator[tuple[str, ...]]:
     """Yield random combinations of fault kinds until `seconds` have passed."""
     end_s = time.monotonic() + seconds
     while time.monotonic() < end_s:
         together = tuple(rng.sample(choices, 2 if rng.random() < _COMBINED_SHARE else 1))
-        alone = [kind for kind in together if kind in ALONE]
+        alone = [kind for kind in together if kind in EXCLUSIVE_KINDS]
         yield tuple(alone[:1]) or together
 
 
@@ -235,10 +239,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
         tls=True,
     ) as cluster:
         run = FaultRun(cluster, seed=seed, log=lambda line: print(line, flush=True))
-        report = run.run(random_kinds(random.Random(seed), options.minutes * 60, kinds))
-    print("\n".join(report.lines()), flush=True)
+        report = run.run(generate_fault_kinds(random.Random(seed), options.minutes * 60, kinds))
+    print("\n".join(report.format_lines()), flush=True)
     if report.violations:
-        (directory / "history.txt").write_text(run.history.unexplained())
+        (directory / "history.txt").write_text(run.history.format_failed_histories())
         description = (
             f"to repeat the faults: {command}\nnodes, their logs, history.txt: {directory}"
         )

@@ -35,7 +35,7 @@ class Network(Protocol):
     """
 
     addresses: dict[str, str]
-    breaks: bool
+    can_reset: bool
 
     def cut(self, sources: Iterable[str], targets: Iterable[str]) -> None: ...
     def slow(self, sources: Iterable[str], targets: Iterable[str], delay_s: float) -> None: ...
@@ -77,8 +77,8 @@ class FaultyCluster(ForkedCluster):
         for name, node in self.nodes.items():
             if self.clocks is not None:
                 node.env |= self.clocks.env(name)
-        self.small = next(iter(self.nodes.values()))
-        self.disk = SmallDisk(self.small.data_dir, _DISK_MB) if small_disk else None
+        self.small_disk_node = next(iter(self.nodes.values()))
+        self.disk = SmallDisk(self.small_disk_node.data_dir, _DISK_MB) if small_disk else None
         if self.disk is not None:
             self.disk.mount()
 
@@ -105,7 +105,7 @@ class FaultyCluster(ForkedCluster):
             if node.process is not None and node.is_running:
                 node.process.send_signal(signal.SIGCONT)
 
-    def stood_still_s(self, name: str, began_s: float, ended_s: float) -> float:
+    def paused_s(self, name: str, began_s: float, ended_s: float) -> float:
         """Return how many seconds between `began_s` and `ended_s` the node was paused."""
         spans = list(self._paused.get(name, ()))
         return sum(max(0.0, min(ended_s, e) - max(began_s, b)) for b, e in spans)
@@ -123,7 +123,7 @@ class FaultyCluster(ForkedCluster):
                 leaders.append((status["term"], name))
         return max(leaders)[1] if leaders else None
 
-    def ended(self) -> list[str]:
+    def list_exited_nodes(self) -> list[str]:
         """Return the nodes that exited without being stopped."""
         nodes = self.nodes.values()
         return [n.name for n in nodes if n.process is not None and n.process.poll() is not None]
@@ -153,7 +153,9 @@ class FaultyCluster(ForkedCluster):
             except HeroctlError:
                 pass  # The node with the full disk, or one that has not reconnected yet.
             if time.monotonic() > end_s:
-                raise NodeFault(f"{self.small.name} keeps writing although its disk is full")
+                raise NodeFault(
+                    f"{self.small_disk_node.name} keeps writing although its disk is full"
+                )
 
     def lose_disk(self, name: str) -> None:
         """Kill a node and delete its data directory.
@@ -180,7 +182,7 @@ class FaultyCluster(ForkedCluster):
         return len(members) == len(status["members"]) == len(self.nodes) and not others
 
     def _reports_full_disk(self) -> bool:
-        with self.small.client(timeout_s=2.0) as client:
+        with self.small_disk_node.client(timeout_s=2.0) as client:
             return "no space" in str(client.get("/v1/status").body["warnings"])
 
 

@@ -24,15 +24,15 @@ from heroctl_cli.cluster.local_cluster import LocalCluster
 from heroctl_core.errors import HeroctlError
 
 from . import fuzz_parsers
-from .hostile_connections import Strangers, descriptors, resident_bytes
-from .hostile_inputs import Attack
+from .hostile_connections import ConnectionFuzzer, count_descriptors, read_resident_bytes
+from .hostile_inputs import PeerInputFuzzer
 
 _MEMORY_BYTES: Final = 16 << 20  # The allowed memory growth, regardless of the length of a run.
 _EXTRA_DESCRIPTORS_MAX: Final = 8
 _PROTECTED_KEYS: Final = ("cluster_id", "generation", "restore_id", "fencing")
 
 
-class Writes:
+class BackgroundWriter:
     """A background thread that writes to a cluster continuously until it is closed."""
 
     def __init__(self, cluster: LocalCluster) -> None:
@@ -62,7 +62,7 @@ class Writes:
             self.slowest_s = max(self.slowest_s, time.monotonic() - began_s)
 
 
-def attack_port(cluster: LocalCluster, name: str, count: int, seed: int) -> dict[str, Any]:
+def fuzz_raft_port(cluster: LocalCluster, name: str, count: int, seed: int) -> dict[str, Any]:
     """Make `count` malformed connections to a node and return statistics.
 
     Raise AssertionError if they harmed the node.
@@ -70,25 +70,27 @@ def attack_port(cluster: LocalCluster, name: str, count: int, seed: int) -> dict
     node = cluster.nodes[name]
     assert node.process is not None
     pid = node.process.pid
-    fuzzer = Strangers(node.raft, random.Random(seed))
+    fuzzer = ConnectionFuzzer(node.raft, random.Random(seed))
     before = _fetch_protected_state(cluster, name)
-    files = descriptors(pid)
-    writes = Writes(cluster)
+    files = count_descriptors(pid)
+    writes = BackgroundWriter(cluster)
     began_s = time.monotonic()
     try:
         while fuzzer.count < count // 2:
-            fuzzer.knock()
+            fuzzer.connect_once()
     finally:
         writes.close()
-    memory = resident_bytes(pid)  # From here on, only the fuzzed connections can use more memory.
+    memory = read_resident_bytes(
+        pid
+    )  # From here on, only the fuzzed connections can use more memory.
     while fuzzer.count < count:
-        fuzzer.knock()
-    fuzzer.hang_up()
+        fuzzer.connect_once()
+    fuzzer.close_all()
     took_s = time.monotonic() - began_s
     cluster.wait(
-        lambda: descriptors(pid) <= files + _EXTRA_DESCRIPTORS_MAX, "descriptors are released"
+        lambda: count_descriptors(pid) <= files + _EXTRA_DESCRIPTORS_MAX, "descriptors are released"
     )
-    gained = resident_bytes(pid) - memory
+    gained = read_resident_bytes(pid) - memory
     after = _fetch_protected_state(cluster, name)
     assert before == after, f"the state changed: {before} became {after}"
     assert writes.written > 0, "the cluster did not serve"
@@ -104,21 +106,21 @@ def attack_port(cluster: LocalCluster, name: str, count: int, seed: int) -> dict
     }
 
 
-def attack_code(count: int, seed: int) -> dict[str, Any]:
+def fuzz_in_process(count: int, seed: int) -> dict[str, Any]:
     """Feed `count` corrupted inputs to in-process code and return statistics.
 
     Any unexpected exception propagates.
     """
-    fuzzer = Attack(random.Random(seed))
+    fuzzer = PeerInputFuzzer(random.Random(seed))
     for _ in range(count // 10):
-        fuzzer.strike()
+        fuzzer.send_input()
     gc.collect()
-    memory, began_s = resident_bytes(os.getpid()), time.monotonic()
+    memory, began_s = read_resident_bytes(os.getpid()), time.monotonic()
     for _ in range(count - count // 10):
-        fuzzer.strike()
+        fuzzer.send_input()
     took_s = time.monotonic() - began_s
     gc.collect()
-    gained = resident_bytes(os.getpid()) - memory
+    gained = read_resident_bytes(os.getpid()) - memory
     assert gained < _MEMORY_BYTES, f"{gained} bytes were kept"
     return {
         "inputs": count,
@@ -150,10 +152,10 @@ def main() -> int:
         ):
             cluster.start()
             cluster.wait_ready()
-            port = attack_port(cluster, "node-1", options.connections, options.seed)
+            port = fuzz_raft_port(cluster, "node-1", options.connections, options.seed)
             print(json.dumps(port), flush=True)
             assert not port["writes_failed"], "writes failed"
-        print(json.dumps(attack_code(options.inputs, options.seed)))
+        print(json.dumps(fuzz_in_process(options.inputs, options.seed)))
     except AssertionError as error:
         print(f"error: {error}", file=sys.stderr)
         return 1

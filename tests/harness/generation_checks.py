@@ -47,7 +47,7 @@ class GenerationChecks:
     _restore_id_by_node: dict[int, str] = field(default_factory=dict)  # By id(node).
     _violation: str | None = None
 
-    def acknowledged(self, job: str, request_id: bytes, lineage: Lineage) -> None:
+    def record_acknowledgement(self, job: str, request_id: bytes, lineage: Lineage) -> None:
         """Record that a write was just acknowledged to a client."""
         self.writes.append(Acknowledged(job, request_id, lineage))
         if child := self._find_confirmed_descendant(lineage):
@@ -61,7 +61,7 @@ class GenerationChecks:
         if restore_id := self._restore_id_by_node.pop(id(node), None):
             self._raft[restore_id].forget(node)
 
-    def look(self, members: Iterable[Member]) -> None:
+    def check_step(self, members: Iterable[Member]) -> None:
         """Check the invariants. Call this after every simulation step."""
         by_id: dict[str, list[RaftNode]] = {}
         for member in members:
@@ -86,7 +86,7 @@ class GenerationChecks:
                 )
 
     def _record_confirmation(self, member: Member) -> None:
-        lineage, folder = member.lineage, member.folder
+        lineage, folder = member.lineage, member.directory
         assert folder is not None
         if (
             len(lineage) == 1
@@ -109,7 +109,7 @@ class GenerationChecks:
         longer = (c for c in self.confirmed if len(c) > len(lineage))
         return next((c for c in longer if c[: len(lineage)] == lineage), None)
 
-    def converged(self, members: Iterable[Member]) -> bool:
+    def has_converged(self, members: Iterable[Member]) -> bool:
         """Check whether all members serve the same generation and have its whole log."""
         members = list(members)
         nodes = [m.node for m in members if m.node is not None]
@@ -123,7 +123,7 @@ class GenerationChecks:
             and leaders[0].configuration.voters == {n.member_id for n in nodes}
         )
 
-    def end(self, members: Iterable[Member]) -> None:
+    def check_end(self, members: Iterable[Member]) -> None:
         """Check that every acknowledged write is in the final state or on some disk."""
         members = list(members)
         node, survivor = members[0].node, members[0].lineage
@@ -135,7 +135,7 @@ class GenerationChecks:
             job, _, lineage = missing[0]
             raise Violation(f"{job} of {_format_lineage(lineage)} is on no disk")
 
-    def disk_lost(self, left: Iterable[Member]) -> None:
+    def record_disk_loss(self, left: Iterable[Member]) -> None:
         """Stop expecting the writes that existed only on a disk that was lost."""
         gone = set(self._find_writes_on_no_disk(left))
         self.writes = [write for write in self.writes if write not in gone]

@@ -25,7 +25,7 @@ from .invariants import Violation
 from .simulated_member import CLUSTER, Member
 
 if TYPE_CHECKING:
-    from .simulated_generations import Generations
+    from .simulated_generations import GenerationWorld
 
 _ROUNDS = 8
 _SELF_RECOVERY_S = 10.0  # The operator gives the cluster this long to converge by itself.
@@ -41,14 +41,14 @@ class _Archive(NamedTuple):
 class Operator:
     """The manual actions that an operator takes in one simulation."""
 
-    def __init__(self, world: Generations) -> None:
+    def __init__(self, world: GenerationWorld) -> None:
         self._world = world
         self._archives: list[_Archive] = []
 
     def save(self) -> None:
         """Save a snapshot through each leader that has a quorum."""
-        for member in self._world.up:
-            node, directory = member.node, member.folder
+        for member in self._world.running_members:
+            node, directory = member.node, member.directory
             if node is None or not node.leading or not node.has_quorum() or directory is None:
                 continue
             header = directory.header
@@ -75,7 +75,7 @@ class Operator:
             if empty:
                 world.stats["disks lost"] += 1
                 member.wipe()
-                world.checks.disk_lost(world.members.values())
+                world.checks.record_disk_loss(world.members.values())
             plan = self._plan_restore(member, archive)
             member.put_generation(_build_header(member, plan), archive.state)
             world.stats["restores"] += 1
@@ -99,7 +99,7 @@ class Operator:
     def _probe_peers(self, member: Member) -> list[ProbedPeer]:
         """Return the peers that respond to a probe from `member`."""
         world, peers = self._world, []
-        for other in world.up:
+        for other in world.running_members:
             directions = {(member.name, other.name), (other.name, member.name)}
             if (
                 other is not member
@@ -116,28 +116,30 @@ class Operator:
 
     # -- The end of a run
 
-    def bring_together(self, seconds: float) -> None:
+    def drive_to_convergence(self, seconds: float) -> None:
         """Wait until all members serve one generation, resolving conflicts where necessary.
 
         Raise Violation if the cluster does not converge although nothing is left to decide.
         """
         world = self._world
         for _ in range(_ROUNDS):
-            if world.until(lambda: world.checks.converged(world.up), _SELF_RECOVERY_S):
+            if world.run_until(
+                lambda: world.checks.has_converged(world.running_members), _SELF_RECOVERY_S
+            ):
                 return
-            if not self._list_conflicted() and world.until(
-                lambda: world.checks.converged(world.up), seconds
+            if not self._list_conflicted() and world.run_until(
+                lambda: world.checks.has_converged(world.running_members), seconds
             ):
                 return
             world.checks.decided = True
             if not self._resolve_one_conflict():
                 break
             world.stats["decisions of an operator"] += 1
-        summary = "; ".join(_describe_member(member) for member in world.up)
+        summary = "; ".join(_describe_member(member) for member in world.running_members)
         raise Violation(f"the generations did not converge: {summary}")
 
     def _list_conflicted(self) -> list[GenerationActions]:
-        running = [m.generations for m in self._world.up if m.generations is not None]
+        running = [m.generations for m in self._world.running_members if m.generations is not None]
         return [s for s in running if s.contested is not None or s.was_contested]
 
     def _resolve_one_conflict(self) -> bool:
@@ -155,9 +157,9 @@ class Operator:
                     generations, world.now_s, rival.lineage[-1][1]
                 )
             return True
-        for member in world.up:
+        for member in world.running_members:
             generations = member.running
-            if member.folder is not None and markers.read_departure_record(member.folder):
+            if member.directory is not None and markers.read_departure_record(member.directory):
                 hosts = [
                     h
                     for h in self._list_recent_hellos(generations, Relation.HOST)
@@ -184,7 +186,7 @@ class Operator:
 
     def _restore_if_no_leader(self) -> bool:
         """Run the restore that the status advises if no node serves. Return whether it ran."""
-        up = self._world.up
+        up = self._world.running_members
         if any(m.node is not None and m.node.leading and m.node.has_quorum() for m in up):
             return False
         self.restore(max(up, key=lambda m: len(m.lineage)))
@@ -193,14 +195,14 @@ class Operator:
 
 def _read_target_facts(member: Member) -> TargetFacts:
     """Read the facts of a stopped data directory, as recovery/offline_target.py does."""
-    directory = member.locked()
+    directory = member.lock_directory()
     try:
         header = directory.header
         if header is None:
             return TargetFacts(member.name, directory.member_id, CLUSTER)
         fenced = member.newest_configuration(header)
         voters = Configuration({m: s for m, s in fenced.members.items() if s.voter})
-        last = member.disk_of(header).log.entries[-1]
+        last = member.get_disk(header).log.entries[-1]
         known = (voters, last[2], last[1])
         if not markers.is_confirmed(directory):
             known = (header.parent, header.known_term, header.known_index)
@@ -220,7 +222,7 @@ def _read_target_facts(member: Member) -> TargetFacts:
 
 
 def _build_header(member: Member, plan: RestorePlan) -> Header:
-    directory = member.locked()
+    directory = member.lock_directory()
     directory.close()
     spec = MemberSpec(member.name, member.address, voter=True)
     return Header(

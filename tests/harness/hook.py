@@ -12,7 +12,7 @@ from typing import Any
 
 
 @dataclass
-class Hook:
+class WebhookReceiver:
     """A webhook receiver. It responds with `status`, or hangs until the test ends if None."""
 
     url: str = ""
@@ -21,20 +21,20 @@ class Hook:
     bodies: list[bytes] = field(default_factory=list)
 
     @property
-    def told(self) -> list[Any]:
+    def payloads(self) -> list[Any]:
         """The decoded JSON body of every request."""
         return [json.loads(body) for body in self.bodies]
 
 
 @contextmanager
-def hook(
+def run_webhook_receiver(
     status: int | None = 200, response_headers: dict[str, str] | None = None
-) -> Iterator[Hook]:
+) -> Iterator[WebhookReceiver]:
     """Run a webhook receiver that adds the given headers to its responses.
 
     Its URL contains a secret, as the webhook URLs of chat services do.
     """
-    receiver, finished = Hook(status=status), Event()
+    receiver, finished = WebhookReceiver(status=status), Event()
 
     class Handler(BaseHTTPRequestHandler):
         def do_POST(self) -> None:

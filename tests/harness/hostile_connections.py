@@ -21,7 +21,7 @@ _TIMEOUT_S: Final = 10.0
 
 
 @dataclass
-class Strangers:
+class ConnectionFuzzer:
     """A seeded source of malformed connections. `count` is the number made so far."""
 
     address: str
@@ -38,7 +38,7 @@ class Strangers:
             context.wrap_bio(ssl.MemoryBIO(), outgoing).do_handshake()
         self._client_hello = outgoing.read()
 
-    def knock(self) -> None:
+    def connect_once(self) -> None:
         """Open a connection, send garbage, and then keep it open, close it or reset it."""
         host, _, port = self.address.rpartition(":")
         sock = socket.create_connection((host, int(port)), timeout=_TIMEOUT_S)
@@ -54,7 +54,7 @@ class Strangers:
         ):
             self._close_socket(self._open_sockets.popleft())
 
-    def hang_up(self) -> None:
+    def close_all(self) -> None:
         """Close all connections."""
         while self._open_sockets:
             self._close_socket(self._open_sockets.popleft())
@@ -87,12 +87,12 @@ class Strangers:
         return b"GET / HTTP/1.1\r\nHost: a\r\n\r\n"
 
 
-def resident_bytes(pid: int) -> int:
+def read_resident_bytes(pid: int) -> int:
     """Return the resident memory of a process."""
     pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])
     return pages * 4096
 
 
-def descriptors(pid: int) -> int:
+def count_descriptors(pid: int) -> int:
     """Return the number of open file descriptors of a process."""
     return len(list(Path(f"/proc/{pid}/fd").iterdir()))

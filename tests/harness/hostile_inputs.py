@@ -36,7 +36,7 @@ _ODD_VALUES: Final[tuple[Any, ...]] = (
 )
 
 
-def hello_of(member_id: str) -> Hello:
+def make_hello(member_id: str) -> Hello:
     """Return the hello of a member of a small cluster."""
     members = Configuration({member_id: MemberSpec("node", "127.0.0.1:7101", voter=True)})
     lineage = (Generation(1, "first"),)
@@ -70,17 +70,17 @@ class _FixedStream(PeerStream):
 
 
 @dataclass
-class Attack:
+class PeerInputFuzzer:
     """A seeded source of corrupted inputs. `outcomes` counts how they were handled."""
 
     rng: random.Random
     outcomes: Counter[str] = field(default_factory=Counter)
-    _acceptor_hello: Hello = field(default_factory=lambda: hello_of("a" * 32))
-    _dialer_hello: Hello = field(default_factory=lambda: hello_of("b" * 32))
+    _acceptor_hello: Hello = field(default_factory=lambda: make_hello("a" * 32))
+    _dialer_hello: Hello = field(default_factory=lambda: make_hello("b" * 32))
     _world: World | None = None
     _world_inputs: int = 0
 
-    def strike(self) -> None:
+    def send_input(self) -> None:
         """Send one input of a random kind. Unexpected exceptions propagate."""
         kinds: tuple[Callable[[], None], ...] = (
             self._send_garbage,

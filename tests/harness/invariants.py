@@ -12,7 +12,7 @@ from heroctl_core.raft.guard import CHECK, MEMBERSHIP
 from heroctl_core.raft.members.membership import Configuration, decode
 from heroctl_core.state.rows import KINDS
 
-from .simulated_machine import Applications
+from .simulated_machine import AppliedCommands
 
 if TYPE_CHECKING:
     from heroctl_core.raft.node import RaftNode
@@ -39,7 +39,7 @@ class Invariants:
 
     leaders: dict[int, str] = field(default_factory=dict)  # By term.
     entries: dict[int, Committed] = field(default_factory=dict)  # By index.
-    applications: Applications = field(default_factory=Applications)
+    applications: AppliedCommands = field(default_factory=AppliedCommands)
     _fingerprints: dict[int, tuple[int, ...]] = field(default_factory=dict)
     _applied: dict[int, int] = field(default_factory=dict)  # The applied index, by id(node).
     _elected: set[tuple[int, str]] = field(default_factory=set)
@@ -48,15 +48,15 @@ class Invariants:
         """Check the invariants. Call this after every simulation step."""
         nodes = [node for node in nodes if node.suspended is None]
         for node in nodes:
-            self.check_kept(node)
+            self.check_applied_entries_kept(node)
             self.check_applied(node)
-        if self.applications.fault is not None:
-            raise Violation(self.applications.fault)
+        if self.applications.violation is not None:
+            raise Violation(self.applications.violation)
         for node in nodes:
             if node.leading:
                 self._check_leader(node)
 
-    def check_kept(self, node: RaftNode) -> None:
+    def check_applied_entries_kept(self, node: RaftNode) -> None:
         """Check that a node's log still contains the entries that it applied."""
         if node.log.entries[-1][1] < node.core.applied_index:
             raise Violation(f"{node.member_id[:4]} cut off committed entries")
@@ -114,7 +114,7 @@ class Invariants:
             if request_id not in self.entries[effect.at].data:
                 raise Violation(f"revision {effect.revision} is not in entry {effect.at}")
 
-    def committed_changes(self) -> Counter[str]:
+    def count_committed_changes(self) -> Counter[str]:
         """Count the added voters, removed members and state comparisons in committed entries."""
         changes: Counter[str] = Counter()
         before: Configuration | None = None

@@ -29,13 +29,13 @@ class _Link:
     """One direction between two nodes."""
 
     delay_s: float = 0.0
-    whole: asyncio.Event = field(default_factory=asyncio.Event)
+    is_open: asyncio.Event = field(default_factory=asyncio.Event)
 
 
 class LinkProxy:
     """A proxy for the connections between nodes. The public methods are thread-safe."""
 
-    breaks = True
+    can_reset = True
 
     def __init__(self, targets: Mapping[str, str], pids: Pids) -> None:
         """Start the proxies. Afterwards `addresses` holds the address to dial for each node.
@@ -57,7 +57,7 @@ class LinkProxy:
     def cut(self, sources: Iterable[str], targets: Iterable[str]) -> None:
         """Block all traffic from `sources` to `targets`."""
         for link in self._select_links(sources, targets):
-            self._loop.call_soon_threadsafe(link.whole.clear)
+            self._loop.call_soon_threadsafe(link.is_open.clear)
 
     def slow(self, sources: Iterable[str], targets: Iterable[str], delay_s: float) -> None:
         """Delay traffic from `sources` to `targets` by about `delay_s` seconds."""
@@ -68,7 +68,7 @@ class LinkProxy:
         """Remove all cuts and delays, and deliver the data that was held back."""
         for link in self._links.values():
             link.delay_s = 0.0
-            self._loop.call_soon_threadsafe(link.whole.set)
+            self._loop.call_soon_threadsafe(link.is_open.set)
 
     def reset(self) -> None:
         """Reset every connection and discard the data that was held back."""
@@ -96,7 +96,7 @@ class LinkProxy:
 
     async def _listen(self) -> None:
         for link in self._links.values():
-            link.whole.set()
+            link.is_open.set()
         for name in self._targets:
 
             async def serve(
@@ -113,11 +113,11 @@ class LinkProxy:
     ) -> None:
         self._writers.add(writer)
         try:
-            source = dialer(writer.get_extra_info("peername")[1], self._pids())
+            source = find_dialing_node(writer.get_extra_info("peername")[1], self._pids())
             if source is None or source == target:
                 return  # The dialer has exited, or a node dialed its own address.
             outbound, inbound = self._links[source, target], self._links[target, source]
-            await outbound.whole.wait()
+            await outbound.is_open.wait()
             host, _, port = self._targets[target].rpartition(":")
             target_reader, target_writer = await asyncio.open_connection(host, int(port))
             self._writers.add(target_writer)
@@ -154,7 +154,7 @@ class LinkProxy:
                 due, data = await waiting.get()
                 if (left := due - self._loop.time()) > 0:
                     await asyncio.sleep(left)
-                await link.whole.wait()
+                await link.is_open.wait()
                 if not data:
                     raise EOFError
                 writer.write(data)
@@ -171,7 +171,7 @@ class LinkProxy:
             writer.transport.abort()
 
 
-def dialer(port: int, pids: Mapping[int, str]) -> str | None:
+def find_dialing_node(port: int, pids: Mapping[int, str]) -> str | None:
     """Return the name of the node that owns the connection from loopback port `port`."""
     inode = _find_socket_inode(port)
     for pid, name in pids.items() if inode else ():

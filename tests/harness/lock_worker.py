@@ -26,7 +26,7 @@ TTL_S: Final = 5.0
 _STEPS_MAX: Final = 200
 
 
-def raise_counter(cp: ControlPlane, lock: Lock) -> str:
+def increment_counter(cp: ControlPlane, lock: Lock) -> str:
     """Increment the counter, relying only on the lock. Two holders would lose updates."""
     count = cp.settings.get(LOCK).value
     try:
@@ -36,7 +36,7 @@ def raise_counter(cp: ControlPlane, lock: Lock) -> str:
     return "done"
 
 
-def work(cp: ControlPlane, stop_requested: threading.Event) -> None:
+def increment_under_lock(cp: ControlPlane, stop_requested: threading.Event) -> None:
     """Acquire the lock and increment the counter several times, or until the lock is lost."""
     try:
         with cp.lock(LOCK, ttl_s=TTL_S, wait_s=1) as lock:
@@ -47,7 +47,7 @@ def work(cp: ControlPlane, stop_requested: threading.Event) -> None:
                 now_s = seconds_since_boot()
                 lock.check()
                 print("held", lock.fence, now_s, flush=True)
-                print(raise_counter(cp, lock), flush=True)
+                print(increment_counter(cp, lock), flush=True)
     except (CommandRejected, LockLost, NotApplied) as error:
         print("refused", error, flush=True)
 
@@ -65,7 +65,7 @@ def main(directory: str, name: str, *members: str) -> None:
     signal.signal(signal.SIGUSR1, lambda *_: stop_requested.set())
     with ControlPlane.open(config) as cp:
         while not stop_requested.is_set():
-            work(cp, stop_requested)
+            increment_under_lock(cp, stop_requested)
         print("rests", flush=True)
         signal.pause()
 

@@ -39,7 +39,7 @@ class Workers:
     """The worker processes and their output."""
 
     def __init__(self, directory: Path) -> None:
-        self.folder = directory
+        self.directory = directory
         generate_key_file(directory / "key")
         addresses = zip(NAMES, find_free_ports(len(NAMES)), strict=True)
         self._members = [f"{name}=127.0.0.1:{port}" for name, port in addresses]
@@ -49,13 +49,13 @@ class Workers:
         module = (sys.executable, "-m", "tests.harness.lock_worker")
         with (
             self._get_output_path(name).open("ab") as out,
-            (self.folder / f"{name}.err").open("ab") as err,
+            (self.directory / f"{name}.err").open("ab") as err,
         ):
             self._processes[name] = subprocess.Popen(
-                [*module, str(self.folder), name, *self._members], stdout=out, stderr=err
+                [*module, str(self.directory), name, *self._members], stdout=out, stderr=err
             )
 
-    def send(self, name: str, number: signal.Signals) -> None:
+    def send_signal(self, name: str, number: signal.Signals) -> None:
         """Send a signal to a worker. For SIGKILL, wait until it has exited."""
         self._processes[name].send_signal(number)
         if number == signal.SIGKILL:
@@ -63,9 +63,9 @@ class Workers:
 
     def close(self) -> None:
         for name in self._processes:
-            self.send(name, signal.SIGKILL)
+            self.send_signal(name, signal.SIGKILL)
 
-    def lines(self) -> list[list[str]]:
+    def read_lines(self) -> list[list[str]]:
         """Return every complete line that the workers printed, split into words."""
         texts = [
             self._get_output_path(name).read_text()
@@ -74,39 +74,39 @@ class Workers:
         ]
         return [line.split() for text in texts for line in text.split("\n")[:-1]]
 
-    def leader(self) -> str:
+    def wait_for_leader(self) -> str:
         """Wait for a leader and return its name."""
-        return str(self.ask("/v1/status", "leader"))
+        return str(self.poll_field("/v1/status", "leader"))
 
-    def holder(self) -> str:
+    def wait_for_holder(self) -> str:
         """Wait until a node holds the lock and return its name."""
-        return str(self.ask(f"/v1/locks/{LOCK}", "holder")).partition(",")[0]
+        return str(self.poll_field(f"/v1/locks/{LOCK}", "holder")).partition(",")[0]
 
-    def count(self) -> int:
+    def read_counter(self) -> int:
         """Return the value of the counter."""
-        return int(str(self.ask(_COUNTER, "value")))
+        return int(str(self.poll_field(_COUNTER, "value")))
 
-    def wait_steps(self, number: int) -> None:
+    def wait_for_increments(self, number: int) -> None:
         """Wait until the counter has increased by `number`."""
-        target = self.count() + number
-        wait(lambda: self.count() >= target, _TIMEOUT_S)
+        target = self.read_counter() + number
+        wait(lambda: self.read_counter() >= target, _TIMEOUT_S)
 
-    def ask(self, path: str, field: str) -> object:
+    def poll_field(self, path: str, field: str) -> object:
         """Poll the nodes in turn and return the first non-null value of a response field."""
         names = cycle(NAMES)
 
         def query_next_node() -> list[object]:
-            with Client(f"unix:{self.folder / next(names) / 'heroctl.sock'}", timeout_s=2) as node:
+            with Client(f"unix:{self.directory / next(names) / 'heroctl.sock'}", timeout_s=2) as node:
                 value = node.get(path).body[field]
             return [] if value is None else [value]
 
         return wait(query_next_node, _TIMEOUT_S)[0]
 
     def _get_output_path(self, name: str) -> Path:
-        return self.folder / f"{name}.out"
+        return self.directory / f"{name}.out"
 
 
-def overlaps(lines: list[list[str]]) -> list[str]:
+def find_overlapping_holders(lines: list[list[str]]) -> list[str]:
     """Describe each case in which two workers believed they held the lock at once."""
     spans: dict[int, Span] = {}
     for kind, *rest in lines:
@@ -136,25 +136,25 @@ def run(
     try:
         for name in NAMES:
             workers.start(name)
-        workers.leader()
+        workers.wait_for_leader()
         with Client(f"unix:{directory / 'n1' / 'heroctl.sock'}") as node:
             node.write("PUT", _COUNTER, {"value": 0}, expect=0)
         for kind in kinds:
             name = _inject_fault(workers, kind, rng)
             counts[kind] += 1
             began_s = time.monotonic()
-            workers.wait_steps(10)
+            workers.wait_for_increments(10)
             log(f"{name} {kind}: steps again after {time.monotonic() - began_s:.1f} s")
-            workers.wait_steps(rng.randrange(_STEPS_BETWEEN))
+            workers.wait_for_increments(rng.randrange(_STEPS_BETWEEN))
         for name in NAMES:
-            workers.send(name, signal.SIGUSR1)
-        wait(lambda: workers.lines().count(["rests"]) == len(NAMES), _TIMEOUT_S)
-        final_count, lines = workers.count(), workers.lines()
+            workers.send_signal(name, signal.SIGUSR1)
+        wait(lambda: workers.read_lines().count(["rests"]) == len(NAMES), _TIMEOUT_S)
+        final_count, lines = workers.read_counter(), workers.read_lines()
     finally:
         workers.close()
     steps = Counter(kind for kind, *_ in lines)
     # A killed worker may not have had time to report its last increment.
-    violations = overlaps(lines)
+    violations = find_overlapping_holders(lines)
     if not steps["done"] <= final_count <= steps["done"] + steps["unknown"] + counts["killed"]:
         violations.append(
             f"the counter is at {final_count}: {steps['done']} steps were acknowledged"
@@ -168,20 +168,20 @@ def run(
 def _inject_fault(workers: Workers, kind: str, rng: random.Random) -> str:
     """Kill and restart the leader, or pause the holder until another node has the lock."""
     if kind == "killed":
-        name = workers.leader()
-        workers.send(name, signal.SIGKILL)
+        name = workers.wait_for_leader()
+        workers.send_signal(name, signal.SIGKILL)
         if rng.random() < 0.5:  # Otherwise it restarts before the others notice.
-            wait(lambda: workers.leader() != name, _TIMEOUT_S)
+            wait(lambda: workers.wait_for_leader() != name, _TIMEOUT_S)
         workers.start(name)
     else:
-        name = workers.holder()
-        workers.send(name, signal.SIGSTOP)
-        while workers.holder() != name:  # It released the lock just before the signal.
-            workers.send(name, signal.SIGCONT)
-            name = workers.holder()
-            workers.send(name, signal.SIGSTOP)
-        wait(lambda: workers.holder() != name, _TIMEOUT_S)
-        workers.send(name, signal.SIGCONT)
+        name = workers.wait_for_holder()
+        workers.send_signal(name, signal.SIGSTOP)
+        while workers.wait_for_holder() != name:  # It released the lock just before the signal.
+            workers.send_signal(name, signal.SIGCONT)
+            name = workers.wait_for_holder()
+            workers.send_signal(name, signal.SIGSTOP)
+        wait(lambda: workers.wait_for_holder() != name, _TIMEOUT_S)
+        workers.send_signal(name, signal.SIGCONT)
     return name
 
 

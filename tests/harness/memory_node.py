@@ -103,7 +103,7 @@ class MemoryLifecycle:
         raise RecoveryError(f"no other generation is known as {name!r}")
 
 
-class NoDrills:
+class RefusingRestoreTestHost:
     """A restore test host that refuses all tests, like a node that must not be wiped."""
 
     def admit(self, authorization: str) -> None:
@@ -166,7 +166,7 @@ class MemoryNode(CatalogueParts):
             cluster=CLUSTER,
             node=CLUSTER,
         )
-        self.drill_host = NoDrills()
+        self.drill_host = RefusingRestoreTestHost()
         self.restore_tests = RestoreTests(
             self.replicator,
             self.backups,

@@ -42,7 +42,7 @@ class Role:
 
     environment: Mapping[str, str]
 
-    def take(self, monkeypatch: pytest.MonkeyPatch) -> None:
+    def set_environment(self, monkeypatch: pytest.MonkeyPatch) -> None:
         """Put the credentials into the environment for the duration of a test."""
         for name, value in self.environment.items():
             monkeypatch.setenv(name, value)
@@ -74,7 +74,7 @@ class Minio:
         }
         with (directory / "minio.log").open("ab") as log:
             self._process = subprocess.Popen(
-                [*map(str, command), str(self.server.folder)],
+                [*map(str, command), str(self.server.directory)],
                 env={"PATH": os.environ["PATH"], **settings},
                 stdout=log,
                 stderr=log,

@@ -41,12 +41,12 @@ KEYRING: Final = Keyring.create()
 Change = Callable[[Row], Row | None]  # Returning None omits the row.
 
 
-def as_it_is(row: Row) -> Row:
+def keep_row(row: Row) -> Row:
     """Return the row unchanged, as in a good backup."""
     return row
 
 
-def edited(kind: str, key: str, **fields: object) -> Change:
+def edit_row(kind: str, key: str, **fields: object) -> Change:
     """Return a change that replaces fields of one row."""
 
     def change(row: Row) -> Row:
@@ -57,43 +57,45 @@ def edited(kind: str, key: str, **fields: object) -> Change:
     return change
 
 
-def without(kind: str, key: str) -> Change:
+def omit_row(kind: str, key: str) -> Change:
     """Return a change that omits one row."""
     return lambda row: None if row[:2] == (kind, key) else row
 
 
 @dataclass(frozen=True, slots=True)
-class Bad:
+class BackupDefect:
     """A defect in a backup, and a part of the message that the check must report."""
 
     change: Change
-    told: str
+    message: str
     sampled_ms: int = SAVED_MS
 
 
-BAD: Final = {
-    "restore": Bad(
+DEFECTS_BY_CHECK: Final = {
+    "restore": BackupDefect(
         lambda row: ("ingress", "shop", pack({})) if row[0] == "ingress" else row,
         "the archive's rows do not form a valid state",
     ),
-    "jobs": Bad(edited("jobs", "web", spec=b"\xc1"), "job web: the spec cannot be read"),
-    "secrets": Bad(
-        edited("secrets", "db", sealed=KEYRING.seal("another", b"x")),
+    "jobs": BackupDefect(edit_row("jobs", "web", spec=b"\xc1"), "job web: the spec cannot be read"),
+    "secrets": BackupDefect(
+        edit_row("secrets", "db", sealed=KEYRING.seal("another", b"x")),
         "secret db: tag mismatch",
     ),
-    "acl": Bad(edited("acl", "token/a1", expires_ms=SAVED_MS + 9), "no non-expiring token"),
-    "ingress": Bad(without("jobs", "web"), "ingress shop: its job web does not exist"),
-    "nodes": Bad(
+    "acl": BackupDefect(
+        edit_row("acl", "token/a1", expires_ms=SAVED_MS + 9), "no non-expiring token"
+    ),
+    "ingress": BackupDefect(omit_row("jobs", "web"), "ingress shop: its job web does not exist"),
+    "nodes": BackupDefect(
         lambda row: ("nodes", "n1", row[2]) if row[0] == "metrics" else row,
         "the row has missing or unexpected fields",
     ),
-    "metrics": Bad(
-        as_it_is, "the newest sample is from 2023-11-13T16:13:20Z", SAVED_MS - 30 * 3600 * 1000
+    "metrics": BackupDefect(
+        keep_row, "the newest sample is from 2023-11-13T16:13:20Z", SAVED_MS - 30 * 3600 * 1000
     ),
 }
 
 
-def small_state(sampled_ms: int = SAVED_MS, *, bootstrap: bool = True) -> StateMachine:
+def build_small_state(sampled_ms: int = SAVED_MS, *, bootstrap: bool = True) -> StateMachine:
     """Build a small state with one row of each kind and two tokens.
 
     The administrator's token is only included if `bootstrap` is set.
@@ -121,8 +123,8 @@ def apply(machine: StateMachine, command: Command) -> None:
     assert isinstance(outcome, Applied), outcome
 
 
-def prepared_backup(
-    directory: Path, machine: StateMachine, change: Change = as_it_is, created_ms: int = SAVED_MS
+def write_prepared_backup(
+    directory: Path, machine: StateMachine, change: Change = keep_row, created_ms: int = SAVED_MS
 ) -> Path:
     """Write an archive of the state with `change` applied to each row."""
     tables = {name: Table(name) for name in SECTIONS if name not in ("keyring", DIGESTS)}

@@ -28,12 +28,12 @@ from heroctl_core.state.outcome import Outcome
 from .clock import ManualClock
 from .memory_log import MemoryLog
 from .simulated_disk import DumpDisk, SimulatedDumps
-from .simulated_machine import loaded
+from .simulated_machine import load_dump
 
 _STEP_S = 0.01
 
 
-class Sent(NamedTuple):
+class SentFrame(NamedTuple):
     """A frame that is waiting for delivery."""
 
     source: str
@@ -81,7 +81,7 @@ class RaftBench:
     logs: dict[str, MemoryLog] = field(default_factory=dict)
     disks: dict[str, DumpDisk] = field(default_factory=dict)
     initial: dict[str, Configuration] = field(default_factory=dict)
-    sent: list[Sent] = field(default_factory=list)
+    sent: list[SentFrame] = field(default_factory=list)
     node: type[RaftNode] = RaftNode
     _dumps: dict[str, Any] = field(default_factory=dict)
     _boots: int = 0
@@ -97,7 +97,7 @@ class RaftBench:
         machine = StateMachine()
         if kept.dump is not None:
             stored = disk.stored[kept.dump.name]
-            machine, configuration = loaded(machine, stored.state), stored.configuration
+            machine, configuration = load_dump(machine, stored.state), stored.configuration
         node = self.nodes[letter] = self.node(
             letter,
             log=kept,  # type: ignore[arg-type]
@@ -107,7 +107,7 @@ class RaftBench:
             clock=self.clock,
             rng=random.Random(self._boots),
             timing=Timing(1.0),
-            send=lambda target, frame: self.sent.append(Sent(letter, target, frame)),
+            send=lambda target, frame: self.sent.append(SentFrame(letter, target, frame)),
             flush=lambda: None,
             wake=lambda: None,
             kept_entries=0,
@@ -140,7 +140,7 @@ class RaftBench:
 
     # -- Driving the nodes
 
-    def turn(self, letter: str) -> RaftNode:
+    def run_iteration(self, letter: str) -> RaftNode:
         """Run one event-loop iteration of a node."""
         self.nodes[letter].run_iteration()
         self.nodes[letter].notify_callers()
@@ -149,10 +149,10 @@ class RaftBench:
     def receive(self, letter: str, sender: str, frame: list[Any]) -> list[list[Any]]:
         """Deliver one frame, run one iteration, and return the node's replies to the sender."""
         before = len(self.sent)
-        fault = self.nodes[letter].receive(sender, wire(frame))
+        fault = self.nodes[letter].receive(sender, to_wire_form(frame))
         if fault is not None:
             raise ConnectionError(fault)
-        self.turn(letter)
+        self.run_iteration(letter)
         replies = [s for s in self.sent[before:] if s.target == sender]
         self.sent = [s for s in self.sent if s not in replies]
         return [s.frame for s in replies]
@@ -165,9 +165,9 @@ class RaftBench:
             waiting, self.sent = self.sent, []
             for source, target, frame in waiting:
                 if target in self.nodes and not {source, target} & set(cut):
-                    self.nodes[target].receive(source, wire(frame))
+                    self.nodes[target].receive(source, to_wire_form(frame))
             for letter in self.nodes:
-                self.turn(letter)
+                self.run_iteration(letter)
         raise TimeoutError("the nodes never stop sending frames")
 
     def run(self, seconds: float, cut: str = "") -> None:
@@ -175,14 +175,14 @@ class RaftBench:
         for _ in range(round(seconds / _STEP_S)):
             self.clock.advance(_STEP_S)
             for letter in self.nodes:
-                self.turn(letter)
+                self.run_iteration(letter)
             self.deliver(cut)
 
     def elect(self, letter: str, cut: str = "") -> RaftNode:
         """Start an election as after a successful pre-vote. The node does not have to win."""
         node = self.nodes[letter]
         node.core.campaign()
-        self.turn(letter)
+        self.run_iteration(letter)
         self.deliver(cut)
         self.run(0.15, cut)
         return node
@@ -199,7 +199,7 @@ class RaftBench:
         for _ in range(30):
             if node.log.dump is not None and node.log.dump.index == applied:
                 return node.log.dump
-            self.turn(letter)
+            self.run_iteration(letter)
         raise TimeoutError("the dump was never written")
 
     def indexes(self, letter: str) -> list[tuple[int, int]]:
@@ -207,6 +207,6 @@ class RaftBench:
         return [(index, term) for _, index, term in self.nodes[letter].log.entries]
 
 
-def wire(frame: list[Any]) -> list[Any]:
+def to_wire_form(frame: list[Any]) -> list[Any]:
     """Return the frame as msgpack would decode it, with lists instead of tuples."""
-    return [wire(list(v)) if isinstance(v, list | tuple) else v for v in frame]
+    return [to_wire_form(list(v)) if isinstance(v, list | tuple) else v for v in frame]

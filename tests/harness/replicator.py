@@ -244,7 +244,7 @@ class InMemoryReplicator:
             drop = Envelope(request_id, self.time_ms(), "leader", "raft", DropLocks(expired))
             self._apply(encode(drop), Future())
 
-    def lead_anew(self) -> None:
+    def simulate_new_leader(self) -> None:
         """Simulate a new leader: start a new term and clear the leader's in-memory state."""
         with self._lock:
             self._term += 1

@@ -50,7 +50,7 @@ class S3Faults:
     """
 
     def __init__(self, behind: S3Server) -> None:
-        self.behind = behind
+        self.upstream = behind
         self.requests: list[str] = []
         self.headers: dict[str, str] = {}
         self.writes_once = False
@@ -70,7 +70,7 @@ class S3Faults:
         """Inject `fault` into the next `times` requests that match `pattern`."""
         self._planned += [(re.compile(pattern), fault)] * times
 
-    def take(self, request: str, headers: Iterable[tuple[str, str]]) -> Fault:
+    def record_request(self, request: str, headers: Iterable[tuple[str, str]]) -> Fault:
         """Record a request and return the fault that is planned for it."""
         with self._lock:
             self.requests.append(request)
@@ -128,7 +128,7 @@ class _Handler(BaseHTTPRequestHandler):
     faults: S3Faults
 
     def do_any(self) -> None:
-        fault = self.faults.take(f"{self.command} {self.path}", self.headers.items())
+        fault = self.faults.record_request(f"{self.command} {self.path}", self.headers.items())
         if fault.status is None and not self.faults.may_store(self.command, self.path):
             fault = Fault(status=403, code="ObjectLockedByBucketPolicy")
         if fault.status is not None:
@@ -138,8 +138,8 @@ class _Handler(BaseHTTPRequestHandler):
         if body is None:
             self.close_connection = True
             return
-        host = self.faults.behind.endpoint_url.removeprefix("https://")
-        upstream = HTTPSConnection(host, context=self.faults.behind.client_tls())
+        host = self.faults.upstream.endpoint_url.removeprefix("https://")
+        upstream = HTTPSConnection(host, context=self.faults.upstream.client_tls())
         try:
             headers = {k: v for k, v in self.headers.items() if k.lower() != "expect"}
             upstream.request(self.command, self.path, body, headers)

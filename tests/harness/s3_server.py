@@ -29,7 +29,7 @@ class S3Server:
 
     endpoint_url: str
     ca_file: Path
-    folder: Path
+    directory: Path
     bucket: str = _BUCKET
     access_key_id: str = _KEY[0]
     secret_access_key: str = _KEY[1]

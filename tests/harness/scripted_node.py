@@ -46,7 +46,7 @@ class ScriptedNode:
         self._thread.join(5)
 
 
-def problem(status: int, **fields: object) -> bytes:
+def build_problem_response(status: int, **fields: object) -> bytes:
     """Build an HTTP response with a problem document."""
     body = json.dumps({"detail": "x", **fields}).encode()
     head = f"HTTP/1.1 {status} No\r\nContent-Type: application/problem+json\r\n"

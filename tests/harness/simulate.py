@@ -29,20 +29,20 @@ from typing import Final
 
 from .invariants import Violation
 from .simulated_backups import BackupModel
-from .simulated_generations import Generations
+from .simulated_generations import GenerationWorld
 from .simulated_links import UNFENCED, Fencing
 from .simulated_locks import run_world
 from .simulator import DEFECTS, World
-from .weakened import WITHOUT, Parts
+from .weakened import WITHOUT, NodeComponents
 from .weakened_backups import BACKUPS_WITHOUT, remove_rule
-from .weakened_locks import LOCKS_WITHOUT, Rules
+from .weakened_locks import LOCKS_WITHOUT, LockRules
 
 SECONDS: Final = 20.0  # Simulated seconds with faults, after which the cluster must recover.
 LOCKS_SECONDS: Final = 30.0
 LOCKS_VOTERS: Final = (3, 5, 3, 1)
 VOTERS: Final = (1, 3, 5)
 FENCING: Final = "fencing"  # The safeguard that the generations simulation can remove.
-FILES_EACH: Final = 5  # Every n-th seed uses real log files.
+FILE_LOG_INTERVAL: Final = 5  # Every n-th seed uses real log files.
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,11 +64,14 @@ class Run:
 
 def run_seed(seed: int, without: str | None = None, seconds: float = SECONDS) -> Run:
     """Run the Raft simulation once. A seed gives the same run on every machine."""
-    parts = Parts() if without is None else WITHOUT[without]
+    parts = NodeComponents() if without is None else WITHOUT[without]
     with tempfile.TemporaryDirectory(prefix="heroctl-sim-") as directory:
-        files = seed % FILES_EACH == FILES_EACH - 1 and without is None
+        files = seed % FILE_LOG_INTERVAL == FILE_LOG_INTERVAL - 1 and without is None
         world = World(
-            seed, VOTERS[seed % len(VOTERS)], parts=parts, folder=Path(directory) if files else None
+            seed,
+            VOTERS[seed % len(VOTERS)],
+            parts=parts,
+            directory=Path(directory) if files else None,
         )
         try:
             world.run(seconds)
@@ -84,7 +87,9 @@ def run_seed(seed: int, without: str | None = None, seconds: float = SECONDS) ->
 def run_generations(seed: int, without: str | None = None) -> Run:
     """Run the deterministic simulation of three machines and an operator who restores."""
     with tempfile.TemporaryDirectory(prefix="heroctl-sim-") as directory:
-        world = Generations(seed, Path(directory), UNFENCED if without == FENCING else Fencing())
+        world = GenerationWorld(
+            seed, Path(directory), UNFENCED if without == FENCING else Fencing()
+        )
         violation = None
         logging.disable(logging.CRITICAL)  # Nodes log errors for events that are expected here.
         try:
@@ -99,7 +104,7 @@ def run_generations(seed: int, without: str | None = None) -> Run:
 
 def run_locks(seed: int, without: str | None = None) -> Run:
     """Run the deterministic simulation of processes that compete for a lock."""
-    rules = Rules() if without is None else LOCKS_WITHOUT[without]
+    rules = LockRules() if without is None else LOCKS_WITHOUT[without]
     world, violation = run_world(seed, rules, LOCKS_VOTERS[seed % len(LOCKS_VOTERS)], LOCKS_SECONDS)
     return Run(seed, violation, world.stats, world.digest(), "locks")
 

@@ -11,26 +11,26 @@ from .invariants import Violation
 if TYPE_CHECKING:
     from .simulator import World
 
-SERVES_S: Final = 10.0  # Measured from the last fault.
-QUIET_S: Final = 40.0
+RECOVERY_DEADLINE_S: Final = 10.0  # Measured from the last fault.
+IDLE_DEADLINE_S: Final = 40.0
 _PROBE_INTERVAL_S: Final = 0.5  # The pause between two rounds of calls.
 
 
-def settle(world: World) -> None:
+def run_until_recovered(world: World) -> None:
     """Run until the cluster serves through every member and every call has finished."""
     healed_at_s, probed_at_s = world.now_s, 0.0
     world.clients.served.clear()
     while _list_members_not_serving(world) or not _has_converged(world):
-        if world.now_s > healed_at_s + SERVES_S:
-            raise Violation(f"the healed cluster does not serve after {SERVES_S:g} s")
+        if world.now_s > healed_at_s + RECOVERY_DEADLINE_S:
+            raise Violation(f"the healed cluster does not serve after {RECOVERY_DEADLINE_S:g} s")
         if world.now_s > probed_at_s + _PROBE_INTERVAL_S:
             probed_at_s = world.now_s
-            world.clients.ask(_list_members_not_serving(world), world.now_s)
+            world.clients.probe_nodes(_list_members_not_serving(world), world.now_s)
         world.step()
     world.stats["served after ms"] = round((world.now_s - healed_at_s) * 1000)
     while world.clients.open or world.operators.open or not _has_converged(world):
-        if world.now_s > healed_at_s + QUIET_S:  # Each call's own deadline is much earlier.
-            raise Violation(f"the healed cluster is not quiet after {QUIET_S:g} s")
+        if world.now_s > healed_at_s + IDLE_DEADLINE_S:  # Each call's own deadline is much earlier.
+            raise Violation(f"the healed cluster is not quiet after {IDLE_DEADLINE_S:g} s")
         world.step()
 
 

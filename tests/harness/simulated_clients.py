@@ -28,14 +28,14 @@ from heroctl_core.state.outcome import Applied, Outcome
 
 from .invariants import Violation
 from .linearizability import Kind, Operation, State, is_linearizable
-from .simulated_machine import Applications, value_of
+from .simulated_machine import AppliedCommands, read_job_value
 
 KEYS: Final = 6
-CALL_S: Final = 10.0  # The engine's deadline on a slow clock, plus the longest disk stall.
+CALL_DEADLINE_S: Final = 10.0  # The engine's deadline on a slow clock, plus the longest disk stall.
 ATTEMPTS: Final = 4
-LATE_S: Final = 10.0
+RETRY_DELAY_MAX_S: Final = 10.0
 # A stale read may exceed its reported age by an election, a disk stall and a network delay.
-STALE_S: Final = 6.0
+STALENESS_SLACK_S: Final = 6.0
 
 
 @dataclass(slots=True, eq=False)
@@ -51,8 +51,8 @@ class Call:
     started: int
     attempt_s: float  # The start of the current attempt.
     attempts: int = 1
-    again_s: float = 0.0  # When to retry after a failure.
-    told: bool = False  # The current attempt has finished.
+    retry_at_s: float = 0.0  # When to retry after a failure.
+    is_attempt_done: bool = False  # The current attempt has finished.
     unknown: bool = False  # Some attempt may have taken effect.
 
 
@@ -65,7 +65,7 @@ class Clients:
     """
 
     rng: random.Random
-    applications: Applications
+    applications: AppliedCommands
     stats: Counter[str]
     history: dict[str, list[Operation]] = field(default_factory=dict)
     open: list[Call] = field(default_factory=list)
@@ -106,20 +106,20 @@ class Clients:
         self.open.append(call)
         self._start_attempt(call)
 
-    def ask(self, nodes: Iterable[RaftNode], now_s: float) -> None:
+    def probe_nodes(self, nodes: Iterable[RaftNode], now_s: float) -> None:
         """Start a read and a write through each of the nodes."""
         for node in nodes:
             self.call(node, now_s, Kind.READ)
             self.call(node, now_s, Kind.PUT)
 
-    def look(self, node: RaftNode, now_s: float) -> None:
+    def check_stale_read(self, node: RaftNode, now_s: float) -> None:
         """Check that a stale read returns a past state that is no older than reported."""
         self.stats["stale reads"] += 1
         key = f"job-{self.rng.randrange(KEYS)}"
         revision, age_s = node.machine.revision, compute_staleness_s(node, node.clock.monotonic_s())
-        if value_of(node.machine, key) != self.applications.value_at(key, revision):
+        if read_job_value(node.machine, key) != self.applications.value_at(key, revision):
             raise Violation(f"a stale read of {key} shows what revision {revision} never had")
-        at = bisect_right(self._acknowledged_at_s, now_s - age_s / 0.9 - STALE_S)
+        at = bisect_right(self._acknowledged_at_s, now_s - age_s / 0.9 - STALENESS_SLACK_S)
         if at and self._acknowledged_revisions[at - 1] > revision:
             raise Violation(
                 f"a stale read says it is {age_s:.2f} s old, but lacks revision "
@@ -135,7 +135,7 @@ class Clients:
         return PutJob(key, spec, {}, 0 if kind is Kind.CREATE else None)
 
     def _start_attempt(self, call: Call) -> None:
-        call.told = False
+        call.is_attempt_done = False
         try:
             future: Future[Any] = (
                 call.node.reads.submit()
@@ -159,12 +159,12 @@ class Clients:
             self._violation = f"call {call.number} ended with {error!r}"
 
     def _handle_response(self, call: Call, outcome: Outcome | int) -> None:
-        call.told = True
+        call.is_attempt_done = True
         self.open.remove(call)
         if isinstance(outcome, int):
             self._count_outcome(call, "answered")
             self.served[call.node.member_id].add(True)
-            self._record_operation(call, value_of(call.node.machine, call.key), accepted=True)
+            self._record_operation(call, read_job_value(call.node.machine, call.key), accepted=True)
         elif isinstance(outcome, Applied):
             self._handle_applied(call, outcome)
         elif outcome.reason == "request_expired":
@@ -190,13 +190,15 @@ class Clients:
             self._acknowledged_revisions.append(outcome.revision)
 
     def _handle_error(self, call: Call, error: HeroctlError) -> None:
-        call.told = True
+        call.is_attempt_done = True
         not_applied = isinstance(error, NotApplied)
         call.unknown = call.unknown or not not_applied
         self._count_outcome(call, "not applied" if not_applied else "unknown")
         # Usually retry immediately through another node. Sometimes retry much later, so that the
         # request is deduplicated by state that came from a Raft snapshot.
-        call.again_s = self._now_s + self.rng.choice((0.0, 0.0, 0.0, self.rng.uniform(0, LATE_S)))
+        call.retry_at_s = self._now_s + self.rng.choice(
+            (0.0, 0.0, 0.0, self.rng.uniform(0, RETRY_DELAY_MAX_S))
+        )
         self._failed.append(call)
 
     def _get_written_value(self, call: Call) -> State:
@@ -212,7 +214,7 @@ class Clients:
     def _count_outcome(self, call: Call, end: str) -> None:
         self.stats[f"{'reads' if call.kind is Kind.READ else 'writes'} {end}"] += 1
 
-    def go_on(self, live: list[RaftNode], now_s: float, *, give_up: bool) -> None:
+    def step(self, live: list[RaftNode], now_s: float, *, give_up: bool) -> None:
         """Retry or abandon failed calls, and check that every attempt finishes in time."""
         self._now_s = now_s
         if self._violation is not None:
@@ -220,13 +222,13 @@ class Clients:
         if now_s >= self._next_deadline_check_s:
             self._next_deadline_check_s = now_s + 0.5
             for call in self.open:
-                if not call.told and now_s - call.attempt_s > CALL_S:
+                if not call.is_attempt_done and now_s - call.attempt_s > CALL_DEADLINE_S:
                     raise Violation(f"{call.kind.value} {call.number} never ended")
         failed, self._failed = self._failed, []
         for call in failed:
             if give_up or call.attempts == ATTEMPTS:
                 self._abandon_call(call)
-            elif not live or now_s < call.again_s:
+            elif not live or now_s < call.retry_at_s:
                 self._failed.append(call)
             elif self.rng.random() < 0.7:
                 self._retry_call(call, self.rng.choice(live), now_s)
@@ -250,10 +252,10 @@ class Clients:
         else:
             self._refused_ids.append(call.request_id)
 
-    def crashed(self, node: RaftNode) -> None:
+    def check_calls_ended(self, node: RaftNode) -> None:
         """Check that all calls through a stopped node have finished."""
         for call in self.open:
-            if call.node is node and not call.told:
+            if call.node is node and not call.is_attempt_done:
                 raise Violation(f"{call.kind.value} {call.number} hangs although its node stopped")
 
     def check_end(self, committed: Iterable[bytes]) -> None:

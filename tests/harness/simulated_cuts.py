@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from .simulated_network import WEATHERS
+from .simulated_network import FAULTY_CONDITIONS
 
 if TYPE_CHECKING:
     from .simulator import World
@@ -22,7 +22,7 @@ class NetworkFaults:
 
     world: World = field(repr=False)
 
-    def table(self) -> list[tuple[float, Callable[[], None]]]:
+    def list_probabilities(self) -> list[tuple[float, Callable[[], None]]]:
         """Return each fault with its probability per 10 ms step."""
         return [
             (0.003, self._isolate_random_host),
@@ -97,7 +97,7 @@ class NetworkFaults:
             world.stats["stalled connections"] += 1
 
     def _change_conditions(self) -> None:
-        self.world.network.weather = self.world.rng.choice(WEATHERS)
+        self.world.network.conditions = self.world.rng.choice(FAULTY_CONDITIONS)
 
     def heal(self) -> None:
         self.world.network.heal()

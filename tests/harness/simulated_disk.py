@@ -24,14 +24,14 @@ from heroctl_core.state.machine import DumpState, StateMachine
 
 from .crash_disk import CrashDisk
 from .memory_log import MemoryLog
-from .simulated_machine import loaded
+from .simulated_machine import load_dump
 
 SEGMENT_BYTES: Final = 16 * 1024  # Small, so that a run uses many segments.
 
-Step = Callable[[str], None]  # Called at each disk operation; may raise PowerCut or OSError.
+DiskHook = Callable[[str], None]  # Called at each disk operation; may raise PowerCut or OSError.
 
 
-class Storage(Protocol):
+class LogStorage(Protocol):
     """The storage of one node's log, which survives restarts.
 
     Its hook raises PowerCut or OSError. An OSError means a full disk for a write or a creation, and
@@ -46,10 +46,10 @@ class Storage(Protocol):
         """Discard unsynced data."""
 
 
-class SteppedLog(MemoryLog):
+class HookedMemoryLog(MemoryLog):
     """An in-memory log that calls a hook before and after its disk operations."""
 
-    step: Step = staticmethod(lambda _: None)
+    step: DiskHook = staticmethod(lambda _: None)
 
     def sync(self) -> None:
         if self.dirty:
@@ -83,10 +83,10 @@ class SteppedLog(MemoryLog):
             raise LogFault(f"the log could not be synced: {error}") from error
 
 
-class MemoryStorage:
+class MemoryLogStorage:
     """Storage for an in-memory log."""
 
-    def __init__(self, step: Step, kind: type[SteppedLog] = SteppedLog) -> None:
+    def __init__(self, step: DiskHook, kind: type[HookedMemoryLog] = HookedMemoryLog) -> None:
         self._step = step
         self._log = kind.create()
 
@@ -101,7 +101,7 @@ class MemoryStorage:
 class _HookedFileLog(RaftLog):
     """The real log, with a hook for truncation, snapshot installation and compaction."""
 
-    step: Step = staticmethod(lambda _: None)
+    step: DiskHook = staticmethod(lambda _: None)
 
     def truncate_from(self, index: int) -> None:
         if index <= self.last_index:
@@ -118,7 +118,7 @@ class _HookedFileLog(RaftLog):
 
 
 class _HookedDisk(CrashDisk):
-    def __init__(self, step: Step) -> None:
+    def __init__(self, step: DiskHook) -> None:
         super().__init__()
         self._hook = step
 
@@ -127,10 +127,10 @@ class _HookedDisk(CrashDisk):
         self._hook(operation)
 
 
-class FileStorage:
+class FileLogStorage:
     """Storage for the real log, on real files in `directory`."""
 
-    def __init__(self, directory: Path, step: Step) -> None:
+    def __init__(self, directory: Path, step: DiskHook) -> None:
         self._directory = directory
         self._step = step
         self._disk = CrashDisk()
@@ -254,7 +254,9 @@ class SimulatedDumps:
         if self._disk.full or self._rng.random() < 0.1:
             return LoadFailed("damaged in transit, or the disk is full")
         stored = self._disk.stored[ref.name] = self._sent[ref.name]
-        return InstallableDump(ref, stored.configuration, loaded(self._new_machine(), stored.state))
+        return InstallableDump(
+            ref, stored.configuration, load_dump(self._new_machine(), stored.state)
+        )
 
     def close(self) -> None:
         """Do nothing; there is no background work to stop."""

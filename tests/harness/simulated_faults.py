@@ -18,7 +18,7 @@ from heroctl_core.raft.node import RaftNode
 
 from .crash_disk import PowerCut
 from .simulated_cuts import NetworkFaults
-from .simulated_people import People
+from .simulated_people import MembershipChanges
 
 if TYPE_CHECKING:
     from .simulated_host import Host
@@ -34,13 +34,13 @@ class Faults:
     """The fault injector of one simulation. All probabilities are per 10 ms step."""
 
     world: World = field(repr=False)
-    in_turn: bool = False  # A node is doing work that a power cut may interrupt.
+    in_iteration: bool = False  # A node is doing work that a power cut may interrupt.
     network: NetworkFaults = field(init=False)
-    people: People = field(init=False)
+    membership: MembershipChanges = field(init=False)
     _table: list[tuple[float, Callable[[], None]]] = field(default_factory=list)
 
     def __post_init__(self) -> None:
-        self.network, self.people = NetworkFaults(self.world), People(self.world)
+        self.network, self.membership = NetworkFaults(self.world), MembershipChanges(self.world)
         self._table = [
             (0.004, self._crash_random_host),
             (0.001, self._crash_leader),
@@ -54,11 +54,11 @@ class Faults:
             (0.0005, self._fill_disk),
             (0.003, self._free_disk_space),
             (0.0005, self._change_clock_rate),
-            *self.network.table(),
-            *self.people.table(),
+            *self.network.list_probabilities(),
+            *self.membership.list_probabilities(),
         ]
 
-    def disturb(self) -> None:
+    def maybe_inject_fault(self) -> None:
         """Inject at most one fault or repair, chosen by the probabilities in the table."""
         chance = self.world.rng.random()
         for share, fault in self._table:
@@ -67,7 +67,7 @@ class Faults:
                 return
             chance -= share
 
-    def end(self) -> None:
+    def repair_all(self) -> None:
         """Repair the network and the disks, and start all stopped hosts."""
         world = self.world
         self.network.heal()
@@ -79,7 +79,7 @@ class Faults:
 
     # -- During an iteration
 
-    def disk_step(self, host: Host, operation: str) -> None:
+    def on_disk_operation(self, host: Host, operation: str) -> None:
         """Count a disk operation, and possibly delay it, fail it or cut the power."""
         world = self.world
         if operation in ("installed", "compacted", "truncate"):
@@ -89,16 +89,20 @@ class Faults:
         self._maybe_cut_power(_CUT_AT_DISK)
         if host.dumps.full and operation in ("write", "create"):
             raise OSError(errno.ENOSPC, "no space left on device")
-        if operation == "sync_data" and not world.calm and world.rng.random() < _FAILS_AT_SYNC:
+        if (
+            operation == "sync_data"
+            and not world.faults_stopped
+            and world.rng.random() < _FAILS_AT_SYNC
+        ):
             raise OSError(errno.EIO, "input/output error")
 
     def before_send(self) -> None:
         """Possibly cut the power just before a node sends a frame."""
-        if self.in_turn:
+        if self.in_iteration:
             self._maybe_cut_power(_CUT_AT_SEND)
 
     def _maybe_cut_power(self, chance: float) -> None:
-        if not self.world.calm and self.world.rng.random() < chance:
+        if not self.world.faults_stopped and self.world.rng.random() < chance:
             self.world.stats["crashes inside a turn"] += 1
             raise PowerCut
 
@@ -120,7 +124,7 @@ class Faults:
         """Stop a random node cleanly, as for an upgrade."""
         if up := self._list_running_hosts():
             host = self.world.rng.choice(up)
-            self.world.act(host, lambda node: node.log.sync_commit())
+            self.world.run_action(host, lambda node: node.log.sync_commit())
             if host.node is not None:
                 self.world.crash(host)
 
@@ -130,7 +134,7 @@ class Faults:
 
     def _start_dump(self) -> None:
         if up := self._list_running_hosts():
-            self.world.act(self.world.rng.choice(up), RaftNode.begin_dump)
+            self.world.run_action(self.world.rng.choice(up), RaftNode.begin_dump)
 
     def _step_clock(self) -> None:
         """Make a random host's wall clock jump.
@@ -168,5 +172,5 @@ class Faults:
         if up := self._list_running_hosts():
             host = self.world.rng.choice(up)
             host.clock.lag_s += self.world.rng.uniform(0.5, 3.0)
-            host.clock.end_turn()
+            host.clock.end_iteration()
             self.world.stats["stalls"] += 1

@@ -40,17 +40,17 @@ _NAMES: Final = ("n1", "n2", "n3")
 
 
 @dataclass(slots=True)
-class Generations:
+class GenerationWorld:
     """A simulation of three machines. `run` executes it, and `stats` counts its events."""
 
     seed: int
-    folder: Path
+    directory: Path
     fencing: Fencing = field(default_factory=Fencing)
     now_s: float = 0.0
     members: dict[str, Member] = field(default_factory=dict)
     stats: Counter[str] = field(default_factory=Counter)
     checks: GenerationChecks = field(default_factory=GenerationChecks)
-    calm: bool = False
+    faults_stopped: bool = False
     rng: random.Random = field(init=False)
     operator: Operator = field(init=False)
     links: Links = field(init=False)
@@ -62,7 +62,7 @@ class Generations:
         self.operator = Operator(self)
         self.links = Links(self)
         for name in _NAMES:
-            self.members[name] = Member(self, name, self.folder / name)
+            self.members[name] = Member(self, name, self.directory / name)
 
     # -- Services for the members
 
@@ -80,9 +80,9 @@ class Generations:
         """Return every Raft snapshot that a generation has ever written, by name."""
         return self._sent.setdefault(restore_id, {})
 
-    def folder_step(self) -> None:
+    def maybe_kill_process(self) -> None:
         """Possibly kill the process before or after a durable change to its data directory."""
-        if not self.calm and self.rng.random() < 0.05:
+        if not self.faults_stopped and self.rng.random() < 0.05:
             raise PowerCut
 
     def forget(self, node: RaftNode) -> None:
@@ -90,7 +90,7 @@ class Generations:
         self.checks.forget(node)
 
     @property
-    def up(self) -> list[Member]:
+    def running_members(self) -> list[Member]:
         return [m for m in self.members.values() if m.generations is not None]
 
     # -- Faults
@@ -98,18 +98,18 @@ class Generations:
     def boot(self, member: Member) -> None:
         """Start a member's process."""
         self.stats["boots"] += 1
-        member.act(member.boot)
+        member.run_action(member.boot)
 
     def _maybe_inject_fault(self) -> None:
         rng, chance = self.rng, self.rng.random()
         down = [m for m in self.members.values() if m.generations is None]
-        if chance < 0.006 and self.up:
+        if chance < 0.006 and self.running_members:
             self.stats["crashes"] += 1
-            rng.choice(self.up).stop()
+            rng.choice(self.running_members).stop()
         elif chance < 0.026 and down:
             self.boot(rng.choice(down))
         elif chance < 0.030:
-            self.links.split()
+            self.links.isolate_random_member()
         elif chance < 0.042:
             self.links.heal()
         elif chance < 0.054:
@@ -136,7 +136,7 @@ class Generations:
         def record_acknowledgement(done: Any) -> None:
             if done.exception() is None and isinstance(done.result(), Applied):
                 self.stats["acknowledged"] += 1
-                self.checks.acknowledged(name, request_id, lineage)
+                self.checks.record_acknowledgement(name, request_id, lineage)
 
         future.add_done_callback(record_acknowledgement)
 
@@ -146,12 +146,12 @@ class Generations:
         """Advance the simulation by 50 ms."""
         self.now_s += STEP_S
         self.links.deliver()
-        for member in self.up:
-            member.act(partial(self._run_iteration, member))
-        for member in self.up:
+        for member in self.running_members:
+            member.run_action(partial(self._run_iteration, member))
+        for member in self.running_members:
             if member.node is not None and self.rng.random() < 0.1:
                 self._propose_write(member)
-        self.checks.look(self.up)
+        self.checks.check_step(self.running_members)
 
     def _run_iteration(self, member: Member) -> None:
         try:
@@ -165,7 +165,7 @@ class Generations:
         except (NodeFault, AssertionError, KeyError, IndexError, ValueError) as error:
             raise Violation(f"{member.name} stopped itself: {error!r}") from error
 
-    def until(self, condition: Callable[[], object], seconds: float) -> bool:
+    def run_until(self, condition: Callable[[], object], seconds: float) -> bool:
         """Run until the condition holds or `seconds` have passed, and return whether it holds."""
         end_s = self.now_s + seconds
         while self.now_s < end_s:
@@ -178,18 +178,18 @@ class Generations:
         """Inject faults, heal them, let the operator resolve conflicts, and check the result."""
         for member in self.members.values():
             self.boot(member)
-        self.until(lambda: self.checks.converged(self.up), 15.0)
+        self.run_until(lambda: self.checks.has_converged(self.running_members), 15.0)
         end_s = self.now_s + seconds
         while self.now_s < end_s:
             self._maybe_inject_fault()
             self.step()
-        self.calm = True
+        self.faults_stopped = True
         self.links.heal()
         for member in self.members.values():
             if member.generations is None:
                 self.boot(member)
-        self.operator.bring_together(_SETTLE_S)
-        self.checks.end(self.members.values())
+        self.operator.drive_to_convergence(_SETTLE_S)
+        self.checks.check_end(self.members.values())
 
     def digest(self) -> str:
         """Return a hash of the whole history."""
@@ -198,5 +198,5 @@ class Generations:
 
     def close(self) -> None:
         """Stop all running members."""
-        for member in self.up:
+        for member in self.running_members:
             member.stop()

@@ -11,14 +11,16 @@ from typing import TYPE_CHECKING, Final
 from heroctl_core.raft.members.membership import Candidate, Configuration
 from heroctl_core.raft.node import RaftNode
 
-from .simulated_disk import DumpDisk, Storage
+from .simulated_disk import DumpDisk, LogStorage
 
 if TYPE_CHECKING:
     from .simulator import World
 
-TURN_S: Final = 0.01  # One simulation step.
+STEP_S: Final = 0.01  # One simulation step.
 START_MS: Final = 1_700_000_000_000
-LOOK_S: Final = 0.0003  # Each clock read takes this long, so that long work takes simulated time.
+CLOCK_READ_S: Final = (
+    0.0003  # Each clock read takes this long, so that long work takes simulated time.
+)
 
 
 @dataclass(slots=True, eq=False)
@@ -44,7 +46,7 @@ class VirtualClock:
 
     def monotonic_s(self) -> float:
         # This inlines `_elapsed_s`, because it is the most frequent call in the simulation.
-        self.lag_s = lag_s = self.lag_s + LOOK_S
+        self.lag_s = lag_s = self.lag_s + CLOCK_READ_S
         now_s, until_s = self.world.now_s, self.busy_until_s
         since_s = (now_s if now_s > until_s else until_s) + lag_s - self._rate_changed_at_s
         return self.origin_s + self._elapsed_at_change_s + since_s * self.rate
@@ -68,9 +70,9 @@ class VirtualClock:
         Less than one simulation step does not count. Otherwise a node that receives a frame in
         every step would never run an iteration.
         """
-        return self.busy_until_s > self.world.now_s + TURN_S
+        return self.busy_until_s > self.world.now_s + STEP_S
 
-    def end_turn(self) -> None:
+    def end_iteration(self) -> None:
         """End an iteration, and keep the node busy for the time that it took."""
         self.busy_until_s, self.lag_s = self.now_s, 0.0
 
@@ -80,10 +82,10 @@ class Host:
     """A simulated machine. Its disk survives crashes, but its node does not."""
 
     member_id: str
-    names: Candidate  # The name and address that it announces.
+    candidate: Candidate  # The name and address that it announces.
     clock: VirtualClock
     initial: Configuration
-    storage: Storage
+    storage: LogStorage
     dumps: DumpDisk = field(default_factory=DumpDisk)
     node: RaftNode | None = None
     wakes_s: float = 0.0

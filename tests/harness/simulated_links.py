@@ -22,7 +22,7 @@ from heroctl_core.raft.node import RaftNode
 from .invariants import Violation
 
 if TYPE_CHECKING:
-    from .simulated_generations import Generations
+    from .simulated_generations import GenerationWorld
     from .simulated_member import Member
 
 _REDIAL_S: Final = 0.25
@@ -33,7 +33,7 @@ _CUTS: Final = ((True, True), (True, True), (True, False), (False, True))  # (in
 class Fencing:
     """The functions that classify peers and decide how to react. Tests can weaken them."""
 
-    judge: Callable[[Hello, Hello], PeerClassification] = classify_peer
+    classify: Callable[[Hello, Hello], PeerClassification] = classify_peer
     decide: Callable[[RuleInputs], GenerationStep] = rules.decide_next_step
 
 
@@ -76,7 +76,7 @@ class _Link:
 class Links:
     """All connections of one simulation, and the frames in flight on them."""
 
-    def __init__(self, world: Generations) -> None:
+    def __init__(self, world: GenerationWorld) -> None:
         self._world = world
         self.cut: set[tuple[str, str]] = set()  # Directed (source, target) pairs.
         self._links: dict[tuple[str, str], _Link] = {}
@@ -91,7 +91,7 @@ class Links:
                 wire = codec.unpack(codec.pack_frame(frame))
                 heapq.heappush(self._frames, _Frame(due_s, self._sent, way, link, wire))
 
-    def hang_up(self, member: Member) -> None:
+    def disconnect(self, member: Member) -> None:
         """Close all connections of a member, at both ends."""
         for way in [w for w in self._links if member.name in w]:
             self._close_link(way)
@@ -126,8 +126,8 @@ class Links:
         acceptor, dialer, world = target.running, source.running, self._world
         dialer_hello, acceptor_hello = dialer.build_hello(), acceptor.build_hello()
         classifications = (
-            world.fencing.judge(acceptor_hello, dialer_hello),
-            world.fencing.judge(dialer_hello, acceptor_hello),
+            world.fencing.classify(acceptor_hello, dialer_hello),
+            world.fencing.classify(dialer_hello, acceptor_hello),
         )
         accepted = acceptor.handle_hello(None, dialer_hello, classifications[0], world.now_s)
         judged = dialer.handle_hello(
@@ -143,7 +143,7 @@ class Links:
             _, _, way, link, frame = heapq.heappop(self._frames)
             target = self._world.members[way[1]]
             if self._links.get(way) is link and way not in self.cut and target.node is not None:
-                target.act(partial(self._receive, target.node, link.source_id, frame))
+                target.run_action(partial(self._receive, target.node, link.source_id, frame))
 
     def _receive(self, node: RaftNode, source_id: str, frame: list[Any]) -> None:
         try:
@@ -153,7 +153,7 @@ class Links:
         if fault:
             raise Violation(f"an honest peer was cut off: {fault}")
 
-    def split(self) -> None:
+    def isolate_random_member(self) -> None:
         """Cut one machine off in one or both directions. Its connections may stay open."""
         names = list(self._world.members)
         isolated = self._world.rng.choice(names)

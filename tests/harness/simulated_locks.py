@@ -28,23 +28,25 @@ from heroctl_core.state.rows import LOCKS
 from .invariants import Violation
 from .simulated_host import Host
 from .simulated_machine import WatchedMachine
-from .simulated_network import CALM
+from .simulated_network import RELIABLE
 from .simulator import World
 
 if TYPE_CHECKING:
     from heroctl_core.raft.node import RaftNode
 
-    from .weakened_locks import Rules
+    from .weakened_locks import LockRules
 
 LOCK: Final = "invoices"
 TTL_S: Final = 5.0
-LOCKERS: Final = 4
-FREE_S: Final = TTL_S / 0.9 + 1.0  # The TTL on the slowest clock, plus time to commit the release.
-SERVES_S: Final = 15.0  # There must be a leader this long after the last fault.
+CLIENT_COUNT: Final = 4
+RELEASE_DEADLINE_S: Final = (
+    TTL_S / 0.9 + 1.0
+)  # The TTL on the slowest clock, plus time to commit the release.
+ELECTION_DEADLINE_S: Final = 15.0  # There must be a leader this long after the last fault.
 
 
 @dataclass(slots=True)
-class Asked:
+class PendingRequest:
     """A request in flight, with its send time on the sender's clock."""
 
     sent_s: float
@@ -53,10 +55,10 @@ class Asked:
 
 
 @dataclass(slots=True, eq=False)
-class Locker:
+class LockClient:
     """A process that competes for the lock. Times are on its own clock unless noted."""
 
-    lockers: Lockers = field(repr=False)
+    group: LockClients = field(repr=False)
     number: int
     rate: float
     until_s: float = -math.inf  # It believes that it holds the lock until this time.
@@ -64,18 +66,18 @@ class Locker:
     fence: int = 0
     sleeps_until_s: float = 0.0  # In simulation time.
     next_s: float = 0.0
-    taking: Asked | None = None
+    pending_acquire: PendingRequest | None = None
     envelope: tuple[bytes, bytes] = (b"", b"")
-    renewals: list[Asked] = field(default_factory=list)
+    renewals: list[PendingRequest] = field(default_factory=list)
     waits_since_s: float = 0.0
 
-    def believes(self, now_s: float) -> bool:
+    def believes_it_holds_lock(self, now_s: float) -> bool:
         """Check whether the process believes it holds the lock at this simulation time."""
         return now_s * self.rate < self.until_s
 
-    def go_on(self, now_s: float, node: RaftNode) -> None:
+    def step(self, now_s: float, node: RaftNode) -> None:
         """Perform the actions that are due, sending any request through `node`."""
-        rng, local_s = self.lockers.rng, now_s * self.rate
+        rng, local_s = self.group.rng, now_s * self.rate
         if now_s < self.sleeps_until_s:
             return
         if rng.random() < 0.002:
@@ -83,105 +85,105 @@ class Locker:
         self._process_responses(local_s)
         if local_s < self.until_s:
             self._act_as_holder(local_s, node)
-        elif self.taking is not None:
-            if local_s >= self.taking.sent_s + self.lockers.rules.trust_s:
-                self.taking = None  # Any response would now come too late.
-            elif self.taking.future.done() and local_s >= self.next_s:
+        elif self.pending_acquire is not None:
+            if local_s >= self.pending_acquire.sent_s + self.group.rules.trust_s:
+                self.pending_acquire = None  # Any response would now come too late.
+            elif self.pending_acquire.future.done() and local_s >= self.next_s:
                 self._send_acquire(
-                    local_s, node, self.taking.sent_s
+                    local_s, node, self.pending_acquire.sent_s
                 )  # Retry with the same request id.
         elif local_s >= self.next_s:
             self._seek_lock(local_s, node)
 
     def _act_as_holder(self, local_s: float, node: RaftNode) -> None:
-        rng = self.lockers.rng
+        rng = self.group.rng
         if local_s < self.next_s:
             return
         self.next_s = local_s + rng.uniform(0.3, 1.2)
         fate = rng.random()
         if fate < 0.08:
             self.until_s, lease, self.lease = -math.inf, self.lease, b""
-            self.lockers.stats["released"] += 1
-            self.lockers.propose(node, DropLocks([[LOCK, lease]]))
+            self.group.stats["released"] += 1
+            self.group.propose(node, DropLocks([[LOCK, lease]]))
         elif fate < 0.11:  # The process dies, and a new one replaces it.
             self.until_s, self.lease = -math.inf, b""
-            self.lockers.stats["died"] += 1
+            self.group.stats["died"] += 1
         else:
             future = node.admin_requests.renew_leases([self.lease], ())
-            self.renewals.append(Asked(local_s, future, rng.random() < 0.05))
+            self.renewals.append(PendingRequest(local_s, future, rng.random() < 0.05))
 
     def _seek_lock(self, local_s: float, node: RaftNode) -> None:
         """Poll the wait queue, or try to acquire the lock directly."""
-        rng = self.lockers.rng
+        rng = self.group.rng
         self.next_s = local_s + rng.uniform(0.1, 0.6)
         if rng.random() < 0.3:
             waited_ms = int((local_s - self.waits_since_s) * 1000)
             waiter = Waiter(self.number.to_bytes(16), LOCK, f"sim-{self.number}", waited_ms)
             self.renewals.append(
-                Asked(local_s, node.admin_requests.renew_leases((), [waiter]), lost=False)
+                PendingRequest(local_s, node.admin_requests.renew_leases((), [waiter]), lost=False)
             )
         else:
             self._start_acquire(local_s, node)
 
     def _start_acquire(self, local_s: float, node: RaftNode) -> None:
-        self.lease = self.lockers.rng.getrandbits(128).to_bytes(16)
+        self.lease = self.group.rng.getrandbits(128).to_bytes(16)
         take = TakeLock(LOCK, self.lease, f"sim-{self.number}", int(TTL_S * 1000))
-        self.envelope = self.lockers.enveloped(node, take)
+        self.envelope = self.group.encode_command(node, take)
         self._send_acquire(local_s, node, local_s)
 
     def _send_acquire(self, local_s: float, node: RaftNode, first_s: float) -> None:
-        self.next_s = local_s + self.lockers.rng.uniform(0.1, 0.6)
+        self.next_s = local_s + self.group.rng.uniform(0.1, 0.6)
         try:
             sent = node.propose(*self.envelope)
         except HeroctlError:
-            self.taking = None
+            self.pending_acquire = None
             return
-        self.taking = Asked(first_s, sent, self.lockers.rng.random() < 0.05)
+        self.pending_acquire = PendingRequest(first_s, sent, self.group.rng.random() < 0.05)
 
     def _process_responses(self, local_s: float) -> None:
         """Process the responses that have arrived."""
-        rules = self.lockers.rules
-        taking = self.taking
+        rules = self.group.rules
+        taking = self.pending_acquire
         if taking is not None and taking.future.done() and not taking.lost:
             error = taking.future.exception()
             outcome = None if error else taking.future.result()
-            from_s = local_s if rules.counts_from_answer else taking.sent_s
+            from_s = local_s if rules.counts_from_response else taking.sent_s
             if isinstance(outcome, Applied) and local_s < from_s + rules.trust_s:
-                self.taking, self.until_s = None, from_s + rules.trust_s
+                self.pending_acquire, self.until_s = None, from_s + rules.trust_s
                 self.waits_since_s = local_s
-                self.lockers.granted(self, outcome.revision)
+                self.group.record_grant(self, outcome.revision)
             elif error is None or getattr(error, "reason", "") != "outcome_unknown":
-                self.taking = None
+                self.pending_acquire = None
         for request in [process for process in self.renewals if process.future.done()]:
             self.renewals.remove(request)
             if request.lost or request.future.exception() is not None:
                 continue
             renewal: Renewal = request.future.result()
             # A late renewal also counts, because the leader must never grant one that is invalid.
-            if self.lease in renewal.alive and self.taking is None:
-                from_s = local_s if rules.counts_from_answer else request.sent_s
+            if self.lease in renewal.alive and self.pending_acquire is None:
+                from_s = local_s if rules.counts_from_response else request.sent_s
                 self.until_s = max(self.until_s, from_s + rules.trust_s)
-                self.lockers.stats["renewed"] += 1
-            elif renewal.may_try and self.taking is None and local_s >= self.until_s:
-                self.lockers.stats["told to try"] += 1
+                self.group.stats["renewed"] += 1
+            elif renewal.may_try and self.pending_acquire is None and local_s >= self.until_s:
+                self.group.stats["told to try"] += 1
                 self.next_s = 0.0
 
 
 @dataclass(slots=True)
-class Lockers:
+class LockClients:
     """All competing processes. They outlive a restore of their cluster."""
 
     rng: Any
-    rules: Rules
+    rules: LockRules
     stats: Counter[str]
-    all: list[Locker] = field(default_factory=list)
-    highest: int = 0  # The highest fencing token granted so far.
+    all: list[LockClient] = field(default_factory=list)
+    highest_fence: int = 0  # The highest fencing token granted so far.
     _sent: int = 0
 
     def __post_init__(self) -> None:
-        self.all = [Locker(self, n, self.rng.uniform(0.9, 1.1)) for n in range(LOCKERS)]
+        self.all = [LockClient(self, n, self.rng.uniform(0.9, 1.1)) for n in range(CLIENT_COUNT)]
 
-    def enveloped(self, node: RaftNode, command: Command) -> tuple[bytes, bytes]:
+    def encode_command(self, node: RaftNode, command: Command) -> tuple[bytes, bytes]:
         """Encode a command as a client of `node` would, and return it with its request id."""
         request_id = self.rng.getrandbits(128).to_bytes(16)
         return encode(Envelope(request_id, node.time_ms(), "sim", "sim", command)), request_id
@@ -189,23 +191,23 @@ class Lockers:
     def propose(self, node: RaftNode, command: Command) -> Future[Outcome] | None:
         """Propose a command. Return None if the node refuses it immediately."""
         try:
-            return node.propose(*self.enveloped(node, command))
+            return node.propose(*self.encode_command(node, command))
         except HeroctlError:
             return None
 
-    def granted(self, locker: Locker, fence: int) -> None:
+    def record_grant(self, locker: LockClient, fence: int) -> None:
         """Record that a process acquired the lock, and check that the fencing token increased."""
         self.stats["granted"] += 1
-        if fence <= self.highest:
-            raise Violation(f"fence {fence} came after {self.highest}")
-        self.highest = locker.fence = fence
+        if fence <= self.highest_fence:
+            raise Violation(f"fence {fence} came after {self.highest_fence}")
+        self.highest_fence = locker.fence = fence
 
-    def go_on(self, world: LockWorld) -> None:
+    def step(self, world: LockWorld) -> None:
         """Step every process, and check that at most one believes it holds the lock."""
         nodes, now_s = world.nodes, world.now_s
         for locker in self.all if nodes else ():
-            locker.go_on(now_s, self.rng.choice(nodes))
-        holders = [process for process in self.all if process.believes(now_s)]
+            locker.step(now_s, self.rng.choice(nodes))
+        holders = [process for process in self.all if process.believes_it_holds_lock(now_s)]
         if len(holders) > 1:
             description = " and ".join(
                 f"{process.number} with fence {process.fence}" for process in holders
@@ -219,7 +221,7 @@ class LockWorld(World):
 
     restored: tuple[View, int] | None = None  # The restored rows and the initial revision.
     opens_s: float = -math.inf  # The simulation time from which it grants locks.
-    lockers: Any = None
+    lock_clients: Any = None
     _schemas: dict[str, int] = field(default_factory=dict)
 
     def boot(self, host: Host) -> None:
@@ -243,18 +245,18 @@ class LockWorld(World):
             machine.load(rows, revision=revision, epoch=view.epoch + 1, time_ms=view.time_ms)
         return machine
 
-    def live(self, until_s: float) -> Iterator[None]:
+    def run_with_faults(self, until_s: float) -> Iterator[None]:
         """Run faults and lock clients until `until_s`, yielding after each step."""
         while self.now_s < until_s:
             if self.rng.random() < 0.1:  # With more faults, the lock would rarely be acquired.
-                self.faults.disturb()
+                self.faults.maybe_inject_fault()
             if self.rng.random() < 0.002:
                 self._suspend_random_host()
             if self.rng.random() < 0.0005:
                 self._restore_online()
             self.operators.open.clear()  # A long-suspended node responds after the deadline.
             self.step()
-            self.lockers.go_on(self)
+            self.lock_clients.step(self)
             yield
 
     def _suspend_random_host(self) -> None:
@@ -262,7 +264,7 @@ class LockWorld(World):
         if up := [h for h in self.hosts.values() if h.node is not None and not h.clock.busy]:
             host, slept_s = self.rng.choice(up), self.rng.uniform(0.5, 9)
             host.clock.lag_s += slept_s
-            host.clock.end_turn()
+            host.clock.end_iteration()
             if self.rng.random() < 0.3:
                 host.clock.origin_s -= slept_s * host.clock.rate
             self.stats["suspended"] += 1
@@ -272,13 +274,13 @@ class LockWorld(World):
         if nodes := self.nodes:
             node = self.rng.choice(nodes)
             for command in (StageRows("r", "", []), CommitRestore("r", 0, 0, {})):
-                self.lockers.propose(node, command)
+                self.lock_clients.propose(node, command)
             self.stats["restored online"] += 1
 
-    def settle(self) -> None:
+    def check_lock_is_released(self) -> None:
         """Stop all faults and lock clients, and check that the lock is released in time."""
-        self.calm, self.network.weather = True, CALM
-        self.faults.end()
+        self.faults_stopped, self.network.conditions = True, RELIABLE
+        self.faults.repair_all()
         self.operators.open.clear()
         began_s = elected_s = self.now_s
         term = 0
@@ -287,12 +289,12 @@ class LockWorld(World):
             leaders = [n for n in self.nodes if n.leading and n.leadership.has_committed_in_term()]
             leader = max(leaders, key=lambda n: n.core.term, default=None)
             if leader is None:
-                if self.now_s > began_s + SERVES_S:
-                    raise Violation(f"no leader {SERVES_S:g} s after the last fault")
+                if self.now_s > began_s + ELECTION_DEADLINE_S:
+                    raise Violation(f"no leader {ELECTION_DEADLINE_S:g} s after the last fault")
                 continue
             # Renewals from dead processes may still arrive, and the leader may still be suspended.
             pending_renewals = [
-                a for one in self.lockers.all for a in one.renewals if not a.future.done()
+                a for one in self.lock_clients.all for a in one.renewals if not a.future.done()
             ]
             sleeps = self.hosts[leader.member_id].clock.busy
             if leader.core.term != term or pending_renewals or sleeps:
@@ -302,25 +304,25 @@ class LockWorld(World):
                 and leader.leadership.has_applied_all_committed()
             ):
                 return
-            if self.now_s > elected_s + FREE_S:
+            if self.now_s > elected_s + RELEASE_DEADLINE_S:
                 raise Violation(
-                    f"a dead holder has the lock {FREE_S:.1f} s after the last election"
+                    f"a dead holder has the lock {RELEASE_DEADLINE_S:.1f} s after the last election"
                 )
 
 
-def run_world(seed: int, rules: Rules, voters: int, seconds: float) -> tuple[World, str | None]:
+def run_world(seed: int, rules: LockRules, voters: int, seconds: float) -> tuple[World, str | None]:
     """Run one seed and return the final simulation and the violation, if any.
 
     For every third seed, the cluster is restored from an archive halfway through. Its old nodes
     disappear without their clients noticing.
     """
     world = LockWorld(seed, voters, parts=rules.parts)
-    world.lockers = lockers = Lockers(world.rng, rules, world.stats)
+    world.lock_clients = lockers = LockClients(world.rng, rules, world.stats)
     violation = None
     try:
         if seed % 3 == 2:
             view, snapshot_ms, due_s = world.nodes[0].machine.view(), 0, seconds / 4
-            for _ in world.live(seconds / 2):
+            for _ in world.run_with_faults(seconds / 2):
                 if world.nodes and world.now_s > due_s:
                     view, due_s = world.nodes[0].machine.view(), math.inf
                     snapshot_ms = int(world.now_s * 1000)
@@ -332,12 +334,12 @@ def run_world(seed: int, rules: Rules, voters: int, seconds: float) -> tuple[Wor
                 seed + 1_000_000, voters, parts=rules.parts, now_s=before.now_s,
                 restored=(view, revision), opens_s=before.now_s + TTL_S * rules.waits_after_restore,
             )  # fmt: skip
-            world.lockers, world.stats = lockers, before.stats
+            world.lock_clients, world.stats = lockers, before.stats
             before.close()
             world.stats["restored"] += 1
-        for _ in world.live(seconds):
+        for _ in world.run_with_faults(seconds):
             pass
-        world.settle()
+        world.check_lock_is_released()
     except Violation as error:
         violation = f"after {world.now_s:.2f} s: {error}"
     world.close()

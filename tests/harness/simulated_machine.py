@@ -36,16 +36,16 @@ class Effect(NamedTuple):
 
 
 @dataclass(slots=True)
-class Applications:
+class AppliedCommands:
     """A record of all applied commands. `violation` describes an inconsistency, if any."""
 
-    fault: str | None = None
+    violation: str | None = None
     effects: dict[bytes, Effect] = field(default_factory=dict)  # By request id.
     acknowledged: list[int] = field(default_factory=list)  # Revisions returned to clients.
     _results: dict[tuple[int, int], Result] = field(default_factory=dict)
     _values: dict[str, tuple[list[int], list[State]]] = field(default_factory=dict)
 
-    def applied(
+    def record_command(
         self,
         machine: StateMachine,
         position: tuple[int, int],
@@ -60,7 +60,7 @@ class Applications:
         now = Result(outcome, machine.revision, machine.fingerprint("jobs"))
         known = self._results.setdefault(position, now)
         if known != now:
-            self.fault = (
+            self.violation = (
                 f"command {position[1]} at index {position[0]} gave {now}, elsewhere {known}"
             )
         elif known is now and now.revision > before:
@@ -70,11 +70,13 @@ class Applications:
         request_id = read_request_id(command)
         known = self.effects.setdefault(request_id, effect)
         if known != effect:
-            self.fault = f"request {request_id.hex()[:8]} took effect twice: {known} and {effect}"
+            self.violation = (
+                f"request {request_id.hex()[:8]} took effect twice: {known} and {effect}"
+            )
         key = str(decode_parts(command)[-1][0])  # The name of the job.
         revisions, values = self._values.setdefault(key, ([], []))
         revisions.append(effect.revision)
-        values.append(value_of(machine, key))
+        values.append(read_job_value(machine, key))
 
     def value_at(self, key: str, revision: int) -> State:
         """Return the value of a key at a revision."""
@@ -96,7 +98,7 @@ class Applications:
 class WatchedMachine(StateMachine):
     """A real state machine that reports each applied command to `watched`."""
 
-    watched: Applications | None = None
+    watched: AppliedCommands | None = None
     _position = (0, 0)
 
     def apply(self, command: bytes, stamp: Stamp) -> Outcome:
@@ -104,11 +106,11 @@ class WatchedMachine(StateMachine):
         self._position = (stamp.index, number + 1 if stamp.index == index else 0)
         outcome = super().apply(command, stamp)
         if self.watched is not None:
-            self.watched.applied(self, self._position, command, outcome, before)
+            self.watched.record_command(self, self._position, command, outcome, before)
         return outcome
 
 
-def loaded(machine: M, state: DumpState) -> M:
+def load_dump(machine: M, state: DumpState) -> M:
     """Load a Raft snapshot into `machine` and return the machine."""
     view = state.view
     machine.load_dump(
@@ -123,7 +125,7 @@ def loaded(machine: M, state: DumpState) -> M:
     return machine
 
 
-def value_of(machine: StateMachine, key: str) -> State:
+def read_job_value(machine: StateMachine, key: str) -> State:
     """Return the value of a simulated job, which is the number of the call that wrote it."""
     row = machine.get("jobs", key)
     return None if row is None else int(codec.unpack(codec.unpack(row)["spec"]))

@@ -26,10 +26,10 @@ from heroctl_core.state.machine import DumpState, StateMachine
 from .crash_disk import PowerCut
 from .memory_log import MemoryLog
 from .simulated_disk import DumpDisk, SimulatedDumps
-from .simulated_machine import loaded
+from .simulated_machine import load_dump
 
 if TYPE_CHECKING:
-    from .simulated_generations import Generations
+    from .simulated_generations import GenerationWorld
 
 CLUSTER: Final = "sim"
 
@@ -42,14 +42,14 @@ class Disk:
     dumps: DumpDisk = field(default_factory=DumpDisk)
 
 
-class SteppedFolder(DataDirectory):
+class HookedDataDirectory(DataDirectory):
     """A data directory without a log that calls `step` around each durable change.
 
     `step` may raise PowerCut.
     """
 
     step: Callable[[], None] = staticmethod(lambda: None)
-    put_away: Callable[[str], None] = staticmethod(lambda _: None)
+    retire_generation: Callable[[str], None] = staticmethod(lambda _: None)
 
     def write_marker(self, name: str, value: Any) -> None:
         self.step()
@@ -65,7 +65,7 @@ class SteppedFolder(DataDirectory):
         directory = self.generations / header.directory_name
         shutil.rmtree(directory, ignore_errors=True)
         directory.mkdir(parents=True)
-        self.put_away(header.directory_name)
+        self.retire_generation(header.directory_name)
         self.write_header(directory, header)
         self.make_current(header)
 
@@ -81,15 +81,15 @@ class Member:
     `node` and `generations` exist only while its process runs.
     """
 
-    def __init__(self, world: Generations, name: str, directory: Path) -> None:
+    def __init__(self, world: GenerationWorld, name: str, directory: Path) -> None:
         self.world = world
         self.name = name
         self.address = f"{name}:1"
         self.path = directory
         self.disks: dict[str, Disk] = {}  # By the name of the generation's directory.
-        self.folder: SteppedFolder | None = None
+        self.directory: HookedDataDirectory | None = None
         self.generations: GenerationActions | None = None
-        self.up_node: RaftNode | None = None
+        self.running_node: RaftNode | None = None
         self.next_dial_s: dict[str, float] = {}
         self.next_check_s = 0.0
 
@@ -97,28 +97,28 @@ class Member:
 
     @property
     def node(self) -> RaftNode | None:
-        return self.up_node
+        return self.running_node
 
     def close_generation(self) -> None:
-        if self.up_node is not None:
-            self.world.forget(self.up_node)
-            self.up_node.stop(lambda: NodeFault("the generation was closed"))
-            self.up_node = None
-            if self.folder is not None:
-                self.folder.step()
+        if self.running_node is not None:
+            self.world.forget(self.running_node)
+            self.running_node.stop(lambda: NodeFault("the generation was closed"))
+            self.running_node = None
+            if self.directory is not None:
+                self.directory.step()
 
     def reopen(self) -> None:
         self.close_generation()
-        directory, generations = self.open_folder, self.generations
+        directory, generations = self.open_directory, self.generations
         directory.reload()
         if directory.header is not None:
-            self.up_node = self._open_node(directory, directory.header)
+            self.running_node = self._open_node(directory, directory.header)
         self.disconnect_all()
         if generations is not None:
             generations.start_peer_check(self.world.now_s)
 
     def disconnect_all(self) -> None:
-        self.world.links.hang_up(self)
+        self.world.links.disconnect(self)
         self.next_dial_s.clear()
 
     def disconnect_member(self, member_id: str) -> None:
@@ -128,10 +128,10 @@ class Member:
     # -- The process
 
     @property
-    def open_folder(self) -> SteppedFolder:
-        if self.folder is None:
+    def open_directory(self) -> HookedDataDirectory:
+        if self.directory is None:
             raise NodeFault(f"{self.name} does not run")
-        return self.folder
+        return self.directory
 
     @property
     def running(self) -> GenerationActions:
@@ -143,14 +143,14 @@ class Member:
     @property
     def lineage(self) -> tuple[str, ...]:
         """The restore ids of the member's generation; empty if it has no generation."""
-        header = None if self.folder is None else self.folder.header
+        header = None if self.directory is None else self.directory.header
         return tuple(g.restore_id for g in header.lineage) if header else ()
 
     def boot(self) -> None:
         """Start the process. The data directory may raise PowerCut even during startup."""
         world = self.world
-        directory = self.folder = self.locked()
-        directory.step = world.folder_step
+        directory = self.directory = self.lock_directory()
+        directory.step = world.maybe_kill_process
         others = {m.name: m.address for m in world.members.values() if m is not self}
         settings = RaftSettings(
             self.name, CLUSTER, "key", listen=self.address, peers=others, expect=3
@@ -162,11 +162,11 @@ class Member:
 
     def stop(self) -> None:
         """Kill the process and keep its disk."""
-        directory, self.folder, self.generations = self.folder, None, None
-        if self.up_node is not None:
-            self.world.forget(self.up_node)
-            self.up_node.stop(lambda: NodeFault("crash"))
-            self.up_node = None
+        directory, self.directory, self.generations = self.directory, None, None
+        if self.running_node is not None:
+            self.world.forget(self.running_node)
+            self.running_node.stop(lambda: NodeFault("crash"))
+            self.running_node = None
         self.disconnect_all()
         for disk in self.disks.values():
             disk.log = disk.log.crash()
@@ -184,8 +184,8 @@ class Member:
 
         This writes a Raft snapshot and a log that starts there, then makes the generation current.
         """
-        directory = self.locked()
-        machine = loaded(StateMachine(), state)
+        directory = self.lock_directory()
+        machine = load_dump(StateMachine(), state)
         disk = DumpDisk()
         dumps = SimulatedDumps(disk, random.Random(0), self.world.sent_dumps(header.restore_id))
         dumps.start_write(2, 1, header.members, machine)
@@ -198,27 +198,27 @@ class Member:
         directory.make_current(header)
         directory.close()
 
-    def locked(self) -> SteppedFolder:
+    def lock_directory(self) -> HookedDataDirectory:
         """Open and lock the data directory. New ids come from the simulation's seed."""
 
         def put_away(name: str) -> None:
             if name in self.disks:
                 self.disks[f"{name}-{len(self.disks)}"] = self.disks.pop(name)
 
-        class Folder(SteppedFolder):
+        class Folder(HookedDataDirectory):
             new_id = staticmethod(self.world.new_id)
 
         directory = Folder.open(self.path, node_name=self.name, cluster_name=CLUSTER)
-        directory.put_away = put_away
+        directory.retire_generation = put_away
         return directory
 
     def _open_node(self, directory: DataDirectory, header: Header) -> RaftNode:
         world = self.world
-        disk = self.disk_of(header)
+        disk = self.get_disk(header)
         machine, configuration = StateMachine(), header.members
         if disk.log.dump is not None:
             stored = disk.dumps.stored[disk.log.dump.name]
-            machine, configuration = loaded(machine, stored.state), stored.configuration
+            machine, configuration = load_dump(machine, stored.state), stored.configuration
         return RaftNode(
             directory.member_id,
             log=disk.log,  # type: ignore[arg-type]
@@ -237,7 +237,7 @@ class Member:
             wake=lambda: None,
         )
 
-    def act(self, action: Callable[[], object]) -> None:
+    def run_action(self, action: Callable[[], object]) -> None:
         """Run an action in the process, which may be killed in the middle of it."""
         try:
             action()
@@ -245,7 +245,7 @@ class Member:
             self.world.stats["kills inside a step"] += 1
             self.stop()
 
-    def disk_of(self, header: Header) -> Disk:
+    def get_disk(self, header: Header) -> Disk:
         """Return a generation's disk, which is empty if no node has run on it yet."""
         return self.disks.setdefault(header.directory_name, Disk(MemoryLog.create()))
 
@@ -254,7 +254,7 @@ class Member:
         from heroctl_core.raft import guard
         from heroctl_core.raft.members import membership
 
-        disk = self.disk_of(header)
+        disk = self.get_disk(header)
         newest = header.members
         if disk.log.dump is not None:
             newest = disk.dumps.stored[disk.log.dump.name].configuration

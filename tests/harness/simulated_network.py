@@ -24,22 +24,22 @@ class Arrival(NamedTuple):
     frame: list[Any]
 
 
-class Weather(NamedTuple):
+class NetworkConditions(NamedTuple):
     """Network conditions: the fault probabilities and latencies for each frame."""
 
     lost: float
-    doubled: float
+    duplicated: float
     slow: float
-    takes_s: tuple[float, float]
-    takes_slow_s: tuple[float, float]
-    double_behind_s: float
+    latency_s: tuple[float, float]
+    slow_latency_s: tuple[float, float]
+    duplicate_delay_s: float
 
 
-CALM: Final = Weather(0, 0, 0, (0.001, 0.02), (0.001, 0.02), 0)
-USUAL: Final = Weather(0.01, 0.005, 0.1, (0.001, 0.02), (0.03, 0.4), 0.5)
-FAR: Final = Weather(0.002, 0.001, 0.02, (0.04, 0.12), (0.1, 0.3), 0.5)
-ROUGH: Final = Weather(0.08, 0.05, 0.3, (0.001, 0.05), (0.05, 1.5), 4.0)
-WEATHERS: Final = (USUAL, USUAL, FAR, ROUGH)
+RELIABLE: Final = NetworkConditions(0, 0, 0, (0.001, 0.02), (0.001, 0.02), 0)
+TYPICAL: Final = NetworkConditions(0.01, 0.005, 0.1, (0.001, 0.02), (0.03, 0.4), 0.5)
+HIGH_LATENCY: Final = NetworkConditions(0.002, 0.001, 0.02, (0.04, 0.12), (0.1, 0.3), 0.5)
+LOSSY: Final = NetworkConditions(0.08, 0.05, 0.3, (0.001, 0.05), (0.05, 1.5), 4.0)
+FAULTY_CONDITIONS: Final = (TYPICAL, TYPICAL, HIGH_LATENCY, LOSSY)
 
 
 @dataclass(slots=True)
@@ -47,7 +47,7 @@ class Network:
     """The directed links between all nodes."""
 
     rng: random.Random
-    weather: Weather = USUAL
+    conditions: NetworkConditions = TYPICAL
     cut: set[tuple[str, str]] = field(default_factory=set)  # Directed (source, target) pairs.
     # Cuts that neither end has detected yet.
     unnoticed: set[tuple[str, str]] = field(default_factory=set)
@@ -57,11 +57,13 @@ class Network:
 
     def send(self, source: str, target: str, boots: int, frame: list[object], at_s: float) -> None:
         """Send a frame at `at_s`, unless the link is cut or the frame is dropped."""
-        rng, conditions, link = self.rng, self.weather, (source, target)
+        rng, conditions, link = self.rng, self.conditions, (source, target)
         chance = rng.random()
         if link in self.cut or chance < conditions.lost:
             return
-        takes_s = conditions.takes_slow_s if chance > 1 - conditions.slow else conditions.takes_s
+        takes_s = (
+            conditions.slow_latency_s if chance > 1 - conditions.slow else conditions.latency_s
+        )
         due_s = at_s + rng.uniform(*takes_s)
         last_s = self._last_due_s.get(link, 0.0)
         if due_s <= last_s:
@@ -69,8 +71,8 @@ class Network:
         self._last_due_s[link] = due_s
         wire = _convert_tuples_to_lists(frame)
         self._enqueue_frame(due_s, source, target, boots, wire)
-        if rng.random() < conditions.doubled:
-            behind_s = rng.uniform(0, conditions.double_behind_s)
+        if rng.random() < conditions.duplicated:
+            behind_s = rng.uniform(0, conditions.duplicate_delay_s)
             self._enqueue_frame(due_s + behind_s, source, target, boots, wire)
 
     def _enqueue_frame(

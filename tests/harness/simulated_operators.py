@@ -20,12 +20,14 @@ from heroctl_core.raft.node import RaftNode
 
 from .invariants import Committed, Violation
 
-ORDER_S: Final = 16.0  # The engine's deadline on a slow clock, plus the longest disk stall.
+REQUEST_DEADLINE_S: Final = (
+    16.0  # The engine's deadline on a slow clock, plus the longest disk stall.
+)
 
 
 @dataclass(slots=True)
 class _PendingAdminRequest:
-    what: str
+    operation: str
     at_s: float
     future: Future[Any]
 
@@ -45,7 +47,7 @@ class Operators:
             node, AdminOperation.REMOVE, self.rng.choice((member_id, spec.name)), now_s
         )
 
-    def hand_over(self, node: RaftNode, now_s: float) -> None:
+    def transfer_leadership(self, node: RaftNode, now_s: float) -> None:
         """Ask `node` to transfer leadership to a random member, or to any other member."""
         member = self.rng.choice(["", *sorted(node.configuration.members)])
         self._submit_request(node, AdminOperation.TRANSFER, member, now_s)
@@ -58,17 +60,17 @@ class Operators:
         )
         self.open.append(request)
 
-    def go_on(self, now_s: float) -> None:
+    def step(self, now_s: float) -> None:
         """Count the finished requests, and check that none has exceeded its deadline."""
         for request in [request for request in self.open if request.future.done()]:
             self.open.remove(request)
             error = request.future.exception()
             if error is not None and not isinstance(error, HeroctlError):
-                raise Violation(f"{request.what} ended with {error!r}")
-            self.stats[f"{request.what}: {error.reason if error else 'done'}"] += 1
+                raise Violation(f"{request.operation} ended with {error!r}")
+            self.stats[f"{request.operation}: {error.reason if error else 'done'}"] += 1
         for request in self.open:
-            if now_s - request.at_s > ORDER_S:
-                raise Violation(f"the admin request {request.what} never ended")
+            if now_s - request.at_s > REQUEST_DEADLINE_S:
+                raise Violation(f"the admin request {request.operation} never ended")
 
     def check_end(self, entries: Iterable[tuple[int, Committed]]) -> None:
         """Check that no removed member ever became a member again."""

@@ -20,14 +20,14 @@ _MACHINES_MAX: Final = 9  # Includes removed machines.
 
 
 @dataclass(slots=True)
-class People:
+class MembershipChanges:
     """The membership changes of one simulation, and their probabilities."""
 
     world: World = field(repr=False)
     _wiped: int = 0
     _added: int = 0
 
-    def table(self) -> list[tuple[float, Callable[[], None]]]:
+    def list_probabilities(self) -> list[tuple[float, Callable[[], None]]]:
         """Return each change with its probability per 10 ms step."""
         return [
             (0.0015, self._join_new_host),
@@ -65,7 +65,7 @@ class People:
             world.crash(host)
         del world.hosts[host.member_id]
         self._wiped += 1
-        self._add_empty_host(host.names.name)
+        self._add_empty_host(host.candidate.name)
         world.stats["replacements"] += 1
 
     def _add_empty_host(self, name: str) -> None:
@@ -76,7 +76,9 @@ class People:
         """Change a machine's address. The others learn it when they next connect."""
         world = self.world
         host = world.rng.choice(list(world.hosts.values()))
-        host.names = replace(host.names, address=f"{host.names.name}:{world.rng.randint(2, 9)}")
+        host.candidate = replace(
+            host.candidate, address=f"{host.candidate.name}:{world.rng.randint(2, 9)}"
+        )
         world.stats["other addresses"] += 1
         world.connect()
 
@@ -86,4 +88,4 @@ class People:
 
     def _transfer_leadership(self) -> None:
         if nodes := self.world.nodes:
-            self.world.operators.hand_over(self.world.rng.choice(nodes), self.world.now_s)
+            self.world.operators.transfer_leadership(self.world.rng.choice(nodes), self.world.now_s)

@@ -22,20 +22,20 @@ from heroctl_core.raft.node import RaftNode
 
 from .crash_disk import PowerCut
 from .invariants import Invariants, Violation
-from .simulated_calm import settle
+from .simulated_calm import run_until_recovered
 from .simulated_clients import Clients
-from .simulated_disk import FileStorage, MemoryStorage, SimulatedDumps, Storage
+from .simulated_disk import FileLogStorage, LogStorage, MemoryLogStorage, SimulatedDumps
 from .simulated_faults import Faults
-from .simulated_host import TURN_S, Host, VirtualClock
-from .simulated_machine import WatchedMachine, loaded
-from .simulated_network import CALM, Network
+from .simulated_host import STEP_S, Host, VirtualClock
+from .simulated_machine import WatchedMachine, load_dump
+from .simulated_network import RELIABLE, Network
 from .simulated_operators import Operators
-from .weakened import Parts
+from .weakened import NodeComponents
 
 RATES: Final = (0.95, 1.05)  # The range of initial clock rates.
 DEFECTS: Final = (NodeFault, AssertionError, LookupError, TypeError, ValueError)
-COMPARED_S: Final = 3.0  # How often nodes compare their states. A false alarm stops a node.
-MISSING: Final = 3  # Election timeouts until a member may be replaced. A run lasts 20.
+COMPARE_INTERVAL_S: Final = 3.0  # How often nodes compare their states. A false alarm stops a node.
+MISSING_TIMEOUTS: Final = 3  # Election timeouts until a member may be replaced. A run lasts 20.
 
 
 @dataclass(slots=True, eq=False)
@@ -48,8 +48,8 @@ class World:
 
     seed: int
     voters: int = 3
-    parts: Parts = field(default_factory=Parts)
-    folder: Path | None = None
+    parts: NodeComponents = field(default_factory=NodeComponents)
+    directory: Path | None = None
     now_s: float = 0.0
     rng: random.Random = field(init=False)
     network: Network = field(init=False)
@@ -59,7 +59,7 @@ class World:
     hosts: dict[str, Host] = field(default_factory=dict)
     invariants: Invariants = field(default_factory=Invariants)
     stats: Counter[str] = field(default_factory=Counter)
-    calm: bool = False
+    faults_stopped: bool = False
     # The hosts that ran in this step, in order.
     _acted: dict[Host, None] = field(default_factory=dict)
     _dumps: dict[str, Any] = field(default_factory=dict)
@@ -84,11 +84,11 @@ class World:
         """Add a machine with an empty disk and start it."""
 
         def step(operation: str) -> None:
-            self.faults.disk_step(host, operation)
+            self.faults.on_disk_operation(host, operation)
 
-        storage: Storage = MemoryStorage(step, self.parts.log)
-        if self.folder is not None:
-            storage = FileStorage(self.folder / member_id, step)
+        storage: LogStorage = MemoryLogStorage(step, self.parts.log)
+        if self.directory is not None:
+            storage = FileLogStorage(self.directory / member_id, step)
         host = Host(member_id, names, VirtualClock(self), initial, storage)
         host.clock.origin_s = self.rng.uniform(0, 1e5)
         host.clock.change_rate(self.rng.uniform(*RATES))
@@ -120,7 +120,7 @@ class World:
         machine, configuration = self._new_machine(), host.initial
         if log.dump is not None:
             stored = host.dumps.stored[log.dump.name]
-            machine, configuration = loaded(machine, stored.state), stored.configuration
+            machine, configuration = load_dump(machine, stored.state), stored.configuration
         host.node = self.parts.node(
             host.member_id,
             log=log,  # type: ignore[arg-type]
@@ -129,13 +129,13 @@ class World:
             configuration=configuration,
             clock=host.clock,
             rng=random.Random(self.rng.getrandbits(64)),
-            timing=Timing(1.0, missing_timeouts=MISSING),
+            timing=Timing(1.0, missing_timeouts=MISSING_TIMEOUTS),
             send=self._make_send_function(host),
             flush=lambda: None,
             wake=host.wake,
             kept_entries=self.rng.choice((0, 5, 50)),
         )
-        host.node.divergence.every_s = COMPARED_S
+        host.node.divergence.every_s = COMPARE_INTERVAL_S
         host.node.start_voting()
         host.wakes_s = self.now_s
         self.stats["boots"] += 1
@@ -155,10 +155,10 @@ class World:
         # Include the entries that it applied just before the crash.
         self.invariants.check_applied(node)
         node.stop(lambda: NodeFault("power cut"))
-        self.clients.crashed(node)
+        self.clients.check_calls_ended(node)
         self.invariants.forget(node)
         host.node = None
-        host.clock.end_turn()
+        host.clock.end_iteration()
         host.storage.lose_power(self.rng)
         self.connect()
 
@@ -178,7 +178,7 @@ class World:
                     if not reached:
                         host.node.on_peer_disconnected(b)
             met = sorted(self.hosts.keys() & host.node.connected)
-            host.node.candidates = {m: self.hosts[m].names for m in met}
+            host.node.candidates = {m: self.hosts[m].candidate for m in met}
 
     def _make_send_function(self, host: Host) -> Callable[[str, list[object]], None]:
         def send(target: str, frame: list[object]) -> None:
@@ -189,34 +189,34 @@ class World:
 
         return send
 
-    def act(self, host: Host, action: Callable[[RaftNode], object]) -> None:
+    def run_action(self, host: Host, action: Callable[[RaftNode], object]) -> None:
         """Run an action on a host's node. The power may be cut at any point during it."""
         node = host.node
         assert node is not None
-        self.faults.in_turn = True
+        self.faults.in_iteration = True
         self._acted[host] = None
         try:
             action(node)
         except PowerCut:
-            self.faults.in_turn = False
+            self.faults.in_iteration = False
             self.crash(host)
         except (LogFull, LogFault) as error:
             # The node stops itself. Its disk is then in no worse a state than after a power cut.
-            self.faults.in_turn = False
+            self.faults.in_iteration = False
             self.stats[f"stopped: {error.reason}"] += 1
             self.crash(host)
         except DEFECTS as error:
-            self.invariants.check_kept(node)
+            self.invariants.check_applied_entries_kept(node)
             raise Violation(f"{host.member_id[:4]} stopped itself: {error!r}") from error
         else:
-            host.clock.end_turn()
-        self.faults.in_turn = False
+            host.clock.end_iteration()
+        self.faults.in_iteration = False
 
     # -- Time
 
     def step(self) -> None:
         """Advance the simulation by 10 ms."""
-        self.now_s += TURN_S
+        self.now_s += STEP_S
         for arrival in self.network.arrivals(self.now_s):
             host = self.hosts.get(arrival.target)
             if host is None or host.node is None or host.boots != arrival.boots:
@@ -225,14 +225,14 @@ class World:
                 self.network.postpone(arrival, host.clock.busy_until_s)
                 continue
             host.wakes_s = self.now_s
-            self.act(host, lambda n, a=arrival: self._receive(n, a.source, a.frame))  # type: ignore[misc]
+            self.run_action(host, lambda n, a=arrival: self._receive(n, a.source, a.frame))  # type: ignore[misc]
         for host in list(self.hosts.values()):
             if host.node is not None and self.now_s >= host.wakes_s and not host.clock.busy:
-                self.act(host, lambda node, host=host: self._run_iteration(node, host))  # type: ignore[misc]
+                self.run_action(host, lambda node, host=host: self._run_iteration(node, host))  # type: ignore[misc]
         self.invariants.check([h.node for h in self._acted if h.node is not None])
         self._acted.clear()
-        self.clients.go_on(self.nodes, self.now_s, give_up=self.calm)
-        self.operators.go_on(self.now_s)
+        self.clients.step(self.nodes, self.now_s, give_up=self.faults_stopped)
+        self.operators.step(self.now_s)
 
     def _receive(self, node: RaftNode, source: str, frame: list[Any]) -> None:
         if fault := node.receive(source, frame):
@@ -248,27 +248,27 @@ class World:
     def run(self, seconds: float = 20.0) -> None:
         """Inject faults for `seconds`, let the cluster recover, and check the whole history."""
         while self.now_s < seconds:
-            self.faults.disturb()
+            self.faults.maybe_inject_fault()
             for host in self.hosts.values():
                 if host.node is not None:
                     self._maybe_start_client_call(host.node)
             self.step()
-        self.calm = True
-        self.network.weather = CALM
-        self.faults.end()
-        settle(self)
+        self.faults_stopped = True
+        self.network.conditions = RELIABLE
+        self.faults.repair_all()
+        run_until_recovered(self)
         self.invariants.check_end(self.nodes)
         self.clients.check_end(entry.data for entry in self.invariants.entries.values())
         self.operators.check_end(sorted(self.invariants.entries.items()))
         self.stats["leaders"] = len(self.invariants.leaders)
-        self.stats.update(self.invariants.committed_changes())
+        self.stats.update(self.invariants.count_committed_changes())
 
     def _maybe_start_client_call(self, node: RaftNode) -> None:
         chance, share = self.rng.random(), min(0.1, 0.25 / len(self.hosts))
         if chance < share:
             self.clients.call(node, self.now_s)
         elif chance < share * 1.5:
-            self.clients.look(node, self.now_s)
+            self.clients.check_stale_read(node, self.now_s)
 
     def close(self) -> None:
         """Close all open files by cutting the power of every host."""

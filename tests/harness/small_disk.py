@@ -14,19 +14,19 @@ class SmallDisk:
     """A tmpfs that covers `directory` from mount() until unmount()."""
 
     def __init__(self, directory: Path, megabytes: int) -> None:
-        self.folder = directory
+        self.directory = directory
         self._megabytes = megabytes
         self._ballast = directory / "ballast"
 
     def mount(self) -> None:
         """Mount the file system, creating the directory if necessary."""
-        self.folder.mkdir(parents=True, exist_ok=True)
+        self.directory.mkdir(parents=True, exist_ok=True)
         options = f"size={self._megabytes}m,mode=0700"
-        subprocess.run(["mount", "-t", "tmpfs", "-o", options, "small", self.folder], check=True)
+        subprocess.run(["mount", "-t", "tmpfs", "-o", options, "small", self.directory], check=True)
 
     def unmount(self) -> None:
         """Unmount the file system and discard its contents."""
-        subprocess.run(["umount", "--lazy", self.folder], check=True)
+        subprocess.run(["umount", "--lazy", self.directory], check=True)
 
     def fill(self, *, leave_bytes: int = 0) -> None:
         """Use up all free space except for `leave_bytes`."""

@@ -48,7 +48,7 @@ _UNSYNCED_BYTES: Final = 500
 # -- Kills
 
 
-def kill_rounds(directory: Path, rounds: int, rng: random.Random) -> Counter[str]:
+def run_kill_rounds(directory: Path, rounds: int, rng: random.Random) -> Counter[str]:
     """Repeatedly kill a writing node at a random time during startup or under load."""
     counts: Counter[str] = Counter()
     acknowledged: dict[int, int] = {}  # The newest write number, by thread.
@@ -123,7 +123,9 @@ class FailingCalls:
 
 
 @contextmanager
-def failing(at: int | None, error: int = 0, *, stays: bool = False) -> Iterator[FailingCalls]:
+def fail_system_calls(
+    at: int | None, error: int = 0, *, stays: bool = False
+) -> Iterator[FailingCalls]:
     """Make system call number `at` fail within the block. With None, only count calls."""
     calls = FailingCalls(at, error, stays=stays)
     originals = {name: getattr(os, name) for name in _CALLS}
@@ -142,13 +144,13 @@ def failing(at: int | None, error: int = 0, *, stays: bool = False) -> Iterator[
 def fail_calls(directory: Path, *, start: int = 0, step: int = 1) -> Counter[str]:
     """Fail every `step`-th system call of a workload in each way, and check for data loss."""
     counts: Counter[str] = Counter()
-    with failing(None) as calls:
-        live(directory / "count")
+    with fail_system_calls(None) as calls:
+        run_workload(directory / "count")
     for at in range(start, calls.count, step):
         for name, error, stays in _FAULTS:
             data_dir = directory / f"{at}-{error}-{stays}"
-            with failing(at, error, stays=stays):
-                acknowledged = live(data_dir)
+            with fail_system_calls(at, error, stays=stays):
+                acknowledged = run_workload(data_dir)
             (data_dir / "suspect.json").unlink(missing_ok=True)  # Simulate a reboot.
             with ControlPlane.open(data_dir=data_dir) as plane:
                 remaining = {job.name for job in plane.jobs.list()}
@@ -159,7 +161,7 @@ def fail_calls(directory: Path, *, start: int = 0, step: int = 1) -> Counter[str
     return counts
 
 
-def live(directory: Path, jobs: int = 12) -> list[str]:
+def run_workload(directory: Path, jobs: int = 12) -> list[str]:
     """Run a node that writes jobs around a Raft snapshot. Return the acknowledged names."""
     acknowledged: list[str] = []
 
@@ -194,9 +196,9 @@ def _write_dump(plane: ControlPlane) -> None:
 # -- Corruption
 
 
-def damage(directory: Path, places: int, rng: random.Random) -> Counter[str]:
+def corrupt_files(directory: Path, places: int, rng: random.Random) -> Counter[str]:
     """Flip a bit in and truncate each file of a stopped node, at `places` random offsets."""
-    acknowledged = live(directory, 60)
+    acknowledged = run_workload(directory, 60)
     with closing(DataDirectory.open_existing(directory)) as data:
         header, generation = data.header, data.generation_directory
     assert header is not None
@@ -247,9 +249,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     with tempfile.TemporaryDirectory(prefix="torture-") as name:
         directory = Path(name)
         parts: dict[str, Callable[[], Counter[str]]] = {
-            "damage": lambda: damage(directory / "damage", options.places, rng),
+            "damage": lambda: corrupt_files(directory / "damage", options.places, rng),
             "failing calls": lambda: fail_calls(directory / "calls", step=options.step),
-            "kills": lambda: kill_rounds(directory / "kills", options.kills, rng),
+            "kills": lambda: run_kill_rounds(directory / "kills", options.kills, rng),
         }
         for part, run in parts.items():
             began_s = time.monotonic()

@@ -7,10 +7,10 @@ import inspect
 from collections.abc import Iterator
 from typing import Any
 
-OWN = ("heroctl_core.client.aio", "heroctl_core.cache.async_cache")
+WRAPPED_MODULES = ("heroctl_core.client.aio", "heroctl_core.cache.async_cache")
 
 
-class Waited:
+class BlockingAdapter:
     """A proxy for `inner` that runs each coroutine to completion on one event loop."""
 
     def __init__(self, inner: Any, loop: asyncio.AbstractEventLoop) -> None:
@@ -30,7 +30,7 @@ class Waited:
             except StopAsyncIteration:
                 return
 
-    def __enter__(self) -> Waited:
+    def __enter__(self) -> BlockingAdapter:
         self._loop.run_until_complete(self._inner.__aenter__())
         return self
 
@@ -42,4 +42,8 @@ class Waited:
             return self._wrap_value(self._loop.run_until_complete(value))
         if inspect.ismethod(value):
             return lambda *args, **kwargs: self._wrap_value(value(*args, **kwargs))
-        return Waited(value, self._loop) if type(value).__module__.startswith(OWN) else value
+        return (
+            BlockingAdapter(value, self._loop)
+            if type(value).__module__.startswith(WRAPPED_MODULES)
+            else value
+        )

@@ -17,11 +17,11 @@ from heroctl_core.raft.reads import Reads
 from heroctl_core.state.outcome import Outcome, Stamp
 from heroctl_core.state.requests import RequestTable
 
-from .simulated_disk import SteppedLog
+from .simulated_disk import HookedMemoryLog
 from .simulated_machine import WatchedMachine
 
 
-class Unguarded(RaftNode):
+class UnguardedNode(RaftNode):
     """A node that passes AppendEntries to pysyncobj without the guard's checks."""
 
     def receive(self, sender: str, frame: list[Any]) -> str | None:
@@ -37,7 +37,7 @@ class Unguarded(RaftNode):
         return None
 
 
-class TermBlind(RaftNode):
+class TermIgnoringNode(RaftNode):
     """A node that treats every acknowledgement and vote as belonging to its own term.
 
     This is how messages without a term would be handled (row 13 of docs/explanation/pysyncobj.md).
@@ -56,7 +56,7 @@ class _ReadsWithoutQuorum(Reads):
         super().confirm_read_rounds(2**63, answer)
 
 
-class UnconfirmedReads(RaftNode):
+class UnconfirmedReadsNode(RaftNode):
     """A node that serves reads without confirming that it is still the leader."""
 
     def __init__(self, member_id: str, **parts: Any) -> None:
@@ -64,7 +64,7 @@ class UnconfirmedReads(RaftNode):
         self.reads = _ReadsWithoutQuorum(self.reads.clock, self.reads.wake, self.reads.number)
 
 
-class UnsyncedLog(SteppedLog):
+class UnsyncedLog(HookedMemoryLog):
     """A log that claims to sync, but only does so on a term change or Raft snapshot."""
 
     def sync(self) -> None:
@@ -79,14 +79,14 @@ class UnsyncedLog(SteppedLog):
         super().compact(dump, keep_from)
 
 
-class UnsyncedVoteLog(SteppedLog):
+class UnsyncedVoteLog(HookedMemoryLog):
     """A log that persists the term and vote only together with the next entries."""
 
     def set_term(self, term: int, vote: str | None) -> None:
         self.term, self.vote = term, vote
 
 
-class ForgetfulMachine(WatchedMachine):
+class NonDeduplicatingMachine(WatchedMachine):
     """A state machine that does not deduplicate request ids."""
 
     def apply(self, command: bytes, stamp: Stamp) -> Outcome:
@@ -95,22 +95,22 @@ class ForgetfulMachine(WatchedMachine):
 
 
 @dataclass(frozen=True, slots=True)
-class Parts:
+class NodeComponents:
     """The node, log and state machine classes to simulate.
 
     A weakened log is always in memory, never on files.
     """
 
     node: type[RaftNode] = RaftNode
-    log: type[SteppedLog] = SteppedLog
+    log: type[HookedMemoryLog] = HookedMemoryLog
     machine: type[WatchedMachine] = WatchedMachine
 
 
 WITHOUT: Final = {
-    "guard": Parts(node=Unguarded),
-    "read-index": Parts(node=UnconfirmedReads),
-    "request-ids": Parts(machine=ForgetfulMachine),
-    "stale-term": Parts(node=TermBlind),
-    "sync": Parts(log=UnsyncedLog),
-    "vote-sync": Parts(log=UnsyncedVoteLog),
+    "guard": NodeComponents(node=UnguardedNode),
+    "read-index": NodeComponents(node=UnconfirmedReadsNode),
+    "request-ids": NodeComponents(machine=NonDeduplicatingMachine),
+    "stale-term": NodeComponents(node=TermIgnoringNode),
+    "sync": NodeComponents(log=UnsyncedLog),
+    "vote-sync": NodeComponents(log=UnsyncedVoteLog),
 }

@@ -24,7 +24,7 @@ from heroctl_core.state.tables import Table
 
 from .simulated_locks import TTL_S
 from .simulated_machine import WatchedMachine
-from .weakened import Parts
+from .weakened import NodeComponents
 
 
 class _AnyRoundLeaseManager(LeaseManager):
@@ -36,7 +36,7 @@ class _AnyRoundLeaseManager(LeaseManager):
         waiting: Collection[Waiter],
         respond: Callable[[Renewal], object],
     ) -> None:
-        node = self._make_node_class
+        node = self._node
         self._leases.record_renewals(leases, node.machine.leases, node.clock.monotonic_s())
 
         node.reads.submit(
@@ -53,7 +53,7 @@ class _NoRoundLeaseManager(LeaseManager):
         waiting: Collection[Waiter],
         respond: Callable[[Renewal], object],
     ) -> None:
-        node = self._make_node_class
+        node = self._node
         self._leases.record_renewals(leases, node.machine.leases, node.clock.monotonic_s())
         respond(self._build_renewal_response(leases, waiting))
 
@@ -62,7 +62,7 @@ class _QueuedDropLeaseManager(LeaseManager):
     """A lease manager that queues the release of expired locks like an ordinary write."""
 
     def expire_leases(self, now: float) -> None:
-        node = self._make_node_class
+        node = self._node
         expired = self._leases.collect_expired(
             node.machine.leases, now, node.leadership.listening_since_s
         )
@@ -130,25 +130,25 @@ class _LockDroppingMachine(WatchedMachine):
 
 
 @dataclass(frozen=True, slots=True)
-class Rules:
+class LockRules:
     """The node components, and the behavior of lock holders and restores."""
 
-    parts: Parts = field(default_factory=Parts)
+    parts: NodeComponents = field(default_factory=NodeComponents)
     trust_s: float = TTL_S * 0.8  # How long a holder trusts its lease, on its own clock.
-    counts_from_answer: bool = False
+    counts_from_response: bool = False
     raises_revision: bool = True
     waits_after_restore: bool = True
 
 
 LOCKS_WITHOUT: Final = {
-    "lock-term": Rules(Parts(node=_make_node_class(_AnyRoundLeaseManager))),
-    "lock-round": Rules(Parts(node=_make_node_class(_NoRoundLeaseManager))),
-    "lock-dropped": Rules(Parts(node=_make_node_class(_RenewDroppedLeaseManager))),
-    "lock-drop-in-turn": Rules(Parts(node=_make_node_class(_QueuedDropLeaseManager))),
-    "lock-full-ttl": Rules(Parts(node=_make_node_class(_NoGraceLeaseManager))),
-    "lock-own-clock": Rules(trust_s=TTL_S * 1.25),
-    "lock-from-sending": Rules(counts_from_answer=True),
-    "lock-restore-wait": Rules(waits_after_restore=False),
-    "lock-restore-revision": Rules(raises_revision=False),
-    "lock-restore-online": Rules(Parts(machine=_LockDroppingMachine)),
+    "lock-term": LockRules(NodeComponents(node=_make_node_class(_AnyRoundLeaseManager))),
+    "lock-round": LockRules(NodeComponents(node=_make_node_class(_NoRoundLeaseManager))),
+    "lock-dropped": LockRules(NodeComponents(node=_make_node_class(_RenewDroppedLeaseManager))),
+    "lock-drop-in-turn": LockRules(NodeComponents(node=_make_node_class(_QueuedDropLeaseManager))),
+    "lock-full-ttl": LockRules(NodeComponents(node=_make_node_class(_NoGraceLeaseManager))),
+    "lock-own-clock": LockRules(trust_s=TTL_S * 1.25),
+    "lock-from-sending": LockRules(counts_from_response=True),
+    "lock-restore-wait": LockRules(waits_after_restore=False),
+    "lock-restore-revision": LockRules(raises_revision=False),
+    "lock-restore-online": LockRules(NodeComponents(machine=_LockDroppingMachine)),
 }

@@ -63,7 +63,7 @@ class Writers:
         for thread in self._threads:
             thread.start()
 
-    def go_on(self, seconds: float) -> None:
+    def run_for(self, seconds: float) -> None:
         """Let the clients write for `seconds`, and fail if a writer exits early."""
         assert not self._failed.wait(seconds), "a writer exited unexpectedly"
 
@@ -104,7 +104,7 @@ class Writers:
                 written.append(Write(job, value, revision, time.monotonic()))
 
 
-def restored_revision(data_dir: Path) -> int:
+def read_restored_revision(data_dir: Path) -> int:
     """Return the last revision that a restore recovered, according to its report.
 
     The restored node itself continues from a higher revision.
@@ -116,13 +116,13 @@ def restored_revision(data_dir: Path) -> int:
     return int(match[1])
 
 
-def missing(writes: Iterable[Write], revision: int) -> list[Write]:
+def find_lost_writes(writes: Iterable[Write], revision: int) -> list[Write]:
     """Return the acknowledged writes that are newer than `revision`, oldest first."""
     late = [write for write in writes if write.revision is not None and write.revision > revision]
     return sorted(late, key=lambda write: write.revision or 0)
 
 
-def wrong(writes: Iterable[Write], revision: int, jobs: Mapping[str, int]) -> list[str]:
+def find_wrong_jobs(writes: Iterable[Write], revision: int, jobs: Mapping[str, int]) -> list[str]:
     """Describe each job in `jobs` whose value is impossible at `revision`."""
     allowed: dict[str, set[int | None]] = {}
     for write in writes:

@@ -68,6 +68,6 @@ def test_any_revision_can_be_reached(
     )
     assert (found.foreign, found.behind_hole) == (0, 0)
     assert state.now.revision == wanted
-    assert compared(state.fingerprints()) == compared(cluster.seen[wanted])
+    assert compared(state.fingerprints()) == compared(cluster.fingerprints_by_revision[wanted])
     assert state.tables["metrics"].fingerprint == metrics
     open_every_secret(state)

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.harness.simulate import FENCING, main, run_generations, run_seeds
-from tests.harness.simulated_generations import Generations
+from tests.harness.simulated_generations import GenerationWorld
 from tests.harness.simulated_member import Member
 
 # A seed always gives the same run, so the tests of this module share their runs.
@@ -40,23 +40,25 @@ def test_generations_keep_every_promise(seed: int) -> None:
 def test_a_scratch_restore_leaves_leader_and_term_of_a_healthy_cluster(tmp_path: Path) -> None:
     """A fourth machine restores where it reaches nobody; when the network is whole it is contested,
     and the three go on as if it were not there."""
-    world = Generations(1, tmp_path)
-    world.calm = True
+    world = GenerationWorld(1, tmp_path)
+    world.faults_stopped = True
     for member in world.members.values():
         world.boot(member)
-    assert world.until(lambda: world.checks.converged(world.up), 20.0)
-    three = list(world.up)
+    assert world.run_until(lambda: world.checks.has_converged(world.running_members), 20.0)
+    three = list(world.running_members)
     world.operator.save()
     scratch = world.members["n4"] = Member(world, "n4", tmp_path / "n4")
     world.links.cut |= {w for m in three for w in ((m.name, "n4"), ("n4", m.name))}
     terms = [m.node.core.term for m in three if m.node is not None]
     world.operator.restore(scratch)
-    assert world.until(lambda: scratch.node is not None and scratch.node.leading, 10.0)
+    assert world.run_until(lambda: scratch.node is not None and scratch.node.leading, 10.0)
     world.links.heal()
-    assert world.until(lambda: scratch.running.contested, 10.0)
-    world.until(lambda: False, 40.0)
+    assert world.run_until(lambda: scratch.running.contested, 10.0)
+    world.run_until(lambda: False, 40.0)
     assert [m.node.core.term for m in three if m.node is not None] == terms
-    assert world.until(lambda: world.checks.converged(three), 1.0)  # an entry may be under way
+    assert world.run_until(
+        lambda: world.checks.has_converged(three), 1.0
+    )  # an entry may be under way
     world.close()
 
 

@@ -16,7 +16,7 @@ from heroctl_core.state.rows import LOCKS
 from tests.harness.raft_bench import RaftBench
 from tests.harness.simulate import run_locks
 from tests.harness.simulated_locks import TTL_S
-from tests.harness.weakened_locks import LOCKS_WITHOUT, Rules
+from tests.harness.weakened_locks import LOCKS_WITHOUT, LockRules
 
 # A seed always gives the same run, so the tests of this module share their runs.
 run_once = cache(run_locks)
@@ -25,7 +25,7 @@ NOW_MS = 1_700_000_000_000
 LEASE = b"1" * 16
 
 
-def locked(rules: Rules) -> RaftBench:
+def locked(rules: LockRules) -> RaftBench:
     """Three nodes, led by a, and a lock that somebody just took."""
     bench = RaftBench(node=rules.parts.node)
     bench.cluster()
@@ -38,7 +38,7 @@ def locked(rules: Rules) -> RaftBench:
     return bench
 
 
-def renew_at_a_deposed_leader(rules: Rules) -> bool:
+def renew_at_a_deposed_leader(rules: LockRules) -> bool:
     """Its round is confirmed by the next one, which heard nothing of the holder."""
     bench, told = locked(rules), list[Renewal]()
     bench.nodes["a"].locks.renew_leases([LEASE], [], told.append)
@@ -47,7 +47,7 @@ def renew_at_a_deposed_leader(rules: Rules) -> bool:
     return bool(told)
 
 
-def renew_at_a_leader_that_is_cut_off(rules: Rules) -> bool:
+def renew_at_a_leader_that_is_cut_off(rules: LockRules) -> bool:
     """Another one leads already."""
     bench, told = locked(rules), list[Renewal]()
     bench.elect("b", cut="a")
@@ -55,7 +55,7 @@ def renew_at_a_leader_that_is_cut_off(rules: Rules) -> bool:
     return bool(told)
 
 
-def renew_what_is_being_dropped(rules: Rules) -> bool:
+def renew_what_is_being_dropped(rules: LockRules) -> bool:
     """The drop is in the leader's log, and not applied yet: so it may be when a round is confirmed
     while much is to be applied."""
     bench = locked(rules)
@@ -63,11 +63,11 @@ def renew_what_is_being_dropped(rules: Rules) -> bool:
     last = bench.indexes("a")[-1]
     while bench.indexes("a")[-1] == last:
         bench.clock.advance(0.01)
-        bench.turn("a")
+        bench.run_iteration("a")
     return LEASE in bench.nodes["a"].locks._build_renewal_response([LEASE], ()).alive
 
 
-def drop_at_a_deposed_leader(rules: Rules) -> bool:
+def drop_at_a_deposed_leader(rules: LockRules) -> bool:
     """It has heard nobody for a ttl; the next leader has heard the holder."""
     bench, told = locked(rules), list[Renewal]()
     bench.run(TTL_S - 0.4)
@@ -82,7 +82,7 @@ def drop_at_a_deposed_leader(rules: Rules) -> bool:
     return bench.nodes["b"].machine.get(LOCKS, "invoices") is None
 
 
-STAGED: dict[str, Callable[[Rules], bool]] = {
+STAGED: dict[str, Callable[[LockRules], bool]] = {
     "lock-term": renew_at_a_deposed_leader,
     "lock-round": renew_at_a_leader_that_is_cut_off,
     "lock-dropped": renew_what_is_being_dropped,
@@ -109,7 +109,7 @@ def test_never_do_two_have_the_lock(first: int) -> None:
 @pytest.mark.parametrize("rule", STAGED)
 def test_a_staged_accident_is_survived_with_the_rule_only(rule: str) -> None:
     """A holder is told yes, or loses his lock, when he must not."""
-    assert not STAGED[rule](Rules())
+    assert not STAGED[rule](LockRules())
     assert STAGED[rule](LOCKS_WITHOUT[rule])
 
 

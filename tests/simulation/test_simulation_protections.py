@@ -12,9 +12,9 @@ from tests.harness.invariants import Violation
 from tests.harness.linearizability import Kind
 from tests.harness.simulate import run_seeds
 from tests.harness.simulated_host import Host
-from tests.harness.simulated_network import CALM
+from tests.harness.simulated_network import RELIABLE
 from tests.harness.simulator import World
-from tests.harness.weakened import WITHOUT, Parts
+from tests.harness.weakened import WITHOUT, NodeComponents
 
 LONG_S = 15.0
 
@@ -26,10 +26,10 @@ class Stage:
     world: World
 
     @classmethod
-    def of(cls, voters: int, parts: Parts) -> Stage:
+    def of(cls, voters: int, parts: NodeComponents) -> Stage:
         """A cluster with a leader, in step."""
         world = World(seed=7, voters=voters, parts=parts)
-        world.calm, world.network.weather = True, CALM
+        world.faults_stopped, world.network.conditions = True, RELIABLE
         stage = cls(world)
         stage.until(lambda: stage.leader() is not None)
         stage.wait(1.0)
@@ -77,7 +77,7 @@ class Stage:
         self.world.network.cut.discard((source.member_id, target.member_id))
 
 
-def vote_twice(parts: Parts) -> None:
+def vote_twice(parts: NodeComponents) -> None:
     """A voter loses its power right after it voted; who asks it next asks for the same term."""
     stage = Stage.of(3, parts)
     world = stage.world
@@ -107,7 +107,7 @@ def _voted_of(host: Host) -> str | None:
     return _voted(host)
 
 
-def believe_an_old_answer(parts: Parts) -> None:
+def believe_an_old_answer(parts: NodeComponents) -> None:
     """A follower's acknowledgement of a former leadership arrives when the same node leads again,
     and other entries stand at those indexes."""
     stage = Stage.of(5, parts)
@@ -136,7 +136,7 @@ def believe_an_old_answer(parts: Parts) -> None:
     stage.until(lambda: stage.leader([b, c, e]) is not None)
 
 
-def read_from_a_deposed_leader(parts: Parts) -> None:
+def read_from_a_deposed_leader(parts: NodeComponents) -> None:
     """A leader whose clock goes slow is cut off, and believes in its majority for longer than the
     others wait for it: another one has acknowledged a write."""
     stage = Stage.of(3, parts)
@@ -175,7 +175,7 @@ MET_BY_SEEDS = {
 def test_a_staged_accident_is_survived_with_the_protection_only(protection: str) -> None:
     """The same story twice."""
     story, what = STAGED[protection]
-    story(Parts())
+    story(NodeComponents())
     with pytest.raises(Violation, match=what):
         story(WITHOUT[protection])
 

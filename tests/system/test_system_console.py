@@ -17,8 +17,8 @@ from heroctl_cli.cluster.local_cluster import LocalCluster
 from heroctl_cli.console import web
 from heroctl_cli.main import run
 from heroctl_core.client.http_client import Client
-from tests.harness.backup_history import backed_up
-from tests.harness.browser import chromium, findings, window
+from tests.harness.backup_history import seed_backups
+from tests.harness.browser import find_accessibility_problems, launch_chromium, open_page
 from tests.harness.memory_node import serve
 from tests.harness.skewed_clock import SkewedClocks
 
@@ -68,8 +68,8 @@ def test_the_console_in_a_browser(
     monkeypatch.setenv("HEROCTL_TOKEN", token)
     with (
         _opened() as link,
-        chromium() as browser,
-        window(browser) as page,
+        launch_chromium() as browser,
+        open_page(browser) as page,
     ):
         page.clock.install()
         page.goto(link)
@@ -102,10 +102,10 @@ def test_a_choice_moves_with_its_row(tmp_path: Path) -> None:
     with (
         serve(tmp_path / "node") as served,
         web.serve_console(lambda: Client(f"unix:{served.socket}")) as link,
-        chromium() as browser,
-        window(browser) as page,
+        launch_chromium() as browser,
+        open_page(browser) as page,
     ):
-        backed_up(served.node, days=5)
+        seed_backups(served.node, days=5)
         page.goto(link)
         page.wait_for_url("**/overview")
         page.goto(page.url.replace("overview", "backups"))
@@ -116,7 +116,7 @@ def test_a_choice_moves_with_its_row(tmp_path: Path) -> None:
             page.get_by_text(f"heroctl snapshot restore --online --at {time}").first.wait_for()
             page.get_by_text("Compute the restore plan").wait_for(state="detached")
         chosen = rows.nth(1).get_attribute("value")
-        backed_up(served.node, days=1)
+        seed_backups(served.node, days=1)
         rows.nth(5).wait_for()
         assert page.locator("input[name=of]:checked").get_attribute("value") == chosen
 
@@ -143,10 +143,10 @@ def _is_fit(browser: Any, home: str, paths: Any, cookies: Any) -> None:
     """Every page fits into the narrowest and the widest window, dark and light, for everybody."""
     found = {}
     for width, scheme in ((360, "dark"), (1600, "light")):
-        with window(browser, width=width, scheme=scheme, cookies=cookies) as page:
+        with open_page(browser, width=width, scheme=scheme, cookies=cookies) as page:
             for path in paths:
                 page.goto(home + path)
-                if told := findings(page):
+                if told := find_accessibility_problems(page):
                     found[f"{path} {width} {scheme}"] = told
     assert not found, json.dumps(found, indent=2)
 

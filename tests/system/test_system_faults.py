@@ -27,9 +27,9 @@ def test_clocks_that_jump_and_a_full_disk_lose_nothing(tmp_path: Path) -> None:
         tmp_path / "cluster", size=3, election_timeout_ms=300, clocks=True, small_disk=True
     ) as cluster:
         report = FaultRun(cluster, seed=3, log=shown.append).run((kind,) for kind in FAULTS)
-    assert not report.violations, "\n".join([*shown, *report.lines()])
+    assert not report.violations, "\n".join([*shown, *report.format_lines()])
     assert report.faults == {"clock": 2, "full disk": 1, "kill": 1}
-    assert report.lost == report.unexplained == 0 < report.keys
+    assert report.lost == report.non_linearizable == 0 < report.keys
     assert report.counts["writes acknowledged"] > 4
 
 
@@ -40,9 +40,9 @@ def test_five_nodes_over_tls_lose_no_write_when_packets_do_not_arrive(tmp_path: 
     kinds = ("partition", "leader deaf", "leader unheard", "kill leader")
     with cluster_in_namespaces(tmp_path / "cluster", size=5, election_timeout_ms=500) as cluster:
         report = FaultRun(cluster, seed=4, log=shown.append).run((kind,) for kind in kinds)
-    assert not report.violations, "\n".join([*shown, *report.lines()])
+    assert not report.violations, "\n".join([*shown, *report.format_lines()])
     assert report.faults == {"partition": 1, "one-way": 2, "kill": 1}
-    assert report.lost == report.unexplained == 0 < report.keys
+    assert report.lost == report.non_linearizable == 0 < report.keys
     assert report.counts["writes acknowledged"] > 4
 
 

@@ -27,7 +27,7 @@ from heroctl_core.errors import (
     Unreachable,
     UsageError,
 )
-from tests.harness.scripted_node import OK, ScriptedNode, problem
+from tests.harness.scripted_node import OK, ScriptedNode, build_problem_response
 
 
 @pytest.fixture
@@ -123,7 +123,7 @@ def test_a_problem_document_becomes_the_error_that_it_describes(
     node: Callable[..., ScriptedNode], reason: str, kind: type[HeroctlError]
 ) -> None:
     """Class, message, hint and exit code are those of the node."""
-    there = node(problem(409, reason=reason, detail="chunk 7 of 12", hint="do this"))
+    there = node(build_problem_response(409, reason=reason, detail="chunk 7 of 12", hint="do this"))
     with pytest.raises(kind) as caught:
         Client(there.address).get("/v1/jobs/a")
     error = caught.value
@@ -132,7 +132,7 @@ def test_a_problem_document_becomes_the_error_that_it_describes(
 
 def test_a_reason_of_a_newer_node_keeps_its_exit_code(node: Callable[..., ScriptedNode]) -> None:
     """An older command line passes on what it does not know."""
-    there = node(problem(409, reason="paused", exit_code=9))
+    there = node(build_problem_response(409, reason="paused", exit_code=9))
     with pytest.raises(HeroctlError) as caught:
         Client(there.address).get("/v1/jobs")
     assert (caught.value.reason, caught.value.exit_code) == ("paused", 9)

@@ -16,10 +16,10 @@ from heroctl_core.errors import (
     ReadOnly,
     Unreachable,
 )
-from tests.harness.scripted_node import OK, ScriptedNode, problem
+from tests.harness.scripted_node import OK, ScriptedNode, build_problem_response
 
-READ_ONLY = problem(503, reason="read_only")
-NO_LEADER = problem(503, reason="no_leader")
+READ_ONLY = build_problem_response(503, reason="read_only")
+NO_LEADER = build_problem_response(503, reason="no_leader")
 
 
 @pytest.fixture
@@ -95,8 +95,8 @@ def test_the_socket_of_a_node_is_another_caller(frozen: str) -> None:
 @pytest.mark.parametrize(
     ("answer", "error"),
     [
-        (problem(409, reason="conflict"), CommandRejected),
-        (problem(429, reason="overloaded"), Overloaded),
+        (build_problem_response(409, reason="conflict"), CommandRejected),
+        (build_problem_response(429, reason="overloaded"), Overloaded),
     ],
 )
 def test_an_answer_is_an_answer(

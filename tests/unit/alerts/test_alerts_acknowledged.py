@@ -13,7 +13,7 @@ from heroctl_core.alerts.facts import AlertFacts
 from heroctl_core.alerts.message import QUIET_MS
 from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.errors import CommandRejected
-from tests.harness.alerts import acknowledged
+from tests.harness.alerts import make_acknowledgements
 from tests.harness.clock import ManualClock
 from tests.harness.replicator import InMemoryReplicator
 
@@ -27,7 +27,7 @@ class Node:
     def __init__(self, name: str, replicator: InMemoryReplicator, clock: ManualClock) -> None:
         self.facts = AlertFacts(now_ms=NOW_MS, since_ms=NOW_MS, node=name)
         self._clock = clock
-        own = acknowledged(replicator, name)
+        own = make_acknowledgements(replicator, name)
         self.alerts = Alerts(
             replicator, self._look, own, (), Path("unused"), clock, cluster="c", node=name
         )

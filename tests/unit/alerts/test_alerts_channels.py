@@ -22,7 +22,7 @@ from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.crypto.pki import CA_CERTIFICATE, create_ca, issue_certificate
 from heroctl_core.errors import ChannelError
 from heroctl_core.node.alerts import open_channel
-from tests.harness.hook import hook
+from tests.harness.hook import run_webhook_receiver
 
 OVERDUE = Alert(
     "backup_overdue", "", Severity.CRITICAL, "no snapshot for <49> hours\r\nBcc: x", "look"
@@ -43,9 +43,9 @@ def web(url: str, kind: str = "webhook", **keys: Path) -> NotificationChannel:
 
 def test_a_webhook_gets_everything_as_json() -> None:
     """Stable words for programs, sentences for people."""
-    with hook() as taken:
+    with run_webhook_receiver() as taken:
         web(taken.url).send(MESSAGE)
-    (told,) = taken.told
+    (told,) = taken.payloads
     assert (told["cluster"], told["node"], told["time"]) == ("prod", "n1", "2026-09-21T14:14:20Z")
     begins, ended = told["alerts"]
     assert begins == {
@@ -66,7 +66,7 @@ def test_a_signature_proves_sender_and_time(tmp_path: Path) -> None:
 
     path = tmp_path / "hook.key"
     generate_key_file(path)
-    with hook() as taken:
+    with run_webhook_receiver() as taken:
         for _ in range(2):
             web(taken.url, signing_key_file=path).send(MESSAGE)
     first, second = taken.headers
@@ -86,7 +86,7 @@ def test_a_signing_key_is_read_as_others_hand_it_out(tmp_path: Path) -> None:
         text = base64.encodebytes(key).decode()
         path.write_bytes(f"whsec_{text}".replace("\n", "\r\n").encode("utf-8-sig"))
         path.chmod(0o600)
-        with hook() as taken:
+        with run_webhook_receiver() as taken:
             web(taken.url, signing_key_file=path).send(MESSAGE)
         (head,) = taken.headers
         signed = f"{head['webhook-id']}.{head['webhook-timestamp']}.".encode() + taken.bodies[0]
@@ -96,17 +96,20 @@ def test_a_signing_key_is_read_as_others_hand_it_out(tmp_path: Path) -> None:
 
 def test_slack_gets_text_without_markup_of_ours() -> None:
     """One field, as Slack and its likes want it; an error text cannot make a link."""
-    with hook() as taken:
+    with run_webhook_receiver() as taken:
         web(taken.url, "slack").send(MESSAGE)
-    text = taken.told[0]["text"]
-    assert list(taken.told[0]) == ["text"]
+    text = taken.payloads[0]["text"]
+    assert list(taken.payloads[0]) == ["text"]
     assert text.startswith("*[heroctl prod] critical: no snapshot for &lt;49&gt; hours Bcc: x")
 
 
 @pytest.mark.parametrize("status", [302, 404, 500])
 def test_only_an_answer_of_success_is_one(status: int) -> None:
     """After a redirect nobody would have read the body."""
-    with hook(status) as taken, pytest.raises(ChannelError, match=f"the response was {status}"):
+    with (
+        run_webhook_receiver(status) as taken,
+        pytest.raises(ChannelError, match=f"the response was {status}"),
+    ):
         web(taken.url).send(MESSAGE)
     assert len(taken.bodies) == 1
 
@@ -114,7 +117,10 @@ def test_only_an_answer_of_success_is_one(status: int) -> None:
 def test_a_server_says_when_it_takes_more() -> None:
     """Slack does, after one message a second; what is no number of seconds counts as nothing."""
     for told, seconds in (("30", 30), ("999999", 3_600), ("Wed, 23 Dec 2026 19:00:00 GMT", 0)):
-        with hook(429, {"Retry-After": told}) as taken, pytest.raises(ChannelError) as caught:
+        with (
+            run_webhook_receiver(429, {"Retry-After": told}) as taken,
+            pytest.raises(ChannelError) as caught,
+        ):
             web(taken.url, "slack").send(MESSAGE)
         assert caught.value.retry_after_s == seconds
 
@@ -122,7 +128,7 @@ def test_a_server_says_when_it_takes_more() -> None:
 def test_a_server_that_is_silent_or_gone_is_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
     """After a time, or at once."""
     monkeypatch.setattr(channels, "CHANNEL_TIMEOUT_S", 0.2)
-    with hook(None) as taken, pytest.raises(ChannelError, match="timed out"):
+    with run_webhook_receiver(None) as taken, pytest.raises(ChannelError, match="timed out"):
         web(taken.url).send(MESSAGE)
     with pytest.raises(ChannelError, match="connection refused"):
         web(taken.url).send(MESSAGE)
@@ -167,7 +173,7 @@ def test_an_address_may_stand_in_a_file_that_changes(tmp_path: Path) -> None:
     channel = open_channel(AlertChannel("webhook", "chat", url_file=path))
     with pytest.raises(ChannelError, match=r"hook\.url"):
         channel.send(MESSAGE)
-    with hook() as taken:
+    with run_webhook_receiver() as taken:
         private(path, taken.url + "\n")
         channel.send(MESSAGE)
         path.chmod(0o644)
@@ -178,23 +184,23 @@ def test_an_address_may_stand_in_a_file_that_changes(tmp_path: Path) -> None:
 
 def test_apprise_reaches_what_it_knows() -> None:
     """Here its plain JSON service stands for the hundred others."""
-    with hook() as taken:
+    with run_webhook_receiver() as taken:
         web(taken.url.replace("http://", "json://"), "apprise").send(MESSAGE)
         taken.status = 500
         with pytest.raises(ChannelError, match="did not accept the notification"):
             web(taken.url.replace("http://", "json://"), "apprise").send(MESSAGE)
-    assert taken.told[0]["title"].startswith("[heroctl prod] critical: no snapshot")
+    assert taken.payloads[0]["title"].startswith("[heroctl prod] critical: no snapshot")
 
 
 def test_apprise_sends_a_long_message_in_parts() -> None:
     """No service gets more than it takes, and nothing is cut off."""
     alerts = [replace(FAILED, text=f"disk {number} {'x' * 500}") for number in range(100)]
     notices = tuple(Notice(Event.BEGINS, alert, SINCE_MS) for alert in alerts)
-    with hook() as taken:
+    with run_webhook_receiver() as taken:
         url = taken.url.replace("http://", "json://")
         web(url, "apprise").send(replace(MESSAGE, notices=notices))
     assert len(taken.bodies) > 1
-    text = "".join(told["message"] for told in taken.told)
+    text = "".join(told["message"] for told in taken.payloads)
     assert all(f"disk {number} " in text for number in range(100))
 
 

@@ -17,7 +17,7 @@ from heroctl_core.alerts.message import QUIET_MS, AlertMessage
 from heroctl_core.alerts.notifier import HAND_OVER_MS, Evaluation, Notifier
 from heroctl_core.errors import ChannelError
 from heroctl_core.raft.interface import Member, RaftStatus
-from tests.harness.alerts import acknowledged
+from tests.harness.alerts import make_acknowledgements
 from tests.harness.clock import ManualClock
 from tests.harness.replicator import InMemoryReplicator
 
@@ -230,7 +230,8 @@ class Cluster:
         replicator.status = status  # type: ignore[method-assign]
         channels = [self.channels[name]]
         return Alerts(
-            replicator, facts, acknowledged(replicator, name), channels, folder, self.clock,
+            replicator, facts, make_acknowledgements(replicator, name), channels, folder,
+            self.clock,
             cluster="prod", node=name,
         )  # fmt: skip
 

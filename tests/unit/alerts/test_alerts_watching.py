@@ -23,9 +23,9 @@ from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import CommandRejected
 from heroctl_core.node.alerts import open_channel
 from heroctl_core.state.backups import PAUSED, REHEARSAL
-from tests.harness.alerts import acknowledged
+from tests.harness.alerts import make_acknowledgements
 from tests.harness.clock import ManualClock
-from tests.harness.hook import Hook, hook
+from tests.harness.hook import WebhookReceiver, run_webhook_receiver
 from tests.harness.polling import wait
 from tests.harness.replicator import InMemoryReplicator
 
@@ -34,7 +34,7 @@ FACTS = AlertFacts(now_ms=NOW_MS, since_ms=NOW_MS, node="n1", diverged="n2 had a
 
 def alerts(
     folder: Path,
-    hooks: Mapping[str, Hook],
+    hooks: Mapping[str, WebhookReceiver],
     facts: Callable[[Mapping[str, str]], AlertFacts | None] = lambda _: FACTS,
 ) -> Alerts:
     """Those of a node that leads, with a webhook for each of the servers."""
@@ -44,7 +44,7 @@ def alerts(
     ]
     replicator = InMemoryReplicator()
     return Alerts(
-        replicator, facts, acknowledged(replicator), channels, folder, SystemClock(),
+        replicator, facts, make_acknowledgements(replicator), channels, folder, SystemClock(),
         cluster="prod", node="n1", every_s=0.01,
     )  # fmt: skip
 
@@ -53,14 +53,18 @@ def test_a_channel_that_hangs_or_fails_keeps_no_other_from_its_message(
     tmp_path: Path,
 ) -> None:
     """And a node stops although one still waits for its answer."""
-    with hook(None) as hangs, hook(500) as fails, hook() as works:
+    with (
+        run_webhook_receiver(None) as hangs,
+        run_webhook_receiver(500) as fails,
+        run_webhook_receiver() as works,
+    ):
         watching = alerts(tmp_path, {"hangs": hangs, "fails": fails, "works": works})
         watching.start()
         wait(lambda: works.bodies and hangs.bodies and fails.bodies)
         began_s = time.monotonic()
         watching.close()
         assert time.monotonic() - began_s < 5
-        assert works.told[0]["alerts"][0]["name"] == "state_differs"
+        assert works.payloads[0]["alerts"][0]["name"] == "state_differs"
         assert [alert.name for alert in watching.current] == ["state_differs"]
 
 
@@ -69,14 +73,18 @@ def test_a_test_tells_how_each_channel_does(
 ) -> None:
     """All at once, and none can make the caller wait for long. It needs a right of its own."""
     monkeypatch.setattr("heroctl_core.alerts.alerts.TEST_TIMEOUT_S", 0.5)
-    with hook(None) as hangs, hook(500) as fails, hook() as works:
+    with (
+        run_webhook_receiver(None) as hangs,
+        run_webhook_receiver(500) as fails,
+        run_webhook_receiver() as works,
+    ):
         watching = alerts(tmp_path, {"hangs": hangs, "fails": fails, "works": works})
         assert watching.test() == {
             "hangs": "no response within 0.5 s",
             "fails": "the response was 500 Internal Server Error",
             "works": None,
         }
-        (alert,) = works.told[0]["alerts"]
+        (alert,) = works.payloads[0]["alerts"]
         assert (alert["event"], alert["name"]) == (Event.TEST, "test")
         with pytest.raises(CommandRejected, match="may not write operator"):
             watching.test(actor=Actor("nobody"))
@@ -92,7 +100,7 @@ def test_a_node_that_starts_waits_until_it_knows_something(
     watching = Alerts(
         replicator,
         lambda _: facts,
-        acknowledged(replicator),
+        make_acknowledgements(replicator),
         (),
         tmp_path,
         clock,
@@ -120,7 +128,7 @@ def test_a_cluster_that_rests_tells_only_what_its_nodes_see(tmp_path: Path) -> N
     watching = Alerts(
         replicator,
         lambda _: facts,
-        acknowledged(replicator),
+        make_acknowledgements(replicator),
         (),
         tmp_path,
         SystemClock(),
@@ -148,7 +156,7 @@ def test_others_hear_that_a_channel_fails(tmp_path: Path) -> None:
     watching = Alerts(
         replicator,
         facts,
-        acknowledged(replicator),
+        make_acknowledgements(replicator),
         [broken],
         tmp_path,
         clock,
@@ -185,7 +193,7 @@ def test_others_hear_of_an_answer_that_does_not_end(tmp_path: Path) -> None:
     watching = Alerts(
         replicator,
         facts,
-        acknowledged(replicator),
+        make_acknowledgements(replicator),
         channels,
         tmp_path,
         clock,
@@ -203,7 +211,7 @@ def test_others_hear_of_an_answer_that_does_not_end(tmp_path: Path) -> None:
 
 
 def test_rehearsal_lists_its_alerts_but_sends_none(tmp_path: Path) -> None:
-    with hook() as receiver:
+    with run_webhook_receiver() as receiver:
         watching = alerts(tmp_path, {"chat": receiver})
         keyring = Keyring.create()
         backups = Catalogue(watching._replicator, lambda: keyring).backups

@@ -39,7 +39,7 @@ class Minutes:
     def change_leader(self) -> None:
         """Also what a restart is: nothing is known but the records."""
         node = self.node
-        node.node.replicator.lead_anew()
+        node.node.replicator.simulate_new_leader()
         schedule = Schedule("* * * * *")
         node.planner = RunPlanner(
             node.node.replicator, node.backups, node.runner, schedule, jitter_s=0

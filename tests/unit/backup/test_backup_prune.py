@@ -180,7 +180,7 @@ def test_more_objects_than_a_page_below_a_prefix(shop: Shop, server: S3Server) -
     storage = open_storage(server.storage("far", prefix="shop/eu/"))
     names = shop.fill(storage, range(5))
     old = shop.put(storage, outline_of(5))
-    folder = server.folder / "shop" / "eu"
+    folder = server.directory / "shop" / "eu"
     (folder.parent / old).write_bytes(b"beside")
     others = [folder / f"a-{number:04}" for number in range(1000)]
     for path in others:

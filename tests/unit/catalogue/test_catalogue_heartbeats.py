@@ -75,7 +75,7 @@ def test_a_new_leader_gives_every_node_its_time(
     """It has heard nobody yet; who stays silent is lost all the same."""
     catalogue.nodes.heartbeat("beats")
     clock.advance(SILENCE_S - 1)
-    replicator.lead_anew()
+    replicator.simulate_new_leader()
     lost_nodes.update_nodes()
     clock.advance(SILENCE_S - 1)
     lost_nodes.update_nodes()
@@ -99,7 +99,7 @@ def test_an_answer_of_the_next_leader_marks_nobody_lost(
     asked = replicator.heartbeat
 
     def of_the_next_leader(node: str = "") -> Future[Any]:
-        replicator.lead_anew()
+        replicator.simulate_new_leader()
         return asked(node)
 
     monkeypatch.setattr(replicator, "heartbeat", of_the_next_leader)

@@ -13,7 +13,7 @@ from heroctl_core.alerts.facts import AlertFacts
 from heroctl_core.alerts.rules import RULES
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.errors import ChannelError
-from tests.harness.alerts import acknowledged
+from tests.harness.alerts import make_acknowledgements
 from tests.harness.memory_node import ServedNode
 
 Cli = Callable[..., Any]
@@ -36,7 +36,8 @@ def use(served: ServedNode, folder: Path, *channels: Channel) -> Alerts:
     facts = AlertFacts(now_ms=1, since_ms=1, node="memory", diverged="n2 had another state")
     replicator = served.node.replicator
     served.node.alerts = Alerts(
-        replicator, lambda _: facts, acknowledged(replicator), channels, folder, SystemClock(),
+        replicator, lambda _: facts, make_acknowledgements(replicator), channels, folder,
+        SystemClock(),
         cluster="c", node="n",
     )  # fmt: skip
     return served.node.alerts

@@ -21,7 +21,7 @@ from heroctl_core.client.blocking import calls as blocking
 from heroctl_core.client.blocking.backend import RequestSlots, SocketStream
 from heroctl_core.client.dialing import NodeAddress
 from tests.harness.memory_node import ServedNode, serve
-from tests.harness.scripted_node import OK, ScriptedNode, problem
+from tests.harness.scripted_node import OK, ScriptedNode, build_problem_response
 
 STREAM = b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\n"
 
@@ -68,7 +68,7 @@ def key_of(request: bytes) -> bytes:
 
 def test_a_write_keeps_its_id_through_all_tries(node: Callable[..., ScriptedNode]) -> None:
     """The connection breaks, then there is no leader, then it is done: its caller hears of none."""
-    there = node(None, problem(503, reason="no_leader"), OK)
+    there = node(None, build_problem_response(503, reason="no_leader"), OK)
     assert Client(there.address).jobs.put("web", {}).revision == 1
     assert len({key_of(request) for request in there.requests}) == 1
     assert len(there.requests) == 3
@@ -132,7 +132,11 @@ def test_a_renewed_token_file_is_read_again(
     file = tmp_path / "token"
     file.touch(0o600)
     file.write_text("old")
-    there = node(problem(401, reason="denied"), OK, problem(401, reason="denied"))
+    there = node(
+        build_problem_response(401, reason="denied"),
+        OK,
+        build_problem_response(401, reason="denied"),
+    )
     client = Client(there.address, token_file=file)
     file.write_text("new")
     client.request("GET", "/v1/jobs")

@@ -96,7 +96,7 @@ class Fate:
     def elect(self) -> None:
         """For a moment nobody leads."""
         self._node.replicator.go_read_only()
-        self._node.replicator.lead_anew()
+        self._node.replicator.simulate_new_leader()
         self._node.replicator.go_normal()
 
     def restart(self) -> None:

@@ -19,7 +19,7 @@ from heroctl_core.client.http_client import connect_to_first_reachable
 from heroctl_core.errors import Overloaded, UsageError
 from heroctl_core.server.routes import ROUTES
 from tests.harness.memory_node import ServedNode, serve
-from tests.harness.scripted_node import OK, ScriptedNode, problem
+from tests.harness.scripted_node import OK, ScriptedNode, build_problem_response
 
 MakeServer = Callable[..., ScriptedNode]
 
@@ -223,7 +223,7 @@ def test_429_after_a_lost_write_is_unknown(server: MakeServer) -> None:
 
 @pytest.mark.usefixtures("pauses")
 def test_command_line_retries_the_429_of_a_node(server: MakeServer) -> None:
-    node = server(problem(429, reason="overloaded"), OK)
+    node = server(build_problem_response(429, reason="overloaded"), OK)
     assert connect_to_first_reachable([node.address]).get("/v1/jobs").body == {"revision": 1}
 
 

@@ -32,5 +32,5 @@ def outside(served: ServedNode) -> Iterator[ConsoleBrowser]:
 @pytest.fixture
 def browser(outside: ConsoleBrowser) -> ConsoleBrowser:
     """A browser that is in."""
-    outside.enter()
+    outside.log_in()
     return outside

@@ -22,7 +22,7 @@ from heroctl_core.alerts.rules import RULES, AlertProblem
 from heroctl_core.catalogue.backup_records import CopyState
 from heroctl_core.client.http_client import Client
 from heroctl_core.server.status import Status
-from tests.harness.backup_history import backed_up, drilled
+from tests.harness.backup_history import seed_backups, seed_restore_tests
 from tests.harness.console_browser import ConsoleBrowser
 from tests.harness.memory_node import ServedNode
 
@@ -36,7 +36,7 @@ def open_console(served: ServedNode, *rules: dict[str, Any]) -> Iterator[Console
     token = served.token(*rules)
     with web.serve_console(lambda: Client(served.address, token=token)) as link:
         browser = ConsoleBrowser(link)
-        browser.enter()
+        browser.log_in()
         yield browser
 
 
@@ -159,8 +159,8 @@ def test_expired_tokens_are_marked() -> None:
 
 
 def test_status_warnings_prevent_all_is_well(served: ServedNode, browser: ConsoleBrowser) -> None:
-    backed_up(served.node)
-    drilled(served.node)
+    seed_backups(served.node)
+    seed_restore_tests(served.node)
     assert "Healthy." in browser.get("/overview").text
     served.node.acl.policies.put("anonymous", [{"resource": "*", "name": "*", "actions": ["*"]}])
     text = browser.get("/overview").text
@@ -170,7 +170,7 @@ def test_status_warnings_prevent_all_is_well(served: ServedNode, browser: Consol
 def test_no_backup_is_announced_without_a_quorum(
     served: ServedNode, browser: ConsoleBrowser
 ) -> None:
-    backed_up(served.node, days=3, near=CopyState.FAILED, far=CopyState.FAILED)
+    seed_backups(served.node, days=3, near=CopyState.FAILED, far=CopyState.FAILED)
     served.node.replicator.go_read_only()
     assert "The next one is" not in browser.get("/overview").text
     text = browser.get("/backups").text

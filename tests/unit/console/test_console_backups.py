@@ -9,7 +9,7 @@ import pytest
 from heroctl_cli.console.restoring import RestorePreviewCache, build_restore_preview
 from heroctl_core.catalogue.backup_records import CopyState, RunState
 from heroctl_core.errors import RecoveryError
-from tests.harness.backup_history import backed_up, drilled
+from tests.harness.backup_history import seed_backups, seed_restore_tests
 from tests.harness.console_browser import ConsoleBrowser
 from tests.harness.memory_node import ServedNode
 
@@ -26,8 +26,8 @@ PLAN: dict[str, Any] = {
 
 def test_a_restore_is_a_command_to_copy(served: ServedNode, browser: ConsoleBrowser) -> None:
     """For the newest backup, or the one that was chosen; with how long it takes."""
-    names = backed_up(served.node)
-    drilled(served.node)
+    names = seed_backups(served.node)
+    seed_restore_tests(served.node)
     newest, yesterday, *_ = served.node.stored.overview().to_json()["snapshots"]
     shown = browser.get("/backups")
     assert "Every backup has a confirmed copy." in shown.text and "1–14 of 16" in shown.text
@@ -45,7 +45,7 @@ def test_what_nobody_read_back_cannot_be_chosen(
     served: ServedNode, browser: ConsoleBrowser
 ) -> None:
     """It may be worth nothing; the newest good one is taken instead."""
-    names, unread = backed_up(served.node, days=3), CopyState.UNVERIFIED
+    names, unread = seed_backups(served.node, days=3), CopyState.UNVERIFIED
 
     def forget(kept: Any) -> Any:
         copies = {name: type(copy)(unread, copy.tried_ms) for name, copy in kept.copies.items()}

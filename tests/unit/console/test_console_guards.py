@@ -54,7 +54,7 @@ def test_without_the_secret_nothing_is_shown(outside: ConsoleBrowser) -> None:
 
 def test_the_link_opens_once(outside: ConsoleBrowser) -> None:
     """A second browser with the same link is told that it was used; the first one stays in."""
-    cookie = outside.enter().headers["Set-Cookie"]
+    cookie = outside.log_in().headers["Set-Cookie"]
     assert "; HttpOnly; SameSite=Strict" in cookie
     second = ConsoleBrowser(outside.link)
     shown = second.get("/" + outside.link.rpartition("/")[2])

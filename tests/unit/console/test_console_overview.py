@@ -13,12 +13,12 @@ from heroctl_core.base.clock import SystemClock
 from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.catalogue.backup_records import CopyState, Verdict
 from heroctl_core.client.http_client import Client
-from tests.harness.backup_history import backed_up, drilled, measured
-from tests.harness.console_browser import ConsoleBrowser, Shown
+from tests.harness.backup_history import seed_backups, seed_metrics, seed_restore_tests
+from tests.harness.console_browser import ConsoleBrowser, ConsoleResponse
 from tests.harness.memory_node import CLUSTER, MemoryNode, ServedNode
 
 
-def reads(shown: Shown, *words: str) -> None:
+def reads(shown: ConsoleResponse, *words: str) -> None:
     """The page says these, in this order."""
     assert shown.status == 200, shown.text
     at = 0
@@ -62,9 +62,9 @@ def test_a_new_cluster_is_told_what_to_do(served: ServedNode, browser: ConsoleBr
 
 def test_a_cluster_that_is_well_says_so_first(served: ServedNode, browser: ConsoleBrowser) -> None:
     """With its numbers, and below what they rest on."""
-    backed_up(served.node)
-    drilled(served.node)
-    measured(served.node)
+    seed_backups(served.node)
+    seed_restore_tests(served.node)
+    seed_metrics(served.node)
     served.node.jobs.put("web", {}, actor=Actor("payments-ci", operator=True))
     reads(
         browser.get("/overview"),
@@ -85,8 +85,8 @@ def test_a_cluster_that_is_well_says_so_first(served: ServedNode, browser: Conso
 def test_a_bad_day_says_what_to_type(served: ServedNode, browser: ConsoleBrowser) -> None:
     """What is wrong, why, since when; somebody says that they are on it, and everybody sees it.
     The name of a node stays text."""
-    backed_up(served.node, near=CopyState.FAILED, far=CopyState.FAILED)
-    drilled(served.node, newest=Verdict.FAILED)
+    seed_backups(served.node, near=CopyState.FAILED, far=CopyState.FAILED)
+    seed_restore_tests(served.node, newest=Verdict.FAILED)
     alerts = ill(served.node)
     shown = browser.get("/overview")
     reads(
@@ -116,8 +116,8 @@ def test_a_cluster_without_a_quorum_still_has_its_page(
     served: ServedNode, browser: ConsoleBrowser
 ) -> None:
     """It says so first, and shows what the node has."""
-    backed_up(served.node)
-    drilled(served.node)
+    seed_backups(served.node)
+    seed_restore_tests(served.node)
     served.node.replicator.go_read_only()
     shown = browser.get("/overview")
     reads(shown, "The cluster is read-only.", "Writes have stopped, although a majority", "Today")
@@ -125,12 +125,12 @@ def test_a_cluster_without_a_quorum_still_has_its_page(
 
 def test_who_may_see_less_sees_less(served: ServedNode) -> None:
     """The page has what this user's rights show, and no error."""
-    backed_up(served.node)
-    drilled(served.node)
+    seed_backups(served.node)
+    seed_restore_tests(served.node)
     token = served.token({"resource": "job", "name": "*", "actions": ["read"]})
     with web.serve_console(lambda: Client(served.address, token=token)) as link:
         browser = ConsoleBrowser(link)
-        browser.enter()
+        browser.log_in()
         shown = browser.get("/overview")
         reads(shown, "Healthy.", "Nodes 1 of 1 online", "memory leader")
         assert "Recent changes" not in shown.text and "Restore test" not in shown.text

@@ -6,8 +6,8 @@ from heroctl_core.base import codec
 from heroctl_core.state.commands import PutJob
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.outcome import Applied, Stamp
-from tests.harness.simulated_machine import Applications, WatchedMachine
-from tests.harness.weakened import ForgetfulMachine
+from tests.harness.simulated_machine import AppliedCommands, WatchedMachine
+from tests.harness.weakened import NonDeduplicatingMachine
 
 ONE, TWO = bytes([1]) * 16, bytes([2]) * 16
 
@@ -17,7 +17,7 @@ def put(request_id: bytes, number: int, key: str = "web") -> bytes:
     return encode(Envelope(request_id, 1_000, "sim", "sim", PutJob(key, codec.pack(number), {})))
 
 
-def watched(seen: Applications, kind: type[WatchedMachine] = WatchedMachine) -> WatchedMachine:
+def watched(seen: AppliedCommands, kind: type[WatchedMachine] = WatchedMachine) -> WatchedMachine:
     """A machine of one more node."""
     machine = kind()
     machine.watched = seen
@@ -26,12 +26,12 @@ def watched(seen: Applications, kind: type[WatchedMachine] = WatchedMachine) -> 
 
 def test_the_same_log_on_two_machines_is_right() -> None:
     """Also with a repeated request, in an entry of its own and in the same one."""
-    seen = Applications()
+    seen = AppliedCommands()
     for machine in (watched(seen), watched(seen)):
         for index, commands in ((2, [put(ONE, 1), put(ONE, 1)]), (3, [put(TWO, 2), put(ONE, 1)])):
             for command in commands:
                 machine.apply(command, Stamp(index, 1_000))
-    assert seen.fault is None
+    assert seen.violation is None
     assert (seen.value_at("web", 0), seen.value_at("web", 1), seen.value_at("web", 9)) == (
         None,
         1,
@@ -41,26 +41,26 @@ def test_the_same_log_on_two_machines_is_right() -> None:
 
 def test_a_request_that_takes_effect_twice_is_found() -> None:
     """By a machine that forgot it."""
-    seen = Applications()
-    machine = watched(seen, ForgetfulMachine)
+    seen = AppliedCommands()
+    machine = watched(seen, NonDeduplicatingMachine)
     machine.apply(put(ONE, 1), Stamp(2, 1_000))
     machine.apply(put(ONE, 1), Stamp(5, 1_000))
-    assert "took effect twice" in str(seen.fault)
+    assert "took effect twice" in str(seen.violation)
 
 
 def test_another_outcome_elsewhere_is_found() -> None:
     """A machine that comes from other rows."""
-    seen = Applications()
+    seen = AppliedCommands()
     watched(seen).apply(put(ONE, 1), Stamp(2, 1_000))
     other = watched(seen)
     other.load([], revision=5, epoch=1, time_ms=0)
     other.apply(put(ONE, 1), Stamp(2, 1_000))
-    assert "elsewhere" in str(seen.fault)
+    assert "elsewhere" in str(seen.violation)
 
 
 def test_what_a_client_is_told_must_have_happened() -> None:
     """At that revision."""
-    seen = Applications()
+    seen = AppliedCommands()
     watched(seen).apply(put(ONE, 1), Stamp(2, 1_000))
     assert seen.acknowledge(ONE, Applied(1)) is None
     assert "it was 1" in str(seen.acknowledge(ONE, Applied(2)))

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.harness.link_proxy import LinkProxy, dialer
+from tests.harness.link_proxy import LinkProxy, find_dialing_node
 
 DEADLINE_S = 10.0
 
@@ -125,6 +125,6 @@ def test_broken_connections_lose_what_was_held_back(ends: Ends) -> None:
 def test_a_dialer_is_known_by_its_process(ends: Ends) -> None:
     """By the local port of its connection; nobody for a port that nobody has."""
     port = ends.a.getsockname()[1]
-    assert dialer(port, {os.getpid(): "a"}) == "a"
-    assert dialer(port, {1: "init"}) is None
-    assert dialer(1, {os.getpid(): "a"}) is None
+    assert find_dialing_node(port, {os.getpid(): "a"}) == "a"
+    assert find_dialing_node(port, {1: "init"}) is None
+    assert find_dialing_node(1, {os.getpid(): "a"}) is None

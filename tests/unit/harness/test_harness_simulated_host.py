@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.harness.simulated_host import LOOK_S, VirtualClock
+from tests.harness.simulated_host import CLOCK_READ_S, VirtualClock
 
 
 def clock_of(world: Any) -> VirtualClock:
@@ -22,10 +22,10 @@ def test_a_clock_goes_at_its_own_rate() -> None:
     wall_ms = clock.time_ms()
     clock.change_rate(0.5)
     world.now_s = 10.0
-    assert clock.monotonic_s() == pytest.approx(1005.0, abs=2 * LOOK_S)
+    assert clock.monotonic_s() == pytest.approx(1005.0, abs=2 * CLOCK_READ_S)
     clock.change_rate(2.0)
     world.now_s = 11.0
-    assert clock.monotonic_s() == pytest.approx(1007.0, abs=5 * LOOK_S)
+    assert clock.monotonic_s() == pytest.approx(1007.0, abs=5 * CLOCK_READ_S)
     assert clock.time_ms() - wall_ms == pytest.approx(7000, abs=5)
 
 
@@ -36,7 +36,7 @@ def test_looks_take_time_and_keep_the_machine_busy() -> None:
     before_s = clock.monotonic_s()
     assert clock.monotonic_s() > before_s
     clock.lag_s += 0.5
-    clock.end_turn()
+    clock.end_iteration()
     assert clock.busy and world.now_s == 1.0
     world.now_s = 1.6
     assert not clock.busy

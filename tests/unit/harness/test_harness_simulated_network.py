@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 
-from tests.harness.simulated_network import CALM, Network
+from tests.harness.simulated_network import RELIABLE, Network
 
 
 def arriving(network: Network, until_s: float) -> list[object]:
@@ -14,7 +14,7 @@ def arriving(network: Network, until_s: float) -> list[object]:
 
 def calm() -> Network:
     """Nothing is lost, doubled or slow."""
-    return Network(random.Random(1), weather=CALM)
+    return Network(random.Random(1), conditions=RELIABLE)
 
 
 def test_frames_of_one_connection_keep_their_order() -> None:

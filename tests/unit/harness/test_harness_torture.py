@@ -16,7 +16,7 @@ from tests.harness import torture
 
 def test_kills_lose_nothing(tmp_path: Path) -> None:
     """Wherever the writer is."""
-    seen = torture.kill_rounds(tmp_path, 2, random.Random(5))
+    seen = torture.run_kill_rounds(tmp_path, 2, random.Random(5))
     assert seen["kills"] == 2
 
 
@@ -28,7 +28,7 @@ def test_failing_calls_lose_nothing(tmp_path: Path) -> None:
 
 def test_damage_is_refused_or_harmless(tmp_path: Path) -> None:
     """Flipped bits and cut files in log and dump: never less than was acknowledged, in silence."""
-    seen = torture.damage(tmp_path, 25, random.Random(7))
+    seen = torture.corrupt_files(tmp_path, 25, random.Random(7))
     assert seen["refused"] > 25
 
 
@@ -54,4 +54,4 @@ def test_damage_that_is_taken_for_the_end_is_noticed(
     """As SQLite's log does: what follows an invalid frame is cut off."""
     monkeypatch.setattr(_SegmentScanner, "_measure_torn_tail", lambda *_, **__: 0)
     with pytest.raises(AssertionError, match="lost in silence"):
-        torture.damage(tmp_path, 25, random.Random(7))
+        torture.corrupt_files(tmp_path, 25, random.Random(7))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.harness.write_record import Write, missing, wrong
+from tests.harness.write_record import Write, find_lost_writes, find_wrong_jobs
 
 WRITES = [
     Write("a", 1, 5, 10.0),
@@ -15,13 +15,17 @@ WRITES = [
 
 def test_what_came_after_the_restored_revision_is_missing() -> None:
     """Up to and with that revision everything is there; what nobody acknowledged is not missed."""
-    assert [write.revision for write in missing(WRITES, 7)] == [8, 9]
-    assert missing(WRITES, 9) == []
+    assert [write.revision for write in find_lost_writes(WRITES, 7)] == [8, 9]
+    assert find_lost_writes(WRITES, 9) == []
 
 
 def test_the_newest_write_up_to_the_revision_decides() -> None:
     """A deleted job is gone, and one without an answer may be there or not."""
-    assert wrong(WRITES, 7, {"a": 1, "b": 2}) == wrong(WRITES, 7, {"a": 1, "b": 2, "c": 5}) == []
-    assert wrong(WRITES, 9, {"a": 1, "b": 2, "c": 3}) == [
+    assert (
+        find_wrong_jobs(WRITES, 7, {"a": 1, "b": 2})
+        == find_wrong_jobs(WRITES, 7, {"a": 1, "b": 2, "c": 5})
+        == []
+    )
+    assert find_wrong_jobs(WRITES, 9, {"a": 1, "b": 2, "c": 3}) == [
         *("a is 1, not None", "b is 2, not 4", "c is 3, not None or 5")
     ]

@@ -99,7 +99,7 @@ def test_more_orders_than_may_wait_are_refused_at_once() -> None:
     node = bench.nodes["b"]
     node.elections.on_leader_disconnected()
     asked = [node.admin_requests.submit(AdminOperation.MEMBERS, "") for _ in range(65)]
-    bench.turn("b")
+    bench.run_iteration("b")
     assert [each.done() for each in asked] == [False] * 64 + [True]
     assert isinstance(asked[-1].exception(0), Overloaded)
 
@@ -109,7 +109,7 @@ def test_an_order_is_repeated_for_the_same_member() -> None:
     bench = RaftBench()
     bench.cluster("abcd")
     bench.nodes["b"].admin_requests.submit(AdminOperation.REMOVE, "node-d")
-    bench.turn("b")
+    bench.run_iteration("b")
     assert [sent.frame[3] for sent in bench.sent if sent.frame[0] == "ask"] == ["d"]
 
 
@@ -121,7 +121,7 @@ def test_a_leader_that_is_not_reached_is_not_asked_yet() -> None:
     node.set_connected("a", connected=False)
     assert node.leader_id == "a"
     asked = node.admin_requests.submit(AdminOperation.MEMBERS, "")
-    bench.turn("b")
+    bench.run_iteration("b")
     assert not [sent for sent in bench.sent if sent.frame[0] == "ask"]
     node.set_connected("a", connected=True)
     bench.run(0.1)
@@ -133,7 +133,7 @@ def test_only_the_leader_that_was_asked_can_answer() -> None:
     bench = RaftBench()
     bench.cluster()
     asked = bench.nodes["b"].admin_requests.submit(AdminOperation.REMOVE, "node-c")
-    bench.turn("b")
+    bench.run_iteration("b")
     [number] = [sent.frame[1] for sent in bench.sent if sent.frame[0] == "ask"]
     bench.receive("b", "c", ["told", number, encode_response(())])
     assert not asked.done()
@@ -207,7 +207,7 @@ def test_an_order_outlives_the_leader_that_had_it() -> None:
     bench = RaftBench()
     bench.cluster("abcde")
     asked = bench.nodes["b"].admin_requests.submit(AdminOperation.REMOVE, "node-e")
-    bench.turn("b")
+    bench.run_iteration("b")
     bench.deliver(cut="cd")
     bench.sent.clear()
     bench.elect("c", cut="a")
@@ -236,7 +236,7 @@ def test_every_order_ends() -> None:
     node = bench.nodes["b"]
     node.elections.on_leader_disconnected()
     alone = node.admin_requests.submit(AdminOperation.MEMBERS, "")
-    bench.turn("b")
+    bench.run_iteration("b")
     bench.clock.advance(9.99)
     node.admin_requests.fail_expired()
     assert not alone.done()
@@ -246,7 +246,7 @@ def test_every_order_ends() -> None:
     bench = RaftBench()
     bench.cluster()
     asked = bench.nodes["b"].admin_requests.submit(AdminOperation.MEMBERS, "")
-    bench.turn("b")
+    bench.run_iteration("b")
     bench.nodes["b"].admin_requests.fail_pending(lambda: NoLeader("gone"))
     assert isinstance(asked.exception(0), OutcomeUnknown)
     waits = bench.nodes["b"].admin_requests.submit(AdminOperation.MEMBERS, "")
@@ -314,7 +314,7 @@ def test_an_answer_that_is_none_cuts_the_peer_off(rubbish: bytes) -> None:
     bench = RaftBench()
     bench.cluster()
     bench.nodes["b"].admin_requests.submit(AdminOperation.MEMBERS, "")
-    bench.turn("b")
+    bench.run_iteration("b")
     [number] = [sent.frame[1] for sent in bench.sent if sent.frame[0] == "ask"]
     with pytest.raises(ConnectionError):
         bench.receive("b", "a", ["told", number, rubbish])

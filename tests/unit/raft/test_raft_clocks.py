@@ -101,6 +101,6 @@ def test_a_node_of_an_older_release_is_told_no_clock() -> None:
     told = set()
     for _ in range(200):
         bench.clock.advance(0.01)
-        bench.turn("a")
+        bench.run_iteration("a")
         told |= {sent.target for sent in bench.sent if sent.frame[0] == "clock"}
     assert told == {"c"}

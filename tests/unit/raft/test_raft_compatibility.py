@@ -213,7 +213,7 @@ def test_a_refusal_says_nothing_of_a_copy_that_another_leader_took(newer: None) 
     for letter, node in bench.nodes.items():
         node.schemas.update(a=NEWER, b=NEWER, c=OLDER if letter == "c" else NEWER)
     sent = submit(bench, "b")
-    bench.turn("b")
+    bench.run_iteration("b")
     bench.sent.clear()  # the leader may have it, or not
     bench.elect("c")
     assert isinstance(sent.exception(0), OutcomeUnknown)
@@ -227,7 +227,7 @@ def test_a_refusal_of_somebody_else_counts_for_nothing(newer: None) -> None:
     for node in bench.nodes.values():
         node.schemas.update(a=NEWER, b=NEWER, c=NEWER)
     sent = submit(bench, "b")
-    bench.turn("b")
+    bench.run_iteration("b")
     told = encode_rejection(REQUEST_ID, NotApplied("no"))
     assert bench.nodes["b"].receive("c", ["told", FORWARDED_WRITE, told]) is None
     bench.run(0.1)

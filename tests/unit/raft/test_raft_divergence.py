@@ -32,10 +32,10 @@ class Watched(RaftBench):
             self.write("a", number)
         self.run(0.2)
 
-    def turn(self, letter: str) -> RaftNode:
+    def run_iteration(self, letter: str) -> RaftNode:
         if letter not in self.faults:
             try:
-                return super().turn(letter)
+                return super().run_iteration(letter)
             except NodeFault as fault:
                 self.faults[letter] = fault
         return self.nodes[letter]

@@ -195,7 +195,7 @@ def test_a_leader_that_hears_no_majority_appends_nothing_more() -> None:
     bench.clock.advance(0.3)
     last = leader.log.entries[-1][1]
     late = bench.write("a", 2)
-    bench.turn("a")
+    bench.run_iteration("a")
     assert not leader.leading
     assert leader.log.entries[-1][1] == last
     bench.run(0.2, cut="bc")

@@ -93,7 +93,7 @@ def test_what_both_leaders_appended_is_applied_once() -> None:
     bench = RaftBench()
     bench.cluster()
     bench.write("a", 1)
-    bench.turn("a")
+    bench.run_iteration("a")
     bench.deliver(cut="a")
     bench.elect("b", cut="a")
     retry = bench.write("b", 1)

@@ -8,7 +8,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.harness.hostile_inputs import Attack
+from tests.harness.hostile_inputs import PeerInputFuzzer
 
 ROOT = Path(__file__).parents[3]
 PICKLING = {"pickle", "cPickle", "_pickle", "dill", "marshal", "shelve", "copyreg"}
@@ -46,10 +46,10 @@ print("nothing was unpickled")
 def test_no_spoiled_input_does_more_than_end_its_connection() -> None:
     """Ten thousand greetings, hellos and frames, spoiled from a seed that differs each time."""
     seed = random.SystemRandom().randrange(2**32)
-    attack = Attack(random.Random(seed))
+    attack = PeerInputFuzzer(random.Random(seed))
     for number in range(10_000):
         try:
-            attack.strike()
+            attack.send_input()
         except Exception as error:
             raise AssertionError(f"seed {seed}, input {number}") from error
     assert attack.outcomes["cut off"] > 5_000

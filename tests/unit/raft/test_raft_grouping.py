@@ -107,16 +107,16 @@ def test_writes_under_way_together_share_entries() -> None:
     leader = bench.cluster()
     before = leader.log.entries[-1][1]
     first = bench.write("a", 1)
-    bench.turn("a")
+    bench.run_iteration("a")
     later: list[Future[Outcome]] = []
     for number in (2, 3, 4):
         later.append(bench.write("a", number))
-        bench.turn("a")
+        bench.run_iteration("a")
     assert leader.log.entries[-1][1] == before + 1
     bench.deliver()
     assert first.done()
     bench.clock.advance(CALLERS_WAIT_S)
-    bench.turn("a")
+    bench.run_iteration("a")
     bench.deliver()
     assert all(future.done() for future in later)
     assert leader.log.entries[-1][1] == before + 2
@@ -128,13 +128,13 @@ def test_a_leader_sleeps_no_longer_than_what_waits(letters: str) -> None:
     bench = RaftBench()
     leader = bench.cluster(letters)
     bench.write("a", 1)
-    bench.turn("a")
+    bench.run_iteration("a")
     future = bench.write("a", 2)
     slept_s = leader.run_iteration()
     assert slept_s == (0.0 if letters == "a" else pytest.approx(COMMIT_WAIT_S))
     bench.clock.advance(slept_s)
     entries = leader.log.entries[-1][1]
-    bench.turn("a")
+    bench.run_iteration("a")
     assert future.done() if letters == "a" else leader.log.entries[-1][1] == entries + 1
 
 
@@ -143,11 +143,11 @@ def test_callers_are_awaited_alone_only_when_nothing_is_under_way() -> None:
     bench = RaftBench()
     leader = bench.cluster()
     bench.write("a", 1)
-    bench.turn("a")
+    bench.run_iteration("a")
     bench.write("a", 2)
-    bench.turn("a")
+    bench.run_iteration("a")
     bench.clock.advance(COMMIT_WAIT_S)
-    bench.turn("a")
+    bench.run_iteration("a")
     first, second = (sent.frame for sent in bench.sent if sent.target == "b")
     bench.sent.clear()
     (answer,) = bench.receive("b", "a", first)

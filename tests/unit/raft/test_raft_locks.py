@@ -87,7 +87,7 @@ def test_a_leader_that_was_replaced_says_no_yes() -> None:
     So that one is asked."""
     bench = Cluster()
     asked = bench.ask("a", ONE)
-    bench.turn("a")  # noted, and a majority is asked
+    bench.run_iteration("a")  # noted, and a majority is asked
     bench.sent.clear()
     bench.elect("b", cut="a")
     assert not asked.done()
@@ -103,7 +103,7 @@ def test_the_answer_to_an_old_question_counts_for_nothing() -> None:
     bench = Cluster()
     told: list[Renewal] = []
     bench.nodes["a"].locks.renew_leases([ONE], [], told.append)
-    bench.turn("a")
+    bench.run_iteration("a")
     bench.sent.clear()
     bench.elect("b")
     bench.run(0.5)
@@ -119,7 +119,7 @@ def test_a_lock_that_is_being_dropped_is_not_renewed() -> None:
     last = bench.indexes("a")[-1]
     while bench.indexes("a")[-1] == last:
         bench.clock.advance(0.01)
-        bench.turn("a")
+        bench.run_iteration("a")
     assert bench.holds()
     assert bench.renew("a", ONE) == frozenset()
 

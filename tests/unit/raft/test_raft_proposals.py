@@ -64,9 +64,9 @@ def test_entries_in_flight_are_bounded() -> None:
     written = []
     for number in range(UNAPPLIED_ENTRIES_MAX + 10):
         written.append(bench.write("a", number + 1))
-        bench.turn("a")
+        bench.run_iteration("a")
         bench.clock.advance(COMMIT_WAIT_S)
-        bench.turn("a")
+        bench.run_iteration("a")
     assert leader.log.entries[-1][1] == committed + UNAPPLIED_ENTRIES_MAX
     bench.run(0.5)
     assert all(isinstance(future.result(0), Applied) for future in written)
@@ -162,7 +162,7 @@ def test_a_new_leader_does_not_append_again_what_it_just_applied() -> None:
     bench = RaftBench()
     bench.cluster()
     futures = [bench.write("b", number) for number in range(1, 41)]
-    bench.turn("b")
+    bench.run_iteration("b")
     bench.deliver(cut="c")
     bench.sent.clear()
     last = bench.nodes["b"].log.entries[-1][1]
@@ -332,7 +332,7 @@ def test_a_write_that_was_refused_goes_to_the_next_leader() -> None:
     bench = RaftBench()
     bench.cluster()
     future = bench.write("b", 1)
-    bench.turn("b")
+    bench.run_iteration("b")
     bench.nodes["a"].lose_leadership("the test says so")
     bench.deliver()
     assert not future.done()

@@ -8,7 +8,7 @@ from heroctl_core.errors import NodeFault, NoLeader, ReadOnly
 from heroctl_core.raft.interface import READ_TIMEOUT_S
 from heroctl_core.raft.reads import Reads
 from tests.harness.clock import ManualClock
-from tests.harness.raft_bench import RaftBench, Sent, members
+from tests.harness.raft_bench import RaftBench, SentFrame, members
 
 
 def reads(number: int = 100) -> Reads:
@@ -167,7 +167,7 @@ def test_a_late_answer_to_a_former_life_answers_nothing() -> None:
     bench.cluster()
     old = bench.nodes["b"].reads
     old.submit()
-    bench.turn("b")
+    bench.run_iteration("b")
     bench.restart("b")
     bench.run(0.2, cut="c")
     assert bench.nodes["b"].leader_id == "a"
@@ -180,9 +180,9 @@ def test_a_late_answer_to_a_former_life_answers_nothing() -> None:
     assert future.done()
 
 
-def _turn(bench: RaftBench, letter: str) -> list[Sent]:
+def _turn(bench: RaftBench, letter: str) -> list[SentFrame]:
     """What a node sends in one turn."""
-    bench.turn(letter)
+    bench.run_iteration(letter)
     return [sent for sent in bench.sent if sent.source == letter]
 
 
@@ -205,7 +205,7 @@ def test_a_read_is_asked_again_when_the_way_to_the_leader_is_back() -> None:
     bench.cluster()
     node = bench.nodes["b"]
     future = node.reads.submit()
-    bench.turn("b")
+    bench.run_iteration("b")
     bench.sent.clear()
     node.set_connected("a", connected=False)
     node.set_connected("a", connected=True)
@@ -219,7 +219,7 @@ def test_a_read_is_asked_again_when_its_leader_leads_in_another_term() -> None:
     bench = RaftBench()
     bench.cluster()
     future = bench.nodes["b"].reads.submit()
-    bench.turn("b")
+    bench.run_iteration("b")
     bench.sent.clear()
     bench.nodes["a"].lose_leadership("the test says so")
     bench.elect("a")
@@ -233,7 +233,7 @@ def test_only_the_leader_says_what_a_read_needs() -> None:
     bench = RaftBench()
     bench.cluster()
     read = bench.nodes["b"].reads.submit()
-    bench.turn("b")
+    bench.run_iteration("b")
     [number] = [sent.frame[1] for sent in bench.sent if sent.frame[0] == "read"]
     bench.receive("b", "c", ["readok", number, 0])
     assert not read.done()

@@ -32,7 +32,7 @@ def test_an_entry_leaves_before_the_leader_has_synced_it() -> None:
 
     leader.replication._send = watched
     bench.write("a", 1)
-    bench.turn("a")
+    bench.run_iteration("a")
     last = leader.log.entries[-1][1]
     assert synced[0] == last - 1
     assert leader.log.synced_index == last
@@ -49,7 +49,7 @@ def test_a_follower_that_lags_gets_one_probe_at_a_time() -> None:
     bench.nodes["a"].set_connected("c", connected=True)
     bench.sent.clear()
     bench.clock.advance(0.2)
-    bench.turn("a")
+    bench.run_iteration("a")
     assert all(frame[5] == [] for frame in appended(bench, "c"))
     bench.run(0.3)
     assert bench.indexes("c") == bench.indexes("a")
@@ -65,7 +65,7 @@ def test_the_window_of_a_follower_is_bounded(monkeypatch: pytest.MonkeyPatch) ->
     for number in range(10):
         bench.write("a", number)
         bench.clock.advance(COMMIT_WAIT_S)
-        bench.turn("a")
+        bench.run_iteration("a")
         with_entries += sum(bool(frame[5]) for frame in appended(bench, "b"))
     assert with_entries == 3
 
@@ -189,7 +189,7 @@ def test_rubbish_cuts_the_peer_off_and_nothing_else(frame: list[Any]) -> None:
     bench = RaftBench()
     node = bench.start("b", members("abc"))
     assert node.receive("a", frame)
-    bench.turn("b")
+    bench.run_iteration("b")
     assert (node.core.term, bench.indexes("b"), bench.sent) == (0, [(1, 0)], [])
 
 
@@ -201,7 +201,7 @@ def test_what_is_promised_leaves_only_after_the_sync() -> None:
     node.receive("a", [*append_entries(1, entries(2, 5), previous=(1, 0))])
     assert node.log.synced_index == 1
     assert bench.sent == []
-    bench.turn("b")
+    bench.run_iteration("b")
     assert node.log.synced_index == 5
     assert [sent.frame for sent in bench.sent] == [["next", 1, 1, 6, True]]
 

@@ -69,13 +69,13 @@ def test_nothing_is_appended_until_the_target_has_everything() -> None:
     bench = RaftBench()
     leader = bench.cluster()
     bench.write("a", 1)
-    bench.turn("a")
+    bench.run_iteration("a")
     last = leader.log.entries[-1][1]
     transfer(bench, "a", "b")
-    bench.turn("a")
+    bench.run_iteration("a")
     late = bench.write("a", 2)
     for _ in range(3):
-        bench.turn("a")
+        bench.run_iteration("a")
     assert leader.log.entries[-1][1] == last
     assert not [sent for sent in bench.sent if sent.frame[0] == "timeout"]
     bench.run(0.1)
@@ -89,7 +89,7 @@ def test_a_transfer_that_does_not_happen_is_given_up() -> None:
     bench = RaftBench()
     leader = bench.cluster()
     asked = transfer(bench, "a", "b")
-    bench.turn("a")
+    bench.run_iteration("a")
     bench.clock.advance(0.7)
     bench.run(0.05, cut="b")
     waits = bench.write("a", 1)
@@ -109,7 +109,7 @@ def test_a_transfer_to_a_node_that_dies_is_given_up_at_once() -> None:
     bench = RaftBench()
     leader = bench.cluster()
     asked = transfer(bench, "a", "b")
-    bench.turn("a")
+    bench.run_iteration("a")
     bench.stop("b")
     waits = bench.write("a", 1)
     bench.run(0.1)
@@ -123,7 +123,7 @@ def test_what_is_in_flight_is_committed_before_the_target_is_told() -> None:
     bench = RaftBench()
     leader = bench.cluster("abcde")
     written = bench.write("a", 1)
-    bench.turn("a")
+    bench.run_iteration("a")
     transfer(bench, "a", "b")
     bench.run(0.1, cut="cde")
     assert leader.core.match_index("b") == leader.log.entries[-1][1]
@@ -141,7 +141,7 @@ def test_a_target_that_is_removed_meanwhile_did_not_take_over() -> None:
     first = transfer(bench, "a", "b")
     removed = bench.nodes["a"].admin_requests.submit(AdminOperation.REMOVE, "b")
     second = transfer(bench, "a", "b")
-    bench.turn("a")
+    bench.run_iteration("a")
     bench.run(1.2, cut="b")
     assert leader.leading
     assert removed.result(0) == ()

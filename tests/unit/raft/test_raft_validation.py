@@ -37,7 +37,7 @@ class StrictBench(RaftBench):
                 decoded = codec.unpack(codec.pack_frame(frame))  # This enforces FRAME_BYTES.
                 assert self.nodes[target].receive(source, decoded) is None
             for letter in self.nodes:
-                self.turn(letter)
+                self.run_iteration(letter)
 
 
 def encode_command(command: Command) -> bytes:

@@ -21,7 +21,11 @@ from heroctl_core.backup.save import unwrap_keyring, write_view
 from heroctl_core.snapshot.manifest import ManifestHeader
 from heroctl_core.state.commands import AppendMetrics
 from heroctl_core.state.machine import StateMachine
-from tests.harness.prepared_backups import BAD, prepared_backup, small_state
+from tests.harness.prepared_backups import (
+    DEFECTS_BY_CHECK,
+    build_small_state,
+    write_prepared_backup,
+)
 
 YES = ("--yes", "--confirm-cluster", "prod")
 
@@ -94,7 +98,9 @@ def test_an_undo_is_planned_first(node: StoppedNode, archive: Path, heroctl: Her
 
 def test_a_dry_run_also_looks_at_what_the_rows_say(heroctl: Heroctl, tmp_path: Path) -> None:
     """An archive may be whole, and the state that was saved not."""
-    archive = prepared_backup(tmp_path, small_state(), BAD["ingress"].change)
+    archive = write_prepared_backup(
+        tmp_path, build_small_state(), DEFECTS_BY_CHECK["ingress"].change
+    )
     shown = heroctl("restore", archive, "--dry-run", "--data-dir", tmp_path / "new")
     assert shown.code == 0, shown.err
     assert "warning: ingress shop: its job web does not exist" in shown.err

@@ -19,14 +19,14 @@ from tests.harness.prepared_backups import (
     KEYRING,
     SAVED_MS,
     apply,
-    prepared_backup,
-    small_state,
+    build_small_state,
+    write_prepared_backup,
 )
 
 
 def test_a_full_disk_says_nothing_about_the_backup(tmp_path: Path) -> None:
     """People would throw a good one away."""
-    path = prepared_backup(tmp_path, small_state())
+    path = write_prepared_backup(tmp_path, build_small_state())
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (500, hard))
     try:
@@ -43,7 +43,7 @@ def test_a_state_whose_time_is_ahead_is_no_bad_backup(
     now_ms = SystemClock().time_ms()
     ahead_ms = now_ms + 365 * 86_400_000
     monkeypatch.setattr(prepared_backups, "SAVED_MS", ahead_ms)
-    path = prepared_backup(tmp_path, small_state(ahead_ms), created_ms=now_ms)
+    path = write_prepared_backup(tmp_path, build_small_state(ahead_ms), created_ms=now_ms)
     found = restore_and_verify(path, [KEY], tmp_path)
     assert found.checks and all(check.passed for check in found.checks), found.checks
 
@@ -51,7 +51,7 @@ def test_a_state_whose_time_is_ahead_is_no_bad_backup(
 def test_tokens_that_came_after_the_last_administrator() -> None:
     """All tokens may be deleted, also the first one; the cluster is managed over its sockets then,
     and what it gives to machines afterwards needs no administrator."""
-    machine = small_state()
+    machine = build_small_state()
     for command in (DeleteToken("b2"), DeleteToken("a1"), PutToken("c3", "ci", b"j" * 32, [])):
         apply(machine, command)
     view = machine.view()
@@ -61,7 +61,7 @@ def test_tokens_that_came_after_the_last_administrator() -> None:
 
 def test_rows_that_did_not_come_back() -> None:
     """Told with both numbers; equal numbers of other rows are found by their content."""
-    view = small_state().view()
+    view = build_small_state().view()
     for expected, told in (
         ((2, 0), "restored 1 row, but the archive has 2"),
         ((1, 0), "differ from those"),

@@ -15,7 +15,7 @@ from heroctl_core.errors import NodeFault
 from heroctl_core.node.lifecycle import Lifecycle
 from heroctl_core.node.restore_test_host import DrillHost
 from tests.harness.polling import wait
-from tests.harness.prepared_backups import KEY, KEY_LINE, prepared_backup, small_state
+from tests.harness.prepared_backups import KEY, KEY_LINE, build_small_state, write_prepared_backup
 
 
 @pytest.fixture
@@ -46,7 +46,7 @@ def test_it_rests_before_the_rows_come(
     monkeypatch.setattr(Lifecycle, "restore_online", restored)
     with ControlPlane.open(config, bootstrap=True) as plane:
         wait(lambda: plane.status().is_ready)
-        found = plane.drill_host.test(prepared_backup(tmp_path, small_state()), KEY)
+        found = plane.drill_host.test(write_prepared_backup(tmp_path, build_small_state()), KEY)
         assert all(check.passed for check in found.checks)
         assert (rested, plane.status().is_paused) == ([True], False)
 
@@ -69,7 +69,7 @@ def test_the_next_start_wipes_what_is_left(
             patch.setattr(Lifecycle, "wipe", killed)
             patch.setattr(DrillHost, "finish", lambda _: None)
             with pytest.raises(NodeFault, match="killed"):
-                plane.drill_host.test(prepared_backup(tmp_path, small_state()), KEY)
+                plane.drill_host.test(write_prepared_backup(tmp_path, build_small_state()), KEY)
             assert plane.view(consistency="stale").count("secrets") == 1
             plane.close()
     with ControlPlane.open(config) as plane:

@@ -12,7 +12,7 @@ from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import HeroctlError, RecoveryError, StorageUnavailable
 from heroctl_core.recovery.replay import load_state
 from heroctl_core.state.commands import PutNode
-from tests.harness.bucket import Bucket, restore, timeline_id
+from tests.harness.bucket import Bucket, get_timeline_id, restore
 from tests.harness.changing import KEY, ChangingCluster
 
 
@@ -38,7 +38,7 @@ class Site:
 
     def put(self, cluster: ChangingCluster) -> None:
         cluster.time_ms += 1000
-        assert cluster.do(PutNode(f"n{cluster.machine.revision}", "10.0.0.1", {}, {}))
+        assert cluster.apply_command(PutNode(f"n{cluster.machine.revision}", "10.0.0.1", {}, {}))
 
     def open(self, key: BackupKey = KEY) -> BackupRepository:
         return BackupRepository([self.far.location, self.near.location], "shop", [key])
@@ -63,7 +63,11 @@ def site(tmp_path: Path) -> Site:
 def test_intact_backups_are_one_range(site: Site) -> None:
     report = site.open().describe_timelines()
     (timeline,) = report.timelines
-    assert (timeline.id, timeline.state, timeline.gaps) == (timeline_id(site.cluster), "latest", ())
+    assert (timeline.id, timeline.state, timeline.gaps) == (
+        get_timeline_id(site.cluster),
+        "latest",
+        (),
+    )
     (only,) = timeline.ranges
     assert (only.snapshots, only.segments, only.keys) == (2, 5, ((KEY.key_id,),))
     assert only.last_ms == site.cluster.machine.time_ms
@@ -89,7 +93,7 @@ def test_ranges_are_exactly_what_a_restore_reaches(site: Site, index: int) -> No
     (gap,) = site.open().describe_timelines("far").timelines[0].gaps
     missing = parse_segment_name(site.segments[index])
     assert missing and (gap.after, gap.until) == (missing.after, missing.revision)
-    assert site.list_problems() == [("far", "gap", timeline_id(site.cluster))]
+    assert site.list_problems() == [("far", "gap", get_timeline_id(site.cluster))]
 
 
 def test_retention_leaves_no_gap(site: Site) -> None:
@@ -115,7 +119,10 @@ def test_every_damaged_copy_is_found(site: Site) -> None:
 def test_destination_without_a_snapshot_fails(site: Site) -> None:
     for name in site.snapshots:
         site.far.snapshots.delete(name)
-    assert site.list_problems() == [("far", "gap", timeline_id(site.cluster)), ("far", "gap", None)]
+    assert site.list_problems() == [
+        ("far", "gap", get_timeline_id(site.cluster)),
+        ("far", "gap", None),
+    ]
 
 
 def test_wrong_key_is_not_reported_as_damage(site: Site) -> None:
@@ -140,7 +147,7 @@ def test_outage_does_not_stop_the_other_destination(
 
 def test_conflict_names_both_timelines(site: Site) -> None:
     copy = restore(site.cluster, 7, 10_000)
-    copy.replaces = {timeline_id(site.cluster): site.cluster.machine.revision}
+    copy.replaces = {get_timeline_id(site.cluster): site.cluster.machine.revision}
     site.put(copy)
     site.far.save(copy)
     assert [t.state for t in site.open().describe_timelines().timelines] == ["earlier", "latest"]
@@ -148,7 +155,7 @@ def test_conflict_names_both_timelines(site: Site) -> None:
     site.far.send(site.cluster)
     report = site.open().describe_timelines()
     assert [t.state for t in report.timelines] == ["conflict", "conflict"]
-    assert timeline_id(copy) in str(report.conflict)
+    assert get_timeline_id(copy) in str(report.conflict)
 
 
 def test_export_writes_a_whole_archive_or_nothing(site: Site, tmp_path: Path) -> None:

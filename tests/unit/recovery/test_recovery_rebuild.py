@@ -126,7 +126,7 @@ def test_the_versions_of_extensions_are_those_of_the_changes(tmp_path: Path) -> 
     """An extension that wrote its first rows after the snapshot."""
     cluster = ChangingCluster()
     saved = cluster.save(tmp_path / "snapshot")
-    cluster.do(CallExtension("flags", 3, b"dark=on"))
+    cluster.apply_command(CallExtension("flags", 3, b"dark=on"))
     (storage := MemoryStorage()).put_bytes(name := cluster.store(), cluster.files[name])
     made = tmp_path / "made"
     assert rebuild(tmp_path / "snapshot", SegmentStore([storage]), [KEY], Target(), made) != saved

@@ -28,7 +28,7 @@ from heroctl_core.recovery.repository import BackupRepository, RecoveryRequest
 from heroctl_core.snapshot.archive import outline
 from heroctl_core.snapshot.change_segment import SegmentHeader
 from heroctl_core.state.commands import PutNode
-from tests.harness.bucket import Bucket, restore, timeline_id
+from tests.harness.bucket import Bucket, get_timeline_id, restore
 from tests.harness.changing import KEY, ChangingCluster
 
 HOUR_MS = 3_600_000
@@ -37,7 +37,7 @@ HOUR_MS = 3_600_000
 def put(cluster: ChangingCluster, name: str) -> int:
     """Write a row that identifies the state, and return the time of the write."""
     cluster.time_ms += 1000
-    assert cluster.do(PutNode(name, "10.0.0.1", {}, {}))
+    assert cluster.apply_command(PutNode(name, "10.0.0.1", {}, {}))
     return cluster.machine.time_ms
 
 
@@ -87,7 +87,7 @@ class Site:
         """Restore the cluster elsewhere, and let that copy write to the same destination."""
         copy = restore(self.cluster, 7, 10_000)
         copy.replaces = (
-            {timeline_id(self.cluster): self.cluster.machine.revision} if records else {}
+            {get_timeline_id(self.cluster): self.cluster.machine.revision} if records else {}
         )
         put(copy, "restored")
         self.far.save(copy)
@@ -124,11 +124,11 @@ def test_rehearsal_conflicts_with_a_production_segment(site: Site) -> None:
     site.write("real")
     with pytest.raises(RecoveryError, match="2 conflicting timelines") as refused:
         site.recover()
-    assert timeline_id(site.cluster) in str(refused.value)
-    assert site.recover(timeline=timeline_id(site.cluster)) == {"real"}
+    assert get_timeline_id(site.cluster) in str(refused.value)
+    assert site.recover(timeline=get_timeline_id(site.cluster)) == {"real"}
     assert site.recover(timeline=site.snapshot) == {"real"}
-    assert site.recover(timeline=timeline_id(rehearsal)) == {"restored"}
-    site.cluster.replaces = {timeline_id(rehearsal): rehearsal.machine.revision}
+    assert site.recover(timeline=get_timeline_id(rehearsal)) == {"restored"}
+    site.cluster.replaces = {get_timeline_id(rehearsal): rehearsal.machine.revision}
     site.far.save(site.cluster)
     assert site.recover() == {"real"}
     assert not site.warnings
@@ -164,7 +164,7 @@ def test_snapshot_with_a_bad_seal_neither_conflicts_nor_replaces(site: Site) -> 
     newest = site.rehearse(records=False)
     assert site.recover() == {"restored"}
     claimant = restore(site.cluster, 9, 5000)
-    claimant.replaces = {timeline_id(newest): 10**6, timeline_id(site.cluster): 10**6}
+    claimant.replaces = {get_timeline_id(newest): 10**6, get_timeline_id(site.cluster): 10**6}
     name = site.near.save(claimant)
     data = site.near.snapshots.read_start(name, 10**6)
     site.near.snapshots.damage(name, data[:-2000] + bytes(2000))
@@ -175,7 +175,7 @@ def test_snapshot_with_a_bad_seal_neither_conflicts_nor_replaces(site: Site) -> 
 def test_outage_during_the_download_does_not_resolve_a_conflict(site: Site) -> None:
     """The manifest of production was read, so its timeline is known to exist."""
     rehearsal = restore(site.cluster, 7, 10_000)
-    rehearsal.replaces = {timeline_id(site.cluster): site.cluster.machine.revision}
+    rehearsal.replaces = {get_timeline_id(site.cluster): site.cluster.machine.revision}
     site.near.save(rehearsal)
     site.write("real")
     site.far.snapshots.failures["head"] = StorageUnavailable("far: no answer")
@@ -238,7 +238,7 @@ def test_missing_target_is_explained(site: Site) -> None:
     assert site.recover(at_ms=oldest_ms) == set()
     with pytest.raises(ObjectMissing) as error:
         site.recover(timeline="unknown")
-    assert timeline_id(site.cluster) in str(error.value.hint)
+    assert get_timeline_id(site.cluster) in str(error.value.hint)
     with pytest.raises(ObjectMissing) as error:
         site.recover(destination="near")
     assert "are bucket, prefix and path of backup.storage right?" in str(error.value.hint)

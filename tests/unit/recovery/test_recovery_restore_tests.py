@@ -19,7 +19,7 @@ from heroctl_core.recovery.online_target import StagingCluster
 from heroctl_core.recovery.restore_test_runner import Drills
 from heroctl_core.recovery.restore_tests import RestoreTests
 from tests.harness.memory_node import MemoryNode
-from tests.harness.prepared_backups import KEY, prepared_backup, small_state
+from tests.harness.prepared_backups import KEY, build_small_state, write_prepared_backup
 
 
 def test_a_test_that_has_not_begun_to_listen_is_ended(tmp_path: Path) -> None:
@@ -53,7 +53,9 @@ def test_a_node_that_stops_does_not_wait_for_the_staging_cluster(tmp_path: Path)
     with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor(1) as pool:
         cluster = NamedCluster(f"127.0.0.1:{listener.getsockname()[1]}", token)
         staging = StagingCluster("staging", cluster, [KEY])
-        testing = pool.submit(staging.test_archive, prepared_backup(tmp_path, small_state()))
+        testing = pool.submit(
+            staging.test_archive, write_prepared_backup(tmp_path, build_small_state())
+        )
         taken, _ = listener.accept()
         with taken:
             assert taken.recv(1) == b"P"
