@@ -23,7 +23,7 @@ from heroctl_core import (
     UsageError,
     new_request_id,
 )
-from tests.harness.waited import BlockingAdapter
+from tests.harness.blocking_adapter import BlockingAdapter
 
 KINDS: Final = ("alone", "member", "client", "async client")
 

@@ -8,8 +8,8 @@ import sys
 from pathlib import Path
 
 from tests.harness.forked import ForkedCluster
-from tests.harness.hook import run_webhook_receiver
 from tests.harness.polling import wait
+from tests.harness.webhook_receiver import run_webhook_receiver
 
 
 def test_people_hear_of_a_backup_that_cannot_be_made(tmp_path: Path) -> None:

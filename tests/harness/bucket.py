@@ -14,7 +14,7 @@ from heroctl_core.backup.object_metadata import build_archive_record, build_meta
 from heroctl_core.backup.storage.base import ListedObject, ObjectHead, ProgressCallback, no_progress
 from heroctl_core.backup.timelines import format_timeline_id
 from heroctl_core.snapshot.archive import outline
-from tests.harness.changing import ChangingCluster
+from tests.harness.changing_cluster import ChangingCluster
 from tests.harness.memory_storage import MemoryStorage
 
 

@@ -96,7 +96,9 @@ class Workers:
         names = cycle(NAMES)
 
         def query_next_node() -> list[object]:
-            with Client(f"unix:{self.directory / next(names) / 'heroctl.sock'}", timeout_s=2) as node:
+            with Client(
+                f"unix:{self.directory / next(names) / 'heroctl.sock'}", timeout_s=2
+            ) as node:
                 value = node.get(path).body[field]
             return [] if value is None else [value]
 

@@ -2,8 +2,8 @@
 
 This module covers crashes that lose unsynced data (between iterations and around each step of one),
 slow, stalled, full and failing disks, clock jumps and drift, and Raft snapshots, which cause
-snapshot installations. Network faults are in tests/harness/simulated_cuts.py, and membership
-changes are in tests/harness/simulated_people.py.
+snapshot installations. Network faults are in tests/harness/simulated_network_faults.py, and
+membership changes are in tests/harness/simulated_membership.py.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from heroctl_core import limits
 from heroctl_core.raft.node import RaftNode
 
 from .crash_disk import PowerCut
-from .simulated_cuts import NetworkFaults
-from .simulated_people import MembershipChanges
+from .simulated_membership import MembershipChanges
+from .simulated_network_faults import NetworkFaults
 
 if TYPE_CHECKING:
     from .simulated_host import Host

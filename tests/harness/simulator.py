@@ -22,11 +22,11 @@ from heroctl_core.raft.node import RaftNode
 
 from .crash_disk import PowerCut
 from .invariants import Invariants, Violation
-from .simulated_calm import run_until_recovered
 from .simulated_clients import Clients
 from .simulated_disk import FileLogStorage, LogStorage, MemoryLogStorage, SimulatedDumps
 from .simulated_faults import Faults
 from .simulated_host import STEP_S, Host, VirtualClock
+from .simulated_liveness import run_until_recovered
 from .simulated_machine import WatchedMachine, load_dump
 from .simulated_network import RELIABLE, Network
 from .simulated_operators import Operators

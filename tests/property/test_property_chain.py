@@ -11,7 +11,7 @@ from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.recovery.chain import State, Target, follow
 from heroctl_core.snapshot.change_segment import decode_segment
 from heroctl_core.state.secrets import KEYRING_KEY, list_ciphertexts
-from tests.harness.changing import KEY, ChangingCluster
+from tests.harness.changing_cluster import KEY, ChangingCluster
 
 # Changes, a piece that may begin before the last one ended, or a rotation of the data key.
 parts = st.lists(

@@ -25,9 +25,9 @@ from heroctl_core.node.alerts import open_channel
 from heroctl_core.state.backups import PAUSED, REHEARSAL
 from tests.harness.alerts import make_acknowledgements
 from tests.harness.clock import ManualClock
-from tests.harness.hook import WebhookReceiver, run_webhook_receiver
 from tests.harness.polling import wait
 from tests.harness.replicator import InMemoryReplicator
+from tests.harness.webhook_receiver import WebhookReceiver, run_webhook_receiver
 
 FACTS = AlertFacts(now_ms=NOW_MS, since_ms=NOW_MS, node="n1", diverged="n2 had another state")
 

@@ -19,7 +19,7 @@ from heroctl_core.config.retention_policy import Policy
 from heroctl_core.errors import StorageDenied, StorageUnavailable
 from heroctl_core.raft.interface import Generation
 from heroctl_core.snapshot.archive import outline
-from tests.harness.changing import ChangingCluster
+from tests.harness.changing_cluster import ChangingCluster
 from tests.harness.memory_node import CLUSTER, KEY
 
 OTHER_ID = "fe" * 16

@@ -17,7 +17,7 @@ from heroctl_core.backup.storage.factory import open_segment_storage, open_stora
 from heroctl_core.base.clock import rfc3339
 from heroctl_core.config import model
 from heroctl_core.snapshot.archive import outline
-from tests.harness.changing import ChangingCluster
+from tests.harness.changing_cluster import ChangingCluster
 
 KEY = b64encode(b"k" * 32)
 

@@ -10,7 +10,7 @@ from heroctl_core.backup.names import SegmentName, parse_segment_name
 from heroctl_core.errors import ArchiveError, RecoveryError
 from heroctl_core.recovery.chain import Followed, State, Target, follow
 from heroctl_core.snapshot.change_segment import ChangeSegment, decode_segment
-from tests.harness.changing import KEY, ChangingCluster
+from tests.harness.changing_cluster import KEY, ChangingCluster
 
 
 def names_of(files: Mapping[str, bytes]) -> dict[str, SegmentName]:

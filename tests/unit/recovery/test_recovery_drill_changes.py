@@ -19,7 +19,7 @@ from heroctl_core.recovery.target import RestoreTestResult
 from heroctl_core.scratch_process import restore_and_verify
 from heroctl_core.snapshot.archive import outline
 from tests.harness.bucket import Bucket, restore
-from tests.harness.changing import KEY, ChangingCluster
+from tests.harness.changing_cluster import KEY, ChangingCluster
 from tests.harness.clock import ManualClock
 from tests.harness.memory_storage import MemoryStorage
 from tests.harness.replicator import InMemoryReplicator

@@ -13,7 +13,7 @@ from heroctl_core.errors import HeroctlError, RecoveryError, StorageUnavailable
 from heroctl_core.recovery.replay import load_state
 from heroctl_core.state.commands import PutNode
 from tests.harness.bucket import Bucket, get_timeline_id, restore
-from tests.harness.changing import KEY, ChangingCluster
+from tests.harness.changing_cluster import KEY, ChangingCluster
 
 
 class Site:

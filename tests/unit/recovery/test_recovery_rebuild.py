@@ -24,7 +24,7 @@ from heroctl_core.snapshot.archive import open_archive
 from heroctl_core.snapshot.change_segment import parse_segment_header
 from heroctl_core.snapshot.manifest import MadeOf, ManifestHeader
 from heroctl_core.state.commands import CallExtension
-from tests.harness.changing import KEY, LINEAGE, ChangingCluster
+from tests.harness.changing_cluster import KEY, LINEAGE, ChangingCluster
 from tests.harness.memory_storage import MemoryStorage
 
 

@@ -29,7 +29,7 @@ from heroctl_core.snapshot.archive import outline
 from heroctl_core.snapshot.change_segment import SegmentHeader
 from heroctl_core.state.commands import PutNode
 from tests.harness.bucket import Bucket, get_timeline_id, restore
-from tests.harness.changing import KEY, ChangingCluster
+from tests.harness.changing_cluster import KEY, ChangingCluster
 
 HOUR_MS = 3_600_000
 
