@@ -34,7 +34,7 @@ def dependencies() -> list[str]:
 def test_the_manual_says_what_each_is_for() -> None:
     """The same libraries in the same order."""
     page = (ROOT / "docs/how-to/install.md").read_text(encoding="utf-8")
-    table = page.partition("## What comes along")[2]
+    table = page.partition("## Dependencies")[2]
     assert re.findall(r"^\| ([\w-]+) \| [\d.]+ \| \S", table, re.MULTILINE) == dependencies()
 
 

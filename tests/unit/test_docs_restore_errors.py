@@ -1,4 +1,4 @@
-"""Each message with which a restore can end has an entry in docs/how-to/runbooks.md or
+"""Each message with which a restore can end has an entry in docs/how-to/troubleshooting.md or
 docs/reference/errors.md. The messages are read from the code."""
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ CODE = [
     ROOT / "heroctl_cli/backups/restores.py",
     *(CLI / "backups" / name for name in ("archives.py", "online_restore.py", "running.py")),
 ]
-RUNBOOKS = (ROOT / "docs/how-to/runbooks.md").read_text("utf-8")
+TROUBLESHOOTING = (ROOT / "docs/how-to/troubleshooting.md").read_text("utf-8")
 BY_REASON = re.sub(r"\s+", " ", (ROOT / "docs/reference/errors.md").read_text("utf-8"))
 GAP = "\0"  # what is only known when it is said
 # What neither a file, an option nor a neighbour can cause: the pages are for operators, who could
@@ -77,7 +77,7 @@ def messages() -> Iterator[tuple[str, str, str]]:
 
 def entries() -> list[str]:
     """What the pages quote: in the first column of the table for the night, and in the lists."""
-    firsts = " ".join(re.findall(r"^\| (.+?) \| ", RUNBOOKS, re.MULTILINE))
+    firsts = " ".join(re.findall(r"^\| (.+?) \| ", TROUBLESHOOTING, re.MULTILINE))
     return re.findall(r"`([^`]+)`", firsts) + re.findall(r"(?<!\*)\*([^*]+)\*(?!\*)", BY_REASON)
 
 
@@ -91,7 +91,7 @@ def test_every_message_has_an_entry() -> None:
     """What is damaged has one for all, by its exit code: nobody can do anything else about a bad
     member than about a bad chunk. A message that only hands on another one is found there."""
     quoted = [*entries(), *DEFECTS]
-    assert "anything else with exit code 7" in RUNBOOKS
+    assert "anything else with exit code 7" in TROUBLESHOOTING
     missing = [
         f"{place}: {message.replace(GAP, '...')}"
         for place, kind, message in messages()
@@ -106,4 +106,4 @@ def test_every_message_has_an_entry() -> None:
 def test_a_defect_is_in_the_code_and_not_on_the_pages(defect: str) -> None:
     """So the list excuses nothing that an operator can meet, and nothing that is gone."""
     assert any(is_told(defect, message) for _, _, message in messages())
-    assert defect not in RUNBOOKS + BY_REASON
+    assert defect not in TROUBLESHOOTING + BY_REASON

@@ -193,5 +193,5 @@ def test_the_process_tells_what_it_uses() -> None:
 def test_every_metric_has_its_line_in_the_docs() -> None:
     """And no other: the page is what an operator writes alarms by."""
     page = (Path(__file__).parents[3] / "docs/how-to/monitoring.md").read_text(encoding="utf-8")
-    page = page.partition("## Metrics of HeroCtl itself")[2].partition("\n## ")[0]
+    page = page.partition("## Prometheus metrics")[2].partition("\n## ")[0]
     assert set(re.findall(r"^\| `(\w+)`", page, re.MULTILINE)) == FAMILIES.keys()
