@@ -1,4 +1,6 @@
-"""Inject faults into real processes under load: python -m tests.harness.faults --minutes 30
+"""Inject faults into real processes under load.
+
+Usage: python -m tests.harness.faults --minutes 30
 
 Every few seconds a fault is injected and then undone, while clients read and write continuously. A
 run passes if no acknowledged write is lost, the client history is linearizable, revisions never

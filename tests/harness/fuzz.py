@@ -1,4 +1,6 @@
-"""Fuzz the Raft port at length: python -m tests.harness.fuzz --connections 20000
+"""Fuzz the Raft port at length.
+
+Usage: python -m tests.harness.fuzz --connections 20000
 
 The first phase sends garbage instead of a TLS handshake to one of three real nodes while they serve
 writes. The second phase feeds corrupted handshakes and frames to the code in this process. The exit

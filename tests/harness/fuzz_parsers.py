@@ -1,4 +1,6 @@
-"""Fuzz the parsers of requests and documents: scripts/fuzz --parsers --seconds 60 --seed 1
+"""Fuzz the parsers of requests and documents.
+
+Usage: scripts/fuzz --parsers --seconds 60 --seed 1
 
 The work is done in rounds, each with a new in-memory node and the next seed. To repeat a failed
 round, start with the seed that it printed.

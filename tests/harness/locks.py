@@ -1,4 +1,6 @@
-"""Stress-test locks on real processes: python -m tests.harness.locks --minutes 10
+"""Stress-test locks on real processes.
+
+Usage: python -m tests.harness.locks --minutes 10
 
 Three cluster members increment one counter, each only while it holds the lock. Every few seconds
 the leader is killed, or the holder is paused for longer than the lock's TTL. A run passes if no two

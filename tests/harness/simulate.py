@@ -1,4 +1,6 @@
-"""Run the simulator with many seeds: python -m tests.harness.simulate --seeds 500
+"""Run the simulator with many seeds.
+
+Usage: python -m tests.harness.simulate --seeds 500
 
 The seed determines everything: whether there are one, three or five nodes, whether the log is in
 memory or on real files (every fifth seed), and every fault. A seed that violates a guarantee is

@@ -1,4 +1,6 @@
-"""Destroy whole clusters under write load: python -m tests.harness.site_loss --runs 100
+"""Destroy whole clusters under write load.
+
+Usage: python -m tests.harness.site_loss --runs 100
 
 Each run starts three nodes with continuous backup to a directory and a bucket, and writes
 continuously. At a random moment, every node is killed and every disk is removed. The state restored

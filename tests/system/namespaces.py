@@ -25,7 +25,7 @@ class Namespaces:
     not every kernel can.
     """
 
-    breaks = False
+    can_reset = False
 
     def __init__(self, names: Iterable[str]) -> None:
         self.ids = {name: f"hero{os.getpid()}-{i}" for i, name in enumerate(names, start=1)}

@@ -74,7 +74,7 @@ def test_a_revision_that_was_told_for_two_writes_is_found() -> None:
     history.record_write("node-2", 0.0, "a", 5, once=True)
     assert history.violations == []
     history.record_write("node-2", 0.0, "b", 5, once=True)
-    assert history.violations == ["revision 5 was told for b and for a"]
+    assert history.violations == ["revision 5 was returned for b and for a"]
 
 
 def test_the_longest_silence_is_between_two_acknowledgements() -> None:

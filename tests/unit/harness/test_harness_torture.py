@@ -53,5 +53,5 @@ def test_damage_that_is_taken_for_the_end_is_noticed(
 ) -> None:
     """As SQLite's log does: what follows an invalid frame is cut off."""
     monkeypatch.setattr(_SegmentScanner, "_measure_torn_tail", lambda *_, **__: 0)
-    with pytest.raises(AssertionError, match="lost in silence"):
+    with pytest.raises(AssertionError, match="silently lost"):
         torture.corrupt_files(tmp_path, 25, random.Random(7))
