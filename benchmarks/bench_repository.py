@@ -46,7 +46,7 @@ from heroctl_core.state.commands import PutJob
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Applied, Stamp
-from tests.harness.minio_server import minio
+from tests.harness.minio_server import run_minio
 from tests.harness.replicator import InMemoryReplicator
 from tests.harness.s3_server import S3Server
 
@@ -90,12 +90,12 @@ def main(as_json: bool) -> int:
     """Print the figures."""
     with (
         tempfile.TemporaryDirectory(prefix="heroctl-bench-") as name,
-        minio(Path(name)) as store,
+        run_minio(Path(name)) as store,
     ):
-        buckets = [store.bucket(f"loss-{number}") for number in range(LOSS_ROUNDS)]
+        buckets = [store.create_bucket(f"loss-{number}") for number in range(LOSS_ROUNDS)]
         lost = [_measure_loss(Path(name, each.bucket), each) for each in buckets]
         figures = {"lost_max_s": max(lost), "lost_median_s": statistics.median(lost)}
-        figures |= _measure_week(Path(name, "week"), store.bucket("week"))
+        figures |= _measure_week(Path(name, "week"), store.create_bucket("week"))
     return show((__doc__ or "").partition("\n")[0], LINES, figures, as_json=as_json)
 
 
@@ -215,7 +215,7 @@ def _write_config(directory: Path, bucket: S3Server) -> Path:
         f"node: {{name: new, data_dir: {directory / 'data'}}}\n"
         f"raft: {{listen: '{raft}'}}\napi: {{listen: '{api}'}}\n"
         f"backup: {{enabled: true, continuous: {{every_s: {EVERY_S}}},"
-        f" encryption_key_file: {directory / 'key'}, storage: {bucket.entry()}}}\n"
+        f" encryption_key_file: {directory / 'key'}, storage: {bucket.format_yaml_entry()}}}\n"
     )
     return path
 

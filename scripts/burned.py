@@ -44,7 +44,8 @@ class Burned:
                 "enabled": True,
                 "schedule": "0 3 * * *",
                 "continuous": {"every_s": EVERY_S},
-                "storage": yaml.safe_load(bucket.entry("far", "cluster-prod/")) | {"offsite": True},
+                "storage": yaml.safe_load(bucket.format_yaml_entry("far", "cluster-prod/"))
+                | {"offsite": True},
             }
         }
         self.watch = Stopwatch()

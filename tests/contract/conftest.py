@@ -7,8 +7,7 @@ from collections.abc import Iterator
 import pytest
 from s3_servers import S3_SERVERS, ceph_gateway
 
-from tests.harness.minio_server import Minio
-from tests.harness.minio_server import minio as minio_server
+from tests.harness.minio_server import Minio, run_minio
 from tests.harness.s3_server import S3Server, s3_server
 
 
@@ -27,7 +26,7 @@ def ceph(tmp_path_factory: pytest.TempPathFactory) -> Iterator[S3Server]:
 @pytest.fixture(scope="session")
 def minio_running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Minio]:
     """MinIO with all that it can do; tests take buckets of their own."""
-    with minio_server(tmp_path_factory.mktemp("minio")) as running:
+    with run_minio(tmp_path_factory.mktemp("minio")) as running:
         yield running
 
 

@@ -38,8 +38,8 @@ def test_a_key_that_may_only_write_sends_changes(
     minio_running: Minio, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A thief of the node deletes nothing, and the doctor says what the bucket has to do."""
-    server = minio_running.bucket("only-write")
-    role = minio_running.role(server.bucket, "prod/", ("s3:PutObject",))
+    server = minio_running.create_bucket("only-write")
+    role = minio_running.create_role(server.bucket, "prod/", ("s3:PutObject",))
     role.set_environment(monkeypatch)
     storage = open_segment_storage(role.storage(server.storage()), AT_ONCE)
     for _ in range(2):
@@ -54,7 +54,7 @@ def test_a_key_that_may_only_write_sends_changes(
 
 def test_a_bucket_that_keeps_versions_frees_them_when_it_is_told(minio_running: Minio) -> None:
     """What retention deletes is hidden, and then gone for good; the doctor leaves nothing."""
-    storage = storage_at(minio_running.bucket("changes-kept", versions=True))
+    storage = storage_at(minio_running.create_bucket("changes-kept", versions=True))
     assert check_segment_storage(storage, BACKUP).level is Level.OK
     for name in ("a", "b", "b", "c"):
         storage.put_bytes(name, b"changes")
@@ -69,7 +69,7 @@ def test_a_bucket_that_keeps_versions_frees_them_when_it_is_told(minio_running: 
 def test_a_bucket_that_is_written_once_keeps_each_piece(minio_running: Minio) -> None:
     """A deletion hides it, and cannot end it before its lock does; the snapshots' folder shows
     neither."""
-    server = minio_running.bucket("changes-locked", lock_days=1)
+    server = minio_running.create_bucket("changes-locked", lock_days=1)
     storage = storage_at(server)
     for _ in range(2):  # as after an answer that was lost
         storage.put_bytes("a", b"changes")

@@ -19,8 +19,7 @@ from heroctl_core.backup.storage.s3_upload import PART_BYTES
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.config.s3_providers import build_lifecycle_rule
 from heroctl_core.errors import ObjectMissing, StorageDenied, StorageUnavailable
-from tests.harness.minio_server import Minio
-from tests.harness.minio_server import minio as minio_server
+from tests.harness.minio_server import Minio, run_minio
 from tests.harness.s3_server import S3Server
 
 pytestmark = pytest.mark.system
@@ -53,7 +52,7 @@ def test_a_key_for_its_own_prefix_tells_what_is_missing(
 ) -> None:
     """A copy that is gone can be taken off the record; that needs no right to the whole bucket."""
     server = minio_running.server
-    role = minio_running.role(server.bucket, "own/", (*OWN_OBJECTS, "s3:ListBucket"))
+    role = minio_running.create_role(server.bucket, "own/", (*OWN_OBJECTS, "s3:ListBucket"))
     role.set_environment(monkeypatch)
     storage = S3Storage(role.storage(server.storage(prefix="own/")), AT_ONCE)
     with pytest.raises(ObjectMissing):
@@ -66,7 +65,7 @@ def test_a_key_for_its_own_prefix_tells_what_is_missing(
 
 def test_a_quota_is_a_full_destination(minio_running: Minio, source: Path) -> None:
     """Whoever reads it makes room, and does not look for a missing right."""
-    server = minio_running.bucket("small")
+    server = minio_running.create_bucket("small")
     minio_running.set_quota("small", 500)
     with pytest.raises(StorageUnavailable, match="the destination is full"):
         S3Storage(server.storage(), AT_ONCE).put("a", source, {})
@@ -87,8 +86,8 @@ def test_a_key_that_does_not_see_locks_is_told_so(
 ) -> None:
     """Retention would hide what is locked, and nobody would find it."""
     bucket = f"locked-{str(sees).lower()}"
-    server = minio_running.bucket(bucket, lock_days=1)
-    role = minio_running.role(bucket, "prod/", (*OWN_OBJECTS, "s3:ListBucket", *rights))
+    server = minio_running.create_bucket(bucket, lock_days=1)
+    role = minio_running.create_role(bucket, "prod/", (*OWN_OBJECTS, "s3:ListBucket", *rights))
     role.set_environment(monkeypatch)
     storage = S3Storage(role.storage(server.storage()), AT_ONCE)
     found = check_destination(storage, [], SystemClock())
@@ -112,7 +111,7 @@ def test_former_versions_come_back_and_go_for_good(
         return call(self, operation, **parameters, **more)
 
     monkeypatch.setattr(S3Client, "call", paged)
-    storage = S3Storage(minio_running.bucket("versions", versions=True).storage(), AT_ONCE)
+    storage = S3Storage(minio_running.create_bucket("versions", versions=True).storage(), AT_ONCE)
     first = source.read_bytes()
     storage.put("a", source, {"sha256": "1"})
     source.write_bytes(b"forged")
@@ -134,7 +133,7 @@ def test_former_versions_come_back_and_go_for_good(
 
 def test_the_doctor_leaves_no_version(minio_running: Minio) -> None:
     """Each look would cost a MiB for ever."""
-    storage = S3Storage(minio_running.bucket("looked", versions=True).storage(), AT_ONCE)
+    storage = S3Storage(minio_running.create_bucket("looked", versions=True).storage(), AT_ONCE)
     found = check_destination(storage, [], SystemClock())
     assert all(finding.level == "ok" for finding in found)
     assert not list(storage.list_versions())
@@ -142,7 +141,7 @@ def test_the_doctor_leaves_no_version(minio_running: Minio) -> None:
 
 def test_the_rule_that_we_advise_is_one(minio_running: Minio) -> None:
     """A bucket takes it as it stands in the doctor's words."""
-    server = minio_running.bucket("rule", versions=True)
+    server = minio_running.create_bucket("rule", versions=True)
     rule = json.loads(build_lifecycle_rule("prod/", 30))
     client = minio_running.client()
     client.put_bucket_lifecycle_configuration(Bucket=server.bucket, LifecycleConfiguration=rule)
@@ -155,7 +154,7 @@ def test_an_upload_goes_on_after_the_store_was_killed(tmp_path: Path) -> None:
     large, sent = tmp_path / "large", list[int]()
     large.write_bytes(os.urandom(4 * PART_BYTES))
     (tmp_path / "minio").mkdir()
-    with minio_server(tmp_path / "minio") as running:
+    with run_minio(tmp_path / "minio") as running:
         storage = S3Storage(replace(running.server.storage(), connections=1), AT_ONCE)
 
         def kill(size_bytes: int) -> None:

@@ -35,7 +35,7 @@ def test_row_0_a_matching_message_truncates_nothing() -> None:
 def test_row_0_an_acknowledged_write_survives_a_late_heartbeat() -> None:
     """The leader dies after a write; the follower that has it got an old heartbeat meanwhile."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     paid = bench.write("a", 1)
     bench.run(0.1, cut="c")
     assert paid.result(0) == Applied(1)
@@ -50,7 +50,7 @@ def test_row_0_an_acknowledged_write_survives_a_late_heartbeat() -> None:
 def test_row_1_one_membership_change_at_a_time() -> None:
     """A leader that is cut off with two candidates appends one change and waits for its commit."""
     bench = RaftBench()
-    leader = bench.cluster()
+    leader = bench.start_cluster()
     for letter in "de":
         bench.start(letter, members(""))
     leader.candidates = {m: Candidate(f"node-{m}", f"{m}:1") for m in "de"}
@@ -64,7 +64,7 @@ def test_row_1_one_membership_change_at_a_time() -> None:
 def test_row_1_no_two_majorities_after_changes_at_once() -> None:
     """The cut-off leader commits nothing with its candidates, while the rest elects and commits."""
     bench = RaftBench()
-    leader = bench.cluster()
+    leader = bench.start_cluster()
     for letter in "de":
         bench.start(letter, members(""))
     leader.candidates = {m: Candidate(f"node-{m}", f"{m}:1") for m in "de"}
@@ -182,7 +182,7 @@ def test_row_4_a_restart_from_a_dump_goes_on_where_it_was() -> None:
 
 def behind_a_dump(bench: RaftBench) -> None:
     """Node c misses what the leader a has in its dump only."""
-    bench.cluster()
+    bench.start_cluster()
     for number in range(3):
         bench.write("a", number)
         bench.run(0.05, cut="c")

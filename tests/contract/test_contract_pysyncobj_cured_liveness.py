@@ -22,7 +22,7 @@ from tests.harness.raft_bench import RaftBench, append_entries, entries, job, me
 def test_row_21_a_learner_becomes_a_voter_and_keeps_its_progress() -> None:
     """Its connection may end and come back at any time: it gets every entry, and counts."""
     bench = RaftBench()
-    leader = bench.cluster("ab")
+    leader = bench.start_cluster("ab")
     bench.start("d", members(""))
     leader.candidates = {"d": Candidate("node-d", "d:1")}
     bench.run(0.3)
@@ -39,7 +39,7 @@ def test_row_21_a_learner_becomes_a_voter_and_keeps_its_progress() -> None:
 def test_row_22_a_removed_node_deposes_nobody() -> None:
     """It does not know that it is removed and goes on asking; nobody who hears a leader grants."""
     bench = RaftBench()
-    leader = bench.cluster()
+    leader = bench.start_cluster()
     leader.core.append(b"\x02" + members("ab").encode())
     bench.run(3.0, cut="c")
     bench.run(5.0)
@@ -59,7 +59,7 @@ def test_row_23_a_candidate_need_not_be_known_to_be_voted_for() -> None:
 def test_row_25_what_waits_ends_when_a_snapshot_jumps_over_it() -> None:
     """Its caller is told that the outcome is not known here, and the same request id gives it."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     waiting = bench.write("a", 1)
     bench.run_iteration("a")
     bench.sent.clear()
@@ -104,7 +104,7 @@ def _entry(number: int) -> bytes:
 def test_row_28_answers_of_an_earlier_term_keep_no_leader_in_place() -> None:
     """Only what followers say in its own term counts as hearing them."""
     bench = RaftBench()
-    leader = bench.cluster()
+    leader = bench.start_cluster()
     leader = bench.elect("b")
     assert (leader.leading, leader.core.term) == (True, 2)
     for _ in range(12):

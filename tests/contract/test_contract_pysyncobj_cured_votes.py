@@ -107,7 +107,7 @@ def hello(member_id: str, boot_nonce: str) -> Hello:
 def test_row_9_a_wiped_node_is_somebody_else() -> None:
     """It comes back with a new member id, and the candidate does not count its vote."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     bench.write("a", 1)
     bench.run(0.1, cut="c")
     bench.stop("a")
@@ -126,7 +126,7 @@ def test_row_9_two_processes_with_one_member_id_are_refused() -> None:
 def test_row_9_a_node_that_lost_what_it_acknowledged_does_not_vote_until_it_has_it_again() -> None:
     """An older state of its disk comes back: the former leader tells it, and fills it again."""
     bench = RaftBench()
-    leader = bench.cluster()
+    leader = bench.start_cluster()
     older = bench.logs["b"].crash()
     told = bench.write("a", 1)
     bench.run(0.3, cut="c")
@@ -146,7 +146,7 @@ def test_row_10_somebody_elses_entry_is_no_answer() -> None:
     """A forwarded write is lost with its leader; the entry that takes its index does not count, and
     the write is told its own revision when the next leader has it."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     mine = bench.write("b", 1)
     bench.run_iteration("b")
     bench.deliver(cut="a")  # the forwarded write never arrives
@@ -163,7 +163,7 @@ def test_row_10_somebody_elses_entry_is_no_answer() -> None:
 def test_row_10_a_repeated_write_is_applied_once() -> None:
     """The same request id through another node gives the first outcome."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     first = bench.write("b", 1)
     bench.run(0.2)
     again = bench.write("c", 1)
@@ -210,7 +210,7 @@ def test_row_12_the_first_message_meets_the_dump() -> None:
 def test_row_13_an_answer_of_an_earlier_term_does_not_count() -> None:
     """Figure 8 of the paper: an old acknowledgement must not commit an entry of the new term."""
     bench = RaftBench()
-    leader = bench.cluster()
+    leader = bench.start_cluster()
     bench.elect("b")
     bench.elect("a")
     assert leader.leading
@@ -229,7 +229,7 @@ def test_row_13_an_answer_of_an_earlier_term_does_not_count() -> None:
 def test_row_13_a_stale_leader_is_told_and_steps_down() -> None:
     """It gets the newer term as answer, and forwards what its clients wrote."""
     bench = RaftBench()
-    stale = bench.cluster()
+    stale = bench.start_cluster()
     bench.elect("b", cut="a")
     assert bench.nodes["b"].leading
     told = bench.write("a", 1)

@@ -41,7 +41,7 @@ def test_a_missing_right_has_its_name(
     proxy: S3Faults, request_line: str, level: str, right: str
 ) -> None:
     """The one to ask the administrator of the bucket for."""
-    proxy.plan(request_line, Fault(status=403, code="AccessDenied"))
+    proxy.plan_fault(request_line, Fault(status=403, code="AccessDenied"))
     [finding] = unwell(proxy)
     assert (finding.level, finding.subject) == (level, "far")
     assert right in finding.text + finding.action

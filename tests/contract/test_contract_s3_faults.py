@@ -68,7 +68,7 @@ def test_an_upload_outlives_a_fault(
 ) -> None:
     """A failed upload is tried again at once, not at the next schedule. What changed on
     its way is refused by the server, because each body has its digest."""
-    proxy.plan("PUT .*/prod/outlives", fault, times=2)
+    proxy.plan_fault("PUT .*/prod/outlives", fault, times=2)
     sent: list[int] = []
     storage.put("outlives", source, {}, sent.append)
     assert fetched(storage, "outlives") == source.read_bytes()
@@ -86,7 +86,7 @@ def test_an_answer_that_is_lost_costs_no_second_upload(
         proxy.writes_once, storage = writes_once, S3Storage(proxy.server.storage(), AT_ONCE)
         source.write_bytes(os.urandom(size_bytes))
         name, digest = f"lost-{size_bytes}-{writes_once}", sha256(source.read_bytes()).hexdigest()
-        proxy.plan(f"^PUT .*{name}$|^POST .*uploadId", Fault(loses_answer=True))
+        proxy.plan_fault(f"^PUT .*{name}$|^POST .*uploadId", Fault(loses_answer=True))
         storage.put(name, source, {"sha256": digest})
         assert fetched(storage, name) == source.read_bytes()
         assert len([r for r in proxy.requests if "partNumber=1" in r]) <= 1
@@ -109,7 +109,7 @@ def test_a_small_object_arrives_whole_or_not_at_all(proxy: S3Faults, fault: Faul
     """What was spoiled on its way is refused, and nothing is there until it comes whole."""
     storage, data = S3Storage(proxy.server.storage(), AT_ONCE), os.urandom(SIZE)
     storage.delete("spoiled")
-    proxy.plan("PUT .*/spoiled", fault, times=4)
+    proxy.plan_fault("PUT .*/spoiled", fault, times=4)
     with pytest.raises(StorageUnavailable):
         storage.put_bytes("spoiled", data)
     with pytest.raises(ObjectMissing):
@@ -121,7 +121,7 @@ def test_a_small_object_arrives_whole_or_not_at_all(proxy: S3Faults, fault: Faul
 def test_a_small_object_whose_answer_is_lost_is_there(proxy: S3Faults) -> None:
     """A store that takes nothing twice refuses it from then on, and the next piece must go."""
     proxy.writes_once, storage = True, S3Storage(proxy.server.storage(), AT_ONCE)
-    proxy.plan("PUT .*/answered", Fault(loses_answer=True))
+    proxy.plan_fault("PUT .*/answered", Fault(loses_answer=True))
     storage.put_bytes("answered", b"changes")
     with pytest.raises(StorageDenied, match="ObjectLockedByBucketPolicy"):
         storage.put_bytes("answered", b"forged!")
@@ -133,7 +133,7 @@ def test_a_download_goes_on_behind_the_cut(
 ) -> None:
     """An early end is never taken for the whole."""
     storage.put("a", source, {})
-    proxy.plan("GET", Fault(cut_answer=0.5), times=2)
+    proxy.plan_fault("GET", Fault(cut_answer=0.5), times=2)
     told: list[int] = []
     sink = io.BytesIO()
     storage.get("a", sink, told.append)
@@ -145,11 +145,11 @@ def test_a_slow_line_is_no_fault(proxy: S3Faults, source: Path) -> None:
     """Only silence ends a transfer, however long the whole takes."""
     source.write_bytes(os.urandom(PART_BYTES))  # more than the buffers on the way can hold
     patient = S3Storage(proxy.server.storage(), S3RetryPolicy(idle_timeout_s=4.0, waits_s=()))
-    proxy.plan("PUT|GET", Fault(pause_s=0.3), times=2)  # 16 times
+    proxy.plan_fault("PUT|GET", Fault(pause_s=0.3), times=2)  # 16 times
     patient.put("slow", source, {})
     assert fetched(patient, "slow") == source.read_bytes()
     reader = S3Storage(proxy.server.storage(), S3RetryPolicy(idle_timeout_s=0.3, waits_s=()))
-    proxy.plan("GET", Fault(pause_s=0.6))
+    proxy.plan_fault("GET", Fault(pause_s=0.6))
     with pytest.raises(StorageUnavailable, match=r"no response for s3:.*slow at https:.*timed"):
         fetched(reader, "slow")
 
@@ -158,7 +158,7 @@ def test_a_small_object_has_the_time_that_a_slow_line_needs(proxy: S3Faults) -> 
     """As while a snapshot has most of it: the whole takes longer than silence may."""
     data = os.urandom(PART_BYTES)
     storage = S3Storage(proxy.server.storage(), S3RetryPolicy(idle_timeout_s=2.0, waits_s=()))
-    proxy.plan("PUT", Fault(pause_s=0.15))  # 16 times
+    proxy.plan_fault("PUT", Fault(pause_s=0.15))  # 16 times
     storage.put_bytes("slow", data)
     assert fetched(storage, "slow") == data
 
@@ -167,7 +167,7 @@ def test_a_server_that_stays_broken_is_told(
     proxy: S3Faults, storage: S3Storage, source: Path
 ) -> None:
     """The refusal of a destination is an error of ours, never a crash."""
-    proxy.plan("PUT", Fault(status=503, code="SlowDown"), times=9)
+    proxy.plan_fault("PUT", Fault(status=503, code="SlowDown"), times=9)
     with pytest.raises(StorageUnavailable) as told:
         storage.put("a", source, {})
     assert str(told.value) == "far: cannot store s3://backups/prod/a: 503 SlowDown"
@@ -188,7 +188,7 @@ def test_a_missing_right_is_named(
 ) -> None:
     """Whoever may write but not list or delete learns which right is missing."""
     method, call = CALLS[right]
-    proxy.plan(method, Fault(status=403, code="AccessDenied"), times=9)
+    proxy.plan_fault(method, Fault(status=403, code="AccessDenied"), times=9)
     with pytest.raises(StorageDenied, match="AccessDenied") as told:
         call(storage, source)
     assert told.value.hint == f"allow {right} for this access key"
@@ -196,7 +196,9 @@ def test_a_missing_right_is_named(
 
 def test_a_server_writes_no_lines_of_its_own(proxy: S3Faults, storage: S3Storage) -> None:
     """What it calls its refusal goes into logs, records and terminals."""
-    proxy.plan("GET", Fault(status=403, code="No&#10;2026-12-18 all backups are well" + 999 * "!"))
+    proxy.plan_fault(
+        "GET", Fault(status=403, code="No&#10;2026-12-18 all backups are well" + 999 * "!")
+    )
     with pytest.raises(StorageDenied, match="403 No 2026-12-18 all") as told:
         list(storage.list())
     assert len(str(told.value)) < 600
@@ -216,14 +218,14 @@ def test_what_no_s3_server_answers_is_a_refusal(
 ) -> None:
     """A portal, a wrong address, or malice: neither an empty bucket nor a crash that keeps a
     restore from the other destinations."""
-    proxy.plan("", Fault(status=status), times=9999)
+    proxy.plan_fault("", Fault(status=status), times=9999)
     with pytest.raises(StorageUnavailable, match="far: "):
         READS[read](storage)
 
 
 def test_a_store_without_versions_has_no_former_ones(proxy: S3Faults, storage: S3Storage) -> None:
     """As R2, which does not know the question."""
-    proxy.plan("GET .*versions", Fault(status=501, code="NotImplemented"))
+    proxy.plan_fault("GET .*versions", Fault(status=501, code="NotImplemented"))
     assert not list(storage.list_versions())
 
 
@@ -231,7 +233,7 @@ def test_a_listing_that_does_not_go_on_is_refused(proxy: S3Faults, storage: S3St
     """A server that knows no pages gives the first one for ever."""
     page = "<IsTruncated>true</IsTruncated><NextContinuationToken>a</NextContinuationToken>"
     body = f"<ListBucketResult>{page}</ListBucketResult>"
-    proxy.plan("GET", Fault(status=200, body=body), times=9)
+    proxy.plan_fault("GET", Fault(status=200, body=body), times=9)
     with pytest.raises(StorageUnavailable, match="the listing repeats the same page"):
         list(storage.list())
 
@@ -249,7 +251,7 @@ def test_a_full_bucket_is_no_matter_of_rights(
     proxy: S3Faults, storage: S3Storage, source: Path, status: int, code: str
 ) -> None:
     """Whoever reads it makes room. It is not tried again at once: nobody did that yet."""
-    proxy.plan("PUT", Fault(status=status, code=code), times=9)
+    proxy.plan_fault("PUT", Fault(status=status, code=code), times=9)
     with pytest.raises(StorageUnavailable, match=r"s3:.*/a: the destination is full") as told:
         storage.put("a", source, {})
     assert "right" not in str(told.value) and "heroctl snapshot prune" in (told.value.hint or "")
@@ -262,8 +264,8 @@ def test_one_part_that_is_refused_ends_the_others(
     """Nobody waits on a slow line for parts that are of no use."""
     large, sent = tmp_path / "large", list[int]()
     large.write_bytes(os.urandom(2 * PART_BYTES))
-    proxy.plan("partNumber=1", Fault(status=403, code="AccessDenied"))
-    proxy.plan("partNumber=2", Fault(pause_s=0.2))
+    proxy.plan_fault("partNumber=1", Fault(status=403, code="AccessDenied"))
+    proxy.plan_fault("partNumber=2", Fault(pause_s=0.2))
     with pytest.raises(StorageDenied, match="AccessDenied"):
         storage.put("large", large, {}, sent.append)
     assert sum(sent) < 2 * PART_BYTES
@@ -274,7 +276,7 @@ def test_who_may_only_write_can_keep_copies(
 ) -> None:
     """An access key that can neither read, list nor delete is enough to store an
     archive of any size, so that a thief of this node cannot destroy the copies."""
-    proxy.plan("^(GET|HEAD|DELETE)", Fault(status=403, code="AccessDenied"), times=9)
+    proxy.plan_fault("^(GET|HEAD|DELETE)", Fault(status=403, code="AccessDenied"), times=9)
     large = tmp_path / "large"
     large.write_bytes(os.urandom(PART_BYTES + 1))
     storage.put("large", large, {})
@@ -295,7 +297,7 @@ def test_credentials_that_were_renewed_are_read_again(
     assert "an-old-secret" not in f"{told.value!r} {told.value.hint}"
     secret.write_text(proxy.server.secret_access_key + "\n")
     storage.put("a", source, {})
-    proxy.plan("PUT", Fault(status=400, code="ExpiredToken"))
+    proxy.plan_fault("PUT", Fault(status=400, code="ExpiredToken"))
     with pytest.raises(StorageDenied, match="the credentials have expired"):
         storage.put("a", source, {})
     assert len([r for r in proxy.requests if r.startswith("PUT")]) == 3  # the same keys: no retry
@@ -305,7 +307,9 @@ def test_a_wrong_clock_is_told_with_the_difference(
     proxy: S3Faults, storage: S3Storage, source: Path
 ) -> None:
     """Which clock is wrong, and by how much."""
-    proxy.plan("PUT", Fault(status=403, code="RequestTimeTooSkewed", clock_ahead_s=3600), times=9)
+    proxy.plan_fault(
+        "PUT", Fault(status=403, code="RequestTimeTooSkewed", clock_ahead_s=3600), times=9
+    )
     with pytest.raises(StorageDenied, match=r"clock is 3(599|600) s behind the server's") as told:
         storage.put("a", source, {})
     assert told.value.hint == "set the clock: timedatectl set-ntp true"
@@ -315,7 +319,7 @@ def test_a_signature_that_grew_old_on_the_way_is_made_anew(
     proxy: S3Faults, storage: S3Storage, source: Path
 ) -> None:
     """With a right clock the same refusal only says that the upload took long."""
-    proxy.plan("PUT", Fault(status=403, code="RequestTimeTooSkewed"))
+    proxy.plan_fault("PUT", Fault(status=403, code="RequestTimeTooSkewed"))
     storage.put("a", source, {})
     assert fetched(storage, "a") == source.read_bytes()
 
@@ -405,11 +409,11 @@ def test_patience_and_parts_at_a_time_can_be_configured(
     config = replace(proxy.server.storage(), timeout_s=1, connections=1)
     storage, large = S3Storage(config), tmp_path / "large"
     storage.put("a", source, {})
-    proxy.plan("GET", Fault(pause_s=2))
+    proxy.plan_fault("GET", Fault(pause_s=2))
     with pytest.raises(StorageUnavailable, match="timed out"):
         S3Storage(config, S3RetryPolicy(waits_s=())).get("a", io.BytesIO())
     large.write_bytes(os.urandom(2 * PART_BYTES))
-    proxy.plan("partNumber=1", Fault(status=403, code="AccessDenied"))
+    proxy.plan_fault("partNumber=1", Fault(status=403, code="AccessDenied"))
     with pytest.raises(StorageDenied):
         storage.put("large", large, {})
     assert not [request for request in proxy.requests if "partNumber=2" in request]
@@ -433,9 +437,9 @@ def test_denied_head_is_explained_by_a_get(proxy: S3Faults, storage: S3Storage) 
     """Backblaze denies both at a daily cap, but only the response to a GET has the reason."""
     storage.put_bytes("a", b"data")
     cap = Fault(status=403, code="transaction (Class B) cap exceeded")
-    proxy.plan("^(HEAD|GET)", cap, times=2)
+    proxy.plan_fault("^(HEAD|GET)", cap, times=2)
     with pytest.raises(StorageDenied, match="a usage cap of the account is reached"):
         storage.head("a")
-    proxy.plan("^HEAD", cap)
+    proxy.plan_fault("^HEAD", cap)
     with pytest.raises(StorageDenied, match="s3:GetObject may be missing"):
         storage.head("a")

@@ -16,7 +16,7 @@ from heroctl_core.backup.object_metadata import build_archive_record, build_meta
 from heroctl_core.backup.storage.factory import open_storage
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.snapshot.archive import outline
-from tests.harness.minio_server import minio
+from tests.harness.minio_server import run_minio
 from tests.harness.s3_faults import Fault, s3_faults
 from tests.harness.s3_server import S3Server, s3_server
 
@@ -46,7 +46,7 @@ def copies(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Copies]:
         )
         config.write_text(
             f"node: {{name: new, data_dir: {folder / 'new'}}}\n"
-            f"backup: {{encryption_key_file: {key}, storage: {server.entry()}}}\n"
+            f"backup: {{encryption_key_file: {key}, storage: {server.format_yaml_entry()}}}\n"
         )
         config.chmod(0o600)
         yield Copies(server, build_archive_record(found).name, config, key)
@@ -94,9 +94,11 @@ def test_who_may_list_but_not_read_is_told_which_right_is_missing(
         other = copies.name.replace("-r", f"-r{number}")
         (copies.server.directory / "prod" / other).write_bytes(b"one more")
     with s3_faults(copies.server) as proxy:
-        proxy.plan("(GET|HEAD) /backups/prod/", Fault(status=403, code="AccessDenied"), times=99)
+        proxy.plan_fault(
+            "(GET|HEAD) /backups/prod/", Fault(status=403, code="AccessDenied"), times=99
+        )
         config = tmp_path / "server.yaml"
-        config.write_text(f"backup: {{storage: {proxy.server.entry()}}}")
+        config.write_text(f"backup: {{storage: {proxy.server.format_yaml_entry()}}}")
         config.chmod(0o600)
         words = ("--latest", "--dry-run", "--data-dir", tmp_path / "new")
         done = heroctl("snapshot", "restore", *words, HEROCTL_CONFIG=str(config))
@@ -126,15 +128,16 @@ def test_a_bucket_whose_backups_were_all_overwritten(copies: Copies, tmp_path: P
     """By whoever had the key of a node. The bucket keeps what was there, and the hint brings it."""
     saved, forged = copies.server.directory / "prod" / copies.name, tmp_path / "forged"
     forged.write_bytes(b"pay me")
-    with minio(tmp_path) as running:
-        server = running.bucket("kept", versions=True)
+    with run_minio(tmp_path) as running:
+        server = running.create_bucket("kept", versions=True)
         storage = open_storage(server.storage())
         storage.put(copies.name, saved, build_metadata(outline(saved)))
         storage.put(copies.name, forged, {})
         config = tmp_path / "server.yaml"
         config.write_text(
             f"node: {{name: new, data_dir: {tmp_path / 'new'}}}\n"
-            f"backup: {{encryption_key_file: {copies.key_file}, storage: {server.entry()}}}\n"
+            f"backup: {{encryption_key_file: {copies.key_file}, "
+            f"storage: {server.format_yaml_entry()}}}\n"
         )
         config.chmod(0o600)
         here = {"HEROCTL_CONFIG": str(config)}
@@ -160,8 +163,8 @@ def test_what_a_bucket_with_versions_still_has(copies: Copies, tmp_path: Path) -
             plane.jobs.put(path.name, {"image": "shop/web:2.14"})
             plane.snapshot.save(path)
     older, newer = (build_archive_record(outline(path)).name for path in saved)
-    with minio(tmp_path) as running:
-        server = running.bucket("kept", versions=True)
+    with run_minio(tmp_path) as running:
+        server = running.create_bucket("kept", versions=True)
         storage = open_storage(server.storage())
         for path, name in zip(saved, (older, newer), strict=True):
             storage.put(name, path, build_metadata(outline(path)))
@@ -169,7 +172,8 @@ def test_what_a_bucket_with_versions_still_has(copies: Copies, tmp_path: Path) -
         config = tmp_path / "server.yaml"
         config.write_text(
             f"node: {{name: new, data_dir: {tmp_path / 'new'}}}\n"
-            f"backup: {{encryption_key_file: {copies.key_file}, storage: {server.entry()}}}\n"
+            f"backup: {{encryption_key_file: {copies.key_file}, "
+            f"storage: {server.format_yaml_entry()}}}\n"
         )
         config.chmod(0o600)
         here = {"HEROCTL_CONFIG": str(config)}

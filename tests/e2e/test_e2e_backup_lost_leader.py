@@ -38,7 +38,7 @@ def test_who_waits_for_a_lost_leader_gets_another_backup(tmp_path: Path) -> None
             leader = cluster.wait_leader()
             other = next(name for name in cluster.nodes if name != leader)
             proxy.requests.clear()
-            proxy.plan("PUT", Fault(pause_s=10))
+            proxy.plan_fault("PUT", Fault(pause_s=10))
             command = [sys.executable, "-m", "heroctl_cli", "backup", "run", "-o", "json"]
             env = os.environ | {"HEROCTL_ADDR": f"unix:{cluster.nodes[other].socket}"}
             with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=env) as asking:

@@ -285,7 +285,7 @@ def test_an_upload_that_hangs_does_not_hold_the_node(tmp_path: Path) -> None:
     """There is no limit for a whole upload, so it may well be under way when the node is
     stopped. It goes on after the restart."""
     with s3_server(tmp_path) as server, s3_faults(server) as proxy:
-        proxy.plan("partNumber=2", Fault(pause_s=10))  # before each 16th of it
+        proxy.plan_fault("partNumber=2", Fault(pause_s=10))  # before each 16th of it
         storage = {"type": "s3", "name": "slow", **at(proxy.server)}
         backup = {"enabled": True, "schedule": "0 0 29 2 *", "storage": storage}
         with ForkedCluster(tmp_path / "node", size=1, blocks={"backup": backup}) as cluster:

@@ -66,7 +66,7 @@ def test_an_alert_fires_until_the_time_is_synchronized(
 
 def test_a_follower_can_ask_the_leader_to_synchronize() -> None:
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     assert bench.write("a", 1)
     bench.run(0.5)
     bench.clock.set_time_ms(bench.clock.time_ms() + 48 * HOUR_MS)

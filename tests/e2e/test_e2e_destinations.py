@@ -65,7 +65,7 @@ def site(tmp_path: Path) -> Iterator[Site]:
 def test_a_key_that_may_only_write_is_enough(site: Site) -> None:
     """What the store took with its digest is a copy, though nobody here can read, list
     or delete it; so all is well, and there is no alert."""
-    site.proxy.plan("^(GET|HEAD|DELETE)", DENIED, times=10_000)
+    site.proxy.plan_fault("^(GET|HEAD|DELETE)", DENIED, times=10_000)
     site.begin()
     done = site.heroctl("backup", "run")
     assert done.returncode == 0, done.stderr

@@ -77,7 +77,10 @@ def test_the_console_warns_when_it_cannot_accept(monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr(web, "accept_failures", failures)
     monkeypatch.setattr(web, "_ACCEPT_PAUSE_S", 0)
     monkeypatch.setattr(socket.socket, "accept", fail)
-    with web._Server(0) as server, socket.create_connection(("127.0.0.1", server.server_port)):
+    with (
+        web._ConsoleServer(0) as server,
+        socket.create_connection(("127.0.0.1", server.server_port)),
+    ):
         server.handle_request()
     assert "the console cannot accept connections" in failures.list_warnings()[0]
 

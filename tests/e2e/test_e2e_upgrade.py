@@ -226,7 +226,7 @@ def test_the_release_before_leaves_changes_alone(previous: Path, tmp_path: Path)
         near = model.Storage("local", "near", path=tmp_path / "near")
         storage = [
             {"type": "local", "name": "near", "path": str(near.path)},
-            yaml.safe_load(server.entry()),
+            yaml.safe_load(server.format_yaml_entry()),
         ]
         backup = {"enabled": True, "schedule": "0 0 29 2 *", "storage": storage}
         backup |= {"retention_days": 2, "keep_at_least": 1}

@@ -23,10 +23,10 @@ JsonPath = tuple[str | int, ...]
 
 def example_body(route: Route, fence: int = 1) -> Any:
     """Return a valid body that uses the fields of the route, or {} if it declares none."""
-    return _bodies(fence)[route.template.partition("/{")[0]] if route.body else {}
+    return _build_example_bodies(fence)[route.template.partition("/{")[0]] if route.body else {}
 
 
-def _bodies(fence: int) -> dict[str, Any]:
+def _build_example_bodies(fence: int) -> dict[str, Any]:
     now_ms = int(time.time() * 1000)
     job = {"action": "put", "kind": "job", "name": NAME, **_JOB}
     waiter = {"waiter": "0c" * 16, "lock": NAME, "holder": "other", "waited_ms": 5}
@@ -76,7 +76,7 @@ def seed(client: Client, *, only: str = "") -> None:
 
     Routes, roles and tokens refer to objects called "base", so those called NAME can be deleted.
     """
-    bodies = _bodies(1)
+    bodies = _build_example_bodies(1)
     if not only:
         client.write("PUT", "/v1/jobs/base", _JOB)
         client.write("PUT", "/v1/acl/policies/base", {"rules": [_RULE]})
@@ -90,14 +90,14 @@ def seed(client: Client, *, only: str = "") -> None:
     if only in "metrics":
         client.write("POST", "/v1/metrics", bodies["/v1/metrics"])
     if only in "locks":
-        _acquire(client, NAME, LEASE)
+        _acquire_lock(client, NAME, LEASE)
     if only in "tasks":
-        fence = _acquire(client, f"task/{NAME}", _TASK_LEASE)
+        fence = _acquire_lock(client, f"task/{NAME}", _TASK_LEASE)
         client.write("POST", f"/v1/task-claim/{NAME}", {**_PLAN, "fence": fence})
         client.write("DELETE", f"/v1/locks/task/{NAME}?now=1")  # A held task cannot be deleted.
 
 
-def _acquire(client: Client, name: str, lease: str) -> int:
+def _acquire_lock(client: Client, name: str, lease: str) -> int:
     """Acquire the lock unless it is held, and return its fencing token."""
     try:
         client.write("PUT", f"/v1/locks/{name}", {"lease": lease, "holder": "h", "ttl_s": 120})

@@ -67,7 +67,7 @@ def _replace_record(record: T, _: object) -> T:
     return record
 
 
-def _months_before(time_ms: int, months: int) -> int:
+def _subtract_months(time_ms: int, months: int) -> int:
     """Step back to the last day of each earlier month. Steps of 30 days can skip February."""
     for _ in range(months):
         time_ms -= datetime.fromtimestamp(time_ms / 1000, UTC).day * DAY_MS
@@ -80,7 +80,7 @@ def seed_restore_tests(node: MemoryNode, *, newest: Verdict = Verdict.PASSED) ->
     `newest` is the verdict of the last test.
     """
     for number in range(12):
-        at_ms = _months_before(node.replicator.clock_ms() - 3_600_000, 11 - number)
+        at_ms = _subtract_months(node.replicator.clock_ms() - 3_600_000, 11 - number)
         verdict = newest if number == 11 else Verdict.PASSED
         duration_s = 24.0 + number
         test = RestoreTest(

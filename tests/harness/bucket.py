@@ -57,7 +57,7 @@ class Bucket:
         self.location = Location(self.snapshots, self.segments)
         self._file = directory / f"upload-to-{name}"
 
-    def save(self, cluster: ChangingCluster) -> str:
+    def store_snapshot(self, cluster: ChangingCluster) -> str:
         """Store a snapshot of the cluster and return its name."""
         self._file.unlink(missing_ok=True)
         cluster.save(self._file)
@@ -66,9 +66,9 @@ class Bucket:
         self.snapshots.put(name, self._file, build_metadata(archive_outline))
         return name
 
-    def send(self, cluster: ChangingCluster) -> str:
+    def store_segment(self, cluster: ChangingCluster) -> str:
         """Store the changes since the last segment and return the segment's name."""
-        name = cluster.store()
+        name = cluster.store_segment()
         self.segments.put_bytes(name, cluster.files[name])
         return name
 

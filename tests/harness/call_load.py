@@ -102,7 +102,7 @@ class _LoadClient:
     def _create_unique_key(self) -> None:
         """Create a key that nothing else writes."""
         key = f"kept-{self.number}-{self._calls}"
-        accepted = self._write(Kind.CREATE, key, self._calls, once=True)
+        accepted = self._write_key(Kind.CREATE, key, self._calls, once=True)
         if accepted is False:
             self.history.refused_keys.add(key)
 
@@ -112,19 +112,19 @@ class _LoadClient:
         key = f"shared-{moment}-{self.rng.randrange(KEYS)}"
         kind = self.rng.choices(list(Kind), (45, 40, 8, 7))[0]
         if kind is Kind.READ:
-            self._read(key)
+            self._read_key(key)
         else:
             value = None if kind is Kind.DELETE else self._calls * 1000 + self.number
-            self._write(kind, key, value, once=False)
+            self._write_key(kind, key, value, once=False)
 
-    def _read(self, key: str) -> None:
+    def _read_key(self, key: str) -> None:
         started_s = time.monotonic()
         for node in self._choose_nodes():
             try:
                 response = self._attempt_call(node, lambda at: at.get(build_path("jobs", key)))
                 value = int(response.body["spec"]["v"])
             except CommandRejected as error:
-                self._expect(error.reason == "not_found", f"reading {key}: {error}")
+                self._check_guarantee(error.reason == "not_found", f"reading {key}: {error}")
                 value = None
             except HeroctlError:
                 continue  # Reads have no effect, so try another node.
@@ -134,7 +134,7 @@ class _LoadClient:
             )
             return
 
-    def _write(self, kind: Kind, key: str, value: State, *, once: bool) -> bool | None:
+    def _write_key(self, kind: Kind, key: str, value: State, *, once: bool) -> bool | None:
         """Write a key and return whether the write was applied, or None if that is unknown."""
         started_s = time.monotonic()
         request_id = new_request_id()
@@ -183,7 +183,7 @@ class _LoadClient:
                 self.history.record_operation(key, make_unknown_write(kind, value, started_s))
             return None if maybe_applied else False
         expected_reason = {Kind.CREATE: "conflict", Kind.DELETE: "not_found"}.get(kind)
-        self._expect(
+        self._check_guarantee(
             not once and error.reason == expected_reason, f"{kind.value} of {key}: {error}"
         )
         operation = Operation(kind, value, started_s, time.monotonic(), accepted=False)
@@ -212,17 +212,17 @@ class _LoadClient:
         finally:
             ended_s = time.monotonic()
             late_s = ended_s - began_s - self.nodes.paused_s(node, began_s, ended_s)
-            self._expect(
+            self._check_guarantee(
                 late_s < CALL_DEADLINE_S + SLACK_S, f"a call to {node} took {late_s:.1f} s"
             )
         self._revision = response.revision or 0
-        self._expect(
+        self._check_guarantee(
             self._revision >= revision,
             f"client {self.number} saw revision {revision}, then {self._revision} on {node}",
         )
         return response
 
-    def _expect(self, condition: bool, message: str) -> None:
+    def _check_guarantee(self, condition: bool, message: str) -> None:
         if not condition:
             self.history.record_violation(message)
 

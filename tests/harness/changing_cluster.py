@@ -109,7 +109,7 @@ class ChangingCluster:
         self.fingerprints_by_revision[self.machine.revision] = self.machine.fingerprints()
         return is_applied
 
-    def change(self, times: int = 1) -> None:
+    def apply_random_changes(self, times: int = 1) -> None:
         """Apply `times` random commands."""
         for _ in range(times):
             self.apply_command(self._make_random_command())
@@ -140,7 +140,7 @@ class ChangingCluster:
         jobs = (PutJob(f"{name}-{i}", pack_canonical({"i": rng.random()}), {}) for i in range(3))
         return Transaction([to_operation(job) for job in jobs])
 
-    def rotate(self) -> None:
+    def rotate_data_key(self) -> None:
         """Re-encrypt every secret and drop the old data key, as `heroctl key rotate` does."""
         both = self._keyring.with_new_key()
         self.apply_command(PutKeyring(both.wrap(KEY)))
@@ -152,7 +152,7 @@ class ChangingCluster:
         self._keyring = both.without_old_keys()
         self.apply_command(CloseKeyring(self._keyring.wrap(KEY), self._keyring.active))
 
-    def store(self, *, after: int | None = None) -> str:
+    def store_segment(self, *, after: int | None = None) -> str:
         """Store the changes since the last segment, or since `after`, and return the name."""
         machine, start = self.machine, self.stored if after is None else after
         journal = machine.journal

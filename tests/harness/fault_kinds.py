@@ -114,8 +114,8 @@ def _build_delay(choice: _FaultContext, nodes: list[str]) -> Fault:
     delay_s = choice.rng.choice((0.01, 0.05, 0.2))
 
     def begin() -> None:
-        network.slow(nodes, all_nodes, delay_s)
-        network.slow(all_nodes, nodes, delay_s)
+        network.add_delay(nodes, all_nodes, delay_s)
+        network.add_delay(all_nodes, nodes, delay_s)
 
     description = f"{delay_s * 1000:.0f} ms of delay from and to {' '.join(nodes)}"
     return Fault("delay", description, choice.choose_duration_s(), begin, network.heal)

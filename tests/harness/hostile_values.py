@@ -13,7 +13,7 @@ from heroctl_core import limits
 Path = tuple[int | str, ...]
 
 
-def nested(depth: int, key: str | None = None) -> Any:
+def make_nested(depth: int, key: str | None = None) -> Any:
     """Return `depth` lists inside each other, or maps if there is a `key`."""
     value: Any = [] if key is None else {}
     for _ in range(depth - 1):
@@ -59,10 +59,10 @@ ENCODABLE: dict[str, Any] = {
     "list of lists": [[], [[]]],
     "empty map": {},
     "bytes key": {b"key": 1},
-    "deepest value": nested(limits.NESTING),
-    "too deep value": nested(limits.NESTING + 1),
-    "deep list": nested(1000),
-    "deep map": nested(1000, "a"),
+    "deepest value": make_nested(limits.NESTING),
+    "too deep value": make_nested(limits.NESTING + 1),
+    "deep list": make_nested(1000),
+    "deep map": make_nested(1000, "a"),
 }
 HOSTILE: dict[str, Any] = ENCODABLE | {
     "65 bits": 2**64,
@@ -74,8 +74,8 @@ HOSTILE: dict[str, Any] = ENCODABLE | {
     "unprintable key": {10**5000: "a"},
     "long key": {"k" * 20_000: math.nan},
     "text beyond an entry": "x" * limits.ENTRY_BYTES,
-    "deeper list": nested(5000),
-    "deep ordered map": OrderedDict(a=nested(5000)),
+    "deeper list": make_nested(5000),
+    "deep ordered map": OrderedDict(a=make_nested(5000)),
     "cyclic list": _make_cyclic_list(),
     "tuple": (1, 2),
     "set": {"a"},

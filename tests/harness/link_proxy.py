@@ -59,7 +59,7 @@ class LinkProxy:
         for link in self._select_links(sources, targets):
             self._loop.call_soon_threadsafe(link.is_open.clear)
 
-    def slow(self, sources: Iterable[str], targets: Iterable[str], delay_s: float) -> None:
+    def add_delay(self, sources: Iterable[str], targets: Iterable[str], delay_s: float) -> None:
         """Delay traffic from `sources` to `targets` by about `delay_s` seconds."""
         for link in self._select_links(sources, targets):
             link.delay_s = delay_s

@@ -108,7 +108,7 @@ class Minio:
             config=Config(retries={"total_max_attempts": 1}, connect_timeout=5),
         )
 
-    def bucket(self, name: str, *, versions: bool = False, lock_days: int = 0) -> S3Server:
+    def create_bucket(self, name: str, *, versions: bool = False, lock_days: int = 0) -> S3Server:
         """Create a bucket and return its connection details. Object lock implies versioning."""
         client = self.client()
         client.create_bucket(Bucket=name, ObjectLockEnabledForBucket=lock_days > 0)
@@ -122,11 +122,13 @@ class Minio:
             )
         return replace(self.server, bucket=name)
 
-    def role(self, bucket: str, prefix: str, permissions: Sequence[str]) -> Role:
+    def create_role(self, bucket: str, prefix: str, permissions: Sequence[str]) -> Role:
         """Create credentials with the given permissions on one prefix of a bucket."""
         arn = f"arn:aws:s3:::{bucket}"
 
-        def allow(chosen: list[str], resource: str, **more: object) -> list[dict[str, object]]:
+        def build_allow_statements(
+            chosen: list[str], resource: str, **more: object
+        ) -> list[dict[str, object]]:
             statement = {"Effect": "Allow", "Action": chosen, "Resource": [resource], **more}
             return [statement] if chosen else []
 
@@ -136,8 +138,10 @@ class Minio:
             action for action in permissions if action not in (*list_actions, *bucket_actions)
         ]
         below = {"StringLike": {"s3:prefix": [f"{prefix}*"]}}
-        statements = allow(object_actions, f"{arn}/{prefix}*") + allow(bucket_actions, arn)
-        statements += allow(list_actions, arn, Condition=below)
+        statements = build_allow_statements(
+            object_actions, f"{arn}/{prefix}*"
+        ) + build_allow_statements(bucket_actions, arn)
+        statements += build_allow_statements(list_actions, arn, Condition=below)
         policy = {"Version": "2012-10-17", "Statement": statements}
         credentials = self.client("sts").assume_role(
             RoleArn="arn:aws:iam::tests:role", RoleSessionName="tests", Policy=json.dumps(policy)
@@ -164,7 +168,7 @@ class Minio:
 
 
 @contextmanager
-def minio(directory: Path) -> Iterator[Minio]:
+def run_minio(directory: Path) -> Iterator[Minio]:
     """Run a server with an empty bucket on a free local port. It starts in about a second."""
     assert PROGRAM.exists(), "MinIO is missing: scripts/test --system installs it"
     pki.create_ca(directory, "minio")
@@ -178,7 +182,7 @@ def minio(directory: Path) -> Iterator[Minio]:
     running = Minio(S3Server(address, directory / "ca.crt", directory / "objects"), ports)
     try:
         running.start()
-        running.bucket(running.server.bucket)
+        running.create_bucket(running.server.bucket)
         yield running
     finally:
         running.kill()

@@ -119,7 +119,7 @@ class RaftBench:
                 self.nodes[other].set_connected(letter, connected=True)
         return node
 
-    def cluster(self, letters: str = "abc", leader: str = "a") -> RaftNode:
+    def start_cluster(self, letters: str = "abc", leader: str = "a") -> RaftNode:
         """Start a cluster, elect `leader`, and apply its no-op entry everywhere."""
         for letter in letters:
             self.start(letter, members(letters))
@@ -202,7 +202,7 @@ class RaftBench:
             self.run_iteration(letter)
         raise TimeoutError("the dump was never written")
 
-    def indexes(self, letter: str) -> list[tuple[int, int]]:
+    def list_log_positions(self, letter: str) -> list[tuple[int, int]]:
         """Return the (index, term) of each entry in a node's log."""
         return [(index, term) for _, index, term in self.nodes[letter].log.entries]
 

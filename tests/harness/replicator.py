@@ -87,7 +87,7 @@ class InMemoryReplicator:
             elif (conflict := self._find_lock_conflict(command)) is not None:
                 future.set_exception(conflict)
             else:
-                self._apply(command, future)
+                self._apply_command(command, future)
         return future
 
     def write(self, command: bytes, request_id: bytes, timeout_s: float) -> Outcome:
@@ -242,7 +242,7 @@ class InMemoryReplicator:
         ):
             request_id = new_request_id(self.time_ms(), (self._index + 1).to_bytes(10))
             drop = Envelope(request_id, self.time_ms(), "leader", "raft", DropLocks(expired))
-            self._apply(encode(drop), Future())
+            self._apply_command(encode(drop), Future())
 
     def simulate_new_leader(self) -> None:
         """Simulate a new leader: start a new term and clear the leader's in-memory state."""
@@ -279,7 +279,7 @@ class InMemoryReplicator:
         with self._lock:
             self._stalled = []
 
-    def _apply(self, command: bytes, future: Future[Outcome]) -> None:
+    def _apply_command(self, command: bytes, future: Future[Outcome]) -> None:
         self._index += 1
         self._time_ms = max(self._time_ms, self._clock.time_ms())
         try:

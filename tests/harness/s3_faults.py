@@ -66,7 +66,7 @@ class S3Faults:
         self._thread = threading.Thread(target=self._http.serve_forever, args=(0.01,), daemon=True)
         self._thread.start()
 
-    def plan(self, pattern: str, fault: Fault, times: int = 1) -> None:
+    def plan_fault(self, pattern: str, fault: Fault, times: int = 1) -> None:
         """Inject `fault` into the next `times` requests that match `pattern`."""
         self._planned += [(re.compile(pattern), fault)] * times
 
@@ -127,7 +127,7 @@ class _Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
     faults: S3Faults
 
-    def do_any(self) -> None:
+    def proxy_request(self) -> None:
         fault = self.faults.record_request(f"{self.command} {self.path}", self.headers.items())
         if fault.status is None and not self.faults.may_store(self.command, self.path):
             fault = Fault(status=403, code="ObjectLockedByBucketPolicy")
@@ -152,7 +152,7 @@ class _Handler(BaseHTTPRequestHandler):
         finally:
             upstream.close()
 
-    do_GET = do_PUT = do_POST = do_DELETE = do_HEAD = do_any
+    do_GET = do_PUT = do_POST = do_DELETE = do_HEAD = proxy_request
 
     def _read_request_body(self, fault: Fault) -> bytes | None:
         """Read the request body. Return None if the connection closed or must be broken."""

@@ -51,7 +51,7 @@ class S3Server:
         """Return a client TLS context that trusts only this server's CA."""
         return ssl.create_default_context(cafile=self.ca_file)
 
-    def entry(self, name: str = "far", prefix: str = "prod/") -> str:
+    def format_yaml_entry(self, name: str = "far", prefix: str = "prod/") -> str:
         """Return the `backup.storage` entry for this server as one line of YAML."""
         return (
             f"{{type: s3, name: {name}, bucket: {self.bucket}, prefix: {prefix}, "

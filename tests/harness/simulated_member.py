@@ -201,7 +201,7 @@ class Member:
     def lock_directory(self) -> HookedDataDirectory:
         """Open and lock the data directory. New ids come from the simulation's seed."""
 
-        def put_away(name: str) -> None:
+        def retire_generation(name: str) -> None:
             if name in self.disks:
                 self.disks[f"{name}-{len(self.disks)}"] = self.disks.pop(name)
 
@@ -209,7 +209,7 @@ class Member:
             new_id = staticmethod(self.world.new_id)
 
         directory = Folder.open(self.path, node_name=self.name, cluster_name=CLUSTER)
-        directory.retire_generation = put_away
+        directory.retire_generation = retire_generation
         return directory
 
     def _open_node(self, directory: DataDirectory, header: Header) -> RaftNode:

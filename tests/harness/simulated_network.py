@@ -81,7 +81,7 @@ class Network:
         self.sent += 1
         heapq.heappush(self._arrivals, Arrival(due_s, self.sent, source, target, boots, frame))
 
-    def arrivals(self, now_s: float) -> Iterator[Arrival]:
+    def pop_arrivals(self, now_s: float) -> Iterator[Arrival]:
         """Yield the frames that have arrived by `now_s`, in order."""
         while self._arrivals and self._arrivals[0].due_s <= now_s:
             arrival = heapq.heappop(self._arrivals)

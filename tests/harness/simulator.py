@@ -217,7 +217,7 @@ class World:
     def step(self) -> None:
         """Advance the simulation by 10 ms."""
         self.now_s += STEP_S
-        for arrival in self.network.arrivals(self.now_s):
+        for arrival in self.network.pop_arrivals(self.now_s):
             host = self.hosts.get(arrival.target)
             if host is None or host.node is None or host.boots != arrival.boots:
                 continue

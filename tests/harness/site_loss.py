@@ -82,7 +82,7 @@ def build_backup_config(
     bucket: S3Server, directory: Path, prefix: str
 ) -> dict[str, dict[str, Any]]:
     """Return the `backup` section of server.yaml with two offsite destinations."""
-    far = yaml.safe_load(bucket.entry("far", f"{prefix}/")) | {"offsite": True}
+    far = yaml.safe_load(bucket.format_yaml_entry("far", f"{prefix}/")) | {"offsite": True}
     near = {"type": "local", "name": "disk", "path": str(directory), "offsite": True}
     return {
         "backup": {

@@ -112,14 +112,14 @@ class FailingCalls:
         self._lock = threading.Lock()
 
     def wrap(self, call: Callable[..., Any]) -> Callable[..., Any]:
-        def counted(*arguments: Any, **keywords: Any) -> Any:
+        def count_and_call(*arguments: Any, **keywords: Any) -> Any:
             with self._lock:
                 number, self.count = self.count, self.count + 1
             if self._at is not None and (number >= self._at if self._stays else number == self._at):
                 raise OSError(self._error, os.strerror(self._error))
             return call(*arguments, **keywords)
 
-        return counted
+        return count_and_call
 
 
 @contextmanager
@@ -141,7 +141,7 @@ def fail_system_calls(
             setattr(os, name, original)
 
 
-def fail_calls(directory: Path, *, start: int = 0, step: int = 1) -> Counter[str]:
+def run_failing_call_rounds(directory: Path, *, start: int = 0, step: int = 1) -> Counter[str]:
     """Fail every `step`-th system call of a workload in each way, and check for data loss."""
     counts: Counter[str] = Counter()
     with fail_system_calls(None) as calls:
@@ -165,7 +165,7 @@ def run_workload(directory: Path, jobs: int = 12) -> list[str]:
     """Run a node that writes jobs around a Raft snapshot. Return the acknowledged names."""
     acknowledged: list[str] = []
 
-    def put(plane: ControlPlane, names: range) -> None:
+    def put_jobs(plane: ControlPlane, names: range) -> None:
         for number in names:
             plane.jobs.put(f"job-{number}", {"number": number})
             acknowledged.append(f"job-{number}")
@@ -175,9 +175,9 @@ def run_workload(directory: Path, jobs: int = 12) -> list[str]:
     except HeroctlError:
         return acknowledged
     try:
-        put(plane, range(jobs))
+        put_jobs(plane, range(jobs))
         _write_dump(plane)
-        put(plane, range(jobs, jobs * 3 // 2))
+        put_jobs(plane, range(jobs, jobs * 3 // 2))
     except HeroctlError as error:
         assert str(error), "the error has no message"
     finally:
@@ -250,7 +250,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         directory = Path(name)
         parts: dict[str, Callable[[], Counter[str]]] = {
             "damage": lambda: corrupt_files(directory / "damage", options.places, rng),
-            "failing calls": lambda: fail_calls(directory / "calls", step=options.step),
+            "failing calls": lambda: run_failing_call_rounds(
+                directory / "calls", step=options.step
+            ),
             "kills": lambda: run_kill_rounds(directory / "kills", options.kills, rng),
         }
         for part, run in parts.items():

@@ -103,12 +103,12 @@ class _NoGraceLeaseManager(LeaseManager):
 
 
 def _make_node_class(manager_class: type[LeaseManager]) -> type[RaftNode]:
-    class Weaker(RaftNode):
+    class WeakenedNode(RaftNode):
         def __init__(self, member_id: str, **parts: Any) -> None:
             super().__init__(member_id, **parts)
             self.locks = manager_class(self)
 
-    return Weaker
+    return WeakenedNode
 
 
 def _commit_restore_and_drop_locks(rows: StateRows, body: list[Any]) -> None:

@@ -46,18 +46,18 @@ def test_any_revision_can_be_reached(
 ) -> None:
     """With the rows of then, and each secret opens; metrics are those of the snapshot."""
     cluster = ChangingCluster(seed)
-    cluster.change(20)
+    cluster.apply_random_changes(20)
     state = cluster.state()
     metrics = state.tables["metrics"].fingerprint
     for what, number in history:
         if what == "change":
-            cluster.change(number)
+            cluster.apply_random_changes(number)
         elif what == "rotate":
-            cluster.rotate()
+            cluster.rotate_data_key()
         elif cluster.machine.revision > cluster.stored:
-            cluster.store(after=max(cluster.stored - number, 0))
+            cluster.store_segment(after=max(cluster.stored - number, 0))
     if cluster.machine.revision > cluster.stored:
-        cluster.store()
+        cluster.store_segment()
     wanted = data.draw(st.integers(state.now.revision, cluster.machine.revision))
     names = {name: says for name in cluster.files if (says := parse_segment_name(name))}
     found = follow(

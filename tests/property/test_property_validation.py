@@ -44,7 +44,7 @@ from tests.harness.example_commands import (
     example_machine,
     load_dump,
 )
-from tests.harness.hostile_values import ENCODABLE, HOSTILE, iter_paths, nested, replace_at
+from tests.harness.hostile_values import ENCODABLE, HOSTILE, iter_paths, make_nested, replace_at
 from tests.harness.memory_node import KEY, MemoryNode
 from tests.harness.raft_bench import members
 
@@ -61,7 +61,7 @@ numbers = (
     | st.floats()
 )
 nestings = st.builds(
-    nested, st.integers(30, 35) | st.integers(900, 1020), st.sampled_from([None, "a"])
+    make_nested, st.integers(30, 35) | st.integers(900, 1020), st.sampled_from([None, "a"])
 )
 contents = st.sampled_from(list(ENCODABLE)).map(ENCODABLE.get) | sizes.map("x".__mul__)
 encoded = (

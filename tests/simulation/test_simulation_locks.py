@@ -28,7 +28,7 @@ LEASE = b"1" * 16
 def locked(rules: LockRules) -> RaftBench:
     """Three nodes, led by a, and a lock that somebody just took."""
     bench = RaftBench(node=rules.parts.node)
-    bench.cluster()
+    bench.start_cluster()
     for node in bench.nodes.values():
         node.schemas.update(dict.fromkeys("abc", SCHEMA))
     take = TakeLock("invoices", LEASE, "web-1", int(TTL_S * 1000))
@@ -60,8 +60,8 @@ def renew_what_is_being_dropped(rules: LockRules) -> bool:
     while much is to be applied."""
     bench = locked(rules)
     bench.run(TTL_S - 0.5)
-    last = bench.indexes("a")[-1]
-    while bench.indexes("a")[-1] == last:
+    last = bench.list_log_positions("a")[-1]
+    while bench.list_log_positions("a")[-1] == last:
         bench.clock.advance(0.01)
         bench.run_iteration("a")
     return LEASE in bench.nodes["a"].locks._build_renewal_response([LEASE], ()).alive

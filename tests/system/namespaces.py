@@ -66,7 +66,7 @@ class Namespaces:
         for name in self.ids:
             self._nft(name, "flush chain inet faults arriving")
 
-    def slow(self, sources: Iterable[str], targets: Iterable[str], delay_s: float) -> None:
+    def add_delay(self, sources: Iterable[str], targets: Iterable[str], delay_s: float) -> None:
         raise NotImplementedError("packets cannot be delayed here")
 
     def reset(self) -> None:

@@ -23,7 +23,7 @@ from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.errors import ArchiveError, RecoveryError
 from tests.harness.checkouts import ROOT, install_pure
 from tests.harness.forked import ForkedCluster, run_command
-from tests.harness.minio_server import Minio, minio
+from tests.harness.minio_server import Minio, run_minio
 from tests.harness.polling import wait
 from tests.harness.s3_server import S3Server
 
@@ -45,7 +45,7 @@ class Backups:
     @classmethod
     def create(cls, store: Minio, directory: Path, name: str, *, lock_days: int = 0) -> Backups:
         generate_key_file(directory / "backup.key")
-        bucket = store.bucket(name, lock_days=lock_days)
+        bucket = store.create_bucket(name, lock_days=lock_days)
         return cls(store.client(), bucket, directory / "backup.key")
 
     def configure(self, directory: Path, size: int = 1) -> LocalCluster:
@@ -152,7 +152,7 @@ def list_jobs(node: LocalNode) -> set[str]:
 
 @pytest.fixture(scope="module")
 def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Minio]:
-    with minio(tmp_path_factory.mktemp("minio")) as running:
+    with run_minio(tmp_path_factory.mktemp("minio")) as running:
         yield running
 
 

@@ -21,7 +21,7 @@ from heroctl_core.errors import StorageDenied, StorageUnavailable
 from heroctl_core.state.backups import PAUSED
 from heroctl_core.state.cluster_commands import PutBackupRecord
 from tests.harness.memory_storage import MemoryStorage
-from tests.harness.minio_server import minio
+from tests.harness.minio_server import run_minio
 from tests.harness.old_rows import store
 from tests.harness.s3_server import S3Server, s3_server
 
@@ -156,8 +156,8 @@ def test_a_paused_cluster_deletes_nothing(shop: Shop) -> None:
 @pytest.mark.system
 def test_former_versions_go_when_they_are_asked_for(shop: Shop, tmp_path: Path) -> None:
     """In a bucket with versions a deletion frees nothing; what is locked stays with its reason."""
-    with minio(tmp_path) as running:
-        storage = open_storage(running.bucket("kept", versions=True).storage())
+    with run_minio(tmp_path) as running:
+        storage = open_storage(running.create_bucket("kept", versions=True).storage())
         names = shop.fill(storage, range(8))
         retention = shop.retention(storage)
         done = retention.delete(retention.plan().deletes)
@@ -167,7 +167,7 @@ def test_former_versions_go_when_they_are_asked_for(shop: Shop, tmp_path: Path) 
         assert {strip_version(name) for name in plan.deletes} == set(names[5:])
         assert not retention.delete(plan.deletes).keeps_versions
         assert [strip_version(listed.name) for listed in storage.list_versions()] == [names[1]]
-        locked = open_storage(running.bucket("locked", lock_days=1).storage())
+        locked = open_storage(running.create_bucket("locked", lock_days=1).storage())
         name = shop.put(locked, outline_of(9))
         locked.delete(name)
         [version] = [listed.name for listed in locked.list_versions()]

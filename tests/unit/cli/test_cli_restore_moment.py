@@ -37,13 +37,13 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ChangingCluster:
     )
     monkeypatch.setenv("HEROCTL_CONFIG", str(config))
     cluster = ChangingCluster()
-    cluster.change(30)
+    cluster.apply_random_changes(30)
     cluster.save(file := tmp_path / "saved")
     found = outline(file)
     open_storage(near).put(build_archive_record(found).name, file, build_metadata(found))
     for _ in range(10):
-        cluster.change(5)
-        cluster.store()
+        cluster.apply_random_changes(5)
+        cluster.store_segment()
     cluster.upload(open_segment_storage(near))
     return cluster
 

@@ -102,7 +102,7 @@ def test_new_connections_over_a_cut_link_are_silent(ends: Ends) -> None:
 
 def test_a_slow_direction_keeps_the_order(ends: Ends) -> None:
     """Nothing arrives before half of the delay, and all in order."""
-    ends.proxy.slow(["a"], ["b"], 0.2)
+    ends.proxy.add_delay(["a"], ["b"], 0.2)
     began = time.monotonic()
     ends.a.sendall(b"one ")
     ends.a.sendall(b"two")

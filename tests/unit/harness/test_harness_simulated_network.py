@@ -9,7 +9,7 @@ from tests.harness.simulated_network import RELIABLE, Network
 
 def arriving(network: Network, until_s: float) -> list[object]:
     """What arrives until then, in order."""
-    return [arrival.frame[0] for arrival in network.arrivals(until_s)]
+    return [arrival.frame[0] for arrival in network.pop_arrivals(until_s)]
 
 
 def calm() -> Network:

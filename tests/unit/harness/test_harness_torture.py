@@ -22,7 +22,7 @@ def test_kills_lose_nothing(tmp_path: Path) -> None:
 
 def test_failing_calls_lose_nothing(tmp_path: Path) -> None:
     """Every 14th call that writes or syncs, with EIO, without space once, and from then on."""
-    seen = torture.fail_calls(tmp_path, start=4, step=14)
+    seen = torture.run_failing_call_rounds(tmp_path, start=4, step=14)
     assert min(seen.values()) >= 5
 
 
@@ -45,7 +45,7 @@ def test_a_log_that_passes_over_failed_writes_is_noticed(
 
     monkeypatch.setattr(Disk, "write", write)
     with pytest.raises((AssertionError, Damaged)):
-        torture.fail_calls(tmp_path, start=41, step=9)
+        torture.run_failing_call_rounds(tmp_path, start=41, step=9)
 
 
 def test_damage_that_is_taken_for_the_end_is_noticed(

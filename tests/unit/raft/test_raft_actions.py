@@ -171,7 +171,7 @@ def test_whoever_came_in_by_a_revoked_certificate_is_hung_up_on(
     bench, dropped = RaftBench(), []
 
     class Serving(NoNode):
-        node = bench.cluster("abcd")
+        node = bench.start_cluster("abcd")
 
         def disconnect_member(self, member_id: str) -> None:
             dropped.append(member_id)

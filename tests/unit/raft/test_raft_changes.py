@@ -34,7 +34,7 @@ def remove(bench: RaftBench, through: str, member: str) -> HeroctlError | None:
 def test_a_member_is_removed_by_name_or_id(through: str) -> None:
     """One change: it is committed when the caller is told, and its index is kept."""
     bench = RaftBench()
-    leader = bench.cluster("abcd")
+    leader = bench.start_cluster("abcd")
     assert remove(bench, through, "node-d") is None
     assert leader.configuration.members.keys() == set("abc")
     assert leader.core.commit_index >= leader.configuration.removed["d"]
@@ -45,7 +45,7 @@ def test_a_member_is_removed_by_name_or_id(through: str) -> None:
 def test_the_leader_hands_over_before_it_is_removed() -> None:
     """The next leader removes it; the caller waits through both, also at the old leader."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     assert remove(bench, "a", "node-a") is None
     [leader] = [node for node in bench.nodes.values() if node.leading]
     assert leader.member_id in "bc"
@@ -55,7 +55,7 @@ def test_the_leader_hands_over_before_it_is_removed() -> None:
 def test_what_would_leave_no_quorum_is_refused() -> None:
     """Of a, b and the dead c: b is needed, c is not; the error names who is missing."""
     bench = RaftBench()
-    leader = bench.cluster()
+    leader = bench.start_cluster()
     bench.stop("c")
     error = remove(bench, "a", "node-b")
     assert isinstance(error, RecoveryError)
@@ -71,7 +71,7 @@ def test_what_would_leave_no_quorum_is_refused() -> None:
 def test_a_voter_that_is_connected_but_silent_does_not_count() -> None:
     """Its process hangs: nobody may rely on its vote."""
     bench = RaftBench()
-    leader = bench.cluster()
+    leader = bench.start_cluster()
     bench.run(1.1, cut="c")
     assert "c" in leader.connected
     asked = leader.admin_requests.submit(AdminOperation.REMOVE, "b")
@@ -82,7 +82,7 @@ def test_a_voter_that_is_connected_but_silent_does_not_count() -> None:
 def test_members_are_removed_one_at_a_time() -> None:
     """The second change waits until the first is committed, and so do both callers (row 1)."""
     bench = RaftBench()
-    leader = bench.cluster("abcde")
+    leader = bench.start_cluster("abcde")
     asked = [leader.admin_requests.submit(AdminOperation.REMOVE, member) for member in "de"]
     bench.run(0.1, cut="bcde")
     assert len(leader.configuration.members) == 4
@@ -95,7 +95,7 @@ def test_members_are_removed_one_at_a_time() -> None:
 def test_more_orders_than_may_wait_are_refused_at_once() -> None:
     """Without a leader they would pile up."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     node = bench.nodes["b"]
     node.elections.on_leader_disconnected()
     asked = [node.admin_requests.submit(AdminOperation.MEMBERS, "") for _ in range(65)]
@@ -107,7 +107,7 @@ def test_more_orders_than_may_wait_are_refused_at_once() -> None:
 def test_an_order_is_repeated_for_the_same_member() -> None:
     """A name may be another node's when the next leader is asked."""
     bench = RaftBench()
-    bench.cluster("abcd")
+    bench.start_cluster("abcd")
     bench.nodes["b"].admin_requests.submit(AdminOperation.REMOVE, "node-d")
     bench.run_iteration("b")
     assert [sent.frame[3] for sent in bench.sent if sent.frame[0] == "ask"] == ["d"]
@@ -116,7 +116,7 @@ def test_an_order_is_repeated_for_the_same_member() -> None:
 def test_a_leader_that_is_not_reached_is_not_asked_yet() -> None:
     """Or the order would end as one of unknown outcome."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     node = bench.nodes["b"]
     node.set_connected("a", connected=False)
     assert node.leader_id == "a"
@@ -131,7 +131,7 @@ def test_a_leader_that_is_not_reached_is_not_asked_yet() -> None:
 def test_only_the_leader_that_was_asked_can_answer() -> None:
     """Another member that says the same number is not believed."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     asked = bench.nodes["b"].admin_requests.submit(AdminOperation.REMOVE, "node-c")
     bench.run_iteration("b")
     [number] = [sent.frame[1] for sent in bench.sent if sent.frame[0] == "ask"]
@@ -144,7 +144,7 @@ def test_only_the_leader_that_was_asked_can_answer() -> None:
 def test_a_stranger_cannot_be_removed() -> None:
     """Exit code 6, as for everything that does not exist."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     error = remove(bench, "c", "node-x")
     assert isinstance(error, CommandRejected)
     assert error.reason == "not_found"
@@ -154,7 +154,7 @@ def test_certificates_are_revoked_with_their_member() -> None:
     """All until now, by the leader's time. Once more removes nobody, unless a member of that name
     is there again."""
     bench = RaftBench()
-    leader = bench.cluster("abcde")
+    leader = bench.start_cluster("abcde")
     now_s = bench.clock.time_ms() // 1000
     assert remove(bench, "b", CERTIFICATE_PREFIX + "node-d") is None
     assert leader.configuration.members.keys() == set("abce")
@@ -172,7 +172,7 @@ def test_certificates_are_revoked_with_their_member() -> None:
 def test_certificates_are_revoked_again() -> None:
     """The node came back with another one, and was removed without that: it is good until now."""
     bench = RaftBench()
-    leader = bench.cluster("abcde")
+    leader = bench.start_cluster("abcde")
     assert remove(bench, "b", CERTIFICATE_PREFIX + "node-d") is None
     first_s = leader.configuration.removed[CERTIFICATE_PREFIX + "node-d"]
     back = leader.configuration.with_member("f", MemberSpec("node-d", "f:1", voter=False))
@@ -187,7 +187,7 @@ def test_certificates_are_revoked_again() -> None:
 def test_nobody_believes_that_a_certificate_was_revoked(name: str) -> None:
     """Of a member that was removed without that, nobody knows any more which ones it had."""
     bench = RaftBench()
-    bench.cluster("abcde")
+    bench.start_cluster("abcde")
     assert remove(bench, "b", "d") is None
     error = remove(bench, "b", CERTIFICATE_PREFIX + name)
     assert isinstance(error, CommandRejected)
@@ -197,7 +197,7 @@ def test_nobody_believes_that_a_certificate_was_revoked(name: str) -> None:
 def test_removing_twice_is_removing_once() -> None:
     """The second try of a caller whose answer was lost succeeds."""
     bench = RaftBench()
-    bench.cluster("abcd")
+    bench.start_cluster("abcd")
     assert remove(bench, "b", "d") is None
     assert remove(bench, "c", "d") is None
 
@@ -205,7 +205,7 @@ def test_removing_twice_is_removing_once() -> None:
 def test_an_order_outlives_the_leader_that_had_it() -> None:
     """Its leader is cut off before anything is committed: the next one is asked."""
     bench = RaftBench()
-    bench.cluster("abcde")
+    bench.start_cluster("abcde")
     asked = bench.nodes["b"].admin_requests.submit(AdminOperation.REMOVE, "node-e")
     bench.run_iteration("b")
     bench.deliver(cut="cd")
@@ -219,7 +219,7 @@ def test_an_order_outlives_the_leader_that_had_it() -> None:
 def test_without_a_quorum_an_order_ends_at_once() -> None:
     """And says what is missing, as a write does."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     for letter in "ac":
         bench.stop(letter)
     bench.run(1.1)
@@ -232,7 +232,7 @@ def test_every_order_ends() -> None:
     """Without a leader at its deadline; asked and never answered as unknown; when the node stops
     at once."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     node = bench.nodes["b"]
     node.elections.on_leader_disconnected()
     alone = node.admin_requests.submit(AdminOperation.MEMBERS, "")
@@ -244,7 +244,7 @@ def test_every_order_ends() -> None:
     node.admin_requests.fail_expired()
     assert isinstance(alone.exception(0), NoLeader)
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     asked = bench.nodes["b"].admin_requests.submit(AdminOperation.MEMBERS, "")
     bench.run_iteration("b")
     bench.nodes["b"].admin_requests.fail_pending(lambda: NoLeader("gone"))
@@ -259,7 +259,7 @@ def test_every_order_ends() -> None:
 def test_every_node_tells_what_the_leader_sees() -> None:
     """How far each member is, and when it was last heard."""
     bench = RaftBench()
-    leader = bench.cluster()
+    leader = bench.start_cluster()
     last = leader.log.entries[-1][1]
     asked = bench.nodes["c"].admin_requests.submit(AdminOperation.MEMBERS, "")
     bench.run(0.2)
@@ -277,7 +277,7 @@ def test_every_node_tells_what_the_leader_sees() -> None:
 def test_a_node_tells_of_members_what_it_knows_itself() -> None:
     """A follower does not know how far others are; a release is what a member said in its hello."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     node = bench.nodes["b"]
     node.candidates = {"a": Candidate("node-a", "a:1", "0.0.1")}
     node.set_connected("c", connected=False)
@@ -312,7 +312,7 @@ def test_an_answer_survives_the_wire(outcome: object) -> None:
 def test_an_answer_that_is_none_cuts_the_peer_off(rubbish: bytes) -> None:
     """Nothing of it is used."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     bench.nodes["b"].admin_requests.submit(AdminOperation.MEMBERS, "")
     bench.run_iteration("b")
     [number] = [sent.frame[1] for sent in bench.sent if sent.frame[0] == "ask"]
@@ -323,6 +323,6 @@ def test_an_answer_that_is_none_cuts_the_peer_off(rubbish: bytes) -> None:
 def test_an_unknown_order_cuts_the_peer_off() -> None:
     """Nobody honest sends one."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     with pytest.raises(ConnectionError):
         bench.receive("a", "b", ["ask", 1, "explode", ""])

@@ -78,7 +78,7 @@ def test_a_leader_whose_clock_is_wrong_counts_by_the_others(ahead_ms: int) -> No
 def test_a_clock_that_is_put_right_is_heard_of() -> None:
     """Within seconds, and nothing has to be restarted. What a lost node said last is not told."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     bench.nodes["c"].clock = Ahead(bench.clock)
     bench.run(11)
     assert [m.clock_ahead_s for m in bench.nodes["a"].list_members()][2] == pytest.approx(
@@ -94,7 +94,7 @@ def test_a_clock_that_is_put_right_is_heard_of() -> None:
 def test_a_node_of_an_older_release_is_told_no_clock() -> None:
     """It would hang up: it does not know the frame."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     bench.nodes["a"].clocks.record_protocol("b", PROTOCOL - 1)
     bench.run(9)
     bench.sent.clear()

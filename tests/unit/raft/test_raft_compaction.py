@@ -44,7 +44,7 @@ def test_a_dump_that_does_not_fit_is_tried_again_after_a_while(
 def test_a_node_without_room_for_the_leaders_snapshot_says_so() -> None:
     """It stays behind for as long as that, and nobody else knows why."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     for number in range(3):
         bench.write("a", number)
         bench.run(0.05, cut="c")
@@ -101,7 +101,7 @@ def test_a_follower_gets_the_log_behind_the_snapshot_that_it_loads(
         dumps._loading = (300, ref)  # type: ignore[assignment]
 
     bench = RaftBench()
-    leader = bench.cluster()
+    leader = bench.start_cluster()
     apply = leader.machine.apply
 
     def slow(command: bytes, stamp: Stamp) -> Outcome:

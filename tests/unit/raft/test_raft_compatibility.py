@@ -173,7 +173,7 @@ def submit(bench: RaftBench, letter: str) -> Any:
 def test_a_command_waits_for_the_last_upgrade(newer: None, through: str) -> None:
     """It certainly has no effect before; other commands go on; with the last voter it is taken."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     for node in bench.nodes.values():
         node.schemas.update(a=NEWER, b=NEWER, c=OLDER)
     last = bench.nodes["a"].log.entries[-1][1]
@@ -193,7 +193,7 @@ def test_a_command_waits_for_the_last_upgrade(newer: None, through: str) -> None
 def test_the_leader_refuses_what_a_follower_let_through(newer: None) -> None:
     """It has met a voter of an older release that the follower has not."""
     bench = RaftBench()
-    leader = bench.cluster()
+    leader = bench.start_cluster()
     leader.schemas.update(a=NEWER, b=NEWER, c=OLDER)
     bench.nodes["b"].schemas.update(a=NEWER, b=NEWER, c=NEWER)
     last = leader.log.entries[-1][1]
@@ -209,7 +209,7 @@ def test_the_leader_refuses_what_a_follower_let_through(newer: None) -> None:
 def test_a_refusal_says_nothing_of_a_copy_that_another_leader_took(newer: None) -> None:
     """That one may still be applied."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     for letter, node in bench.nodes.items():
         node.schemas.update(a=NEWER, b=NEWER, c=OLDER if letter == "c" else NEWER)
     sent = submit(bench, "b")
@@ -223,7 +223,7 @@ def test_a_refusal_says_nothing_of_a_copy_that_another_leader_took(newer: None) 
 def test_a_refusal_of_somebody_else_counts_for_nothing(newer: None) -> None:
     """Only the leader can know."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     for node in bench.nodes.values():
         node.schemas.update(a=NEWER, b=NEWER, c=NEWER)
     sent = submit(bench, "b")

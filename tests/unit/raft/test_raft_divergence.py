@@ -27,7 +27,7 @@ class Watched(RaftBench):
     def __init__(self, letters: str = "abc") -> None:
         super().__init__()
         self.faults: dict[str, NodeFault] = {}
-        self.cluster(letters)
+        self.start_cluster(letters)
         for number in range(1, 6):
             self.write("a", number)
         self.run(0.2)

@@ -118,14 +118,14 @@ def test_a_pre_vote_is_refused_while_the_leader_is_heard() -> None:
 def test_a_leader_with_a_quorum_refuses_pre_votes() -> None:
     """It knows best that it leads."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     assert not pre_vote(bench, "a", term=9, last=(9, 9))
 
 
 def test_a_node_that_was_cut_off_does_not_disturb() -> None:
     """Its term stays; when it is back, the old leader still leads in the old term."""
     bench = RaftBench()
-    leader = bench.cluster()
+    leader = bench.start_cluster()
     bench.run(5.0, cut="c")
     assert bench.nodes["c"].core.term == 1
     bench.run(1.0)
@@ -136,7 +136,7 @@ def test_a_node_that_was_cut_off_does_not_disturb() -> None:
 def test_a_higher_term_of_a_lost_election_is_taken_over() -> None:
     """A node whose term rose without a leader is heard again: refusals carry its term."""
     bench = RaftBench()
-    leader = bench.cluster()
+    leader = bench.start_cluster()
     bench.elect("c", cut="ab")  # it campaigns all alone
     assert bench.nodes["c"].core.term == 2
     bench.run(3.0)
@@ -149,7 +149,7 @@ def test_a_higher_term_of_a_lost_election_is_taken_over() -> None:
 def test_a_new_leader_comes_within_seconds_when_the_old_one_dies() -> None:
     """And everybody follows it."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     bench.stop("a")
     bench.run(3.0)
     assert [node.leading for node in bench.nodes.values()].count(True) == 1
@@ -159,7 +159,7 @@ def test_a_new_leader_comes_within_seconds_when_the_old_one_dies() -> None:
 def test_a_leader_without_a_majority_stops_leading() -> None:
     """After one election timeout, in the same term."""
     bench = RaftBench()
-    leader = bench.cluster()
+    leader = bench.start_cluster()
     bench.run(1.2, cut="bc")
     assert not leader.leading
     assert not leader.has_quorum()
@@ -187,7 +187,7 @@ def test_a_leader_that_hears_no_majority_appends_nothing_more() -> None:
     """A write that comes after the timeout is refused, not of unknown outcome; what was appended
     before is unknown, at once."""
     bench = RaftBench()
-    leader = bench.cluster()
+    leader = bench.start_cluster()
     under_way = bench.write("a", 1)
     bench.run(0.75, cut="bc")
     assert leader.leading
@@ -208,7 +208,7 @@ def test_a_false_suspicion_ends_with_what_a_leader_has_committed() -> None:
     leader committed in its own term, and then it votes again. Until then it says why: without it
     there may be no leader."""
     bench = RaftBench()
-    leader = bench.cluster()
+    leader = bench.start_cluster()
     node = bench.nodes["b"]
     bench.receive("b", "c", ["held", 1, 2**40])
     assert not node.participates_in_elections
@@ -225,7 +225,7 @@ def test_a_false_suspicion_ends_with_what_a_leader_has_committed() -> None:
 def test_a_stranger_puts_nobody_under_suspicion() -> None:
     """Only a member of the own configuration can have seen an acknowledgement."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     bench.receive("b", "f", ["held", 1, 2**40])
     assert bench.nodes["b"].participates_in_elections
 
@@ -234,7 +234,7 @@ def test_a_leader_of_an_earlier_term_does_not_end_a_suspicion() -> None:
     """Whoever saw the acknowledgement knows a newer term: what that term committed may be what this
     node lost."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     node = bench.nodes["b"]
     bench.receive("b", "c", ["held", 5, 2**40])
     assert node.core.term == 5
@@ -255,7 +255,7 @@ def test_voters_that_answer_and_elect_nobody_are_no_quorum() -> None:
     """One of three is gone, and another one lacks what it once confirmed: it gives no vote, and the
     third has all. Both say so, and refuse writes, until a leader is there again."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     older = bench.logs["b"].crash()
     written = [bench.write("a", number) for number in range(3)]
     bench.run(0.5)

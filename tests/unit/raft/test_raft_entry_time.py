@@ -90,7 +90,7 @@ def test_writes_go_on_while_the_state_is_ahead_of_every_clock(
     monkeypatch.setattr(limits, "REQUEST_IDS", 20)
     bench = RaftBench()
     bench.clock.set_time_ms(bench.clock.time_ms() + HOUR_MS)
-    bench.cluster(leader="b")
+    bench.start_cluster(leader="b")
     request(bench, "b", 1)
     bench.run(0.05)
     bench.clock.set_time_ms(bench.clock.time_ms() - HOUR_MS)
@@ -122,7 +122,7 @@ def test_the_wrong_clock_of_one_node_expires_nobodys_requests(
     """It stamps its requests by the state's time as it sees it move, not by its clock."""
     monkeypatch.setattr(limits, "REQUEST_IDS", 20)
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     bench.nodes["c"].clock = _AheadBy(bench.clock, ahead_ms)
     for number in range(1, 100):
         future = request(bench, "abc"[number % 3], number)
@@ -136,7 +136,7 @@ def test_a_node_that_knows_no_better_trusts_its_clock() -> None:
     """Before an entry of the term was applied, and without a leader for an election timeout; unless
     most others have another time."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     node = bench.nodes["c"]
     assert node.time_ms() == bench.clock.time_ms()
     request(bench, "a", 1)
@@ -163,7 +163,7 @@ def test_a_leader_takes_its_clock_as_it_is_when_the_cluster_starts() -> None:
     another one leads."""
     bench = RaftBench()
     bench.clock.set_time_ms(bench.clock.time_ms() + HOUR_MS)
-    bench.cluster()
+    bench.start_cluster()
     times = []
     for number in range(1, 40):
         assert bench.write("a", number)
@@ -186,7 +186,7 @@ def test_a_leader_takes_its_clock_as_it_is_when_the_cluster_starts() -> None:
 def test_a_cluster_that_starts_again_takes_the_clocks_time() -> None:
     """What its nodes read in their logs says nothing of how long they were away."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     assert bench.write("a", 1)
     bench.run(0.5)
     for letter in "abc":

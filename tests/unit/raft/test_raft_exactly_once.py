@@ -38,7 +38,7 @@ def all_restart_from_dumps(bench: RaftBench) -> None:
     """Nothing of the write is left in any log."""
     for letter in "abc":
         assert bench.write_dump(letter).index >= 3
-        assert len(bench.indexes(letter)) == 1
+        assert len(bench.list_log_positions(letter)) == 1
     all_restart(bench)
 
 
@@ -63,7 +63,7 @@ BETWEEN: dict[str, Callable[[RaftBench], None]] = {
 def test_a_retry_is_told_the_first_outcome(what: str, through: str) -> None:
     """Through every node, also when the first try went through another one."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     first = bench.write("b", 1)
     bench.run(0.3)
     bench.write("a", 2)
@@ -77,7 +77,7 @@ def test_a_retry_is_told_the_first_outcome(what: str, through: str) -> None:
 def test_a_node_that_got_a_snapshot_knows_the_requests_in_it() -> None:
     """It leads now, and has never seen the entry."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     bench.run(0.1)
     first = bench.write("a", 1)
     bench.run(0.3, cut="c")
@@ -91,7 +91,7 @@ def test_a_node_that_got_a_snapshot_knows_the_requests_in_it() -> None:
 def test_what_both_leaders_appended_is_applied_once() -> None:
     """The first leader was cut off with the write in its log, and its caller asked the next."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     bench.write("a", 1)
     bench.run_iteration("a")
     bench.deliver(cut="a")
@@ -108,7 +108,7 @@ def test_too_old_a_retry_is_refused_by_all(restart: bool, monkeypatch: pytest.Mo
     """Whether the table dropped it for its age or for the number of others; never applied anew."""
     monkeypatch.setattr(limits, "REQUEST_IDS", 20)
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     assert again(bench) == Applied(1)
     for number in range(2, 30):
         stamped(bench, number)

@@ -44,7 +44,7 @@ def test_a_quorum_that_does_not_come_is_a_loss() -> None:
 def test_a_lost_quorum_is_told_at_once() -> None:
     """The others are gone, and this node had heard them."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     bench.stop("b")
     bench.stop("c")
     bench.run(1.5)
@@ -54,7 +54,7 @@ def test_a_lost_quorum_is_told_at_once() -> None:
 def test_nobody_is_sent_to_a_forced_restore_while_the_others_run() -> None:
     """Their machines take connections; they hang, or do not reach this node, and may be whole."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     bench.run(2.0, cut="bc")
     error = refusal(bench, cut="bc")
     assert "responds to this node" in error.message

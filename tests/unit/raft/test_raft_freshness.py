@@ -40,13 +40,13 @@ def test_a_new_leader_does_not_know_yet() -> None:
 def test_who_comes_back_is_as_old_as_its_rows() -> None:
     """A node that was away hears the leader at once; its rows stay old until they are new."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     written = bench.write("a", 1)
     bench.run(3.0, cut="c")
     away = bench.nodes["c"]
     assert written.done()
     assert compute_staleness_s(bench.nodes["a"], bench.clock.monotonic_s()) == 0.0
-    last, commit_index = bench.indexes("a")[-1], bench.nodes["a"].core.commit_index
+    last, commit_index = bench.list_log_positions("a")[-1], bench.nodes["a"].core.commit_index
     frame = append_entries(bench.nodes["a"].core.term, previous=last, commit=commit_index, seq=99)
     bench.receive("c", "a", frame)  # what the next heartbeat would be
     assert away.elections.seconds_since_leader_contact() == 0.0

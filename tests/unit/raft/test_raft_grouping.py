@@ -93,7 +93,7 @@ def test_no_write_waits_longer_than_both_waits_together() -> None:
 def test_a_leader_that_leads_again_begins_anew() -> None:
     """What waited in an earlier term is no reason to wait, or not to, in this one."""
     bench = RaftBench()
-    leader = bench.cluster()
+    leader = bench.start_cluster()
     before = leader.leadership._group_commit
     bench.elect("b")
     bench.elect("a")
@@ -104,7 +104,7 @@ def test_a_leader_that_leads_again_begins_anew() -> None:
 def test_writes_under_way_together_share_entries() -> None:
     """A cluster: three writes while the first is under way are one entry, when it is committed."""
     bench = RaftBench()
-    leader = bench.cluster()
+    leader = bench.start_cluster()
     before = leader.log.entries[-1][1]
     first = bench.write("a", 1)
     bench.run_iteration("a")
@@ -126,7 +126,7 @@ def test_writes_under_way_together_share_entries() -> None:
 def test_a_leader_sleeps_no_longer_than_what_waits(letters: str) -> None:
     """A lone voter never waits; among several the next turn comes when the wait is over."""
     bench = RaftBench()
-    leader = bench.cluster(letters)
+    leader = bench.start_cluster(letters)
     bench.write("a", 1)
     bench.run_iteration("a")
     future = bench.write("a", 2)
@@ -141,7 +141,7 @@ def test_a_leader_sleeps_no_longer_than_what_waits(letters: str) -> None:
 def test_callers_are_awaited_alone_only_when_nothing_is_under_way() -> None:
     """The next answer may commit an entry: the network cannot wait for callers then."""
     bench = RaftBench()
-    leader = bench.cluster()
+    leader = bench.start_cluster()
     bench.write("a", 1)
     bench.run_iteration("a")
     bench.write("a", 2)

@@ -33,7 +33,7 @@ def end(bench: RaftBench, node: RaftNode, monkeypatch: pytest.MonkeyPatch) -> fl
 def test_a_leader_hands_over(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nobody has to wait for an election timeout."""
     bench = RaftBench()
-    leader = bench.cluster()
+    leader = bench.start_cluster()
     end(bench, leader, monkeypatch)
     assert not leader.leading
     assert any(node.leading for node in bench.nodes.values())
@@ -42,7 +42,7 @@ def test_a_leader_hands_over(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_what_waits_at_a_follower_is_written(monkeypatch: pytest.MonkeyPatch) -> None:
     """The leader gets it first."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     written = bench.write("b", 1)
     end(bench, bench.nodes["b"], monkeypatch)
     assert written.result(0) == Applied(1)
@@ -51,7 +51,7 @@ def test_what_waits_at_a_follower_is_written(monkeypatch: pytest.MonkeyPatch) ->
 def test_a_stop_waits_two_election_timeouts_at_most(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nobody leads, so what waits here will not be written."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     written = bench.write("b", 1)
     for letter in "ac":
         bench.stop(letter)
@@ -65,6 +65,6 @@ def test_a_stop_waits_two_election_timeouts_at_most(monkeypatch: pytest.MonkeyPa
 def test_a_lone_voter_has_nobody_to_wait_for(monkeypatch: pytest.MonkeyPatch) -> None:
     """An embedded node ends at once."""
     bench = RaftBench()
-    leader = bench.cluster("a")
+    leader = bench.start_cluster("a")
     assert end(bench, leader, monkeypatch) == 0.0
     assert leader.leading

@@ -28,7 +28,7 @@ def beat(bench: RaftBench, through: str, name: str = "") -> Mapping[str, float]:
 def test_the_leader_remembers_what_any_member_was_told() -> None:
     """All members then know how long ago it was; the next leader starts with nothing."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     assert beat(bench, "b", "m1") == {}
     bench.run(1.0)
     beat(bench, "a", "m2")
@@ -46,7 +46,7 @@ def test_a_leader_says_for_how_long_it_has_listened(through: str) -> None:
     """Or everybody whom it has not heard yet would count as silent: after an election, and after a
     time in which its own process was stopped."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     bench.run(3.0)
     assert 3.0 < ask(bench, through).listening_s < 4.0
     bench.elect("c")
@@ -57,7 +57,7 @@ def test_a_leader_says_for_how_long_it_has_listened(through: str) -> None:
 def test_a_stopped_process_heard_nobody_meanwhile() -> None:
     """A single voter leads on, whatever happens to its machine."""
     bench = RaftBench()
-    bench.cluster("a")
+    bench.start_cluster("a")
     bench.run(3.0)
     assert beat(bench, "a", "m1") == {}
     bench.clock.advance(60.0)
@@ -69,7 +69,7 @@ def test_the_memory_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """Who is known is still heard; another one has to wait until one was silent for an hour."""
     monkeypatch.setattr(limits, "HEARTBEAT_NODES", 2)
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     beat(bench, "a", "m1")
     beat(bench, "a", "m2")
     beat(bench, "a", "m1")

@@ -26,7 +26,7 @@ class Cluster(RaftBench):
 
     def __init__(self, letters: str = "abc") -> None:
         super().__init__()
-        self.cluster(letters)
+        self.start_cluster(letters)
         for node in self.nodes.values():
             node.schemas.update(dict.fromkeys(letters, SCHEMA))
         self.sends = 0
@@ -59,11 +59,11 @@ class Cluster(RaftBench):
 def test_a_renewal_costs_no_log_entry(through: str) -> None:
     """As long as they come the lock is held; without them it is free one ttl later, everywhere."""
     bench = Cluster()
-    last = bench.indexes("a")[-1]
+    last = bench.list_log_positions("a")[-1]
     for _ in range(5):
         bench.run(3.0)
         assert bench.renew(through, ONE, OTHER) == {ONE}
-    assert bench.indexes("a")[-1] == last
+    assert bench.list_log_positions("a")[-1] == last
     bench.run(4.5)
     assert bench.holds()
     bench.run(0.8)
@@ -116,8 +116,8 @@ def test_a_lock_that_is_being_dropped_is_not_renewed() -> None:
     """The row is still there, and no majority has the drop yet."""
     bench = Cluster()
     bench.run(4.9)
-    last = bench.indexes("a")[-1]
-    while bench.indexes("a")[-1] == last:
+    last = bench.list_log_positions("a")[-1]
+    while bench.list_log_positions("a")[-1] == last:
         bench.clock.advance(0.01)
         bench.run_iteration("a")
     assert bench.holds()
@@ -144,21 +144,21 @@ def test_many_locks_are_dropped_in_few_entries() -> None:
         bench.nodes["a"].propose(encode(Envelope(request_id, NOW_MS, "ci", "t", take)), request_id)
     bench.run(0.2)
     assert bench.nodes["a"].machine.count(LOCKS) == 701
-    last = bench.indexes("a")[-1][0]
+    last = bench.list_log_positions("a")[-1][0]
     bench.run(6.5)
     assert [node.machine.count(LOCKS) for node in bench.nodes.values()] == [0, 0, 0]
-    assert bench.indexes("a")[-1][0] - last <= 3
+    assert bench.list_log_positions("a")[-1][0] - last <= 3
 
 
 @pytest.mark.parametrize("through", ["a", "b"], ids=["the leader", "a follower"])
 def test_a_lock_that_is_held_is_refused_without_a_log_entry(through: str) -> None:
     """With its holder's name. The attempt that took it may be repeated."""
     bench = Cluster()
-    last = bench.indexes("a")[-1]
+    last = bench.list_log_positions("a")[-1]
     with pytest.raises(CommandRejected, match="lock invoices is held by web-1") as refused:
         bench.take(through, OTHER).result(0)
     assert refused.value.reason == "conflict"
-    assert bench.indexes("a")[-1] == last
+    assert bench.list_log_positions("a")[-1] == last
     bench.sends = 0
     assert bench.take(through).result(0) == Applied(1)
 

@@ -108,7 +108,7 @@ def test_a_refusal_is_over_when_that_machine_was_accepted() -> None:
 def test_a_peer_is_known_by_an_address_that_led_to_it() -> None:
     """It may be reached elsewhere, while its server.yaml says a wrong one."""
     bench = RaftBench()
-    node, known = bench.cluster(), PeerTracker()
+    node, known = bench.start_cluster(), PeerTracker()
     for address, told in ((None, ""), ("else:1", ""), ("b:7101", "b:7101"), (None, "b:7101")):
         known.record_hello(address, hello("b"), PEER, 0.0)
         assert known.get_membership_candidates(node)["b"].address == told

@@ -48,7 +48,7 @@ class Serving:
 def bench() -> RaftBench:
     """Three nodes with one job."""
     found = RaftBench()
-    found.cluster()
+    found.start_cluster()
     found.write("a", 1)
     found.run(0.1)
     return found

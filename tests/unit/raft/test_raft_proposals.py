@@ -59,7 +59,7 @@ def test_how_long_writes_took_is_counted() -> None:
 def test_entries_in_flight_are_bounded() -> None:
     """Nobody acknowledges: what is written more waits, and goes when the others are back."""
     bench = RaftBench()
-    leader = bench.cluster()
+    leader = bench.start_cluster()
     committed = leader.core.commit_index
     written = []
     for number in range(UNAPPLIED_ENTRIES_MAX + 10):
@@ -160,7 +160,7 @@ def test_what_was_applied_and_not_told_is_neither_sent_again_nor_failed() -> Non
 def test_a_new_leader_does_not_append_again_what_it_just_applied() -> None:
     """It forwarded forty writes, took over with them in its log, and applies them all at once."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     futures = [bench.write("b", number) for number in range(1, 41)]
     bench.run_iteration("b")
     bench.deliver(cut="c")
@@ -330,7 +330,7 @@ def test_no_write_hangs_that_comes_while_the_node_stops() -> None:
 def test_a_write_that_was_refused_goes_to_the_next_leader() -> None:
     """Its caller sees nothing but the time of an election, and it is applied once."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     future = bench.write("b", 1)
     bench.run_iteration("b")
     bench.nodes["a"].lose_leadership("the test says so")
@@ -379,7 +379,7 @@ def test_a_leader_without_room_is_not_pestered() -> None:
 def test_one_entry_holds_all_that_waits() -> None:
     """One turn, one entry; every node applies the same."""
     bench = RaftBench()
-    leader = bench.cluster()
+    leader = bench.start_cluster()
     last = leader.log.entries[-1][1]
     futures = [bench.write("a", number) for number in range(20)]
     bench.run(0.1)
@@ -390,6 +390,6 @@ def test_one_entry_holds_all_that_waits() -> None:
 def test_a_forwarded_command_above_the_limit_cuts_the_peer_off() -> None:
     """No honest node lets one through."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     with pytest.raises(ConnectionError, match="exceeds the size limit"):
         bench.receive("a", "b", ["prop", [job(1)[0], bytes(limits.ENTRY_BYTES + 1)]])

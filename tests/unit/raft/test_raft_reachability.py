@@ -19,7 +19,7 @@ SETTINGS = RaftSettings("node-a", "prod", "key", listen="a:2", peers={"node-b": 
 def led(*, stopped: str) -> RaftNode:
     """The leader a of a, b and c, one of which is gone."""
     bench = RaftBench()
-    node = bench.cluster()
+    node = bench.start_cluster()
     bench.stop(stopped)
     return node
 
@@ -108,7 +108,7 @@ def test_a_node_that_nobody_reaches_tells_it_of_itself() -> None:
 def test_two_nodes_of_one_name_are_told() -> None:
     """As long as both live. For the place of a member that is gone the other one waits."""
     bench = RaftBench()
-    node, known = bench.cluster(), Reachability(SETTINGS, "a:1")
+    node, known = bench.start_cluster(), Reachability(SETTINGS, "a:1")
     known.on_incoming_opened("c")
     known.restart_grace_period(bench.clock.monotonic_s())
     spare = replace(hello("d", G1), name="node-c", address="d:1")

@@ -120,7 +120,7 @@ def test_without_a_quorum_reads_are_refused() -> None:
 def test_a_read_through_any_node_shows_an_acknowledged_write() -> None:
     """The follower that reads has applied it when the future is done."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     for number, writer in enumerate("abc"):
         bench.write(writer, number)
         bench.run(0.1)
@@ -134,7 +134,7 @@ def test_a_read_through_any_node_shows_an_acknowledged_write() -> None:
 def test_a_deposed_leader_confirms_no_read() -> None:
     """It cannot know of the writes of the new one."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     bench.elect("b", cut="a")
     bench.write("b", 1)
     bench.run(0.1, cut="a")
@@ -164,7 +164,7 @@ def test_an_answer_to_no_message_confirms_nothing() -> None:
 def test_a_late_answer_to_a_former_life_answers_nothing() -> None:
     """A rebooted node asks under other numbers, so what its old question gave is not taken."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     old = bench.nodes["b"].reads
     old.submit()
     bench.run_iteration("b")
@@ -202,7 +202,7 @@ def test_a_question_that_nobody_answers_is_forgotten() -> None:
 def test_a_read_is_asked_again_when_the_way_to_the_leader_is_back() -> None:
     """The question was lost with the old connection; the leader and its term stay."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     node = bench.nodes["b"]
     future = node.reads.submit()
     bench.run_iteration("b")
@@ -217,7 +217,7 @@ def test_a_read_is_asked_again_when_the_way_to_the_leader_is_back() -> None:
 def test_a_read_is_asked_again_when_its_leader_leads_in_another_term() -> None:
     """It has forgotten who asked before."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     future = bench.nodes["b"].reads.submit()
     bench.run_iteration("b")
     bench.sent.clear()
@@ -231,7 +231,7 @@ def test_a_read_is_asked_again_when_its_leader_leads_in_another_term() -> None:
 def test_only_the_leader_says_what_a_read_needs() -> None:
     """Who led before may know less than what is committed."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     read = bench.nodes["b"].reads.submit()
     bench.run_iteration("b")
     [number] = [sent.frame[1] for sent in bench.sent if sent.frame[0] == "read"]

@@ -12,7 +12,7 @@ MISSING_S = Timing(1.0).missing_s
 
 def with_spare(bench: RaftBench) -> RaftNode:
     """The leader a of a, b and c, which also reaches d; d says that it is node-c."""
-    leader = bench.cluster()
+    leader = bench.start_cluster()
     bench.start("d", members("abc"))
     leader.candidates = {"d": Candidate("node-c", "d:1")}
     return leader

@@ -22,7 +22,7 @@ def appended(bench: RaftBench, target: str) -> list[list[Any]]:
 def test_an_entry_leaves_before_the_leader_has_synced_it() -> None:
     """But the leader's own copy counts only afterwards (docs/explanation/raft.md, "One turn")."""
     bench = RaftBench()
-    leader = bench.cluster()
+    leader = bench.start_cluster()
     synced: list[int] = []
     send = leader.send
 
@@ -41,7 +41,7 @@ def test_an_entry_leaves_before_the_leader_has_synced_it() -> None:
 def test_a_follower_that_lags_gets_one_probe_at_a_time() -> None:
     """Until it says where its log and ours meet; then everything at once."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     for number in range(5):
         bench.write("a", number)
         bench.run(0.03, cut="c")
@@ -52,14 +52,14 @@ def test_a_follower_that_lags_gets_one_probe_at_a_time() -> None:
     bench.run_iteration("a")
     assert all(frame[5] == [] for frame in appended(bench, "c"))
     bench.run(0.3)
-    assert bench.indexes("c") == bench.indexes("a")
+    assert bench.list_log_positions("c") == bench.list_log_positions("a")
 
 
 def test_the_window_of_a_follower_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """One that does not answer is sent a bounded number of messages with entries."""
     monkeypatch.setattr(replication, "WINDOW_MESSAGES", 3)
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     bench.sent.clear()
     with_entries = 0
     for number in range(10):
@@ -80,7 +80,7 @@ def answer(bench: RaftBench, next_index: int, *, seq: int | None = None, success
 def test_an_acknowledgement_beyond_the_log_cuts_the_peer_off() -> None:
     """The last index itself is good."""
     bench = RaftBench()
-    leader = bench.cluster()
+    leader = bench.start_cluster()
     last = leader.log.entries[-1][1]
     answer(bench, last + 1, success=True)
     with pytest.raises(ConnectionError, match="beyond the leader's log"):
@@ -90,7 +90,7 @@ def test_an_acknowledgement_beyond_the_log_cuts_the_peer_off() -> None:
 def test_an_answer_to_a_message_that_was_never_sent_cuts_the_peer_off() -> None:
     """It would confirm reads that nobody asked about."""
     bench = RaftBench()
-    leader = bench.cluster()
+    leader = bench.start_cluster()
     with pytest.raises(ConnectionError, match="the peer responded to message"):
         answer(bench, 3, seq=leader.replication.seq + 1, success=True)
 
@@ -98,7 +98,7 @@ def test_an_answer_to_a_message_that_was_never_sent_cuts_the_peer_off() -> None:
 def test_a_late_refusal_takes_nothing_back() -> None:
     """What a follower acknowledged on this connection it has."""
     bench = RaftBench()
-    leader = bench.cluster()
+    leader = bench.start_cluster()
     matched = leader.core.match_index("b")
     assert matched == 2
     made = leader.replication
@@ -110,7 +110,7 @@ def test_a_late_refusal_takes_nothing_back() -> None:
 def test_a_new_connection_has_to_show_what_it_holds() -> None:
     """A disk may have lost what was acknowledged before (row 9); the commit index stays."""
     bench = RaftBench()
-    leader = bench.cluster()
+    leader = bench.start_cluster()
     commit = leader.core.commit_index
     bench.restart("b")
     assert leader.core.match_index("b") == 0
@@ -122,7 +122,7 @@ def test_a_new_connection_has_to_show_what_it_holds() -> None:
 def test_a_majority_has_answered_what_the_middle_one_answered() -> None:
     """Reads wait for it; learners do not count, the leader always does."""
     bench = RaftBench()
-    made = bench.cluster().replication
+    made = bench.start_cluster().replication
     made.on_become_leader("bcd", 0.0)
     made.seq = 50
     for member_id, seq in (("b", 10), ("c", 20), ("d", 30)):
@@ -137,7 +137,7 @@ def test_a_majority_has_answered_what_the_middle_one_answered() -> None:
 def test_a_majority_was_heard_when_the_middle_one_answered() -> None:
     """So long a leader need not look again whether it has one."""
     bench = RaftBench()
-    made = bench.cluster().replication
+    made = bench.start_cluster().replication
     made.on_become_leader("bcd", 0.0)
     for member_id, at_s in (("b", 1.0), ("c", 2.0), ("d", 3.0)):
         made.followers[member_id].record_response(1, at_s)
@@ -190,7 +190,7 @@ def test_rubbish_cuts_the_peer_off_and_nothing_else(frame: list[Any]) -> None:
     node = bench.start("b", members("abc"))
     assert node.receive("a", frame)
     bench.run_iteration("b")
-    assert (node.core.term, bench.indexes("b"), bench.sent) == (0, [(1, 0)], [])
+    assert (node.core.term, bench.list_log_positions("b"), bench.sent) == (0, [(1, 0)], [])
 
 
 def test_what_is_promised_leaves_only_after_the_sync() -> None:
@@ -220,7 +220,7 @@ def test_a_vote_leaves_only_when_it_is_durable() -> None:
 def test_an_idle_leader_wakes_seldom(letters: str, calm_s: float) -> None:
     """The fewer listen the more seldom."""
     bench = RaftBench()
-    leader = bench.cluster(letters)
+    leader = bench.start_cluster(letters)
     bench.run(2.0)
     bench.clock.advance(leader.run_iteration())
     assert leader.run_iteration() == pytest.approx(calm_s)
@@ -229,7 +229,7 @@ def test_an_idle_leader_wakes_seldom(letters: str, calm_s: float) -> None:
 def test_heartbeats_come_as_before_while_a_caller_waits() -> None:
     """A tenth of an election timeout apart."""
     bench = RaftBench()
-    leader = bench.cluster()
+    leader = bench.start_cluster()
     bench.run(2.0)
     bench.write("a", 1)
     bench.clock.advance(0.2)

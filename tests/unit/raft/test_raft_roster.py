@@ -20,7 +20,7 @@ def connected(bench: RaftBench, letter: str) -> set[str]:
 def test_a_frozen_member_is_not_connected_although_its_connections_are_open(frozen: str) -> None:
     """A stopped process or a hung host closes nothing. Leader and followers see it alike."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     bench.run(10.0)
     assert [connected(bench, letter) for letter in "abc"] == [set("abc")] * 3
     bench.run(3.0, cut=frozen)
@@ -38,7 +38,7 @@ def test_a_frozen_member_is_not_connected_although_its_connections_are_open(froz
 def test_a_new_leader_relies_on_nobody_who_has_not_answered_it() -> None:
     """It has asked everybody this moment; that c may answer yet is no reason to remove b."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     bench.run(2.0, cut="c")
     leader = bench.elect("b", cut="c")
     assert leader.leading

@@ -26,7 +26,7 @@ def leaders(bench: RaftBench) -> list[str]:
 def test_the_named_voter_leads_at_once(through: str) -> None:
     """Whichever node is asked; no election timeout passes and nobody is asked for a pre-vote."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     asked = transfer(bench, through, "node-c")
     bench.run(0.05)
     assert leaders(bench) == ["c"]
@@ -38,7 +38,7 @@ def test_the_named_voter_leads_at_once(through: str) -> None:
 def test_without_a_name_the_most_caught_up_voter_leads() -> None:
     """Nobody has to wait for one that lags."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     bench.write("a", 1)
     bench.run(0.1, cut="b")
     asked = transfer(bench, "a")
@@ -51,7 +51,7 @@ def test_writes_under_way_are_applied_and_nobody_sees_an_error() -> None:
     """Under a stream of writes through every node leadership goes round fifty times; each write is
     applied exactly once."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     written: list[Future[Outcome]] = []
     for turn in range(50):
         asked = transfer(bench, "abc"[turn % 3], "bca"[turn % 3])
@@ -67,7 +67,7 @@ def test_writes_under_way_are_applied_and_nobody_sees_an_error() -> None:
 def test_nothing_is_appended_until_the_target_has_everything() -> None:
     """Or it would never have everything under load (row 24)."""
     bench = RaftBench()
-    leader = bench.cluster()
+    leader = bench.start_cluster()
     bench.write("a", 1)
     bench.run_iteration("a")
     last = leader.log.entries[-1][1]
@@ -87,7 +87,7 @@ def test_a_transfer_that_does_not_happen_is_given_up() -> None:
     """The target is there but hears nothing: after an election timeout the leader leads on, the
     order fails, what waited is written, and an answer that comes late does no harm."""
     bench = RaftBench()
-    leader = bench.cluster()
+    leader = bench.start_cluster()
     asked = transfer(bench, "a", "b")
     bench.run_iteration("a")
     bench.clock.advance(0.7)
@@ -107,7 +107,7 @@ def test_a_transfer_that_does_not_happen_is_given_up() -> None:
 def test_a_transfer_to_a_node_that_dies_is_given_up_at_once() -> None:
     """Writers need not wait for an election timeout."""
     bench = RaftBench()
-    leader = bench.cluster()
+    leader = bench.start_cluster()
     asked = transfer(bench, "a", "b")
     bench.run_iteration("a")
     bench.stop("b")
@@ -121,7 +121,7 @@ def test_a_transfer_to_a_node_that_dies_is_given_up_at_once() -> None:
 def test_what_is_in_flight_is_committed_before_the_target_is_told() -> None:
     """So its writer hears of it from the old leader, also when only the target has it."""
     bench = RaftBench()
-    leader = bench.cluster("abcde")
+    leader = bench.start_cluster("abcde")
     written = bench.write("a", 1)
     bench.run_iteration("a")
     transfer(bench, "a", "b")
@@ -137,7 +137,7 @@ def test_what_is_in_flight_is_committed_before_the_target_is_told() -> None:
 def test_a_target_that_is_removed_meanwhile_did_not_take_over() -> None:
     """The orders of three operators: hand over to it, remove it, hand over to it."""
     bench = RaftBench()
-    leader = bench.cluster()
+    leader = bench.start_cluster()
     first = transfer(bench, "a", "b")
     removed = bench.nodes["a"].admin_requests.submit(AdminOperation.REMOVE, "b")
     second = transfer(bench, "a", "b")
@@ -151,7 +151,7 @@ def test_a_target_that_is_removed_meanwhile_did_not_take_over() -> None:
 def test_only_the_leader_of_the_present_term_can_hand_over() -> None:
     """Anybody else would start elections at will."""
     bench = RaftBench()
-    bench.cluster()
+    bench.start_cluster()
     for sender, term in (("c", 1), ("a", 0), ("a", 2)):
         bench.receive("b", sender, ["timeout", term])
         bench.run(0.05)
@@ -161,7 +161,7 @@ def test_only_the_leader_of_the_present_term_can_hand_over() -> None:
 def test_a_message_of_the_old_leader_does_not_stop_the_new_one() -> None:
     """A heartbeat that comes in the same moment as the call to take over."""
     bench = RaftBench()
-    leader = bench.cluster()
+    leader = bench.start_cluster()
     last = leader.log.entries[-1][1]
     bench.nodes["b"].receive("a", ["timeout", 1])
     bench.nodes["b"].receive("a", ["ae", 1, leader.replication.seq + 1, last, 1, [], last])

@@ -14,7 +14,7 @@ from heroctl_core.state.commands import Command, PutIngress, PutJob, PutNodeStat
 from heroctl_core.state.envelope import SCHEMA, Envelope, encode
 from heroctl_core.state.outcome import Rejected
 from heroctl_core.state.validation import check_command_size
-from tests.harness.hostile_values import nested
+from tests.harness.hostile_values import make_nested
 from tests.harness.raft_bench import RaftBench
 
 REQUEST_ID = b"r" * 16
@@ -26,7 +26,7 @@ class StrictBench(RaftBench):
 
     def __init__(self) -> None:
         super().__init__()
-        self.cluster()
+        self.start_cluster()
         for node in self.nodes.values():
             node.schemas.update(dict.fromkeys("abc", SCHEMA))
 
@@ -69,7 +69,7 @@ def test_oversized_entry_of_release_0_5_is_replicated() -> None:
     assert all(node.machine.has_outcome(REQUEST_ID) for node in bench.nodes.values())
 
 
-ROUTE = {"host": "a.org", "job": "web", "path": "/", "port": nested(400), "tls": True}
+ROUTE = {"host": "a.org", "job": "web", "path": "/", "port": make_nested(400), "tls": True}
 
 
 @pytest.mark.parametrize(

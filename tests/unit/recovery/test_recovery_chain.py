@@ -33,8 +33,8 @@ def followed(state: State, files: Mapping[str, bytes], target: Target | None = N
 def cluster() -> ChangingCluster:
     """One that has changed, so that a snapshot of it has something of everything."""
     made = ChangingCluster()
-    made.change(100)
-    made.store()
+    made.apply_random_changes(100)
+    made.store_segment()
     return made
 
 
@@ -42,8 +42,8 @@ def stored(cluster: ChangingCluster, pieces: int) -> list[str]:
     """The names of so many pieces more."""
     names = []
     for _ in range(pieces):
-        cluster.change(10)
-        names.append(cluster.store())
+        cluster.apply_random_changes(10)
+        names.append(cluster.store_segment())
     return names
 
 
@@ -53,7 +53,7 @@ def is_like(state: State, cluster: ChangingCluster) -> bool:
 
 def test_all_pieces_lead_to_the_newest_state(cluster: ChangingCluster) -> None:
     """Those from before the snapshot are not even looked at."""
-    cluster.change(5)
+    cluster.apply_random_changes(5)
     state = cluster.state()
     stored(cluster, 10)
     assert followed(state, cluster.files) == Followed(10, 0, 0)
@@ -84,7 +84,7 @@ def test_a_piece_that_covers_more_fills_the_hole(cluster: ChangingCluster) -> No
     """A new leader goes on from what was last on record, which may be long ago."""
     state, start = cluster.state(), cluster.machine.revision
     names = stored(cluster, 4)
-    cluster.store(after=start + 3)
+    cluster.store_segment(after=start + 3)
     del cluster.files[names[1]]
     assert followed(state, cluster.files).behind_hole == 0
     assert is_like(state, cluster)
@@ -94,10 +94,10 @@ def test_doubled_and_overlapping_pieces_do_no_harm(cluster: ChangingCluster) -> 
     """The same changes, sealed anew, and others that begin or end within them."""
     state, start = cluster.state(), cluster.machine.revision
     for part in range(5):
-        cluster.change(8)
-        cluster.store()
-        cluster.store(after=max(start, cluster.machine.revision - 12))
-        cluster.store(after=start + part)
+        cluster.apply_random_changes(8)
+        cluster.store_segment()
+        cluster.store_segment(after=max(start, cluster.machine.revision - 12))
+        cluster.store_segment(after=start + part)
     assert followed(state, cluster.files).foreign == 0
     assert is_like(state, cluster)
 
@@ -118,7 +118,7 @@ def test_pieces_of_a_copy_that_parted_before_the_snapshot_are_left_out(
     """They have the revisions that come next, and another state."""
     clone = cluster.copy(1)
     for each in (cluster, clone):
-        each.change(20)
+        each.apply_random_changes(20)
     state = cluster.state()
     stored(cluster, 5)
     stored(clone, 9)
@@ -147,11 +147,11 @@ def test_a_copy_that_wrote_one_piece_of_the_same_revisions_is_noticed(
     """Names that differ in their digest only are the hardest case."""
     state, clone = cluster.state(), cluster.copy(1)
     while cluster.machine.revision < state.now.revision + 5:
-        cluster.change()
+        cluster.apply_random_changes()
     while clone.machine.revision < cluster.machine.revision:
-        clone.change()
-    cluster.store()
-    clone.store()
+        clone.apply_random_changes()
+    cluster.store_segment()
+    clone.store_segment()
     with pytest.raises(RecoveryError, match="two histories"):
         followed(state, {**cluster.files, **clone.files})
 
@@ -159,7 +159,7 @@ def test_a_copy_that_wrote_one_piece_of_the_same_revisions_is_noticed(
 def test_a_target_from_before_the_copy_is_no_question(cluster: ChangingCluster) -> None:
     """Up to there both histories are one."""
     state = cluster.state()
-    cluster.change(10)
+    cluster.apply_random_changes(10)
     clone, wanted = cluster.copy(1), cluster.machine.revision
     prints = cluster.state().fingerprints()
     stored(cluster, 3)

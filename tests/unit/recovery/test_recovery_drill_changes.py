@@ -49,14 +49,14 @@ def test_the_changes_since_the_snapshot_are_tested(tmp_path: Path, *, has_hole: 
     """Metrics are those of the snapshot, which may be a week old. A hole is a failure: the newest
     state cannot be restored."""
     cluster, near, changes = ChangingCluster(), MemoryStorage("near"), MemoryStorage("near")
-    cluster.change(60)
+    cluster.apply_random_changes(60)
     cluster.save(file := tmp_path / "snapshot")
     near.put(build_archive_record(found := outline(file)).name, file, build_metadata(found))
     cluster.time_ms += WEEK_MS
     pieces = []
     for _ in range(5):
-        cluster.change(10)
-        pieces.append((cluster.store(), cluster.machine.revision))
+        cluster.apply_random_changes(10)
+        pieces.append((cluster.store_segment(), cluster.machine.revision))
     if has_hole:
         del cluster.files[pieces[3][0]]
     cluster.upload(changes)
@@ -76,13 +76,13 @@ def test_snapshot_of_another_timeline_is_not_tested(tmp_path: Path, *, has_own: 
     replicator, far, cluster = InMemoryReplicator(clock), Bucket(tmp_path), ChangingCluster()
     backups, status = Catalogue(replicator, lambda: keyring).backups, replicator.status()
     cluster.cluster_id, cluster.lineage = status.cluster_id, ((1, replicator.restore_id),)
-    cluster.change(5)
-    own = far.save(cluster) if has_own else None
+    cluster.apply_random_changes(5)
+    own = far.store_snapshot(cluster) if has_own else None
     copy = restore(cluster, 7, 10_000)
     copy.cluster_id = status.cluster_id
     copy.time_ms += WEEK_MS
-    copy.change(5)
-    foreign = far.save(copy)
+    copy.apply_random_changes(5)
+    foreign = far.store_snapshot(copy)
     reconcile(backups, far.snapshots, status.cluster_id, clock.time_ms())
     assert backups.archives()[0].name == foreign
     (tmp_path / "node").mkdir()

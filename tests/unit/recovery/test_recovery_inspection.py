@@ -25,15 +25,15 @@ class Site:
         self.snapshots: list[str] = []
         self.segments: list[str] = []
         self.put(self.cluster)
-        self.cluster.store()
+        self.cluster.store_segment()
         self.first = self.cluster.machine.revision
         for count in (3, 2):
-            self.snapshots.append(name := self.far.save(self.cluster))
+            self.snapshots.append(name := self.far.store_snapshot(self.cluster))
             data = self.far.snapshots.read_start(name, 10**7)
             self.near.snapshots.put_bytes(name, data)
             for _ in range(count):
                 self.put(self.cluster)
-                self.segments.append(name := self.far.send(self.cluster))
+                self.segments.append(name := self.far.store_segment(self.cluster))
                 self.near.segments.put_bytes(name, self.cluster.files[name])
 
     def put(self, cluster: ChangingCluster) -> None:
@@ -149,10 +149,10 @@ def test_conflict_names_both_timelines(site: Site) -> None:
     copy = restore(site.cluster, 7, 10_000)
     copy.replaces = {get_timeline_id(site.cluster): site.cluster.machine.revision}
     site.put(copy)
-    site.far.save(copy)
+    site.far.store_snapshot(copy)
     assert [t.state for t in site.open().describe_timelines().timelines] == ["earlier", "latest"]
     site.put(site.cluster)
-    site.far.send(site.cluster)
+    site.far.store_segment(site.cluster)
     report = site.open().describe_timelines()
     assert [t.state for t in report.timelines] == ["conflict", "conflict"]
     assert get_timeline_id(copy) in str(report.conflict)

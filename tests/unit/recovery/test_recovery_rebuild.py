@@ -34,13 +34,13 @@ class Place:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.cluster = ChangingCluster()
-        self.cluster.change(50)
+        self.cluster.apply_random_changes(50)
         self.saved = self.cluster.save(folder / "snapshot")
         self.near, self.far = self._open("near"), self._open("far")
         self.names = []
         for _ in range(20):
-            self.cluster.change(5)
-            self.names.append(self.cluster.store())
+            self.cluster.apply_random_changes(5)
+            self.names.append(self.cluster.store_segment())
         self.cluster.upload(self.near)
         self.told: list[str] = []
 
@@ -99,14 +99,14 @@ def test_what_is_not_its_own_leads_nowhere(place: Place) -> None:
     """A piece of the lineage before, one under a name that promises more, one that nobody can read
     beside one that is gone: each has the revisions that would come next."""
     cluster, last = place.cluster, place.cluster.machine.revision
-    cluster.change(5)
+    cluster.apply_random_changes(5)
     cluster.lineage = ((1, "ef" * 8),)
-    foreign = cluster.store(after=last)
+    foreign = cluster.store_segment(after=last)
     cluster.lineage = LINEAGE
     place.near.put_bytes(foreign, cluster.files[foreign])
     head = place.rebuild()
     assert head is not None and head.revision == last
-    data = cluster.files[cluster.store(after=last)]
+    data = cluster.files[cluster.store_segment(after=last)]
     more = replace(parse_segment_header(data), revision=cluster.machine.revision + 9)
     place.near.put_bytes(build_segment_name(more, sha256(data).hexdigest()), data)
     head = place.rebuild()
@@ -127,7 +127,7 @@ def test_the_versions_of_extensions_are_those_of_the_changes(tmp_path: Path) -> 
     cluster = ChangingCluster()
     saved = cluster.save(tmp_path / "snapshot")
     cluster.apply_command(CallExtension("flags", 3, b"dark=on"))
-    (storage := MemoryStorage()).put_bytes(name := cluster.store(), cluster.files[name])
+    (storage := MemoryStorage()).put_bytes(name := cluster.store_segment(), cluster.files[name])
     made = tmp_path / "made"
     assert rebuild(tmp_path / "snapshot", SegmentStore([storage]), [KEY], Target(), made) != saved
     with open_archive(made, [KEY]) as archive:
@@ -174,8 +174,8 @@ def test_changes_after_a_later_restore_need_their_own_snapshot(place: Place) -> 
     undone: it is told, and a time after the restore is refused. One before it is as always."""
     before_ms = place.cluster.machine.time_ms
     place.cluster.lineage += ((2, "cd" * 8),)
-    place.cluster.change(5)
-    place.near.put_bytes(name := place.cluster.store(), place.cluster.files[name])
+    place.cluster.apply_random_changes(5)
+    place.near.put_bytes(name := place.cluster.store_segment(), place.cluster.files[name])
     head = place.rebuild()
     assert head is not None and head.made_of is not None
     assert head.made_of.behind_hole == place.cluster.machine.revision
@@ -189,8 +189,8 @@ def test_changes_after_a_later_restore_need_their_own_snapshot(place: Place) -> 
 def test_a_key_that_is_missing_is_named(place: Place) -> None:
     """The pieces are whole: another key file is all that it takes. Without it, up to there."""
     place.cluster.key = other = BackupKey(b"o" * 32)
-    place.cluster.change(5)
-    place.near.put_bytes(name := place.cluster.store(), place.cluster.files[name])
+    place.cluster.apply_random_changes(5)
+    place.near.put_bytes(name := place.cluster.store_segment(), place.cluster.files[name])
     with pytest.raises(WrongKey, match=other.key_id):
         place.rebuild()
     assert place.rebuild(Target(before=place.cluster.machine.revision - 10)) is not None

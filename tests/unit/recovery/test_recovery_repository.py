@@ -49,7 +49,7 @@ class Site:
         self.near, self.far = Bucket(directory, "near"), Bucket(directory, "far")
         self.cluster = ChangingCluster()
         put(self.cluster, "base")
-        self.snapshot = self.far.save(self.cluster)
+        self.snapshot = self.far.store_snapshot(self.cluster)
         self.name = "shop"
         self.position: ClusterPosition | None = None
         self.flushes: list[bool] = []
@@ -58,7 +58,7 @@ class Site:
     def write(self, name: str, cluster: ChangingCluster | None = None) -> str:
         """Write a row, store it in `far`, and return the name of the segment."""
         put(cluster or self.cluster, name)
-        return self.far.send(cluster or self.cluster)
+        return self.far.store_segment(cluster or self.cluster)
 
     def run(self, **changes: Any) -> None:
         """Let the repository see a running cluster."""
@@ -90,7 +90,7 @@ class Site:
             {get_timeline_id(self.cluster): self.cluster.machine.revision} if records else {}
         )
         put(copy, "restored")
-        self.far.save(copy)
+        self.far.store_snapshot(copy)
         return copy
 
 
@@ -102,7 +102,7 @@ def site(tmp_path: Path) -> Site:
 def test_latest_state_is_assembled_from_all_destinations(site: Site) -> None:
     site.write("a")
     put(site.cluster, "b")
-    site.near.send(site.cluster)
+    site.near.store_segment(site.cluster)
     assert site.recover() == {"a", "b"}
     assert site.recover(destination="far") == {"a"}
     assert not site.warnings
@@ -111,10 +111,10 @@ def test_latest_state_is_assembled_from_all_destinations(site: Site) -> None:
 def test_wrong_clock_does_not_make_a_snapshot_newer(site: Site) -> None:
     site.cluster.clock_offset_ms = 900 * 24 * HOUR_MS
     put(site.cluster, "a")
-    site.near.save(site.cluster)
+    site.near.store_snapshot(site.cluster)
     site.cluster.clock_offset_ms = 0
     put(site.cluster, "b")
-    site.far.save(site.cluster)
+    site.far.store_snapshot(site.cluster)
     assert site.recover() == {"a", "b"}
 
 
@@ -129,7 +129,7 @@ def test_rehearsal_conflicts_with_a_production_segment(site: Site) -> None:
     assert site.recover(timeline=site.snapshot) == {"real"}
     assert site.recover(timeline=get_timeline_id(rehearsal)) == {"restored"}
     site.cluster.replaces = {get_timeline_id(rehearsal): rehearsal.machine.revision}
-    site.far.save(site.cluster)
+    site.far.store_snapshot(site.cluster)
     assert site.recover() == {"real"}
     assert not site.warnings
 
@@ -148,7 +148,7 @@ def test_two_clusters_of_one_name_are_never_mixed(site: Site) -> None:
     other = ChangingCluster(1)
     other.cluster_id = "fe" * 16
     put(other, "other")
-    site.far.save(other)
+    site.far.store_snapshot(other)
     site.write("a")
     with pytest.raises(UsageError, match="2 clusters called shop: c1c1c1c1c1c1, fefefefefefe"):
         site.recover()
@@ -165,7 +165,7 @@ def test_snapshot_with_a_bad_seal_neither_conflicts_nor_replaces(site: Site) -> 
     assert site.recover() == {"restored"}
     claimant = restore(site.cluster, 9, 5000)
     claimant.replaces = {get_timeline_id(newest): 10**6, get_timeline_id(site.cluster): 10**6}
-    name = site.near.save(claimant)
+    name = site.near.store_snapshot(claimant)
     data = site.near.snapshots.read_start(name, 10**6)
     site.near.snapshots.damage(name, data[:-2000] + bytes(2000))
     assert site.recover() == {"restored"}
@@ -176,7 +176,7 @@ def test_outage_during_the_download_does_not_resolve_a_conflict(site: Site) -> N
     """The manifest of production was read, so its timeline is known to exist."""
     rehearsal = restore(site.cluster, 7, 10_000)
     rehearsal.replaces = {get_timeline_id(site.cluster): site.cluster.machine.revision}
-    site.near.save(rehearsal)
+    site.near.store_snapshot(rehearsal)
     site.write("real")
     site.far.snapshots.failures["head"] = StorageUnavailable("far: no answer")
     with pytest.raises(RecoveryError, match="2 conflicting timelines"):
@@ -204,7 +204,7 @@ def test_named_snapshot_is_fetched_from_the_destination_with_an_intact_copy(site
 
 def test_damaged_snapshot_is_replaced_by_the_one_before_and_its_changes(site: Site) -> None:
     site.write("a")
-    site.far.snapshots.damage(name := site.far.save(site.cluster), b"no archive")
+    site.far.snapshots.damage(name := site.far.store_snapshot(site.cluster), b"no archive")
     site.write("b")
     assert site.recover() == {"a", "b"}
     assert name in site.warnings
@@ -212,7 +212,7 @@ def test_damaged_snapshot_is_replaced_by_the_one_before_and_its_changes(site: Si
 
 def test_snapshot_of_a_newer_release_is_not_skipped(site: Site) -> None:
     put(site.cluster, "a")
-    data = site.far.snapshots.read_start(name := site.far.save(site.cluster), 10**6)
+    data = site.far.snapshots.read_start(name := site.far.store_snapshot(site.cluster), 10**6)
     site.far.snapshots.damage(name, re.sub(rb'("format": ?)1', rb"\g<1>9", data, count=1))
     with pytest.raises(UnsupportedVersion):
         site.recover()
@@ -274,7 +274,7 @@ def test_time_after_the_stored_changes_needs_proof_or_a_warning(site: Site) -> N
     with pytest.raises(RecoveryError, match="are not stored") as refused:
         site.recover(at_ms=at_ms)
     assert refused.value.hint == f"to restore that state: --before {stored + 1}"
-    site.far.send(site.cluster)
+    site.far.store_segment(site.cluster)
     assert site.recover(at_ms=at_ms + HOUR_MS) == {"a", "pending"}
     assert not site.warnings
 
@@ -283,7 +283,7 @@ def test_next_snapshot_shows_that_changes_before_it_were_not_stored(site: Site) 
     site.write("a")
     at_ms = put(site.cluster, "never sent")
     put(site.cluster, "later")
-    site.far.save(site.cluster)
+    site.far.store_snapshot(site.cluster)
     with pytest.raises(RecoveryError, match="are not stored"):
         site.recover(at_ms=at_ms)
 
@@ -291,7 +291,7 @@ def test_next_snapshot_shows_that_changes_before_it_were_not_stored(site: Site) 
 def test_snapshot_is_restorable_by_its_listed_time_after_its_segments_expired(site: Site) -> None:
     second_ms = (site.cluster.machine.time_ms + site.cluster.clock_offset_ms) // 1000 * 1000
     site.far.segments.delete(site.write("expired"))
-    site.far.save(site.cluster)
+    site.far.store_snapshot(site.cluster)
     site.write("kept")
     assert site.recover(at_ms=second_ms + 999) == set()
     assert "stored changes end at" in site.warnings
@@ -346,7 +346,7 @@ def test_former_versions_fill_the_gaps(site: Site, hidden: tuple[int, ...]) -> N
 
 def test_former_version_does_not_compete_with_a_current_segment(site: Site) -> None:
     """An operator deleted the segment of a cloned cluster to resolve two histories."""
-    site.far.send(site.cluster)
+    site.far.store_segment(site.cluster)
     clone = site.cluster.copy(3)
     unwanted = site.write("clone", clone)
     site.write("a")
@@ -372,7 +372,7 @@ def test_listing_skips_the_segments_that_snapshots_cover(site: Site) -> None:
     later = restore(recovered, 7, 16_000)
     later.lineage, later.replaces = recovered.lineage, recovered.replaces
     put(later, "c")
-    site.far.save(later)
+    site.far.store_snapshot(later)
     site.write("d", later)
     counts = site.far.segments.counts
     assert site.recover() == {"a", "b", "restored", "c", "d"}

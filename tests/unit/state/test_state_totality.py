@@ -23,7 +23,14 @@ from tests.harness.example_commands import (
     example_machine,
     load_dump,
 )
-from tests.harness.hostile_values import ENCODABLE, HOSTILE, Color, iter_paths, nested, replace_at
+from tests.harness.hostile_values import (
+    ENCODABLE,
+    HOSTILE,
+    Color,
+    iter_paths,
+    make_nested,
+    replace_at,
+)
 
 
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: KINDS[kind].__name__)
@@ -45,7 +52,7 @@ def test_any_value_in_any_field_has_an_outcome(kind: int) -> None:
 @pytest.mark.parametrize("depth", [40, 400, 1000])
 def test_nested_field_is_refused_alike_on_a_nearly_full_stack(depth: int) -> None:
     """The message is the one that release 0.5.0 gives when its stack is deep enough."""
-    body = replace_at(EXAMPLE_BODIES[PutIngress.kind], (1, "port"), nested(depth))
+    body = replace_at(EXAMPLE_BODIES[PutIngress.kind], (1, "port"), make_nested(depth))
     machine, limit = example_machine(), sys.getrecursionlimit()
     sys.setrecursionlimit(len(inspect.stack(0)) + 60)
     try:
@@ -89,7 +96,9 @@ def test_any_refusal_of_an_extension_survives_a_dump(
     )
 
 
-@pytest.mark.parametrize("value", [[], (), (1,), {"a": [1.5, None], b"b": ("it's", {})}, nested(9)])
+@pytest.mark.parametrize(
+    "value", [[], (), (1,), {"a": [1.5, None], b"b": ("it's", {})}, make_nested(9)]
+)
 def test_quote_is_a_prefix_of_repr(value: Any) -> None:
     assert quote(value) == repr(value)
     assert quote(value, 1) == repr(value)[0] + "..."
