@@ -20,7 +20,7 @@ def appended(bench: RaftBench, target: str) -> list[list[Any]]:
 
 
 def test_an_entry_leaves_before_the_leader_has_synced_it() -> None:
-    """But the leader's own copy counts only afterwards (docs/explanation/raft.md, "One turn")."""
+    """But the leader's own copy counts only afterwards (docs/explanation/raft.md, "Event loop")."""
     bench = RaftBench()
     leader = bench.start_cluster()
     synced: list[int] = []
