@@ -44,6 +44,9 @@ slugify = {{ object = "pymdownx.slugs.slugify", kwds = {{ case = "lower" }} }}
 
 [project.markdown_extensions.pymdownx.highlight]
 [project.markdown_extensions.pymdownx.superfences]
+custom_fences = [
+  {{ name = "mermaid", class = "mermaid", format = "pymdownx.superfences.fence_code_format" }},
+]
 """
 
 

@@ -49,4 +49,4 @@ def test_every_block_of_code_is_shown_as_code(site: Path) -> None:
 def test_search_knows_the_manual(site: Path) -> None:
     """What somebody types in an emergency is in its index."""
     index = json.dumps(json.loads((site / "search.json").read_text(encoding="utf-8")))
-    assert "force-bootstrap" in index and "docs/runbooks/" in index
+    assert "force-bootstrap" in index and "docs/how-to/runbooks/" in index
