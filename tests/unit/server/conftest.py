@@ -1,4 +1,4 @@
-"""A served node without disk, over real sockets."""
+"""Fixtures that serve an in-memory node over real sockets."""
 
 from __future__ import annotations
 
@@ -13,6 +13,6 @@ from tests.harness.memory_node import ServedNode, serve
 
 @pytest.fixture
 def served(tmp_path: Path) -> Iterator[ServedNode]:
-    """One served node with small limits."""
+    """Serve one node with small limits."""
     with serve(tmp_path, limit=Limits(api_body_bytes=200_000, api_threads=4)) as node:
         yield node

@@ -1,4 +1,4 @@
-"""Unix sockets: private from the start, any length of path, dead names replaced."""
+"""Unix socket listeners: permissions, long paths and stale socket files."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from heroctl_core.client import local_socket
 from heroctl_core.errors import Busy, FileFault
 
 
-def test_a_listener_is_private_and_knows_its_caller(tmp_path: Path) -> None:
-    """Mode 600 whatever the umask is, and the caller's user id from the kernel."""
+def test_listener_is_private_and_reports_the_peer_uid(tmp_path: Path) -> None:
+    """The mode is 600 regardless of the umask."""
     path = tmp_path / "a.sock"
     old = os.umask(0)
     try:
@@ -27,20 +27,20 @@ def test_a_listener_is_private_and_knows_its_caller(tmp_path: Path) -> None:
             assert local_socket.get_peer_uid(accepted) == os.getuid()
 
 
-def test_a_path_longer_than_a_socket_address_works(tmp_path: Path) -> None:
-    """The kernel's 107 bytes are no limit of ours."""
-    folder = tmp_path / ("x" * 120)
-    folder.mkdir()
-    path = folder / "a.sock"
-    with local_socket.listen(path) as listener, local_socket.connect(path, 1.0) as there:
+def test_path_longer_than_the_kernel_limit_works(tmp_path: Path) -> None:
+    """The kernel limits a socket address to 107 bytes."""
+    directory = tmp_path / ("x" * 120)
+    directory.mkdir()
+    path = directory / "a.sock"
+    with local_socket.listen(path) as listener, local_socket.connect(path, 1.0) as client:
         accepted, _ = listener.accept()
         with accepted:
             accepted.sendall(b"hello")
-            assert there.recv(5) == b"hello"
+            assert client.recv(5) == b"hello"
 
 
-def test_the_name_of_a_dead_listener_is_replaced(tmp_path: Path) -> None:
-    """A killed node leaves its name behind; the next one must be able to start."""
+def test_stale_socket_file_is_replaced(tmp_path: Path) -> None:
+    """A killed node leaves its socket file behind, and the next node must still start."""
     path = tmp_path / "a.sock"
     local_socket.listen(path).close()
     assert path.exists()
@@ -48,8 +48,7 @@ def test_the_name_of_a_dead_listener_is_replaced(tmp_path: Path) -> None:
         pass
 
 
-def test_the_name_of_a_living_listener_is_kept(tmp_path: Path) -> None:
-    """Two nodes with one socket: the second one says so."""
+def test_socket_of_a_running_listener_is_not_replaced(tmp_path: Path) -> None:
     path = tmp_path / "a.sock"
     with local_socket.listen(path):
         with pytest.raises(Busy, match="another node is listening"):
@@ -57,8 +56,7 @@ def test_the_name_of_a_living_listener_is_kept(tmp_path: Path) -> None:
         local_socket.connect(path, 1.0).close()
 
 
-def test_a_file_in_the_way_is_kept(tmp_path: Path) -> None:
-    """Only sockets are ever removed."""
+def test_regular_file_at_the_socket_path_is_not_removed(tmp_path: Path) -> None:
     path = tmp_path / "a.sock"
     path.write_text("mine")
     with pytest.raises(FileFault, match="exists and is not a socket"):
@@ -66,8 +64,8 @@ def test_a_file_in_the_way_is_kept(tmp_path: Path) -> None:
     assert path.read_text() == "mine"
 
 
-def test_only_the_own_name_is_removed(tmp_path: Path) -> None:
-    """A node that stops late must not take the name of the node that followed it."""
+def test_remove_deletes_only_the_socket_with_the_given_inode(tmp_path: Path) -> None:
+    """A node that stops late must not delete the socket of its successor."""
     path = tmp_path / "a.sock"
     with local_socket.listen(path):
         local_socket.remove(path, path.stat().st_ino + 1)
@@ -77,7 +75,6 @@ def test_only_the_own_name_is_removed(tmp_path: Path) -> None:
     local_socket.remove(path, 1)
 
 
-def test_a_folder_that_is_not_there_is_named(tmp_path: Path) -> None:
-    """The message has the path."""
+def test_error_names_the_missing_directory(tmp_path: Path) -> None:
     with pytest.raises(FileFault, match="nowhere"):
         local_socket.listen(tmp_path / "nowhere" / "a.sock")

@@ -1,4 +1,4 @@
-"""What the API, the command line and Prometheus hear of backups and alerts."""
+"""Backup state and alerts in the status response and in Prometheus metrics."""
 
 from __future__ import annotations
 
@@ -27,14 +27,14 @@ OVERDUE = Alert("backup_overdue", "", Severity.CRITICAL, "no snapshot\nfor 49 ho
 
 
 @pytest.fixture
-def eventful(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> ServedNode:
-    """A node with backups, restore tests, a task, certificates and an alert that nobody took."""
+def populated(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> ServedNode:
+    """Return a node with backups, restore tests, a task, certificates and an undelivered alert."""
     backups, node = served.node.backups, served.node
     for number, state in enumerate((CopyState.OK, CopyState.OK, CopyState.MISSING), 1):
         copies = {"near": Copy(CopyState.OK, number * 1000 + 5), "far": Copy(state, number * 1000)}
         archive = Archive(f"a{number}", "c", 1, 1, number * 1000, 100 * number, "0", copies=copies)
         backups.change(f"archive/{archive.name}", lambda _, archive=archive: archive)
-    ahead_ms = node.replicator.clock_ms() + 365 * 86_400_000  # by a clock that was wrong
+    ahead_ms = node.replicator.clock_ms() + 365 * 86_400_000  # Simulate a wrong clock.
     copies = {"near": Copy(CopyState.OK, ahead_ms)}
     ahead = Archive("ahead", "c", 1, 1, ahead_ms, 0, "0", copies=copies)
     backups.change("archive/ahead", lambda _: ahead)
@@ -64,14 +64,15 @@ def eventful(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> ServedNode:
     return served
 
 
-def lines(served: ServedNode) -> list[str]:
+def scrape_lines(served: ServedNode) -> list[str]:
     return raw(served, "GET", "/metrics")[2].decode().splitlines()
 
 
-def test_records_become_metrics(eventful: ServedNode) -> None:
-    """Number and bytes of the copies at each destination. What counts as success is the
-    newest snapshot with a verified copy there, by the time at which it was made; not one that is
-    dated in the future."""
+def test_backup_records_are_exported_as_metrics(populated: ServedNode) -> None:
+    """The last success is the creation time of the newest snapshot with a verified copy.
+
+    Snapshots dated in the future are ignored.
+    """
     assert {
         'heroctl_backup_last_success_timestamp_seconds{dest="near"} 3.0',
         'heroctl_backup_last_success_timestamp_seconds{dest="far"} 2.0',
@@ -88,40 +89,43 @@ def test_records_become_metrics(eventful: ServedNode) -> None:
         'heroctl_backup_duration_seconds{phase="save"} 0.25',
         'heroctl_alerts{name="backup_overdue",severity="critical"} 1',
         'heroctl_alert_failures_total{channel="chat"} 3',
-    } <= set(lines(eventful))
+    } <= set(scrape_lines(populated))
 
 
-def test_only_destinations_that_are_in_use_have_metrics(eventful: ServedNode) -> None:
-    """One that never had a copy is there, with the year 1970; an old name of one, and the folder of
-    a node that is gone, would be overdue for ever."""
-    archive = eventful.node.backups.archives()[0]
+def test_only_configured_destinations_have_metrics(populated: ServedNode) -> None:
+    """A destination without a copy reports timestamp 0.
+
+    A renamed destination, or the directory of a removed node, would be overdue forever.
+    """
+    archive = populated.node.backups.archives()[0]
     copies = dict.fromkeys(("local@memory", "local@gone", "renamed"), archive.copies["near"])
-    eventful.node.backups.change_archive(archive.name, lambda _: replace(archive, copies=copies))
-    found = {line for line in lines(eventful) if line.startswith("heroctl_backup_last_success")}
-    assert found == {
+    populated.node.backups.change_archive(archive.name, lambda _: replace(archive, copies=copies))
+    names = {
+        line for line in scrape_lines(populated) if line.startswith("heroctl_backup_last_success")
+    }
+    assert names == {
         'heroctl_backup_last_success_timestamp_seconds{dest="local@memory"} 3.0',
         'heroctl_backup_last_success_timestamp_seconds{dest="near"} 2.0',
         'heroctl_backup_last_success_timestamp_seconds{dest="far"} 2.0',
         'heroctl_backup_last_success_timestamp_seconds{dest="new"} 0.0',
     }
-    assert "renamed" not in "".join(lines(eventful))
+    assert "renamed" not in "".join(scrape_lines(populated))
 
 
-def test_rules_and_dashboard_name_what_there_is(eventful: ServedNode) -> None:
-    """Every metric in them is one of a real node; a name that changes would silence an alarm."""
-    found = {line.split()[2] for line in lines(eventful) if line.startswith("# TYPE")}
+def test_alert_rules_and_dashboard_use_existing_metrics(populated: ServedNode) -> None:
+    """Renaming a metric would otherwise silently disable an alert."""
+    names = {line.split()[2] for line in scrape_lines(populated) if line.startswith("# TYPE")}
     dashboard = json.loads((DEPLOY / "dashboard.json").read_text(encoding="utf-8"))
-    asked = [target["expr"] for panel in dashboard["panels"] for target in panel["targets"]]
-    for text in (" ".join(asked), (DEPLOY / "alerts.yaml").read_text(encoding="utf-8")):
+    expressions = [target["expr"] for panel in dashboard["panels"] for target in panel["targets"]]
+    for text in (" ".join(expressions), (DEPLOY / "alerts.yaml").read_text(encoding="utf-8")):
         named = set(re.findall(r"\b(?:heroctl|process)_\w+", text))
-        assert {name.removesuffix("_bucket") for name in named} <= found
+        assert {name.removesuffix("_bucket") for name in named} <= names
         assert "heroctl_backup_last_success_timestamp_seconds" in named
-    assert FAMILIES.keys() == found
+    assert FAMILIES.keys() == names
 
 
-def test_the_status_has_the_alerts(eventful: ServedNode) -> None:
-    """Also for who has no channel, or one that fails: that is a warning."""
-    status = eventful.client().get("/v1/status").body
+def test_status_lists_alerts_and_warns_about_failing_channels(populated: ServedNode) -> None:
+    status = populated.client().get("/v1/status").body
     assert status["alerts"] == [
         {
             "name": "backup_overdue", "subject": "", "severity": "critical",

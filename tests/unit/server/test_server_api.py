@@ -1,4 +1,4 @@
-"""The HTTP API over real sockets: documents, pages, conditional writes, repeats, consistency."""
+"""The HTTP API: resources, pagination, conditional writes, idempotency and consistency."""
 
 from __future__ import annotations
 
@@ -36,10 +36,10 @@ DOCUMENTS: list[tuple[str, dict[str, Any]]] = [
 def raw(
     served: ServedNode, method: str, path: str, body: bytes | None = None, **headers: str
 ) -> tuple[int, dict[str, str], bytes]:
-    """Status, headers and body of a request that our own client would not send."""
+    """Send a request without our client and return the status, headers and body."""
     connection = http.client.HTTPConnection(served.address, timeout=10)
-    told = {name.replace("_", "-"): value for name, value in headers.items()}
-    connection.request(method, path, body=body, headers=told)
+    request_headers = {name.replace("_", "-"): value for name, value in headers.items()}
+    connection.request(method, path, body=body, headers=request_headers)
     response = connection.getresponse()
     data = response.read()
     connection.close()
@@ -47,20 +47,19 @@ def raw(
 
 
 @pytest.mark.parametrize(("path", "document"), DOCUMENTS)
-def test_a_document_comes_back_as_it_was_put(
+def test_every_resource_kind_round_trips(
     served: ServedNode, path: str, document: dict[str, Any]
 ) -> None:
-    """Every kind: put, get, put what was read, list, delete, and it is gone."""
     client = served.client()
     client.write("PUT", "/v1/jobs/web", WEB)
     written = client.write("PUT", path, document)
-    found = client.get(path)
-    assert {key: found.body[key] for key in document} == document
-    assert found.body["meta"]["revision"] == written.body["revision"] == written.revision
-    again = client.write("PUT", path, found.body, expect=written.body["revision"])
+    result = client.get(path)
+    assert {key: result.body[key] for key in document} == document
+    assert result.body["meta"]["revision"] == written.body["revision"] == written.revision
+    again = client.write("PUT", path, result.body, expect=written.body["revision"])
     assert again.body["revision"] > written.body["revision"]
     (listed,) = client.get(path.rpartition("/")[0]).body["items"]
-    assert listed["name"] == found.body["name"]
+    assert listed["name"] == result.body["name"]
     if path == "/v1/jobs/web":
         assert client.write("DELETE", path, expect=again.body["revision"])
     else:
@@ -70,36 +69,34 @@ def test_a_document_comes_back_as_it_was_put(
     assert (caught.value.reason, caught.value.exit_code) == ("not_found", 6)
 
 
-def test_a_list_goes_back_and_takes_only_what_is_asked_for(served: ServedNode) -> None:
-    """`before` gives the last ones in front of a name, each filter what fits it."""
+def test_list_supports_backward_paging_and_filters(served: ServedNode) -> None:
     client = served.client()
     for name in "abcdef":
         served.node.jobs.put(name, {"replicas": 2})
     for name, running in (("b", 1), ("c", 2), ("e", 0)):
         served.node.jobs.put_status(name, {"running": running})
 
-    def names(**query: object) -> tuple[str, str | None]:
+    def list_names(**query: object) -> tuple[str, str | None]:
         page = client.get("/v1/jobs", query).body
         return "".join(job["name"] for job in page["items"]), page["next"]
 
-    assert names(before="e", limit=2) == ("cd", "d")
-    assert names(before="c", limit=5) == ("ab", "b")
-    assert names(before="a") == ("", None)
-    assert names(lacks_copies=1) == ("be", None)
-    assert names(lacks_copies=1, before="e") == ("b", "b")
-    assert names(changed_since="2000-01-01T00:00:00Z", limit=1) == ("a", "a")
-    assert names(changed_since="2100-01-01T00:00:00Z") == ("", None)
+    assert list_names(before="e", limit=2) == ("cd", "d")
+    assert list_names(before="c", limit=5) == ("ab", "b")
+    assert list_names(before="a") == ("", None)
+    assert list_names(lacks_copies=1) == ("be", None)
+    assert list_names(lacks_copies=1, before="e") == ("b", "b")
+    assert list_names(changed_since="2000-01-01T00:00:00Z", limit=1) == ("a", "a")
+    assert list_names(changed_since="2100-01-01T00:00:00Z") == ("", None)
 
 
-def test_a_list_never_shows_the_value_of_a_secret(served: ServedNode) -> None:
-    """Reading one secret is another right than listing."""
+def test_secret_list_omits_values(served: ServedNode) -> None:
+    """Listing and reading secrets are separate permissions."""
     served.client().write("PUT", "/v1/secrets/db", {"value": "hunter2"})
     assert "hunter2" not in json.dumps(served.client().get("/v1/secrets").body)
 
 
 @pytest.mark.parametrize("name", ["team/web", "a b", "käse", "a+b", "100%", "a?b=c", "a#b"])
-def test_a_name_survives_the_path(served: ServedNode, name: str) -> None:
-    """Whatever the state allows as a name can be written, read and deleted by it."""
+def test_special_characters_in_names_survive_url_encoding(served: ServedNode, name: str) -> None:
     client = served.client()
     client.write("PUT", build_path("jobs", name), WEB)
     assert client.get(build_path("jobs", name)).body["name"] == name
@@ -107,8 +104,7 @@ def test_a_name_survives_the_path(served: ServedNode, name: str) -> None:
     client.write("DELETE", build_path("jobs", name))
 
 
-def test_lists_are_paged_in_order(served: ServedNode) -> None:
-    """`next` leads to the following page; the last page has none."""
+def test_lists_are_paginated_in_name_order(served: ServedNode) -> None:
     client = served.client()
     for i in range(5):
         served.node.jobs.put(f"j{i}", {})
@@ -120,30 +116,31 @@ def test_lists_are_paged_in_order(served: ServedNode) -> None:
     assert rest["next"] is None
 
 
-def test_a_page_says_how_many_there_are(served: ServedNode) -> None:
-    """For the whole list and a prefix. Not where each row had to be looked at: for a selector, and
-    for who may not see all, who must not learn it either."""
+def test_page_reports_the_total_only_for_unfiltered_ranges(served: ServedNode) -> None:
+    """There is no total if every row would have to be checked against a selector or a policy.
+
+    A restricted token must not learn the total either.
+    """
     for name in ("a", "b1", "b2", "b3"):
         served.node.jobs.put(name, {}, labels={"x": "y"})
     reads = {"resource": "job", "name": "*", "actions": ["read"]}
-    client, some = served.client(), served.client(served.token({**reads, "name": "b*"}))
+    client, restricted = served.client(), served.client(served.token({**reads, "name": "b*"}))
     totals = [
-        asked.get("/v1/jobs", {**query, "limit": 2}).body.get("total")
-        for asked, query in (
+        caller.get("/v1/jobs", {**query, "limit": 2}).body.get("total")
+        for caller, query in (
             (client, {}),
             (client, {"prefix": "b"}),
             (client, {"prefix": "b", "after": "b2"}),
             (client, {"selector": "x=y"}),
-            (some, {}),
+            (restricted, {}),
         )
     ]
     assert totals == [4, 3, 3, None, None]
     served.node.acl.put_policy("test", [reads])
-    assert some.get("/v1/jobs", {"limit": 2}).body["total"] == 4
+    assert restricted.get("/v1/jobs", {"limit": 2}).body["total"] == 4
 
 
-def test_two_writers_with_the_same_expectation_meet_in_a_conflict(served: ServedNode) -> None:
-    """If-Match is compare-and-set: exactly one of eight wins."""
+def test_concurrent_if_match_writes_have_exactly_one_winner(served: ServedNode) -> None:
     seen = served.client().write("PUT", "/v1/jobs/web", WEB).body["revision"]
 
     def write(_: int) -> str:
@@ -158,8 +155,7 @@ def test_two_writers_with_the_same_expectation_meet_in_a_conflict(served: Served
     assert sorted(results) == ["conflict"] * 7 + ["won"]
 
 
-def test_if_none_match_makes_only_new_rows(served: ServedNode) -> None:
-    """`If-None-Match: *` is expect 0."""
+def test_if_none_match_only_creates(served: ServedNode) -> None:
     headers = {"If-None-Match": "*", "Content-Type": "application/json"}
     token = served.token()
     headers["Authorization"] = f"Bearer {token}"
@@ -169,8 +165,7 @@ def test_if_none_match_makes_only_new_rows(served: ServedNode) -> None:
     assert codes == [200, 409]
 
 
-def test_a_repeated_request_has_one_effect(served: ServedNode) -> None:
-    """The same Idempotency-Key gives the first outcome again."""
+def test_repeated_idempotency_key_returns_the_first_outcome(served: ServedNode) -> None:
     client, name = served.client(), new_request_id()
     first = client.write("PUT", "/v1/jobs/web", WEB, request_id=name)
     second = client.write("PUT", "/v1/jobs/web", WEB, request_id=name)
@@ -178,9 +173,8 @@ def test_a_repeated_request_has_one_effect(served: ServedNode) -> None:
     assert served.node.jobs.get("web").version == 1
 
 
-def test_a_key_that_another_token_used_says_nothing(served: ServedNode) -> None:
-    """Who guessed the key of a coming write, as of a deployment, could take it: that write was
-    answered as done, and never was."""
+def test_idempotency_keys_are_scoped_to_the_caller(served: ServedNode) -> None:
+    """Otherwise a caller who guessed a key could make another's write succeed without effect."""
     name, everything = new_request_id(), served.token()
     served.node.acl.put_policy("own", [{"resource": "job", "name": "own", "actions": ["write"]}])
     narrow = served.node.acl.put_token("narrow", ["own"]).text
@@ -191,8 +185,7 @@ def test_a_key_that_another_token_used_says_nothing(served: ServedNode) -> None:
     assert [job.version for job in served.node.jobs.list()] == [1, 1, 1]
 
 
-def test_a_lost_answer_is_outcome_unknown_with_its_request_id(served: ServedNode) -> None:
-    """Exit code 15, and the message has the id under which it may be repeated."""
+def test_lost_outcome_raises_outcome_unknown_with_the_request_id(served: ServedNode) -> None:
     served.node.replicator.lose_outcomes()
     name = new_request_id()
     with pytest.raises(OutcomeUnknown, match=name) as caught:
@@ -200,38 +193,36 @@ def test_a_lost_answer_is_outcome_unknown_with_its_request_id(served: ServedNode
     assert caught.value.exit_code == 15
 
 
-def test_without_a_quorum_only_stale_reads_answer(served: ServedNode) -> None:
-    """A stale answer says how old it is; writes and default reads are refused with exit code 4."""
+def test_only_stale_reads_succeed_without_a_quorum(served: ServedNode) -> None:
     client = served.client()
     client.write("PUT", "/v1/jobs/web", WEB)
     assert client.get("/v1/jobs/web").age_s is None
     served.node.replicator.go_read_only()
-    for ask in (
+    for call in (
         lambda: client.get("/v1/jobs/web"),
         lambda: client.get("/v1/jobs"),
         lambda: client.write("PUT", "/v1/jobs/web", WEB),
     ):
         with pytest.raises(ReadOnly) as caught:
-            ask()
+            call()
         assert caught.value.exit_code == 4 and "--force-bootstrap" in str(caught.value.hint)
     stale = client.get("/v1/jobs/web", {"consistency": "stale"})
     assert stale.body["name"] == "web" and stale.age_s is not None and stale.age_s >= 0
 
 
-def test_every_answer_says_where_the_state_stands(served: ServedNode) -> None:
-    """Revision, generation and leader are headers of good and bad answers."""
+def test_success_and_error_responses_carry_state_headers(served: ServedNode) -> None:
     served.node.jobs.put("web", {})
     status, headers, _ = raw(served, "GET", "/v1/jobs/web")
     assert status == 401
     assert (headers["X-Heroctl-Revision"], headers["X-Heroctl-Generation"]) == ("1", "1")
-    answer = served.client().get("/v1/jobs/web")
-    assert (answer.revision, answer.generation, answer.leader) == (1, 1, "memory")
+    response = served.client().get("/v1/jobs/web")
+    assert (response.revision, response.generation, response.leader) == (1, 1, "memory")
 
 
-def test_a_page_has_an_end_in_bytes_too(
+def test_page_size_is_also_limited_in_bytes(
     served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Thirty clients that did not read their lists of large jobs took four gigabytes once."""
+    """Without this limit, 30 clients that did not read their lists of large jobs used 4 GB."""
     monkeypatch.setattr(resources, "PAGE_BYTES", 2500)
     for name in "abcde":
         served.node.jobs.put(name, {"filling": "x" * 1000})
@@ -243,25 +234,27 @@ def test_a_page_has_an_end_in_bytes_too(
     assert pages == ["abc", "de"]
 
 
-def test_a_token_ends_when_it_was_told(served: ServedNode) -> None:
-    """After a span, or at a time, also in seconds since 1970 as `date +%s` prints them."""
+def test_token_expiry_accepts_a_duration_or_a_timestamp(served: ServedNode) -> None:
+    """Timestamps may be in milliseconds or, as `date +%s` prints them, in seconds."""
     client, now_ms = served.client(), served.node.acl.time_ms()
     end_ms = (now_ms // 1000 + 86_400) * 1000
     for expires in ("24h", end_ms, end_ms // 1000):
         client.write("PUT", "/v1/acl/tokens/t", {"policies": [], "expires": expires})
-        told_ms = served.node.acl.get_token("t").expires_ms
-        assert told_ms is not None and abs(told_ms - end_ms) < 60_000
+        stored_ms = served.node.acl.get_token("t").expires_ms
+        assert stored_ms is not None and abs(stored_ms - end_ms) < 60_000
 
 
-def test_times_are_those_of_the_catalogue(served: ServedNode) -> None:
-    """To the millisecond: a program gets the same value from outside and inside."""
+def test_timestamps_match_the_library_to_the_millisecond(served: ServedNode) -> None:
     node, client = served.node, served.client()
     node.jobs.put("web", {})
     node.jobs.put_status("web", {"up": True})
     node.acl.put_policy("p", [])
     node.acl.put_token("t", ["p"], expires_ms=4_000_000_000_123)
     job, meta = node.jobs.get("web"), client.get("/v1/jobs/web").body["meta"]
-    told = [parse_time_ms(name, meta[name]) for name in ("created_at", "modified_at", "status_at")]
-    assert told == [job.created_ms, job.modified_ms, job.status_ms]
-    assert len(meta["created_at"]) == len("2026-04-26T03:00:00.125Z")  # also at a whole second
+    times_ms = [
+        parse_time_ms(name, meta[name]) for name in ("created_at", "modified_at", "status_at")
+    ]
+    assert times_ms == [job.created_ms, job.modified_ms, job.status_ms]
+    # Milliseconds are included even for a whole second.
+    assert len(meta["created_at"]) == len("2026-04-26T03:00:00.125Z")
     assert client.get("/v1/acl/tokens/t").body["expires"] == "2096-10-02T07:06:40.123Z"

@@ -127,7 +127,7 @@ def test_a_token_with_too_many_rules_does_not_break_the_access_report(
     assert list(acl.who("read", "job", "web")) == ["small"]
 
 
-def test_a_secret_that_does_not_open_is_refused_alone(served: ServedNode) -> None:
+def test_undecryptable_secret_does_not_fail_the_batch(served: ServedNode) -> None:
     served.node.secrets.put("good", "value")
     store(served.node, c.PutSecret("bad", Keyring.create().seal("bad", b"value"), {}))
     operations = [{"action": "get", "kind": "secret", "name": name} for name in ("bad", "good")]

@@ -1,4 +1,4 @@
-"""`POST /v1/check`: what a write would be told, without the write."""
+"""`POST /v1/check`: validate writes without applying them."""
 
 from __future__ import annotations
 
@@ -26,16 +26,16 @@ PUTS: list[dict[str, Any]] = [
 
 
 def check(served: ServedNode, *operations: dict[str, Any], token: str | None = None) -> Any:
-    """Number and message of what would be refused."""
-    body = {"operations": [{"action": "put", **each} for each in operations]}
-    told = served.client(token).write("POST", "/v1/check", body).body
+    """Return the number, reason and message of each operation that would be rejected."""
+    body = {"operations": [{"action": "put", **item} for item in operations]}
+    result = served.client(token).write("POST", "/v1/check", body).body
     return [
-        (problem["operation"], problem["reason"], problem["detail"]) for problem in told["items"]
+        (problem["operation"], problem["reason"], problem["detail"]) for problem in result["items"]
     ]
 
 
-def test_every_kind_is_checked_and_nothing_written(served: ServedNode) -> None:
-    """Each may refer to those before it. Nothing is left: no row, no keyring, no audit record."""
+def test_every_kind_is_checked_without_writing(served: ServedNode) -> None:
+    """An operation may refer to the earlier ones."""
     *fine, old = PUTS
     late = (8, "invalid", "series cpu: time 1 is before the window of 7 days")
     assert check(served, *fine, old) == [late]
@@ -44,8 +44,8 @@ def test_every_kind_is_checked_and_nothing_written(served: ServedNode) -> None:
     assert served.node.audit.list() == []
 
 
-def test_all_refusals_are_told(served: ServedNode) -> None:
-    """By number, in the words of the write; what was refused is not there for the next one."""
+def test_all_rejected_operations_are_reported(served: ServedNode) -> None:
+    """Later operations do not see the rejected ones."""
     assert check(
         served,
         {"kind": "job", "name": "web", "spec": 5},
@@ -70,8 +70,7 @@ def test_all_refusals_are_told(served: ServedNode) -> None:
     ]
 
 
-def test_what_is_there_counts(served: ServedNode) -> None:
-    """A job that a route leads to, a policy that a token has, a place that is taken."""
+def test_check_takes_existing_resources_into_account(served: ServedNode) -> None:
     node = served.node
     node.jobs.put("web", {})
     node.ingress.put("mine", host="a.example", job="web", port=80)
@@ -96,24 +95,23 @@ def test_what_is_there_counts(served: ServedNode) -> None:
     assert check(served, *routes, {"action": "delete", "kind": "job", "name": "web"}) == []
 
 
-def test_who_may_nothing_has_nothing_copied(
+def test_denied_operations_copy_no_rows(
     served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Any token may ask, and all policies and tokens or all metrics were copied each time."""
+    """Any token may call this route, so copying whole tables would be a cheap way to add load."""
     token, copied = served.token({"resource": "node", "name": "n", "actions": ["write"]}), []
 
-    def trial(view: View, rows: Iterable[Row], time_ms: int) -> Catalogue:
+    def record_copied_rows(view: View, rows: Iterable[Row], time_ms: int) -> Catalogue:
         copied.extend(rows)
         return checks_trial(view, copied, time_ms)
 
     checks_trial = operations.create_dry_run_catalogue
-    monkeypatch.setattr(operations, "create_dry_run_catalogue", trial)
-    told = check(served, *PUTS[1:], token=token)
-    assert [reason for _, reason, _ in told] == ["denied"] * 7 and copied == []
+    monkeypatch.setattr(operations, "create_dry_run_catalogue", record_copied_rows)
+    result = check(served, *PUTS[1:], token=token)
+    assert [reason for _, reason, _ in result] == ["denied"] * 7 and copied == []
 
 
-def test_a_token_hears_what_it_may_not(served: ServedNode) -> None:
-    """The rights of each write, and no more is told to who lacks them."""
+def test_check_reports_missing_permissions(served: ServedNode) -> None:
     token = served.token({"resource": "job", "name": "*", "actions": ["write"]})
     assert [(number, reason) for number, reason, _ in check(served, *PUTS, token=token)] == [
         (number, "denied") for number in (1, 2, 3, 4, 6, 7, 8)
@@ -121,7 +119,7 @@ def test_a_token_hears_what_it_may_not(served: ServedNode) -> None:
 
 
 @pytest.mark.parametrize(
-    ("operation", "said"),
+    ("operation", "message"),
     [
         (5, "operations.0. is a number, not a map"),
         ({"kind": "job", "name": "x"}, "operation 1: action is missing"),
@@ -129,7 +127,6 @@ def test_a_token_hears_what_it_may_not(served: ServedNode) -> None:
         ({"kind": "job", "name": "x", "action": "get"}, "action is 'get'; allowed: put, delete"),
     ],
 )
-def test_what_is_no_operation_is_refused(served: ServedNode, operation: Any, said: str) -> None:
-    """As in a transaction."""
-    with pytest.raises(HeroctlError, match=said):
+def test_malformed_operation_is_rejected(served: ServedNode, operation: Any, message: str) -> None:
+    with pytest.raises(HeroctlError, match=message):
         served.client().write("POST", "/v1/check", {"operations": [operation]})

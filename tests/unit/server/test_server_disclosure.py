@@ -91,9 +91,9 @@ def test_status_still_reports_that_hidden_alerts_are_active(troubled: ServedNode
     token, _ = grant(troubled, "read task shop")
     alerts = troubled.client(token).get("/v1/status").body["alerts"]
     assert {alert["name"] for alert in alerts} == {rule.name for rule in RULES}
-    failed = [(each["subject"], each["cause"]) for each in alerts if each["name"] == "task_failed"]
+    failed = [(item["subject"], item["cause"]) for item in alerts if item["name"] == "task_failed"]
     assert failed == [("", ""), ("shop", "shop error")]
-    assert all(each["subject"] == "node-1" for each in alerts if each["name"] in ABOUT_MEMBERS)
+    assert all(item["subject"] == "node-1" for item in alerts if item["name"] in ABOUT_MEMBERS)
 
 
 def test_acknowledging_an_alert_does_not_reveal_its_text(troubled: ServedNode) -> None:

@@ -1,4 +1,4 @@
-"""The tables of an embedding service, read, called and watched from outside."""
+"""Reading, calling and watching extension tables over HTTP."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from tests.harness.memory_node import ServedNode, serve
 FLAGS = "/v1/extensions/flags"
 
 
-def switch(_rows: TableView, payload: bytes, stamp: CallStamp) -> Changes | Refusal:
-    """`NAME=STATE` writes a flag with the revision of the call, `NAME=` drops it."""
+def apply_flag(_rows: TableView, payload: bytes, stamp: CallStamp) -> Changes | Refusal:
+    """Store a flag and the call's revision for `NAME=STATE`, or delete it for `NAME=`."""
     name, _, state = payload.partition(b"=")
     if not name:
         return Refusal("conflict", "a flag needs a name")
@@ -27,24 +27,23 @@ def switch(_rows: TableView, payload: bytes, stamp: CallStamp) -> Changes | Refu
 
 @pytest.fixture
 def served(tmp_path: Any) -> Iterator[ServedNode]:
-    with serve(tmp_path, extensions=[Extension("flags", switch)]) as node:
+    with serve(tmp_path, extensions=[Extension("flags", apply_flag)]) as node:
         yield node
 
 
-def said(payload: bytes) -> dict[str, str]:
+def call_body(payload: bytes) -> dict[str, str]:
     return {"payload": b64encode(payload).decode()}
 
 
-def row(name: str, content: bytes) -> dict[str, str]:
+def expected_row(name: str, content: bytes) -> dict[str, str]:
     return {"kind": "ext-flags", "name": name, "row": b64encode(content).decode()}
 
 
-def test_a_table_is_called_and_read(served: ServedNode) -> None:
-    """Bytes as they are, rows by key and in pages; nothing where there is no row."""
+def test_extension_table_can_be_called_read_and_paginated(served: ServedNode) -> None:
     client = served.client()
     for payload in (b"dark=\xff\x00", b"b/beta=on", b"a=on"):
-        client.write("POST", FLAGS, said(payload))
-    assert client.get(FLAGS, {"key": "dark"}).body["items"] == [row("dark", b"\xff\x00 1")]
+        client.write("POST", FLAGS, call_body(payload))
+    assert client.get(FLAGS, {"key": "dark"}).body["items"] == [expected_row("dark", b"\xff\x00 1")]
     assert client.get(FLAGS, {"key": "other"}).body == {
         "kind": "ext-flags", "items": [], "next": None,
     }  # fmt: skip
@@ -55,47 +54,46 @@ def test_a_table_is_called_and_read(served: ServedNode) -> None:
     assert [i["name"] for i in client.get(FLAGS, {"prefix": "b/"}).body["items"]] == ["b/beta"]
 
 
-def test_a_call_is_done_once(served: ServedNode) -> None:
-    """However often it is repeated with its key."""
+def test_repeated_call_is_applied_once(served: ServedNode) -> None:
     client, once = served.client(), new_request_id()
-    answers = [client.write("POST", FLAGS, said(b"dark=on"), request_id=once) for _ in range(2)]
+    answers = [
+        client.write("POST", FLAGS, call_body(b"dark=on"), request_id=once) for _ in range(2)
+    ]
     assert [answer.body for answer in answers] == [{"revision": 1}] * 2
     assert served.node.extensions["flags"].get("dark") == b"on 1"
 
 
-def test_a_table_is_watched(served: ServedNode) -> None:
-    """With all rows first, as any other."""
+def test_extension_table_can_be_watched(served: ServedNode) -> None:
     client = served.client()
-    client.write("POST", FLAGS, said(b"dark=on"))
+    client.write("POST", FLAGS, call_body(b"dark=on"))
     stream = served.client().stream_events("/v1/watch", {"prefix": "ext-flags/", "rows": "1"})
     assert [next(stream).name for _ in range(3)] == ["rows", "put", "bookmark"]
-    client.write("POST", FLAGS, said(b"dark="))
+    client.write("POST", FLAGS, call_body(b"dark="))
     gone = next(event for event in stream if event.name != "bookmark")
-    assert (gone.name, gone.body["value"]) == ("delete", row("dark", b"on 1"))
+    assert (gone.name, gone.body["value"]) == ("delete", expected_row("dark", b"on 1"))
 
 
 @pytest.mark.parametrize(
-    ("body", "reason", "words"),
+    ("body", "reason", "message"),
     [
-        (said(b"=on"), "conflict", "a flag needs a name"),
+        (call_body(b"=on"), "conflict", "a flag needs a name"),
         ({"payload": "no base64!"}, "invalid", "payload is not base64"),
         ({"payload": 5}, "invalid", "payload is a number, not text"),
         ({}, "invalid", "payload is missing"),
-        (said(b"\xff=on"), "invalid", "cannot apply this payload"),
+        (call_body(b"\xff=on"), "invalid", "cannot apply this payload"),
     ],
 )
-def test_what_cannot_be_applied_is_refused(
-    served: ServedNode, body: dict[str, Any], reason: str, words: str
+def test_rejected_or_malformed_call_changes_nothing(
+    served: ServedNode, body: dict[str, Any], reason: str, message: str
 ) -> None:
-    """In the words of the extension, or with the mistake in the body."""
-    with pytest.raises(CommandRejected, match=words) as caught:
+    with pytest.raises(CommandRejected, match=message) as caught:
         served.client().write("POST", FLAGS, body)
     assert caught.value.reason == reason
     assert served.node.revision == 0
 
 
-def test_only_who_may_learns_which_tables_there_are(served: ServedNode) -> None:
-    """And who may read calls nothing."""
+def test_extension_routes_enforce_permissions(served: ServedNode) -> None:
+    """A token cannot probe for tables that it may not read, and reading does not allow calls."""
     reads = served.client(
         served.token({"resource": "extension", "name": "fl*", "actions": ["read"]})
     )
@@ -104,7 +102,7 @@ def test_only_who_may_learns_which_tables_there_are(served: ServedNode) -> None:
         reads.get("/v1/extensions/flat")
     for call in (
         lambda: reads.get("/v1/extensions/other"),
-        lambda: reads.write("POST", FLAGS, said(b"dark=on")),
+        lambda: reads.write("POST", FLAGS, call_body(b"dark=on")),
     ):
         with pytest.raises(CommandRejected) as caught:
             call()

@@ -1,5 +1,4 @@
-"""A client that others generate from the API's description makes every request, and reads every
-answer into a type with a name."""
+"""A client generated from the OpenAPI document sends every request and parses every response."""
 
 from __future__ import annotations
 
@@ -28,9 +27,9 @@ OPERATIONS: Final = {
     for path, methods in DOCUMENT["paths"].items()
     for method, operation in methods.items()
 }
-ENDLESS: Final = "watch"  # has tests of its own
-ORDER: Final = ("put", "post", "get", "delete")  # what is read and deleted was written
-GIVEN: Final[dict[str, dict[str, Any]]] = {
+STREAMING_OPERATION: Final = "watch"  # It is tested separately.
+METHOD_ORDER: Final = ("put", "post", "get", "delete")  # Write before reading and deleting.
+EXTRA_ARGUMENTS: Final[dict[str, dict[str, Any]]] = {
     "can": {"token": "x", "action": "read", "resource": "job", "name": "x"},
     "who_can": {"action": "read", "resource": "job", "name": "x"},
     "get_audit_authors": {"revisions": "1"},
@@ -47,8 +46,8 @@ MORE_BODIES: Final[dict[str, Any]] = {
     "yield_generation": {"to": "x", "confirm_cluster": "x"},
     "prune_backups": {"delete": []},
 }
-# What a lone node in memory refuses: there is nobody else, nothing to go back to, and no operator
-# behind a token.
+# A single in-memory node rejects these: it has no peers and no history, and a token is not the
+# local operator.
 REFUSED: Final = {
     400: "flush_backup",
     403: "bootstrap_acl reset_acl drill force_bootstrap join_cluster resume_cluster "
@@ -71,50 +70,50 @@ def served(tmp_path: Path) -> Iterator[ServedNode]:
         yield node
 
 
-def test_a_generated_client_makes_every_request(
+def test_generated_client_calls_every_operation(
     served: ServedNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Once, in an order in which most of them succeed."""
     source = tmp_path / "openapi.json"
     source.write_text(json.dumps(DOCUMENT))
-    wishes = ConfigFile(
+    options = ConfigFile(
         post_hooks=[],
         content_type_overrides={"application/vnd.heroctl.snapshot": "application/octet-stream"},
     )
     target = tmp_path / "made_client"
     config = Config.from_sources(
-        wishes, MetaType.NONE, source, "utf-8", overwrite=False, output_path=target
+        options, MetaType.NONE, source, "utf-8", overwrite=False, output_path=target
     )
-    assert [error.detail for error in generate(config=config)] == []  # nothing was left out
+    assert [error.detail for error in generate(config=config)] == []  # No operation was skipped.
     monkeypatch.syspath_prepend(str(tmp_path))
-    made, models, types = map(
+    package, models, types = map(
         importlib.import_module, ("made_client", "made_client.models", "made_client.types")
     )
-    caller = made.AuthenticatedClient(f"http://{served.address}", served.token())
+    caller = package.AuthenticatedClient(f"http://{served.address}", served.token())
 
-    def ask(name: str, path: str, operation: dict[str, Any]) -> Any:
-        given = {p["name"]: "x" for p in operation["parameters"] if p.get("required")}
+    def call_operation(name: str, path: str, operation: dict[str, Any]) -> Any:
+        arguments = {p["name"]: "x" for p in operation["parameters"] if p.get("required")}
         content = operation.get("requestBody", {}).get("content", {})
         if "application/json" in content:
             body = MORE_BODIES.get(name, BODIES.get(path.replace("{name}", "NAME"), {}))
             schema = content["application/json"]["schema"]
-            reference = schema.get("anyOf", [schema])[0].get("$ref")  # of a batch the one document
+            # For a batch, use the single-document form.
+            reference = schema.get("anyOf", [schema])[0].get("$ref")
             title = "" if reference is None else reference.rpartition("/")[2]
-            given["body"] = getattr(models, title).from_dict(body) if title else body
+            arguments["body"] = getattr(models, title).from_dict(body) if title else body
         elif content:
-            given["body"] = types.File(BytesIO(b"an archive"))
+            arguments["body"] = types.File(BytesIO(b"an archive"))
         module = importlib.import_module(f"made_client.api.default.{name}")
-        return module.sync_detailed(client=caller, **given, **GIVEN.get(name, {}))
+        return module.sync_detailed(client=caller, **arguments, **EXTRA_ARGUMENTS.get(name, {}))
 
     refused: dict[int, set[str]] = {}
     for name, (_, path, operation) in sorted(
-        OPERATIONS.items(), key=lambda item: ORDER.index(item[1][0])
+        OPERATIONS.items(), key=lambda item: METHOD_ORDER.index(item[1][0])
     ):
-        if name != ENDLESS:
-            answer = ask(name, path, operation)
-            if answer.status_code != 200:
-                assert isinstance(answer.parsed, models.Problem), name
-                refused.setdefault(answer.status_code.value, set()).add(name)
+        if name != STREAMING_OPERATION:
+            response = call_operation(name, path, operation)
+            if response.status_code != 200:
+                assert isinstance(response.parsed, models.Problem), name
+                refused.setdefault(response.status_code.value, set()).add(name)
             else:
-                assert answer.parsed is not None, name
+                assert response.parsed is not None, name
     assert refused == {status: set(names.split()) for status, names in REFUSED.items()}

@@ -1,4 +1,4 @@
-"""Requests that are no HTTP, or lie about their body: a clear answer, and nothing in the log."""
+"""Malformed requests get a clear error and leak nothing into the log."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ from tests.harness.memory_node import ServedNode
 HEAD = b"PUT /v1/secrets/db HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\n"
 
 
-def answer(served: ServedNode, request: bytes) -> bytes:
-    """The first bytes of what the node says to bytes on a connection that then stays open."""
+def send_bytes(served: ServedNode, request: bytes) -> bytes:
+    """Send raw bytes without closing the connection and return the start of the response."""
     host, port = served.address.split(":")
     with socket.create_connection((host, int(port)), timeout=10) as connection:
         connection.sendall(request)
@@ -36,25 +36,26 @@ def answer(served: ServedNode, request: bytes) -> bytes:
         b"GET http://[hunter2/ HTTP/1.1\r\nHost: x\r\n\r\n",
     ],
 )
-def test_what_cannot_be_parsed_is_not_logged(
+def test_content_of_an_unparsable_request_is_not_logged(
     served: ServedNode, caplog: pytest.LogCaptureFixture, request_bytes: bytes
 ) -> None:
-    """The log says that there was such a request, and not what was in it: a token, a secret."""
+    """The request could contain a token or a secret."""
     request_bytes = request_bytes.replace(b"TOKEN", served.token().encode())
     with caplog.at_level(logging.DEBUG):
-        assert b" 400 " in answer(served, request_bytes)
-    written = logging.Formatter().format
-    lines = [written(record) for record in caplog.records if record.name == "heroctl.api.http"]
+        assert b" 400 " in send_bytes(served, request_bytes)
+    format_record = logging.Formatter().format
+    lines = [
+        format_record(record) for record in caplog.records if record.name == "heroctl.api.http"
+    ]
     assert len(lines) == 1 and "a request that is not valid HTTP/1.1" in lines[0]
     levels = {record.levelname for record in caplog.records if record.name == "heroctl.api.http"}
-    assert levels == {"INFO"}  # or anybody could fill the log of errors
-    assert "hunter2" not in "".join(written(record) for record in caplog.records)
+    assert levels == {"INFO"}  # Otherwise any client could flood the error log.
+    assert "hunter2" not in "".join(format_record(record) for record in caplog.records)
     assert "\n" not in lines[0]
 
 
-def test_a_connection_that_ends_is_not_logged() -> None:
-    """A client that hangs up is its own matter; other errors are told by kind and place."""
-    told = []
+def test_disconnects_are_not_logged_and_other_errors_are_redacted() -> None:
+    results = []
     for error in (ConnectionResetError("hunter2"), ValueError("hunter2")):
         try:
             raise error
@@ -62,40 +63,37 @@ def test_a_connection_that_ends_is_not_logged() -> None:
             record = logging.LogRecord(
                 "x", logging.ERROR, "", 0, "Unhandled", (), (type(caught), caught, None)
             )
-        told.append((TracebackRedactionFilter().filter(record), record.getMessage()))
-    assert [kept for kept, _ in told] == [False, True]
-    assert told[1][1].startswith("Unhandled: ValueError at test_server_hostile.py:")
-    assert "hunter2" not in told[1][1]
+        results.append((TracebackRedactionFilter().filter(record), record.getMessage()))
+    assert [kept for kept, _ in results] == [False, True]
+    assert results[1][1].startswith("Unhandled: ValueError at test_server_hostile.py:")
+    assert "hunter2" not in results[1][1]
 
 
 @pytest.mark.parametrize("encoding", ["gzip", "deflate", "x"])
-def test_an_encoded_body_is_refused(served: ServedNode, encoding: str) -> None:
-    """Nobody sends bodies so; one that is not what it says was a plain 500 once."""
+def test_body_with_a_content_encoding_gets_415(served: ServedNode, encoding: str) -> None:
     connection = http.client.HTTPConnection(served.address, timeout=10)
     headers = {"Content-Type": "application/json", "Content-Encoding": encoding}
     headers["Authorization"] = f"Bearer {served.token()}"
     connection.request("PUT", "/v1/jobs/web", body=b'{"spec": {}}', headers=headers)
     response = connection.getresponse()
-    said = response.read()
+    reply = response.read()
     connection.close()
     expected = f"application/json with encoding {encoding}".encode()
-    assert (response.status, expected in said) == (415, True)
+    assert (response.status, expected in reply) == (415, True)
 
 
-def test_nothing_is_unpacked_on_the_way(served: ServedNode) -> None:
-    """The library did so for everybody, before it was clear who calls: a megabyte that unpacks to a
-    gigabyte kept the node busy for three seconds. An archive arrives as it was sent."""
+def test_uploaded_archive_is_not_decompressed(served: ServedNode) -> None:
+    """Decompressing before authentication would let a small request keep the node busy."""
     sent = gzip.compress(bytes(1000))
     connection = http.client.HTTPConnection(served.address, timeout=10)
     headers = {"Authorization": f"Bearer {served.token()}", "Content-Encoding": "gzip"}
     connection.request("POST", "/v1/snapshot?confirm_cluster=x", body=sent, headers=headers)
-    said = json.loads(connection.getresponse().read())
+    reply = json.loads(connection.getresponse().read())
     connection.close()
-    assert said["sha256"] == sha256(sent).hexdigest(), said
+    assert reply["sha256"] == sha256(sent).hexdigest(), reply
 
 
-def test_a_client_that_waits_for_a_word_gets_it(served: ServedNode) -> None:
-    """Before it sends its body; or the refusal, when it need not send it."""
+def test_expect_100_continue_gets_a_continue_or_an_early_error(served: ServedNode) -> None:
     host, port = served.address.split(":")
     head = HEAD + f"Authorization: Bearer {served.token()}\r\nExpect: 100-continue\r\n".encode()
     with socket.create_connection((host, int(port)), timeout=10) as connection:
@@ -103,18 +101,18 @@ def test_a_client_that_waits_for_a_word_gets_it(served: ServedNode) -> None:
         assert connection.recv(65536) == b"HTTP/1.1 100 Continue\r\n\r\n"
         connection.sendall(b'{"value": "x"}')
         assert connection.recv(65536).startswith(b"HTTP/1.1 200 ")
-    assert answer(served, head + b"Content-Length: 99999999\r\n\r\n").startswith(b"HTTP/1.1 413 ")
+    assert send_bytes(served, head + b"Content-Length: 99999999\r\n\r\n").startswith(
+        b"HTTP/1.1 413 "
+    )
 
 
-def test_a_body_that_says_it_is_too_long_is_refused_at_once(served: ServedNode) -> None:
-    """The answer comes before the body does."""
+def test_oversized_content_length_is_rejected_before_the_body(served: ServedNode) -> None:
     head = HEAD + f"Authorization: Bearer {served.token()}\r\n".encode()
-    said = answer(served, head + b"Content-Length: 99999999999\r\n\r\n{")
-    assert said.startswith(b"HTTP/1.1 413 ") and b"has 99999999999 bytes" in said
+    reply = send_bytes(served, head + b"Content-Length: 99999999999\r\n\r\n{")
+    assert reply.startswith(b"HTTP/1.1 413 ") and b"has 99999999999 bytes" in reply
 
 
-def test_a_token_that_goes_while_the_body_comes_writes_nothing(served: ServedNode) -> None:
-    """Whoever holds a request open keeps no right by it."""
+def test_token_revoked_during_the_body_cannot_write(served: ServedNode) -> None:
     host, port = served.address.split(":")
     head = HEAD + f"Authorization: Bearer {served.token()}\r\nExpect: 100-continue\r\n".encode()
     with socket.create_connection((host, int(port)), timeout=10) as connection:
@@ -126,9 +124,8 @@ def test_a_token_that_goes_while_the_body_comes_writes_nothing(served: ServedNod
     assert served.node.secrets.list() == []
 
 
-def test_a_token_that_goes_while_an_archive_comes_restores_nothing(served: ServedNode) -> None:
-    """An upload may take hours, and who held one open could replace the cluster's state after the
-    token was revoked."""
+def test_token_revoked_during_an_upload_cannot_restore(served: ServedNode) -> None:
+    """An upload can be held open for hours."""
     host, port = served.address.split(":")
     head = f"POST /v1/snapshot HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {served.token()}\r\n"
     with socket.create_connection((host, int(port)), timeout=10) as connection:
@@ -140,14 +137,12 @@ def test_a_token_that_goes_while_an_archive_comes_restores_nothing(served: Serve
     assert served.node.lifecycle.reports == []
 
 
-def test_what_is_no_http_does_not_learn_what_runs_here(served: ServedNode) -> None:
-    """Neither the library nor its version."""
-    said = answer(served, b"GET / HTTP/1.1\r\n : \r\n\r\n")
-    assert b" 400 " in said and b"Server: heroctl\r\n" in said
+def test_error_response_does_not_reveal_the_http_library(served: ServedNode) -> None:
+    reply = send_bytes(served, b"GET / HTTP/1.1\r\n : \r\n\r\n")
+    assert b" 400 " in reply and b"Server: heroctl\r\n" in reply
 
 
-def test_a_secret_that_may_not_be_written_changes_nothing(served: ServedNode) -> None:
-    """Not even the keyring, which the first secret makes."""
+def test_denied_secret_write_does_not_create_the_keyring(served: ServedNode) -> None:
     token = served.token({"resource": "job", "name": "*", "actions": ["*"]})
     with pytest.raises(CommandRejected, match="may not write secret db"):
         served.client(token).write("PUT", "/v1/secrets/db", {"value": "x"})

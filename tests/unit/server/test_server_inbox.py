@@ -1,4 +1,4 @@
-"""What threads tell the loop of the API arrives, however they come together."""
+"""Callbacks that other threads post to the API's event loop."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from typing import Any
 from heroctl_core.server.http.pool import EventLoopInbox
 
 
-class Meeting(deque[Any]):
-    """A queue in which another thread's call always lands right behind the one that is put in."""
+class RacingQueue(deque[Any]):
+    """A queue that simulates a second post immediately after the first append."""
 
     inbox: EventLoopInbox
 
@@ -20,21 +20,21 @@ class Meeting(deque[Any]):
             self.inbox.post_callback(lambda: None)
 
 
-def test_two_posts_at_the_same_moment_are_not_lost() -> None:
-    """Each may see the other's call in the queue, and must not rely on it to wake the loop."""
+def test_simultaneous_posts_wake_the_loop() -> None:
+    """Each post may see the other's callback and must not rely on it to wake the loop."""
 
     async def post_both() -> bool:
-        inbox, came = EventLoopInbox(asyncio.get_running_loop()), asyncio.Event()
-        calls = inbox._callbacks = Meeting()
+        inbox, delivered = EventLoopInbox(asyncio.get_running_loop()), asyncio.Event()
+        calls = inbox._callbacks = RacingQueue()
         calls.inbox = inbox
-        inbox.post_callback(came.set)
-        return await asyncio.wait_for(came.wait(), 10)
+        inbox.post_callback(delivered.set)
+        return await asyncio.wait_for(delivered.wait(), 10)
 
     assert asyncio.run(post_both())
 
 
-def test_what_comes_after_the_end_is_dropped() -> None:
-    """The engine tells a write's outcome although the server has stopped."""
+def test_callback_posted_after_the_loop_closed_is_dropped() -> None:
+    """The Raft engine can report the outcome of a write after the server has stopped."""
     loop = asyncio.new_event_loop()
     inbox = EventLoopInbox(loop)
     loop.close()

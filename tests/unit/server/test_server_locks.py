@@ -1,4 +1,4 @@
-"""`/v1/locks`: for holders that are no node of the cluster."""
+"""`/v1/locks`: locks for holders that are not cluster nodes."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from heroctl_core.errors import CommandRejected, HeroctlError
 from tests.harness.memory_node import ServedNode
 
 LEASE, OTHER = "0a" * 16, "0b" * 16
-WAITS: dict[str, Any] = {"waiter": OTHER, "lock": "a", "holder": "web-2", "waited_ms": 5}
+WAITER: dict[str, Any] = {"waiter": OTHER, "lock": "a", "holder": "web-2", "waited_ms": 5}
 END: dict[str, Any] = {"due_ms": 5, "attempt": 1, "fence": 3, "state": "done"}
 TAKE: dict[str, Any] = {"lease": LEASE, "holder": "web-1", "ttl_s": 15, "note": "of May"}
 
@@ -21,22 +21,25 @@ def client(served: ServedNode) -> Client:
     return served.client()
 
 
-def test_a_lock_is_taken_renewed_and_given_back(client: Client) -> None:
-    """Who waits hears when it is his turn; a lease is shown to nobody."""
+def test_lock_is_acquired_renewed_and_released(client: Client) -> None:
+    """A waiter learns when it may try, and the lease id is never listed."""
     fence = client.write("PUT", "/v1/locks/a%2Fb", TAKE).body["revision"]
-    [shown] = client.get("/v1/locks").body["items"]
-    assert (shown["holder"], shown["note"], shown["meta"]["revision"]) == ("web-1", "of May", fence)
-    assert LEASE not in str(shown) and client.get("/v1/locks/a%2Fb").body == shown
-    waits = {"waiter": OTHER, "lock": "a/b", "holder": "web-2", "waited_ms": 5}
-    body = {"leases": {LEASE: "a/b", OTHER: "a/b"}, "waiting": [waits]}
+    [listed] = client.get("/v1/locks").body["items"]
+    assert (listed["holder"], listed["note"], listed["meta"]["revision"]) == (
+        "web-1",
+        "of May",
+        fence,
+    )
+    assert LEASE not in str(listed) and client.get("/v1/locks/a%2Fb").body == listed
+    waiter = {"waiter": OTHER, "lock": "a/b", "holder": "web-2", "waited_ms": 5}
+    body = {"leases": {LEASE: "a/b", OTHER: "a/b"}, "waiting": [waiter]}
     assert client.write("POST", "/v1/lock-renewals", body).body == {"alive": [LEASE], "may_try": []}
     client.write("DELETE", f"/v1/lock-leases/a%2Fb?lease={LEASE}")
-    told = client.write("POST", "/v1/lock-renewals", body).body
-    assert told == {"alive": [], "may_try": [OTHER]}
+    renewal = client.write("POST", "/v1/lock-renewals", body).body
+    assert renewal == {"alive": [], "may_try": [OTHER]}
 
 
-def test_a_transaction_may_need_a_lock(client: Client) -> None:
-    """By its fence."""
+def test_transaction_can_require_a_fencing_token(client: Client) -> None:
     fence = client.write("PUT", "/v1/locks/a", TAKE).body["revision"]
     job = {"action": "put", "kind": "job", "name": "web", "spec": {}}
     held = {"action": "expect", "kind": "lock", "name": "a", "expect": fence}
@@ -50,7 +53,7 @@ def test_a_transaction_may_need_a_lock(client: Client) -> None:
 
 
 @pytest.mark.parametrize(
-    ("method", "path", "body", "words"),
+    ("method", "path", "body", "message"),
     [
         ("PUT", "locks/a", {**TAKE, "lease": "x"}, "lease: 'x' is not 32 hex digits"),
         ("PUT", "locks/a", {**TAKE, "ttl_s": "15"}, "ttl_s is text, not a number"),
@@ -61,12 +64,13 @@ def test_a_transaction_may_need_a_lock(client: Client) -> None:
         ("POST", "lock-renewals", {"leases": {"x": "a"}}, "leases: 'x' is not 32 hex digits"),
         ("POST", "lock-renewals", {"waiting": 5}, "waiting is a number, not a list"),
         ("POST", "lock-renewals", {"waiting": [{"lock": "a"}]}, "needs a valid waiter, lock"),
-        # The engine of a follower would end at what it cannot send, and no list of tasks come back.
-        ("POST", "lock-renewals", {"waiting": [{**WAITS, "waited_ms": 1 << 70}]}, "64-bit"),
-        ("POST", "lock-renewals", {"waiting": [{**WAITS, "waited_ms": 1 << 60}]}, "waiting entry"),
-        ("POST", "lock-renewals", {"waiting": [{**WAITS, "waited_ms": True}]}, "is a boolean"),
-        ("POST", "lock-renewals", {"waiting": [{**WAITS, "lock": "a//b"}]}, "lock name 'a//b'"),
-        ("POST", "lock-renewals", {"waiting": [{**WAITS, "holder": "x" * 999}]}, "is too long"),
+        # Accepting these would crash a follower's engine on a value that it cannot send, or break
+        # the task list.
+        ("POST", "lock-renewals", {"waiting": [{**WAITER, "waited_ms": 1 << 70}]}, "64-bit"),
+        ("POST", "lock-renewals", {"waiting": [{**WAITER, "waited_ms": 1 << 60}]}, "waiting entry"),
+        ("POST", "lock-renewals", {"waiting": [{**WAITER, "waited_ms": True}]}, "is a boolean"),
+        ("POST", "lock-renewals", {"waiting": [{**WAITER, "lock": "a//b"}]}, "lock name 'a//b'"),
+        ("POST", "lock-renewals", {"waiting": [{**WAITER, "holder": "x" * 999}]}, "is too long"),
         (
             "POST",
             "task-end/a",
@@ -78,9 +82,8 @@ def test_a_transaction_may_need_a_lock(client: Client) -> None:
         ("DELETE", "locks/a", None, "lock a does not exist"),
     ],
 )
-def test_what_makes_no_sense_is_refused(
-    client: Client, method: str, path: str, body: Any, words: str
+def test_invalid_lock_or_task_request_is_rejected(
+    client: Client, method: str, path: str, body: Any, message: str
 ) -> None:
-    """With the field, and what is allowed."""
-    with pytest.raises(HeroctlError, match=words):
+    with pytest.raises(HeroctlError, match=message):
         client.write(method, f"/v1/{path}", body)

@@ -1,4 +1,4 @@
-"""The routes of members: what they answer, and to whom."""
+"""The cluster membership routes and their permissions."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from tests.harness.memory_node import ServedNode
 TRANSFER = "/v1/cluster/transfer-leader"
 
 
-def test_any_token_may_see_the_members(served: ServedNode) -> None:
-    """As the leader sees them; stale as this node does, also without a quorum."""
+def test_any_token_may_list_members(served: ServedNode) -> None:
+    """A stale read returns the local view, even without a quorum."""
     client = served.client(served.token({"resource": "job", "name": "x", "actions": ["read"]}))
     [member] = client.get("/v1/cluster/members").body["items"]
     assert (member["name"], member["role"], member["is_leader"]) == ("memory", "voter", True)
@@ -27,10 +27,9 @@ def test_any_token_may_see_the_members(served: ServedNode) -> None:
 @pytest.mark.parametrize(
     ("action", "is_shown"), [("read", True), ("list", False), ("write", False)]
 )
-def test_addresses_are_for_who_may_read_operator(
+def test_member_addresses_require_operator_read_permission(
     served: ServedNode, action: str, *, is_shown: bool
 ) -> None:
-    """Everybody else learns who is there and who leads, not where to knock."""
     rule = {"resource": "operator", "name": "memory", "actions": [action]}
     client = served.client(served.token(rule))
     [listed] = client.get("/v1/cluster/members").body["items"]
@@ -40,8 +39,7 @@ def test_addresses_are_for_who_may_read_operator(
     assert served.client().get("/v1/status").body["members"][0]["address"] is not None
 
 
-def test_orders_need_the_operators_rights(served: ServedNode) -> None:
-    """To write operator for a change of leader, to delete operator for a removal."""
+def test_membership_changes_require_operator_permissions(served: ServedNode) -> None:
     client = served.client(served.token({"resource": "*", "name": "*", "actions": ["read"]}))
     for method, path, body in (
         ("POST", TRANSFER, {"to": "memory"}),
@@ -51,15 +49,13 @@ def test_orders_need_the_operators_rights(served: ServedNode) -> None:
             client.write(method, path, body, retry=False)
 
 
-def test_without_tls_there_is_no_certificate_to_revoke(served: ServedNode) -> None:
-    """Nobody shall believe that it was done."""
+def test_revocation_is_rejected_without_tls(served: ServedNode) -> None:
     path = "/v1/cluster/members/memory?revoke=1"
     with pytest.raises(UsageError, match="does not use TLS"):
         served.client().write("DELETE", path, retry=False)
 
 
-def test_a_token_with_the_right_hands_over(served: ServedNode) -> None:
-    """The rule names the member that shall lead."""
+def test_leadership_transfer_is_authorized_by_target_name(served: ServedNode) -> None:
     rule = {"resource": "operator", "name": "mem*", "actions": ["write"]}
     client = served.client(served.token(rule))
     assert client.write("POST", TRANSFER, {"to": "memory"}, retry=False).body["name"] == "memory"
@@ -80,24 +76,22 @@ def test_a_token_with_the_right_hands_over(served: ServedNode) -> None:
         ("POST", "/v1/cluster/join", {"address": "127.0.0.1:7101"}, "refused"),
     ],
 )
-def test_what_cannot_be_done_says_why(
+def test_impossible_membership_request_reports_its_reason(
     served: ServedNode, method: str, path: str, body: object, reason: str
 ) -> None:
-    """Over the socket the caller is operator; the rest is for the cluster to decide."""
     with pytest.raises(HeroctlError) as caught:
         served.client().write(method, path, body, retry=False)
     assert caught.value.reason == reason
 
 
-def test_a_token_cannot_make_a_node_join(served: ServedNode) -> None:
-    """Which cluster a machine belongs to is decided on the machine."""
+def test_token_cannot_make_a_node_join(served: ServedNode) -> None:
+    """Only the local operator decides which cluster a machine belongs to."""
     client = served.client(served.token())
     with pytest.raises(CommandRejected, match="on the node's own machine"):
         client.write("POST", "/v1/cluster/join", {"address": "127.0.0.1:7101"}, retry=False)
 
 
-def test_removal_is_refused_for_the_last_voter(served: ServedNode) -> None:
-    """Exit code 9, a guard."""
+def test_last_voter_cannot_be_removed(served: ServedNode) -> None:
     with pytest.raises(RecoveryError) as caught:
         served.client().write("DELETE", "/v1/cluster/members/memory", retry=False)
     assert caught.value.exit_code == 9

@@ -1,4 +1,4 @@
-"""Metric history over the API, and what a node says about itself: status, health, metrics."""
+"""The metric history API, and a node's status, health checks and Prometheus metrics."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ from heroctl_core.server.metrics import FAMILIES, collect_process_metrics
 from tests.harness.memory_node import ServedNode
 
 
-def test_metrics_are_put_and_read(served: ServedNode) -> None:
-    """Values with a step become samples; many values are many writes of one call."""
+def test_metrics_are_written_and_queried(served: ServedNode) -> None:
+    """A long list of values is split into several writes."""
     client = served.client()
     now_s = served.node.replicator.status().mode_since_ms // 60_000 * 60
     start_ms = (now_s - 6000 * 60) * 1000
@@ -35,47 +35,49 @@ def test_metrics_are_put_and_read(served: ServedNode) -> None:
         "node_cpu_percent", {"node": "n1"}, 2999.5,
     )  # fmt: skip
     query = {"label.node": "n1", "since": listed["meta"]["last"]}
-    (found,) = client.get("/v1/metrics/node_cpu_percent", query).body["items"]
-    assert found["samples"] == [[listed["meta"]["last"], 2999.5]]
+    (series,) = client.get("/v1/metrics/node_cpu_percent", query).body["items"]
+    assert series["samples"] == [[listed["meta"]["last"], 2999.5]]
     assert client.get("/v1/metrics/node_cpu_percent", {"label.node": "n2"}).body["items"] == []
-    again = {**found, "samples": [[listed["meta"]["last"], 7.25]]}
+    again = {**series, "samples": [[listed["meta"]["last"], 7.25]]}
     client.write("POST", "/v1/metrics", again)
-    (found,) = client.get("/v1/metrics/node_cpu_percent", query).body["items"]
-    assert found["samples"][0][1] == 7.25
+    (series,) = client.get("/v1/metrics/node_cpu_percent", query).body["items"]
+    assert series["samples"][0][1] == 7.25
 
 
-def test_a_range_comes_in_steps(served: ServedNode) -> None:
-    """The mean of each step unless another value is asked for; `until` is not in it."""
+def test_range_query_aggregates_by_step(served: ServedNode) -> None:
+    """The default aggregate is the mean, and `until` is exclusive."""
     client = served.client()
     start_ms = served.node.replicator.status().mode_since_ms // 3_600_000 * 3_600_000 - 7_200_000
     document = {"series": "s", "start": start_ms, "step_s": 60, "values": list(range(120))}
     client.write("POST", "/v1/metrics", document)
 
-    def values(**query: object) -> list[float]:
-        (found,) = client.get("/v1/metrics/s", query).body["items"]
-        return [value for _, value in found["samples"]]
+    def query_values(**query: object) -> list[float]:
+        (series,) = client.get("/v1/metrics/s", query).body["items"]
+        return [value for _, value in series["samples"]]
 
-    assert values(step_s=3600) == [29.5, 89.5]
-    assert values(step_s=3600, aggregate="max") == [59, 119]
-    assert values(since=rfc3339(start_ms + 60_000), until=rfc3339(start_ms + 180_000)) == [1, 2]
+    assert query_values(step_s=3600) == [29.5, 89.5]
+    assert query_values(step_s=3600, aggregate="max") == [59, 119]
+    assert query_values(since=rfc3339(start_ms + 60_000), until=rfc3339(start_ms + 180_000)) == [
+        1,
+        2,
+    ]
     for wrong in ({"step_s": 0}, {"step_s": 60, "aggregate": "sum"}):
         with pytest.raises(HeroctlError, match=r"step_s|aggregate is 'sum'; allowed: last, max"):
             client.get("/v1/metrics/s", wrong)
 
 
-def test_several_series_are_one_write(served: ServedNode) -> None:
-    """All of them or none."""
+def test_batch_of_series_is_written_atomically(served: ServedNode) -> None:
     client, now_ms = served.client(), served.node.replicator.status().mode_since_ms
     good = {"series": "a", "samples": [[now_ms, 1]]}
     batch = [good, {**good, "labels": {"node": "n1"}}, {**good, "series": "b"}]
     assert client.write("POST", "/v1/metrics", batch).body == {"revision": 1, "samples": 3}
     with pytest.raises(CommandRejected, match="c d"):
         client.write("POST", "/v1/metrics", [{**good, "series": "new"}, {**good, "series": "c d"}])
-    assert [each.series for each in served.node.metrics.list()] == ["a", "a", "b"]
+    assert [item.series for item in served.node.metrics.list()] == ["a", "a", "b"]
 
 
 @pytest.mark.parametrize(
-    ("change", "said"),
+    ("change", "message"),
     [
         ({"start": None}, "start is missing"),
         ({"step_s": 0}, "allowed: a number above 0"),
@@ -87,16 +89,16 @@ def test_several_series_are_one_write(served: ServedNode) -> None:
         ({"values": ["x"]}, "value"),
     ],
 )
-def test_wrong_metrics_are_refused(served: ServedNode, change: dict[str, Any], said: str) -> None:
-    """The message names the field."""
+def test_invalid_metrics_error_names_the_field(
+    served: ServedNode, change: dict[str, Any], message: str
+) -> None:
     document = {"series": "s", "start": "2026-01-01T00:00:00Z", "step_s": 1, "values": [1]}
     with pytest.raises(CommandRejected) as caught:
         served.client().write("POST", "/v1/metrics", {**document, **change})
-    assert said in caught.value.message
+    assert message in caught.value.message
 
 
-def test_the_status_says_all_about_the_node(served: ServedNode) -> None:
-    """Any token may see it; health needs none."""
+def test_status_and_health_checks_reflect_the_node_mode(served: ServedNode) -> None:
     status = served.client().get("/v1/status").body
     assert (status["mode"], status["leader"], status["role"]) == ("NORMAL", "memory", "leader")
     assert status["members"][0]["is_leader"] is True
@@ -104,29 +106,29 @@ def test_the_status_says_all_about_the_node(served: ServedNode) -> None:
         assert raw(served, "GET", path)[0] == 200
     served.node.replicator.go_read_only()
     assert raw(served, "GET", "/livez")[0] == 200
-    status_code, _, answer = raw(served, "GET", "/readyz")
-    assert status_code == 503 and json.loads(answer)["reason"] == "read_only"
+    status_code, _, body = raw(served, "GET", "/readyz")
+    assert status_code == 503 and json.loads(body)["reason"] == "read_only"
 
 
-def test_a_node_that_has_not_applied_its_log_is_not_ready(
+def test_node_is_not_ready_until_it_has_applied_its_log(
     served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It lives and knows its leader, but what it shows is from before its start. Nothing is lost,
-    so nobody is told to force anything."""
-    look = served.node.replicator.status()
-    starting = replace(look, mode=Mode.STARTING, last_contact_s=math.inf)
+    """Nothing is lost, so the response must not suggest forcing anything."""
+    raft_status = served.node.replicator.status()
+    starting = replace(raft_status, mode=Mode.STARTING, last_contact_s=math.inf)
     monkeypatch.setattr(served.node.replicator, "status", lambda: starting)
     assert raw(served, "GET", "/livez")[0] == 200
-    code, _, answer = raw(served, "GET", "/readyz")
-    assert code == 503 and "has not applied its log yet" in json.loads(answer)["detail"]
-    assert json.loads(answer)["reason"] == "not_applied" and b"force" not in answer
+    code, _, body = raw(served, "GET", "/readyz")
+    assert code == 503 and "has not applied its log yet" in json.loads(body)["detail"]
+    assert json.loads(body)["reason"] == "not_applied" and b"force" not in body
 
 
-def test_what_went_wrong_is_counted(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    """In /metrics as counters and in the status under the same names."""
+def test_raft_counters_appear_in_metrics_and_status(
+    served: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
     counts = {"leader_changes": 3, "failed_installs": 2, "peers_cut_off": 7}
-    look = replace(served.node.replicator.status(), **counts)
-    monkeypatch.setattr(served.node.replicator, "status", lambda: look)
+    raft_status = replace(served.node.replicator.status(), **counts)
+    monkeypatch.setattr(served.node.replicator, "status", lambda: raft_status)
     lines = raw(served, "GET", "/metrics")[2].decode().splitlines()
     status = served.client().get("/v1/status").body
     for name, count in counts.items():
@@ -135,14 +137,13 @@ def test_what_went_wrong_is_counted(served: ServedNode, monkeypatch: pytest.Monk
         assert status[name] == count
 
 
-def test_how_far_clocks_are_apart_is_told(
+def test_clock_skew_appears_in_metrics_and_status(
     served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The state's time and this node's clock in /metrics, every member's in the status."""
-    look = served.node.replicator.status()
-    members = tuple(replace(member, clock_ahead_s=-90.5) for member in look.members)
-    look = replace(look, state_ahead_s=3600.0, members=members)
-    monkeypatch.setattr(served.node.replicator, "status", lambda: look)
+    raft_status = served.node.replicator.status()
+    members = tuple(replace(member, clock_ahead_s=-90.5) for member in raft_status.members)
+    raft_status = replace(raft_status, state_ahead_s=3600.0, members=members)
+    monkeypatch.setattr(served.node.replicator, "status", lambda: raft_status)
     lines = raw(served, "GET", "/metrics")[2].decode().splitlines()
     assert {"heroctl_state_ahead_seconds 3600.0", "heroctl_clock_ahead_seconds -90.5"} <= set(lines)
     status = served.client().get("/v1/status").body
@@ -150,8 +151,7 @@ def test_how_far_clocks_are_apart_is_told(
     assert [member["clock_ahead_s"] for member in status["members"]] == [-90.5]
 
 
-def test_metrics_are_in_prometheus_format(served: ServedNode) -> None:
-    """Every sample has a help and a type line before it, and the names that were promised."""
+def test_every_metric_has_help_and_type_lines(served: ServedNode) -> None:
     served.node.jobs.put("web", {})
     status, headers, body = raw(served, "GET", "/metrics")
     assert (status, headers["Content-Type"]) == (200, "text/plain; version=0.0.4; charset=utf-8")
@@ -165,13 +165,12 @@ def test_metrics_are_in_prometheus_format(served: ServedNode) -> None:
         assert any(line.startswith(f"# HELP {name} ") for line in lines)
 
 
-def test_writes_are_counted_by_how_long_they_took(
+def test_commit_latency_histogram_is_cumulative(
     served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Buckets are cumulative: each has all that took at most so long; the last has every write."""
     counts = tuple(range(len(COMMIT_BOUNDS_S) + 1))
-    look = replace(served.node.replicator.status(), commits=CommitTimes(counts, 1.5))
-    monkeypatch.setattr(served.node.replicator, "status", lambda: look)
+    raft_status = replace(served.node.replicator.status(), commits=CommitTimes(counts, 1.5))
+    monkeypatch.setattr(served.node.replicator, "status", lambda: raft_status)
     lines = raw(served, "GET", "/metrics")[2].decode().splitlines()
     assert "# TYPE heroctl_raft_commit_seconds histogram" in lines
     assert 'heroctl_raft_commit_seconds_bucket{le="0.005"} 3' in lines  # 0 + 1 + 2
@@ -180,18 +179,16 @@ def test_writes_are_counted_by_how_long_they_took(
     assert "heroctl_raft_commit_seconds_sum 1.500000" in lines
 
 
-def test_the_process_tells_what_it_uses() -> None:
-    """As ps and ls would say it."""
-    facts = collect_process_metrics()
-    assert 0 <= time.time() - facts["process_start_time_seconds"] < 24 * 3600
-    assert 0 < facts["process_cpu_seconds_total"] <= time.process_time() + 1
-    assert 10e6 < facts["process_resident_memory_bytes"] < 10e9
+def test_process_metrics_are_plausible() -> None:
+    usage = collect_process_metrics()
+    assert 0 <= time.time() - usage["process_start_time_seconds"] < 24 * 3600
+    assert 0 < usage["process_cpu_seconds_total"] <= time.process_time() + 1
+    assert 10e6 < usage["process_resident_memory_bytes"] < 10e9
     with open("/dev/null"):
-        assert collect_process_metrics()["process_open_fds"] == facts["process_open_fds"] + 1
+        assert collect_process_metrics()["process_open_fds"] == usage["process_open_fds"] + 1
 
 
-def test_every_metric_has_its_line_in_the_docs() -> None:
-    """And no other: the page is what an operator writes alarms by."""
+def test_documented_metrics_match_the_exported_ones() -> None:
     page = (Path(__file__).parents[3] / "docs/how-to/monitoring.md").read_text(encoding="utf-8")
     page = page.partition("## Prometheus metrics")[2].partition("\n## ")[0]
     assert set(re.findall(r"^\| `(\w+)`", page, re.MULTILINE)) == FAMILIES.keys()

@@ -1,4 +1,4 @@
-"""`POST /v1/read`: many rows in one answer, each as `GET` gives it."""
+"""`POST /v1/read`: read many resources in one request."""
 
 from __future__ import annotations
 
@@ -23,44 +23,43 @@ PUTS: dict[str, dict[str, Any]] = {
 
 
 def read(served: ServedNode, *rows: str, token: str | None = None) -> Any:
-    """What the node says about rows such as job/web."""
+    """Read resources named like `job/web` and return the response body."""
     named = [row.split("/", 1) for row in rows]
     operations = [{"action": "get", "kind": kind, "name": name} for kind, name in named]
     return served.client(token).write("POST", "/v1/read", {"operations": operations}).body
 
 
-def test_rows_of_every_kind_are_given_as_get_gives_them(served: ServedNode) -> None:
-    """What does not exist is left out."""
-    client, rows, alone = served.client(), [], []
-    for place, document in PUTS.items():
-        client.write("PUT", f"/v1/{place}", document)
-        alone.append(client.get(f"/v1/{place}").body)
-        rows.append(f"{document['kind']}/{alone[-1]['name']}")
-    found = read(served, "job/none", *rows, "token/none")
-    assert found == {"items": alone, "refused": [], "next": None}
-    assert alone[5]["value"] == "fake"
+def test_batch_read_matches_individual_gets(served: ServedNode) -> None:
+    """Missing resources are omitted."""
+    client, rows, individually = served.client(), [], []
+    for path, document in PUTS.items():
+        client.write("PUT", f"/v1/{path}", document)
+        individually.append(client.get(f"/v1/{path}").body)
+        rows.append(f"{document['kind']}/{individually[-1]['name']}")
+    result = read(served, "job/none", *rows, "token/none")
+    assert result == {"items": individually, "refused": [], "next": None}
+    assert individually[5]["value"] == "fake"
 
 
-def test_what_may_not_be_read_is_refused_by_number(served: ServedNode) -> None:
-    """Whether it exists or not; the rest is given."""
+def test_denied_reads_are_reported_by_operation_number(served: ServedNode) -> None:
+    """The denial does not reveal whether the resource exists."""
     served.node.acl.bootstrap()
     served.node.jobs.put("web", {})
     served.node.secrets.put("db", "fake")
     served.node.acl.put_policy("p", [{"resource": "job", "name": "w*", "actions": ["read"]}])
     token = str(served.node.acl.put_token("t", ["p"]).text)
-    found = read(served, "secret/db", "job/web", "job/x", "job/wx", token=token)
-    assert [item["name"] for item in found["items"]] == ["web"]
-    assert [(each["operation"], each["reason"]) for each in found["refused"]] == [
+    result = read(served, "secret/db", "job/web", "job/x", "job/wx", token=token)
+    assert [item["name"] for item in result["items"]] == ["web"]
+    assert [(each["operation"], each["reason"]) for each in result["refused"]] == [
         (1, "denied"),
         (3, "denied"),
     ]
 
 
 @pytest.mark.parametrize(("route", "action"), [("read", "get"), ("check", "delete")])
-def test_new_rights_count_on_a_node_that_has_yet_to_hear_of_them(
+def test_new_permissions_apply_to_batches_on_a_lagging_node(
     served: ServedNode, monkeypatch: pytest.MonkeyPatch, route: str, action: str
 ) -> None:
-    """As for a single row: who has just been given them is not refused."""
     served.node.acl.bootstrap()
     served.node.jobs.put("web", {})
     served.node.acl.put_policy("p", [])
@@ -75,21 +74,22 @@ def test_new_rights_count_on_a_node_that_has_yet_to_hear_of_them(
 
     monkeypatch.setattr(served.node.replicator, "read_barrier", catch_up)
     operations = [{"action": action, "kind": "job", "name": "web"}]
-    found = served.client(token).write("POST", f"/v1/{route}", {"operations": operations}).body
-    assert not found.get("refused") and len(found["items"]) == (route == "read")
+    result = served.client(token).write("POST", f"/v1/{route}", {"operations": operations}).body
+    assert not result.get("refused") and len(result["items"]) == (route == "read")
 
 
-def test_an_answer_has_a_size(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What had no room is asked for again, from the number that is told."""
+def test_oversized_response_reports_where_to_continue(
+    served: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
     for name in "abc":
         served.node.jobs.put(name, {})
     monkeypatch.setattr(resources, "PAGE_BYTES", 1)
-    found = read(served, "job/a", "job/b", "job/c")
-    assert ([item["name"] for item in found["items"]], found["next"]) == (["a"], 2)
+    result = read(served, "job/a", "job/b", "job/c")
+    assert ([item["name"] for item in result["items"]], result["next"]) == (["a"], 2)
 
 
-def test_an_unknown_field_is_refused(served: ServedNode) -> None:
-    """Who asks for a version must not take the newest one for it."""
+def test_unknown_field_is_rejected(served: ServedNode) -> None:
+    """A client that requests a version must not silently get the latest one."""
     operation = {"action": "get", "kind": "job", "name": "web", "version": 2}
     with pytest.raises(CommandRejected, match="job: unknown field version"):
         served.client().write("POST", "/v1/read", {"operations": [operation]})

@@ -1,4 +1,4 @@
-"""Requests that the API refuses: the status, the reason, and what would be allowed."""
+"""Rejected API requests: the status, the reason and the allowed values."""
 
 from __future__ import annotations
 
@@ -25,8 +25,7 @@ from tests.harness.memory_node import ServedNode
 
 
 @pytest.mark.parametrize("name", ["../x", "a/../b", "", ".", "x" * 254, "a\x00b", "/a"])
-def test_a_bad_name_is_refused(served: ServedNode, name: str) -> None:
-    """Empty, too long, or trying to leave a folder: never a row."""
+def test_invalid_name_is_rejected(served: ServedNode, name: str) -> None:
     with pytest.raises(HeroctlError) as caught:
         served.client().write("PUT", build_path("jobs", name), WEB)
     assert caught.value.exit_code in (2, 6)
@@ -34,7 +33,7 @@ def test_a_bad_name_is_refused(served: ServedNode, name: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("path", "body", "said"),
+    ("path", "body", "message"),
     [
         ("/v1/jobs/web", {"spec": {}, "name": "other"}, "the body has the name 'other'"),
         ("/v1/jobs/web", {"spec": {}, "kind": "secret"}, "of kind 'secret'; allowed here: job"),
@@ -63,24 +62,24 @@ def test_a_bad_name_is_refused(served: ServedNode, name: str) -> None:
         ("/v1/nodes/n", {"address": "a", "resources": 3}, "resources of node n is a number"),
     ],
 )
-def test_a_wrong_document_is_refused_with_the_reason(
-    served: ServedNode, path: str, body: Any, said: str
+def test_invalid_document_is_rejected_with_the_reason(
+    served: ServedNode, path: str, body: Any, message: str
 ) -> None:
-    """Exit code 2, the field, and what is allowed."""
     with pytest.raises(CommandRejected) as caught:
         served.client().write("PUT", path, body)
-    assert said in caught.value.message, caught.value.message
+    assert message in caught.value.message, caught.value.message
     assert caught.value.exit_code == 2
     assert served.node.replicator.machine.revision == 0
 
 
-def test_a_body_over_the_limit_is_refused_and_the_limit_named(served: ServedNode) -> None:
-    """A 10 MB job: exit code 2, both numbers, nothing stored, and the node goes on."""
+def test_oversized_body_error_names_the_limit(served: ServedNode) -> None:
     client = served.client()
     job = {"spec": {"blob": "x" * 10_000_000}}
-    with pytest.raises(CommandRejected, match=r"body has 10\d+ bytes, the limit is 200000") as got:
+    with pytest.raises(
+        CommandRejected, match=r"body has 10\d+ bytes, the limit is 200000"
+    ) as caught:
         client.write("PUT", "/v1/jobs/big", job)
-    assert (got.value.reason, got.value.exit_code) == ("too_large", 2)
+    assert (caught.value.reason, caught.value.exit_code) == ("too_large", 2)
     assert served.node.jobs.list() == []
     tcp = served.client(served.token())
     with pytest.raises(CommandRejected, match="the limit is 200000"):
@@ -88,15 +87,14 @@ def test_a_body_over_the_limit_is_refused_and_the_limit_named(served: ServedNode
     assert client.write("PUT", "/v1/jobs/small", WEB).revision
 
 
-def test_a_row_over_its_limit_is_refused(served: ServedNode) -> None:
-    """The body may pass where the row may not: the state's own limit is named."""
+def test_oversized_row_in_an_acceptable_body_is_rejected(served: ServedNode) -> None:
     with pytest.raises(CommandRejected, match="limit is 196608") as caught:
         served.client().write("PUT", "/v1/jobs/big", {"spec": {"blob": "x" * 199_000}})
     assert caught.value.reason == "too_large"
 
 
 @pytest.mark.parametrize(
-    ("body", "said"),
+    ("body", "message"),
     [
         (b"{", "is not valid JSON"),
         (b'{"spec": {}, "spec": {}}', "duplicate key"),
@@ -108,58 +106,54 @@ def test_a_row_over_its_limit_is_refused(served: ServedNode) -> None:
         (b"", "is not valid JSON"),
     ],
 )
-def test_a_body_that_is_no_json_value_of_ours_is_refused(
-    served: ServedNode, body: bytes, said: str
+def test_invalid_json_gets_a_problem_document(
+    served: ServedNode, body: bytes, message: str
 ) -> None:
-    """Each gets a problem document; none ends the node."""
     token = served.token()
-    status, headers, answer = raw(
+    status, headers, reply = raw(
         served, "PUT", "/v1/jobs/web", body,
         Content_Type="application/json", Authorization=f"Bearer {token}",
     )  # fmt: skip
-    assert status == 422, answer
+    assert status == 422, reply
     assert headers["Content-Type"].startswith("application/problem+json")
-    told = json.loads(answer)
-    assert said in told["detail"]
-    assert (told["reason"], told["status"], told["exit_code"]) == ("invalid", 422, 2)
+    problem = json.loads(reply)
+    assert message in problem["detail"]
+    assert (problem["reason"], problem["status"], problem["exit_code"]) == ("invalid", 422, 2)
 
 
-def test_only_json_is_taken(served: ServedNode) -> None:
-    """Anything else is 415, before it is read."""
+def test_other_content_types_get_415(served: ServedNode) -> None:
     token = served.token()
-    status, _, answer = raw(
+    status, _, reply = raw(
         served, "PUT", "/v1/jobs/web", b"spec: {}",
         Content_Type="application/yaml", Authorization=f"Bearer {token}",
     )  # fmt: skip
-    assert status == 415 and b"allowed: application/json" in answer
+    assert status == 415 and b"allowed: application/json" in reply
 
 
 @pytest.mark.parametrize(
     ("header", "value"),
     [("If-Match", '"x"'), ("If-None-Match", "5"), ("Idempotency-Key", "k" * 256)],
 )
-def test_a_wrong_header_is_refused(served: ServedNode, header: str, value: str) -> None:
-    """A condition that is not understood must not be dropped."""
+def test_invalid_header_is_rejected(served: ServedNode, header: str, value: str) -> None:
+    """A condition that cannot be parsed must not be ignored."""
     token = served.token()
     headers = {
         header: value,
         "Content-Type": "application/json",
         "Authorization": "Bearer " + token,
     }
-    status, _, answer = raw(served, "PUT", "/v1/jobs/w", json.dumps(WEB).encode(), **headers)
-    assert status == 400 and header in json.loads(answer)["detail"]
+    status, _, reply = raw(served, "PUT", "/v1/jobs/w", json.dumps(WEB).encode(), **headers)
+    assert status == 400 and header in json.loads(reply)["detail"]
 
 
 @pytest.mark.parametrize("query", ["limit=0", "limit=1001", "limit=x", "consistency=maybe"])
-def test_a_wrong_query_is_refused(served: ServedNode, query: str) -> None:
-    """The allowed values are named."""
+def test_invalid_query_error_lists_the_allowed_values(served: ServedNode, query: str) -> None:
     with pytest.raises(UsageError, match="allowed"):
         served.client().get(f"/v1/jobs?{query}")
 
 
-def test_too_many_requests_are_turned_away_and_others_still_answered(served: ServedNode) -> None:
-    """A node whose threads all wait takes a bounded number of requests more. Writes of jobs wait
-    without a thread, and health is told."""
+def test_overload_is_rejected_while_health_checks_succeed(served: ServedNode) -> None:
+    """With all threads busy, the queue is bounded. Job writes wait without a thread."""
     served.node.replicator.stall()
     turned_away = threading.Event()
 
@@ -186,24 +180,22 @@ def test_too_many_requests_are_turned_away_and_others_still_answered(served: Ser
 
 
 @pytest.mark.parametrize("route", [r for r in ROUTES if r.is_nonblocking], ids=lambda r: r.template)
-def test_what_is_quick_holds_nobody_up(served: ServedNode, route: Route) -> None:
-    """It runs on the loop, so while it waits for the cluster everybody else must be answered."""
+def test_nonblocking_route_does_not_block_the_event_loop(served: ServedNode, route: Route) -> None:
     documents = {path.split("/")[2]: body for path, body in DOCUMENTS}
     documents["locks"] = {"lease": "0" * 32, "holder": "web", "ttl_s": 10}
     path = route.path.replace("{name:.+}", "x") + ("?lease=" + "0" * 32) * (route.query == "lease")
     body = documents.get(path.split("/")[2], {"status": {}}) if route.takes_body else None
     served.node.replicator.stall()
     with ThreadPoolExecutor(1) as pool:
-        waits = pool.submit(served.client().write, route.method, path, body)
+        pending = pool.submit(served.client().write, route.method, path, body)
         while not served.node.replicator._stalled:
-            assert not waits.done()
+            assert not pending.done()
         assert raw(served, "GET", "/livez")[0] == 200
         served.node.replicator.close()
-        assert isinstance(waits.exception(10), OutcomeUnknown)
+        assert isinstance(pending.exception(10), OutcomeUnknown)
 
 
-def test_an_unknown_route_is_a_problem_document(served: ServedNode) -> None:
-    """Never a page of HTML."""
+def test_unknown_route_gets_a_problem_document(served: ServedNode) -> None:
     with pytest.raises(CommandRejected, match="no route GET /v1/nothing"):
         served.client().get("/v1/nothing")
     with pytest.raises(CommandRejected, match="no route DELETE /v1/status"):
@@ -212,8 +204,8 @@ def test_an_unknown_route_is_a_problem_document(served: ServedNode) -> None:
     assert (status, headers["Allow"]) == (405, "GET, HEAD")
 
 
-def test_a_label_that_no_row_has_is_refused(served: ServedNode) -> None:
-    """`label.KEY` is for equal ones; what else there is has `selector`."""
+def test_invalid_label_filter_is_rejected(served: ServedNode) -> None:
+    """`label.KEY` tests only equality. Other comparisons need `selector`."""
     client = served.client()
     served.node.jobs.put("web", {}, labels={"team": "shop"})
     for query in ("label.team!=shop", "label.team==shop", "label.team=shop&selector=team"):

@@ -1,5 +1,4 @@
-"""docs/how-to/access-control.md against a running server: which right a call needs, and what its
-examples say."""
+"""The permissions and examples in docs/how-to/access-control.md match a running server."""
 
 from __future__ import annotations
 
@@ -22,7 +21,7 @@ from tests.harness.memory_node import ServedNode, serve
 
 PAGE = (Path(__file__).parents[3] / "docs/how-to/access-control.md").read_text("utf-8")
 CALLS = re.findall(r"^\| `(GET|PUT|POST|DELETE) (/\S*)` \| (.+) \|$", PAGE, re.MULTILINE)
-# The rows about KIND stand for each of these, with its resource.
+# A table row with KIND applies to each of these paths and its resource.
 KINDS = {"jobs": "job", "secrets": "secret", "settings": "setting"}
 KINDS |= {"ingress": "ingress", "nodes": "node"} | {
     f"acl/{kind}": "acl" for kind in ("policies", "roles", "tokens")
@@ -32,10 +31,10 @@ TABLE = [
     for method, path, right in CALLS
     for kind, resource in (KINDS.items() if "KIND" in path else [("", "")])
 ]
-RIGHT = re.compile(r"`(\w+)` on `(\w+)`")
+PERMISSION_PATTERN = re.compile(r"`(\w+)` on `(\w+)`")
 EVERYTHING = Rule("*", "*", ("*",))
 
-# What a call needs so that nothing but the right can be wrong with it.
+# These bodies are valid, so that a call can fail only on permissions.
 BODIES: dict[str, Any] = {
     "/v1/jobs/NAME": WEB,
     "/v1/job-status/NAME": {"status": {}},
@@ -72,7 +71,7 @@ QUERIES["/v1/lock-leases/NAME"] = f"?lease={'00' * 16}"
 
 @pytest.fixture(scope="module")
 def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedNode]:
-    """One node for the whole page, with an administrator."""
+    """Serve one node with an administrator for the whole module."""
     with serve(tmp_path_factory.mktemp("rights"), limit=Limits()) as node:
         node.node.acl.bootstrap()
         yield node
@@ -80,13 +79,13 @@ def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedNode]:
 
 @pytest.fixture(scope="module")
 def token(served: ServedNode) -> str:
-    """May do what the policy `rights` says."""
+    """Return a token that has only the policy named `rights`."""
     served.node.acl.put_policy("rights", [])
     return str(served.node.acl.put_token("rights", ["rights"]).text)
 
 
-def ask(served: ServedNode, token: str | None, method: str, path: str) -> int:
-    """The status of a call that is right in everything but, perhaps, who calls."""
+def call_route(served: ServedNode, token: str | None, method: str, path: str) -> int:
+    """Send a valid request with the given token and return its HTTP status."""
     headers = {} if token is None else {"Authorization": f"Bearer {token}"}
     body = None
     if method in ("PUT", "POST"):
@@ -97,56 +96,52 @@ def ask(served: ServedNode, token: str | None, method: str, path: str) -> int:
     ]
 
 
-def test_every_route_is_in_the_table() -> None:
-    """Once; and nothing else is."""
+def test_permission_table_lists_every_route_once() -> None:
     routes = [(r.method, re.sub(r"\{[^}]*\}", "NAME", r.path)) for r in ROUTES]
     assert sorted((method, path) for method, path, _ in TABLE) == sorted(routes)
 
 
-def test_every_word_of_a_rule_is_on_the_page() -> None:
-    """Each resource in the first column, each action behind some."""
+def test_every_resource_and_action_is_documented() -> None:
     rows = re.findall(r"^\| (`\w+`(?: `\w+`)*) \| (.+) \|$", PAGE, re.MULTILINE)
-    words = [set(re.findall(r"`(\w+)`", " ".join(column))) for column in zip(*rows, strict=True)]
-    assert words[0] == RESOURCES - {"*"}
-    assert words[1] >= ACTIONS - {"*"}
+    terms = [set(re.findall(r"`(\w+)`", " ".join(column))) for column in zip(*rows, strict=True)]
+    assert terms[0] == RESOURCES - {"*"}
+    assert terms[1] >= ACTIONS - {"*"}
 
 
-@pytest.mark.parametrize(("method", "path", "right"), TABLE)
-def test_a_call_needs_the_right_in_the_table(
-    served: ServedNode, token: str, method: str, path: str, right: str
+@pytest.mark.parametrize(("method", "path", "permission"), TABLE)
+def test_route_requires_exactly_the_documented_permission(
+    served: ServedNode, token: str, method: str, path: str, permission: str
 ) -> None:
-    """Exactly that one: all others together do not help, and with it no other is needed."""
 
     def is_denied(*rules: Rule) -> bool:
         served.node.acl.put_policy("rights", rules)
-        return ask(served, token, method, path) == 403
+        return call_route(served, token, method, path) == 403
 
-    assert ask(served, None, method, path) == (200 if right == "none" else 401)
-    if found := RIGHT.fullmatch(right):
-        action, resource = found.groups()
+    assert call_route(served, None, method, path) == (200 if permission == "none" else 401)
+    if match := PERMISSION_PATTERN.fullmatch(permission):
+        action, resource = match.groups()
         others = Rule(resource, "*", ("list", "read") if action == "list" else (action,), "deny")
         assert is_denied(EVERYTHING, others)
         assert not is_denied(Rule(resource, "*", (action,)))
-    elif right == "the machine's operator":
+    elif permission == "the machine's operator":
         assert is_denied(EVERYTHING)
     else:
-        assert is_denied() is (right not in ("none", "any token"))
+        assert is_denied() is (permission not in ("none", "any token"))
 
 
-def test_the_examples_are_decided_as_the_page_says(
+def test_documented_acl_examples_give_the_documented_output(
     served: ServedNode,
     monkeypatch: pytest.MonkeyPatch,
     capfd: pytest.CaptureFixture[str],
     tmp_path: Path,
 ) -> None:
-    """Its documents are written, and each `acl can` is asked."""
     monkeypatch.setenv("HEROCTL_DATA_DIR", str(served.socket.parent))
     for documents in re.findall(r"```yaml\n(.*?)```", PAGE, re.DOTALL):
         (tmp_path / "acl.yaml").write_text(documents)
         assert run(["apply", "-f", str(tmp_path / "acl.yaml"), "--yes"]) == 0
     capfd.readouterr()
-    asked = re.findall(r"^\$ heroctl (acl can .+)\n(.+)$", PAGE, re.MULTILINE)
-    assert len(asked) > 5
-    for words, answer in asked:
-        run(shlex.split(words))
-        assert capfd.readouterr().out == f"{answer}\n", words
+    examples = re.findall(r"^\$ heroctl (acl can .+)\n(.+)$", PAGE, re.MULTILINE)
+    assert len(examples) > 5
+    for command, answer in examples:
+        run(shlex.split(command))
+        assert capfd.readouterr().out == f"{answer}\n", command

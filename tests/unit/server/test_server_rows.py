@@ -1,4 +1,4 @@
-"""Watching with all rows: whoever takes the events one by one has a copy that is right."""
+"""Watches with an initial sync: applying the events in order yields a correct local copy."""
 
 from __future__ import annotations
 
@@ -28,18 +28,18 @@ LONG_S = 10.0
 READS_JOBS = {"resource": "job", "name": "*", "actions": ["read"]}
 
 
-class Copy:
-    """What a reader keeps of jobs: the rows, and the cursor from which it goes on."""
+class WatchCache:
+    """A client's copy of the jobs, and the cursor to resume from."""
 
     def __init__(self) -> None:
         self.rows: dict[str, Any] = {}
         self.cursor = ""
         self.bookmarks: list[dict[str, Any]] = []
-        self.count_of_reads = 0  # of all rows
-        self._next: dict[str, Any] | None = None  # until they are whole
+        self.count_of_reads = 0  # The number of initial syncs.
+        self._next: dict[str, Any] | None = None  # Holds the rows until the sync is complete.
 
-    def take(self, stream: Iterator[ServerSentEvent], until: Callable[[], bool]) -> None:
-        """Events, as docs/reference/http.md says, until `until` is true at a bookmark."""
+    def consume(self, stream: Iterator[ServerSentEvent], until: Callable[[], bool]) -> None:
+        """Apply events as docs/reference/http.md says, until `until` is true at a bookmark."""
         for event in stream:
             if event.name == "rows":
                 self._next, self.count_of_reads = {}, self.count_of_reads + 1
@@ -60,14 +60,14 @@ class Copy:
 
 def follow(
     served: ServedNode,
-    copy: Copy,
+    copy: WatchCache,
     until: Callable[[], bool] = lambda: True,
     token: str | None = None,
 ) -> Iterator[ServerSentEvent]:
-    """The stream of a reader who comes, or comes back."""
+    """Open or resume a watch, update `copy` from it, and return the stream."""
     query = {"prefix": "jobs/", "rows": "1", "since": copy.cursor or None}
     stream = served.client(token).stream_events("/v1/watch", query)
-    copy.take(stream, until)
+    copy.consume(stream, until)
     return stream
 
 
@@ -76,18 +76,17 @@ def quick_bookmarks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watching, "_BOOKMARK_INTERVAL_S", 0.02)
 
 
-def test_rows_come_first_then_changes(served: ServedNode) -> None:
-    """All of one revision, in the form of changes, and a bookmark from which it goes on."""
+def test_initial_rows_precede_a_bookmark_and_later_changes(served: ServedNode) -> None:
     served.node.jobs.put("web", {"replicas": 1}, labels={"team": "shop"})
     served.node.secrets.put("db", b"fake")
     now = served.node.revision
     stream = served.client().stream_events("/v1/watch", {"prefix": "jobs/", "rows": "1"})
     begin, row, bookmark = (next(stream) for _ in range(3))
     assert (begin.name, begin.cursor, begin.body) == ("rows", "", {"cursor": "", "revision": now})
-    shown = served.client().get("/v1/jobs/web").body
+    document = served.client().get("/v1/jobs/web").body
     assert (row.name, row.cursor) == ("put", "")
-    told = {"cursor": "", "revision": now, "action": "put", "kind": "job", "name": "web"}
-    assert row.body == {**told, "value": shown}
+    expected = {"cursor": "", "revision": now, "action": "put", "kind": "job", "name": "web"}
+    assert row.body == {**expected, "value": document}
     assert bookmark.name == "bookmark"
     assert bookmark.body == {"cursor": bookmark.cursor, "revision": now, "age_s": 0.0}
     served.node.jobs.delete("web")
@@ -96,31 +95,30 @@ def test_rows_come_first_then_changes(served: ServedNode) -> None:
     assert gone.cursor.split(".")[2] == bookmark.cursor.split(".")[2]
 
 
-def test_a_write_while_rows_are_read_is_in_the_copy(
+def test_write_during_the_initial_sync_is_not_missed(
     served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A list followed by a watch misses it for ever; a watch followed by a list goes back."""
+    """A list followed by a watch would miss it, and a watch followed by a list would go back."""
     jobs, rows = served.node.jobs, Watches.rows
 
-    def write_behind(*args: Any, **kwargs: Any) -> Any:
-        found = rows(*args, **kwargs)
+    def read_then_write(*args: Any, **kwargs: Any) -> Any:
+        result = rows(*args, **kwargs)
         jobs.put("old", {"replicas": 2})
         jobs.put("new", {})
         jobs.delete("gone")
-        return found
+        return result
 
-    monkeypatch.setattr(Watches, "rows", write_behind)
+    monkeypatch.setattr(Watches, "rows", read_then_write)
     for name in ("old", "gone"):
         jobs.put(name, {"replicas": 1})
-    copy = Copy()
+    copy = WatchCache()
     follow(served, copy, lambda: "new" in copy.rows)
     assert copy.rows == {"old": {"replicas": 2}, "new": {}}
 
 
-def test_who_comes_back_goes_on(served: ServedNode) -> None:
-    """Without the rows that it has."""
+def test_resumed_watch_skips_the_initial_sync(served: ServedNode) -> None:
     served.node.jobs.put("web", {})
-    copy = Copy()
+    copy = WatchCache()
     follow(served, copy)
     served.node.jobs.put("api", {})
     served.node.jobs.delete("web")
@@ -128,7 +126,7 @@ def test_who_comes_back_goes_on(served: ServedNode) -> None:
     assert (copy.rows, copy.count_of_reads) == ({"api": {}}, 1)
 
 
-def _forget(served: ServedNode) -> None:
+def _compact_history(served: ServedNode) -> None:
     for number in range(40):
         served.node.jobs.put(f"job-{number}", {})
     served.node.jobs.delete("web")
@@ -142,8 +140,8 @@ def _restore(served: ServedNode) -> None:
     served.node.jobs.put("restored", {})
 
 
-def _wipe(served: ServedNode) -> None:
-    """Another cluster at the same address, which has come as far."""
+def _replace_cluster(served: ServedNode) -> None:
+    """Simulate another cluster at the same address that has reached a similar revision."""
     served.node.replicator.restore_id = "11" * 16
     machine = served.node.replicator.machine
     served.node.replicator.call(lambda: machine.load([], revision=0, epoch=1, time_ms=1)).result(
@@ -153,28 +151,27 @@ def _wipe(served: ServedNode) -> None:
         served.node.jobs.put(f"other-{number}", {})
 
 
-@pytest.mark.parametrize("happens", [_forget, _restore, _wipe])
-def test_who_cannot_go_on_gets_all_rows(
-    served: ServedNode, monkeypatch: pytest.MonkeyPatch, happens: Callable[[ServedNode], None]
+@pytest.mark.parametrize("disruption", [_compact_history, _restore, _replace_cluster])
+def test_watch_that_cannot_resume_gets_a_full_sync(
+    served: ServedNode, monkeypatch: pytest.MonkeyPatch, disruption: Callable[[ServedNode], None]
 ) -> None:
-    """By itself, on the same way: the old copy has rows of which nobody will ever tell that they
-    are gone."""
+    """No delete event would ever arrive for the obsolete rows of the old copy."""
     monkeypatch.setattr(limits, "WATCH_EVENTS", 10)
     monkeypatch.setattr(events, "_CHUNK_EVENTS", 5)
     served.node.jobs.put("web", {})
-    copy = Copy()
+    copy = WatchCache()
     follow(served, copy)
-    happens(served)
+    disruption(served)
     follow(served, copy)
     assert copy.count_of_reads == 2
     assert copy.rows.keys() == {job.name for job in served.node.jobs.list()}
     assert "web" not in copy.rows
 
 
-def test_a_cursor_without_its_third_part_gives_all_rows(served: ServedNode) -> None:
-    """One of a release before, or of a plain watch: it says nothing of what the reader has."""
+def test_two_part_cursor_triggers_a_full_sync(served: ServedNode) -> None:
+    """A cursor from an older release or a plain watch does not identify the client's rows."""
     served.node.jobs.put("web", {})
-    copy = Copy()
+    copy = WatchCache()
     copy.cursor = "1.1"
     follow(served, copy)
     assert (copy.count_of_reads, copy.rows) == (1, {"web": {}})
@@ -183,13 +180,14 @@ def test_a_cursor_without_its_third_part_gives_all_rows(served: ServedNode) -> N
 @pytest.mark.parametrize(
     ("before", "after"), [("web*", "*"), ("*", "web*")], ids=["more rights", "fewer rights"]
 )
-def test_other_rights_are_other_rows(served: ServedNode, before: str, after: str) -> None:
-    """What a token may see now was not told when it was written, and of what it may see no more
-    nobody tells the end."""
+def test_changed_permissions_trigger_a_full_sync(
+    served: ServedNode, before: str, after: str
+) -> None:
+    """No events exist for rows that became visible or invisible."""
     served.node.jobs.put("web-1", {})
     served.node.jobs.put("api", {})
     text = served.token({**READS_JOBS, "name": before})
-    copy = Copy()
+    copy = WatchCache()
     stream = follow(served, copy, token=text)
     served.node.acl.put_policy("test", [{**READS_JOBS, "name": after}])
     with pytest.raises(RightsChanged):
@@ -198,53 +196,51 @@ def test_other_rights_are_other_rows(served: ServedNode, before: str, after: str
     assert copy.rows.keys() == ({"web-1", "api"} if after == "*" else {"web-1"})
 
 
-def test_another_token_with_the_same_rights_goes_on(served: ServedNode) -> None:
-    """Tokens are exchanged now and then: nobody has to read all rows for that."""
+def test_another_token_with_equal_permissions_resumes(served: ServedNode) -> None:
+    """Rotating a token must not force a full sync."""
     served.node.jobs.put("web", {})
-    copy = Copy()
+    copy = WatchCache()
     follow(served, copy, token=served.token(READS_JOBS))
     other = served.node.acl.put_token("other", ["test"]).text
     follow(served, copy, token=other)
     assert copy.count_of_reads == 1
 
 
-def test_a_reader_hears_how_old_the_copy_of_the_node_is(served: ServedNode) -> None:
-    """A node that has lost its quorum tells changes no more, and must not look well."""
-    copy = Copy()
+def test_bookmark_reports_the_staleness_of_the_node(served: ServedNode) -> None:
+    """A node without a quorum sends no more changes and must not look current."""
+    copy = WatchCache()
     follow(served, copy)
     assert copy.bookmarks[-1]["age_s"] == 0.0
     served.node.replicator.go_read_only()
     stream = follow(served, copy, lambda: copy.bookmarks[-1]["age_s"] > 0.05)
     served.node.replicator.go_normal()
-    copy.take(stream, lambda: copy.bookmarks[-1]["age_s"] == 0.0)
+    copy.consume(stream, lambda: copy.bookmarks[-1]["age_s"] == 0.0)
 
 
-def test_a_reader_with_more_on_its_way_hears_no_age(served: ServedNode) -> None:
-    """What it has may be hours old until all of that has come."""
-    copy = Copy()
+def test_bookmark_has_no_age_while_changes_are_pending(served: ServedNode) -> None:
+    """The client's copy may be hours old until they have arrived."""
+    copy = WatchCache()
     follow(served, copy)
     served.node.jobs.put("web", {})
     follow(served, copy, lambda: "web" in copy.rows)
-    assert [each["age_s"] for each in copy.bookmarks] == [0.0, None, 0.0]
+    assert [item["age_s"] for item in copy.bookmarks] == [0.0, None, 0.0]
 
 
-def test_without_a_quorum_a_reader_begins_with_what_is_here(served: ServedNode) -> None:
-    """And hears that it is old. One who has seen more is sent away: no copy goes back."""
+def test_sync_without_a_quorum_never_moves_a_client_backward(served: ServedNode) -> None:
     served.node.jobs.put("web", {})
     served.node.replicator.go_read_only()
-    copy = Copy()
+    copy = WatchCache()
     follow(served, copy)
     assert copy.rows == {"web": {}}
-    start, _, mark = copy.cursor.rpartition(".")
-    copy.cursor = f"1.7.{mark}"
+    start, _, marker = copy.cursor.rpartition(".")
+    copy.cursor = f"1.7.{marker}"
     assert start == "1.1"
     with pytest.raises(HeroctlError) as caught:
         follow(served, copy)
     assert caught.value.http_status == 503
 
 
-def test_what_must_not_be_read_is_refused_before_the_stream(served: ServedNode) -> None:
-    """With the status of a refusal."""
+def test_denied_or_invalid_sync_is_rejected_before_streaming(served: ServedNode) -> None:
     text = served.token(READS_JOBS)
     with pytest.raises(CommandRejected, match="may not list secret") as caught:
         next(served.client(text).stream_events("/v1/watch", {"prefix": "secrets/", "rows": "1"}))
@@ -253,37 +249,37 @@ def test_what_must_not_be_read_is_refused_before_the_stream(served: ServedNode) 
         next(served.client().stream_events("/v1/watch", {"rows": "1", "since": "soon"}))
 
 
-def test_a_few_read_rows_at_a_time(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The others wait, hear that the node is still there, and get theirs."""
+def test_concurrent_initial_syncs_are_limited(
+    served: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(initial_sync, "_KEEPALIVE_INTERVAL_S", 0.01)
     rows, under_way, most = Watches.rows, [0], [0]
 
-    def counted(*args: Any, **kwargs: Any) -> Any:
-        cursor, found = rows(*args, **kwargs)
+    def count_syncs(*args: Any, **kwargs: Any) -> Any:
+        cursor, result = rows(*args, **kwargs)
 
-        def told() -> Iterator[Any]:
+        def yield_rows() -> Iterator[Any]:
             under_way[0] += 1
             most[0] = max(most[0], under_way[0])
-            yield from found
+            yield from result
             under_way[0] -= 1
 
-        return cursor, told()
+        return cursor, yield_rows()
 
-    monkeypatch.setattr(Watches, "rows", counted)
+    monkeypatch.setattr(Watches, "rows", count_syncs)
     monkeypatch.setattr(initial_sync, "_CHUNK_BYTES", 1)
     for number in range(20):
         served.node.jobs.put(f"job-{number}", {})
-    copies = [Copy() for _ in range(8)]
+    copies = [WatchCache() for _ in range(8)]
     with ThreadPoolExecutor(8) as pool:
         list(pool.map(lambda copy: follow(served, copy), copies))
     assert [len(copy.rows) for copy in copies] == [20] * 8
     assert 1 < most[0] <= limits.INITIAL_SYNCS
 
 
-def test_who_does_not_read_keeps_nobody_waiting(
+def test_client_that_does_not_read_loses_its_sync_slot(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The only turn is taken from it."""
     monkeypatch.setattr(limits, "INITIAL_SYNCS", 1)
     monkeypatch.setattr(initial_sync, "_READ_TIMEOUT_S", 0.3)
     with serve(tmp_path) as served:
@@ -294,15 +290,15 @@ def test_who_does_not_read_keeps_nobody_waiting(
             token = f"Authorization: Bearer {served.token()}"
             slow.sendall(f"GET /v1/watch?rows=1 HTTP/1.1\r\n{token}\r\n\r\n".encode())
             assert slow.recv(12) == b"HTTP/1.1 200"
-            copy = Copy()
+            copy = WatchCache()
             follow(served, copy)
             assert len(copy.rows) == 100
 
 
-def test_a_restore_ends_the_reading_of_rows(
+def test_restore_aborts_an_initial_sync(
     served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """At once: half of them are of another state."""
+    """The rows sent so far belong to the previous state."""
     monkeypatch.setattr(initial_sync, "_CHUNK_BYTES", 1)
     for number in range(5):
         served.node.jobs.put(f"job-{number}", {"filling": "x" * 100_000})
@@ -313,10 +309,9 @@ def test_a_restore_ends_the_reading_of_rows(
         list(stream)
 
 
-def test_a_server_that_stops_ends_the_reading_of_rows(
+def test_shutdown_aborts_an_initial_sync_with_an_error(
     served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """With a word, as it does with changes."""
     monkeypatch.setattr(initial_sync, "_CHUNK_BYTES", 1)
     for number in range(50):
         served.node.jobs.put(f"job-{number}", {"filling": "x" * 100_000})

@@ -1,4 +1,4 @@
-"""A server that stops: whoever waits for an answer gets all of it, nobody else is waited for."""
+"""Graceful shutdown: responses in progress complete, and idle clients do not delay it."""
 
 from __future__ import annotations
 
@@ -22,24 +22,24 @@ from tests.harness.memory_node import MemoryNode
 LONG_S = 10.0
 
 
-class Stopping:
-    """A server over TLS that would wait for very long."""
+class StoppableServer:
+    """A TLS server with a thread that shuts it down."""
 
-    def __init__(self, folder: Path) -> None:
-        pki.create_ca(folder, "test")
-        made = pki.issue_certificate(folder, "node-1", addresses=["127.0.0.1"])
-        self.node = MemoryNode(folder)
+    def __init__(self, directory: Path) -> None:
+        pki.create_ca(directory, "test")
+        certificate = pki.issue_certificate(directory, "node-1", addresses=["127.0.0.1"])
+        self.node = MemoryNode(directory)
         self.node.api_tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        self.node.api_tls.load_cert_chain(made.cert_file, made.key_file)
-        self.trust = ssl.create_default_context(cafile=str(folder / "ca.crt"))
+        self.node.api_tls.load_cert_chain(certificate.cert_file, certificate.key_file)
+        self.trust = ssl.create_default_context(cafile=str(directory / "ca.crt"))
         self.port = find_free_ports(1)[0]
         self.server = ApiServer(self.node, listen=f"127.0.0.1:{self.port}")
         self.server.start()
         self.thread = threading.Thread(target=self.server.close, daemon=True)
 
     @contextmanager
-    def asked(self, path: str, more: str = "") -> Iterator[HTTPResponse]:
-        """The answer to a client that keeps its connection, of which the head is read."""
+    def open_response(self, path: str, more: str = "") -> Iterator[HTTPResponse]:
+        """Send a request, keep the connection open and yield the response with its body unread."""
         self.node.acl.put_policy("all", [{"resource": "*", "name": "*", "actions": ["*"]}])
         token = self.node.acl.put_token(path[1:].replace("/", "-"), ["all"]).text
         plain = socket.create_connection(("127.0.0.1", self.port), LONG_S)
@@ -53,18 +53,17 @@ class Stopping:
 
 
 @pytest.fixture
-def stopping(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stopping]:
-    """It stops when `thread` is started."""
+def stopping(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[StoppableServer]:
+    """Serve with a very long shutdown timeout. Starting `thread` stops the server."""
     monkeypatch.setattr(api_server, "_SHUTDOWN_TIMEOUT_S", 1000.0)
-    stopping = Stopping(tmp_path)
+    stopping = StoppableServer(tmp_path)
     yield stopping
     stopping.node.watches.close()
 
 
-def test_a_stop_does_not_wait_for_silent_clients(stopping: Stopping) -> None:
-    """Over TLS a connection ends when the client says so too, and one that keeps it for its next
-    request does not look: each stop took five seconds."""
-    with stopping.asked("/livez") as done, stopping.asked("/v1/watch") as watch:
+def test_shutdown_does_not_wait_for_idle_tls_clients(stopping: StoppableServer) -> None:
+    """A TLS close waits for the peer, and an idle keep-alive client never responds to it."""
+    with stopping.open_response("/livez") as done, stopping.open_response("/v1/watch") as watch:
         assert done.read() and watch.readline()
         stopping.thread.start()
         assert b"this node is stopping" in watch.read()
@@ -72,25 +71,23 @@ def test_a_stop_does_not_wait_for_silent_clients(stopping: Stopping) -> None:
         assert not stopping.thread.is_alive()
 
 
-def test_an_answer_under_way_is_sent_to_its_end(stopping: Stopping) -> None:
-    """Also when its client reads slowly."""
+def test_response_in_progress_completes_during_shutdown(stopping: StoppableServer) -> None:
     for number in range(20):
         stopping.node.jobs.put(f"job-{number}", {"filling": "x" * 190_000})
-    with stopping.asked("/v1/jobs") as answer:
+    with stopping.open_response("/v1/jobs") as response:
         stopping.thread.start()
-        length = int(answer.headers["Content-Length"])
+        length = int(response.headers["Content-Length"])
         connections = stopping.server._connections
         while connections is None or not connections.is_closing:
             os.sched_yield()
-        assert len(answer.read()) == length > 3_000_000
+        assert len(response.read()) == length > 3_000_000
     stopping.thread.join(LONG_S)
     assert not stopping.thread.is_alive()
 
 
-def test_a_stop_ends_connections_that_are_ending_already(stopping: Stopping) -> None:
-    """A client that wanted one answer got it, and has not said that it is done, too."""
-    with stopping.asked("/livez", "Connection: close\r\n") as answer:
-        assert answer.read()
+def test_shutdown_closes_connections_that_are_already_closing(stopping: StoppableServer) -> None:
+    with stopping.open_response("/livez", "Connection: close\r\n") as response:
+        assert response.read()
         stopping.server.close()
         assert stopping.server._connections is not None
         assert not stopping.server._connections.open

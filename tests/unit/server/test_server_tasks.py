@@ -1,4 +1,4 @@
-"""Scheduled tasks over HTTP: a client has one, people look at it, run and pause it."""
+"""Scheduled tasks over HTTP: claiming, finishing, listing, running and pausing."""
 
 from __future__ import annotations
 
@@ -25,13 +25,12 @@ CLAIM = {
 
 @pytest.fixture
 def served(served: ServedNode) -> ServedNode:
-    """With a lock at fence 1, as `CLAIM` says."""
+    """Return the node with the task lock held at the fencing token that `CLAIM` uses."""
     served.node.submit(TakeLock(TASK_LOCK_PREFIX + "a/b", b"l" * 16, "batch:7", 120_000)).result()
     return served
 
 
-def test_a_client_claims_runs_and_ends_them(served: ServedNode) -> None:
-    """What it learns of a run is enough to tell its end."""
+def test_client_claims_finishes_pauses_and_deletes_a_task(served: ServedNode) -> None:
     client = served.client()
 
     def claim() -> dict[str, Any] | None:
@@ -39,13 +38,13 @@ def test_a_client_claims_runs_and_ends_them(served: ServedNode) -> None:
         return run
 
     assert claim() is None
-    asked = client.write("POST", "/v1/task-run/a/b", {}, request_id="ab" * 16).body
-    assert (asked["state"], asked["by"]) == ("requested", "local:0")
+    requested = client.write("POST", "/v1/task-run/a/b", {}, request_id="ab" * 16).body
+    assert (requested["state"], requested["by"]) == ("requested", "local:0")
     run = claim()
     assert run is not None
     again = client.write("POST", "/v1/task-run/a/b", {}, request_id="ab" * 16).body
     assert again == {
-        **asked,
+        **requested,
         **{key: again[key] for key in ("state", "runner", "fence", "noted_at")},
     }
     assert again["state"] == "running"
@@ -54,8 +53,12 @@ def test_a_client_claims_runs_and_ends_them(served: ServedNode) -> None:
     [task] = client.get("/v1/tasks").body["items"]
     assert task == client.get("/v1/tasks/a/b").body
     assert (task["name"], task["zone"], task["paused_by"]) == ("a/b", "Europe/Berlin", None)
-    [told] = task["runs"]
-    assert (told["state"], told["error"], told["runner"]) == ("failed", "code 3", "batch:7")
+    [last_run] = task["runs"]
+    assert (last_run["state"], last_run["error"], last_run["runner"]) == (
+        "failed",
+        "code 3",
+        "batch:7",
+    )
     assert client.write("PUT", "/v1/task-pause/a/b", {"paused": True}).body == {"paused": True}
     assert client.get("/v1/tasks/a/b").body["paused_by"] == "local:0"
     client.write("PUT", "/v1/task-pause/a/b", {"paused": False})
@@ -66,7 +69,7 @@ def test_a_client_claims_runs_and_ends_them(served: ServedNode) -> None:
 
 
 @pytest.mark.parametrize(
-    ("change", "words"),
+    ("change", "message"),
     [
         ({"cron": "0 3 * *"}, "has 4 fields"),
         ({"cron": 3}, "cron is a number, not text"),
@@ -77,25 +80,23 @@ def test_a_client_claims_runs_and_ends_them(served: ServedNode) -> None:
         ({"late_secs": 1}, "unknown field late_secs"),
     ],
 )
-def test_a_claim_that_makes_no_sense_is_refused(
-    served: ServedNode, change: dict[str, Any], words: str
+def test_invalid_claim_error_names_the_field(
+    served: ServedNode, change: dict[str, Any], message: str
 ) -> None:
-    """With the field that is wrong."""
     with pytest.raises(CommandRejected) as refusal:
         served.client().write("POST", "/v1/task-claim/a", CLAIM | change)
-    assert words in refusal.value.message
+    assert message in refusal.value.message
 
 
 @pytest.mark.parametrize("change", [{"state": "lost"}, {"due_ms": "now"}, {"error": 3}])
-def test_an_end_that_makes_no_sense_is_refused(served: ServedNode, change: dict[str, Any]) -> None:
-    """It would spoil the record for who plans by it."""
+def test_invalid_run_result_is_rejected(served: ServedNode, change: dict[str, Any]) -> None:
+    """It would corrupt the record that scheduling relies on."""
     end = {"due_ms": 1, "attempt": 1, "fence": 1, "state": "done"}
     with pytest.raises(CommandRejected, match=r"end: |due_ms is text|error is a number"):
         served.client().write("POST", "/v1/task-end/a", end | change)
 
 
-def test_metrics_tell_when_a_task_was_done(served: ServedNode) -> None:
-    """And when it is due; whatever it is called."""
+def test_task_metrics_escape_the_task_name(served: ServedNode) -> None:
     served.node.submit(
         TakeLock(TASK_LOCK_PREFIX + 'say "hi"', b"m" * 16, "batch:7", 120_000)
     ).result()

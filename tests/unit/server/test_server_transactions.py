@@ -1,4 +1,4 @@
-"""`POST /v1/transaction`: several documents, one revision; errors that name the operation."""
+"""`POST /v1/transaction`: several operations at one revision."""
 
 from __future__ import annotations
 
@@ -27,8 +27,7 @@ def transact(served: ServedNode, operations: object, **more: Any) -> Any:
     return client.write("POST", "/v1/transaction", {"operations": operations}, **more).body
 
 
-def test_all_operations_are_one_write(served: ServedNode) -> None:
-    """Every kind, with the fields of its own document."""
+def test_all_operations_share_one_revision(served: ServedNode) -> None:
     served.node.jobs.put("old", {})
     assert transact(served, RELEASE) == {"revision": 3}, "the other two: a job and the keyring"
     client = served.client()
@@ -39,24 +38,21 @@ def test_all_operations_are_one_write(served: ServedNode) -> None:
         client.get("/v1/jobs/old")
 
 
-def test_a_retry_under_its_id_is_the_same_write(served: ServedNode) -> None:
-    """As for every write."""
+def test_retry_with_the_same_request_id_is_applied_once(served: ServedNode) -> None:
     served.node.jobs.put("old", {})
     request_id = new_request_id()
     first = transact(served, RELEASE, request_id=request_id)
     assert transact(served, RELEASE, request_id=request_id) == first
 
 
-def test_a_refusal_names_its_operation(served: ServedNode) -> None:
-    """And leaves nothing behind."""
+def test_rejection_names_the_operation_and_changes_nothing(served: ServedNode) -> None:
     with pytest.raises(HeroctlError, match="operation 5: job old does not exist") as caught:
         transact(served, RELEASE)
     assert (caught.value.reason, caught.value.exit_code) == ("not_found", 6)
     assert served.node.jobs.list() == []
 
 
-def test_a_token_needs_the_right_of_every_operation(served: ServedNode) -> None:
-    """The first that it lacks is named."""
+def test_token_needs_permission_for_every_operation(served: ServedNode) -> None:
     token = served.token({"resource": "job", "name": "*", "actions": ["write", "delete", "read"]})
     served.node.jobs.put("old", {})
     with pytest.raises(HeroctlError, match="may not write secret web") as caught:
@@ -73,8 +69,7 @@ def test_a_token_needs_the_right_of_every_operation(served: ServedNode) -> None:
         b'{"action":"put","kind":"secret","name":"x","value":"x\xed\xa0\x80"}',
     ],
 )
-def test_half_a_character_is_no_text(served: ServedNode, operation: bytes) -> None:
-    """Neither escaped nor as bytes: a refusal, not an error of the server."""
+def test_lone_surrogate_is_rejected_as_invalid(served: ServedNode, operation: bytes) -> None:
     connection = http.client.HTTPConnection(served.address, timeout=10)
     headers = {"Authorization": f"Bearer {served.token()}", "Content-Type": "application/json"}
     body = b'{"operations":[' + operation + b"]}"
@@ -86,7 +81,7 @@ def test_half_a_character_is_no_text(served: ServedNode, operation: bytes) -> No
 
 
 @pytest.mark.parametrize(
-    ("operations", "words"),
+    ("operations", "message"),
     [
         (None, "operations"),
         ({}, "operations is a map, not a list"),
@@ -125,13 +120,12 @@ def test_half_a_character_is_no_text(served: ServedNode, operation: bytes) -> No
         ([{"action": "put", "kind": "node", "name": "n", "address": 7}], "address"),
     ],
 )
-def test_what_is_no_transaction_is_refused(
-    served: ServedNode, operations: object, words: str
+def test_malformed_transaction_is_rejected_as_invalid(
+    served: ServedNode, operations: object, message: str
 ) -> None:
-    """As invalid, with the field; never as an error of the server."""
     with pytest.raises(HeroctlError) as caught:
         transact(served, operations)
-    assert words in caught.value.message
+    assert message in caught.value.message
     assert caught.value.exit_code == 2
     assert caught.value.http_status in (400, 422)
     assert served.node.replicator.machine.revision == 0

@@ -1,4 +1,4 @@
-"""Snapshots and restores stream: with a digest, through the spool, which is empty afterwards."""
+"""Snapshot downloads and restore uploads: digests, permissions and spool cleanup."""
 
 from __future__ import annotations
 
@@ -30,17 +30,18 @@ from tests.harness.memory_node import KEY, ServedNode
 T = TypeVar("T")
 
 
-def spool(served: ServedNode) -> list[str]:
-    """What is left in the spool."""
+def list_spool(served: ServedNode) -> list[str]:
+    """Return the names of the files in the spool directory."""
     return [path.name for path in served.node.spool_dir.iterdir()]
 
 
-def test_a_snapshot_arrives_whole_with_its_counts(served: ServedNode, tmp_path: Path) -> None:
-    """Digest and size are those of the bytes; the counts are what `snapshot save` prints."""
+def test_snapshot_download_has_the_right_digest_size_and_counts(
+    served: ServedNode, tmp_path: Path
+) -> None:
     rule = {"resource": "*", "name": "*", "actions": ["read"]}
     served.node.acl.put_policy("readers", [rule, rule])
     served.node.secrets.put("db", b"hunter2")
-    for i in range(30):  # of a few chunks of the archive
+    for i in range(30):  # Fill several chunks of the archive.
         served.node.jobs.put(f"j{i}", {"blob": os.urandom(80_000).hex()})
     path = tmp_path / "snap.tar.gz"
     with path.open("wb") as sink:
@@ -52,21 +53,19 @@ def test_a_snapshot_arrives_whole_with_its_counts(served: ServedNode, tmp_path: 
     assert received.summary["stale"] is False
     with open_archive(path, [KEY]) as archive:
         assert len(list(archive.records("jobs"))) == 30
-    assert spool(served) == []
+    assert list_spool(served) == []
 
 
-def test_a_snapshot_is_taken_without_a_quorum(served: ServedNode) -> None:
-    """It is marked stale."""
+def test_snapshot_without_a_quorum_is_marked_stale(served: ServedNode) -> None:
     served.node.replicator.go_read_only()
     received = served.client().download("/v1/snapshot", None, io.BytesIO())
     assert received.summary["stale"] is True
 
 
-def test_slow_readers_do_not_fill_the_disk(
+def test_concurrent_snapshot_downloads_are_limited(
     served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each kept an archive of its own beside the log for as long as it liked, with no other right
-    than to save."""
+    """Each download spools an archive next to the log, so slow readers could fill the disk."""
     may_end, save = threading.Event(), routes.save_snapshot
     monkeypatch.setattr(routes, "save_snapshot", lambda *asked: may_end.wait() and save(*asked))
     bearer = f"Bearer {served.token()}"
@@ -77,25 +76,23 @@ def test_slow_readers_do_not_fill_the_disk(
         for _ in range(8):
             slow = held.enter_context(socket.create_connection((host, int(port)), timeout=10))
             slow.sendall(head.encode())
-        while len(spool(served)) < 8:
+        while len(list_spool(served)) < 8:
             os.sched_yield()
         assert raw(served, "GET", "/v1/snapshot", Authorization=bearer)[0] == 429
         may_end.set()
         assert served.client().download("/v1/snapshot", None, io.BytesIO()).size_bytes
 
 
-def test_a_snapshot_needs_its_right(served: ServedNode) -> None:
-    """save on snapshot; the spool stays empty."""
+def test_snapshot_requires_the_save_permission(served: ServedNode) -> None:
     client = served.client(served.token({"resource": "job", "name": "*", "actions": ["*"]}))
     with pytest.raises(CommandRejected, match="may not save snapshot"):
         client.download("/v1/snapshot", None, io.BytesIO())
-    assert spool(served) == []
+    assert list_spool(served) == []
 
 
-def test_a_changed_byte_on_the_way_is_seen(
+def test_client_detects_a_digest_mismatch(
     served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The client compares what came with the node's digest."""
     from heroctl_core.server.http import transfers
 
     monkeypatch.setattr(transfers, "format_repr_digest", lambda _: "sha-256=:AAAA:")
@@ -104,8 +101,7 @@ def test_a_changed_byte_on_the_way_is_seen(
     assert caught.value.exit_code == 7
 
 
-def test_a_forced_bootstrap_gets_the_archive_whole(served: ServedNode) -> None:
-    """Over the socket, while there is no quorum; options arrive, the spool is empty afterwards."""
+def test_forced_bootstrap_receives_the_archive_and_options(served: ServedNode) -> None:
     served.node.replicator.go_read_only()
     archive = b"0123456789abcdef" * 200_000
     query = {
@@ -121,11 +117,11 @@ def test_a_forced_bootstrap_gets_the_archive_whole(served: ServedNode) -> None:
     assert (done.options.confirm_cluster, done.options.expect_sha256) == ("prod", None)
     assert done.options.archive_name == "/mnt/ü"
     assert done.options.without == ("metrics", "ext-notes")
-    assert spool(served) == []
+    assert list_spool(served) == []
 
 
-def test_the_key_of_an_archive_may_come_along(served: ServedNode) -> None:
-    """For an archive of another backup key than the node's. No report and no repr shows it."""
+def test_file_key_header_is_passed_on_and_kept_out_of_repr(served: ServedNode) -> None:
+    """The header is for archives that were encrypted to another backup key."""
     served.node.replicator.go_read_only()
 
     def restore(key: str) -> RestoreOptions:
@@ -139,22 +135,21 @@ def test_the_key_of_an_archive_may_come_along(served: ServedNode) -> None:
         restore("c2hvcnQ=")
 
 
-def test_a_restore_may_take_longer_than_any_other_call(
+def test_restore_is_exempt_from_the_client_timeout(
     served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Nobody gives up a restore that goes on. This one lasts until another call has run
-    into the limit that both clients have."""
+    """The restore is held until another call has hit the same timeout."""
     is_over, address = threading.Event(), f"unix:{served.socket}"
 
-    def late(call: Callable[..., T]) -> Callable[..., T]:
-        def wait(*asked: object) -> T:
+    def delay(call: Callable[..., T]) -> Callable[..., T]:
+        def wait(*args: object) -> T:
             assert is_over.wait(30)
-            return call(*asked)
+            return call(*args)
 
         return wait
 
-    monkeypatch.setattr(routes, "restore_online", late(routes.restore_online))
-    monkeypatch.setattr(served.node, "status", late(served.node.status))
+    monkeypatch.setattr(routes, "restore_online", delay(routes.restore_online))
+    monkeypatch.setattr(served.node, "status", delay(served.node.status))
     with ThreadPoolExecutor(1) as thread, Client(address, timeout_s=0.2) as client:
         restored = thread.submit(client.upload, "/v1/snapshot", {}, io.BytesIO(b"x"), 1)
         with pytest.raises(Unreachable, match="timed out"):
@@ -163,16 +158,15 @@ def test_a_restore_may_take_longer_than_any_other_call(
         assert restored.result().body["sha256"] == sha256(b"x").hexdigest()
 
 
-def test_a_node_with_a_quorum_refuses_a_forced_bootstrap(served: ServedNode) -> None:
-    """Nothing overrides a serving quorum: exit code 9 and what to use instead."""
+def test_forced_bootstrap_is_rejected_with_a_quorum(served: ServedNode) -> None:
     with pytest.raises(RecoveryError, match="has a quorum") as caught:
         served.client().upload("/v1/restore", {}, io.BytesIO(b"x"), 1)
     assert caught.value.exit_code == 9 and caught.value.hint
-    assert spool(served) == []
+    assert list_spool(served) == []
 
 
-def test_a_token_cannot_force_a_bootstrap(served: ServedNode) -> None:
-    """Whatever its policies say: it is a matter of the operator on that machine."""
+def test_token_cannot_force_a_bootstrap(served: ServedNode) -> None:
+    """Only the local operator can, regardless of the token's policies."""
     served.node.replicator.go_normal()
     token = served.token()
     status, _, body = raw(
@@ -182,8 +176,8 @@ def test_a_token_cannot_force_a_bootstrap(served: ServedNode) -> None:
     assert served.node.lifecycle.reports == []
 
 
-def test_an_archive_that_is_refused_is_never_sent(served: ServedNode) -> None:
-    """It may be large, and a staging cluster that is busy is asked again for an hour."""
+def test_denied_upload_sends_no_archive_bytes(served: ServedNode) -> None:
+    """The archive may be large, and an upload to a busy staging cluster is retried for an hour."""
     archive = io.BytesIO(b"archive")
     with pytest.raises(CommandRejected) as denied:
         served.client(served.token()).upload("/v1/restore", {}, archive, 7)
@@ -192,8 +186,7 @@ def test_an_archive_that_is_refused_is_never_sent(served: ServedNode) -> None:
 
 
 @pytest.mark.parametrize("what", ["resume", "yield"])
-def test_a_token_decides_nothing_about_generations(served: ServedNode, what: str) -> None:
-    """That too is for the operator on the machine, who gets the node's refusal (exit code 9)."""
+def test_token_cannot_resolve_a_generation_conflict(served: ServedNode, what: str) -> None:
     body = {"to": "node-2", "confirm_cluster": "memory"} if what == "yield" else {}
     tcp = served.client(served.token())
     with pytest.raises(CommandRejected) as denied:
@@ -204,8 +197,7 @@ def test_a_token_decides_nothing_about_generations(served: ServedNode, what: str
     assert refused.value.exit_code == 9
 
 
-def test_an_archive_that_does_not_fit_is_told(served: ServedNode) -> None:
-    """A full disk, or no spool: the answer says what the system said and where; nothing stays."""
+def test_spool_write_error_is_reported_and_leaves_no_file(served: ServedNode) -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (1 << 20, hard))
     try:
@@ -213,7 +205,7 @@ def test_an_archive_that_does_not_fit_is_told(served: ServedNode) -> None:
             served.client().upload("/v1/restore", {}, io.BytesIO(bytes(3 << 20)), 3 << 20)
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
-    assert spool(served) == []
+    assert list_spool(served) == []
     served.node.spool_dir = served.node.spool_dir / "gone"
     with pytest.raises(FileFault, match="gone: no such file"):
         served.client().download("/v1/snapshot", None, io.BytesIO())

@@ -33,7 +33,7 @@ def seeded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedNode]:
         yield served
 
 
-def path_of(route: Route) -> str:
+def example_path(route: Route) -> str:
     return re.sub(r"\{.*\}", NAME, route.path)
 
 
@@ -55,10 +55,10 @@ def test_wrong_type_anywhere_in_a_body_is_refused(seeded: ServedNode, route: Rou
     client, example, revision = seeded.client(), example_body(route), seeded.node.revision
     for path, valid in walk(example):
         accepted = accepted_types(route, path, valid)
-        for wrong in (each for each in WRONG if accepted and type(each) not in accepted):
+        for wrong in (item for item in WRONG if accepted and type(item) not in accepted):
             body = replace_at(example, path, wrong)
             try:
-                answer = client.write(route.method, path_of(route), body).body
+                answer = client.write(route.method, example_path(route), body).body
             except CommandRejected as error:
                 reason, detail = error.reason, error.message
             else:  # These two routes report each operation separately.
@@ -84,7 +84,7 @@ def test_wrong_type_of_any_query_parameter_is_refused(seeded: ServedNode) -> Non
             schema = schemas.QUERY[name][1]
             if "enum" in schema or schema["type"] == "integer":
                 for wrong in ("true", "", "-1", "1.0", "9" * 30):
-                    target = f"{path_of(route)}?{name}={wrong}"
+                    target = f"{example_path(route)}?{name}={wrong}"
                     with pytest.raises(UsageError, match=f"{name} is .*allowed"):
                         if route.method == "GET":
                             client.get(target)

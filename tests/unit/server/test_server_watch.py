@@ -1,4 +1,4 @@
-"""Watching over HTTP: server-sent events from a real server, until one side ends it."""
+"""Watches over HTTP, as server-sent events from a real server."""
 
 from __future__ import annotations
 
@@ -35,40 +35,39 @@ from tests.harness.polling import wait
 LONG_S = 10.0
 
 
-def changes(stream: Iterator[ServerSentEvent], count: int) -> list[ServerSentEvent]:
-    """The next `count` events that are no bookmarks."""
+def next_changes(stream: Iterator[ServerSentEvent], count: int) -> list[ServerSentEvent]:
+    """Return the next `count` events that are not bookmarks."""
     return list(islice((e for e in stream if e.name != "bookmark"), count))
 
 
-def opened(client: Client, **query: str) -> Iterator[ServerSentEvent]:
-    """A stream whose first bookmark has come: what happens from now on will come too."""
+def open_stream(client: Client, **query: str) -> Iterator[ServerSentEvent]:
+    """Open a watch and wait for its first bookmark, so that no later change is missed."""
     stream = client.stream_events("/v1/watch", query)
     assert next(stream).name == "bookmark"
     return stream
 
 
-def test_changes_come_as_documents(served: ServedNode) -> None:
-    """With the value that a read gives, and a cursor to go on from."""
+def test_change_event_carries_the_document_and_a_cursor(served: ServedNode) -> None:
     client = served.client()
-    stream = opened(served.client(), prefix="jobs/")
+    stream = open_stream(served.client(), prefix="jobs/")
     client.write("PUT", "/v1/jobs/web", {"spec": {"image": "web:2"}})
-    shown = client.get("/v1/jobs/web").body
+    document = client.get("/v1/jobs/web").body
     client.write("PUT", "/v1/secrets/db", {"value": "fake"})
     client.write("DELETE", "/v1/jobs/web")
-    put, gone = changes(stream, 2)
+    put, gone = next_changes(stream, 2)
     assert (put.name, put.body["kind"], put.body["name"]) == ("put", "job", "web")
-    assert put.body["value"] == shown
+    assert put.body["value"] == document
     assert put.cursor == put.body["cursor"] == "1.1"
-    assert (gone.name, gone.body["value"], gone.cursor) == ("delete", shown, "1.4")
+    assert (gone.name, gone.body["value"], gone.cursor) == ("delete", document, "1.4")
 
 
-def test_a_watcher_goes_on_from_its_cursor(served: ServedNode) -> None:
-    """In the query, or as a browser says it that connects again: with the query of before."""
+def test_watch_resumes_from_since_or_last_event_id(served: ServedNode) -> None:
+    """A reconnecting browser repeats the original query, so the header takes precedence."""
     client = served.client()
     for name in ("a", "b", "c"):
         client.write("PUT", f"/v1/jobs/{name}", {"spec": {}})
     again = served.client().stream_events("/v1/watch", {"prefix": "jobs/", "since": "1.1"})
-    assert [e.body["name"] for e in changes(again, 2)] == ["b", "c"]
+    assert [e.body["name"] for e in next_changes(again, 2)] == ["b", "c"]
     connection = http.client.HTTPConnection(served.address, timeout=LONG_S)
     token = served.token()
     headers = {"Authorization": f"Bearer {token}", "Last-Event-ID": "1.2"}
@@ -90,17 +89,17 @@ def test_a_watcher_goes_on_from_its_cursor(served: ServedNode) -> None:
         ({"prefix": "jobs/", "since": "7.1"}, "epoch_changed", 410),
     ],
 )
-def test_what_cannot_be_watched_is_a_problem(
+def test_invalid_watch_is_rejected_before_streaming(
     served: ServedNode, query: dict[str, str], reason: str, status: int
 ) -> None:
-    """Before the stream begins."""
     with pytest.raises(HeroctlError) as caught:
         next(served.client().stream_events("/v1/watch", query))
     assert (caught.value.reason, caught.value.http_status) == (reason, status)
 
 
-def test_a_forgotten_cursor_is_said(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    """With the way out."""
+def test_compacted_cursor_is_reported_with_a_hint(
+    served: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(limits, "WATCH_EVENTS", 10)
     monkeypatch.setattr(events, "_CHUNK_EVENTS", 5)
     for number in range(40):
@@ -110,25 +109,23 @@ def test_a_forgotten_cursor_is_said(served: ServedNode, monkeypatch: pytest.Monk
     assert "list the watched rows" in str(caught.value.hint)
 
 
-def test_a_token_watches_what_it_may_see(served: ServedNode) -> None:
-    """Nothing without one; with one, rows that it may not see do not come."""
+def test_watch_delivers_only_rows_that_the_token_may_see(served: ServedNode) -> None:
     with pytest.raises(CommandRejected) as caught:
         next(Client(served.address).stream_events("/v1/watch", {"prefix": "jobs/"}))
     assert caught.value.reason == "denied"
     token = served.token({"resource": "job", "name": "web*", "actions": ["read"]})
     with pytest.raises(CommandRejected, match="may not list secret"):
         next(served.client(token).stream_events("/v1/watch", {"prefix": "secrets/"}))
-    stream = opened(served.client(token))
+    stream = open_stream(served.client(token))
     for name in ("hidden", "web-1", "hidden-too", "web-2"):
         served.node.jobs.put(name, {})
-    assert [e.body["name"] for e in changes(stream, 2)] == ["web-1", "web-2"]
+    assert [e.body["name"] for e in next_changes(stream, 2)] == ["web-1", "web-2"]
 
 
-def test_a_restore_ends_the_stream_with_its_reason(served: ServedNode) -> None:
-    """As an event, behind what was there before."""
-    stream = opened(served.client(), prefix="jobs/")
+def test_restore_ends_the_stream_with_epoch_changed(served: ServedNode) -> None:
+    stream = open_stream(served.client(), prefix="jobs/")
     served.node.jobs.put("web", {})
-    assert [e.body["name"] for e in changes(stream, 1)] == ["web"]
+    assert [e.body["name"] for e in next_changes(stream, 1)] == ["web"]
     machine = served.node.replicator.machine
     load = served.node.replicator.call(lambda: machine.load([], revision=90, epoch=2, time_ms=1))
     load.result(LONG_S)
@@ -136,12 +133,11 @@ def test_a_restore_ends_the_stream_with_its_reason(served: ServedNode) -> None:
         list(stream)
 
 
-def test_a_token_that_is_gone_watches_nothing_more(
+def test_revoked_or_expired_token_ends_the_watch(
     served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Deleted: at once. Expired: when the next bookmark is due."""
     text = served.token()
-    stream = opened(served.client(text), prefix="jobs/")
+    stream = open_stream(served.client(text), prefix="jobs/")
     served.node.acl.delete_token("test")
     with pytest.raises(RightsChanged):
         list(stream)
@@ -150,15 +146,15 @@ def test_a_token_that_is_gone_watches_nothing_more(
     monkeypatch.setattr(watching, "_BOOKMARK_INTERVAL_S", 0.01)
     short = served.node.acl.put_token("short", ["test"], expires_ms=int(time.time() * 1000) + 300)
     assert short.text is not None
-    stream = opened(served.client(short.text), prefix="jobs/")
+    stream = open_stream(served.client(short.text), prefix="jobs/")
     with pytest.raises(CommandRejected, match="expired"):
         list(stream)
 
 
-def test_rights_that_change_while_a_watch_opens_count(
+def test_permission_change_while_a_watch_opens_is_detected(
     served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The request may wait for a thread: what its token could do before is over."""
+    """Permissions can change while the request waits for a thread."""
     text = served.token({"resource": "job", "name": "*", "actions": ["read"]})
     node = served.node
     open_watch = node.watches.open
@@ -172,19 +168,18 @@ def test_rights_that_change_while_a_watch_opens_count(
         next(served.client(text).stream_events("/v1/watch"))
 
 
-def test_a_quiet_stream_has_bookmarks(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    """They keep the connection, and move the cursor past what does not concern the watcher."""
+def test_idle_stream_gets_bookmarks(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    """They keep the connection alive and advance the cursor past unrelated changes."""
     monkeypatch.setattr(watching, "_BOOKMARK_INTERVAL_S", 0.01)
-    stream = opened(served.client(), prefix="ingress/")
+    stream = open_stream(served.client(), prefix="ingress/")
     served.node.jobs.put("web", {})
     cursors = (e.cursor for e in islice(stream, 500) if e.name == "bookmark")
     assert "1.1" in cursors
 
 
-def test_a_watcher_that_does_not_read_is_hung_up_on(
+def test_watcher_that_does_not_read_is_disconnected(
     served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its socket is full; the server gives up on it, and on nobody else."""
     monkeypatch.setattr(watching, "_READ_TIMEOUT_S", 0.5)
     host, _, port = served.address.partition(":")
     slow = socket.create_connection((host, int(port)))
@@ -193,16 +188,16 @@ def test_a_watcher_that_does_not_read_is_hung_up_on(
     head = f"GET /v1/watch?prefix=jobs/ HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {token}\r\n"
     slow.sendall(f"{head}\r\n".encode())
     assert slow.recv(100).startswith(b"HTTP/1.1 200")
-    quick = opened(served.client(), prefix="jobs/")
+    quick = open_stream(served.client(), prefix="jobs/")
     spec = {"filling": "x" * 100_000}
     with ThreadPoolExecutor(1) as pool:
-        reads = pool.submit(changes, quick, 120)
+        reads = pool.submit(next_changes, quick, 120)
         for number in range(120):
             served.node.jobs.put(f"job-{number % 3}", spec)
         assert len(reads.result(LONG_S)) == 120
     wait(
         lambda: len(served.server._dispatcher._watch_handler._watches) == 1
-    )  # nobody reads the other
+    )  # Only the reading client remains.
     received = 0
     try:
         while data := slow.recv(1_000_000):
@@ -213,80 +208,76 @@ def test_a_watcher_that_does_not_read_is_hung_up_on(
     slow.close()
 
 
-def test_a_watcher_that_goes_away_is_forgotten_at_once(
+def test_disconnected_watcher_is_removed_immediately(
     served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Not when the next change or bookmark finds nobody: a thousand that come back were sent each
-    change twice."""
+    """Otherwise each change would be sent twice for every client that reconnected."""
     monkeypatch.setattr(watching, "_BOOKMARK_INTERVAL_S", 3600.0)
     client = served.client()
-    opened(client, prefix="jobs/")
+    open_stream(client, prefix="jobs/")
     client.close()
     wait(lambda: not served.server._dispatcher._watch_handler._watches)
 
 
-def test_a_watcher_that_falls_behind_is_told_so(
+def test_watch_queue_overflow_ends_with_slow_consumer(
     served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """More changes wait than a watch may have: the stream ends with the reason."""
     monkeypatch.setattr(limits, "WATCH_QUEUE", 20)
-    stream = opened(served.client(), prefix="jobs/")
+    stream = open_stream(served.client(), prefix="jobs/")
     spec = {"filling": "x" * 100_000}
-    for number in range(200):  # faster than the loop can send them
+    for number in range(200):  # Write faster than the loop can send.
         served.node.jobs.put(f"job-{number % 3}", spec)
     with pytest.raises(SlowConsumer):
         list(stream)
 
 
-def test_watchers_far_behind_take_turns(
+def test_lagging_watchers_yield_to_the_event_loop(
     served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """However many come back at once, other requests wait for one or two of them, not for all."""
+    """Other requests must not wait until all reconnected watchers have caught up."""
     monkeypatch.setattr(watching, "_BATCH_EVENTS_MAX", 5)
     for number in range(200):
         served.node.jobs.put(f"job-{number}", {})
-    turn, taken, take = [0], Counter[int](), Watch.take
+    iteration, taken, take = [0], Counter[int](), Watch.take
 
-    def counted(watch: Watch, *most: int) -> list[Change]:
-        taken[turn[0]] += 1
+    def count_batches(watch: Watch, *most: int) -> list[Change]:
+        taken[iteration[0]] += 1
         return take(watch, *most)
 
-    async def others() -> None:
+    async def count_iterations() -> None:
         while True:
-            turn[0] += 1
+            iteration[0] += 1
             await asyncio.sleep(0)
 
-    monkeypatch.setattr(Watch, "take", counted)
-    probe = asyncio.run_coroutine_threadsafe(others(), served.server._loop)
+    monkeypatch.setattr(Watch, "take", count_batches)
+    probe = asyncio.run_coroutine_threadsafe(count_iterations(), served.server._loop)
     with ThreadPoolExecutor(12) as pool:
         streams = [served.client().stream_events("/v1/watch", {"since": "1.0"}) for _ in range(12)]
-        for seen in pool.map(lambda stream: changes(stream, 200), streams):
+        for seen in pool.map(lambda stream: next_changes(stream, 200), streams):
             assert len(seen) == 200
     probe.cancel()
-    assert max(taken.values()) <= len(streams)  # hundreds, when each takes all that it lacks
+    assert max(taken.values()) <= len(streams)  # It would be hundreds without yielding.
 
 
-def test_a_server_that_stops_ends_its_streams(served: ServedNode) -> None:
-    """At once, with a word; it does not wait for watchers that never end by themselves."""
-    stream = opened(served.client(), prefix="jobs/")
+def test_shutdown_ends_open_streams_with_an_error(served: ServedNode) -> None:
+    stream = open_stream(served.client(), prefix="jobs/")
     with ThreadPoolExecutor(1) as pool:
         ends = pool.submit(lambda: list(stream))
         served.server.close()
         assert isinstance(ends.exception(LONG_S), NodeFault)
 
 
-def test_who_comes_while_a_server_stops_hears_it_too(served: ServedNode) -> None:
-    """All watchers come back at that moment, and the node would wait for each."""
-    served.server._dispatcher.end_watches()  # what `close` does first
+def test_watch_opened_during_shutdown_ends_with_an_error(served: ServedNode) -> None:
+    """All watchers reconnect at that moment, and the node would otherwise wait for each."""
+    served.server._dispatcher.end_watches()  # This is the first step of `close`.
     with pytest.raises(NodeFault, match="this node is stopping"):
         list(served.client().stream_events("/v1/watch"))
 
 
-def test_many_watchers_over_http(served: ServedNode) -> None:
-    """All see the same, in the same order."""
-    streams = [opened(served.client(), prefix="jobs/") for _ in range(50)]
+def test_all_watchers_see_the_same_changes_in_order(served: ServedNode) -> None:
+    streams = [open_stream(served.client(), prefix="jobs/") for _ in range(50)]
     for number in range(20):
         served.node.jobs.put(f"job-{number}", {})
-    seen: list[list[Any]] = [[e.cursor for e in changes(s, 20)] for s in streams]
+    seen: list[list[Any]] = [[e.cursor for e in next_changes(s, 20)] for s in streams]
     assert seen == [[f"1.{n}" for n in range(1, 21)]] * 50
     assert json.dumps(seen[0])
