@@ -18,8 +18,8 @@ def clock() -> ManualClock:
     return ManualClock()
 
 
-def switch(_rows: TableView, payload: bytes, _stamp: CallStamp) -> Changes | Refusal:
-    """`NAME=STATE` writes a flag, `NAME=` drops it; there is a mistake in it for `oops`."""
+def apply_flag(_rows: TableView, payload: bytes, _stamp: CallStamp) -> Changes | Refusal:
+    """Store a flag for `NAME=STATE` or delete it for `NAME=`. The name `oops` simulates a bug."""
     name, _, state = payload.decode().partition("=")
     if name == "oops":
         return None  # type: ignore[return-value]
@@ -28,7 +28,7 @@ def switch(_rows: TableView, payload: bytes, _stamp: CallStamp) -> Changes | Ref
     return {name: state.encode() or None}
 
 
-FLAGS = Extension("flags", switch)
+FLAGS = Extension("flags", apply_flag)
 
 
 @pytest.fixture

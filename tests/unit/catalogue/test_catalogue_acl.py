@@ -1,4 +1,4 @@
-"""Rights: rules, tokens, the first token, and that every call checks them."""
+"""Access control: rule evaluation, policies, and the permission check of every call."""
 
 from __future__ import annotations
 
@@ -93,15 +93,13 @@ def actor(*rules: Rule) -> Actor:
         ([Rule("job", "web-1", ("read",), "deny")], False),
     ],
 )
-def test_rules_decide(rules: list[Rule], allowed: bool) -> None:
-    """Reading job web-1: one allow is needed, one deny is enough against all allows."""
+def test_access_needs_one_allow_and_no_deny(rules: list[Rule], allowed: bool) -> None:
     assert actor(*rules).may("read", "job", "web-1") is allowed
     split = Actor("ci", tuple(Policy(str(i), (rule,)) for i, rule in enumerate(rules)))
     assert split.may("read", "job", "web-1") is allowed
 
 
-def test_an_operator_may_everything() -> None:
-    """The operator of the machine needs no policy."""
+def test_local_operator_needs_no_policy() -> None:
     assert OPERATOR.may("restore", "snapshot", "*")
     OPERATOR.check("delete", "acl", "operator")
 
@@ -157,16 +155,14 @@ COMMANDS: list[tuple[Command, str, str, str]] = [
 ]
 
 
-def test_every_command_is_in_the_table() -> None:
-    """No kind of command is without a right."""
+def test_every_command_kind_has_a_permission_case() -> None:
     assert {type(command) for command, *_ in COMMANDS} == set(KINDS.values())
 
 
 @pytest.mark.parametrize(("command", "action", "resource", "name"), COMMANDS)
-def test_submit_checks_the_right_of_each_command(
+def test_submit_requires_exactly_the_permission_of_the_command(
     catalogue: Catalogue, command: Command, action: str, resource: str, name: str
 ) -> None:
-    """Just that right is enough, everything else but that right is not."""
     with pytest.raises(CommandRejected) as caught:
         catalogue.submit(command, NOBODY)
     assert caught.value.reason == "denied"
@@ -177,15 +173,14 @@ def test_submit_checks_the_right_of_each_command(
     catalogue.submit(command, actor(Rule(resource, name, (action,)))).result()
 
 
-def test_samples_of_several_series_need_the_right_for_each(catalogue: Catalogue) -> None:
-    """One series that the actor may not write is enough to refuse the command."""
+def test_metrics_batch_needs_permission_for_every_series(catalogue: Catalogue) -> None:
     command = AppendMetrics([["cpu", {}, [[1, 1]]], ["mem", {}, [[1, 1]]]])
     with pytest.raises(CommandRejected, match="may not write metrics mem"):
         catalogue.submit(command, actor(Rule("metrics", "cpu", ("write",))))
 
 
-def test_nobody_may_call_anything(catalogue: Catalogue) -> None:
-    """Each call of each facade checks, also before it says whether a row exists."""
+def test_actor_without_policies_is_denied_every_call(catalogue: Catalogue) -> None:
+    """The denial comes before the existence check."""
     c = catalogue
     calls = [
         lambda: c.jobs.put("web", {}, actor=NOBODY),
@@ -226,8 +221,7 @@ def test_nobody_may_call_anything(catalogue: Catalogue) -> None:
         assert caught.value.reason == "denied", i
 
 
-def test_a_list_shows_what_the_actor_may_see(catalogue: Catalogue) -> None:
-    """Rows that may be neither listed nor read are left out, also from the count of a page."""
+def test_list_filters_hidden_rows_before_applying_the_limit(catalogue: Catalogue) -> None:
     for name in ("api", "web-1", "web-2", "web-3"):
         catalogue.jobs.put(name, {})
     reader = actor(Rule("job", "web-*", ("read",)), Rule("job", "web-2", ("*",), "deny"))
@@ -243,10 +237,9 @@ def test_a_list_shows_what_the_actor_may_see(catalogue: Catalogue) -> None:
 @pytest.mark.parametrize(
     "resource", ["job", "secret", "ingress", "node", "metrics", "policy", "token"]
 )
-def test_every_list_leaves_out_what_may_not_be_seen(
+def test_every_kind_of_list_omits_denied_rows(
     catalogue: Catalogue, clock: ManualClock, resource: str
 ) -> None:
-    """A list is a way to read, whatever the kind is; a deny of one name holds there too."""
     c = catalogue
     c.jobs.put("used", {})
     for name in ("hidden", "shown"):
@@ -257,8 +250,10 @@ def test_every_list_leaves_out_what_may_not_be_seen(
         c.metrics.append(name, [(clock.time_ms(), 1.0)])
         c.acl.put_policy(name, [])
         c.acl.put_token(name, [])
-    right = "acl" if resource in ("policy", "token") else resource
-    reader = actor(Rule(right, "*", ("list", "read")), Rule(right, "hidden", ("*",), "deny"))
+    acl_resource = "acl" if resource in ("policy", "token") else resource
+    reader = actor(
+        Rule(acl_resource, "*", ("list", "read")), Rule(acl_resource, "hidden", ("*",), "deny")
+    )
     lists: dict[str, Any] = {
         "job": c.jobs.list, "secret": c.secrets.list, "ingress": c.ingress.list,
         "node": c.nodes.list, "metrics": c.metrics.list,
@@ -268,8 +263,7 @@ def test_every_list_leaves_out_what_may_not_be_seen(
     assert shown - {"used"} == {"shown"}
 
 
-def test_a_policy_comes_back(catalogue: Catalogue) -> None:
-    """Rules as values or as maps; effect is allow when it is not said."""
+def test_policy_round_trips_with_allow_as_the_default_effect(catalogue: Catalogue) -> None:
     rules = [
         {"resource": "job", "name": "web-*", "actions": ["write", "read"]},
         Rule("job", "web-9", ("*",), "deny"),
@@ -282,10 +276,10 @@ def test_a_policy_comes_back(catalogue: Catalogue) -> None:
     )
     assert policy.to_json()["rules"][1]["effect"] == "deny"
     catalogue.acl.put_policy("ops", [])
-    assert [each.name for each in catalogue.acl.list_policies()] == ["ci", "ops"]
-    assert [each.name for each in catalogue.acl.list_policies(after="ci")] == ["ops"]
+    assert [item.name for item in catalogue.acl.list_policies()] == ["ci", "ops"]
+    assert [item.name for item in catalogue.acl.list_policies(after="ci")] == ["ops"]
     catalogue.acl.delete_policy("ci")
-    assert [each.name for each in catalogue.acl.list_policies("o")] == ["ops"]
+    assert [item.name for item in catalogue.acl.list_policies("o")] == ["ops"]
 
 
 @pytest.mark.parametrize(
@@ -298,16 +292,15 @@ def test_a_policy_comes_back(catalogue: Catalogue) -> None:
         ([{"resource": "job", "names": "*"}], "policy ci, rule 1 has the unknown field names"),
     ],
 )
-def test_rules_are_maps_with_known_fields(catalogue: Catalogue, rules: Any, message: str) -> None:
-    """A typing mistake in a rule is refused and does not become a rule that fits nothing."""
+def test_malformed_rules_are_rejected(catalogue: Catalogue, rules: Any, message: str) -> None:
+    """A typo must not become a rule that matches nothing."""
     with pytest.raises(CommandRejected) as caught:
         catalogue.acl.put_policy("ci", rules)
     assert caught.value.reason == "invalid"
     assert caught.value.message.startswith(message)
 
 
-def test_delete_of_a_token_needs_the_right_for_its_name(catalogue: Catalogue) -> None:
-    """Rules speak of names; a submitted command with the bare accessor is judged by the name."""
+def test_token_deletion_by_accessor_is_authorized_by_name(catalogue: Catalogue) -> None:
     catalogue.acl.put_token("bot", [])
     command = DeleteToken(derive_accessor("bot"))
     with pytest.raises(CommandRejected, match="ci may not delete acl bot"):
@@ -318,10 +311,10 @@ def test_delete_of_a_token_needs_the_right_for_its_name(catalogue: Catalogue) ->
 @pytest.mark.parametrize(
     ("resource", "action"), [("job", "save"), ("snapshot", "write"), ("secret", "status")]
 )
-def test_a_denial_that_protects_nothing_is_refused(
+def test_deny_rule_for_a_nonexistent_action_is_rejected(
     catalogue: Catalogue, resource: str, action: str
 ) -> None:
-    """Whoever denies `write` on `snapshot` believes that nobody can take one any more."""
+    """An operator who denies `write` on `snapshot` would wrongly believe that it has an effect."""
     rule = {"resource": resource, "name": "*", "actions": ["read", action], "effect": "deny"}
     catalogue.acl.put_policy("ci", [{**rule, "effect": "allow"}])
     with pytest.raises(CommandRejected, match=f"rule 1: {resource} has no action {action}; allow"):

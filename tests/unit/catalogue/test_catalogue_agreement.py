@@ -1,4 +1,4 @@
-"""Nodes tell each other which backups they would make."""
+"""Nodes compare digests of their backup configuration."""
 
 from __future__ import annotations
 
@@ -7,8 +7,10 @@ from heroctl_core.node.backups import CONFIG_DIGEST_PREFIX, BackupConfigCheck
 from tests.harness.replicator import InMemoryReplicator
 
 
-def test_a_difference_is_a_warning(catalogue: Catalogue, replicator: InMemoryReplicator) -> None:
-    """With the name of the other node; silence of one that is new says nothing."""
+def test_differing_backup_config_produces_a_warning(
+    catalogue: Catalogue, replicator: InMemoryReplicator
+) -> None:
+    """The warning names the other node. A node that has published nothing is ignored."""
     backups = catalogue.backups
     here = BackupConfigCheck(replicator, backups, "n1", "aa", is_default=False)
     assert here.find_warnings() == ()
@@ -16,22 +18,23 @@ def test_a_difference_is_a_warning(catalogue: Catalogue, replicator: InMemoryRep
     assert backups.record(CONFIG_DIGEST_PREFIX + "n1") == {"digest": "aa"}
     other = BackupConfigCheck(
         replicator, backups, "memory", "bb", is_default=True
-    )  # the one member
+    )  # This is the cluster's only member.
     other.publish_digest()
     assert "server.yaml of memory differs from that of n1" in here.find_warnings()[0]
     assert other.find_warnings() == ()
 
 
-def test_a_cluster_without_backups_has_no_records(
+def test_default_backup_config_writes_no_record(
     catalogue: Catalogue, replicator: InMemoryReplicator
 ) -> None:
-    """So nodes of an older release can load its dumps."""
+    """Nodes of older releases can then still load the cluster's Raft snapshots."""
     BackupConfigCheck(replicator, catalogue.backups, "n1", "aa", is_default=True).publish_digest()
     assert replicator.machine.count("backups") == 0
 
 
-def test_the_digest_is_written_once(catalogue: Catalogue, replicator: InMemoryReplicator) -> None:
-    """Not with every look."""
+def test_unchanged_digest_is_not_written_again(
+    catalogue: Catalogue, replicator: InMemoryReplicator
+) -> None:
     here = BackupConfigCheck(replicator, catalogue.backups, "n1", "aa", is_default=False)
     here.publish_digest()
     revision = replicator.machine.revision

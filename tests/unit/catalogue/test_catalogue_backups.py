@@ -1,4 +1,4 @@
-"""The records of backups as values, over the in-memory replicator."""
+"""Storing and reading backup records."""
 
 from __future__ import annotations
 
@@ -28,9 +28,8 @@ ARCHIVE = Archive(
 )
 
 
-def test_records_come_back_as_they_were(catalogue: Catalogue) -> None:
-    """Runs and archives, the newest first; of runs that is the last that began, whatever the clocks
-    said."""
+def test_runs_and_archives_round_trip_newest_first(catalogue: Catalogue) -> None:
+    """Runs are ordered by when they were recorded, regardless of the clocks."""
     backups = catalogue.backups
     later = replace(RUN, scheduled_ms=7, by_hand=True, state=RunState.FAILED, error="disk full")
     by_a_clock_behind = replace(RUN, scheduled_ms=3)
@@ -41,8 +40,7 @@ def test_records_come_back_as_they_were(catalogue: Catalogue) -> None:
     assert backups.archives() == [ARCHIVE]
 
 
-def test_restore_tests_are_records_too(catalogue: Catalogue) -> None:
-    """The newest first."""
+def test_restore_tests_are_listed_newest_first(catalogue: Catalogue) -> None:
     passed = RestoreTest(5, 6, Verdict.PASSED, "a")
     failed = RestoreTest(7, 8, Verdict.FAILED, "b", "3 jobs are missing")
     catalogue.backups.change(TEST_PREFIX + passed.name, lambda _: passed)
@@ -50,10 +48,10 @@ def test_restore_tests_are_records_too(catalogue: Catalogue) -> None:
     assert catalogue.backups.restore_tests() == [failed, passed]
 
 
-def test_what_has_not_changed_is_not_read_again(
+def test_unchanged_records_are_served_from_the_cache(
     catalogue: Catalogue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Alerts and metrics have the records also while the engine hangs."""
+    """Alerts and metrics need the records even while the engine hangs."""
     catalogue.backups.put_run(RUN)
     assert catalogue.backups.runs() == [RUN]
     with monkeypatch.context() as hangs:
@@ -64,8 +62,7 @@ def test_what_has_not_changed_is_not_read_again(
     assert catalogue.backups.runs() == [later, RUN]
 
 
-def test_a_run_is_begun_once(catalogue: Catalogue) -> None:
-    """Whoever saw it as it is not any more is refused."""
+def test_put_run_rejects_a_concurrent_change(catalogue: Catalogue) -> None:
     backups = catalogue.backups
     backups.put_run(RUN)
     with pytest.raises(CommandRejected, match="was changed concurrently"):
@@ -77,24 +74,24 @@ def test_a_run_is_begun_once(catalogue: Catalogue) -> None:
     assert backups.runs() == [given_up]
 
 
-def test_a_change_sees_what_others_wrote(catalogue: Catalogue) -> None:
-    """Two nodes that store copies of one archive do not lose each other's state."""
+def test_change_archive_retries_after_a_concurrent_write(catalogue: Catalogue) -> None:
+    """Two nodes that store copies of one archive must not overwrite each other's state."""
     backups = catalogue.backups
     backups.change_archive(ARCHIVE.name, lambda _: ARCHIVE)
     calls = 0
 
-    def add(name: str, archive: Archive | None) -> Archive:
+    def add_copy(name: str, archive: Archive | None) -> Archive:
         assert archive is not None
         return replace(archive, copies={**archive.copies, name: Copy(CopyState.PENDING, 9)})
 
-    def beside_another(archive: Archive | None) -> Archive:
+    def add_copy_with_a_race(archive: Archive | None) -> Archive:
         nonlocal calls
         calls += 1
         if calls == 1:
-            backups.change_archive(ARCHIVE.name, lambda found: add("s3-1", found))
-        return add("s3-2", archive)
+            backups.change_archive(ARCHIVE.name, lambda found: add_copy("s3-1", found))
+        return add_copy("s3-2", archive)
 
-    backups.change_archive(ARCHIVE.name, beside_another)
+    backups.change_archive(ARCHIVE.name, add_copy_with_a_race)
     assert calls == 2
     assert set(backups.archives()[0].copies) == {"local@n1", "s3-1", "s3-2"}
     backups.change_archive(ARCHIVE.name, lambda _: None)
@@ -102,12 +99,10 @@ def test_a_change_sees_what_others_wrote(catalogue: Catalogue) -> None:
     assert backups.archives() == []
 
 
-def test_a_record_of_a_newer_release_can_be_read() -> None:
-    """What it has more is left out."""
+def test_unknown_record_fields_are_ignored() -> None:
     assert parse_run({**to_json(RUN), "weather": "fine"}) == RUN
 
 
-def test_rights_are_checked(catalogue: Catalogue) -> None:
-    """Nobody without `write backup` writes a record."""
+def test_writing_a_record_requires_backup_write_permission(catalogue: Catalogue) -> None:
     with pytest.raises(CommandRejected, match="may not write backup run/"):
         catalogue.backups.put_run(RUN, actor=Actor("ci"))

@@ -1,4 +1,4 @@
-"""Local copies in a node: right after each write, and again after all that ends a watch."""
+"""Local caches inside a node stay correct after writes and after their watch ends."""
 
 from __future__ import annotations
 
@@ -19,13 +19,12 @@ from tests.harness.replicator import InMemoryReplicator
 
 
 @pytest.fixture(autouse=True)
-def closed(catalogue: Catalogue) -> Iterator[None]:
+def close_watches(catalogue: Catalogue) -> Iterator[None]:
     yield
     catalogue.watches.close()
 
 
-def test_a_copy_is_what_a_list_gives(catalogue: Catalogue) -> None:
-    """What was there, what is written later and what is deleted; of every kind that has names."""
+def test_cache_matches_the_list_for_every_kind(catalogue: Catalogue) -> None:
     catalogue.jobs.put("web", {"replicas": 1})
     catalogue.acl.put_policy("readers", [])
     catalogue.acl.put_token("ci", ["readers"])
@@ -52,8 +51,7 @@ def test_a_copy_is_what_a_list_gives(catalogue: Catalogue) -> None:
     assert len(copies[0]) == 1
 
 
-def test_an_extensions_rows_are_bytes(catalogue: Catalogue) -> None:
-    """As `get` gives them."""
+def test_extension_cache_holds_bytes(catalogue: Catalogue) -> None:
     flags = catalogue.extensions["flags"]
     flags.call(b"dark=on")
     with flags.follow() as copy:
@@ -64,7 +62,7 @@ def test_an_extensions_rows_are_bytes(catalogue: Catalogue) -> None:
 
 
 def restore(catalogue: Catalogue, replicator: InMemoryReplicator) -> None:
-    """Another state takes the place of this one."""
+    """Simulate a restore that replaces the state."""
     catalogue.jobs.put("lost", {})
     rows = [row for row in catalogue.view().rows() if row[1] != "lost"]
     machine = replicator.machine
@@ -72,7 +70,7 @@ def restore(catalogue: Catalogue, replicator: InMemoryReplicator) -> None:
 
 
 def compact(catalogue: Catalogue, replicator: InMemoryReplicator) -> None:
-    """A snapshot of the leader came, in place of what this node lacks."""
+    """Simulate installing a Raft snapshot from the leader."""
     catalogue.jobs.put("new", {})
     rows = list(catalogue.view().rows())
     machine = replicator.machine
@@ -81,60 +79,58 @@ def compact(catalogue: Catalogue, replicator: InMemoryReplicator) -> None:
 
 
 def flood(catalogue: Catalogue, _: InMemoryReplicator) -> None:
-    """More comes at once than waits for one watcher."""
+    """Write more changes than a watch queue holds."""
     for number in range(5):
         parts = [catalogue.jobs.put_command(f"job-{number}-{n}", {}) for n in range(20)]
         catalogue.transaction(parts)
 
 
-@pytest.mark.parametrize("happens", [restore, compact, flood])
-def test_a_copy_is_right_after_its_watch_ended(
+@pytest.mark.parametrize("disruption", [restore, compact, flood])
+def test_cache_recovers_transparently_when_its_watch_ends(
     catalogue: Catalogue,
     replicator: InMemoryReplicator,
     monkeypatch: pytest.MonkeyPatch,
-    happens: Callable[[Catalogue, InMemoryReplicator], None],
+    disruption: Callable[[Catalogue, InMemoryReplicator], None],
 ) -> None:
-    """Without a word to who reads it."""
     monkeypatch.setattr(limits, "WATCH_QUEUE", 10)
     monkeypatch.setattr(limits, "WATCH_EVENTS", 30)
     monkeypatch.setattr(events, "_CHUNK_EVENTS", 10)
     catalogue.jobs.put("web", {})
     with catalogue.jobs.follow() as copy:
-        happens(catalogue, replicator)
+        disruption(catalogue, replicator)
         copy.wait(catalogue.jobs.put("last", {}).revision, LONG_S)
         assert sorted(copy.values(), key=lambda job: job.name) == catalogue.jobs.list()
 
 
-def test_a_copy_begins_however_much_is_written_meanwhile(
+def test_cache_loads_despite_many_concurrent_writes(
     catalogue: Catalogue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """To read a million rows takes seconds, in which more changes come than may wait."""
+    """Reading a million rows takes seconds, which is long enough to overflow the watch queue."""
     read = Watches.rows
 
-    def busy(*args: Any, **kwargs: Any) -> Any:
+    def read_rows_under_load(*args: Any, **kwargs: Any) -> Any:
         cursor, rows = read(*args, **kwargs)
 
-        def told() -> Iterator[Any]:
+        def yield_rows_then_write() -> Iterator[Any]:
             yield from rows
             for number in range(20):
                 catalogue.jobs.put("web", {"replicas": number})
             with catalogue.watches.open("jobs/"):
-                """Now every watch has been given them."""
+                """Opening a watch dispatches the pending changes to all watches."""
 
-        return cursor, told()
+        return cursor, yield_rows_then_write()
 
     monkeypatch.setattr(limits, "WATCH_QUEUE", 10)
     monkeypatch.setattr(follower, "INITIAL_LOAD_TIMEOUT_S", 0.5)
-    monkeypatch.setattr(Watches, "rows", busy)
+    monkeypatch.setattr(Watches, "rows", read_rows_under_load)
     with catalogue.jobs.follow() as copy:
         copy.wait(20, LONG_S)
         assert copy["web"].spec == {"replicas": 19}
 
 
-def test_it_says_how_old_it_is(
+def test_cache_reports_its_age_without_a_quorum(
     catalogue: Catalogue, replicator: InMemoryReplicator, clock: ManualClock
 ) -> None:
-    """One that begins without a quorum, too; `wait` says that nothing came."""
     catalogue.jobs.put("web", {})
     with catalogue.jobs.follow() as copy:
         assert copy.age_s < LONG_S
@@ -147,8 +143,7 @@ def test_it_says_how_old_it_is(
         assert copy["web"].spec == {}
 
 
-def test_a_closed_copy_says_so(catalogue: Catalogue) -> None:
-    """Old rows would look like new ones."""
+def test_closed_cache_raises_instead_of_serving_old_rows(catalogue: Catalogue) -> None:
     copy, other = catalogue.jobs.follow(), catalogue.jobs.follow()
     copy.close()
     copy.close()
@@ -161,8 +156,8 @@ def test_a_closed_copy_says_so(catalogue: Catalogue) -> None:
         catalogue.jobs.follow()
 
 
-def test_a_fault_of_the_node_leaves_the_rows(catalogue: Catalogue) -> None:
-    """A service goes on with the settings that it has when a disk is full."""
+def test_cache_keeps_its_rows_after_a_node_fault(catalogue: Catalogue) -> None:
+    """A service continues with its last settings when the node's disk is full."""
     catalogue.settings.put("limit", 5)
     with catalogue.settings.follow() as copy:
         catalogue.watches.close(NodeFault("the disk is full"))

@@ -7,7 +7,7 @@ from dataclasses import replace
 from functools import partial
 
 import pytest
-from watching import actor, settled
+from watching import actor, wait_for_dispatch
 
 from heroctl_core import limits
 from heroctl_core.base.schedule import Schedule, find_cron_error
@@ -24,9 +24,9 @@ from tests.harness.work import count_calls
 HOURLY = TaskPlan(Schedule("0 * * * *"))
 
 
-def take(catalogue: Catalogue, name: str, who: Actor = OPERATOR) -> int:
+def acquire_lock(catalogue: Catalogue, name: str, caller: Actor = OPERATOR) -> int:
     command = TakeLock(name, os.urandom(16), "holder", 15_000)
-    return unwrap_outcome(catalogue.submit(command, who).result()).revision
+    return unwrap_outcome(catalogue.submit(command, caller).result()).revision
 
 
 def test_opening_and_closing_a_watch_does_not_visit_the_others(catalogue: Catalogue) -> None:
@@ -47,18 +47,18 @@ def test_writing_a_policy_does_not_visit_unrelated_watches(
     reader = replace(actor(Rule("job", "*", ("read",))), roles=())
     watch = catalogue.watches.open("jobs/", actor=reader)
     visits = []
-    rests_on = Actor.depends_on
+    depends_on = Actor.depends_on
 
     def record_visit(self: Actor, kind: str, name: str) -> bool:
         visits.append(name)
-        return rests_on(self, kind, name)
+        return depends_on(self, kind, name)
 
     monkeypatch.setattr(Actor, "depends_on", record_visit)
     catalogue.acl.put_policy("unrelated", [])
-    settled(catalogue)
+    wait_for_dispatch(catalogue)
     assert visits == []
     catalogue.acl.put_policy("p", [])
-    settled(catalogue)
+    wait_for_dispatch(catalogue)
     with pytest.raises(RightsChanged):
         watch.take()
     catalogue.watches.close()
@@ -67,9 +67,10 @@ def test_writing_a_policy_does_not_visit_unrelated_watches(
 def test_longer_prefixes_of_other_watches_do_not_repeat_a_change(catalogue: Catalogue) -> None:
     watch = catalogue.watches.open("jobs/web")
     catalogue.watches.open("jobs/web-1")
-    catalogue.watches.open("jobs/api").close()  # the same length must stay watched
+    # Closing it must not affect prefixes of equal length.
+    catalogue.watches.open("jobs/api").close()
     catalogue.jobs.put("web", {})
-    settled(catalogue)
+    wait_for_dispatch(catalogue)
     assert [change.name for change in watch.take()] == ["web"]
     catalogue.watches.close()
 
@@ -128,7 +129,9 @@ def test_repeated_ranges_in_a_cron_line_are_expanded_once() -> None:
 def test_the_task_limit_refuses_only_new_tasks(
     catalogue: Catalogue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    holders = {name: TaskHolder("runner", take(catalogue, f"task/{name}")) for name in "abcd"}
+    holders = {
+        name: TaskHolder("runner", acquire_lock(catalogue, f"task/{name}")) for name in "abcd"
+    }
     for name in "abc":
         catalogue.tasks.claim(name, HOURLY, holders[name])
     monkeypatch.setattr(limits, "TASKS", 2, raising=False)
@@ -149,14 +152,14 @@ def test_one_token_leaves_a_tenth_of_the_locks_to_others(
 ) -> None:
     monkeypatch.setattr(limits, "LOCKS", 40)
     greedy = actor(Rule("lock", "*", ("write",)))
-    take(catalogue, "a0", greedy)
-    for _ in range(20):  # refused attempts do not count
+    acquire_lock(catalogue, "a0", greedy)
+    for _ in range(20):  # Rejected attempts do not count.
         with pytest.raises(CommandRejected, match="is held by"):
-            take(catalogue, "a0", greedy)
+            acquire_lock(catalogue, "a0", greedy)
     for number in range(1, 36):
-        take(catalogue, f"a{number}", greedy)
+        acquire_lock(catalogue, f"a{number}", greedy)
     with pytest.raises(CommandRejected, match="holds 36 of 40 locks, and 4 are free") as refusal:
-        take(catalogue, "a36", greedy)
+        acquire_lock(catalogue, "a36", greedy)
     assert refusal.value.reason == "too_large"
     catalogue.locks.drop("a0", now=True)
     last, request_id = (
@@ -165,9 +168,9 @@ def test_one_token_leaves_a_tenth_of_the_locks_to_others(
     )
     first, retry = (catalogue.submit(last, greedy, request_id).result() for _ in range(2))
     assert unwrap_outcome(first) == unwrap_outcome(retry)
-    take(catalogue, "b", replace(greedy, name="other"))
+    acquire_lock(catalogue, "b", replace(greedy, name="other"))
     for number in range(3):
-        take(catalogue, f"operator-{number}")
+        acquire_lock(catalogue, f"operator-{number}")
 
 
 def test_a_selector_has_a_maximum_number_of_terms(catalogue: Catalogue) -> None:

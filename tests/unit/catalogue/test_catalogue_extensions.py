@@ -1,9 +1,9 @@
-"""The tables of embedding services, as services use them."""
+"""Extension tables as an embedding service uses them."""
 
 from __future__ import annotations
 
 import pytest
-from watching import actor, taken
+from watching import actor, take_changes
 
 from heroctl_core.catalogue.access_control.authorization import Actor, Rule
 from heroctl_core.catalogue.catalogue import Catalogue
@@ -19,8 +19,7 @@ from tests.harness.replicator import InMemoryReplicator
 NOBODY = Actor("nobody")
 
 
-def test_a_call_changes_rows(catalogue: Catalogue) -> None:
-    """Waiting or as a future; what it wrote is there for `get` and in a view."""
+def test_call_changes_rows_synchronously_or_through_submit(catalogue: Catalogue) -> None:
     flags = catalogue.extensions["flags"]
     assert flags.call(b"dark=on").revision == 1
     assert catalogue.submit(flags.call_command(b"beta=off")).result() == Applied(2)
@@ -28,15 +27,14 @@ def test_a_call_changes_rows(catalogue: Catalogue) -> None:
     assert dict(catalogue.view().items("ext-flags")) == {"dark": b"on", "beta": b"off"}
 
 
-def test_a_refusal_reaches_the_caller(catalogue: Catalogue) -> None:
-    """With the reason and the words of the extension."""
+def test_rejection_by_the_extension_reaches_the_caller(catalogue: Catalogue) -> None:
     with pytest.raises(CommandRejected, match="a flag needs a name") as caught:
         catalogue.extensions["flags"].call(b"=on")
     assert caught.value.reason == "invalid"
 
 
-def test_a_payload_that_would_stop_the_nodes_is_not_proposed(catalogue: Catalogue) -> None:
-    """`apply` raises on it, or gives nothing: its caller gets to know, and the node goes on."""
+def test_payload_that_breaks_apply_is_not_proposed(catalogue: Catalogue) -> None:
+    """If `apply` raised or returned None for a committed entry, every node would stop."""
     flags = catalogue.extensions["flags"]
     with pytest.raises(CommandRejected, match="cannot apply this payload: UnicodeDecodeError"):
         flags.call(b"\xff=on")
@@ -47,14 +45,14 @@ def test_a_payload_that_would_stop_the_nodes_is_not_proposed(catalogue: Catalogu
     assert flags.call(b"dark=on").revision == 1
 
 
-def test_a_payload_is_judged_by_the_rows_of_the_cluster(replicator: InMemoryReplicator) -> None:
-    """Not by those of a node that is behind, on which `apply` may miss what it needs."""
+def test_payload_is_validated_against_current_rows(replicator: InMemoryReplicator) -> None:
+    """On a lagging node, `apply` might not find the rows that it needs."""
 
     def flip(rows: TableView, payload: bytes, _: CallStamp) -> Changes:
-        there = rows.get("lamp")
+        state = rows.get("lamp")
         if payload == b"install":
             return {"lamp": b"off"}
-        return {"lamp": {b"off": b"on", b"on": b"off"}[there]}  # type: ignore[index]
+        return {"lamp": {b"off": b"on", b"on": b"off"}[state]}  # type: ignore[index]
 
     lamps = Extension("lamps", flip)
     replicator.machine.register([lamps])
@@ -67,22 +65,20 @@ def test_a_payload_is_judged_by_the_rows_of_the_cluster(replicator: InMemoryRepl
     assert table.get("lamp") == b"on"
 
 
-def test_rights_are_those_for_the_extension(catalogue: Catalogue) -> None:
-    """By its name: `write` for calls, `read` for rows."""
+def test_calls_and_reads_are_authorized_by_extension_name(catalogue: Catalogue) -> None:
     flags = catalogue.extensions["flags"]
     for refused in (lambda: flags.call(b"a=b", actor=NOBODY), lambda: flags.get("a", actor=NOBODY)):
         with pytest.raises(CommandRejected) as caught:
             refused()
         assert caught.value.reason == "denied"
     with pytest.raises(CommandRejected, match="nobody may not write extension flags"):
-        flags.call(b"\xff=on", actor=NOBODY)  # who may not call does not learn what would fail
+        flags.call(b"\xff=on", actor=NOBODY)  # The denial comes before validation.
     rule = Rule("extension", "flags", ("read", "write"))
     flags.call(b"a=b", actor=actor(rule))
     assert flags.get("a", actor=actor(rule)) == b"b"
 
 
-def test_its_rows_are_watched(catalogue: Catalogue) -> None:
-    """All of them, those that begin so, or with everything else; for who may see the extension."""
+def test_extension_rows_are_watched_by_prefix_and_permission(catalogue: Catalogue) -> None:
     flags = catalogue.extensions["flags"]
     some = catalogue.watches.open("ext-flags/da")
     everything = catalogue.watches.open("")
@@ -91,9 +87,9 @@ def test_its_rows_are_watched(catalogue: Catalogue) -> None:
     for payload in (b"dark=on", b"beta=on", b"dark="):
         flags.call(payload)
     catalogue.jobs.put("web", {})
-    seen = [(change.kind, change.name) for change in taken(everything, 4)]
+    seen = [(change.kind, change.name) for change in take_changes(everything, 4)]
     assert seen[2:] == [("ext-flags", "dark"), ("job", "web")]
-    first, last = taken(some, 2)
+    first, last = take_changes(some, 2)
     assert (first.action, first.value) == ("put", ExtensionRow("ext-flags", "dark", b"on"))
     assert (last.action, last.revision) == ("delete", 3)
     assert first.to_json()["value"] == {"kind": "ext-flags", "name": "dark", "row": "b24="}

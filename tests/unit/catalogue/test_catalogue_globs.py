@@ -1,4 +1,4 @@
-"""Many name patterns at once say what each of them says."""
+"""`GlobSet` matches a name against many patterns efficiently."""
 
 from __future__ import annotations
 
@@ -17,21 +17,19 @@ texts = st.text(st.sampled_from("ab/*?[]!-"), max_size=6)
 
 
 @given(st.lists(texts, max_size=6), st.text(st.sampled_from("ab/[]!-"), max_size=6))
-def test_a_name_fits_as_it_fits_one_of_them(globs: list[str], name: str) -> None:
-    """With every sign at every place."""
+def test_glob_set_agrees_with_fnmatch(globs: list[str], name: str) -> None:
     assert (name in GlobSet(globs)) == any(fnmatchcase(name, glob) for glob in globs)
 
 
-def test_a_list_compares_each_name_with_few_rules(
+def test_list_compares_each_name_with_few_rules(
     monkeypatch: pytest.MonkeyPatch, catalogue: Catalogue
 ) -> None:
-    """Not with all that a token has."""
     compared = []
 
-    def counted(glob: str) -> module.Match:
+    def compile_counting_glob(glob: str) -> module.Match:
         return lambda name: compared.append(name) or fnmatchcase(name, glob)  # type: ignore[func-returns-value]
 
-    monkeypatch.setattr(module, "compile_glob", counted)
+    monkeypatch.setattr(module, "compile_glob", compile_counting_glob)
     for number in range(50):
         catalogue.jobs.put(f"job-{number:02}-web", {})
     rules = [Rule("job", f"job-{number:02}-[vw]*", ("read",)) for number in range(0, 1000, 2)]

@@ -1,4 +1,4 @@
-"""Nobody hands on rights that they lack, or changes who has them: policies and tokens."""
+"""No actor can grant permissions that it lacks, or modify stronger policies and tokens."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def actor(*rules: Rule) -> Actor:
 
 
 @pytest.mark.parametrize(
-    ("own", "given", "is_within"),
+    ("own", "granted", "is_within"),
     [
         ([JOBS_OF_CI], [], True),
         ([JOBS_OF_CI], [JOBS_OF_CI], True),
@@ -36,12 +36,13 @@ def actor(*rules: Rule) -> Actor:
         ([JOBS_OF_CI], [Rule("job", "ci-*-?", ("write",))], True),
         ([JOBS_OF_CI], [Rule("job", "*", ("read",))], False),
         ([JOBS_OF_CI], [Rule("job", "ci", ("read",))], False),
-        ([JOBS_OF_CI], [Rule("job", "ci-[ab]", ("read",))], False),  # not plain: refused
+        # Character classes are rejected.
+        ([JOBS_OF_CI], [Rule("job", "ci-[ab]", ("read",))], False),
         ([JOBS_OF_CI], [Rule("job", "ci-web", ("delete",))], False),
         ([JOBS_OF_CI], [Rule("job", "ci-web", ("*",))], False),
         ([JOBS_OF_CI], [Rule("*", "ci-web", ("read",))], False),
         ([JOBS_OF_CI], [EVERYTHING], False),
-        ([JOBS_OF_CI], [Rule("job", "*", ("*",), "deny")], True),  # takes away only
+        ([JOBS_OF_CI], [Rule("job", "*", ("*",), "deny")], True),  # A deny only removes access.
         ([Rule("job", "c?", ("*",))], [Rule("job", "c*", ("read",))], False),
         ([Rule("job", "c?", ("*",))], [Rule("job", "ca", ("read",))], True),
         ([Rule("job", "[ab]", ("*",))], [Rule("job", "[ab]", ("read",))], True),
@@ -57,47 +58,49 @@ def actor(*rules: Rule) -> Actor:
         ([], [Rule("job", "x", ("read",))], False),
     ],
 )
-def test_what_is_given_must_be_within_what_the_actor_has(
-    own: list[Rule], given: list[Rule], is_within: bool
+def test_granted_rules_must_be_within_the_actors_own(
+    own: list[Rule], granted: list[Rule], is_within: bool
 ) -> None:
-    """Every allow needs an own one that covers it; an own deny has to come along."""
-    assert (find_excess_rule(actor(*own), given) is None) is is_within
-    assert find_excess_rule(OPERATOR, given) is None
+    """Each allow must be covered by one of the actor's, and the actor's denies must be kept."""
+    assert (find_excess_rule(actor(*own), granted) is None) is is_within
+    assert find_excess_rule(OPERATOR, granted) is None
 
 
-def test_no_glob_that_counts_as_within_reaches_further() -> None:
-    """All globs of up to three signs, against all names of up to three letters."""
+def test_accepted_glob_never_matches_more_than_the_actors_glob() -> None:
+    """The test tries all globs and all names of up to three characters."""
     globs = ["".join(p) for n in (1, 2, 3) for p in product("ab*?", repeat=n)]
     globs += ["[ab]", "[b]*", "*[a]", "a]", "[!a]", "*b]", "?]"]
     names = ["".join(p) for n in (1, 2, 3) for p in product("ab]", repeat=n)]
-    fits = {glob: {name for name in names if fnmatchcase(name, glob)} for glob in globs}
+    matches = {glob: {name for name in names if fnmatchcase(name, glob)} for glob in globs}
     passed = 0
     for wide in globs:
         holder = actor(Rule("job", wide, ("read",)))
         for narrow in globs:
             if find_excess_rule(holder, [Rule("job", narrow, ("read",))]) is None:
-                assert fits[narrow] <= fits[wide], (wide, narrow)
+                assert matches[narrow] <= matches[wide], (wide, narrow)
                 passed += 1
     assert passed > len(globs)
 
 
-def test_an_own_deny_is_never_shaken_off() -> None:
-    """Whatever allow is let through, no name that the actor is denied fits it."""
+def test_granted_rule_never_escapes_the_actors_deny() -> None:
     globs = ["a", "b", "a*", "*b", "?", "??", "[ab]", "*", "a?", "ba"]
     names = ["".join(p) for n in (1, 2, 3) for p in product("ab", repeat=n)]
     for denied in globs:
         holder = actor(EVERYTHING, Rule("job", denied, ("read",), "deny"))
-        for given in globs:
+        for granted in globs:
             for actions in (("read",), ("*",)):
-                if find_excess_rule(holder, [Rule("job", given, actions)]) is None:
-                    fit = [n for n in names if fnmatchcase(n, given)]
-                    assert all(holder.may("read", "job", name) for name in fit), (denied, given)
+                if find_excess_rule(holder, [Rule("job", granted, actions)]) is None:
+                    matching = [n for n in names if fnmatchcase(n, granted)]
+                    assert all(holder.may("read", "job", name) for name in matching), (
+                        denied,
+                        granted,
+                    )
     assert find_excess_rule(holder, [Rule("job", "zz", tuple(sorted(ACTIONS)))]) is None
 
 
 @pytest.fixture
 def ci(catalogue: Catalogue) -> Actor:
-    """May write acl and jobs below ci-, in a cluster with an operator's token and policy."""
+    """Return an actor that may write ACLs and jobs named `ci-*`, next to stronger tokens."""
     catalogue.acl.bootstrap()
     catalogue.acl.put_policy("ci-strong", [EVERYTHING])
     catalogue.acl.put_token("ci-root", ["ci-strong"])
@@ -144,10 +147,9 @@ REFUSED: Calls = [
 
 
 @pytest.mark.parametrize("call", [call for _, call in REFUSED], ids=[name for name, _ in REFUSED])
-def test_the_right_to_write_acl_is_no_way_to_other_rights(
+def test_acl_write_permission_does_not_allow_escalation(
     catalogue: Catalogue, ci: Actor, call: Callable[[Catalogue, Actor], Any]
 ) -> None:
-    """Denied, with the right that is lacking; nothing was written."""
     before = catalogue.reader.view("stale").revision
     with pytest.raises(CommandRejected, match="involves a permission that bot lacks: ") as caught:
         call(catalogue, ci)
@@ -155,15 +157,16 @@ def test_the_right_to_write_acl_is_no_way_to_other_rights(
     assert catalogue.reader.view("stale").revision == before
 
 
-def test_who_may_write_acl_hands_on_what_they_have(catalogue: Catalogue, ci: Actor) -> None:
-    """Policies and tokens within the own rights are made, changed and deleted."""
+def test_actor_manages_policies_and_tokens_within_its_permissions(
+    catalogue: Catalogue, ci: Actor
+) -> None:
     acl = catalogue.acl
     acl.put_policy("ci-web", [Rule("job", "ci-web", ("write",))], actor=ci)
     acl.put_policy("ci-web", [Rule("job", "ci-web", ("read",))], actor=ci)
-    made = acl.put_token("ci-bot", ["ci-web"], actor=ci)
-    assert made.text is not None
+    created = acl.put_token("ci-bot", ["ci-web"], actor=ci)
+    assert created.text is not None
     acl.put_token("ci-bot", ["ci-web", "ci-jobs"], actor=ci)
-    assert acl.authenticate(made.text).may("write", "job", "ci-db")
+    assert acl.authenticate(created.text).may("write", "job", "ci-db")
     acl.delete_token("ci-bot", actor=ci)
     acl.delete_policy("ci-web", actor=ci)
     with pytest.raises(CommandRejected, match="policy ci-none does not exist") as caught:
@@ -174,17 +177,17 @@ def test_who_may_write_acl_hands_on_what_they_have(catalogue: Catalogue, ci: Act
     assert caught.value.reason == "invalid"
 
 
-def test_a_holder_of_everything_hands_on_everything(catalogue: Catalogue, ci: Actor) -> None:
-    """The first token needs no operator of the machine beside it."""
+def test_fully_privileged_token_can_grant_everything(catalogue: Catalogue, ci: Actor) -> None:
+    """The bootstrap token must not depend on the local operator."""
     first = actor(EVERYTHING)
     assert catalogue.acl.put_token("ci-root2", ["operator", "ci-strong"], actor=first).text
     catalogue.acl.delete_token("operator", actor=first)
 
 
-def test_only_the_row_that_was_judged_is_written(
+def test_policy_changed_after_the_check_is_a_conflict(
     catalogue: Catalogue, ci: Actor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A policy that becomes stronger in between is a conflict, also with a guessed revision."""
+    """This also holds if the caller guesses the new revision."""
     acl = catalogue.acl
     revision = acl.get_policy("ci-jobs").revision
     with pytest.raises(CommandRejected, match=f"is at revision {revision}, not at 77") as caught:
@@ -192,12 +195,12 @@ def test_only_the_row_that_was_judged_is_written(
     assert caught.value.reason == "conflict"
     write = catalogue.writer._replicator.write
 
-    def late(command: bytes, request_id: bytes, timeout_s: float) -> Any:
+    def write_after_a_race(command: bytes, request_id: bytes, timeout_s: float) -> Any:
         monkeypatch.undo()
         acl.put_policy("ci-jobs", [EVERYTHING])
         return write(command, request_id, timeout_s)
 
-    monkeypatch.setattr(catalogue.writer._replicator, "write", late)
+    monkeypatch.setattr(catalogue.writer._replicator, "write", write_after_a_race)
     with pytest.raises(CommandRejected) as caught:
         acl.put_policy("ci-jobs", [], actor=ci)
     assert caught.value.reason == "conflict"

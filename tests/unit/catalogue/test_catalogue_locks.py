@@ -1,4 +1,4 @@
-"""Locks in the catalogue: who may what, who is shown, and writes that need a lock."""
+"""Locks in the catalog: permissions, waiters, and writes that require a lock."""
 
 from __future__ import annotations
 
@@ -21,30 +21,32 @@ def locks(
 ) -> Iterator[LockSession]:
     for module in (lock, session):
         monkeypatch.setattr(module, "seconds_since_boot", clock.monotonic_s)
-    found = LockSession(catalogue.leases, "web-1")
-    yield found
-    found.close()
+    lock_session = LockSession(catalogue.leases, "web-1")
+    yield lock_session
+    lock_session.close()
 
 
 def actor(*actions: str) -> Actor:
     return Actor("ci", (Policy("p", (Rule("lock", "shop/*", actions),)),))
 
 
-def test_who_holds_and_who_waits_is_shown(catalogue: Catalogue, locks: LockSession) -> None:
-    """The first to come first; a stale copy does not know it."""
+def test_lock_shows_its_holder_and_waiters_in_order(
+    catalogue: Catalogue, locks: LockSession
+) -> None:
+    """A stale read has no waiters."""
     held = locks.acquire("shop/invoices", note="of May")
-    asks = [Waiter(bytes([n]) * 16, held.name, f"web-{n}", 1000 - n) for n in (3, 2)]
-    catalogue.leases.renew({}, asks).result(0)
-    [shown] = catalogue.locks.list("shop/")
-    assert (shown.holder, shown.note, shown.revision) == ("web-1", "of May", held.fence)
-    assert shown.waiting == ("web-2", "web-3")
+    waiters = [Waiter(bytes([n]) * 16, held.name, f"web-{n}", 1000 - n) for n in (3, 2)]
+    catalogue.leases.renew({}, waiters).result(0)
+    [listed] = catalogue.locks.list("shop/")
+    assert (listed.holder, listed.note, listed.revision) == ("web-1", "of May", held.fence)
+    assert listed.waiting == ("web-2", "web-3")
     assert catalogue.locks.get(held.name, consistency="stale").waiting == ()
 
 
-def test_a_write_under_a_lock_needs_it(
+def test_write_under_a_lost_lock_is_rejected(
     catalogue: Catalogue, locks: LockSession, clock: ManualClock
 ) -> None:
-    """Also when the holder has not heard yet that another one has it."""
+    """The holder does not know yet that it lost the lock."""
     held = locks.acquire("a")
     catalogue.transaction([catalogue.jobs.put_command("web", {})], under=held)
     catalogue.locks.drop("a", now=True)
@@ -57,10 +59,10 @@ def test_a_write_under_a_lock_needs_it(
     assert catalogue.jobs.get("web").spec == {}
 
 
-def test_a_broken_lock_is_free_after_its_ttl(
+def test_broken_lock_becomes_free_after_its_ttl(
     catalogue: Catalogue, locks: LockSession, clock: ManualClock
 ) -> None:
-    """Until then its holder can end what it does."""
+    """Until then, the holder can finish its work."""
     held = locks.acquire("a")
     catalogue.locks.drop("a")
     assert catalogue.locks.get("a").is_broken
@@ -71,8 +73,8 @@ def test_a_broken_lock_is_free_after_its_ttl(
     assert locks.acquire("a", wait_s=0).is_held
 
 
-def test_rights_are_by_the_name_of_the_lock(catalogue: Catalogue) -> None:
-    """Whoever may write it takes, keeps and breaks it; a former holder's right counts no more."""
+def test_lock_operations_are_authorized_by_lock_name(catalogue: Catalogue) -> None:
+    """Write permission is needed to acquire, renew and break, even for the holder."""
     lease = bytes(16)
     take = catalogue.leases.take_command("shop/a", lease, "ci", 15)
     catalogue.submit(take, actor("write")).result(0)
@@ -90,8 +92,7 @@ def test_rights_are_by_the_name_of_the_lock(catalogue: Catalogue) -> None:
 
 
 @pytest.mark.parametrize("ttl_s", [4.9, 120.1, float("inf")])
-def test_a_ttl_is_within_limits(locks: LockSession, ttl_s: float) -> None:
-    """And a number."""
+def test_ttl_must_be_a_number_within_the_limits(locks: LockSession, ttl_s: float) -> None:
     with pytest.raises(CommandRejected, match=r"lock a: ttl_s is .*; allowed: 5 to 120"):
         locks.acquire("a", ttl_s=ttl_s)
     for wrong in ("15", None, float("nan")):

@@ -1,4 +1,4 @@
-"""Put, get, list and delete of each kind of resource, and what is refused before it is proposed."""
+"""Put, get, list and delete for each kind of resource, and validation of their input."""
 
 from __future__ import annotations
 
@@ -28,27 +28,25 @@ class Colour(StrEnum):
     RED = "red"
 
 
-def rejected(error: pytest.ExceptionInfo[CommandRejected]) -> tuple[str, str]:
+def reason_and_message(error: pytest.ExceptionInfo[CommandRejected]) -> tuple[str, str]:
     return error.value.reason, error.value.message
 
 
-def test_a_job_comes_back(catalogue: Catalogue, clock: ManualClock) -> None:
-    """Spec, labels, revision, version and times are those of the last put."""
+def test_job_round_trips_with_its_metadata(catalogue: Catalogue, clock: ManualClock) -> None:
     spec = {"image": "shop/web:2.14", "replicas": 3, "ports": [80, {"name": "x"}], "cpu": 0.5}
     assert catalogue.jobs.put("web", spec, labels={"team": "shop"}, expect=0) == Written(1)
-    made_ms = clock.time_ms()
+    created_ms = clock.time_ms()
     clock.advance(60)
     assert catalogue.jobs.put("web", spec, expect=1) == Written(2)
     job = catalogue.jobs.get("web")
     assert job.spec == spec
     assert job.labels == {}
     assert (job.version, job.revision) == (2, 2)
-    assert (job.created_ms, job.modified_ms) == (made_ms, made_ms + 60_000)
+    assert (job.created_ms, job.modified_ms) == (created_ms, created_ms + 60_000)
     assert json.loads(json.dumps(job.to_json()))["spec"] == spec
 
 
-def test_what_was_observed_stays_apart_from_the_spec(catalogue: Catalogue) -> None:
-    """A status changes no revision, and a new spec keeps the status."""
+def test_job_status_is_independent_of_the_spec(catalogue: Catalogue) -> None:
     seen = catalogue.jobs.put("web", {"image": "web:1"})
     catalogue.jobs.put_status("web", {"running": 2})
     catalogue.jobs.put("web", {"image": "web:2"}, expect=seen.revision)
@@ -56,34 +54,33 @@ def test_what_was_observed_stays_apart_from_the_spec(catalogue: Catalogue) -> No
     assert (job.spec, job.status) == ({"image": "web:2"}, {"running": 2})
     with pytest.raises(CommandRejected) as caught:
         catalogue.jobs.put_status("nothing", {})
-    assert rejected(caught) == ("not_found", "job nothing does not exist")
+    assert reason_and_message(caught) == ("not_found", "job nothing does not exist")
 
 
 @pytest.mark.parametrize("name", [5, None, "\ud800", b"web"])
-def test_what_is_no_name_is_refused_by_reads(catalogue: Catalogue, name: Any) -> None:
-    """As by writes: with an error that names it, not with one of Python's."""
+def test_reads_reject_invalid_names(catalogue: Catalogue, name: Any) -> None:
     for read in (catalogue.jobs.get, catalogue.secrets.get, catalogue.nodes.get):
         with pytest.raises(CommandRejected) as caught:
             read(name)
-        assert rejected(caught)[0] == "invalid" and " name " in rejected(caught)[1]
+        assert (
+            reason_and_message(caught)[0] == "invalid" and " name " in reason_and_message(caught)[1]
+        )
 
 
-def test_what_is_no_command_is_refused(catalogue: Catalogue) -> None:
-    """Alone and in a transaction, whoever asks."""
+def test_non_command_argument_is_rejected(catalogue: Catalogue) -> None:
     wrong: Any = 5
-    for ask in (
+    for call in (
         lambda: catalogue.submit(wrong),
         lambda: catalogue.submit(wrong, Actor("ci")),
         lambda: catalogue.transaction([wrong]),
     ):
         with pytest.raises(CommandRejected, match="int is not a command"):
-            ask()
+            call()
 
 
-def test_a_secret_comes_back_and_is_hidden(
+def test_secret_value_is_revealed_only_by_get(
     catalogue: Catalogue, replicator: InMemoryReplicator
 ) -> None:
-    """The state holds no plain value, repr and lists show none, get gives it."""
     catalogue.secrets.put("db-password", b"correct horse", metadata={"owner": "shop"})
     row = replicator.machine.get("secrets", "db-password")
     assert row is not None
@@ -98,16 +95,14 @@ def test_a_secret_comes_back_and_is_hidden(
     assert listed.metadata == {"owner": "shop"}
 
 
-def test_a_secret_that_is_no_text_is_shown_as_base64(catalogue: Catalogue) -> None:
-    """Any bytes are a value; in JSON they are base64 when they are no UTF-8. Text is UTF-8."""
+def test_binary_secret_is_serialized_as_base64(catalogue: Catalogue) -> None:
     catalogue.secrets.put("key", b"\xff\x00")
     assert catalogue.secrets.get("key").to_json()["value_base64"] == "/wA="
     catalogue.secrets.put("word", "größe")
     assert catalogue.secrets.get("word").value == "größe".encode()
 
 
-def test_a_secret_moved_to_another_name_does_not_open(catalogue: Catalogue) -> None:
-    """A sealed value is bound to its name."""
+def test_secret_ciphertext_is_bound_to_its_name(catalogue: Catalogue) -> None:
     command = catalogue.secrets.put_command("a", b"value")
     moved = type(command)("b", command.sealed, {}, None)
     catalogue.submit(moved).result()
@@ -115,8 +110,7 @@ def test_a_secret_moved_to_another_name_does_not_open(catalogue: Catalogue) -> N
         catalogue.secrets.get("b")
 
 
-def test_a_route_and_a_node_come_back(catalogue: Catalogue) -> None:
-    """Fields of ingress routes and nodes, with the defaults of a route."""
+def test_ingress_and_node_round_trip(catalogue: Catalogue) -> None:
     catalogue.jobs.put("web", {})
     catalogue.ingress.put("shop", host="shop.example.org", job="web", port=8080)
     route = catalogue.ingress.get("shop")
@@ -131,12 +125,11 @@ def test_a_route_and_a_node_come_back(catalogue: Catalogue) -> None:
     node = catalogue.nodes.get("n1")
     assert (node.address, node.labels, node.resources) == ("10.0.0.1", {"hall": "a"}, {"cpu": 16})
     assert json.dumps([route.to_json(), node.to_json()])
-    assert [each.name for each in catalogue.ingress.list()] == ["shop"]
-    assert [each.name for each in catalogue.nodes.list()] == ["n1"]
+    assert [item.name for item in catalogue.ingress.list()] == ["shop"]
+    assert [item.name for item in catalogue.nodes.list()] == ["n1"]
 
 
-def test_delete_drops_a_row(catalogue: Catalogue) -> None:
-    """After a delete, get and a second delete are not_found."""
+def test_deleted_resource_is_not_found(catalogue: Catalogue) -> None:
     catalogue.jobs.put("web", {})
     catalogue.secrets.put("db", b"x")
     catalogue.nodes.put("n1", address="10.0.0.1")
@@ -155,20 +148,18 @@ def test_delete_drops_a_row(catalogue: Catalogue) -> None:
             assert name in caught.value.message
 
 
-def test_what_the_state_refuses_is_an_error(catalogue: Catalogue) -> None:
-    """Conflicts and references of the state reach the caller with reason and message."""
+def test_state_machine_rejection_raises_with_reason_and_message(catalogue: Catalogue) -> None:
     catalogue.jobs.put("web", {})
     with pytest.raises(CommandRejected) as caught:
         catalogue.jobs.put("web", {}, expect=0)
-    assert rejected(caught) == ("conflict", "job web exists already at revision 1")
+    assert reason_and_message(caught) == ("conflict", "job web exists already at revision 1")
     catalogue.ingress.put("shop", host="h", job="web", port=1)
     with pytest.raises(CommandRejected) as caught:
         catalogue.jobs.delete("web")
-    assert rejected(caught) == ("conflict", "job web is used by ingress shop")
+    assert reason_and_message(caught) == ("conflict", "job web is used by ingress shop")
 
 
-def test_lists_are_sorted_cut_and_continued(catalogue: Catalogue) -> None:
-    """By name over all shards; prefix, limit and after make pages without gaps."""
+def test_lists_are_sorted_filtered_and_paginated(catalogue: Catalogue) -> None:
     names = [f"{team}/job-{i}" for team in ("a", "b") for i in range(10)]
     for name in reversed(names):
         catalogue.jobs.put(name, {})
@@ -181,10 +172,10 @@ def test_lists_are_sorted_cut_and_continued(catalogue: Catalogue) -> None:
     assert paged == names
 
 
-def test_a_list_says_when_the_engine_hangs(
+def test_list_raises_not_applied_when_the_engine_hangs(
     catalogue: Catalogue, replicator: InMemoryReplicator, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As with its disk: that is safe to repeat, and single rows are there all the same."""
+    """The error is safe to retry, and single rows remain readable."""
     catalogue.jobs.put("web", {})
     monkeypatch.setattr(replicator, "call", lambda _look: Future())
     with pytest.raises(NotApplied, match="engine did not respond within"):
@@ -193,8 +184,7 @@ def test_a_list_says_when_the_engine_hangs(
 
 
 @pytest.mark.parametrize("limit", [0, -1, True, "3"])
-def test_a_limit_is_a_number_from_one(catalogue: Catalogue, limit: Any) -> None:
-    """Anything else is an error of the call, not an empty list."""
+def test_limit_must_be_a_positive_integer(catalogue: Catalogue, limit: Any) -> None:
     for call in (catalogue.jobs.list, catalogue.metrics.list, catalogue.acl.list_tokens):
         with pytest.raises(UsageError, match="not an integer from 1"):
             call(limit=limit)
@@ -236,18 +226,16 @@ def test_a_limit_is_a_number_from_one(catalogue: Catalogue, limit: Any) -> None:
         ({"a": "\ud800"}, "spec of job web.a is not valid Unicode text"),
     ],
 )
-def test_values_that_json_cannot_hold_are_refused(
+def test_non_json_value_is_rejected_with_its_path_and_a_fix(
     catalogue: Catalogue, spec: Any, message: str
 ) -> None:
-    """The message names the place and what to do, before anything is proposed."""
     with pytest.raises(CommandRejected) as caught:
         catalogue.jobs.put("web", spec)
     assert caught.value.reason == "invalid"
     assert message in caught.value.message
 
 
-def test_a_spec_may_be_any_mapping(catalogue: Catalogue) -> None:
-    """Also inside, as the settings of a program are."""
+def test_spec_accepts_any_nested_mapping(catalogue: Catalogue) -> None:
     env = ChainMap({"A": "1"}, {"B": "2"})
     catalogue.jobs.put("web", MappingProxyType({"replicas": 3, "env": env}))
     assert catalogue.jobs.get("web").spec == {"replicas": 3, "env": {"A": "1", "B": "2"}}
@@ -255,28 +243,27 @@ def test_a_spec_may_be_any_mapping(catalogue: Catalogue) -> None:
     assert catalogue.jobs.get("web").status == {"running": 3}
 
 
-def test_endless_nesting_is_refused(catalogue: Catalogue) -> None:
-    """A value that holds itself, or is nested too deeply, ends with an error."""
+def test_self_referencing_spec_is_rejected(catalogue: Catalogue) -> None:
     endless: dict[str, Any] = {}
     endless["a"] = endless
     with pytest.raises(CommandRejected, match=f"nested deeper than {limits.NESTING} levels"):
         catalogue.jobs.put("web", endless)
 
 
-def test_a_big_job_is_refused_with_the_limit_and_its_size(catalogue: Catalogue) -> None:
-    """Ten megabytes do not travel to the state to be refused."""
+def test_oversized_row_error_names_size_and_limit(catalogue: Catalogue) -> None:
     with pytest.raises(CommandRejected) as caught:
         catalogue.jobs.put("web", {"a": "x" * 10_000_000})
-    reason, message = rejected(caught)
+    reason, message = reason_and_message(caught)
     assert reason == "too_large"
     assert message == f"spec of job web has 10000008 bytes, the limit is {limits.ROW_BYTES}"
     with pytest.raises(CommandRejected) as caught:
         catalogue.secrets.put("s", bytes(limits.ROW_BYTES + 1))
-    assert rejected(caught)[0] == "too_large"
+    assert reason_and_message(caught)[0] == "too_large"
 
 
-def test_a_command_beyond_an_entry_is_refused(catalogue: Catalogue, clock: ManualClock) -> None:
-    """So many samples at once do not fit the log's entry; the message has both numbers."""
+def test_command_larger_than_a_log_entry_is_rejected(
+    catalogue: Catalogue, clock: ManualClock
+) -> None:
     samples = [(clock.time_ms() + i, 1.5) for i in range(20_000)]
     with pytest.raises(
         CommandRejected, match=f"bytes, the limit is {limits.ENTRY_BYTES}"
@@ -286,8 +273,7 @@ def test_a_command_beyond_an_entry_is_refused(catalogue: Catalogue, clock: Manua
 
 
 @pytest.mark.parametrize("name", ["", "..", "../x", "/x", "a\n", "x" * 254, None, b"x"])
-def test_bad_names_are_refused(catalogue: Catalogue, name: Any) -> None:
-    """Every facade refuses a name that is empty, too long or would leave a folder."""
+def test_every_resource_rejects_invalid_names(catalogue: Catalogue, name: Any) -> None:
     calls = [
         lambda: catalogue.jobs.put(name, {}),
         lambda: catalogue.secrets.put(name, b"x"),
@@ -320,39 +306,39 @@ def test_bad_names_are_refused(catalogue: Catalogue, name: Any) -> None:
         (["a"], "labels of job web is a list, not a map of text to text"),
     ],
 )
-def test_labels_are_text(catalogue: Catalogue, labels: Any, message: str) -> None:
-    """Anything else is refused with its place, in the words of YAML what comes from there, else in
-    those of Python."""
+def test_labels_must_map_text_to_text(catalogue: Catalogue, labels: Any, message: str) -> None:
+    """The advice uses YAML terms for values that YAML can produce, and Python terms otherwise."""
     with pytest.raises(CommandRejected) as caught:
         catalogue.jobs.put("web", {}, labels=labels)
-    assert rejected(caught) == ("invalid", message)
+    assert reason_and_message(caught) == ("invalid", message)
 
 
 @pytest.mark.parametrize("expect", [-1, True, "1", 1.0])
-def test_expect_is_a_revision(catalogue: Catalogue, expect: Any) -> None:
-    """Anything else is refused and never taken for "do not care"."""
+def test_expect_must_be_a_revision(catalogue: Catalogue, expect: Any) -> None:
+    """An invalid value must not turn into an unconditional write."""
     with pytest.raises(CommandRejected, match="not a revision"):
         catalogue.jobs.put("web", {}, expect=expect)
 
 
-def test_a_spec_is_stored_canonically(catalogue: Catalogue, replicator: InMemoryReplicator) -> None:
-    """The order of keys in the caller's map does not matter to the bytes."""
+def test_stored_spec_does_not_depend_on_key_order(
+    catalogue: Catalogue, replicator: InMemoryReplicator
+) -> None:
     catalogue.jobs.put("a", {"x": 1, "b": {"d": 1, "c": 2}})
     catalogue.jobs.put("b", {"b": {"c": 2, "d": 1}, "x": 1})
     specs = [unpack(replicator.machine.get("jobs", name) or b"")["spec"] for name in "ab"]
     assert specs[0] == specs[1]
 
 
-def test_metrics_come_back(catalogue: Catalogue, clock: ManualClock) -> None:
-    """Samples by series, labels and time; a list has the first time and the newest value, expiry
-    drops old blocks."""
+def test_metrics_are_appended_queried_deleted_and_expired(
+    catalogue: Catalogue, clock: ManualClock
+) -> None:
     now = clock.time_ms()
     old = now - 2 * BLOCK_MS
     catalogue.metrics.append("cpu", [(old, 1), (now, 2.5)], labels={"node": "a"})
     catalogue.metrics.append("cpu", [(now, 3)], labels={"node": "b"})
     catalogue.metrics.append("mem", [(now, 4)])
     both = catalogue.metrics.get("cpu")
-    assert [(each.labels["node"], each.samples) for each in both] == [
+    assert [(item.labels["node"], item.samples) for item in both] == [
         ("a", ((old, 1.0), (now, 2.5))),
         ("b", ((now, 3.0),)),
     ]
@@ -360,31 +346,30 @@ def test_metrics_come_back(catalogue: Catalogue, clock: ManualClock) -> None:
     assert late.samples == ((now, 2.5),)
     (early,) = catalogue.metrics.get("cpu", start_ms=old, end_ms=now)
     assert early.samples == ((old, 1.0),)
-    assert [(each.series, each.first_ms, each.last) for each in catalogue.metrics.list()] == [
+    assert [(item.series, item.first_ms, item.last) for item in catalogue.metrics.list()] == [
         ("cpu", old, 2.5),
         ("cpu", now, 3.0),
         ("mem", now, 4.0),
     ]
-    assert [each.series for each in catalogue.metrics.list(after="cpu")] == ["mem"]
+    assert [item.series for item in catalogue.metrics.list(after="cpu")] == ["mem"]
     catalogue.metrics.delete("mem")
     with pytest.raises(CommandRejected, match="metrics mem does not exist"):
         catalogue.metrics.delete("mem")
     catalogue.metrics.expire(now - now % BLOCK_MS)
-    assert [len(each.samples) for each in catalogue.metrics.get("cpu")] == [1, 1]
-    assert json.dumps([each.to_json() for each in both])
+    assert [len(item.samples) for item in catalogue.metrics.get("cpu")] == [1, 1]
+    assert json.dumps([item.to_json() for item in both])
 
 
 @pytest.mark.parametrize("samples", [[1, 2], [(1, 2, 3)], 5])
-def test_samples_are_pairs(catalogue: Catalogue, samples: Any) -> None:
-    """Anything else is invalid."""
+def test_samples_must_be_pairs(catalogue: Catalogue, samples: Any) -> None:
     with pytest.raises(CommandRejected, match="pairs of time and value"):
         catalogue.metrics.append("cpu", samples)
 
 
-def test_a_read_of_endless_samples_is_refused(
+def test_query_over_the_sample_limit_is_rejected(
     catalogue: Catalogue, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A week of a thousand machines would take all memory of a node; steps make it small."""
+    """A week of samples from a thousand machines would exhaust a node's memory."""
     monkeypatch.setattr(limits, "METRIC_SAMPLES", 5)
     now_ms = clock.time_ms() // 60_000 * 60_000
     samples = [(now_ms + number, 1.0) for number in range(3)]
@@ -396,8 +381,7 @@ def test_a_read_of_endless_samples_is_refused(
     assert caught.value.reason == "too_large"
 
 
-def test_samples_are_also_sent_without_waiting(catalogue: Catalogue, clock: ManualClock) -> None:
-    """As every write of programs: the future tells the outcome."""
+def test_samples_can_be_submitted_asynchronously(catalogue: Catalogue, clock: ManualClock) -> None:
     now = clock.time_ms()
     command = catalogue.metrics.append_command([("cpu", {"node": "a"}, [(now, 1.5)])])
     assert isinstance(catalogue.submit(command).result(), Applied)

@@ -1,4 +1,4 @@
-"""Roles, callers without a token, the first token, and the way back when all are lost."""
+"""Roles, anonymous access, ACL bootstrap and ACL reset."""
 
 from __future__ import annotations
 
@@ -21,45 +21,43 @@ from tests.harness.clock import ManualClock
 WEB = Rule("job", "web", ("read", "write"))
 
 
-def test_a_role_gives_its_policies(catalogue: Catalogue) -> None:
-    """As they are at the moment of the call; the decision names role, policy and rule."""
+def test_role_grants_its_current_policies(catalogue: Catalogue) -> None:
+    """The decision names the role, the policy and the rule."""
     acl = catalogue.acl
     acl.put_policy("read", [Rule("job", "*", ("read",))])
     acl.put_policy("deploy", [Rule("node", "*", ("read",)), WEB])
     acl.roles.put("deployers", ["deploy", "read"])
-    made = acl.put_token("bot", ["read"], roles=["deployers"])
-    assert made.text is not None
-    assert acl.authenticate(made.text).may("write", "job", "web")
-    found = acl.can("bot", "write", "job", "web")
-    assert found == Decision(allowed=True, role="deployers", policy="deploy", rule=2)
-    assert found.why == "rule 2 of policy deploy, by role deployers, allows it"
-    assert acl.can("bot", "read", "job", "db").role is None  # by its own policy
+    created = acl.put_token("bot", ["read"], roles=["deployers"])
+    assert created.text is not None
+    assert acl.authenticate(created.text).may("write", "job", "web")
+    result = acl.can("bot", "write", "job", "web")
+    assert result == Decision(allowed=True, role="deployers", policy="deploy", rule=2)
+    assert result.why == "rule 2 of policy deploy, by role deployers, allows it"
+    assert acl.can("bot", "read", "job", "db").role is None  # The token's own policy allows it.
     token = acl.get_token("bot")
     assert (token.policies, token.roles) == (("read",), ("deployers",))
     assert token.to_json()["roles"] == ["deployers"]
     acl.roles.put("deployers", [])
-    assert not acl.authenticate(made.text).may("write", "job", "web")
+    assert not acl.authenticate(created.text).may("write", "job", "web")
     assert [role.name for role in acl.roles.list()] == ["deployers"]
     acl.put_token("bot")
     acl.roles.delete("deployers")
 
 
-def test_a_denial_in_a_role_wins_over_the_tokens_own_policies(catalogue: Catalogue) -> None:
-    """Where a rule comes from makes no difference."""
+def test_deny_in_a_role_overrides_the_tokens_own_policies(catalogue: Catalogue) -> None:
     acl = catalogue.acl
     acl.put_policy("all", [Rule("*", "*", ("*",))])
     acl.put_policy("no-web", [Rule("job", "web", ("*",), "deny")])
     acl.roles.put("fenced", ["no-web"])
-    made = acl.put_token("bot", ["all"], roles=["fenced"])
-    assert made.text is not None
-    assert not acl.authenticate(made.text).may("read", "job", "web")
+    created = acl.put_token("bot", ["all"], roles=["fenced"])
+    assert created.text is not None
+    assert not acl.authenticate(created.text).may("read", "job", "web")
     assert acl.can("bot", "read", "job", "web").why == (
         "rule 1 of policy no-web, by role fenced, denies it"
     )
 
 
-def test_without_a_token_the_policy_anonymous_counts(catalogue: Catalogue) -> None:
-    """There is nobody without it; `can` answers for them, too."""
+def test_anonymous_actor_exists_only_with_the_anonymous_policy(catalogue: Catalogue) -> None:
     acl = catalogue.acl
     assert acl.anonymous() is None
     acl.put_policy("anonymous", [Rule("job", "*", ("read",))])
@@ -86,8 +84,9 @@ def test_without_a_token_the_policy_anonymous_counts(catalogue: Catalogue) -> No
         (Rule("job", "*", ("*",)), True),
     ],
 )
-def test_what_everybody_may_is_warned_about(catalogue: Catalogue, rule: Rule, warned: bool) -> None:
-    """Writes and secrets; the warning names the rule."""
+def test_anonymous_writes_and_secret_reads_produce_a_warning(
+    catalogue: Catalogue, rule: Rule, warned: bool
+) -> None:
     assert bool(list(list_anonymous_risks(Policy("anonymous", (rule,))))) is warned
     catalogue.acl.put_policy("anonymous", [WEB])
     assert catalogue.acl.warnings() == (
@@ -96,32 +95,30 @@ def test_what_everybody_may_is_warned_about(catalogue: Catalogue, rule: Rule, wa
 
 
 @pytest.mark.parametrize("name", ["anonymous", "local:0"])
-def test_no_token_has_the_name_of_somebody_else(catalogue: Catalogue, name: str) -> None:
-    """Or the log of who did what would show another caller."""
+def test_reserved_token_names_are_rejected(catalogue: Catalogue, name: str) -> None:
+    """Otherwise the audit log would attribute the token's writes to another caller."""
     with pytest.raises(CommandRejected, match="is kept for callers without a token"):
         catalogue.acl.put_token(name)
 
 
-def test_of_many_who_ask_for_the_first_token_one_gets_it(catalogue: Catalogue) -> None:
-    """The others are told what to do, and the winner's text is the one that opens."""
+def test_concurrent_bootstraps_have_exactly_one_winner(catalogue: Catalogue) -> None:
 
-    def ask(_: int) -> str | CommandRejected:
+    def try_bootstrap(_: int) -> str | CommandRejected:
         try:
             return str(catalogue.acl.bootstrap().text)
         except CommandRejected as error:
             return error
 
     with ThreadPoolExecutor(8) as pool:
-        answers = list(pool.map(ask, range(16)))
-    [text] = [answer for answer in answers if isinstance(answer, str)]
+        outcomes = list(pool.map(try_bootstrap, range(16)))
+    [text] = [outcome for outcome in outcomes if isinstance(outcome, str)]
     assert catalogue.acl.authenticate(text).may("write", "acl", "x")
-    refused = [answer for answer in answers if isinstance(answer, CommandRejected)]
+    refused = [outcome for outcome in outcomes if isinstance(outcome, CommandRejected)]
     assert len(refused) == 15
     assert all(e.reason == "conflict" and "heroctl acl reset" in str(e.hint) for e in refused)
 
 
-def test_a_reset_revokes_every_token(catalogue: Catalogue) -> None:
-    """The new one opens, the old ones do not; only the machine's operator may."""
+def test_reset_revokes_every_token_and_needs_the_local_operator(catalogue: Catalogue) -> None:
     acl = catalogue.acl
     old = acl.bootstrap()
     acl.put_token("bot", ["operator"])
@@ -135,8 +132,7 @@ def test_a_reset_revokes_every_token(catalogue: Catalogue) -> None:
     assert [token.name for token in acl.list_tokens()] == ["operator"]
 
 
-def test_every_word_of_a_rule_can_be_asked_about(catalogue: Catalogue) -> None:
-    """`can` knows what a policy may say, and a right for one thing is a right for no other."""
+def test_rule_allows_only_its_own_action_and_resource(catalogue: Catalogue) -> None:
     for resource in RESOURCES - {"*"}:
         for action in ACTIONS - {"*"}:
             holder = Actor("x", (Policy("p", (Rule(resource, "*", (action,)),)),))
@@ -144,9 +140,10 @@ def test_every_word_of_a_rule_can_be_asked_about(catalogue: Catalogue) -> None:
             assert may == {(action, resource)}
 
 
-def test_who_may_change_a_row(catalogue: Catalogue, clock: ManualClock) -> None:
-    """Every token that may, with its rule; not one that is denied, has expired, or that the caller
-    may not read."""
+def test_who_lists_the_allowed_tokens_with_their_rules(
+    catalogue: Catalogue, clock: ManualClock
+) -> None:
+    """Denied and expired tokens are omitted, as are those that the caller may not read."""
     acl = catalogue.acl
     writes = {"resource": "job", "name": "shop-*", "actions": ["write"]}
     acl.put_policy("deploy", [writes])
@@ -157,8 +154,8 @@ def test_who_may_change_a_row(catalogue: Catalogue, clock: ManualClock) -> None:
     acl.put_token("ben", ["deploy", "never"])
     acl.put_token("old", ["deploy"], expires_ms=acl.time_ms() + 1000)
     clock.advance(1)
-    found = acl.who("write", "job", "shop-web")
-    assert {token: decision.why for token, decision in found.items()} == {
+    result = acl.who("write", "job", "shop-web")
+    assert {token: decision.why for token, decision in result.items()} == {
         "ana": "rule 1 of policy deploy, by role team, allows it",
         "ci": "rule 1 of policy deploy allows it",
     }

@@ -1,4 +1,4 @@
-"""The change of the data key that seals secrets: step by step, with a clock that the test moves."""
+"""Rotation of the data key that encrypts secrets, driven by a manual clock."""
 
 from __future__ import annotations
 
@@ -18,22 +18,22 @@ from tests.harness.clock import ManualClock
 from tests.harness.memory_node import MemoryNode
 
 
-class Node(MemoryNode):
-    """A node whose rotation is looked at when the test says so."""
+class RotatingNode(MemoryNode):
+    """A node whose key rotation advances only when the test calls it."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, directory: Path) -> None:
         self.clock = ManualClock()
-        super().__init__(folder, clock=self.clock)
+        super().__init__(directory, clock=self.clock)
 
     def data_keys(self) -> set[bytes]:
-        """The ids of the keys that seal something, former versions included."""
+        """Return the ids of the keys that encrypt any version of any secret."""
         rows = self.replicator.machine.view().items("secrets")
         return {
             read_data_key_id(sealed) for _, row in rows for sealed in list_ciphertexts(unpack(row))
         }
 
     def finish(self) -> None:
-        """Looks until the old key is gone."""
+        """Advance the rotation until the old key is removed."""
         self.clock.advance(60)
         for _ in range(3):
             self.rotation.advance()
@@ -41,16 +41,16 @@ class Node(MemoryNode):
 
 
 @pytest.fixture
-def node(tmp_path: Path) -> Node:
-    made = Node(tmp_path)
+def node(tmp_path: Path) -> RotatingNode:
+    created = RotatingNode(tmp_path)
     for number in range(120):
-        made.secrets.put(f"s-{number}", f"value {number}")
-    made.secrets.put("s-0", "newer")
-    return made
+        created.secrets.put(f"s-{number}", f"value {number}")
+    created.secrets.put("s-0", "newer")
+    return created
 
 
-def test_every_value_is_sealed_anew_and_the_old_key_goes(node: Node) -> None:
-    """Former versions too. Revisions stay, and every value can be read all the time."""
+def test_rotation_reencrypts_every_version_and_removes_the_old_key(node: RotatingNode) -> None:
+    """Revisions do not change, and values stay readable throughout."""
     revision = node.secrets.get("s-0").revision
     (old,) = node.data_keys()
     begun = node.rotation.begin()
@@ -66,8 +66,7 @@ def test_every_value_is_sealed_anew_and_the_old_key_goes(node: Node) -> None:
     assert node.secrets.get("s-0", version=1).value == b"value 0"
 
 
-def test_what_was_sealed_before_and_written_late_is_not_lost(node: Node) -> None:
-    """It is sealed anew like the rest; when the old key is about to go it is refused."""
+def test_late_write_with_the_old_key_is_reencrypted_or_rejected(node: RotatingNode) -> None:
     early, late = (node.secrets.put_command(name, "x") for name in ("early", "late"))
     node.rotation.begin()
     node.rotation.advance()
@@ -78,17 +77,19 @@ def test_what_was_sealed_before_and_written_late_is_not_lost(node: Node) -> None
         node.rotation._writer.write(late, OPERATOR)
 
 
-def test_another_leader_goes_on(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Everything it needs is in the rows; to begin again is to go on, too."""
+def test_new_leader_resumes_the_rotation(
+    node: RotatingNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """All progress is in the replicated state, and calling `begin` again also resumes."""
     node.rotation.begin()
     submit, sent = node.rotation._writer.submit, iter(range(200))
 
-    def until_the_quorum_is_lost(command: Command, actor: Actor) -> Future[Outcome]:
+    def submit_until_quorum_loss(command: Command, actor: Actor) -> Future[Outcome]:
         if next(sent) == 70:
             node.replicator.go_read_only()
         return submit(command, actor)
 
-    monkeypatch.setattr(node.rotation._writer, "submit", until_the_quorum_is_lost)
+    monkeypatch.setattr(node.rotation._writer, "submit", submit_until_quorum_loss)
     with pytest.raises(ReadOnly):
         node.rotation.advance()
     node.replicator.go_normal()
@@ -99,8 +100,8 @@ def test_another_leader_goes_on(node: Node, monkeypatch: pytest.MonkeyPatch) -> 
     assert len(node.data_keys()) == 1
 
 
-def test_a_keyring_opens_the_secrets_of_its_own_revision(node: Node) -> None:
-    """A snapshot takes both from one view: when it is written the old key may be gone."""
+def test_keyring_from_a_view_decrypts_that_views_secrets(node: RotatingNode) -> None:
+    """The old key may be removed while a snapshot of the view is being written."""
     view = node.replicator.machine.view()
     node.rotation.begin()
     node.finish()
@@ -112,8 +113,8 @@ def test_a_keyring_opens_the_secrets_of_its_own_revision(node: Node) -> None:
         now.open("s-1", row["sealed"])
 
 
-def test_a_secret_that_does_not_open_stops_it_before_it_begins(node: Node) -> None:
-    """Its value would be lost for good with the old key."""
+def test_undecryptable_secret_prevents_the_rotation(node: RotatingNode) -> None:
+    """Its value would be lost permanently with the old key."""
     moved = unpack(node.replicator.machine.get("secrets", "s-1") or b"")["sealed"]
     node.rotation._writer.write(PutSecret("s-2", moved, {}), OPERATOR)
     with pytest.raises(Damaged, match="secret s-2: tag mismatch"):
@@ -124,15 +125,13 @@ def test_a_secret_that_does_not_open_stops_it_before_it_begins(node: Node) -> No
     node.rotation.begin()
 
 
-def test_a_cluster_without_secrets_has_nothing_to_change(tmp_path: Path) -> None:
-    """Asked for its progress it says so; told to begin it makes the first keyring."""
-    node = Node(tmp_path)
+def test_rotation_without_secrets_is_done_but_can_be_started(tmp_path: Path) -> None:
+    node = RotatingNode(tmp_path)
     assert node.rotation.progress().to_json() == {"secrets": 0, "left": 0, "done": True}
     assert not node.rotation.begin().is_done
 
 
-def test_only_operators_change_the_key(node: Node) -> None:
-    """Whoever may write every secret may not."""
+def test_rotation_requires_operator_write_permission(node: RotatingNode) -> None:
     writes = Actor("ci", (Policy("p", (Rule("secret", "*", ("*",)),)),))
     for call in (node.rotation.begin, node.rotation.progress):
         with pytest.raises(CommandRejected, match="may not write operator"):

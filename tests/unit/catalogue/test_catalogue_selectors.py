@@ -1,4 +1,4 @@
-"""Selectors mean what they mean to kubectl, and what can fit nothing is refused."""
+"""Label selectors follow the semantics of kubectl."""
 
 from __future__ import annotations
 
@@ -36,15 +36,15 @@ ROWS = {
         ("old=", "db"),
     ],
 )
-def test_a_selector_is_that_of_kubectl(catalogue: Catalogue, selector: str, names: str) -> None:
-    """`!=` and `notin` also fit what lacks the label."""
+def test_selector_matches_like_kubectl(catalogue: Catalogue, selector: str, names: str) -> None:
+    """`!=` and `notin` also match rows without the label."""
     for name, labels in ROWS.items():
         catalogue.jobs.put(name, {}, labels=labels)
     assert [job.name for job in catalogue.jobs.list(labels=selector)] == names.split()
 
 
 @pytest.mark.parametrize(
-    ("selector", "said"),
+    ("selector", "message"),
     [
         ("team shop", "'team shop' is not understood"),
         ("tier > 5", "'tier > 5' is not understood"),
@@ -58,7 +58,7 @@ def test_a_selector_is_that_of_kubectl(catalogue: Catalogue, selector: str, name
         ("team=shop,team=web", "requires two different values for the label team"),
     ],
 )
-def test_what_fits_nothing_is_refused(selector: str, said: str) -> None:
-    """An empty list would say that there is no such row."""
-    with pytest.raises(UsageError, match=said):
+def test_selector_that_cannot_match_is_rejected(selector: str, message: str) -> None:
+    """An empty result would wrongly suggest that no such row exists."""
+    with pytest.raises(UsageError, match=message):
         parse_selector(selector)

@@ -1,4 +1,4 @@
-"""What all tokens share: none takes so much of it that nothing is left for the others."""
+"""Fair shares: no token can use up the metric series or watches that all tokens share."""
 
 from __future__ import annotations
 
@@ -17,18 +17,22 @@ from tests.harness.clock import ManualClock
 from tests.harness.replicator import InMemoryReplicator
 
 
-def token(name: str, series: str) -> Actor:
-    """One that may write the series that fit a glob, and watch jobs."""
+def token_actor(name: str, series: str) -> Actor:
+    """Return an actor that may write the series matching a glob, and watch jobs."""
     rules = (Rule("metrics", series, ("write",)), Rule("job", "*", ("read",)))
     return Actor(name, (Policy(name, rules),))
 
 
-SHOP, BANK, COLLECTOR = token("shop", "shop_*"), token("bank", "bank_*"), token("collector", "*")
+SHOP, BANK, COLLECTOR = (
+    token_actor("shop", "shop_*"),
+    token_actor("bank", "bank_*"),
+    token_actor("collector", "*"),
+)
 
 
 @pytest.fixture
-def add(catalogue: Catalogue, clock: ManualClock) -> Any:
-    """Appends a sample to each of some series, which differ in a label."""
+def add_series(catalogue: Catalogue, clock: ManualClock) -> Any:
+    """Return a function that appends one sample to several series that differ in a label."""
 
     def append(actor: Actor, name: str, numbers: range) -> None:
         sample = [(clock.time_ms(), 1.0)]
@@ -38,55 +42,54 @@ def add(catalogue: Catalogue, clock: ManualClock) -> Any:
     return append
 
 
-def test_a_token_leaves_as_many_series_as_it_makes(
-    add: Any, monkeypatch: pytest.MonkeyPatch
+def test_token_must_leave_as_many_series_free_as_it_owns(
+    add_series: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A label that never repeats costs its own token new series, and nobody else."""
+    """A high-cardinality label then affects only the token that writes it."""
     monkeypatch.setattr(limits, "METRIC_SERIES", 12)
-    add(SHOP, "shop_orders", range(6))
+    add_series(SHOP, "shop_orders", range(6))
     with pytest.raises(CommandRejected, match="shop has 6 of 12 metric series, and 6 are free"):
-        add(SHOP, "shop_orders", range(6, 7))
-    add(SHOP, "shop_orders", range(6))  # what is there goes on
-    add(BANK, "bank_logins", range(3))
+        add_series(SHOP, "shop_orders", range(6, 7))
+    add_series(SHOP, "shop_orders", range(6))  # Existing series still accept samples.
+    add_series(BANK, "bank_logins", range(3))
     with pytest.raises(CommandRejected, match="bank has 3 of 12"):
-        add(BANK, "bank_logins", range(3, 4))
+        add_series(BANK, "bank_logins", range(3, 4))
     with pytest.raises(CommandRejected, match="bank may not write metrics shop_orders"):
-        add(BANK, "shop_orders", range(7, 12))
-    add(COLLECTOR, "cpu", range(3))  # may write all of them: they are its own
+        add_series(BANK, "shop_orders", range(7, 12))
+    add_series(COLLECTOR, "cpu", range(3))  # All series count as this token's own.
 
 
-def test_series_under_way_count(
-    add: Any, replicator: InMemoryReplicator, monkeypatch: pytest.MonkeyPatch
+def test_series_of_pending_writes_count_toward_the_share(
+    add_series: Any, replicator: InMemoryReplicator, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Many writes at once get no more than one after another, and a failed one is forgotten."""
+    """A failed write releases its reservation."""
     monkeypatch.setattr(limits, "METRIC_SERIES", 12)
     write = replicator.write
 
-    def slow(*given: Any) -> Any:
+    def write_concurrently_then_fail(*args: Any) -> Any:
         monkeypatch.setattr(replicator, "write", write)
         with pytest.raises(CommandRejected, match="shop has 4 of 12"):
-            add(SHOP, "shop_orders", range(4, 8))
-        add(BANK, "bank_logins", range(4))
+            add_series(SHOP, "shop_orders", range(4, 8))
+        add_series(BANK, "bank_logins", range(4))
         raise Overloaded("too much waits")
 
-    monkeypatch.setattr(replicator, "write", slow)
+    monkeypatch.setattr(replicator, "write", write_concurrently_then_fail)
     with pytest.raises(Overloaded):
-        add(SHOP, "shop_orders", range(4))
-    add(SHOP, "shop_orders", range(4, 8))
+        add_series(SHOP, "shop_orders", range(4))
+    add_series(SHOP, "shop_orders", range(4, 8))
 
 
-def test_series_that_are_submitted_count(
+def test_submitted_series_count_until_their_outcome_is_known(
     catalogue: Catalogue,
     replicator: InMemoryReplicator,
     clock: ManualClock,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Until each has its outcome: who does not wait for it gets no more than who does."""
     monkeypatch.setattr(limits, "METRIC_SERIES", 12)
     with pytest.raises(CommandRejected, match="labels must be a map"):
         catalogue.submit(AppendMetrics([["shop_orders", None, []]]), SHOP)
     odd = catalogue.submit(AppendMetrics([["shop_orders", {}, []]]), SHOP).result()
-    assert isinstance(odd, Rejected)  # by the state, as for everybody
+    assert isinstance(odd, Rejected)  # The state machine rejects it.
     waiting: list[Future[Outcome]] = []
 
     def propose(*_: Any) -> Future[Outcome]:
@@ -104,15 +107,16 @@ def test_series_that_are_submitted_count(
     catalogue.submit(first, SHOP)
     with pytest.raises(CommandRejected, match="shop has 4 of 12"):
         catalogue.submit(second, SHOP)
-    with catalogue._series_shares._lock:  # the engine ends it, and must not wait for who counts
+    # The engine completes the future and must not wait for this lock.
+    with catalogue._series_shares._lock:
         waiting[0].set_exception(Overloaded("too much waits"))
     catalogue.submit(second, SHOP)
 
 
-def test_a_token_leaves_as_many_watchers_as_it_has(
+def test_token_must_leave_as_many_watches_free_as_it_holds(
     catalogue: Catalogue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """One that opens watches without end is refused before others are; the operator never."""
+    """The local operator is exempt."""
     monkeypatch.setattr(limits, "WATCHERS", 6)
     first, *_ = [catalogue.watches.open("jobs/", actor=SHOP) for _ in range(3)]
     with pytest.raises(Overloaded, match="shop has 3 of 6 watchers, and 3 are free"):

@@ -1,4 +1,4 @@
-"""Tokens: what they open, when they no longer do, and what is kept of them."""
+"""Tokens: creation, authentication, expiry, revocation and storage."""
 
 from __future__ import annotations
 
@@ -17,37 +17,32 @@ from tests.harness.clock import ManualClock
 from tests.harness.replicator import InMemoryReplicator
 
 
-def test_a_token_opens_what_its_policies_allow(catalogue: Catalogue) -> None:
-    """The text is shown once; the actor has the policies as they are now."""
+def test_token_authenticates_with_its_current_policies(catalogue: Catalogue) -> None:
     catalogue.acl.put_policy("ci", [Rule("job", "web-*", ("read", "write"))])
-    made = catalogue.acl.put_token("bot", ["ci"])
-    assert made.text is not None
-    assert re.fullmatch(r"heroctl_[0-9a-f]{16}_[A-Za-z0-9_-]{43}", made.text)
-    assert made.text not in repr(made)
-    bot = catalogue.acl.authenticate(made.text, source="10.0.0.9")
+    created = catalogue.acl.put_token("bot", ["ci"])
+    assert created.text is not None
+    assert re.fullmatch(r"heroctl_[0-9a-f]{16}_[A-Za-z0-9_-]{43}", created.text)
+    assert created.text not in repr(created)
+    bot = catalogue.acl.authenticate(created.text, source="10.0.0.9")
     assert (bot.name, bot.source, bot.operator) == ("bot", "10.0.0.9", False)
     catalogue.jobs.put("web-1", {}, actor=bot)
     with pytest.raises(CommandRejected, match="bot may not write job api"):
         catalogue.jobs.put("api", {}, actor=bot)
     catalogue.acl.put_policy("ci", [])
-    bot = catalogue.acl.authenticate(made.text)
+    bot = catalogue.acl.authenticate(created.text)
     assert not bot.may("read", "job", "web-1")
 
 
-def test_only_the_hash_of_a_token_is_kept(
-    catalogue: Catalogue, replicator: InMemoryReplicator
-) -> None:
-    """Neither the text nor its secret is in the state."""
-    made = catalogue.acl.put_token("bot", [])
-    assert made.text is not None
-    secret = made.text.rpartition("_")[2].encode()
-    row = replicator.machine.get("acl", f"token/{made.accessor}")
+def test_token_secret_is_not_stored(catalogue: Catalogue, replicator: InMemoryReplicator) -> None:
+    created = catalogue.acl.put_token("bot", [])
+    assert created.text is not None
+    secret = created.text.rpartition("_")[2].encode()
+    row = replicator.machine.get("acl", f"token/{created.accessor}")
     assert row is not None
     assert secret not in row
 
 
-def test_a_refusal_names_the_token(catalogue: Catalogue) -> None:
-    """The state knows it by its accessor, which says nothing to somebody who mistyped a name."""
+def test_rejection_names_the_token_instead_of_its_accessor(catalogue: Catalogue) -> None:
     tokens = catalogue.acl.tokens
     tokens.put("bot", [])
     with pytest.raises(CommandRejected, match=r"^token bto does not exist$"):
@@ -58,23 +53,21 @@ def test_a_refusal_names_the_token(catalogue: Catalogue) -> None:
         tokens.put("bot", [], expect=7)
 
 
-def test_a_token_is_changed_under_its_name(catalogue: Catalogue) -> None:
-    """A second put changes policies and expiry, keeps the secret and shows no text."""
+def test_updating_a_token_keeps_its_secret(catalogue: Catalogue) -> None:
     catalogue.acl.put_policy("ci", [])
-    made = catalogue.acl.put_token("bot", [])
+    created = catalogue.acl.put_token("bot", [])
     again = catalogue.acl.put_token("bot", ["ci"])
     assert again.text is None
-    assert made.text is not None
-    assert [each.name for each in catalogue.acl.authenticate(made.text).policies] == ["ci"]
+    assert created.text is not None
+    assert [item.name for item in catalogue.acl.authenticate(created.text).policies] == ["ci"]
     assert catalogue.acl.get_token("bot").policies == ("ci",)
     assert [token.name for token in catalogue.acl.list_tokens()] == ["bot"]
 
 
-def test_a_retry_never_hides_that_the_text_is_lost(
+def test_retried_creation_reports_that_the_token_text_is_lost(
     catalogue: Catalogue, replicator: InMemoryReplicator, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """An earlier try made the token with another secret: the retry neither shows its own, nor is it
-    content with a change. The retry of a change is."""
+    """The first attempt used another secret. Retrying an update succeeds normally."""
     request_id = catalogue.writer.new_request_id()
     find = catalogue.reader.find
     catalogue.acl.put_token("bot", [], request_id=request_id)
@@ -83,7 +76,7 @@ def test_a_retry_never_hides_that_the_text_is_lost(
     seen: list[str] = []
 
     def find_late(kind: str, key: str, consistency: Any) -> Any:
-        """The row as the retry sees it when its first try is still on its way."""
+        """Simulate a read while the first attempt is still in flight."""
         seen.append(consistency)
         return find(kind, key, consistency) if consistency == "stale" else None
 
@@ -98,19 +91,18 @@ def test_a_retry_never_hides_that_the_text_is_lost(
     assert catalogue.acl.put_token("bot", [], expires_ms=2**50, request_id=change) == changed
 
 
-def test_a_token_expires_to_the_millisecond(catalogue: Catalogue, clock: ManualClock) -> None:
-    """It opens until its time and not at it; the message says when that was."""
-    made = catalogue.acl.put_token("bot", [], expires_ms=clock.time_ms() + 2)
-    assert made.text is not None
+def test_token_expires_at_the_exact_millisecond(catalogue: Catalogue, clock: ManualClock) -> None:
+    created = catalogue.acl.put_token("bot", [], expires_ms=clock.time_ms() + 2)
+    assert created.text is not None
     clock.advance(0.001)
-    catalogue.acl.authenticate(made.text)
+    catalogue.acl.authenticate(created.text)
     clock.advance(0.001)
     with pytest.raises(CommandRejected, match="token bot expired at 2023-11-14T22:13:20Z"):
-        catalogue.acl.authenticate(made.text)
+        catalogue.acl.authenticate(created.text)
 
 
-def test_a_token_with_endless_rules_opens_nothing(catalogue: Catalogue) -> None:
-    """Each is looked at for each row: a list for 13 200 of them kept a node busy for minutes."""
+def test_token_with_too_many_rules_is_rejected(catalogue: Catalogue) -> None:
+    """Rules are checked for each row, so 13,200 of them kept a node busy for minutes."""
     acl, rule = catalogue.acl, {"resource": "job", "name": "*", "actions": ["read"]}
     acl.put_policy("most", [rule] * limits.TOKEN_RULES)
     acl.put_policy("more", [rule])
@@ -121,33 +113,31 @@ def test_a_token_with_endless_rules_opens_nothing(catalogue: Catalogue) -> None:
         acl.authenticate(text)
 
 
-def test_a_revoked_token_opens_nothing(catalogue: Catalogue) -> None:
-    """After delete the text is not valid, and a new token of that name has another text."""
-    made = catalogue.acl.put_token("bot", [])
+def test_revoked_token_stays_invalid_after_its_name_is_reused(catalogue: Catalogue) -> None:
+    created = catalogue.acl.put_token("bot", [])
     catalogue.acl.delete_token("bot")
-    assert made.text is not None
+    assert created.text is not None
     with pytest.raises(CommandRejected, match="the token is not valid"):
-        catalogue.acl.authenticate(made.text)
+        catalogue.acl.authenticate(created.text)
     again = catalogue.acl.put_token("bot", [])
-    assert again.text not in (None, made.text)
+    assert again.text not in (None, created.text)
     with pytest.raises(CommandRejected, match="the token is not valid"):
-        catalogue.acl.authenticate(made.text)
+        catalogue.acl.authenticate(created.text)
 
 
-def test_wrong_texts_are_denied_alike(catalogue: Catalogue) -> None:
-    """The answer does not tell a wrong accessor from a wrong secret or a wrong form."""
-    made = catalogue.acl.put_token("bot", [])
-    assert made.text is not None
+def test_all_invalid_tokens_get_the_same_error(catalogue: Catalogue) -> None:
+    created = catalogue.acl.put_token("bot", [])
+    assert created.text is not None
     texts = [
         "",
         "heroctl",
         "heroctl_" + "a" * 16,
-        format_token(made.accessor, bytes(32)),
+        format_token(created.accessor, bytes(32)),
         format_token("0" * 16, b"x" * 32),
-        made.text[:-1],
-        made.text + "A",
-        made.text + "\n",
-        made.text.upper(),
+        created.text[:-1],
+        created.text + "A",
+        created.text + "\n",
+        created.text.upper(),
         "heroctl_ci/../x_" + "A" * 43,
     ]
     for text in texts:
@@ -156,48 +146,46 @@ def test_wrong_texts_are_denied_alike(catalogue: Catalogue) -> None:
         assert (caught.value.reason, caught.value.message) == ("denied", "the token is not valid")
 
 
-def test_tokens_are_recognised_without_a_quorum(
+def test_token_authenticates_without_a_quorum(
     catalogue: Catalogue, replicator: InMemoryReplicator
 ) -> None:
-    """In READ_ONLY a token still opens stale reads."""
-    made = catalogue.acl.put_token("bot", [])
+    created = catalogue.acl.put_token("bot", [])
     replicator.go_read_only()
-    assert made.text is not None
-    assert catalogue.acl.authenticate(made.text).name == "bot"
+    assert created.text is not None
+    assert catalogue.acl.authenticate(created.text).name == "bot"
 
 
-def test_the_first_token_is_made_once(catalogue: Catalogue) -> None:
-    """It may do everything; a second bootstrap is a conflict and changes nothing."""
-    made = catalogue.acl.bootstrap()
-    assert made.text is not None
-    first = catalogue.acl.authenticate(made.text)
+def test_bootstrap_creates_a_full_access_token_only_once(catalogue: Catalogue) -> None:
+    created = catalogue.acl.bootstrap()
+    assert created.text is not None
+    first = catalogue.acl.authenticate(created.text)
     assert first.may("restore", "snapshot", "any")
     assert not first.operator
     with pytest.raises(CommandRejected) as caught:
         catalogue.acl.bootstrap()
     assert caught.value.reason == "conflict"
     assert caught.value.hint is not None
-    catalogue.acl.authenticate(made.text)
+    catalogue.acl.authenticate(created.text)
 
 
-def test_a_bootstrap_that_was_killed_goes_on(catalogue: Catalogue) -> None:
-    """A policy without its token, left by a kill in between, does not block the next try."""
+def test_bootstrap_resumes_after_an_interruption(catalogue: Catalogue) -> None:
+    """A crash may leave the policy behind without its token."""
     catalogue.acl.put_policy("operator", [])
-    made = catalogue.acl.bootstrap()
-    assert made.text is not None
-    assert catalogue.acl.authenticate(made.text).may("write", "job", "web")
+    created = catalogue.acl.bootstrap()
+    assert created.text is not None
+    assert catalogue.acl.authenticate(created.text).may("write", "job", "web")
 
 
-def test_accessors_follow_from_names() -> None:
-    """Fixed for ever: tokens in old archives are found by it."""
+def test_accessor_derivation_is_stable() -> None:
+    """Tokens in old archives are looked up by their accessor."""
     assert derive_accessor("ci") == sha256(b"heroctl token ci").hexdigest()[:16]
     assert derive_accessor("ci") != derive_accessor("cj")
 
 
-def test_a_node_that_is_behind_makes_sure_before_it_denies_a_token(
+def test_lagging_node_catches_up_before_denying_a_token(
     catalogue: Catalogue, replicator: InMemoryReplicator
 ) -> None:
-    """And says try again when it cannot; what it knows needs nobody."""
+    """If it cannot, it raises a retryable error. Known tokens need no quorum."""
     catalogue.acl.put_policy("look", [{"resource": "job", "name": "*", "actions": ["read"]}])
     text = str(catalogue.acl.put_token("bot", ["look"]).text)
     replicator.fall_behind()

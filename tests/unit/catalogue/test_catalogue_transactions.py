@@ -1,4 +1,4 @@
-"""Transactions as a service uses them: parts made by the resources, rights checked for each."""
+"""Transactions in the catalog: atomicity, validation and permissions."""
 
 from __future__ import annotations
 
@@ -16,8 +16,7 @@ def actor(*rules: Rule) -> Actor:
     return Actor("ci", (Policy("p", rules),))
 
 
-def test_a_release_is_one_write(catalogue: Catalogue) -> None:
-    """A job, its secret, its route and its node appear at once; what they replace is gone."""
+def test_all_parts_are_applied_at_one_revision(catalogue: Catalogue) -> None:
     old = catalogue.jobs.put("web-1", {}).revision
     written = catalogue.transaction(
         [
@@ -36,8 +35,7 @@ def test_a_release_is_one_write(catalogue: Catalogue) -> None:
         catalogue.jobs.get("web-1")
 
 
-def test_one_refusal_refuses_all(catalogue: Catalogue) -> None:
-    """With the number of the part."""
+def test_one_rejected_part_rejects_the_transaction(catalogue: Catalogue) -> None:
     catalogue.jobs.put("web", {})
     with pytest.raises(CommandRejected, match="operation 2: job web is at revision 1") as caught:
         catalogue.transaction(
@@ -52,7 +50,7 @@ def test_one_refusal_refuses_all(catalogue: Catalogue) -> None:
 
 
 @pytest.mark.parametrize(
-    ("rule", "words"),
+    ("rule", "message"),
     [
         (Rule("job", "*", ("write",)), "may not write secret db"),
         (Rule("secret", "*", ("write",)), "may not write job web"),
@@ -60,24 +58,25 @@ def test_one_refusal_refuses_all(catalogue: Catalogue) -> None:
         (Rule("*", "*", ("write", "read")), None),
     ],
 )
-def test_every_part_needs_its_right(catalogue: Catalogue, rule: Rule, words: str | None) -> None:
-    """Also an expectation: it would tell the revision of a row that one may not read."""
+def test_every_part_needs_its_permission(
+    catalogue: Catalogue, rule: Rule, message: str | None
+) -> None:
+    """An expectation needs read permission, because it reveals the row's revision."""
     parts = [
         catalogue.jobs.put_command("web", {}),
         catalogue.secrets.put_command("db", b"x"),
         catalogue.jobs.expectation("other", 0),
     ]
-    if words is None:
+    if message is None:
         catalogue.transaction(parts, actor=actor(rule))
         return
-    with pytest.raises(CommandRejected, match=words) as caught:
+    with pytest.raises(CommandRejected, match=message) as caught:
         catalogue.transaction(parts, actor=actor(rule))
     assert caught.value.reason == "denied"
     assert catalogue.jobs.list() == []
 
 
-def test_a_part_is_validated_where_it_is_made(catalogue: Catalogue) -> None:
-    """Before anything is sent."""
+def test_part_is_validated_when_it_is_built(catalogue: Catalogue) -> None:
     for make in (
         lambda: catalogue.jobs.delete_command("../x"),
         lambda: catalogue.jobs.expectation("web", -1),
@@ -89,24 +88,22 @@ def test_a_part_is_validated_where_it_is_made(catalogue: Catalogue) -> None:
         assert caught.value.reason == "invalid"
 
 
-def test_rights_cannot_be_part_of_one(catalogue: Catalogue) -> None:
-    """They are judged by the rows that are there, which earlier parts could change."""
+def test_acl_commands_cannot_be_part_of_a_transaction(catalogue: Catalogue) -> None:
+    """They are authorized against the current rows, which earlier parts could change."""
     with pytest.raises(CommandRejected, match="operation 1: a command of kind 6 cannot be part"):
         catalogue.transaction([catalogue.acl.policies.delete_command("p")])
 
 
-def test_a_transaction_too_large_for_an_entry_is_refused(catalogue: Catalogue) -> None:
-    """With both numbers, before it is sent."""
+def test_transaction_larger_than_a_log_entry_is_rejected(catalogue: Catalogue) -> None:
     spec = {"filling": "x" * 100_000}
     with pytest.raises(CommandRejected, match=f"the limit is {limits.ENTRY_BYTES}") as caught:
         catalogue.transaction([catalogue.jobs.put_command(f"job-{n}", spec) for n in range(3)])
     assert caught.value.reason == "too_large"
 
 
-def test_a_lost_answer_is_safe_to_retry(
+def test_retry_after_a_lost_outcome_is_applied_once(
     catalogue: Catalogue, replicator: InMemoryReplicator
 ) -> None:
-    """Under its id it is applied once."""
     request_id = catalogue.writer.new_request_id()
     parts = [catalogue.jobs.put_command("web", {}, expect=0)]
     replicator.lose_outcomes()

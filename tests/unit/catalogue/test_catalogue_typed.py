@@ -1,4 +1,4 @@
-"""Names, labels, hosts and patterns are what they look like; rows of before stay as they are."""
+"""Invisible and look-alike characters are rejected in new names, labels and patterns."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.errors import CommandRejected
 from heroctl_core.state.commands import PutJob
 
-ODD = {
+CONFUSABLE = {
     "web\xa0": r"U\+00A0 \(no-break space\)",
     "\u201cweb\u201d": r"U\+201C \(left double quotation mark\)",
     "\u2013web": r"U\+2013 \(en dash\)",
@@ -40,23 +40,22 @@ PUTS: dict[str, Callable[[Catalogue, str], object]] = {
 
 
 @pytest.mark.parametrize("place", PUTS)
-@pytest.mark.parametrize("odd", ODD)
-def test_what_is_not_as_it_looks_is_refused(catalogue: Catalogue, place: str, odd: str) -> None:
-    """Else two jobs seem to have one name, and a deny rule denies nothing."""
-    with pytest.raises(CommandRejected, match=f"^{place} .*{ODD[odd]}") as caught:
+@pytest.mark.parametrize("odd", CONFUSABLE)
+def test_confusable_characters_are_rejected(catalogue: Catalogue, place: str, odd: str) -> None:
+    """Otherwise two jobs could appear to share a name, or a deny rule could match nothing."""
+    with pytest.raises(CommandRejected, match=f"^{place} .*{CONFUSABLE[odd]}") as caught:
         PUTS[place](catalogue, odd)
     assert caught.value.reason == "invalid"
 
 
-def test_a_space_at_the_end_of_a_pattern_is_refused(catalogue: Catalogue) -> None:
-    """In quotes it comes through YAML, and the rule would fit nothing."""
+def test_trailing_space_in_a_rule_pattern_is_rejected(catalogue: Catalogue) -> None:
+    """Quoted YAML preserves the space, and the rule would match nothing."""
     rule = {"resource": "secret", "name": "pay-* ", "actions": ["read"], "effect": "deny"}
     with pytest.raises(CommandRejected, match=r"rule 1: name 'pay-\* ' has U\+0020 \(space\)"):
         catalogue.acl.put_policy("a", [rule])
 
 
-def test_ordinary_words_of_all_languages_are_names(catalogue: Catalogue) -> None:
-    """Only what nobody sees is refused."""
+def test_ordinary_words_in_any_language_are_valid_names(catalogue: Catalogue) -> None:
     for name in (
         "J\xf6rg",
         "\u6771\u4eac \u652f\u5e97",
@@ -68,8 +67,8 @@ def test_ordinary_words_of_all_languages_are_names(catalogue: Catalogue) -> None
         assert catalogue.jobs.get(name).labels[name] == name
 
 
-def test_rows_of_before_can_be_read_and_deleted(catalogue: Catalogue) -> None:
-    """A node of another release may write them, too: the log takes them as ever."""
+def test_existing_rows_with_confusable_names_remain_usable(catalogue: Catalogue) -> None:
+    """The state machine still accepts them, because nodes of other releases may write them."""
     odd = "web\xa0"
     catalogue.submit(PutJob(odd, pack({}), {"team": odd}, None), OPERATOR).result()
     catalogue.jobs.put_status(odd, {"running": 1})

@@ -1,4 +1,4 @@
-"""Former versions of jobs and secrets as users get them, and lists narrowed to labels."""
+"""Version history of jobs, secrets and settings, and label filters for lists."""
 
 from __future__ import annotations
 
@@ -15,27 +15,28 @@ def actor(*rules: Rule) -> Actor:
     return Actor("ci", (Policy("p", rules),))
 
 
-def test_history_and_the_way_back(catalogue: Catalogue) -> None:
-    """The present version first; a revert is a new version with what was there."""
+def test_history_is_newest_first_and_revert_adds_a_version(catalogue: Catalogue) -> None:
     for number in (1, 2, 3):
         catalogue.jobs.put("web", {"image": f"web:{number}"}, labels={"n": str(number)})
     catalogue.jobs.put_status("web", {"running": 3})
-    known = catalogue.jobs.history("web")
-    assert [(job.version, job.spec["image"], job.labels["n"]) for job in known] == [
+    history = catalogue.jobs.history("web")
+    assert [(job.version, job.spec["image"], job.labels["n"]) for job in history] == [
         (3, "web:3", "3"),
         (2, "web:2", "2"),
         (1, "web:1", "1"),
     ]
-    assert [job.status for job in known] == [{"running": 3}, None, None]
-    assert catalogue.jobs.get("web", version=1) == known[2]
+    assert [job.status for job in history] == [{"running": 3}, None, None]
+    assert catalogue.jobs.get("web", version=1) == history[2]
     catalogue.jobs.revert("web")
     assert catalogue.jobs.get("web").spec == {"image": "web:2"}
     catalogue.jobs.revert("web", to=1)
-    assert (catalogue.jobs.get("web").spec, catalogue.jobs.get("web").version) == (known[2].spec, 5)
+    assert (catalogue.jobs.get("web").spec, catalogue.jobs.get("web").version) == (
+        history[2].spec,
+        5,
+    )
 
 
-def test_a_revert_is_one_write_however_often_it_is_sent(catalogue: Catalogue) -> None:
-    """A retry does not go back further."""
+def test_retried_revert_is_applied_once(catalogue: Catalogue) -> None:
     for number in (1, 2, 3):
         catalogue.jobs.put("web", {"n": number})
     request_id = catalogue.writer.new_request_id()
@@ -55,10 +56,9 @@ def test_a_revert_is_one_write_however_often_it_is_sent(catalogue: Catalogue) ->
         (lambda c: c.jobs.get("web", version=7), "not_found", "job web has no version 7 any more"),
     ],
 )
-def test_what_is_not_there_is_said(
+def test_missing_or_invalid_version_is_reported(
     catalogue: Catalogue, call: Any, reason: str, message: str
 ) -> None:
-    """In the words of the kind."""
     catalogue.jobs.put("web", {})
     with pytest.raises(CommandRejected) as caught:
         call(catalogue)
@@ -66,13 +66,11 @@ def test_what_is_not_there_is_said(
     assert caught.value.message.startswith(message)
 
 
-def test_a_former_value_of_a_secret(catalogue: Catalogue) -> None:
-    """Read with the right to read the secret, restored with the right to write it; the history
-    has no values."""
+def test_earlier_secret_version_needs_read_but_revert_needs_write(catalogue: Catalogue) -> None:
     catalogue.secrets.put("db", "first", metadata={"owner": "a"})
     catalogue.secrets.put("db", "second")
-    known = catalogue.secrets.history("db")
-    assert [(each.version, each.metadata, each.value) for each in known] == [
+    history = catalogue.secrets.history("db")
+    assert [(item.version, item.metadata, item.value) for item in history] == [
         (2, {}, None),
         (1, {"owner": "a"}, None),
     ]
@@ -85,8 +83,8 @@ def test_a_former_value_of_a_secret(catalogue: Catalogue) -> None:
     assert catalogue.secrets.get("db").value == b"first"
 
 
-def test_the_same_value_again_is_no_new_version(catalogue: Catalogue) -> None:
-    """Unless the writer may not read it: the number of the version would tell a right guess."""
+def test_rewriting_the_same_secret_adds_no_version(catalogue: Catalogue) -> None:
+    """A writer without read permission always adds one, or the version would confirm a guess."""
     catalogue.secrets.put("db", "value")
     catalogue.secrets.put("db", "value")
     assert catalogue.secrets.get("db").version == 1
@@ -96,19 +94,18 @@ def test_the_same_value_again_is_no_new_version(catalogue: Catalogue) -> None:
     assert catalogue.secrets.get("db").version == 3
 
 
-def test_a_list_is_narrowed_to_labels(catalogue: Catalogue) -> None:
-    """All of them must fit, and pages are as long as without."""
+def test_label_filter_requires_all_labels_and_fills_pages(catalogue: Catalogue) -> None:
     for number in range(20):
         team = "shop" if number % 2 else "search"
         catalogue.jobs.put(f"job-{number:02}", {}, labels={"team": team, "n": str(number % 4)})
     wanted = [f"job-{number:02}" for number in range(1, 20, 2)]
-    found: list[str] = []
+    names: list[str] = []
     while page := catalogue.jobs.list(
-        labels={"team": "shop"}, limit=4, after=found[-1] if found else None
+        labels={"team": "shop"}, limit=4, after=names[-1] if names else None
     ):
-        found += [job.name for job in page]
-        assert len(page) == 4 or found == wanted
-    assert found == wanted
+        names += [job.name for job in page]
+        assert len(page) == 4 or names == wanted
+    assert names == wanted
     both = catalogue.jobs.list(labels={"team": "shop", "n": "3"})
     assert [job.name for job in both] == wanted[1::2]
     assert catalogue.jobs.list(labels={"team": ""}) == []
@@ -119,8 +116,7 @@ def test_a_list_is_narrowed_to_labels(catalogue: Catalogue) -> None:
             kind.list(labels={"a": "b"})
 
 
-def test_who_reports_a_status_cannot_change_the_job(catalogue: Catalogue) -> None:
-    """And who changes the job cannot claim that it runs."""
+def test_status_and_write_permissions_are_separate(catalogue: Catalogue) -> None:
     catalogue.jobs.put("web", {})
     agent, author = actor(Rule("job", "*", ("status",))), actor(Rule("job", "*", ("write",)))
     catalogue.jobs.put_status("web", {"running": 1}, actor=agent)
@@ -130,13 +126,12 @@ def test_who_reports_a_status_cannot_change_the_job(catalogue: Catalogue) -> Non
         catalogue.jobs.put_status("web", {}, actor=author)
 
 
-def test_a_setting_is_any_value_of_json(catalogue: Catalogue) -> None:
-    """None, too; what JSON cannot hold is refused with its place."""
+def test_setting_accepts_any_json_value(catalogue: Catalogue) -> None:
     values: list[Any] = [{"limits": [1, 2.5]}, [], "text", 0, False, None]
     for value in values:
         catalogue.settings.put("shop/a", value)
         assert catalogue.settings.get("shop/a").value == value
-    assert [each.value for each in catalogue.settings.history("shop/a")] == values[::-1]
+    assert [item.value for item in catalogue.settings.history("shop/a")] == values[::-1]
     catalogue.settings.revert("shop/a", to=1)
     with pytest.raises(CommandRejected, match=r"value of setting shop/a.x"):
         catalogue.settings.put("shop/a", {"x": {1, 2}})
@@ -144,13 +139,12 @@ def test_a_setting_is_any_value_of_json(catalogue: Catalogue) -> None:
         catalogue.settings.put("shop/a", 1, expect=6)
 
 
-def test_a_setting_is_written_with_other_rows_or_not_at_all(catalogue: Catalogue) -> None:
-    """And who may write settings needs no other right."""
-    may = actor(Rule("setting", "shop/*", ("write",)))
+def test_settings_take_part_in_transactions(catalogue: Catalogue) -> None:
+    writer = actor(Rule("setting", "shop/*", ("write",)))
     part = catalogue.settings.put_command("shop/a", 1)
-    catalogue.transaction([part], actor=may)
+    catalogue.transaction([part], actor=writer)
     with pytest.raises(CommandRejected, match="ci may not read setting shop/a"):
-        catalogue.settings.get("shop/a", actor=may)
+        catalogue.settings.get("shop/a", actor=writer)
     parts = [catalogue.settings.delete_command("shop/a"), catalogue.jobs.delete_command("x")]
     with pytest.raises(CommandRejected, match="operation 2: job x does not exist"):
         catalogue.transaction(parts)

@@ -1,4 +1,4 @@
-"""Watching: everything in order, from any cursor that is still known; nobody waits for anybody."""
+"""Watches deliver every change in order, resume from cursors, and block no writer."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from queue import Queue
 
 import pytest
-from watching import LONG_S, actor, settled, taken
+from watching import LONG_S, actor, take_changes, wait_for_dispatch
 
 from heroctl_core import limits
 from heroctl_core.catalogue.access_control.authorization import Rule
@@ -30,20 +30,19 @@ from tests.harness.replicator import InMemoryReplicator
 
 
 @pytest.fixture(autouse=True)
-def closed(catalogue: Catalogue) -> Iterator[None]:
+def close_watches(catalogue: Catalogue) -> Iterator[None]:
     yield
     catalogue.watches.close()
 
 
-def test_puts_and_deletions_come_in_order(catalogue: Catalogue) -> None:
-    """With the value of that moment, the last one of what is gone; the cursor is that of the
-    change."""
+def test_puts_and_deletes_arrive_in_order(catalogue: Catalogue) -> None:
+    """A put carries the value at its revision, and a delete carries the last value."""
     with catalogue.watches.open("jobs/") as watch:
         catalogue.jobs.put("web", {"replicas": 1})
         catalogue.jobs.put("web", {"replicas": 2})
         catalogue.secrets.put("other-kind", b"x")
         catalogue.jobs.delete("web")
-        changes = taken(watch, 3)
+        changes = take_changes(watch, 3)
     assert [(c.action, c.kind, c.name, c.revision) for c in changes] == [
         ("put", "job", "web", 1),
         ("put", "job", "web", 2),
@@ -69,8 +68,9 @@ def test_puts_and_deletions_come_in_order(catalogue: Catalogue) -> None:
         ("ingress/", []),
     ],
 )
-def test_a_prefix_narrows(catalogue: Catalogue, prefix: str, expected: list[str]) -> None:
-    """A kind, or the begin of names of a kind."""
+def test_prefix_filters_by_kind_and_name(
+    catalogue: Catalogue, prefix: str, expected: list[str]
+) -> None:
     with catalogue.watches.open(prefix) as watch:
         catalogue.jobs.put("web", {})
         catalogue.jobs.put("worker", {})
@@ -78,34 +78,30 @@ def test_a_prefix_narrows(catalogue: Catalogue, prefix: str, expected: list[str]
         catalogue.acl.put_policy("web", [])
         catalogue.acl.put_token("web", ["web"])
         catalogue.nodes.put("web", address="10.0.0.1:1")
-        settled(catalogue)
-        found = [f"{c.kind} {c.name}" for c in watch.take() if c.name != "settled"]
-    assert found == expected
+        wait_for_dispatch(catalogue)
+        seen = [f"{c.kind} {c.name}" for c in watch.take() if c.name != "settled"]
+    assert seen == expected
 
 
 @pytest.mark.parametrize("prefix", ["jobs", "metrics/", "keyring/", "/", "job/web", "*"])
-def test_what_cannot_be_watched_is_an_error_that_says_what_can(
-    catalogue: Catalogue, prefix: str
-) -> None:
-    """A typing mistake does not give a watch that stays silent for ever."""
+def test_invalid_prefix_error_lists_the_valid_ones(catalogue: Catalogue, prefix: str) -> None:
+    """A typo must not produce a watch that stays silent forever."""
     with pytest.raises(CommandRejected, match='allowed: "", "jobs/"') as caught:
         catalogue.watches.open(prefix)
     assert caught.value.reason == "invalid"
 
 
-def test_each_watcher_has_values_of_its_own(catalogue: Catalogue) -> None:
-    """A program that fills in a spec must not change what others hear, or their copies."""
+def test_watchers_do_not_share_mutable_values(catalogue: Catalogue) -> None:
     with catalogue.watches.open("jobs/") as one, catalogue.watches.open("jobs/") as other:
         catalogue.jobs.put("web", {"env": {}})
-        taken(one, 1)[0].value.spec["env"]["mine"] = True
-        assert taken(other, 1)[0].value.spec == {"env": {}}
+        take_changes(one, 1)[0].value.spec["env"]["mine"] = True
+        assert take_changes(other, 1)[0].value.spec == {"env": {}}
 
 
-def test_a_secret_is_watched_without_its_value(catalogue: Catalogue) -> None:
-    """Neither in the value nor in what is shown."""
+def test_secret_change_omits_the_value(catalogue: Catalogue) -> None:
     with catalogue.watches.open("secrets/") as watch:
         catalogue.secrets.put("db", b"fake-password", metadata={"owner": "ops"})
-        [change] = taken(watch, 1)
+        [change] = take_changes(watch, 1)
     assert isinstance(change.value, Secret)
     assert change.value.value is None
     assert change.value.metadata == {"owner": "ops"}
@@ -113,51 +109,49 @@ def test_a_secret_is_watched_without_its_value(catalogue: Catalogue) -> None:
     assert "sealed" not in str(change.to_json())
 
 
-def test_a_watcher_goes_on_where_it_was(catalogue: Catalogue) -> None:
-    """With the cursor of a change, or of the watch: nothing twice, nothing missed."""
+def test_resumed_watch_neither_repeats_nor_misses_changes(catalogue: Catalogue) -> None:
     with catalogue.watches.open("jobs/") as watch:
         for number in range(5):
             catalogue.jobs.put(f"job-{number}", {})
-        third = taken(watch, 5)[2]
-        settled(catalogue)
+        third = take_changes(watch, 5)[2]
+        wait_for_dispatch(catalogue)
         end = watch.cursor
     catalogue.jobs.put("later", {})
     with catalogue.watches.open("jobs/", since=third.cursor) as again:
-        assert [c.name for c in taken(again, 3)] == ["job-3", "job-4", "later"]
+        assert [c.name for c in take_changes(again, 3)] == ["job-3", "job-4", "later"]
     with catalogue.watches.open("jobs/", since=end) as again:
-        assert [c.name for c in taken(again, 1)] == ["later"]
+        assert [c.name for c in take_changes(again, 1)] == ["later"]
     with catalogue.watches.open("jobs/", since="1.0") as again:
-        assert len(taken(again, 6)) == 6
+        assert len(take_changes(again, 6)) == 6
 
 
-def test_the_cursor_moves_past_what_does_not_concern_the_watch(catalogue: Catalogue) -> None:
-    """Or a quiet watcher would find its cursor forgotten."""
+def test_cursor_advances_past_unrelated_changes(catalogue: Catalogue) -> None:
+    """Otherwise the cursor of an idle watch would be compacted."""
     with catalogue.watches.open("ingress/") as watch:
         catalogue.jobs.put("web", {})
-        settled(catalogue)
+        wait_for_dispatch(catalogue)
         assert parse_cursor(watch.cursor) == (1, 2)
         assert watch.take() == []
 
 
-def test_a_cursor_ahead_of_this_node_waits_for_it(
+def test_watch_waits_for_a_lagging_node_to_reach_its_cursor(
     catalogue: Catalogue, replicator: InMemoryReplicator, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It came from a node that had applied more: what it has seen does not come again."""
     barrier = replicator.read_barrier
 
-    def lagging() -> Future[int]:
+    def catch_up() -> Future[int]:
         for name in ("seen-1", "seen-2"):
             catalogue.jobs.put(name, {})
         return barrier()
 
-    monkeypatch.setattr(replicator, "read_barrier", lagging)
+    monkeypatch.setattr(replicator, "read_barrier", catch_up)
     with catalogue.watches.open("jobs/", since="1.2") as watch:
         catalogue.jobs.put("new", {})
-        assert [c.name for c in taken(watch, 1)] == ["new"]
+        assert [c.name for c in take_changes(watch, 1)] == ["new"]
 
 
-def test_a_cursor_from_the_future_is_refused(catalogue: Catalogue) -> None:
-    """No node has been there: its watcher would wait for ever, and see nothing."""
+def test_cursor_ahead_of_the_cluster_is_rejected(catalogue: Catalogue) -> None:
+    """The watch would otherwise wait forever."""
     catalogue.jobs.put("web", {})
     with pytest.raises(CommandRejected, match=r"cursor 1\.99999: the state is at revision 1"):
         catalogue.watches.open("jobs/", since="1.99999")
@@ -166,14 +160,14 @@ def test_a_cursor_from_the_future_is_refused(catalogue: Catalogue) -> None:
 @pytest.mark.parametrize(
     "cursor", ["", "7", "1.x", "1.2.3", "-1.2", "1.-2", "²1.2", "1." + "9" * 40]
 )
-def test_a_cursor_that_is_none_is_refused(catalogue: Catalogue, cursor: str) -> None:
-    """With what it should be."""
+def test_malformed_cursor_is_rejected(catalogue: Catalogue, cursor: str) -> None:
     with pytest.raises(CommandRejected, match=r"EPOCH\.REVISION"):
         catalogue.watches.open("jobs/", since=cursor)
 
 
-def test_what_is_forgotten_is_said(catalogue: Catalogue, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A cursor below the oldest event: the watcher must list again."""
+def test_cursor_before_the_oldest_event_raises_compacted(
+    catalogue: Catalogue, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(limits, "WATCH_EVENTS", 10)
     monkeypatch.setattr(events, "_CHUNK_EVENTS", 5)
     for number in range(40):
@@ -182,16 +176,15 @@ def test_what_is_forgotten_is_said(catalogue: Catalogue, monkeypatch: pytest.Mon
         catalogue.watches.open("jobs/", since="1.1")
     assert "list" in str(caught.value.hint)
     with catalogue.watches.open("jobs/", since="1.38") as watch:
-        assert [c.name for c in taken(watch, 2)] == ["job-38", "job-39"]
+        assert [c.name for c in take_changes(watch, 2)] == ["job-38", "job-39"]
 
 
-def test_a_restore_ends_watches_by_the_epoch(
+def test_restore_ends_watches_and_invalidates_cursors(
     catalogue: Catalogue, replicator: InMemoryReplicator
 ) -> None:
-    """Those that run, and those that come back with an old cursor."""
     with catalogue.watches.open("jobs/") as watch:
         catalogue.jobs.put("web", {})
-        cursor = taken(watch, 1)[0].cursor
+        cursor = take_changes(watch, 1)[0].cursor
         machine = replicator.machine
         replicator.call(lambda: machine.load([], revision=90, epoch=2, time_ms=1)).result()
         assert watch.wait(LONG_S)
@@ -201,24 +194,23 @@ def test_a_restore_ends_watches_by_the_epoch(
         catalogue.watches.open("jobs/", since=cursor)
     with catalogue.watches.open("jobs/") as watch:
         catalogue.jobs.put("web", {})
-        assert taken(watch, 1)[0].cursor == "2.91"
+        assert take_changes(watch, 1)[0].cursor == "2.91"
 
 
-def test_a_cursor_of_an_epoch_that_this_node_has_yet_to_reach_goes_on(
+def test_cursor_of_a_newer_epoch_resumes_on_a_lagging_node(
     catalogue: Catalogue, replicator: InMemoryReplicator
 ) -> None:
-    """It was restored, but here that is not applied yet: the watcher need not begin anew."""
     replicator.machine.load([], revision=90, epoch=2, time_ms=1)
     replicator.fall_behind()
     with catalogue.watches.open("jobs/", since="2.90") as watch:
         catalogue.jobs.put("web", {})
-        assert taken(watch, 1)[0].cursor == "2.91"
+        assert take_changes(watch, 1)[0].cursor == "2.91"
 
 
-def test_a_snapshot_from_the_leader_ends_watches(
+def test_installing_a_raft_snapshot_ends_watches(
     catalogue: Catalogue, replicator: InMemoryReplicator
 ) -> None:
-    """The epoch is the same, but nobody here knows what changed in between."""
+    """The epoch is unchanged, but the node does not know the changes in between."""
     with catalogue.watches.open("jobs/") as watch:
         machine = replicator.machine
         replicator.call(lambda: machine.load([], revision=90, epoch=1, time_ms=1)).result()
@@ -227,8 +219,7 @@ def test_a_snapshot_from_the_leader_ends_watches(
             watch.take()
 
 
-def test_a_watcher_sees_what_it_may_see(catalogue: Catalogue) -> None:
-    """Rows that it may neither list nor read do not come, also when they go."""
+def test_watch_omits_rows_that_the_actor_may_not_see(catalogue: Catalogue) -> None:
     sees_web = actor(Rule("job", "web*", ("read",)))
     with catalogue.watches.open("", actor=sees_web) as watch:
         catalogue.jobs.put("web-1", {})
@@ -236,34 +227,33 @@ def test_a_watcher_sees_what_it_may_see(catalogue: Catalogue) -> None:
         catalogue.secrets.put("web-secret", b"x")
         catalogue.jobs.delete("hidden")
         catalogue.jobs.delete("web-1")
-        settled(catalogue)
+        wait_for_dispatch(catalogue)
         assert [(c.action, c.name) for c in watch.take()] == [("put", "web-1"), ("delete", "web-1")]
     with pytest.raises(CommandRejected, match="may not list secret"):
         catalogue.watches.open("secrets/", actor=sees_web)
 
 
-def test_other_rights_end_watches(catalogue: Catalogue) -> None:
-    """Who may see less now must not go on; an operator's watch needs no rights."""
+def test_policy_change_ends_token_watches_but_not_the_operators(catalogue: Catalogue) -> None:
     sees_web = actor(Rule("job", "web*", ("read",)))
     with (
-        catalogue.watches.open("jobs/", actor=sees_web) as theirs,
-        catalogue.watches.open("jobs/") as ours,
+        catalogue.watches.open("jobs/", actor=sees_web) as token_watch,
+        catalogue.watches.open("jobs/") as operator_watch,
     ):
         catalogue.jobs.put("web-1", {})
         catalogue.acl.put_policy("p", [])
         catalogue.jobs.put("web-2", {})
-        assert len(taken(ours, 2)) == 2
-        settled(catalogue)
-        assert [c.name for c in theirs.take()] == ["web-1"]
+        assert len(take_changes(operator_watch, 2)) == 2
+        wait_for_dispatch(catalogue)
+        assert [c.name for c in token_watch.take()] == ["web-1"]
         with pytest.raises(RightsChanged):
-            theirs.take()
+            token_watch.take()
 
 
-def test_rows_come_after_the_end_of_a_watch_whose_rights_are_older(
+def test_reading_rows_first_ends_a_watch_with_outdated_permissions(
     catalogue: Catalogue, replicator: InMemoryReplicator, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Or who reads all rows gets those that were written to be hidden from them."""
-    monkeypatch.setattr(replicator, "on_change", lambda _: None)  # the thread that tells is late
+    """Otherwise an initial sync could deliver rows that the new policy hides."""
+    monkeypatch.setattr(replicator, "on_change", lambda _: None)  # Simulate a late dispatcher.
     somebody = actor(Rule("job", "*", ("read",)))
     with catalogue.watches.resume("jobs/", actor=somebody) as held:
         catalogue.acl.put_policy("p", [])
@@ -274,8 +264,8 @@ def test_rows_come_after_the_end_of_a_watch_whose_rights_are_older(
             held.take()
 
 
-def test_only_own_rights_end_a_watch(catalogue: Catalogue) -> None:
-    """A new token for somebody else is no reason for a thousand watchers to come back."""
+def test_only_changes_to_the_actors_own_acl_end_its_watch(catalogue: Catalogue) -> None:
+    """An unrelated ACL change must not make every watcher reconnect."""
     acl, texts = catalogue.acl, {}
     for name in ("mine", "other"):
         acl.put_policy(name, [{"resource": "job", "name": "*", "actions": ["read"]}])
@@ -296,15 +286,14 @@ def test_only_own_rights_end_a_watch(catalogue: Catalogue) -> None:
             acl.put_token("new", ["mine"])
             acl.delete_token("new")
             catalogue.jobs.put("web", {})
-            assert [c.name for c in taken(watch, 1)] == ["web"]
+            assert [c.name for c in take_changes(watch, 1)] == ["web"]
             write()
             assert watch.wait(LONG_S)
             with pytest.raises(RightsChanged):
                 watch.take()
 
 
-def test_who_may_list_nothing_watches_nothing(catalogue: Catalogue) -> None:
-    """Also not everything at once; who may list one kind may."""
+def test_watch_requires_list_permission_for_some_kind(catalogue: Catalogue) -> None:
     writes = actor(Rule("*", "*", ("write",)))
     with pytest.raises(CommandRejected, match="may not list any resource") as caught:
         catalogue.watches.open("", actor=writes)
@@ -312,14 +301,13 @@ def test_who_may_list_nothing_watches_nothing(catalogue: Catalogue) -> None:
     catalogue.watches.open("", actor=actor(Rule("node", "n", ("list",)))).close()
 
 
-def test_a_deletion_tells_what_is_gone_to_who_comes_back(catalogue: Catalogue) -> None:
-    """Also those of one transaction, by name and with the last value."""
+def test_replayed_deletions_carry_the_last_value(catalogue: Catalogue) -> None:
     catalogue.jobs.put("web", {"replicas": 3}, labels={"team": "shop"})
     catalogue.nodes.put("n1", address="10.0.0.1")
     parts = [catalogue.jobs.delete_command("web"), catalogue.nodes.delete_command("n1")]
     catalogue.transaction(parts)
     with catalogue.watches.open(since="1.2") as watch:
-        job, node = taken(watch, 2)
+        job, node = take_changes(watch, 2)
     assert [(c.action, c.kind, c.name, c.revision) for c in (job, node)] == [
         ("delete", "job", "web", 3),
         ("delete", "node", "n1", 3),
@@ -328,46 +316,44 @@ def test_a_deletion_tells_what_is_gone_to_who_comes_back(catalogue: Catalogue) -
     assert (job.value.spec, job.value.labels) == ({"replicas": 3}, {"team": "shop"})
 
 
-def test_a_token_that_is_gone_is_told_to_who_may_see_it(catalogue: Catalogue) -> None:
-    """By its name, which its key does not have."""
+def test_token_deletion_is_filtered_by_token_name(catalogue: Catalogue) -> None:
+    """The row's key contains only the accessor."""
     catalogue.acl.put_policy("p", [])
     for name in ("visible", "hidden"):
         catalogue.acl.put_token(name, ["p"])
         catalogue.acl.delete_token(name)
     sees_some = actor(Rule("acl", "vis*", ("read",)))
     with catalogue.watches.open("tokens/", since="1.0", actor=sees_some) as watch:
-        settled(catalogue)
-        told = [f"{c.action} {c.kind} {c.name}" for c in watch.take()]
-    assert told == ["put token visible", "delete token visible"]
+        wait_for_dispatch(catalogue)
+        seen = [f"{c.action} {c.kind} {c.name}" for c in watch.take()]
+    assert seen == ["put token visible", "delete token visible"]
     with pytest.raises(CommandRejected, match='whole of "tokens/"'):
         catalogue.watches.open("tokens/vis")
 
 
-def test_an_iteration_ends_when_the_watch_is_closed(catalogue: Catalogue) -> None:
-    """Also while it waits in another thread."""
+def test_closing_a_watch_ends_iteration_in_another_thread(catalogue: Catalogue) -> None:
     watch = catalogue.watches.open("jobs/")
     started = threading.Event()
 
-    def names() -> list[str]:
-        found = []
+    def collect_names() -> list[str]:
+        seen = []
         for change in watch:
-            found.append(change.name)
+            seen.append(change.name)
             started.set()
-        return found
+        return seen
 
     with ThreadPoolExecutor(1) as pool:
-        waits = pool.submit(names)
+        pending = pool.submit(collect_names)
         catalogue.jobs.put("web", {})
         assert started.wait(LONG_S)
         watch.close()
-        assert waits.result(LONG_S) == ["web"]
+        assert pending.result(LONG_S) == ["web"]
 
 
-def test_a_closed_node_ends_its_watches(catalogue: Catalogue) -> None:
-    """What waited can still be taken; nothing can be watched any more."""
+def test_closing_the_node_ends_its_watches(catalogue: Catalogue) -> None:
     watch = catalogue.watches.open("jobs/")
     catalogue.jobs.put("web", {})
-    taken(watch, 1)
+    take_changes(watch, 1)
     catalogue.watches.close()
     catalogue.watches.close()
     with pytest.raises(NodeFault, match="closed"):
@@ -377,46 +363,46 @@ def test_a_closed_node_ends_its_watches(catalogue: Catalogue) -> None:
         catalogue.watches.open("jobs/")
 
 
-def test_whoever_asked_is_notified(catalogue: Catalogue) -> None:
-    """Once for what comes together, on another thread; again after it was taken."""
-    told = threading.Semaphore(0)
-    with catalogue.watches.open("jobs/", notify=told.release) as watch:
+def test_notify_is_called_once_per_batch(catalogue: Catalogue) -> None:
+    notified = threading.Semaphore(0)
+    with catalogue.watches.open("jobs/", notify=notified.release) as watch:
         for number in range(3):
             catalogue.jobs.put(f"job-{number}", {})
-            assert told.acquire(timeout=LONG_S)
+            assert notified.acquire(timeout=LONG_S)
             assert [c.name for c in watch.take()] == [f"job-{number}"]
-        assert not told.acquire(blocking=False)
+        assert not notified.acquire(blocking=False)
 
 
-def test_whoever_asked_is_notified_of_the_end(
+def test_notify_is_called_when_the_node_closes(
     catalogue: Catalogue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Also when the node closes while another one is notified: an event loop would wait for
-    ever."""
-    watches, told, under_way, closing = (catalogue.watches, *(threading.Event() for _ in range(3)))
+    """This must hold while another callback runs, or an event loop would wait forever."""
+    watches, notified, in_progress, closing = (
+        catalogue.watches,
+        *(threading.Event() for _ in range(3)),
+    )
 
     def keep_busy() -> None:
-        under_way.set()
+        in_progress.set()
         closing.wait(LONG_S)
 
     def end_late(error: HeroctlError) -> None:
         closing.set()
         assert watches._thread is not None
-        watches._thread.join(0.1)  # it must not have ended before us
+        watches._thread.join(0.1)  # It must not exit before this watch has ended.
         end(error)
 
     watches.open("jobs/", notify=keep_busy)
-    watch = watches.open("secrets/", notify=told.set)
+    watch = watches.open("secrets/", notify=notified.set)
     end = watch.end
     monkeypatch.setattr(watch, "end", end_late)
     catalogue.jobs.put("web", {})
-    assert under_way.wait(LONG_S)
+    assert in_progress.wait(LONG_S)
     watches.close()
-    assert told.is_set()
+    assert notified.is_set()
 
 
-def test_a_notification_that_fails_concerns_no_other_watch(catalogue: Catalogue) -> None:
-    """As when the event loop is closed for which somebody watched."""
+def test_failing_notify_callback_affects_no_other_watch(catalogue: Catalogue) -> None:
 
     def fail() -> None:
         raise RuntimeError("Event loop is closed")
@@ -424,35 +410,33 @@ def test_a_notification_that_fails_concerns_no_other_watch(catalogue: Catalogue)
     with catalogue.watches.open("jobs/", notify=fail), catalogue.watches.open("jobs/") as watch:
         for number in range(3):
             catalogue.jobs.put(f"job-{number}", {})
-            assert [c.name for c in taken(watch, 1)] == [f"job-{number}"]
+            assert [c.name for c in take_changes(watch, 1)] == [f"job-{number}"]
 
 
-def test_whoever_is_notified_may_open_and_close_watches(catalogue: Catalogue) -> None:
-    """Also the own one, which is not notified any more then."""
+def test_notify_callback_may_open_and_close_watches(catalogue: Catalogue) -> None:
     opened: Queue[Watch] = Queue()
 
-    def go_on() -> None:
+    def reopen() -> None:
         watch.close()
         opened.put(catalogue.watches.open("jobs/"))
 
-    watch = catalogue.watches.open("jobs/", notify=go_on)
+    watch = catalogue.watches.open("jobs/", notify=reopen)
     catalogue.jobs.put("web", {})
     with opened.get(timeout=LONG_S) as another:
         catalogue.jobs.put("api", {})
-        assert [c.name for c in taken(another, 1)] == ["api"]
+        assert [c.name for c in take_changes(another, 1)] == ["api"]
     assert opened.empty()
 
 
-def test_a_closed_watch_says_so_and_keeps_its_cursor(catalogue: Catalogue) -> None:
-    """Whoever goes on from there misses nothing that came after the end."""
+def test_closed_watch_raises_and_keeps_its_cursor(catalogue: Catalogue) -> None:
     with catalogue.watches.open("jobs/") as watch:
         catalogue.jobs.put("web", {})
-        taken(watch, 1)
+        take_changes(watch, 1)
     catalogue.jobs.put("api", {})
-    settled(catalogue)
+    wait_for_dispatch(catalogue)
     for _ in range(2):
         assert watch.wait(LONG_S)
         with pytest.raises(WatchEnded, match="this watch is closed"):
             watch.take()
     with catalogue.watches.open("jobs/", since=watch.cursor) as again:
-        assert [c.name for c in taken(again, 1)] == ["api"]
+        assert [c.name for c in take_changes(again, 1)] == ["api"]

@@ -1,4 +1,4 @@
-"""What becomes of a write or a read when the quorum, the answer or the time is missing."""
+"""Writes and reads with a missing quorum, a lost outcome, a timeout or bad arguments."""
 
 from __future__ import annotations
 
@@ -24,10 +24,9 @@ from tests.harness.clock import ManualClock
 from tests.harness.replicator import InMemoryReplicator
 
 
-def test_read_only_refuses_writes_and_linearizable_reads(
+def test_read_only_node_serves_only_stale_reads(
     catalogue: Catalogue, replicator: InMemoryReplicator
 ) -> None:
-    """A stale read answers without a quorum; everything works again when it is back."""
     catalogue.jobs.put("web", {"a": 1})
     replicator.go_read_only()
     assert replicator.status().mode is Mode.READ_ONLY
@@ -45,11 +44,10 @@ def test_read_only_refuses_writes_and_linearizable_reads(
     assert catalogue.jobs.put("web", {}) == Written(2)
 
 
-def test_a_full_state_takes_what_makes_it_smaller(
+def test_full_state_accepts_only_deletes_and_retries(
     catalogue: Catalogue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """One service that writes without end must not end all nodes, which would read the same rows
-    again at each start. Whoever repeats the write that filled it hears that it was done."""
+    """Unlimited growth would crash every node, and again on each restart."""
     request_id = catalogue.writer.new_request_id()
     filled = catalogue.jobs.put("web", {"a": "x" * 1000}, request_id=request_id)
     monkeypatch.setattr(limits, "STATE_BYTES", 500)
@@ -63,8 +61,8 @@ def test_a_full_state_takes_what_makes_it_smaller(
     catalogue.jobs.put("api", {})
 
 
-def test_request_ids_differ_whatever_threads_draw_them(catalogue: Catalogue) -> None:
-    """Across several refills of what is drawn ahead; the stamp is the moment of the call."""
+def test_request_ids_are_unique_across_threads(catalogue: Catalogue) -> None:
+    """The test uses up the buffer of random bytes several times."""
     with ThreadPoolExecutor(8) as pool:
         ids = list(pool.map(lambda _: catalogue.writer.new_request_id(), range(2000)))
     assert len({request_id[6:] for request_id in ids}) == len(ids)
@@ -72,10 +70,9 @@ def test_request_ids_differ_whatever_threads_draw_them(catalogue: Catalogue) -> 
     assert {request_stamp_ms(request_id, 0) for request_id in ids} == {request_stamp_ms(ids[0], 0)}
 
 
-def test_a_lost_answer_is_safe_to_retry_with_its_id(
+def test_retry_after_a_lost_outcome_returns_the_first_outcome(
     catalogue: Catalogue, replicator: InMemoryReplicator, clock: ManualClock
 ) -> None:
-    """The retry gets the first try's outcome and is not applied again, whatever the time."""
     request_id = catalogue.writer.new_request_id()
     replicator.lose_outcomes()
     with pytest.raises(OutcomeUnknown) as unknown:
@@ -88,10 +85,10 @@ def test_a_lost_answer_is_safe_to_retry_with_its_id(
     assert replicator.machine.revision == 2
 
 
-def test_a_retry_after_the_outcome_is_gone_is_refused(
+def test_retry_after_the_outcome_expired_is_rejected(
     catalogue: Catalogue, replicator: InMemoryReplicator, clock: ManualClock
 ) -> None:
-    """An id carries when it was made, so a very late retry is expired, not applied twice."""
+    """A request id contains its creation time, so a late retry cannot be applied twice."""
     request_id = catalogue.writer.new_request_id()
     catalogue.jobs.put("web", {}, request_id=request_id)
     clock.advance(limits.REQUEST_AGE_MS / 1000 + 1)
@@ -102,10 +99,9 @@ def test_a_retry_after_the_outcome_is_gone_is_refused(
     assert replicator.machine.revision == 2
 
 
-def test_an_id_from_elsewhere_is_stamped_when_it_arrives(
+def test_request_id_without_a_timestamp_is_accepted(
     catalogue: Catalogue, replicator: InMemoryReplicator
 ) -> None:
-    """Sixteen random bytes carry no time and are taken; other lengths are refused."""
     assert catalogue.jobs.put("web", {}, request_id=b"\xff" * 16) == Written(1)
     assert catalogue.jobs.put("web", {}, request_id=b"\xff" * 16) == Written(1)
     assert catalogue.jobs.put("web", {}, request_id=b"\x00" * 16) == Written(2)
@@ -113,8 +109,7 @@ def test_an_id_from_elsewhere_is_stamped_when_it_arrives(
         catalogue.jobs.put("web", {}, request_id=bytes(15))
 
 
-def test_a_request_id_carries_its_time() -> None:
-    """The stamp comes back from the id; a time far away is that of no id of ours."""
+def test_request_id_encodes_its_creation_time() -> None:
     now_ms = 1_700_000_000_000
     request_id = new_request_id(now_ms, b"r" * 16)
     assert len(request_id) == 16
@@ -122,10 +117,9 @@ def test_a_request_id_carries_its_time() -> None:
     assert request_stamp_ms(b"\xff" * 16, now_ms) == now_ms
 
 
-def test_no_answer_until_the_deadline_is_outcome_unknown(
+def test_timeout_raises_outcome_unknown_with_the_request_id(
     replicator: InMemoryReplicator, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The error has the request id that makes a retry safe."""
     monkeypatch.setattr("heroctl_core.catalogue.writes._GRACE_S", 0.0)
     catalogue = Catalogue(replicator, lambda: None, deadline_s=0.01)  # type: ignore[arg-type,return-value]
     replicator.stall()
@@ -134,30 +128,27 @@ def test_no_answer_until_the_deadline_is_outcome_unknown(
         catalogue.jobs.put("web", {}, request_id=request_id)
 
 
-def test_a_clock_behind_the_state_does_not_make_old_requests(
+def test_local_clock_behind_the_state_does_not_expire_requests(
     catalogue: Catalogue, clock: ManualClock
 ) -> None:
-    """After another leader's clock was an hour ahead, writes from here are not expired."""
     catalogue.jobs.put("web", {})
     clock.set_time_ms(clock.time_ms() - 3_600_000)
     assert catalogue.jobs.put("web", {}) == Written(2)
 
 
-def test_submit_gives_outcomes_as_values(catalogue: Catalogue) -> None:
-    """A pipeline of futures: applied or refused, in the order of the calls."""
+def test_submit_returns_outcomes_in_call_order(catalogue: Catalogue) -> None:
     commands: list[Command] = [
         catalogue.jobs.put_command("web", {"a": 1}, labels={"team": "shop"}, expect=0),
         PutJob("web", b"\x80", {}, 0),
         DeleteJob("web"),
     ]
-    outcomes = [future.result() for future in [catalogue.submit(each) for each in commands]]
+    outcomes = [future.result() for future in [catalogue.submit(item) for item in commands]]
     assert outcomes[0] == Applied(1)
     assert isinstance(outcomes[1], Rejected)
     assert outcomes[2] == Applied(2)
 
 
-def test_every_write_has_a_command_for_submit(catalogue: Catalogue) -> None:
-    """Rights, former versions and metrics too; a token's text opens once its command is applied."""
+def test_acl_revert_and_metric_commands_can_be_submitted(catalogue: Catalogue) -> None:
     rules, samples = [Rule("job", "*", ("read",))], [(catalogue.reader.clock_ms(), 1.0)]
     catalogue.jobs.put("web", {"a": 1})
     catalogue.jobs.put("web", {"a": 2})
@@ -187,11 +178,10 @@ def test_every_write_has_a_command_for_submit(catalogue: Catalogue) -> None:
     assert catalogue.metrics.list() == []
 
 
-def test_rights_are_not_judged_by_old_rows(
+def test_grants_are_not_authorized_against_stale_rows(
     catalogue: Catalogue, replicator: InMemoryReplicator
 ) -> None:
-    """A node that is cut off cannot know what a policy gives by now, so nobody hands it on there;
-    the operator needs no such judgement."""
+    """An isolated node cannot know what a policy grants now. The operator skips that check."""
     catalogue.acl.put_policy("readers", [Rule("job", "*", ("read",))])
     command = catalogue.acl.roles.put_command("shop", ["readers"])
     everything = Policy("all", (Rule("*", "*", ("*",)),))
@@ -201,8 +191,7 @@ def test_rights_are_not_judged_by_old_rows(
     assert "a write" in str(catalogue.submit(command).exception())
 
 
-def test_a_command_that_cannot_be_encoded_is_refused(catalogue: Catalogue) -> None:
-    """A hand-made command with a value that msgpack does not know is invalid, not a crash."""
+def test_unencodable_command_is_rejected(catalogue: Catalogue) -> None:
     labels: Any = {"a": object()}
     with pytest.raises(CommandRejected, match="cannot be encoded") as caught:
         catalogue.submit(PutJob("web", b"\x80", labels))
@@ -251,19 +240,17 @@ def test_a_command_that_cannot_be_encoded_is_refused(catalogue: Catalogue) -> No
         (lambda c: c.nodes.put("n1", address=object()), "address cannot be encoded"),
     ],
 )
-def test_a_wrong_argument_is_named(
+def test_invalid_argument_error_names_the_argument(
     catalogue: Catalogue, call: Callable[[Any], object], names: str
 ) -> None:
-    """Not an exception from deep inside, nor an empty answer."""
     with pytest.raises((CommandRejected, UsageError), match=re.escape(names)):
         call(catalogue)
 
 
-def test_an_actor_of_another_type_is_named(catalogue: Catalogue) -> None:
-    """By every call that takes one: a service that hands on the name of a token hears it."""
-    c, given = catalogue, {"batch": [], "samples": [], "parts": [], "payload": b"x"}
-    given |= {"action": "read", "resource": "job"}
-    given["command"] = c.jobs.put_command("web", {})
+def test_every_call_rejects_an_actor_of_the_wrong_type(catalogue: Catalogue) -> None:
+    c, values = catalogue, {"batch": [], "samples": [], "parts": [], "payload": b"x"}
+    values |= {"action": "read", "resource": "job"}
+    values["command"] = c.jobs.put_command("web", {})
     parts = [c, c.jobs, c.secrets, c.ingress, c.nodes, c.metrics, c.members, c.audit, c.watches]
     called = 0
     for part in [*parts, c.acl, c.acl.roles, c.acl.policies, c.acl.tokens, c.extensions["flags"]]:
@@ -272,23 +259,21 @@ def test_an_actor_of_another_type_is_named(catalogue: Catalogue) -> None:
             if "actor" in parameters and parameters["actor"].default is OPERATOR:
                 needed = [p.name for p in parameters.values() if p.default is p.empty]
                 with pytest.raises(UsageError, match="actor is 'ci', not of type Actor"):
-                    call(**{each: given.get(each, "x") for each in needed}, actor="ci")
+                    call(**{item: values.get(item, "x") for item in needed}, actor="ci")
                 called += 1
     assert called > 50
 
 
-def test_a_refusal_goes_to_another_process(catalogue: Catalogue) -> None:
-    """As from the worker of a pool, with all that it says."""
+def test_rejection_survives_pickling(catalogue: Catalogue) -> None:
     with pytest.raises(CommandRejected) as caught:
         catalogue.jobs.get("web")
     error = pickle.loads(pickle.dumps(caught.value))
     assert (str(error), error.__dict__) == (str(caught.value), caught.value.__dict__)
 
 
-def test_the_envelope_says_who_asked(
+def test_envelope_records_the_actor_and_source(
     catalogue: Catalogue, replicator: InMemoryReplicator, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Actor and source travel with the command, for the audit."""
     seen: list[bytes] = []
     write = replicator.write
 
@@ -303,17 +288,16 @@ def test_the_envelope_says_who_asked(
     assert isinstance(envelope.command, PutJob)
 
 
-def test_an_unknown_consistency_is_an_error_of_the_call(catalogue: Catalogue) -> None:
-    """A typing mistake does not give a stale answer."""
+def test_unknown_consistency_is_rejected(catalogue: Catalogue) -> None:
+    """A typo must not silently select a stale read."""
     consistency: Any = "Linearizable"
     with pytest.raises(UsageError, match='allowed: "linearizable", "stale"'):
         catalogue.jobs.list(consistency=consistency)
 
 
-def test_a_stopped_replicator_fails_writes(
+def test_write_after_close_raises_node_fault(
     catalogue: Catalogue, replicator: InMemoryReplicator
 ) -> None:
-    """After close a write is a NodeFault."""
     replicator.close()
     with pytest.raises(NodeFault):
         catalogue.jobs.put("web", {})

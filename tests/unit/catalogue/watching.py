@@ -1,4 +1,4 @@
-"""What the tests of watches share."""
+"""Helpers for the watch tests."""
 
 from __future__ import annotations
 
@@ -9,20 +9,20 @@ from heroctl_core.catalogue.watching.watch import Change, Watch
 LONG_S = 10.0
 
 
-def taken(watch: Watch, count: int) -> list[Change]:
-    """The next `count` changes."""
-    found: list[Change] = []
-    while len(found) < count:
-        assert watch.wait(LONG_S), f"only {found}"
-        found += watch.take()
-    return found
+def take_changes(watch: Watch, count: int) -> list[Change]:
+    """Wait for at least `count` changes and return them."""
+    changes: list[Change] = []
+    while len(changes) < count:
+        assert watch.wait(LONG_S), f"only {changes}"
+        changes += watch.take()
+    return changes
 
 
-def settled(catalogue: Catalogue) -> None:
-    """Returns when every event is in the queues: a watch of its own sees the last one."""
+def wait_for_dispatch(catalogue: Catalogue) -> None:
+    """Wait until all earlier events are queued, by watching for a sentinel write."""
     with catalogue.watches.open("nodes/") as watch:
         catalogue.nodes.put("settled", address="10.0.0.1:1")
-        taken(watch, 1)
+        take_changes(watch, 1)
 
 
 def actor(*rules: Rule) -> Actor:

@@ -1,4 +1,4 @@
-"""The console of a node without disk, on loopback."""
+"""Fixtures that serve the console of an in-memory node on loopback."""
 
 from __future__ import annotations
 
@@ -15,22 +15,22 @@ from tests.harness.memory_node import ServedNode, serve
 
 @pytest.fixture
 def served(tmp_path: Path) -> Iterator[ServedNode]:
-    """The node."""
-    folder = tmp_path / "node"
-    folder.mkdir()
-    with serve(folder) as node:
+    """Serve an in-memory node."""
+    directory = tmp_path / "node"
+    directory.mkdir()
+    with serve(directory) as node:
         yield node
 
 
 @pytest.fixture
 def outside(served: ServedNode) -> Iterator[ConsoleBrowser]:
-    """A browser that has the link, and has not opened it."""
+    """Yield a browser that has the login link but has not opened it."""
     with web.serve_console(lambda: Client(f"unix:{served.socket}")) as link:
         yield ConsoleBrowser(link)
 
 
 @pytest.fixture
 def browser(outside: ConsoleBrowser) -> ConsoleBrowser:
-    """A browser that is in."""
+    """Return a browser that is logged in."""
     outside.log_in()
     return outside

@@ -1,4 +1,4 @@
-"""The page of backups of a served node: what can be restored, and what to type for it."""
+"""The Backups page: restorable backups, restore commands and restore previews."""
 
 from __future__ import annotations
 
@@ -24,15 +24,16 @@ PLAN: dict[str, Any] = {
 }
 
 
-def test_a_restore_is_a_command_to_copy(served: ServedNode, browser: ConsoleBrowser) -> None:
-    """For the newest backup, or the one that was chosen; with how long it takes."""
+def test_page_offers_restore_commands_for_the_selected_backup(
+    served: ServedNode, browser: ConsoleBrowser
+) -> None:
     names = seed_backups(served.node)
     seed_restore_tests(served.node)
     newest, yesterday, *_ = served.node.stored.overview().to_json()["snapshots"]
-    shown = browser.get("/backups")
-    assert "Every backup has a confirmed copy." in shown.text and "1–14 of 16" in shown.text
-    assert f"heroctl snapshot restore --online --dry-run --at {newest['created_at']}" in shown.text
-    assert "Duration about 35 seconds" in shown.text
+    page = browser.get("/backups")
+    assert "Every backup has a confirmed copy." in page.text and "1–14 of 16" in page.text
+    assert f"heroctl snapshot restore --online --dry-run --at {newest['created_at']}" in page.text
+    assert "Duration about 35 seconds" in page.text
     chosen = browser.get(f"/backups?of={names[1]}&from=1").text
     assert "Restore the backup of yesterday" in chosen
     assert f"heroctl snapshot restore --online --at {yesterday['created_at']}" in chosen
@@ -41,25 +42,26 @@ def test_a_restore_is_a_command_to_copy(served: ServedNode, browser: ConsoleBrow
     assert 'href="?from=2"' in browser.get("/backups?from=16").html
 
 
-def test_what_nobody_read_back_cannot_be_chosen(
-    served: ServedNode, browser: ConsoleBrowser
-) -> None:
-    """It may be worth nothing; the newest good one is taken instead."""
+def test_unverified_backup_cannot_be_selected(served: ServedNode, browser: ConsoleBrowser) -> None:
+    """The page selects the newest verified backup instead."""
     names, unread = seed_backups(served.node, days=3), CopyState.UNVERIFIED
 
-    def forget(kept: Any) -> Any:
-        copies = {name: type(copy)(unread, copy.tried_ms) for name, copy in kept.copies.items()}
-        return type(kept)(**{**{f: getattr(kept, f) for f in kept.__slots__}, "copies": copies})
+    def mark_unverified(archive: Any) -> Any:
+        copies = {name: type(copy)(unread, copy.tried_ms) for name, copy in archive.copies.items()}
+        return type(archive)(
+            **{**{f: getattr(archive, f) for f in archive.__slots__}, "copies": copies}
+        )
 
-    served.node.backups.change_archive(names[0], forget)
-    shown = browser.get(f"/backups?of={names[0]}")
-    assert "2 of 3 backups have a confirmed copy" in shown.text and "not verified" in shown.text
-    assert "Restore the backup of yesterday" in shown.text
-    assert shown.html.count(" disabled>") == 1
+    served.node.backups.change_archive(names[0], mark_unverified)
+    page = browser.get(f"/backups?of={names[0]}")
+    assert "2 of 3 backups have a confirmed copy" in page.text and "not verified" in page.text
+    assert "Restore the backup of yesterday" in page.text
+    assert page.html.count(" disabled>") == 1
 
 
-def test_a_backup_and_a_test_begin_at_a_click(served: ServedNode, browser: ConsoleBrowser) -> None:
-    """And nothing else does."""
+def test_form_starts_a_backup_and_rejects_other_actions(
+    served: ServedNode, browser: ConsoleBrowser
+) -> None:
     token = browser.get("/backups").token
     assert browser.post("/backups", {"token": token, "do": "runs"}).status == 303
     [run] = served.node.backups.runs()
@@ -67,15 +69,15 @@ def test_a_backup_and_a_test_begin_at_a_click(served: ServedNode, browser: Conso
     assert browser.post("/backups", {"token": token, "do": "retention/far"}).status == 400
 
 
-def test_the_plan_in_words() -> None:
-    """What comes back, and what is lost by name; metrics come every minute and are no loss."""
+def test_restore_preview_summarizes_restored_and_lost_rows() -> None:
+    """Metrics are written every minute, so they are not reported as a loss."""
     plan = build_restore_preview(PLAN, NOW_MS)
     assert plan.restored == "3\N{NARROW NO-BREAK SPACE}409 jobs, 1 secret"
     assert plan.losses == ("1 job lost: web; 2 jobs rolled back",)
 
 
-class Cluster:
-    """Answers with a plan, or an error, and counts."""
+class FakeCluster:
+    """A cluster that returns a restore plan or raises an error, and counts the calls."""
 
     def __init__(self, error: RecoveryError | None = None) -> None:
         self.asked, self._error = 0, error
@@ -88,9 +90,9 @@ class Cluster:
 
 
 @pytest.mark.parametrize("error", [None, RecoveryError("the archive is of another cluster")])
-def test_a_plan_is_worked_out_once_in_a_while(error: RecoveryError | None) -> None:
-    """The page asks again every few seconds, and the node reads the whole archive."""
-    plans, cluster = RestorePreviewCache(), Cluster(error)
+def test_restore_preview_is_cached_for_ten_minutes(error: RecoveryError | None) -> None:
+    """The page refreshes every few seconds, and each preview reads the whole archive."""
+    plans, cluster = RestorePreviewCache(), FakeCluster(error)
     for later_ms in (0, 5_000, 599_999):
         plans.request_preview(cluster, "a", NOW_MS + later_ms)  # type: ignore[arg-type]
     assert cluster.asked == 1

@@ -1,4 +1,4 @@
-"""What the console asks a node."""
+"""The requests that the console sends to a node."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from heroctl_core.errors import Overloaded
 
 
 class BusyNode:
-    """Says how it is, and refuses everything else for now."""
+    """A node that serves its status and rejects all other reads as overloaded."""
 
     def __init__(self) -> None:
         self.asked: list[object] = []
@@ -29,8 +29,8 @@ class BusyNode:
         return Answer({}, None, None, None, None)
 
 
-def test_only_rows_have_an_older_copy() -> None:
-    """What a node says of itself is not asked for again in a way that it would not understand."""
+def test_only_replicated_reads_fall_back_to_stale() -> None:
+    """Node-local routes do not accept the consistency parameter."""
     node = BusyNode()
     cluster = ClusterApi(cast(Client, node))
     with pytest.raises(Overloaded):
@@ -40,8 +40,8 @@ def test_only_rows_have_an_older_copy() -> None:
     assert node.asked == [None, None, {"consistency": "stale"}]
 
 
-def test_a_plan_may_take_as_long_as_the_restore() -> None:
-    """A large backup is not called refused because its bytes take a minute to come."""
+def test_restore_preview_uses_the_transfer_timeout() -> None:
+    """Downloading a large backup can take longer than the normal timeout."""
     node = BusyNode()
     ClusterApi(cast(Client, node)).preview_restore("a")
     assert node.asked == [TRANSFER_TIMEOUT_S]

@@ -1,4 +1,4 @@
-"""The facts, pictures and steps of the first pages, from values to values."""
+"""The pure functions that build the overview's facts, charts and next steps."""
 
 from __future__ import annotations
 
@@ -14,47 +14,53 @@ NOW_MS = int(NOW.timestamp() * 1000)
 PLACES = {"near": {"offsite": False}, "far": {"offsite": True}}
 
 
-def status(*connected: bool, has_quorum: bool = True) -> dict[str, Any]:
-    """A cluster of these voters, and a learner that says nothing of writes."""
-    members = [{"name": "n", "voter": True, "is_connected": each} for each in connected]
+def make_status(*connected: bool, has_quorum: bool = True) -> dict[str, Any]:
+    """Return the status of a cluster with these voters and one disconnected learner."""
+    members = [{"name": "n", "voter": True, "is_connected": item} for item in connected]
     learner = {"name": "l", "voter": False, "is_connected": False}
     return {"members": [*members, learner], "has_quorum": has_quorum, "alerts": []}
 
 
 @pytest.mark.parametrize(
-    ("given", "now", "note", "tone"),
+    ("cluster_status", "value", "note", "tone"),
     [
-        (status(True, True, True), "3 of 3 online", "One can fail without stopping writes.", "ok"),
-        (status(*[True] * 5), "5 of 5 online", "Two can fail without stopping writes.", "ok"),
-        (status(True, True), "2 of 2 online", "If one fails, writes stop.", "ok"),
         (
-            status(True, True, False),
+            make_status(True, True, True),
+            "3 of 3 online",
+            "One can fail without stopping writes.",
+            "ok",
+        ),
+        (make_status(*[True] * 5), "5 of 5 online", "Two can fail without stopping writes.", "ok"),
+        (make_status(True, True), "2 of 2 online", "If one fails, writes stop.", "ok"),
+        (
+            make_status(True, True, False),
             *("2 of 3 online", "Writes continue. They stop if one more node fails.", "warn"),
         ),
         (
-            status(*[True] * 4, False),
+            make_status(*[True] * 4, False),
             *("4 of 5 online", "Writes continue. One more can fail.", "warn"),
         ),
         (
-            status(True, False, False, has_quorum=False),
+            make_status(True, False, False, has_quorum=False),
             *("1 of 3 online", "Writes have stopped until 2 are online.", "bad"),
         ),
     ],
 )
-def test_how_many_nodes_may_fail(given: Any, now: str, note: str, tone: str) -> None:
-    """What people ask when one of them blinks."""
-    fact = facts.summarize_nodes(given)
-    assert (fact.value, fact.note, fact.tone) == (now, note, tone)
+def test_node_summary_states_how_many_nodes_may_fail(
+    cluster_status: Any, value: str, note: str, tone: str
+) -> None:
+    fact = facts.summarize_nodes(cluster_status)
+    assert (fact.value, fact.note, fact.tone) == (value, note, tone)
 
 
-def snapshot(created_at: str = "2026-12-23T03:00:02Z", **states: str) -> dict[str, Any]:
-    """One that the first node has, too."""
+def make_snapshot(created_at: str = "2026-12-23T03:00:02Z", **states: str) -> dict[str, Any]:
+    """Return a snapshot with a copy on node-1 and the given copies elsewhere."""
     held = {"local@node-1": "ok", **states}
     return {"name": created_at, "created_at": created_at, "size_bytes": 1, "copies": held}
 
 
 @pytest.mark.parametrize(
-    ("states", "lacks", "now", "note"),
+    ("states", "lacks", "value", "note"),
     [
         (
             {"near": "ok", "far": "ok"},
@@ -73,16 +79,15 @@ def snapshot(created_at: str = "2026-12-23T03:00:02Z", **states: str) -> dict[st
         ),
     ],
 )
-def test_where_the_newest_backup_is(
-    states: dict[str, str], lacks: list[str], now: str, note: str
+def test_copy_summary_shows_where_the_newest_backup_is(
+    states: dict[str, str], lacks: list[str], value: str, note: str
 ) -> None:
-    """In words and as a picture: round for the nodes, and what is offsite behind a line."""
-    found = {"snapshots": [snapshot(**states)], "lacks": lacks, "destinations": PLACES}
-    fact = facts.summarize_copies(found)
-    assert (fact.value, fact.note) == (now, note)
-    assert fact.tone == {"3-2-1 rule met": "ok", "1 of 3": "bad", "2 of 3": "warn"}[now]
+    data = {"snapshots": [make_snapshot(**states)], "lacks": lacks, "destinations": PLACES}
+    fact = facts.summarize_copies(data)
+    assert (fact.value, fact.note) == (value, note)
+    assert fact.tone == {"3-2-1 rule met": "ok", "1 of 3": "bad", "2 of 3": "warn"}[value]
     node, near, far = fact.copies
-    assert [each.is_missing for each in fact.copies] == [
+    assert [item.is_missing for item in fact.copies] == [
         False,
         *(s != "ok" for s in states.values()),
     ]
@@ -94,15 +99,15 @@ def test_where_the_newest_backup_is(
     )
 
 
-def test_a_backup_that_is_still_being_copied_is_no_alarm() -> None:
-    """Each one is for some seconds."""
-    newest = snapshot(near="pending", far="pending")
-    found = {"snapshots": [newest], "lacks": ["1 of 3 copies"], "destinations": PLACES}
-    assert facts.summarize_copies(found).tone == "warn"
+def test_pending_copies_are_only_a_warning() -> None:
+    """Every backup is in this state for a few seconds."""
+    newest = make_snapshot(near="pending", far="pending")
+    data = {"snapshots": [newest], "lacks": ["1 of 3 copies"], "destinations": PLACES}
+    assert facts.summarize_copies(data).tone == "warn"
 
 
 @pytest.mark.parametrize(
-    ("state", "word", "tone"),
+    ("state", "label", "tone"),
     [
         ("ok", "ok", "ok"),
         ("pending", "uploading", "warn"),
@@ -112,20 +117,19 @@ def test_a_backup_that_is_still_being_copied_is_no_alarm() -> None:
         ("failed", "failed", "bad"),
     ],
 )
-def test_the_words_for_a_copy(state: str, word: str, tone: str) -> None:
-    """The same on every page; one that this key may only write is told apart."""
-    found = {"snapshots": [snapshot(near=state)], "destinations": {"near": {"offsite": False}}}
-    [row] = copies.build_backup_table(found, 1, 4).rows
-    assert (row.copies[1].label, row.copies[1].tone) == (word, tone)
-    found["snapshots"][0]["unread"] = ["near"]
-    assert copies.build_backup_table(found, 1, 4).rows[0].copies[1].label == "ok, not read back"
+def test_each_copy_state_has_a_label_and_tone(state: str, label: str, tone: str) -> None:
+    data = {"snapshots": [make_snapshot(near=state)], "destinations": {"near": {"offsite": False}}}
+    [row] = copies.build_backup_table(data, 1, 4).rows
+    assert (row.copies[1].label, row.copies[1].tone) == (label, tone)
+    data["snapshots"][0]["unread"] = ["near"]
+    assert copies.build_backup_table(data, 1, 4).rows[0].copies[1].label == "ok, not read back"
 
 
-def test_a_year_of_restore_tests() -> None:
-    """The newest of each month; one that failed has a mark, and the line is broken there."""
+def test_recovery_chart_shows_the_last_restore_test_per_month() -> None:
+    """A failed test is marked and interrupts the line."""
     tests = [
-        {"started_at": f"{day}T04:00:00Z", "verdict": verdict, "recovery_s": took}
-        for day, verdict, took in (
+        {"started_at": f"{day}T04:00:00Z", "verdict": verdict, "recovery_s": duration_s}
+        for day, verdict, duration_s in (
             ("2026-12-14", "passed", 38.4),
             ("2026-12-02", "failed", None),
             ("2026-11-14", "failed", None),
@@ -141,13 +145,13 @@ def test_a_year_of_restore_tests() -> None:
     assert recovery.find_last_recovery_time_s(tests) == 38
 
 
-def test_seven_days_as_a_line() -> None:
-    """Up to now, whatever is older left out; a rate does not fall below nothing after a restore."""
+def test_line_chart_covers_seven_days_and_rates_are_not_negative() -> None:
+    """A restore can move a counter backward."""
     hour = 3_600_000
     values = {NOW_MS - ago * hour: float(value) for ago, value in ((200, 9), (84, 0), (0, 600))}
-    found = charts.build_line_chart("Writes", values, NOW_MS, charts.format_count, top=600.0)
-    assert found is not None
-    assert (found.value, found.secondary_label, found.points) == (
+    chart = charts.build_line_chart("Writes", values, NOW_MS, charts.format_count, top=600.0)
+    assert chart is not None
+    assert (chart.value, chart.secondary_label, chart.points) == (
         "600",
         "max 600",
         "350,48.0 700,0.0",
@@ -157,8 +161,8 @@ def test_seven_days_as_a_line() -> None:
     assert charts.compute_rates_per_minute(rising) == {60_000: 6.0, 120_000: 0.0}
 
 
-def test_an_alert_reads_as_a_sentence() -> None:
-    """Times as people say them, a backup by its time, and a name keeps its small letter."""
+def test_alert_is_formatted_as_sentences() -> None:
+    """Times are humanized, a backup is named by its time, and node names are not capitalized."""
     alert = {
         "severity": "warning", "name": "copy_failed", "subject": "near", "text": "",
         "what": "heroctl-shop-20261223T030002Z-g1-r9-0123456789ab-01234567.tar.gz did not get to "
@@ -181,13 +185,15 @@ def test_an_alert_reads_as_a_sentence() -> None:
 
 
 @pytest.mark.parametrize(
-    ("told", "text", "commands"),
+    ("overrides", "text", "commands"),
     [({}, "then reload it", ("systemctl reload heroctl-server",)),
      ({"has_unit": False}, "then restart the node", ())],
 )  # fmt: skip
-def test_only_a_node_of_systemd_is_reloaded_by_it(
-    told: dict[str, bool], text: str, commands: tuple[str, ...]
+def test_reload_command_is_offered_only_under_systemd(
+    overrides: dict[str, bool], text: str, commands: tuple[str, ...]
 ) -> None:
-    """Those of `heroctl dev` and of containers read a changed server.yaml when they start."""
-    first = next_steps.build_setup_steps({**status(True, True, True), **told}, {"next_run": None})
+    """Nodes in `heroctl dev` and in containers must restart to read a changed server.yaml."""
+    first = next_steps.build_setup_steps(
+        {**make_status(True, True, True), **overrides}, {"next_run": None}
+    )
     assert (text in first[2].text, first[2].commands) == (True, commands)

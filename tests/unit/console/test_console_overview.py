@@ -1,4 +1,4 @@
-"""The first page of a served node: whether all is safe, what is wrong, and who is on it."""
+"""The Overview page: the health verdict, alerts and acknowledgements."""
 
 from __future__ import annotations
 
@@ -18,17 +18,17 @@ from tests.harness.console_browser import ConsoleBrowser, ConsoleResponse
 from tests.harness.memory_node import CLUSTER, MemoryNode, ServedNode
 
 
-def reads(shown: ConsoleResponse, *words: str) -> None:
-    """The page says these, in this order."""
-    assert shown.status == 200, shown.text
-    at = 0
-    for each in words:
-        at = shown.text.find(each, at)
-        assert at >= 0, (each, shown.text)
+def assert_page_contains(page: ConsoleResponse, *phrases: str) -> None:
+    """Assert that the page contains the phrases in this order."""
+    assert page.status == 200, page.text
+    position = 0
+    for phrase in phrases:
+        position = page.text.find(phrase, position)
+        assert position >= 0, (phrase, page.text)
 
 
-def ill(node: MemoryNode) -> Alerts:
-    """Lets the node see that its backups do not arrive, and a voter that is away."""
+def trigger_alerts(node: MemoryNode) -> Alerts:
+    """Make the node report failing backups and an unreachable voter."""
     now_ms = node.replicator.clock_ms()
     facts = AlertFacts(now_ms=now_ms, since_ms=now_ms - 400 * DAY_MS, node=CLUSTER)
     backups = BackupFacts(
@@ -37,18 +37,17 @@ def ill(node: MemoryNode) -> Alerts:
         archives=tuple(node.backups.archives()),
     )
     facts = replace(facts, backups=backups, silent={"<b>node-3": 10_800.0})
-    own = Acknowledgements(node.backups, CLUSTER)
+    acknowledgements = Acknowledgements(node.backups, CLUSTER)
     node.alerts = Alerts(
-        node.replicator, lambda _: facts, own, (), Path("unused"), SystemClock(),
+        node.replicator, lambda _: facts, acknowledgements, (), Path("unused"), SystemClock(),
         cluster=CLUSTER, node=CLUSTER,
     )  # fmt: skip
     node.alerts.evaluate()
     return node.alerts
 
 
-def test_a_new_cluster_is_told_what_to_do(served: ServedNode, browser: ConsoleBrowser) -> None:
-    """Until a backup was restored once: what is done has a mark, the rest its commands."""
-    reads(
+def test_new_cluster_shows_the_setup_steps(served: ServedNode, browser: ConsoleBrowser) -> None:
+    assert_page_contains(
         browser.get("/overview"),
         "Not safe yet. If the whole site were lost now, you would lose everything : "
         "there is no backup",
@@ -60,13 +59,14 @@ def test_a_new_cluster_is_told_what_to_do(served: ServedNode, browser: ConsoleBr
     )
 
 
-def test_a_cluster_that_is_well_says_so_first(served: ServedNode, browser: ConsoleBrowser) -> None:
-    """With its numbers, and below what they rest on."""
+def test_healthy_cluster_shows_the_verdict_before_the_details(
+    served: ServedNode, browser: ConsoleBrowser
+) -> None:
     seed_backups(served.node)
     seed_restore_tests(served.node)
     seed_metrics(served.node)
     served.node.jobs.put("web", {}, actor=Actor("payments-ci", operator=True))
-    reads(
+    assert_page_contains(
         browser.get("/overview"),
         "Healthy. If the whole site were lost now, you would lose the last 60 minutes of changes.",
         "The last successful restore test took 35 seconds .",
@@ -82,15 +82,15 @@ def test_a_cluster_that_is_well_says_so_first(served: ServedNode, browser: Conso
     )
 
 
-def test_a_bad_day_says_what_to_type(served: ServedNode, browser: ConsoleBrowser) -> None:
-    """What is wrong, why, since when; somebody says that they are on it, and everybody sees it.
-    The name of a node stays text."""
+def test_alerts_show_causes_and_commands_and_can_be_acknowledged(
+    served: ServedNode, browser: ConsoleBrowser
+) -> None:
     seed_backups(served.node, near=CopyState.FAILED, far=CopyState.FAILED)
     seed_restore_tests(served.node, newest=Verdict.FAILED)
-    alerts = ill(served.node)
-    shown = browser.get("/overview")
-    reads(
-        shown,
+    alerts = trigger_alerts(served.node)
+    page = browser.get("/overview")
+    assert_page_contains(
+        page,
         "Overview 4 alerts",
         "Not safe. If the whole site were lost now, you would lose the last 2 days of changes.",
         "The cluster itself is healthy.",
@@ -105,33 +105,33 @@ def test_a_bad_day_says_what_to_type(served: ServedNode, browser: ConsoleBrowser
         "failed failed",
         "failed",
     )
-    assert "<b>node-3" not in shown.html
-    form = {"token": shown.token, "alert": "member_missing", "subject": "<b>node-3"}
+    assert "<b>node-3" not in page.html
+    form = {"token": page.token, "alert": "member_missing", "subject": "<b>node-3"}
     assert browser.post("/overview", form).status == 303
     assert [alert.subject for alert in alerts.current if alert.acknowledged] == ["<b>node-3"]
-    reads(browser.get("/overview"), "Acknowledged by", "since")
+    assert_page_contains(browser.get("/overview"), "Acknowledged by", "since")
 
 
-def test_a_cluster_without_a_quorum_still_has_its_page(
+def test_overview_is_available_without_a_quorum(
     served: ServedNode, browser: ConsoleBrowser
 ) -> None:
-    """It says so first, and shows what the node has."""
     seed_backups(served.node)
     seed_restore_tests(served.node)
     served.node.replicator.go_read_only()
-    shown = browser.get("/overview")
-    reads(shown, "The cluster is read-only.", "Writes have stopped, although a majority", "Today")
+    page = browser.get("/overview")
+    assert_page_contains(
+        page, "The cluster is read-only.", "Writes have stopped, although a majority", "Today"
+    )
 
 
-def test_who_may_see_less_sees_less(served: ServedNode) -> None:
-    """The page has what this user's rights show, and no error."""
+def test_restricted_token_sees_a_reduced_overview(served: ServedNode) -> None:
     seed_backups(served.node)
     seed_restore_tests(served.node)
     token = served.token({"resource": "job", "name": "*", "actions": ["read"]})
     with web.serve_console(lambda: Client(served.address, token=token)) as link:
         browser = ConsoleBrowser(link)
         browser.log_in()
-        shown = browser.get("/overview")
-        reads(shown, "Healthy.", "Nodes 1 of 1 online", "memory leader")
-        assert "Recent changes" not in shown.text and "Restore test" not in shown.text
+        page = browser.get("/overview")
+        assert_page_contains(page, "Healthy.", "Nodes 1 of 1 online", "memory leader")
+        assert "Recent changes" not in page.text and "Restore test" not in page.text
         assert browser.get("/backups").status == 403

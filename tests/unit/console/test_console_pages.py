@@ -1,4 +1,4 @@
-"""What the pages of the catalogue say, by a served node."""
+"""The console's resource pages, served from a real node."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ ANA, CI = Actor("ana", operator=True), Actor("payments-ci", operator=True)
 
 @pytest.fixture(autouse=True)
 def catalogue(served: ServedNode) -> None:
-    """A few rows of each kind, by two people."""
+    """Create a few resources of each kind, written by two actors."""
     node = served.node
     labels = {"team": "payments"}
     for version, actor in (("7.1.0", ANA), ("7.2.0", CI)):
@@ -33,7 +33,7 @@ def catalogue(served: ServedNode) -> None:
 
 
 @pytest.mark.parametrize(
-    ("path", "words"),
+    ("path", "phrases"),
     [
         ("/jobs", ["2 jobs.", "night every day at 02:30", "pay-api 2 of 3 pay/api: 7.2.0"]),
         ("/jobs?q=team=payments", ["pay-api"]),
@@ -63,19 +63,21 @@ def catalogue(served: ServedNode) -> None:
         ("/jobs/no-such-job", ["job no-such-job does not exist"]),
     ],
 )
-def test_what_a_page_says(browser: ConsoleBrowser, path: str, words: list[str]) -> None:
-    """What the command line shows, in the order of the page; no value of a secret anywhere."""
-    shown = browser.get(path)
+def test_page_shows_the_expected_text_and_no_secret_value(
+    browser: ConsoleBrowser, path: str, phrases: list[str]
+) -> None:
+    page = browser.get(path)
     at = 0
-    for each in words:
-        at = shown.text.find(each, at)
-        assert at >= 0, (each, shown.text)
-    assert "hunter" not in shown.html
-    assert shown.status == (404 if "no-such-job" in path else 200)
+    for phrase in phrases:
+        at = page.text.find(phrase, at)
+        assert at >= 0, (phrase, page.text)
+    assert "hunter" not in page.html
+    assert page.status == (404 if "no-such-job" in path else 200)
 
 
-def test_a_page_goes_back_to_a_version(served: ServedNode, browser: ConsoleBrowser) -> None:
-    """The form of the page does it, unless somebody wrote another version since."""
+def test_revert_form_works_unless_the_job_changed(
+    served: ServedNode, browser: ConsoleBrowser
+) -> None:
     token, job = browser.get("/jobs/pay-api").token, served.node.jobs.get("pay-api")
     form = {"token": token, "to": "1", "seen": str(job.revision)}
     assert browser.post("/jobs/pay-api", form).status == 303
@@ -83,12 +85,13 @@ def test_a_page_goes_back_to_a_version(served: ServedNode, browser: ConsoleBrows
     late = browser.post("/jobs/pay-api", form)
     assert (late.status, "not at" in late.text) == (409, True)
     assert "live.js" in browser.get("/jobs/pay-api").html
-    assert "live.js" not in late.html  # which would take the message away after seconds
+    assert "live.js" not in late.html  # A live refresh would remove the error message.
     assert served.node.jobs.get("pay-api").version == 3
 
 
-def test_a_long_list_comes_in_pages(served: ServedNode, browser: ConsoleBrowser) -> None:
-    """Each says where it stands, and leads on and back."""
+def test_long_list_is_paginated_in_both_directions(
+    served: ServedNode, browser: ConsoleBrowser
+) -> None:
     for at in range(60):
         served.node.jobs.put(f"web-{at:02}", {})
     first = browser.get("/jobs?q=web-")
@@ -106,10 +109,9 @@ def test_a_long_list_comes_in_pages(served: ServedNode, browser: ConsoleBrowser)
     assert "1–25 of 62, by name" in browser.get("/jobs").text
 
 
-def test_two_lists_of_a_page_are_turned_one_by_one(
+def test_two_lists_on_a_page_are_paginated_independently(
     served: ServedNode, browser: ConsoleBrowser
 ) -> None:
-    """The next page of one leaves the other where it is."""
     taken = served.node.submit(
         TakeLock(f"{TASK_LOCK_PREFIX}api", b"l" * 16, "batch:7", 120_000)
     ).result()
@@ -124,40 +126,39 @@ def test_two_lists_of_a_page_are_turned_one_by_one(
     assert ("batch:7" in both, "at 02:30" in both) == (True, False)
 
 
-def test_a_question_about_rights(served: ServedNode, browser: ConsoleBrowser) -> None:
-    """The answer names the rule, and the policies stand below."""
+def test_access_query_names_the_deciding_rule(served: ServedNode, browser: ConsoleBrowser) -> None:
     served.token({"resource": "job", "name": "pay-*", "actions": ["write"]})
-    asked = "/access?token=test&action=write&what="
-    assert "Yes : rule 1 of policy test" in browser.get(asked + "job/pay-api").text
-    assert "No : no rule" in browser.get(asked + "job/web").text
-    assert "Cannot answer : enter a kind and a name" in browser.get(asked + "web").text
+    url = "/access?token=test&action=write&what="
+    assert "Yes : rule 1 of policy test" in browser.get(url + "job/pay-api").text
+    assert "No : no rule" in browser.get(url + "job/web").text
+    assert "Cannot answer : enter a kind and a name" in browser.get(url + "web").text
     assert "test test may write job pay-*" in browser.get("/access").text
     rule = "Write access test rule 1 of policy test allows it"
     assert rule in browser.get("/jobs/pay-api").text
     assert "No token has write access." in browser.get("/jobs/night").text
 
 
-def test_without_a_quorum_a_node_tells_what_it_has(
+def test_page_shows_local_data_and_a_warning_without_a_quorum(
     served: ServedNode, browser: ConsoleBrowser
 ) -> None:
-    """The page is there, and says what is wrong."""
     served.node.replicator.go_read_only()
-    shown = browser.get("/jobs")
-    assert shown.status == 200
-    assert "The cluster is read-only" in shown.text
-    assert "pay-api" in shown.text
+    page = browser.get("/jobs")
+    assert page.status == 200
+    assert "The cluster is read-only" in page.text
+    assert "pay-api" in page.text
 
 
-def test_a_change_is_told_at_once(served: ServedNode, browser: ConsoleBrowser) -> None:
-    """To who has the cookie; what is not under the prefix is not."""
+def test_change_stream_is_filtered_and_requires_the_cookie(
+    served: ServedNode, browser: ConsoleBrowser
+) -> None:
     connection = HTTPConnection(urlsplit(browser.link).netloc, timeout=30)
     connection.request("GET", "/changes?prefix=jobs/", headers=browser.headers)
     stream = connection.getresponse()
     assert stream.headers["Content-Type"] == "text/event-stream"
-    assert stream.readline() + stream.readline() == b":\n\n"  # it has begun
+    assert stream.readline() + stream.readline() == b":\n\n"  # The stream has started.
     served.node.secrets.put("other", b"x")
     served.node.jobs.put("web", {})
-    told = stream.readline() + stream.readline()
+    event = stream.readline() + stream.readline()
     connection.close()
-    assert told == b"data:\n\n"
+    assert event == b"data:\n\n"
     assert browser.get("/changes", Cookie="").status == 403

@@ -1,4 +1,4 @@
-"""The first sentence, in every state of the cluster."""
+"""The health verdict for each state of the cluster."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from heroctl_cli.console.health_summary import summarize_health
 
 NOW = datetime(2026, 12, 23, 7, 12, tzinfo=UTC)
 NOW_MS = int(NOW.timestamp() * 1000)
-FAR = {"seconds": 8, "offsite": True, "at_most": False}
+OFFSITE_POINT = {"seconds": 8, "offsite": True, "at_most": False}
 CRITICAL, WARNING = {"severity": "critical"}, {"severity": "warning"}
 
 
-def status(**changes: Any) -> dict[str, Any]:
-    """The answer of a node of a cluster that is well."""
+def make_status(**changes: Any) -> dict[str, Any]:
+    """Return the status of a healthy cluster, with the given fields replaced."""
     members = [{"voter": True, "is_connected": True}] * 3
     return {
         "has_quorum": True,
@@ -24,21 +24,26 @@ def status(**changes: Any) -> dict[str, Any]:
         "mode_since": "2026-12-23T04:11:00Z",
         "members": members,
         "alerts": [],
-        "recovery_point": FAR,
+        "recovery_point": OFFSITE_POINT,
         "restore_tested_at": "2026-12-14T04:00:09Z",
         **changes,
     }
 
 
-AWAY = [{"voter": True, "is_connected": each} for each in (True, False, False)]
+TWO_OF_THREE_DOWN = [{"voter": True, "is_connected": each} for each in (True, False, False)]
 LOSS = "If the whole site were lost now, you would lose the last 8 seconds of changes."
 
 
 @pytest.mark.parametrize(
-    ("given", "tone", "words", "sentence"),
+    ("overrides", "tone", "label", "sentence"),
     [
         (
-            {"has_quorum": False, "is_paused": True, "members": AWAY, "alerts": [CRITICAL]},
+            {
+                "has_quorum": False,
+                "is_paused": True,
+                "members": TWO_OF_THREE_DOWN,
+                "alerts": [CRITICAL],
+            },
             *("bad", "The cluster is read-only"),
             (
                 "This node has had no quorum since 04:11. It cannot reach two of three nodes. "
@@ -66,18 +71,17 @@ LOSS = "If the whole site were lost now, you would lose the last 8 seconds of ch
         ),
         ({"alerts": [WARNING]}, "warn", "Safe, with 1 warning", LOSS),
         ({"alerts": [WARNING] * 2}, "warn", "Safe, with 2 warnings", LOSS),
-        ({"members": AWAY[:2]}, "warn", "Safe, with 1 node unreachable", LOSS),
+        ({"members": TWO_OF_THREE_DOWN[:2]}, "warn", "Safe, with 1 node unreachable", LOSS),
         ({}, "ok", "Healthy", LOSS),
     ],
 )
-def test_the_first_that_holds_is_said(
-    given: dict[str, Any], tone: str, words: str, sentence: str
+def test_most_severe_condition_determines_the_verdict(
+    overrides: dict[str, Any], tone: str, label: str, sentence: str
 ) -> None:
-    """A cluster that cannot be written says nothing of backups; one that nobody ever restored is
-    not safe, whatever else is well."""
-    found = summarize_health(status(**given), NOW_MS)
-    assert (found.state.tone, found.state.label) == (tone, words)
-    assert "".join(part.text for part in found.sentence) == sentence
+    """A missing quorum outranks backups, and a cluster without a restore test is never safe."""
+    result = summarize_health(make_status(**overrides), NOW_MS)
+    assert (result.state.tone, result.state.label) == (tone, label)
+    assert "".join(part.text for part in result.sentence) == sentence
 
 
 @pytest.mark.parametrize(
@@ -113,16 +117,19 @@ def test_the_first_that_holds_is_said(
         ),
     ],
 )
-def test_what_a_fire_would_take(point: dict[str, Any], sentence: str) -> None:
-    """By the number of heroctl status; what one looks for is bold."""
-    found = summarize_health(status(recovery_point={**FAR, **point}), NOW_MS).sentence
-    assert "".join(part.text for part in found) == sentence
-    assert len([part for part in found if part.is_bold]) == 1
+def test_recovery_point_is_stated_with_the_loss_in_bold(
+    point: dict[str, Any], sentence: str
+) -> None:
+    result = summarize_health(
+        make_status(recovery_point={**OFFSITE_POINT, **point}), NOW_MS
+    ).sentence
+    assert "".join(part.text for part in result) == sentence
+    assert len([part for part in result if part.is_bold]) == 1
 
 
-def test_a_node_that_does_not_know_says_so() -> None:
-    """In its first seconds, and one of an older release in the middle of an upgrade."""
-    older = status()
+def test_verdict_is_unknown_without_backup_fields() -> None:
+    """A node omits them in its first seconds, or if it runs an older release."""
+    older = make_status()
     for key in ("alerts", "recovery_point", "restore_tested_at"):
         del older[key]
     assert summarize_health(older, NOW_MS).state.label == "Not known yet"

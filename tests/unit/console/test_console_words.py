@@ -1,4 +1,4 @@
-"""How pages write what differs, times, numbers and rules."""
+"""Formatting of diffs, times, numbers, commands and rules in the console."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ NOW_MS = 1_798_069_500_000  # 2026-12-23T23:45:00Z
 
 
 @pytest.mark.parametrize(
-    ("before", "after", "same"),
+    ("before", "after", "prefix"),
     [
         ("registry.example/pay/api:7.1", "registry.example/pay/api:7.2", "…/pay/api:"),
         ("EUR", "EUR,GBP", ""),
@@ -25,16 +25,16 @@ NOW_MS = 1_798_069_500_000  # 2026-12-23T23:45:00Z
         ("a" * 20 + " b", "a" * 20 + " c", "…" + "a" * 11 + " "),
     ],
 )
-def test_only_the_part_that_differs_is_shown(before: object, after: object, same: str) -> None:
-    """It begins behind a separator, and what is the same before it is cut."""
-    found = diff_field("spec.image", before, after)
-    assert (found.path, found.common_prefix) == ("image", same)
-    assert str(before).endswith(found.before or "-")
-    assert str(after).endswith(found.after or "-")
+def test_diff_shortens_the_common_prefix_at_a_separator(
+    before: object, after: object, prefix: str
+) -> None:
+    diff = diff_field("spec.image", before, after)
+    assert (diff.path, diff.common_prefix) == ("image", prefix)
+    assert str(before).endswith(diff.before or "-")
+    assert str(after).endswith(diff.after or "-")
 
 
-def test_what_is_new_or_gone_is_whole() -> None:
-    """There is nothing to compare with."""
+def test_added_or_removed_field_is_shown_in_full() -> None:
     assert diff_field("labels.a", None, "x:y") == FieldDiff("labels.a", "", None, "x:y")
     assert diff_field("spec.a", "x:y", None) == FieldDiff("a", "", "x:y", None)
 
@@ -49,26 +49,26 @@ def test_what_is_new_or_gone_is_whole() -> None:
         (5, ("", "")),
     ],
 )
-def test_an_image_without_its_registry(image: object, parts: tuple[str, str]) -> None:
-    """What tells versions apart stands last."""
+def test_image_is_split_into_name_and_tag_without_the_registry(
+    image: object, parts: tuple[str, str]
+) -> None:
     assert jobs.split_image(image) == parts
 
 
-def test_times_and_numbers() -> None:
-    """Near days have names, other years their number; thousands stand apart."""
-    words = {
+def test_times_are_relative_and_thousands_are_grouped() -> None:
+    expected = {
         "2026-12-23T07:09:41Z": "Today 07:09",
         "2026-12-22T23:59:59Z": "Yesterday 23:59",
         "2026-12-09T14:20:00Z": "9 Dec 14:20",
         "2025-12-31T14:20:00Z": "31 Dec 2025 14:20",
     }
-    assert {text: format_time(text, NOW_MS) for text in words} == words
+    assert {text: format_time(text, NOW_MS) for text in expected} == expected
     assert format_time_ago("2026-12-23T19:45:00Z", NOW_MS) == "4 hours ago"
     assert format_number(3412) == "3\N{NARROW NO-BREAK SPACE}412"
 
 
 @pytest.mark.parametrize(
-    ("command", "pieces"),
+    ("command", "parts"),
     [
         ("heroctl job get web -o yaml", ["heroctl", "job", "get", "web", "-o yaml"]),
         ("a --online --at 03:00", ["a", "--online", "--at 03:00"]),
@@ -78,14 +78,13 @@ def test_times_and_numbers() -> None:
         ),
     ],
 )
-def test_a_command_stays_as_it_is(command: str, pieces: list[str]) -> None:
-    """Who copies it gets every space: a name may have two."""
-    assert split_for_wrapping(command) == pieces
-    assert " ".join(pieces) == command
+def test_splitting_a_command_preserves_whitespace(command: str, parts: list[str]) -> None:
+    """A name may contain consecutive spaces, which must survive copying."""
+    assert split_for_wrapping(command) == parts
+    assert " ".join(parts) == command
 
 
-def test_rules_in_words() -> None:
-    """As one would say them."""
+def test_rules_are_described_in_plain_language() -> None:
     rule = {"actions": ["read", "write"], "effect": "allow", "resource": "job", "name": "pay-*"}
     assert access.describe_rule(rule) == "may read and write job pay-*"
     everything = {**rule, "actions": ["*"], "effect": "deny"}

@@ -28,12 +28,12 @@ class EndlessList:
         monkeypatch.setattr(TableView, "by_name", lambda *_: self._generate_rows())
         host, port = served.address.split(":")
         self.client = socket.create_connection((host, int(port)), LONG_S)
-        head = f"GET /v1/jobs?prefix=x HTTP/1.1\r\nAuthorization: Bearer {self._create_token(served)}\r\n\r\n"
+        head = f"GET /v1/jobs?prefix=x HTTP/1.1\r\nAuthorization: Bearer {self._token(served)}\r\n\r\n"
         self.client.sendall(head.encode())
         assert self.begun.wait(LONG_S)
 
     @staticmethod
-    def _create_token(served: ServedNode) -> str:
+    def _token(served: ServedNode) -> str:
         return served.token({"resource": "job", "name": "api", "actions": ["read"]})
 
     def _generate_rows(self) -> Iterator[tuple[str, Any]]:
