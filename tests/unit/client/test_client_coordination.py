@@ -1,4 +1,4 @@
-"""Locks, elections and tasks of programs that are no node, with threads and with asyncio."""
+"""Locks, elections and scheduled tasks in the blocking and asyncio clients."""
 
 from __future__ import annotations
 
@@ -16,35 +16,33 @@ WAIT_S = 20
 
 @pytest.fixture(scope="module")
 def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedNode]:
-    """One node for all of them."""
+    """Serve one node for the whole module."""
     with serve(tmp_path_factory.mktemp("node")) as node:
         node.token()
         yield node
 
 
-def test_work_goes_to_the_next_one(served: ServedNode) -> None:
-    """When the first one stands no more."""
-    begun: list[threading.Event] = [threading.Event(), threading.Event()]
+def test_next_candidate_is_elected_when_the_first_withdraws(served: ServedNode) -> None:
+    started: list[threading.Event] = [threading.Event(), threading.Event()]
     with Client(f"unix:{served.socket}") as one, Client(f"unix:{served.socket}") as two:
-        first = one.elect("work", lambda lock: (begun[0].set(), lock.lost.wait(WAIT_S)))
-        assert begun[0].wait(WAIT_S)
-        two.elect("work", lambda lock: (begun[1].set(), lock.lost.wait(WAIT_S)))
+        first = one.elect("work", lambda lock: (started[0].set(), lock.lost.wait(WAIT_S)))
+        assert started[0].wait(WAIT_S)
+        two.elect("work", lambda lock: (started[1].set(), lock.lost.wait(WAIT_S)))
         first.close()
-        assert begun[1].wait(WAIT_S)
+        assert started[1].wait(WAIT_S)
 
 
-def test_all_that_a_client_does_alone_ends_with_it(served: ServedNode) -> None:
-    """Also what was begun with another deadline, and a lock whose block is not left yet."""
-    begun, ended = threading.Event(), threading.Event()
+def test_closing_the_client_ends_its_locks_and_elections(served: ServedNode) -> None:
+    started, ended = threading.Event(), threading.Event()
 
     def work(lock: Lock) -> None:
-        begun.set()
+        started.set()
         lock.lost.wait(WAIT_S)
         ended.set()
 
     with Client(f"unix:{served.socket}") as cp, cp.lock("closed") as lock:
         cp.within(5).elect("short", work)
-        assert begun.wait(WAIT_S)
+        assert started.wait(WAIT_S)
         cp.close()
         assert ended.is_set()
         assert not lock.is_held
@@ -52,8 +50,7 @@ def test_all_that_a_client_does_alone_ends_with_it(served: ServedNode) -> None:
             cp.lock("other")
 
 
-def test_a_task_that_waits_for_a_lock_can_be_cancelled(served: ServedNode) -> None:
-    """It gets none then: the next one has it."""
+def test_canceled_lock_waiter_does_not_acquire_the_lock(served: ServedNode) -> None:
 
     async def main() -> None:
         async with AsyncClient(f"unix:{served.socket}") as cp:
@@ -70,14 +67,13 @@ def test_a_task_that_waits_for_a_lock_can_be_cancelled(served: ServedNode) -> No
     asyncio.run(main())
 
 
-def test_work_of_asyncio_is_cancelled_with_its_election(served: ServedNode) -> None:
-    """And runs on the loop of who stands."""
+def test_closing_an_async_election_cancels_its_work(served: ServedNode) -> None:
 
     async def main() -> None:
-        begun, ended = asyncio.Event(), asyncio.Event()
+        started, ended = asyncio.Event(), asyncio.Event()
 
         async def work(_: object) -> None:
-            begun.set()
+            started.set()
             try:
                 await asyncio.Event().wait()
             finally:
@@ -87,15 +83,14 @@ def test_work_of_asyncio_is_cancelled_with_its_election(served: ServedNode) -> N
             with pytest.raises(UsageError, match="not a coroutine function"):
                 cp.elect("loop", lambda _: None)  # type: ignore[arg-type, return-value]
             election = cp.elect("loop", work)
-            await asyncio.wait_for(begun.wait(), WAIT_S)
+            await asyncio.wait_for(started.wait(), WAIT_S)
             await election.close()
             assert ended.is_set()
 
     asyncio.run(main())
 
 
-def test_a_scheduled_task_runs_here_when_somebody_asks(served: ServedNode) -> None:
-    """As a coroutine, too."""
+def test_async_task_runs_on_request(served: ServedNode) -> None:
 
     async def main() -> None:
         ran = asyncio.Event()

@@ -1,4 +1,4 @@
-"""Local copies over HTTP: whatever happens to the cluster, they come to show what it has."""
+"""Client caches over HTTP converge to the cluster's state after any disruption."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ NAMES = ("web", "web-1", "web-2", "api", "db")
 
 @pytest.fixture
 def served(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ServedNode]:
-    """A node that forgets soon and cuts off slow watchers early."""
+    """Serve a node with a short watch history and small watch queues."""
     monkeypatch.setattr(limits, "WATCH_QUEUE", 10)
     monkeypatch.setattr(limits, "WATCH_EVENTS", 20)
     monkeypatch.setattr(events, "_CHUNK_EVENTS", 5)
@@ -35,46 +35,46 @@ def served(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ServedNo
         yield node
 
 
-class Fate:
-    """What happens to a cluster, at random, and what a token may see of it then."""
+class Chaos:
+    """A source of random disruptions to a cluster and to a token's permissions."""
 
     def __init__(self, served: ServedNode, seed: int) -> None:
         self._served, self._node = served, served.node
         self._random = random.Random(seed)
         self.token = served.token({"resource": "job", "name": "*", "actions": ["read"]})
 
-    def strike(self) -> str:
-        """One thing happens; its name."""
-        happenings: tuple[Callable[[], object], ...] = (
+    def disrupt(self) -> str:
+        """Apply one random disruption and return its name."""
+        actions: tuple[Callable[[], object], ...] = (
             *(self.write, self.write, self.write, self.flood, self.restore, self.wipe),
-            *(self.change_rights, self.deny, self.elect, self.restart),
+            *(self.change_permissions, self.deny, self.elect, self.restart),
         )
-        happens = self._random.choice(happenings)
-        happens()
-        return happens.__name__
+        action = self._random.choice(actions)
+        action()
+        return action.__name__
 
     def write(self) -> None:
-        """Some rows at once."""
+        """Write or delete a few rows in one transaction."""
         jobs, random = self._node.jobs, self._random
-        there = {job.name for job in jobs.list()}
+        existing = {job.name for job in jobs.list()}
         self._node.transaction(
             jobs.delete_command(name)
-            if name in there and random.random() < 0.4
+            if name in existing and random.random() < 0.4
             else jobs.put_command(name, {"number": random.random()})
             for name in random.sample(NAMES, random.randint(1, 4))
         )
 
     def flood(self) -> None:
-        """More than waits for a watcher, and than the node remembers."""
+        """Write more changes than the watch queue and the history hold."""
         for _ in range(25):
             self.write()
 
     def restore(self) -> None:
-        """Some rows of before come back, others are gone."""
+        """Simulate a restore that drops some rows."""
         self._load(epoch=self._node.replicator.machine.epoch + 1)
 
     def wipe(self) -> None:
-        """Another cluster answers at the same address, at the same revision."""
+        """Simulate another cluster at the same address and revision."""
         self._node.replicator.restore_id = self._random.randbytes(16).hex()
         self._load(epoch=self._node.replicator.machine.epoch)
 
@@ -84,23 +84,23 @@ class Fate:
         state = {"revision": machine.revision, "epoch": epoch, "time_ms": machine.time_ms}
         self._node.replicator.call(lambda: machine.load(rows, **state)).result(LONG_S)
 
-    def change_rights(self) -> None:
-        """More or fewer names."""
+    def change_permissions(self) -> None:
+        """Change which job names the token may list."""
         rule = {"resource": "job", "name": self._random.choice("*wa") + "*", "actions": ["list"]}
         self._node.acl.put_policy("test", [rule])
 
     def deny(self) -> None:
-        """None at all."""
+        """Remove all of the token's permissions."""
         self._node.acl.put_policy("test", [])
 
     def elect(self) -> None:
-        """For a moment nobody leads."""
+        """Simulate a leader election."""
         self._node.replicator.go_read_only()
         self._node.replicator.simulate_new_leader()
         self._node.replicator.go_normal()
 
     def restart(self) -> None:
-        """Every connection ends."""
+        """Restart the API server, which closes every connection."""
         self._served.server.close()
         self._served.server = ApiServer(self._node, listen=self._served.address)
         self._served.server.__enter__()
@@ -108,42 +108,45 @@ class Fate:
     def close(self) -> None:
         self._served.server.close()
 
-    def truth(self) -> dict[str, Any] | str:
-        """What the token may see, or why nothing."""
+    def expected_rows(self) -> dict[str, Any] | str:
+        """Return the rows that the token may see, or the reason for the denial."""
         actor = self._node.acl.authenticate(self.token)
         try:
-            return rows_of(self._node.jobs.list(actor=actor))
+            return summarize_jobs(self._node.jobs.list(actor=actor))
         except CommandRejected as error:
             return error.reason
 
 
-def rows_of(jobs: Iterable[Job]) -> dict[str, Any]:
-    """What tells one state of a row from another."""
+def summarize_jobs(jobs: Iterable[Job]) -> dict[str, Any]:
+    """Return each job's revision and spec by name."""
     return {job.name: (job.revision, job.spec) for job in jobs}
 
 
-def shown(copy: Any) -> dict[str, Any] | str:
-    """What a reader gets."""
+def cached_rows(copy: Any) -> dict[str, Any] | str:
+    """Return the rows in the cache, or the reason why reading it fails."""
     try:
-        return rows_of(copy.values())
+        return summarize_jobs(copy.values())
     except HeroctlError as error:
         return error.reason
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_copy_comes_to_the_truth(served: ServedNode, seed: int) -> None:
-    """After each of many strokes of fate."""
-    fate = Fate(served, seed)
-    with Client(served.address, token=fate.token) as cp, cp.jobs.follow() as copy, closing(fate):
+def test_cache_converges_after_each_random_disruption(served: ServedNode, seed: int) -> None:
+    chaos = Chaos(served, seed)
+    with Client(served.address, token=chaos.token) as cp, cp.jobs.follow() as copy, closing(chaos):
         for _ in range(25):
-            happened, truth, until_s = fate.strike(), fate.truth(), monotonic() + LONG_S
-            while shown(copy) != truth and monotonic() < until_s:
+            action_name, truth, until_s = (
+                chaos.disrupt(),
+                chaos.expected_rows(),
+                monotonic() + LONG_S,
+            )
+            while cached_rows(copy) != truth and monotonic() < until_s:
                 copy._follower.pause(0.01)
-            assert shown(copy) == truth, happened
+            assert cached_rows(copy) == truth, action_name
 
 
-def exit_code_of(child: Callable[[], bool]) -> int:
-    """0 when it is true in a fork of this process."""
+def run_in_fork(child: Callable[[], bool]) -> int:
+    """Call `child` in a forked process and return its exit code, 0 if it returned true."""
     pid = os.fork()
     if pid == 0:
         code = 2
@@ -154,8 +157,7 @@ def exit_code_of(child: Callable[[], bool]) -> int:
     return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
 
 
-def test_a_copy_goes_on_in_a_fork(served: ServedNode) -> None:
-    """With a stream of its own, and without an end to that of its parent."""
+def test_forked_cache_opens_its_own_stream(served: ServedNode) -> None:
     with Client(served.address, token=served.token()) as cp, cp.jobs.follow() as copy:
         stream = copy._follower._source._active_stream  # type: ignore[attr-defined]
 
@@ -165,78 +167,75 @@ def test_a_copy_goes_on_in_a_fork(served: ServedNode) -> None:
             copy.close()
             return is_there
 
-        assert exit_code_of(child) == 0
+        assert run_in_fork(child) == 0
         copy.wait(cp.jobs.put("of-parent", {}).revision, LONG_S)
         assert copy.keys() == {"of-child", "of-parent"}
         assert copy._follower._source._active_stream is stream  # type: ignore[attr-defined]
 
 
-def test_the_first_read_in_a_fork_shows_what_was_written_since(served: ServedNode) -> None:
-    """A worker of a web server may wait for its first request for hours."""
+def test_first_read_after_fork_includes_later_writes(served: ServedNode) -> None:
+    """A web server's worker may wait hours for its first request."""
     with Client(served.address, token=served.token()) as cp, cp.jobs.follow() as copy:
 
         def child() -> bool:
-            for number in range(15):  # before anything is read from the copy
+            for number in range(15):  # Write before the cache is first read.
                 cp.jobs.put(f"job-{number}", {})
             return len(copy) == 15 and copy.age_s < LONG_S
 
-        assert exit_code_of(child) == 0
+        assert run_in_fork(child) == 0
 
 
 @pytest.fixture
-def two(tmp_path: Path) -> Iterator[dict[str, ServedNode]]:
-    """Two nodes, each with a job of its own name."""
+def two_nodes(tmp_path: Path) -> Iterator[dict[str, ServedNode]]:
+    """Serve two nodes, each with a job named after it."""
     with ExitStack() as stack:
         nodes = {}
         for name in ("one", "two"):
             (tmp_path / name).mkdir()
             nodes[name] = stack.enter_context(serve(tmp_path / name))
-            nodes[name].node.replicator.restore_id = name  # or they look like one cluster
+            nodes[name].node.replicator.restore_id = name  # Otherwise they look like one cluster.
             nodes[name].node.jobs.put(name, {})
         yield nodes
 
 
-def client_of(nodes: dict[str, ServedNode]) -> Client:
+def connect_to_all(nodes: dict[str, ServedNode]) -> Client:
     return Client([f"unix:{served.socket}" for served in nodes.values()])
 
 
-def test_a_node_that_is_behind_is_left(
-    two: dict[str, ServedNode], monkeypatch: pytest.MonkeyPatch
+def test_cache_fails_over_from_a_lagging_node(
+    two_nodes: dict[str, ServedNode], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It still tells what it has, and would do so for ever."""
+    """That node would otherwise keep serving its outdated rows forever."""
     monkeypatch.setattr(cache_source, "_MAX_LAG_S", 0.1)
     monkeypatch.setattr(watching, "_BOOKMARK_INTERVAL_S", 0.02)
-    with client_of(two).jobs.follow() as copy:
+    with connect_to_all(two_nodes).jobs.follow() as copy:
         [first] = copy
-        two[first].node.replicator.go_read_only()
+        two_nodes[first].node.replicator.go_read_only()
         wait(lambda: first not in copy)
-        assert copy.keys() == two.keys() - {first}
+        assert copy.keys() == two_nodes.keys() - {first}
 
 
-def test_a_node_of_the_release_before_is_left(
-    two: dict[str, ServedNode], monkeypatch: pytest.MonkeyPatch
+def test_cache_skips_a_node_of_the_previous_release(
+    two_nodes: dict[str, ServedNode], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It does not know what is asked, and the other one may be upgraded already."""
 
     def refuse(*_: object, **__: object) -> None:
         raise UsageError("unknown query parameter 'rows'")
 
-    monkeypatch.setattr(two["one"].node.watches, "resume", refuse)
-    for _ in range(5):  # clients begin at any node
-        with client_of(two).jobs.follow() as copy:
+    monkeypatch.setattr(two_nodes["one"].node.watches, "resume", refuse)
+    for _ in range(5):  # A client starts at a random node.
+        with connect_to_all(two_nodes).jobs.follow() as copy:
             assert copy.keys() == {"two"}
 
 
-def test_who_may_see_nothing_has_no_copy(served: ServedNode) -> None:
-    """And hears it at once."""
+def test_follow_fails_immediately_without_list_permission(served: ServedNode) -> None:
     token = served.token({"resource": "job", "name": "*", "actions": ["read"]})
     cp = Client(served.address, token=token)
     with cp, pytest.raises(CommandRejected, match="may not list secret"):
         cp.secrets.follow()
 
 
-def test_a_copy_closes_while_nothing_comes(served: ServedNode) -> None:
-    """Its thread ends, too."""
+def test_closing_an_idle_cache_ends_its_thread(served: ServedNode) -> None:
     with Client(served.address, token=served.token()) as cp:
         before = set(threading.enumerate())
         copy = cp.jobs.follow()

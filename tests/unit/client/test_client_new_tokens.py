@@ -1,4 +1,4 @@
-"""A token is replaced while a program runs: its file has the new one before the old one ends."""
+"""Token rotation in a running client: the file is updated before the old token is revoked."""
 
 from __future__ import annotations
 
@@ -23,20 +23,20 @@ EVERYTHING = {"resource": "*", "name": "*", "actions": ["*"]}
 
 @pytest.fixture
 def served(tmp_path: Path) -> Iterator[ServedNode]:
-    """A node."""
+    """Serve an in-memory node."""
     with serve(tmp_path) as node:
         yield node
 
 
 @pytest.fixture
-def replace(served: ServedNode, tmp_path: Path) -> Callable[[], None]:
-    """Gives the program another token, and ends the one that it had."""
+def rotate_token(served: ServedNode, tmp_path: Path) -> Callable[[], None]:
+    """Return a function that writes a new token to the file and revokes the old one."""
     acl, file, names = served.node.acl, tmp_path / "token", ["0"]
     acl.put_policy("all", [EVERYTHING])
     file.touch(0o600)
     file.write_text(acl.put_token("0", ["all"]).text or "")
 
-    def replace() -> None:
+    def rotate_token() -> None:
         names.append(str(len(names)))
         new = tmp_path / "new"
         new.touch(0o600)
@@ -44,13 +44,12 @@ def replace(served: ServedNode, tmp_path: Path) -> Callable[[], None]:
         new.replace(file)
         acl.delete_token(names[-2])
 
-    return replace
+    return rotate_token
 
 
-def test_no_thread_hears_of_a_new_token(
-    served: ServedNode, replace: Callable[[], None], tmp_path: Path
+def test_token_rotation_is_invisible_to_concurrent_threads(
+    served: ServedNode, rotate_token: Callable[[], None], tmp_path: Path
 ) -> None:
-    """All of them meet the end of the old one at the same moment."""
     served.node.jobs.put("web", {})
     ended = threading.Event()
     with Client(served.address, token_file=tmp_path / "token") as cp:
@@ -65,16 +64,15 @@ def test_no_thread_hears_of_a_new_token(
         with ThreadPoolExecutor(12) as pool:
             reading = [pool.submit(read) for _ in range(12)]
             for _ in range(10):
-                replace()
+                rotate_token()
                 ended.wait(0.05)
             ended.set()
-            assert all(each.result() for each in reading)
+            assert all(item.result() for item in reading)
 
 
-def test_a_copy_and_a_watch_live_longer_than_their_token(
-    served: ServedNode, replace: Callable[[], None], tmp_path: Path
+def test_cache_and_watch_survive_token_rotation(
+    served: ServedNode, rotate_token: Callable[[], None], tmp_path: Path
 ) -> None:
-    """Readers of the copy see its rows at every moment."""
     jobs = served.node.jobs
     jobs.put("web", {})
     with (
@@ -84,16 +82,15 @@ def test_a_copy_and_a_watch_live_longer_than_their_token(
     ):
         changes = iter(watch)
         for number in range(5):
-            replace()
+            rotate_token()
             revision = jobs.put("web", {"number": number}).revision
             while copy.revision < revision:
                 assert "web" in copy
             assert next(changes).revision == revision
 
 
-def test_who_watches_does_not_hear_that_a_token_expired(tmp_path: Path) -> None:
-    """Its node ends the stream; the next one is begun with what the file has by then."""
-    begun = (
+def test_watch_reconnects_after_its_token_expires(tmp_path: Path) -> None:
+    stream_start = (
         b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\n"
         b'event: bookmark\nid: 1.1\ndata: {"age_s":0}\n\n'
     )
@@ -101,7 +98,7 @@ def test_who_watches_does_not_hear_that_a_token_expired(tmp_path: Path) -> None:
     put = b'event: delete\nid: 1.2\ndata: {"cursor":"1.2","revision":2,"action":"delete","kind":'
     put += b'"setting","name":"a","value":{"name":"a","value":1,"meta":{"version":1,"revision":1,'
     put += b'"created_at":"2026-01-01T00:00:00Z","modified_at":"2026-01-01T00:00:00Z"}}}\n\n'
-    node = ScriptedNode(begun + end, begun + put)
+    node = ScriptedNode(stream_start + end, stream_start + put)
     file = tmp_path / "token"
     file.touch(0o600)
     file.write_text("token")
@@ -109,33 +106,31 @@ def test_who_watches_does_not_hear_that_a_token_expired(tmp_path: Path) -> None:
         assert next(iter(watch)).revision == 2
 
 
-def sockets() -> int:
-    """How many this process has open."""
+def count_open_sockets() -> int:
     return sum(path.is_socket() for path in Path("/proc/self/fd").iterdir())
 
 
-def test_a_watch_of_asyncio_closes_the_streams_that_it_leaves(
-    served: ServedNode, replace: Callable[[], None], tmp_path: Path
+def test_async_watch_closes_abandoned_streams(
+    served: ServedNode, rotate_token: Callable[[], None], tmp_path: Path
 ) -> None:
-    """The loop would keep each of them open."""
 
     async def main() -> None:
         cp = AsyncClient(served.address, token_file=tmp_path / "token")
         async with cp, await cp.watch("jobs/") as watch:
-            changes, before = aiter(watch), sockets()
+            changes, before = aiter(watch), count_open_sockets()
             for number in range(4):
-                coming = asyncio.ensure_future(anext(changes))
-                await asyncio.sleep(0)  # it waits in the stream that ends now
-                replace()
+                pending = asyncio.ensure_future(anext(changes))
+                await asyncio.sleep(0)  # The watch now waits on the stream that is about to end.
+                rotate_token()
                 revision = served.node.jobs.put("web", {"number": number}).revision
-                assert (await coming).revision == revision
-            assert sockets() <= before + 2  # the last one may be closing
+                assert (await pending).revision == revision
+            assert count_open_sockets() <= before + 2  # The last stream may still be closing.
 
     asyncio.run(main())
 
 
-def test_nothing_is_open_after_close(served: ServedNode) -> None:
-    """Also of locks, which have connections of their own."""
+def test_close_releases_all_connection_pools(served: ServedNode) -> None:
+    """Locks use their own connections."""
     with Client(f"unix:{served.socket}") as cp:
         cp.jobs.put("web", {})
         with cp.lock("deploy"):
@@ -143,8 +138,8 @@ def test_nothing_is_open_after_close(served: ServedNode) -> None:
     assert not (cp._calls._pools or cp._cache_sources.calls._pools)
 
 
-def test_a_token_is_never_sent_without_tls() -> None:
-    """Also when another thread finds at this moment that the files may have been renewed."""
+def test_tls_context_survives_a_concurrent_reload() -> None:
+    """Without a context, the token would be sent unencrypted."""
 
     class Node(NodeAddress):
         @property
@@ -152,9 +147,10 @@ def test_a_token_is_never_sent_without_tls() -> None:
             credentials.handle_connect_error(ConnectionRefusedError(), NodeAddress(self.text))
             return True
 
-    found = resolve_settings("https://a:7100", "secret", None, (None, None, None))
-    assert "secret" not in repr(found)
-    assert found.tls.named_in == "ca_file"  # what a program names, and not its environment
-    credentials = ClientCredentials(found)
+    settings = resolve_settings("https://a:7100", "secret", None, (None, None, None))
+    assert "secret" not in repr(settings)
+    # Errors name the argument, not the environment variable.
+    assert settings.tls.named_in == "ca_file"
+    credentials = ClientCredentials(settings)
     assert credentials.get_tls_context(NodeAddress("https://a:7100")) is not None
     assert credentials.get_tls_context(Node("https://a:7100")) is not None

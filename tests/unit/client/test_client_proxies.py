@@ -58,8 +58,8 @@ def server() -> Iterator[MakeServer]:
         return servers[-1]
 
     yield make
-    for each in servers:
-        each.close()
+    for item in servers:
+        item.close()
 
 
 @pytest.fixture(scope="module")
@@ -132,7 +132,7 @@ def test_write_continues_at_the_next_address(server: MakeServer, name: str) -> N
     with Client([proxy.address, node.address]) as client:
         client._calls.nodes.prefer(NodeAddress(proxy.address))
         assert client.jobs.put("web", {}).revision == 1
-    keys = {each.requests[0].split(b"Idempotency-Key: ")[1][:32] for each in (proxy, node)}
+    keys = {item.requests[0].split(b"Idempotency-Key: ")[1][:32] for item in (proxy, node)}
     assert len(keys) == 1
 
 
@@ -148,7 +148,7 @@ def test_refusal_after_a_gateway_timeout_is_unknown(server: MakeServer, status: 
 def test_results_are_accepted_from_a_gateway_that_drops_headers(server: MakeServer) -> None:
     routes = [route for route in ROUTES if route.response.get("required")]
     results = [dict.fromkeys(route.response["required"]) for route in routes]
-    responses = (response(200, json.dumps(each).encode(), "application/json") for each in results)
+    responses = (response(200, json.dumps(item).encode(), "application/json") for item in results)
     gateway = server(*responses, response(200, b"heroctl_revision 1\n", "text/plain"))
     with Client(gateway.address) as client:
         for route, result in zip(routes, results, strict=True):

@@ -1,4 +1,4 @@
-"""Where a call goes next, and what its caller is told in the end."""
+"""Retry and failover decisions, and the error that the caller finally gets."""
 
 from __future__ import annotations
 
@@ -28,29 +28,29 @@ ONCE = build_call("POST", "/v1/acl/reset")
 STATUS = build_call("GET", "/v1/status")
 
 
-def tries_of(call: ApiCall, *targets: NodeAddress) -> tuple[RetryState, NodeSelector]:
-    """Those of one call that began at the time 0."""
+def start_call(call: ApiCall, *targets: NodeAddress) -> tuple[RetryState, NodeSelector]:
+    """Return the retry state and node selector of a call that starts at time 0."""
     nodes = NodeSelector(targets or (A, B, C))
     nodes.order.sort(key=lambda node: node.text)
     return RetryState(call, nodes, REQUEST_TIMEOUT_S), nodes
 
 
-def late(error: E) -> E:
-    """The same, because time was up."""
+def timed_out(error: E) -> E:
+    """Mark `error` as caused by a timeout and return it."""
     error.__cause__ = TimeoutError()
     return error
 
 
-def gone() -> ConnectFailed:
+def connect_failure() -> ConnectFailed:
     return ConnectFailed(Unreachable("nobody"))
 
 
-def test_a_client_stays_with_the_node_that_answers() -> None:
-    """And leaves one that fails alone for about a second, then has it as the last."""
-    tries, nodes = tries_of(READ)
-    assert tries.next_node(0) == A
-    assert tries.handle_connect_failure(A, gone(), 0) == 0
-    assert tries.next_node(0) == B == nodes.choose(0.5) == nodes.choose(2)
+def test_client_sticks_to_a_working_node() -> None:
+    """A failed node is skipped for about a second and then becomes the last choice."""
+    retry, nodes = start_call(READ)
+    assert retry.next_node(0) == A
+    assert retry.handle_connect_failure(A, connect_failure(), 0) == 0
+    assert retry.next_node(0) == B == nodes.choose(0.5) == nodes.choose(2)
     nodes.mark_failed(B, 2)
     nodes.mark_failed(C, 2)
     assert nodes.choose(2.5) == A
@@ -59,170 +59,160 @@ def test_a_client_stays_with_the_node_that_answers() -> None:
     assert nodes.choose(3) in (A, B, C)
 
 
-def test_each_try_waits_twice_as_long() -> None:
-    """A node that hangs costs a second; all of it ends at the deadline."""
-    tries, _ = tries_of(READ)
+def test_response_timeout_doubles_until_the_deadline() -> None:
+    retry, _ = start_call(READ)
     waited, now_s = [], 0.0
     with pytest.raises(Unreachable, match=r"https://a:7100 did not respond: hangs; .*b:.*c:"):
         while True:
-            node = tries.next_node(now_s)
-            waited.append(tries.first_byte_timeout_s(now_s))
+            node = retry.next_node(now_s)
+            waited.append(retry.first_byte_timeout_s(now_s))
             now_s += waited[-1]
-            now_s += tries.handle_lost_response(node, late(ResponseLost("hangs")), now_s)
+            now_s += retry.handle_lost_response(node, timed_out(ResponseLost("hangs")), now_s)
     assert waited[:3] == [1, 2, 4]
     assert now_s == pytest.approx(REQUEST_TIMEOUT_S, abs=1.1)
 
 
-def test_a_connection_that_takes_its_time_gets_it() -> None:
-    """A second is too little for the handshake of a busy or distant node, each time anew."""
-    tries, _ = tries_of(WRITE, A)
-    given = []
+def test_connect_timeout_doubles_until_the_deadline() -> None:
+    """One second is too short for the handshake of a busy or distant node."""
+    retry, _ = start_call(WRITE, A)
+    timeouts = []
     for now_s in range(4):
-        given.append(tries.connect_timeout_s(now_s))
-        tries.handle_connect_failure(tries.next_node(now_s), late(gone()), now_s)
-    assert given == [1, 2, 4, 8]
-    assert tries.connect_timeout_s(REQUEST_TIMEOUT_S - 1) == 1
+        timeouts.append(retry.connect_timeout_s(now_s))
+        retry.handle_connect_failure(retry.next_node(now_s), timed_out(connect_failure()), now_s)
+    assert timeouts == [1, 2, 4, 8]
+    assert retry.connect_timeout_s(REQUEST_TIMEOUT_S - 1) == 1
 
 
-def test_who_hangs_up_does_not_make_others_slower() -> None:
-    """A node that restarts says nothing of how long the next one may hang."""
-    tries, _ = tries_of(READ)
-    tries.handle_connect_failure(tries.next_node(0), gone(), 0)
-    tries.handle_lost_response(tries.next_node(0), ResponseLost("reset"), 0)
-    assert tries.first_byte_timeout_s(0) == tries.connect_timeout_s(0) == 1
+def test_refused_or_reset_connection_does_not_raise_timeouts() -> None:
+    retry, _ = start_call(READ)
+    retry.handle_connect_failure(retry.next_node(0), connect_failure(), 0)
+    retry.handle_lost_response(retry.next_node(0), ResponseLost("reset"), 0)
+    assert retry.first_byte_timeout_s(0) == retry.connect_timeout_s(0) == 1
 
 
-def test_who_reaches_no_node_learns_how_to_name_others() -> None:
-    """A program that finds none by itself is most often one whose environment names none."""
-    tries, _ = tries_of(READ, A)
+def test_unreachable_error_explains_how_to_set_the_address() -> None:
+    retry, _ = start_call(READ, A)
     with pytest.raises(Unreachable) as caught:
-        tries.handle_connect_failure(tries.next_node(REQUEST_TIMEOUT_S), gone(), REQUEST_TIMEOUT_S)
+        retry.handle_connect_failure(
+            retry.next_node(REQUEST_TIMEOUT_S), connect_failure(), REQUEST_TIMEOUT_S
+        )
     assert caught.value.hint is not None and "HEROCTL_ADDR" in caught.value.hint
 
 
 @pytest.mark.parametrize("error", [NoLeader("none"), NodeFault("stopped"), OutcomeUnknown("late")])
-def test_what_passes_is_repeated_after_a_growing_pause(error: HeroctlError) -> None:
-    """From 50 ms to a second, by chance."""
-    tries, _ = tries_of(WRITE)
-    pauses = [tries.handle_error_response(tries.next_node(0), error, 0) for _ in range(8)]
+def test_transient_error_is_retried_with_jittered_backoff(error: HeroctlError) -> None:
+    retry, _ = start_call(WRITE)
+    pauses = [retry.handle_error_response(retry.next_node(0), error, 0) for _ in range(8)]
     assert 0.05 <= pauses[0] <= 0.1
     assert all(0.05 <= pause <= 1 for pause in pauses)
 
 
-def test_a_node_says_when_to_come_back() -> None:
-    """Who asks too much stays with the node: that has a quorum. A pause that is too long ends the
-    call."""
-    tries, nodes = tries_of(WRITE)
+def test_retry_after_is_honored_on_the_same_node() -> None:
+    """A delay beyond the deadline ends the call."""
+    retry, nodes = start_call(WRITE)
     busy = Overloaded("slow down")
     busy.retry_after_s = 3
-    assert tries.handle_error_response(A, busy, 0) == 3
+    assert retry.handle_error_response(A, busy, 0) == 3
     assert nodes.choose(0) == A
     with pytest.raises(Overloaded):
-        tries.handle_error_response(A, busy, REQUEST_TIMEOUT_S - 2)
+        retry.handle_error_response(A, busy, REQUEST_TIMEOUT_S - 2)
 
 
-def test_a_refusal_is_final() -> None:
-    """It would be the same everywhere."""
-    tries, _ = tries_of(WRITE)
+def test_rejection_is_not_retried() -> None:
+    retry, _ = start_call(WRITE)
     with pytest.raises(CommandRejected, match="no"):
-        tries.handle_error_response(A, CommandRejected("denied", "no"), 0)
+        retry.handle_error_response(A, CommandRejected("denied", "no"), 0)
 
 
-def test_a_write_that_may_be_done_is_not_called_undone() -> None:
-    """Whatever the last node says: the caller gets the id under which it may be repeated."""
-    tries, _ = tries_of(WRITE)
-    assert tries.handle_lost_response(tries.next_node(0), ResponseLost("hangs"), 0) == 0
+def test_write_with_a_lost_response_ends_as_outcome_unknown() -> None:
+    retry, _ = start_call(WRITE)
+    assert retry.handle_lost_response(retry.next_node(0), ResponseLost("hangs"), 0) == 0
     with pytest.raises(OutcomeUnknown, match="request id") as caught:
-        tries.handle_error_response(tries.next_node(0), NotApplied("no quorum"), REQUEST_TIMEOUT_S)
+        retry.handle_error_response(retry.next_node(0), NotApplied("no quorum"), REQUEST_TIMEOUT_S)
     assert caught.value.request_id == WRITE.request_id
 
 
-def test_who_loses_their_rights_meanwhile_does_not_hear_that_nothing_was_done() -> None:
-    """The refusal is of the second try."""
-    tries, _ = tries_of(WRITE)
-    tries.handle_lost_response(tries.next_node(0), ResponseLost("hangs"), 0)
+def test_denial_after_a_lost_response_is_outcome_unknown() -> None:
+    """The denial applies only to the second attempt."""
+    retry, _ = start_call(WRITE)
+    retry.handle_lost_response(retry.next_node(0), ResponseLost("hangs"), 0)
     with pytest.raises(OutcomeUnknown, match="expired, request id"):
-        tries.handle_error_response(
-            tries.next_node(0), CommandRejected("denied", "the token expired"), 0
+        retry.handle_error_response(
+            retry.next_node(0), CommandRejected("denied", "the token expired"), 0
         )
 
 
-def test_what_must_not_be_done_twice_is_sent_once() -> None:
-    """The node has all the time of the call. Where it certainly did nothing it is asked again."""
-    tries, _ = tries_of(ONCE)
-    assert tries.first_byte_timeout_s(2) == REQUEST_TIMEOUT_S - 2
-    assert tries.handle_connect_failure(A, gone(), 0) == 0
-    assert tries.handle_error_response(tries.next_node(0), NoLeader("none"), 0) > 0
+def test_non_idempotent_call_is_retried_only_if_it_had_no_effect() -> None:
+    retry, _ = start_call(ONCE)
+    assert retry.first_byte_timeout_s(2) == REQUEST_TIMEOUT_S - 2
+    assert retry.handle_connect_failure(A, connect_failure(), 0) == 0
+    assert retry.handle_error_response(retry.next_node(0), NoLeader("none"), 0) > 0
     with pytest.raises(OutcomeUnknown) as caught:
-        tries.handle_lost_response(tries.next_node(0), ResponseLost("reset"), 0)
+        retry.handle_lost_response(retry.next_node(0), ResponseLost("reset"), 0)
     assert "twice" not in str(caught.value.hint)
 
 
-def test_what_concerns_one_node_stays_there() -> None:
-    """Until something was sent any node will do."""
-    tries, nodes = tries_of(STATUS)
-    tries.handle_connect_failure(tries.next_node(0), gone(), 0)
-    assert tries.next_node(0) == B
+def test_node_local_call_does_not_fail_over_once_sent() -> None:
+    retry, nodes = start_call(STATUS)
+    retry.handle_connect_failure(retry.next_node(0), connect_failure(), 0)
+    assert retry.next_node(0) == B
     nodes.mark_failed(B, 0)
-    assert tries.next_node(0) == B
+    assert retry.next_node(0) == B
     with pytest.raises(Unreachable, match="b:7100"):
-        tries.handle_lost_response(B, ResponseLost("hangs"), 0)
+        retry.handle_lost_response(B, ResponseLost("hangs"), 0)
 
 
-def test_an_old_connection_says_nothing_of_its_node() -> None:
-    """The node closed it because nobody used it."""
-    tries, _ = tries_of(READ)
+def test_closed_idle_connection_does_not_mark_the_node_failed() -> None:
+    retry, _ = start_call(READ)
     assert (
-        tries.handle_lost_response(tries.next_node(0), ResponseLost("closed", is_old=True), 0) == 0
+        retry.handle_lost_response(retry.next_node(0), ResponseLost("closed", is_old=True), 0) == 0
     )
-    assert tries.next_node(0) == A
+    assert retry.next_node(0) == A
 
 
-def test_a_wrong_certificate_ends_the_call_at_once() -> None:
-    """When all nodes show one: time does not mend that."""
-    tries, _ = tries_of(READ, A, B)
-    tries.handle_connect_failure(A, ConnectFailed(Unreachable("refused a"), is_lasting=True), 0)
+def test_permanent_failure_at_all_nodes_ends_the_call() -> None:
+    """Waiting does not fix a wrong certificate, for example."""
+    retry, _ = start_call(READ, A, B)
+    retry.handle_connect_failure(A, ConnectFailed(Unreachable("refused a"), is_lasting=True), 0)
     with pytest.raises(Unreachable, match="refused a; refused b"):
-        tries.handle_connect_failure(B, ConnectFailed(Unreachable("refused b"), is_lasting=True), 0)
+        retry.handle_connect_failure(B, ConnectFailed(Unreachable("refused b"), is_lasting=True), 0)
 
 
-def test_who_may_not_be_asked_is_nobody_to_hurry_to() -> None:
-    """The only node that is left is asked again after a pause, not ten thousand times a second."""
-    tries, _ = tries_of(READ, A, B)
-    tries.handle_connect_failure(A, ConnectFailed(Unreachable("refused"), is_lasting=True), 0)
-    assert tries.handle_connect_failure(B, gone(), 5) > 0
+def test_last_usable_node_is_retried_with_backoff() -> None:
+    retry, _ = start_call(READ, A, B)
+    retry.handle_connect_failure(A, ConnectFailed(Unreachable("refused"), is_lasting=True), 0)
+    assert retry.handle_connect_failure(B, connect_failure(), 5) > 0
 
 
-def test_over_a_socket_comes_another_caller() -> None:
-    """Whose request ids are their own: what may be done is not sent there again."""
-    tries, _ = tries_of(WRITE, NodeAddress("https://a:7100"), NodeAddress("unix:/run/x.sock"))
-    tries.handle_lost_response(tries.next_node(0), ResponseLost("hangs"), 0)
-    assert tries.next_node(0) == NodeAddress("https://a:7100")
+def test_lost_write_does_not_fail_over_to_a_unix_socket() -> None:
+    """The socket authenticates as another caller, whose request ids are separate."""
+    retry, _ = start_call(WRITE, NodeAddress("https://a:7100"), NodeAddress("unix:/run/x.sock"))
+    retry.handle_lost_response(retry.next_node(0), ResponseLost("hangs"), 0)
+    assert retry.next_node(0) == NodeAddress("https://a:7100")
 
 
-def test_a_person_is_told_soon() -> None:
-    """Each node is asked once, and again only when it hung up. Who said something is asked next."""
+def test_interactive_call_tries_each_node_once() -> None:
+    """Only a reset connection is retried. The next call starts at the node that responded."""
     nodes = NodeSelector([A, B], is_shuffled=False)
-    tries = RetryState(READ, nodes, REQUEST_TIMEOUT_S, is_patient=False)
+    retry = RetryState(READ, nodes, REQUEST_TIMEOUT_S, is_patient=False)
     reset = ResponseLost("reset")
     reset.__cause__ = ConnectionResetError()
-    assert [tries.next_node(0), tries.handle_lost_response(A, reset, 0), tries.next_node(0)] == [
+    assert [retry.next_node(0), retry.handle_lost_response(A, reset, 0), retry.next_node(0)] == [
         A,
         0,
         A,
     ]
-    assert [tries.handle_lost_response(A, reset, 0), tries.next_node(0)] == [0, B]
-    assert tries.first_byte_timeout_s(0) == REQUEST_TIMEOUT_S  # nobody else is left
-    assert tries.connect_timeout_s(0) == 5
+    assert [retry.handle_lost_response(A, reset, 0), retry.next_node(0)] == [0, B]
+    assert retry.first_byte_timeout_s(0) == REQUEST_TIMEOUT_S  # No other node is left.
+    assert retry.connect_timeout_s(0) == 5
     with pytest.raises(NoLeader):
-        tries.handle_error_response(B, NoLeader("none"), 0)
+        retry.handle_error_response(B, NoLeader("none"), 0)
     assert nodes.choose(0) == B
 
 
-def test_a_person_asks_one_node_only_for_what_concerns_it() -> None:
-    """Its silence is the answer."""
-    tries = RetryState(
+def test_interactive_node_local_call_does_not_fail_over() -> None:
+    retry = RetryState(
         STATUS, NodeSelector([A, B], is_shuffled=False), REQUEST_TIMEOUT_S, is_patient=False
     )
     with pytest.raises(Unreachable, match="a:7100"):
-        tries.handle_lost_response(tries.next_node(0), ResponseLost("hangs"), 0)
+        retry.handle_lost_response(retry.next_node(0), ResponseLost("hangs"), 0)

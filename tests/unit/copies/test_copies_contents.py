@@ -1,4 +1,4 @@
-"""What a local copy shows around the moment in which the right to see it goes."""
+"""The contents of a cache when the permission to read it is revoked."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from heroctl_core.cache.contents import CacheContents
 from heroctl_core.errors import CommandRejected
 
 
-def test_who_was_let_in_before_the_right_went_reads_the_rows() -> None:
-    """An empty copy would say that nothing is there, and a service would act on that."""
+def test_denial_keeps_the_rows_for_reads_in_progress() -> None:
+    """A service would treat an empty cache as "no rows exist" and act on that."""
     contents = CacheContents[int]()
     contents.begin_reload()
     contents.apply_change("", 5, "web", 1)
@@ -20,10 +20,10 @@ def test_who_was_let_in_before_the_right_went_reads_the_rows() -> None:
     assert contents.rows == {"web": 1}
 
 
-def test_rows_after_a_refusal_are_as_old_as_their_node_says(
+def test_reload_after_a_denial_takes_the_age_of_its_node(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """They may come from a node that is behind the one before."""
+    """The new node may lag behind the previous one."""
     monkeypatch.setattr(module, "seconds_since_boot", lambda: 100.0)
     contents = CacheContents[int]()
     contents.begin_reload()

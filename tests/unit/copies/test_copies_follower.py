@@ -1,4 +1,4 @@
-"""How long a copy waits for its first rows, step by step, on a clock of the test's own."""
+"""The timeout of a cache's initial load, with a simulated clock."""
 
 from __future__ import annotations
 
@@ -13,38 +13,39 @@ from heroctl_core.cache.follower import INITIAL_LOAD_TIMEOUT_S, CacheUpdater
 from heroctl_core.errors import NotApplied
 
 
-class Silent:
-    """A source whose stream the test tells itself."""
+class ManualSource:
+    """A cache source whose contents the test fills in."""
 
     def __init__(self) -> None:
         self.begun, self.closed = threading.Event(), threading.Event()
 
-    def stream_into(self, contents: CacheContents[int], told: threading.Event) -> None:
+    def stream_into(self, contents: CacheContents[int], reported: threading.Event) -> None:
         self.contents = contents
         self.begun.set()
         self.closed.wait()
 
     def wake(self) -> None:
-        """Nobody sleeps."""
+        """Do nothing, because this source never sleeps."""
 
     def close(self) -> None:
         self.closed.set()
 
 
 @pytest.fixture
-def source() -> Iterator[Silent]:
-    silent = Silent()
+def source() -> Iterator[ManualSource]:
+    silent = ManualSource()
     yield silent
     silent.close()
 
 
-def test_many_rows_may_take_long(source: Silent, monkeypatch: pytest.MonkeyPatch) -> None:
-    """As long as some come; who hears nothing hears why after a while."""
+def test_initial_load_continues_while_rows_arrive(
+    source: ManualSource, monkeypatch: pytest.MonkeyPatch
+) -> None:
     now_s = 0.0
     monkeypatch.setattr(follower, "seconds_since_boot", lambda: now_s)
-    following = CacheUpdater("job", source)
+    updater = CacheUpdater("job", source)
     rows = 0
-    for seconds in following.load_initial_rows():
+    for seconds in updater.load_initial_rows():
         assert source.begun.wait(10)
         now_s += seconds
         if rows == 0:
@@ -55,15 +56,16 @@ def test_many_rows_may_take_long(source: Silent, monkeypatch: pytest.MonkeyPatch
         if rows == 10:
             source.contents.advance_to("1.9", 0.0)
     assert now_s > 4 * INITIAL_LOAD_TIMEOUT_S
-    assert len(following.get_contents().rows) == 10
+    assert len(updater.get_contents().rows) == 10
 
 
-def test_who_hears_nothing_is_told_why(source: Silent, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Soon after the time that a call has."""
+def test_initial_load_times_out_if_no_rows_arrive(
+    source: ManualSource, monkeypatch: pytest.MonkeyPatch
+) -> None:
     now_s = 0.0
     monkeypatch.setattr(follower, "seconds_since_boot", lambda: now_s)
-    following = CacheUpdater("job", source)
+    updater = CacheUpdater("job", source)
     with pytest.raises(NotApplied, match="no job rows were received within 15 s"):
-        for seconds in following.load_initial_rows():
+        for seconds in updater.load_initial_rows():
             now_s += seconds
     assert now_s < INITIAL_LOAD_TIMEOUT_S + 1

@@ -1,4 +1,4 @@
-"""The frames of one connection: what arrives is what was sent, in that order and direction."""
+"""Frame encryption authenticates content, order and direction."""
 
 from __future__ import annotations
 
@@ -9,23 +9,21 @@ from heroctl_core.crypto.stream import FrameCipher
 KEY = b"k" * 32
 
 
-def ends(other_key: bytes = KEY) -> tuple[FrameCipher, FrameCipher]:
+def make_cipher_pair(other_key: bytes = KEY) -> tuple[FrameCipher, FrameCipher]:
     return FrameCipher(KEY, dialed=True), FrameCipher(other_key, dialed=False)
 
 
-def test_both_directions() -> None:
-    """Equal frames look different each time."""
-    one, two = ends()
+def test_frames_round_trip_in_both_directions_with_unique_ciphertexts() -> None:
+    one, two = make_cipher_pair()
     sealed = [one.seal(b"body", b"head") for _ in range(3)] + [two.seal(b"body", b"head")]
     assert len(set(sealed)) == 4
-    assert [two.open(each, b"head") for each in sealed[:3]] == [b"body"] * 3
+    assert [two.open(item, b"head") for item in sealed[:3]] == [b"body"] * 3
     assert one.open(sealed[3], b"head") == b"body"
 
 
 @pytest.mark.parametrize("what", ["left out", "sent back", "other head", "other key", "flipped"])
-def test_what_was_not_sealed_for_this_place(what: str) -> None:
-    """It is refused, whatever was done to it."""
-    one, two = ends(b"o" * 32 if what == "other key" else KEY)
+def test_skipped_reflected_or_modified_frame_is_rejected(what: str) -> None:
+    one, two = make_cipher_pair(b"o" * 32 if what == "other key" else KEY)
     first, second = one.seal(b"body", b"head"), one.seal(b"body", b"head")
     with pytest.raises(ValueError, match="failed authentication"):
         if what == "left out":

@@ -1,4 +1,4 @@
-"""The backup key: read from a private file only, never shown."""
+"""The backup key: loading, generating, redaction and key wrapping."""
 
 from __future__ import annotations
 
@@ -31,22 +31,21 @@ RAW = bytes(range(32))
 TEXT = base64.b64encode(RAW)
 
 
-def key_file(folder: Path, text: bytes, mode: int = 0o600) -> Path:
-    write_atomic(folder / "backup.key", text, mode=mode)
-    return folder / "backup.key"
+def key_file(directory: Path, text: bytes, mode: int = 0o600) -> Path:
+    write_atomic(directory / "backup.key", text, mode=mode)
+    return directory / "backup.key"
 
 
-def test_the_key_of_the_guide_is_read(tmp_path: Path) -> None:
-    """Its two lines, as they stand there, make a file that we read."""
+def test_key_created_as_the_guide_says_is_loaded(tmp_path: Path) -> None:
     path = tmp_path / "backup.key"
     subprocess.run(f"openssl rand -base64 32 > {path}\nchmod 600 {path}", shell=True, check=True)
     assert load_key_file(path, {}) == BackupKey(base64.b64decode(path.read_text()))
 
 
-def test_nobody_else_can_read_a_new_key_at_any_moment(tmp_path: Path) -> None:
-    """What scripts/install says made a file that everybody could open until the next line."""
-    told = (Path(__file__).parents[3] / "scripts" / "install").read_text()
-    (line,) = (line for line in told.splitlines() if "openssl rand" in line)
+def test_install_script_creates_the_key_with_mode_600(tmp_path: Path) -> None:
+    """The file must never be readable by others, not even briefly."""
+    script = (Path(__file__).parents[3] / "scripts" / "install").read_text()
+    (line,) = (line for line in script.splitlines() if "openssl rand" in line)
     path = tmp_path / "backup.key"
     command = line.partition(":   ")[2].replace("/etc/heroctl/backup.key", str(path))
     subprocess.run(f"umask 022; {command}", shell=True, check=True)
@@ -64,20 +63,22 @@ def test_nobody_else_can_read_a_new_key_at_any_moment(tmp_path: Path) -> None:
         RAW.hex().upper().encode(),
     ],
 )
-def test_a_key_is_read_as_people_and_programs_write_it(tmp_path: Path, text: bytes) -> None:
-    """On the night of a restore the copy comes from wherever it was kept."""
+def test_key_is_loaded_from_common_encodings(tmp_path: Path, text: bytes) -> None:
+    """In a disaster, the copy comes from wherever it was stored."""
     assert load_key_file(key_file(tmp_path, text), {}) == BackupKey(RAW)
 
 
 @given(st.binary(min_size=32, max_size=32), st.text(" \t\r\n\v\f"), st.text(" \t\r\n\v\f"))
-def test_a_file_that_was_a_key_is_the_same_key(key: bytes, before: str, after: str) -> None:
-    """One line of base64 between white space is what every release took: it opened archives."""
+def test_base64_key_with_surrounding_whitespace_is_parsed(
+    key: bytes, before: str, after: str
+) -> None:
+    """Every release accepted this form, so existing archives depend on it."""
     text = before.encode() + base64.b64encode(key) + after.encode()
     assert parse_key(text, "") == BackupKey(key)
 
 
 @pytest.mark.parametrize(
-    ("text", "words"),
+    ("text", "message"),
     [
         (b"", "is empty"),
         (b" \n", "is empty"),
@@ -90,18 +91,18 @@ def test_a_file_that_was_a_key_is_the_same_key(key: bytes, before: str, after: s
         (TEXT * 200, "more than 4096 bytes"),
     ],
 )
-def test_what_is_no_key_is_refused(tmp_path: Path, text: bytes, words: str) -> None:
-    """The message says what is wrong with the file and shows nothing that is in it."""
+def test_invalid_key_error_does_not_reveal_the_content(
+    tmp_path: Path, text: bytes, message: str
+) -> None:
     path = key_file(tmp_path, text)
-    with pytest.raises(NoKey, match=words) as caught:
+    with pytest.raises(NoKey, match=message) as caught:
         load_key_file(path, {})
     assert str(path) in caught.value.message
-    shown = caught.value.message + str(caught.value.hint)
-    assert len(text) < 5 or text.decode("latin-1")[:10] not in shown
+    output = caught.value.message + str(caught.value.hint)
+    assert len(text) < 5 or text.decode("latin-1")[:10] not in output
 
 
-def test_a_key_that_others_can_read_is_refused(tmp_path: Path) -> None:
-    """The message names the mode, the hint the command that mends it; exit code 8."""
+def test_key_readable_by_others_is_rejected(tmp_path: Path) -> None:
     path = key_file(tmp_path, TEXT, mode=0o640)
     with pytest.raises(NoKey, match="0640") as caught:
         load_key_file(path, {})
@@ -109,8 +110,8 @@ def test_a_key_that_others_can_read_is_refused(tmp_path: Path) -> None:
     assert caught.value.exit_code == 8
 
 
-def test_a_missing_or_empty_key_file(tmp_path: Path) -> None:
-    """It is NoKey, names the path, and does not send the operator of a lost cluster to make one."""
+def test_missing_or_empty_key_raises_no_key(tmp_path: Path) -> None:
+    """The hint must not lead the operator of a lost cluster to generate a new key."""
     with pytest.raises(NoKey, match=r"backup\.key: no such file") as caught:
         load_key_file(tmp_path / "backup.key", {})
     hint = "put the cluster's key there; for a new cluster: heroctl key generate "
@@ -120,8 +121,7 @@ def test_a_missing_or_empty_key_file(tmp_path: Path) -> None:
     assert "generate" not in str(caught.value.hint)
 
 
-def test_a_credential_of_systemd_wins(tmp_path: Path) -> None:
-    """A file of the same base name in systemd's folder is taken, with the mode systemd gives."""
+def test_systemd_credential_takes_precedence(tmp_path: Path) -> None:
     other = BackupKey(bytes(32))
     credentials = tmp_path / "credentials"
     credentials.mkdir()
@@ -134,16 +134,14 @@ def test_a_credential_of_systemd_wins(tmp_path: Path) -> None:
     assert load_key_file(tmp_path / "gone" / "backup.key", environ) == other
 
 
-def test_a_generated_key_is_new_and_private(tmp_path: Path) -> None:
-    """Two keys differ, the file has mode 0600, and what is read is what was given back."""
+def test_generated_key_is_unique_and_private(tmp_path: Path) -> None:
     one, two = generate_key_file(tmp_path / "one"), generate_key_file(tmp_path / "two")
     assert one != two
     assert stat.S_IMODE((tmp_path / "one").stat().st_mode) == 0o600
     assert load_key_file(tmp_path / "one", {}) == one
 
 
-def test_an_existing_key_is_never_replaced(tmp_path: Path) -> None:
-    """A lost key is a lost backup."""
+def test_generate_never_overwrites_a_key(tmp_path: Path) -> None:
     path = key_file(tmp_path, TEXT)
     with pytest.raises(UsageError, match="already exists") as caught:
         generate_key_file(path)
@@ -151,34 +149,31 @@ def test_an_existing_key_is_never_replaced(tmp_path: Path) -> None:
     assert load_key_file(path, {}) == BackupKey(RAW)
 
 
-def test_the_key_id() -> None:
-    """It is what the format document says."""
+def test_key_id_matches_the_format_specification() -> None:
     expected = hmac.new(RAW, b"heroctl key id", hashlib.sha256).hexdigest()[:16]
     assert BackupKey(RAW).key_id == expected
 
 
-def test_a_key_is_not_shown_copied_or_changed() -> None:
-    """Neither text nor pickle nor copy has its bytes, and it cannot be exchanged."""
+def test_key_cannot_be_printed_copied_or_modified() -> None:
     key = BackupKey(RAW, source="backup.key")
-    for shown in (repr(key), str(key), f"{key}", f"{[key]}"):
-        assert shown.strip("[]") == f"BackupKey({key.key_id})"
-    for write_down in (pickle.dumps, copy.copy, copy.deepcopy):
+    for output in (repr(key), str(key), f"{key}", f"{[key]}"):
+        assert output.strip("[]") == f"BackupKey({key.key_id})"
+    for serialize in (pickle.dumps, copy.copy, copy.deepcopy):
         with pytest.raises(TypeError, match="pickled"):
-            write_down(key)
+            serialize(key)
     with pytest.raises(AttributeError):
         key.key_id = "0" * 16
     assert not hasattr(key, "__dict__")
 
 
 @pytest.mark.parametrize("size", [0, 16, 31, 33])
-def test_a_key_has_32_bytes(size: int) -> None:
-    """No other length can be made."""
+def test_key_must_have_32_bytes(size: int) -> None:
     with pytest.raises(ValueError, match=f"not {size}"):
         BackupKey(bytes(size))
 
 
-def test_wrapping_is_rfc_3394() -> None:
-    """The vector of section 4.6 of the RFC."""
+def test_wrap_matches_the_rfc_3394_vector() -> None:
+    """The vector is from section 4.6."""
     wrapped = bytes.fromhex(
         "28C9F404C4B810F4CBCCB35CFB87F8263F5786E2D80ED326CBC7F0E71A99F43BFB988B9B7A02DD21"
     )
@@ -187,8 +182,7 @@ def test_wrapping_is_rfc_3394() -> None:
     assert BackupKey(RAW).unwrap(wrapped) == secret
 
 
-def test_unwrapping_fails_for_every_flipped_bit_and_other_key() -> None:
-    """Nothing that was not wrapped by this key comes out."""
+def test_unwrap_fails_for_any_flipped_bit_or_another_key() -> None:
     wrapped = BackupKey(RAW).wrap(bytes(32))
     for bit in range(len(wrapped) * 8):
         changed = bytearray(wrapped)

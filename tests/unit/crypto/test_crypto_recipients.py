@@ -1,4 +1,4 @@
-"""Recipients: whoever has the public half can wrap a key, and only the backup key unwraps it."""
+"""Recipients: the public key wraps a file key, and only the backup key unwraps it."""
 
 from __future__ import annotations
 
@@ -15,16 +15,14 @@ RECIPIENT = KEY.recipient
 SECRET = bytes(range(32, 64))
 
 
-def test_the_key_opens_what_was_wrapped_for_its_recipient() -> None:
-    """Also after the recipient went through a configuration as text; both have one id."""
+def test_backup_key_unwraps_what_its_recipient_wrapped() -> None:
     recipient = Recipient.parse(str(RECIPIENT))
     assert recipient == RECIPIENT
     assert recipient.key_id == KEY.key_id
     assert KEY.unwrap(recipient.wrap(SECRET), recipient.algorithm) == SECRET
 
 
-def test_nobody_else_opens_it() -> None:
-    """Neither another key, nor the same key as if it had wrapped it itself, nor a flipped bit."""
+def test_wrong_key_algorithm_or_flipped_bit_fails_to_unwrap() -> None:
     wrapped = RECIPIENT.wrap(SECRET)
     with pytest.raises(KeyUnwrapError):
         BackupKey(bytes(32)).unwrap(wrapped, RECIPIENT.algorithm)
@@ -37,15 +35,15 @@ def test_nobody_else_opens_it() -> None:
             KEY.unwrap(bytes(changed), RECIPIENT.algorithm)
 
 
-def test_wrapping_again_gives_the_same_bytes() -> None:
-    """So copies of one archive at two destinations stay equal; two secrets share nothing."""
+def test_wrapping_is_deterministic_per_secret() -> None:
+    """Copies of one archive at different destinations must stay identical."""
     one, other = RECIPIENT.wrap(SECRET), RECIPIENT.wrap(secrets.token_bytes(32))
     assert one == RECIPIENT.wrap(SECRET)
     assert one[:32] != other[:32]
 
 
-def test_a_recipient_with_a_typing_error_is_refused() -> None:
-    """Backups for a key that nobody has would be garbage: every other letter is found."""
+def test_mistyped_recipient_is_rejected() -> None:
+    """Backups for a key that does not exist would be unrecoverable."""
     text = str(RECIPIENT)
     assert len(text) == 60
     for at, letter in enumerate(text):
@@ -57,8 +55,8 @@ def test_a_recipient_with_a_typing_error_is_refused() -> None:
             Recipient.parse(wrong)
 
 
-def test_a_public_key_that_hides_nothing_is_refused() -> None:
-    """With the point of order one everybody would know the shared secret."""
+def test_low_order_public_key_is_rejected() -> None:
+    """With such a point, anyone could compute the shared secret."""
     weak = Recipient(KEY.key_id, bytes(32))
     with pytest.raises(ValueError):
         Recipient.parse(str(weak))

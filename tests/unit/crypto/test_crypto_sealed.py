@@ -1,4 +1,4 @@
-"""Sealed values and the keyring: what opens what, and which error says why not."""
+"""Sealed values and the keyring: round trips, and the error for each kind of failure."""
 
 from __future__ import annotations
 
@@ -14,22 +14,21 @@ from heroctl_core.errors import Damaged, NoKey, WrongKey
 KEY, OTHER = BackupKey(bytes(range(32)), source="a.key"), BackupKey(bytes(32), source="b.key")
 
 
-def flips(data: bytes) -> list[bytes]:
-    """Every byte with one other bit."""
+def flip_each_byte(data: bytes) -> list[bytes]:
+    """Return one copy of `data` per byte, with a bit of that byte flipped."""
     return [data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :] for at in range(len(data))]
 
 
 @pytest.mark.parametrize("value", [b"", b"x", b"\0" * 100_000])
-def test_a_sealed_value_opens(value: bytes) -> None:
-    """Under its own name, and the cipher text differs each time."""
+def test_sealed_value_round_trips_with_a_fresh_ciphertext(value: bytes) -> None:
     keyring = Keyring.create()
     sealed = keyring.seal("db-password", value)
     assert keyring.open("db-password", sealed) == value
     assert keyring.seal("db-password", value) != sealed
 
 
-def test_a_sealed_value_belongs_to_its_name() -> None:
-    """Somebody who can write rows cannot move a value to a name that they may read."""
+def test_sealed_value_is_bound_to_its_name() -> None:
+    """A writer must not be able to move a value to a name that it may read."""
     keyring = Keyring.create()
     sealed = keyring.seal("db-password", b"secret")
     for name in ("mine", "db-passwor", "db-passwordx", ""):
@@ -37,11 +36,11 @@ def test_a_sealed_value_belongs_to_its_name() -> None:
             keyring.open(name, sealed)
 
 
-def test_every_flipped_byte_of_a_sealed_value() -> None:
-    """A change of the key id is a key that is missing; any other is damage."""
+def test_modified_or_truncated_value_is_rejected() -> None:
+    """A changed key id raises WrongKey, and any other change raises Damaged."""
     keyring = Keyring.create()
     sealed = keyring.seal("a", b"secret")
-    for at, changed in enumerate(flips(sealed)):
+    for at, changed in enumerate(flip_each_byte(sealed)):
         with pytest.raises(WrongKey if 1 <= at < 9 else Damaged):
             keyring.open("a", changed)
     for end in range(len(sealed)):
@@ -49,22 +48,20 @@ def test_every_flipped_byte_of_a_sealed_value() -> None:
             keyring.open("a", sealed[:end])
 
 
-def test_a_value_of_another_keyring() -> None:
-    """The message names the data key that is missing."""
+def test_value_from_another_keyring_names_the_missing_key() -> None:
     one, two = Keyring.create(), Keyring.create()
     with pytest.raises(WrongKey, match=one.active.hex()):
         two.open("a", one.seal("a", b"secret"))
 
 
 def with_another_key(old: Keyring) -> Keyring:
-    """The keyring with one more data key, which seals from now on."""
+    """Return the keyring with an additional, active data key."""
     new = Keyring.create()
     version, keyring_id, _, items = unpack(old.export())
     return Keyring.load(pack([version, keyring_id, new.active, [*items, *unpack(new.export())[3]]]))
 
 
-def test_a_keyring_of_several_keys_opens_what_each_sealed() -> None:
-    """The active one seals."""
+def test_keyring_opens_with_any_key_and_seals_with_the_active_one() -> None:
     before = Keyring.create()
     old = before.seal("a", b"old")
     after = with_another_key(before)
@@ -74,14 +71,12 @@ def test_a_keyring_of_several_keys_opens_what_each_sealed() -> None:
         before.open("a", after.seal("a", b"new"))
 
 
-def test_the_export_is_the_keyring() -> None:
-    """What an archive carries gives the same keyring back."""
+def test_exported_keyring_round_trips() -> None:
     keyring = with_another_key(Keyring.create())
     assert Keyring.load(keyring.export()) == keyring
 
 
-def test_the_wrapped_keyring_opens_by_its_key() -> None:
-    """Any of several keys may be the one; its id can be told before."""
+def test_wrapped_keyring_is_unwrapped_by_the_matching_key() -> None:
     keyring = Keyring.create()
     wrapped = keyring.wrap(KEY)
     assert Keyring.unwrap(wrapped, [OTHER, KEY]) == keyring
@@ -89,16 +84,15 @@ def test_the_wrapped_keyring_opens_by_its_key() -> None:
     assert keyring.wrap(KEY) != wrapped
 
 
-def test_wrong_key_and_damage_are_told_apart() -> None:
-    """Another key is WrongKey and names both sides, no key is NoKey, a change is Damaged."""
+def test_wrong_key_missing_key_and_damage_raise_distinct_errors() -> None:
     wrapped = Keyring.create().wrap(KEY)
     with pytest.raises(WrongKey, match=rf"{KEY.key_id}.*{OTHER.key_id} \(b\.key\)") as wrong:
         Keyring.unwrap(wrapped, [OTHER])
     with pytest.raises(NoKey, match=KEY.key_id) as missing:
         Keyring.unwrap(wrapped, [])
-    for caught in (wrong, missing):  # a new key would open nothing
+    for caught in (wrong, missing):  # A newly generated key would not help.
         assert "also provide that key" in str(caught.value.hint)
-    for at, changed in enumerate(flips(wrapped)):
+    for at, changed in enumerate(flip_each_byte(wrapped)):
         with pytest.raises(WrongKey if 1 <= at < 9 else Damaged):
             Keyring.unwrap(changed, [KEY])
     for end in range(len(wrapped)):
@@ -123,22 +117,19 @@ def test_wrong_key_and_damage_are_told_apart() -> None:
         lambda tree: None,
     ],
 )
-def test_what_is_no_keyring_is_damaged(edit: object) -> None:
-    """An export with one thing wrong cannot be loaded."""
+def test_malformed_keyring_is_damaged(edit: object) -> None:
     tree = unpack(Keyring.create().export())
     with pytest.raises(Damaged):
         Keyring.load(pack(edit(tree)))  # type: ignore[operator]
 
 
-def test_bytes_that_are_no_msgpack_are_damaged() -> None:
-    """Also those."""
+def test_invalid_msgpack_keyring_is_damaged() -> None:
     for data in (b"", b"\xc1", b"\x94"):
         with pytest.raises(Damaged):
             Keyring.load(data)
 
 
-def test_a_keyring_is_not_shown() -> None:
-    """Its keys are in no text and no pickle."""
+def test_keyring_is_redacted_in_repr_and_cannot_be_pickled() -> None:
     keyring = Keyring.create()
     key = unpack(keyring.export())[3][0][1]
     assert key.hex() not in repr(keyring)

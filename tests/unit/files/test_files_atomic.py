@@ -1,4 +1,4 @@
-"""A file appears whole or not at all, and private files are private."""
+"""Atomic file writes, and reading of private files."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from heroctl_core.errors import Busy, FileFault, UsageError
 
 @contextmanager
 def file_size_limit(size_bytes: int) -> Iterator[None]:
-    """The system refuses writes beyond this size: a real disk error without being root."""
+    """Limit the file size, which causes real write errors without root."""
     before = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (size_bytes, before[1]))
     try:
@@ -35,12 +35,11 @@ def file_size_limit(size_bytes: int) -> Iterator[None]:
         resource.setrlimit(resource.RLIMIT_FSIZE, before)
 
 
-def names(folder: Path) -> list[str]:
-    return sorted(path.name for path in folder.iterdir())
+def names(directory: Path) -> list[str]:
+    return sorted(path.name for path in directory.iterdir())
 
 
-def test_a_file_has_its_bytes_and_mode(tmp_path: Path) -> None:
-    """Content and mode are as asked whatever the umask is, and no other file stays."""
+def test_file_gets_its_content_and_mode_regardless_of_umask(tmp_path: Path) -> None:
     before = os.umask(0o777)
     try:
         write_atomic(tmp_path / "a", b"one")
@@ -53,7 +52,7 @@ def test_a_file_has_its_bytes_and_mode(tmp_path: Path) -> None:
     assert names(tmp_path) == ["a", "b"]
 
 
-def test_the_disk_gets_a_long_file_bit_by_bit(
+def test_large_file_is_synced_incrementally(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     synced, fdatasync = [0], os.fdatasync
@@ -70,8 +69,7 @@ def test_the_disk_gets_a_long_file_bit_by_bit(
     assert max(steps) < UNSYNCED_BYTES_MAX + 100_000
 
 
-def test_a_file_is_not_there_before_the_block_ends(tmp_path: Path) -> None:
-    """A reader sees the old content until the new one is complete."""
+def test_old_content_is_visible_until_the_block_ends(tmp_path: Path) -> None:
     path = tmp_path / "a"
     write_atomic(path, b"old")
     with AtomicFile(path) as file:
@@ -80,8 +78,7 @@ def test_a_file_is_not_there_before_the_block_ends(tmp_path: Path) -> None:
     assert path.read_bytes() == b"new"
 
 
-def test_an_error_leaves_everything_as_it_was(tmp_path: Path) -> None:
-    """The partial file goes away and the old one stays."""
+def test_exception_keeps_the_old_file_and_removes_the_partial(tmp_path: Path) -> None:
     path = tmp_path / "a"
     write_atomic(path, b"old")
     with pytest.raises(RuntimeError), AtomicFile(path) as file:
@@ -91,8 +88,7 @@ def test_an_error_leaves_everything_as_it_was(tmp_path: Path) -> None:
     assert names(tmp_path) == ["a"]
 
 
-def test_a_disk_that_refuses_leaves_everything_as_it_was(tmp_path: Path) -> None:
-    """A failed write is a FileFault that names the file; nothing of it stays."""
+def test_write_error_keeps_the_old_file_and_removes_the_partial(tmp_path: Path) -> None:
     path = tmp_path / "a"
     write_atomic(path, b"old")
     with file_size_limit(1000), pytest.raises(FileFault, match=str(path)):
@@ -101,8 +97,7 @@ def test_a_disk_that_refuses_leaves_everything_as_it_was(tmp_path: Path) -> None
     assert names(tmp_path) == ["a"]
 
 
-def test_an_existing_file_is_refused(tmp_path: Path) -> None:
-    """Without overwrite the existing file stays, and the hint says how to replace it."""
+def test_existing_file_is_rejected_without_overwrite(tmp_path: Path) -> None:
     path = tmp_path / "a"
     write_atomic(path, b"old", overwrite=False)
     with pytest.raises(UsageError, match="already exists") as caught:
@@ -111,8 +106,7 @@ def test_an_existing_file_is_refused(tmp_path: Path) -> None:
     assert path.read_bytes() == b"old"
 
 
-def test_a_file_that_appears_meanwhile_is_not_replaced(tmp_path: Path) -> None:
-    """Without overwrite also a file stays that was made while ours was being written."""
+def test_concurrently_created_file_is_not_overwritten(tmp_path: Path) -> None:
     path = tmp_path / "a"
     with pytest.raises(UsageError), AtomicFile(path, overwrite=False) as file:
         file.write(b"ours")
@@ -121,16 +115,14 @@ def test_a_file_that_appears_meanwhile_is_not_replaced(tmp_path: Path) -> None:
     assert names(tmp_path) == ["a"]
 
 
-def test_what_a_killed_writer_left_is_replaced(tmp_path: Path) -> None:
-    """A partial file that nobody writes any more does not stop the next writer."""
+def test_stale_partial_file_is_replaced(tmp_path: Path) -> None:
     (tmp_path / "a.partial").write_bytes(b"half a file")
     write_atomic(tmp_path / "a", b"whole")
     assert (tmp_path / "a").read_bytes() == b"whole"
     assert names(tmp_path) == ["a"]
 
 
-def test_two_writers_of_one_file(tmp_path: Path) -> None:
-    """The second one is told that somebody writes, and the first one completes."""
+def test_second_concurrent_writer_gets_busy(tmp_path: Path) -> None:
     path = tmp_path / "a"
     with AtomicFile(path) as file:
         file.write(b"first")
@@ -139,8 +131,7 @@ def test_two_writers_of_one_file(tmp_path: Path) -> None:
     assert path.read_bytes() == b"first"
 
 
-def test_a_partial_file_that_was_exchanged(tmp_path: Path) -> None:
-    """Somebody else's file under our partial name is neither published nor dropped."""
+def test_swapped_partial_file_is_neither_published_nor_deleted(tmp_path: Path) -> None:
     path = tmp_path / "a"
     path.write_bytes(b"old")
     with pytest.raises(Busy), AtomicFile(path) as file:
@@ -151,8 +142,7 @@ def test_a_partial_file_that_was_exchanged(tmp_path: Path) -> None:
     assert (tmp_path / "a.partial").read_bytes() == b"theirs"
 
 
-def test_a_link_put_there_is_not_followed(tmp_path: Path) -> None:
-    """NAME.partial and NAME as links (in /tmp) do not lead us to another file."""
+def test_symlinks_at_the_target_and_partial_are_not_followed(tmp_path: Path) -> None:
     victim = tmp_path / "victim"
     victim.write_bytes(b"precious")
     (tmp_path / "a.partial").symlink_to(victim)
@@ -164,29 +154,27 @@ def test_a_link_put_there_is_not_followed(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["missing/a", "file/a"])
-def test_a_folder_that_is_not_there(tmp_path: Path, name: str) -> None:
-    """The message names the path."""
+def test_missing_directory_error_names_the_path(tmp_path: Path, name: str) -> None:
     (tmp_path / "file").write_bytes(b"")
     with pytest.raises(FileFault, match=name):
         write_atomic(tmp_path / name, b"")
 
 
-def test_a_folder_in_place_of_the_file(tmp_path: Path) -> None:
-    """A folder is not replaced by a file."""
+def test_directory_is_not_replaced_by_a_file(tmp_path: Path) -> None:
     with pytest.raises(UsageError, match="is a directory"):
         write_atomic(tmp_path, b"")
 
 
 @pytest.mark.parametrize("path", ["", ".", "/", "~/snap.tar.gz"])
-def test_a_path_without_a_name(path: str) -> None:
-    """An empty variable in a script ends with words, not with a traceback."""
+def test_path_without_a_file_name_is_rejected(path: str) -> None:
+    """An empty variable in a script must produce an error message, not a traceback."""
     with pytest.raises(UsageError, match="is not a file name"):
         write_atomic(path, b"")
 
 
 @pytest.mark.parametrize("overwrite", [True, False])
-def test_a_device_or_pipe_in_place_of_the_file(tmp_path: Path, *, overwrite: bool) -> None:
-    """`--overwrite /dev/null` as root must not take the device away from all other programs."""
+def test_special_file_is_not_replaced(tmp_path: Path, *, overwrite: bool) -> None:
+    """Running `--overwrite /dev/null` as root must not destroy the device."""
     os.mkfifo(tmp_path / "pipe")
     (tmp_path / "link").symlink_to("pipe")
     for name in ("pipe", "link"):
@@ -197,8 +185,7 @@ def test_a_device_or_pipe_in_place_of_the_file(tmp_path: Path, *, overwrite: boo
     assert (tmp_path / "link").is_symlink()
 
 
-def test_a_private_file_is_read(tmp_path: Path) -> None:
-    """A file of mode 0600 or 0400 comes back whole."""
+def test_private_file_is_read(tmp_path: Path) -> None:
     path = tmp_path / "key"
     write_atomic(path, b"x" * 10)
     assert read_private(path, max_bytes=10) == b"x" * 10
@@ -207,8 +194,7 @@ def test_a_private_file_is_read(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("mode", [0o640, 0o604, 0o620, 0o602, 0o660, 0o644])
-def test_a_file_that_others_can_read_is_refused(tmp_path: Path, mode: int) -> None:
-    """The message names the mode, the hint the command that mends it."""
+def test_file_accessible_to_others_is_rejected(tmp_path: Path, mode: int) -> None:
     path = tmp_path / "key"
     write_atomic(path, b"x", mode=mode)
     with pytest.raises(FileFault, match=f"{mode:04o}") as caught:
@@ -217,15 +203,13 @@ def test_a_file_that_others_can_read_is_refused(tmp_path: Path, mode: int) -> No
     assert read_private(path, max_bytes=10, any_mode=True) == b"x"
 
 
-def test_a_private_file_has_a_largest_size(tmp_path: Path) -> None:
-    """One byte too many is refused."""
+def test_oversized_private_file_is_rejected(tmp_path: Path) -> None:
     write_atomic(tmp_path / "key", b"x" * 11)
     with pytest.raises(FileFault, match="more than 10 bytes"):
         read_private(tmp_path / "key", max_bytes=10)
 
 
-def test_what_is_no_file_is_refused(tmp_path: Path) -> None:
-    """A pipe does not make us wait for ever, a folder is no file, and neither is nothing."""
+def test_read_private_rejects_pipes_directories_and_missing_files(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "pipe", 0o600)
     with pytest.raises(FileFault, match="not a regular file"):
         read_private(tmp_path / "pipe", max_bytes=10)
@@ -235,8 +219,7 @@ def test_what_is_no_file_is_refused(tmp_path: Path) -> None:
         read_private(tmp_path / "missing", max_bytes=10)
 
 
-def test_a_fault_says_what_to_do(tmp_path: Path) -> None:
-    """A full disk has a hint, and the cause stays."""
+def test_full_disk_error_has_a_hint_and_its_cause(tmp_path: Path) -> None:
     with (
         pytest.raises(FileFault, match=r"disk\.tar\.gz: no space left") as caught,
         wrap_os_errors("disk.tar.gz"),
@@ -246,28 +229,25 @@ def test_a_fault_says_what_to_do(tmp_path: Path) -> None:
     assert isinstance(caught.value.__cause__, OSError)
 
 
-def test_fsync_of_a_missing_folder(tmp_path: Path) -> None:
-    """It is a fault, not silence."""
+def test_fsync_of_a_missing_directory_raises(tmp_path: Path) -> None:
     with pytest.raises(FileFault, match="missing"):
         fsync_dir(tmp_path / "missing")
 
 
-def test_only_root_gives_files_away(tmp_path: Path) -> None:
-    """Run by root everything below belongs to the owner of the folder, but not a file that has a
-    second name elsewhere and not what a link points at; run by others nothing changes."""
+def test_chown_like_works_as_root_and_skips_links(tmp_path: Path) -> None:
     like, outside = tmp_path / "like", tmp_path / "outside"
-    made = tmp_path / "made"
-    for folder in (like, outside, made, made / "deep"):
-        folder.mkdir()
-    write_atomic(made / "deep" / "file", b"")
+    created = tmp_path / "made"
+    for directory in (like, outside, created, created / "deep"):
+        directory.mkdir()
+    write_atomic(created / "deep" / "file", b"")
     write_atomic(outside / "file", b"")
-    (made / "link").symlink_to(outside / "file")
-    os.link(outside / "file", made / "second-name")
+    (created / "link").symlink_to(outside / "file")
+    os.link(outside / "file", created / "second-name")
     is_root = os.geteuid() == 0
     if is_root:
         os.chown(like, 1234, 1235)
-    chown_like(made, like)
+    chown_like(created, like)
     expected = (1234, 1235) if is_root else (os.geteuid(), os.getegid())
-    for path in (made, made / "deep", made / "deep" / "file"):
+    for path in (created, created / "deep", created / "deep" / "file"):
         assert (path.stat().st_uid, path.stat().st_gid) == expected
     assert (outside / "file").stat().st_uid == os.geteuid()

@@ -1,4 +1,4 @@
-"""One process at a time in a data folder, on a disk whose locks can be trusted."""
+"""The data directory lock, and detection of network file systems."""
 
 from __future__ import annotations
 
@@ -52,33 +52,28 @@ broken
         ("/twice/x", "9p"),
     ],
 )
-def test_the_deepest_and_latest_mount_counts(path: str, kind: str) -> None:
-    """A path is on the mount whose point is its longest parent; the last one of equals."""
+def test_deepest_and_latest_mount_determines_the_file_system(path: str, kind: str) -> None:
     assert find_mounted_file_system(Path(path), MOUNTS) == kind
 
 
-def test_network_file_systems_are_known() -> None:
-    """Those that people put data folders on by mistake."""
+def test_network_file_systems_are_recognized() -> None:
     assert {"nfs", "nfs4", "cifs", "smb3", "9p", "fuse.sshfs"} <= NETWORK_FILE_SYSTEMS
     assert not {"ext4", "xfs", "btrfs", "zfs", "tmpfs", "overlay"} & NETWORK_FILE_SYSTEMS
 
 
-def test_a_local_disk_is_accepted(tmp_path: Path) -> None:
-    """The folder of the tests is on one, so a lock there is given and visible."""
+def test_directory_on_a_local_disk_can_be_locked(tmp_path: Path) -> None:
     require_local_disk(tmp_path)
     with lock_dir(tmp_path):
         assert (tmp_path / "lock").read_text().startswith(f"{os.getpid()} ")
 
 
-def test_the_second_lock_names_the_first(tmp_path: Path) -> None:
-    """Busy says which program and which process has the folder."""
+def test_busy_error_names_the_holding_process(tmp_path: Path) -> None:
     with lock_dir(tmp_path), pytest.raises(Busy, match=rf"in use by \S+ \(pid {os.getpid()}\)"):
         lock_dir(tmp_path)
     lock_dir(tmp_path).release()
 
 
-def test_a_lock_is_given_free_once(tmp_path: Path) -> None:
-    """A second release does not take the folder from its next owner."""
+def test_second_release_does_not_affect_the_next_holder(tmp_path: Path) -> None:
     first = lock_dir(tmp_path)
     first.release()
     with lock_dir(tmp_path):
@@ -87,9 +82,7 @@ def test_a_lock_is_given_free_once(tmp_path: Path) -> None:
             lock_dir(tmp_path)
 
 
-def test_a_killed_process_gives_its_lock_free(tmp_path: Path) -> None:
-    """Another process holds the folder until it ends, also by SIGKILL; the file it leaves behind
-    stops nobody."""
+def test_killed_process_releases_its_lock(tmp_path: Path) -> None:
     arguments = [sys.executable, "-c", HOLDER, str(tmp_path)]
     with subprocess.Popen(arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         assert process.stdout is not None
@@ -101,8 +94,7 @@ def test_a_killed_process_gives_its_lock_free(tmp_path: Path) -> None:
     lock_dir(tmp_path).release()
 
 
-def test_a_package_that_holds_the_lock_is_named(tmp_path: Path) -> None:
-    """`python -m service` is the service, not its __main__.py."""
+def test_holder_started_with_python_m_is_named_by_its_package(tmp_path: Path) -> None:
     package = tmp_path / "service"
     package.mkdir()
     (package / "__main__.py").write_text(HOLDER)
@@ -118,14 +110,12 @@ def test_a_package_that_holds_the_lock_is_named(tmp_path: Path) -> None:
         process.kill()
 
 
-def test_a_missing_folder_cannot_be_locked(tmp_path: Path) -> None:
-    """The message names the file."""
+def test_missing_directory_cannot_be_locked(tmp_path: Path) -> None:
     with pytest.raises(FileFault, match="missing/lock"):
         lock_dir(tmp_path / "missing")
 
 
-def test_a_link_in_place_of_the_lock_is_refused(tmp_path: Path) -> None:
-    """The lock file of a folder is not somewhere else."""
+def test_symlinked_lock_file_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "lock").symlink_to(tmp_path / "elsewhere")
     with pytest.raises(FileFault):
         lock_dir(tmp_path)

@@ -1,4 +1,4 @@
-"""Roles, the first token, and that a cluster never loses its last administrator."""
+"""Roles, ACL bootstrap, and the protection of the last administrator."""
 
 from __future__ import annotations
 
@@ -24,11 +24,13 @@ from heroctl_core.state.outcome import Applied, Outcome, Stamp
 EVERYTHING = {"resource": "*", "name": "*", "actions": ["*"], "effect": "allow"}
 ACL = {"resource": "acl", "name": "*", "actions": ["write"], "effect": "allow"}
 NO_ACL = {"resource": "acl", "name": "secret-*", "actions": ["*"], "effect": "deny"}
-KEPT = "is the last that can write acl for everything and does not expire: make another one first"
+LAST_ADMIN_MESSAGE = (
+    "is the last that can write acl for everything and does not expire: make another one first"
+)
 
 
 def cluster() -> Sender:
-    """`root` administers by a role, `ci` may write jobs."""
+    """Return a state in which `root` is an administrator by role and `ci` may write jobs."""
     return Sender(
         PutPolicy("all", [EVERYTHING]),
         PutPolicy("no-acl", [NO_ACL]),
@@ -53,50 +55,50 @@ def cluster() -> Sender:
         PutRole("admins", ["all", "no-acl"]),
     ],
 )
-def test_the_last_administrator_stays(command: Command) -> None:
-    """However its rights would go: refused, with its name; nothing is written, and the same command
-    is taken when there is another administrator."""
+def test_last_administrator_cannot_lose_its_permissions(command: Command) -> None:
+    """The same command succeeds once another administrator exists."""
     sender = cluster()
     before = sender.machine.fingerprint("acl")
-    assert sender.refused(command) == ("conflict", f"token root {KEPT}")
+    assert sender.refused(command) == ("conflict", f"token root {LAST_ADMIN_MESSAGE}")
     assert sender.machine.fingerprint("acl") == before
     sender.send(PutPolicy("acl", [ACL]))
     sender.send(PutToken("b1", "other", HASH, ["acl"]))
     assert isinstance(sender.send(command), Applied)
-    assert sender.refused(DeleteToken("b1")) == ("conflict", f"token other {KEPT}")
+    assert sender.refused(DeleteToken("b1")) == ("conflict", f"token other {LAST_ADMIN_MESSAGE}")
 
 
-def test_of_two_who_delete_the_last_two_one_is_refused() -> None:
-    """In whatever order they come, and with an administrator that expires beside them."""
+def test_only_one_of_the_last_two_administrators_can_be_deleted() -> None:
+    """An administrator token that expires does not count."""
     for order in ("ab", "ba"):
         sender = Sender(PutPolicy("all", [EVERYTHING]))
         for accessor in "ab":
             sender.send(PutToken(accessor, accessor, HASH, ["all"]))
         sender.send(PutToken("e", "expires", HASH, ["all"], expires_ms=NOW_MS + 1))
         assert isinstance(sender.send(DeleteToken(order[0])), Applied)
-        assert sender.refused(DeleteToken(order[1])) == ("conflict", f"token {order[1]} {KEPT}")
+        assert sender.refused(DeleteToken(order[1])) == (
+            "conflict",
+            f"token {order[1]} {LAST_ADMIN_MESSAGE}",
+        )
 
 
-def test_the_last_token_of_all_may_go() -> None:
-    """Then there is no token, and the first one can be made anew."""
+def test_deleting_the_only_token_allows_a_new_bootstrap() -> None:
     sender = cluster()
     sender.send(DeleteToken("c1"))
     assert isinstance(sender.send(DeleteToken("a1")), Applied)
     assert isinstance(sender.send(Bootstrap("a1", HASH)), Applied)
 
 
-def test_a_cluster_without_administrator_is_not_held_up() -> None:
-    """Who fills a new cluster over the socket makes its tokens first, an administrator later."""
+def test_tokens_change_freely_until_an_administrator_exists() -> None:
+    """An operator may create other tokens over the socket before the first administrator."""
     sender = Sender(PutPolicy("jobs", [RULE]), PutToken("c1", "ci", HASH, ["jobs"]))
     assert isinstance(sender.send(PutToken("c1", "ci", HASH, [])), Applied)
     sender.send(PutToken("c2", "cj", HASH, ["jobs"]))
-    sender.send(PutPolicy("jobs", [EVERYTHING]))  # makes cj one
+    sender.send(PutPolicy("jobs", [EVERYTHING]))  # This makes cj an administrator.
     assert sender.refused(DeleteToken("c2"))[0] == "conflict"
 
 
-def test_commands_of_the_former_release_keep_their_effect() -> None:
-    """A log of version 1 deletes the last administrator, takes a token without the field for roles,
-    and knows no resource `backup`."""
+def test_version_1_commands_keep_their_original_effect() -> None:
+    """They can demote the last administrator, have no roles, and reject the resource `backup`."""
     machine = StateMachine()
 
     def send(number: int, kind: int, body: list[object]) -> Outcome:
@@ -113,14 +115,13 @@ def test_commands_of_the_former_release_keep_their_effect() -> None:
     assert isinstance(Sender().send(PutPolicy("b", [backup])), Applied)
 
 
-def test_what_is_used_stays() -> None:
-    """A policy of a role, and a role of a token; the message names who uses it."""
+def test_policy_or_role_in_use_cannot_be_deleted() -> None:
     sender = cluster()
     assert sender.refused(DeletePolicy("all")) == ("conflict", "policy all is used by role admins")
     assert sender.refused(DeleteRole("admins")) == ("conflict", "role admins is used by token root")
     sender.machine.load(list(sender.machine.view().rows()), revision=9, epoch=1, time_ms=NOW_MS)
     assert sender.refused(DeletePolicy("all")) == ("conflict", "policy all is used by role admins")
-    assert sender.refused(DeleteToken("a1")) == ("conflict", f"token root {KEPT}")
+    assert sender.refused(DeleteToken("a1")) == ("conflict", f"token root {LAST_ADMIN_MESSAGE}")
     sender.send(PutToken("a1", "root", HASH, ["all"]))
     assert isinstance(sender.send(DeleteRole("admins")), Applied)
     assert sender.refused(DeletePolicy("all")) == ("conflict", "policy all is used by token root")
@@ -140,13 +141,11 @@ def test_what_is_used_stays() -> None:
         (Bootstrap("t", HASH, revoke=1), "revoke must be true or false"),  # type: ignore[arg-type]
     ],
 )
-def test_fields_are_checked(command: Command, message: str) -> None:
-    """Each refusal names the field."""
+def test_invalid_field_is_named_in_the_rejection(command: Command, message: str) -> None:
     assert cluster().refused(command) == ("invalid", message)
 
 
-def test_of_two_who_ask_for_the_first_token_one_gets_it() -> None:
-    """The other one is refused, whatever secret they brought."""
+def test_second_bootstrap_is_rejected() -> None:
     sender = Sender()
     assert isinstance(sender.send(Bootstrap("f", HASH)), Applied)
     again = Bootstrap("f", b"x" * 32)
@@ -155,14 +154,13 @@ def test_of_two_who_ask_for_the_first_token_one_gets_it() -> None:
     assert cluster().refused(Bootstrap("f", HASH))[0] == "conflict"
 
 
-def test_revoking_leaves_one_token() -> None:
-    """It may do everything, whatever its policy said before; policies and roles stay."""
+def test_reset_leaves_one_full_access_token_and_keeps_policies() -> None:
     sender = cluster()
     sender.send(PutPolicy("operator", [NO_ACL]))
     sender.send(PutToken("f", "operator", HASH, ["operator"]))
     assert isinstance(sender.send(Bootstrap("f", b"x" * 32, revoke=True)), Applied)
-    found = dict(sender.machine.view().items("acl", "token/"))
-    assert list(found) == ["token/f"]
+    tokens = dict(sender.machine.view().items("acl", "token/"))
+    assert list(tokens) == ["token/f"]
     row = sender.row("acl", "token/f")
     assert (row["secret_hash"], row["policies"], row["expires_ms"]) == (
         b"x" * 32,
@@ -173,13 +171,12 @@ def test_revoking_leaves_one_token() -> None:
     assert sender.row("acl", "role/admins")["policies"] == ["all", "jobs"]
 
 
-def test_no_order_of_deletions_gets_past_the_last_one() -> None:
-    """All pairs of commands that each take one of two administrators away."""
-    takes: list[list[Command]] = [
+def test_no_pair_of_commands_removes_both_administrators() -> None:
+    removals: list[list[Command]] = [
         [DeleteToken("a"), PutRole("ra", []), PutPolicy("pa", [])],
         [DeleteToken("b"), PutRole("rb", []), PutPolicy("pb", [])],
     ]
-    for first, second in combinations([each for both in takes for each in both], 2):
+    for first, second in combinations([item for both in removals for item in both], 2):
         sender = Sender()
         for name in "ab":
             sender.send(PutPolicy(f"p{name}", [EVERYTHING]))

@@ -1,4 +1,4 @@
-"""The audit log: what it says, how much it keeps, and that nobody changes it unseen."""
+"""The audit log: its records, its size limits and its tamper evidence."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ SPEC = b"\x81\xa5image\xa5value"
 
 
 class Driver:
-    """Applies commands of `ci`, who calls from 10.0.0.9."""
+    """A state machine that applies commands as the token `ci` from 10.0.0.9."""
 
     def __init__(self) -> None:
         self.machine = StateMachine()
@@ -53,12 +53,12 @@ class Driver:
     def audit(self) -> Audit:
         return self.machine.audit
 
-    def said(self) -> list[tuple[list[str], str | None]]:
-        """What was done, and why not, oldest first."""
+    def list_actions(self) -> list[tuple[list[str], str | None]]:
+        """Return the actions and the rejection reason of each record, oldest first."""
         return [(describe_action(r[5], r[6]), r[7]) for r in self.audit.iter_newest_first()][::-1]
 
 
-def filled(writes: int, rights: int = 0) -> Driver:
+def make_driver(writes: int, rights: int = 0) -> Driver:
     driver = Driver()
     for n in range(rights):
         driver.send(PutPolicy(f"policy-{n}", []))
@@ -67,8 +67,7 @@ def filled(writes: int, rights: int = 0) -> Driver:
     return driver
 
 
-def test_a_record_says_who_from_where_when_and_with_what_result() -> None:
-    """Applied or the reason of the refusal, with the revision that decided."""
+def test_record_has_actor_source_time_and_result() -> None:
     driver = Driver()
     driver.send(PutJob("web", SPEC, {}))
     driver.send(PutJob("web", SPEC, {}, expect=7))
@@ -77,8 +76,8 @@ def test_a_record_says_who_from_where_when_and_with_what_result() -> None:
     assert refused == (2, NOW_MS + 2, 1, "ci", "10.0.0.9", 1, "web", "conflict")
 
 
-def test_what_was_done_is_told_in_words() -> None:
-    """A command and the names in it; a transaction is told in its parts, without expectations."""
+def test_actions_are_described_by_command_and_name() -> None:
+    """A transaction lists its parts, without expectations."""
     driver = Driver()
     driver.send(PutPolicy("all", []))
     driver.send(PutToken("c0ffee", "ci", b"h" * 32, ["all"]))
@@ -89,7 +88,7 @@ def test_what_was_done_is_told_in_words() -> None:
     parts = [PutJob("web", SPEC, {}), PutSecret("key", b"sealed", {}), Expectation("jobs", "db", 0)]
     driver.send(Transaction([to_operation(part) for part in parts]))
     driver.send(Transaction([to_operation(DeleteJob("ghost"))]))
-    assert driver.said() == [
+    assert driver.list_actions() == [
         (["put policy all"], None),
         (["put token ci (c0ffee)"], None),
         (["delete token c0ffee"], None),
@@ -101,13 +100,12 @@ def test_what_was_done_is_told_in_words() -> None:
     ]
 
 
-def test_a_command_of_a_newer_release_is_told_without_its_name() -> None:
-    """A node that was set back still shows its log."""
+def test_unknown_command_kind_gets_a_generic_description() -> None:
+    """A downgraded node must still be able to show its log."""
     assert describe_action(9999, "web") == ["command web"]
 
 
-def test_no_value_is_kept() -> None:
-    """Names only: neither specs nor labels, metadata, hashes of tokens or sealed secrets."""
+def test_audit_log_contains_no_values() -> None:
     driver = Driver()
     driver.send(PutPolicy("all", []))
     driver.send(PutJob("web", SPEC, {"value": "value"}))
@@ -121,34 +119,32 @@ def test_no_value_is_kept() -> None:
 
 
 @pytest.mark.parametrize("kind", sorted(set(KINDS) - UNAUDITED_KINDS))
-def test_the_first_field_of_a_command_is_a_name(kind: int) -> None:
-    """It is what the log keeps of a command that it does not know better."""
+def test_first_field_of_each_audited_command_is_a_name(kind: int) -> None:
+    """The log stores this field unless the command has special handling."""
     first = fields(KINDS[kind])[0].name
     assert first in ("accessor", "name", "node", "series", "wrapped", "operations")
 
 
-def test_what_programs_write_all_the_time_is_left_out() -> None:
-    """Samples and what was observed of jobs; and a repeated request is no second deed."""
+def test_metrics_status_and_repeated_requests_are_not_audited() -> None:
     driver = Driver()
     driver.send(PutJob("web", SPEC, {}), request_id=9)
     driver.send(PutJob("web", SPEC, {}), request_id=9)
     driver.send(PutJobStatus("web", SPEC))
     driver.send(AppendMetrics([["cpu", {}, [[NOW_MS, 1]]]]))
     assert driver.machine.revision == 3
-    assert driver.said() == [(["put job web"], None)]
+    assert driver.list_actions() == [(["put job web"], None)]
 
 
-def test_commands_of_the_former_release_leave_no_record() -> None:
-    """Its nodes kept no log: a node that replays them must have what one with their dump has."""
+def test_version_1_commands_are_not_audited() -> None:
+    """That release had no audit log, so replaying its entries must match loading its snapshot."""
     driver = Driver()
     driver.send(PutJob("web", SPEC, {}), version=1)
     assert driver.machine.revision == 1
     assert driver.audit.number == 0
 
 
-def test_changes_of_rights_outlive_everything_else() -> None:
-    """Jobs, and refusals that anybody may cause, push out each other only."""
-    driver = filled(limits.AUDIT_ROWS + 3 * RECORDS_PER_BLOCK, rights=3)
+def test_acl_changes_are_not_evicted_by_other_records() -> None:
+    driver = make_driver(limits.AUDIT_ROWS + 3 * RECORDS_PER_BLOCK, rights=3)
     for _ in range(RECORDS_PER_BLOCK):
         driver.send(DeletePolicy("ghost"))
     records = list(driver.audit.iter_newest_first())
@@ -161,8 +157,7 @@ def test_changes_of_rights_outlive_everything_else() -> None:
     assert driver.audit.find_chain_error() is None
 
 
-def test_long_names_are_bounded_by_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A trail has at most limits.AUDIT_BYTES, however much one transaction names."""
+def test_audit_log_is_limited_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "AUDIT_BYTES", 100_000)
     driver = Driver()
     for n in range(4 * RECORDS_PER_BLOCK):
@@ -172,17 +167,15 @@ def test_long_names_are_bounded_by_bytes(monkeypatch: pytest.MonkeyPatch) -> Non
     assert driver.audit.find_chain_error() is None
 
 
-def test_a_refused_name_of_any_kind_and_length_is_kept_short() -> None:
-    """What is refused may have anything where a name belongs."""
+def test_rejected_name_of_any_type_or_length_is_truncated() -> None:
     audit = Audit()
     for name in ("x" * 200_000, 7, [["y" * 200_000]], None, b"\xff"):
         audit.add(NOW_MS, "ci", "", 17, [name], Rejected("invalid", "", 0))
     assert len(audit.to_bytes()) < 1000
 
 
-def test_it_comes_back_from_its_bytes() -> None:
-    """Also with full chapters, and goes on to the same chain."""
-    one, two = filled(3 * RECORDS_PER_BLOCK + 7, rights=RECORDS_PER_BLOCK + 1), Audit
+def test_audit_log_round_trips_and_continues_the_same_chain() -> None:
+    one, two = make_driver(3 * RECORDS_PER_BLOCK + 7, rights=RECORDS_PER_BLOCK + 1), Audit
     loaded = two.from_bytes(one.audit.to_bytes())
     assert loaded.to_bytes() == one.audit.to_bytes()
     for audit in (one.audit, loaded):
@@ -194,17 +187,17 @@ def test_it_comes_back_from_its_bytes() -> None:
             Audit.from_bytes(data)
 
 
-def test_a_copy_stays_as_it_is() -> None:
-    """It is read, dumped and hashed by other threads while commands are applied."""
-    driver = filled(RECORDS_PER_BLOCK - 1)
+def test_copy_is_unaffected_by_later_commands() -> None:
+    """Other threads read, serialize and hash the copy while commands are applied."""
+    driver = make_driver(RECORDS_PER_BLOCK - 1)
     copy, head = driver.audit.copy(), driver.audit.head()
     for n in range(RECORDS_PER_BLOCK):
         driver.send(PutJob(f"more-{n}", SPEC, {}))
     assert copy.head() == head != driver.audit.head()
 
 
-def test_every_head_that_there_was_fits_the_log_later() -> None:
-    """An archive has the head of its moment; the log has gone on since then."""
+def test_every_earlier_head_verifies_against_the_log() -> None:
+    """An archive stores the head of the chain at the time when it was made."""
     driver, heads = Driver(), []
     for n in range(4 * RECORDS_PER_BLOCK):
         heads.append(driver.audit.head())
@@ -222,12 +215,11 @@ def test_every_head_that_there_was_fits_the_log_later() -> None:
     )
 
 
-def test_a_head_from_before_all_records_cannot_be_compared(
+def test_head_older_than_all_records_is_unverifiable_but_no_error(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """That is no fault: nothing of it is known any more."""
     monkeypatch.setattr(limits, "AUDIT_ROWS", RECORDS_PER_BLOCK)
-    driver = filled(1, rights=1)
+    driver = make_driver(1, rights=1)
     head = driver.audit.head()
     assert driver.audit.can_verify_head(head)
     for n in range(3 * RECORDS_PER_BLOCK):
@@ -237,19 +229,18 @@ def test_a_head_from_before_all_records_cannot_be_compared(
     assert not driver.audit.can_verify_head(head)
 
 
-def test_a_changed_record_is_found() -> None:
-    """The message names the records between which it is."""
-    audit = filled(4 * RECORDS_PER_BLOCK).audit
+def test_modified_record_is_detected() -> None:
+    audit = make_driver(4 * RECORDS_PER_BLOCK).audit
     changed = audit.writes.blocks[2]
     audit.writes.blocks[2] = changed.replace(b"job-120", b"job-999")
     assert audit.find_chain_error() == "changed between record 100 and record 150"
 
 
-def test_a_record_that_was_taken_out_is_found() -> None:
-    """Also one of the newest, which have no digest yet, and a whole chapter."""
-    audit = filled(2 * RECORDS_PER_BLOCK + 5).audit
+def test_removed_record_or_block_is_detected() -> None:
+    """The newest records have no digest yet."""
+    audit = make_driver(2 * RECORDS_PER_BLOCK + 5).audit
     del audit.writes.pending[3]
     assert audit.find_chain_error() == "record 104 is missing"
-    audit = filled(4 * RECORDS_PER_BLOCK).audit
+    audit = make_driver(4 * RECORDS_PER_BLOCK).audit
     del audit.writes.blocks[1]
     assert audit.find_chain_error() == "changed between record 50 and record 150"

@@ -1,4 +1,4 @@
-"""What the state keeps of backups: bounded, in dumps and fingerprints, in no archive."""
+"""Backup records in the state machine: limits, validation and compatibility."""
 
 from __future__ import annotations
 
@@ -30,9 +30,8 @@ def names(machine: StateMachine) -> list[str]:
     return [name for name, _ in machine.view().by_name(BACKUPS)]
 
 
-def test_the_oldest_record_of_a_sort_makes_room() -> None:
-    """By when it was made: one that is written again does not become younger, and those of another
-    sort stay."""
+def test_oldest_record_of_the_same_type_is_evicted() -> None:
+    """Age is by creation, so rewriting a record does not protect it."""
     machine = StateMachine()
     send(machine, PutBackupRecord("test/1", RECORD))
     for number in range(limits.BACKUP_RECORDS, 0, -1):
@@ -58,8 +57,7 @@ def test_the_oldest_record_of_a_sort_makes_room() -> None:
         (DeleteBackupRecord("run/1", expect=9), "conflict"),
     ],
 )
-def test_a_record_is_refused_with_the_reason(command: Command, reason: str) -> None:
-    """Nothing has changed then."""
+def test_invalid_record_command_is_rejected(command: Command, reason: str) -> None:
     machine = StateMachine()
     send(machine, PutBackupRecord("run/1", RECORD))
     outcome = send(machine, command)
@@ -67,9 +65,8 @@ def test_a_record_is_refused_with_the_reason(command: Command, reason: str) -> N
     assert names(machine) == ["run/1"]
 
 
-def test_records_are_in_a_dump_only_when_there_are_some() -> None:
-    """A node of the release before, which does not know the table, loads the dumps of ours as long
-    as it can be in one cluster with us."""
+def test_empty_backup_table_is_omitted_from_raft_snapshots() -> None:
+    """Nodes of the previous release do not know the table and must load our snapshots."""
     machine = StateMachine()
     assert BACKUPS not in machine.view().kinds and BACKUPS not in machine.fingerprints()
     assert isinstance(send(machine, PutBackupRecord("run/1", RECORD)), Applied)
@@ -79,7 +76,6 @@ def test_records_are_in_a_dump_only_when_there_are_some() -> None:
     assert other.fingerprints() == machine.fingerprints()
 
 
-def test_the_release_before_does_not_know_them() -> None:
-    """So they wait for the last voter."""
+def test_backup_commands_require_schema_5() -> None:
     for command in (PutBackupRecord("run/1", RECORD), DeleteBackupRecord("run/1")):
         assert required_schema(encode(Envelope(bytes(16), NOW_MS, "a", "b", command))) == 5

@@ -1,4 +1,4 @@
-"""The history of changes: in order, whole revisions, bounded, read while it is written."""
+"""The watch history: ordered, bounded, and read in whole revisions during writes."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def event(revision: int, key: str = "x", row: bytes = b"row") -> Event:
     return (revision, "jobs", key, row, False)
 
 
-def filled(count: int, *, of_each: int = 1) -> WatchHistory:
+def make_history(count: int, *, of_each: int = 1) -> WatchHistory:
     history = WatchHistory()
     for revision in range(1, count + 1):
         history.extend([event(revision, f"job-{number}") for number in range(of_each)])
@@ -36,27 +36,27 @@ def apply(machine: StateMachine, command: Command, number: int) -> Outcome:
 
 
 @pytest.mark.parametrize("after", [0, 1, 999, 1000, 1001, 2499, 2500, 2501])
-def test_a_reader_gets_what_came_after_its_revision(after: int) -> None:
-    """All of it, or the first of it; across the borders of what is kept together."""
-    history = filled(2500)
+def test_read_after_returns_later_events_across_chunks(after: int) -> None:
+    history = make_history(2500)
     assert [e[0] for e in history.read_after(after, ALL)] == list(range(after + 1, 2501))
     assert [e[0] for e in history.read_after(after, 7)] == list(range(after + 1, 2501))[:7]
 
 
-def test_the_events_of_one_revision_stay_together() -> None:
-    """However few are asked for; a cursor names a revision, so half of one would be lost."""
-    history = filled(300, of_each=5)
+def test_read_never_splits_a_revision() -> None:
+    """A cursor names a revision, so the rest of a split one would be lost."""
+    history = make_history(300, of_each=5)
     assert len(history) == 1500
-    found = history.read_after(0, 7)
-    assert [e[0] for e in found] == [1] * 5 + [2] * 5
+    result = history.read_after(0, 7)
+    assert [e[0] for e in result] == [1] * 5 + [2] * 5
     assert [e[0] for e in history.read_after(298, 1)] == [299] * 5
 
 
 @pytest.mark.parametrize(("name", "limit"), [("WATCH_EVENTS", 3000), ("WATCH_BYTES", 3000 * 8)])
-def test_the_oldest_are_forgotten(monkeypatch: pytest.MonkeyPatch, name: str, limit: int) -> None:
-    """By number and by bytes; the floor says up to where, and nothing above it is missing."""
+def test_oldest_events_are_dropped_by_count_and_by_bytes(
+    monkeypatch: pytest.MonkeyPatch, name: str, limit: int
+) -> None:
     monkeypatch.setattr(limits, name, limit)
-    history = filled(10_000)
+    history = make_history(10_000)
     assert len(history) <= 3000 + events._CHUNK_EVENTS
     assert history.floor >= 10_000 - 3000 - events._CHUNK_EVENTS
     assert [e[0] for e in history.read_after(history.floor, ALL)] == [
@@ -65,8 +65,7 @@ def test_the_oldest_are_forgotten(monkeypatch: pytest.MonkeyPatch, name: str, li
     assert history.read_after(0, 1)[0][0] == history.floor + 1
 
 
-def test_few_large_events_are_bounded_too(monkeypatch: pytest.MonkeyPatch) -> None:
-    """They do not wait for a thousand others."""
+def test_large_events_are_dropped_before_a_chunk_fills(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "WATCH_BYTES", 64_000)
     history = WatchHistory()
     for revision in range(1, 200):
@@ -77,8 +76,7 @@ def test_few_large_events_are_bounded_too(monkeypatch: pytest.MonkeyPatch) -> No
     ]
 
 
-def test_a_reader_beside_the_writer_misses_nothing() -> None:
-    """Many events come while somebody reads them in small pieces."""
+def test_concurrent_reader_misses_no_event() -> None:
     history, last = WatchHistory(), 20_000
 
     def write() -> None:
@@ -87,19 +85,19 @@ def test_a_reader_beside_the_writer_misses_nothing() -> None:
 
     writer = threading.Thread(target=write)
     writer.start()
-    seen, found = 0, 0
+    seen, total = 0, 0
     while seen < last:
-        piece = history.read_after(seen, 100)
-        revisions = [e[0] for e in piece]
-        if piece:
+        batch = history.read_after(seen, 100)
+        revisions = [e[0] for e in batch]
+        if batch:
             assert revisions[::2] == revisions[1::2] == list(range(seen + 1, revisions[-1] + 1))
-            seen, found = revisions[-1], found + len(piece)
+            seen, total = revisions[-1], total + len(batch)
     writer.join()
-    assert found == 2 * last
+    assert total == 2 * last
 
 
-def test_the_machine_tells_its_changes() -> None:
-    """Puts with the new row, deletions with the old, nothing for what was refused or repeated."""
+def test_only_applied_changes_produce_events() -> None:
+    """A put carries the new row and a delete carries the old one."""
     machine = StateMachine()
     put = PutJob("web", b"\x80", {})
     assert isinstance(apply(machine, put, 1), Applied)
@@ -113,8 +111,8 @@ def test_the_machine_tells_its_changes() -> None:
     ]
 
 
-def test_keyring_and_samples_are_not_told() -> None:
-    """Nobody may see the one, and the others would push everything else out."""
+def test_keyring_and_metrics_produce_no_events() -> None:
+    """The keyring is secret, and samples would push all other events out."""
     machine = StateMachine()
     assert isinstance(apply(machine, PutKeyring(b"wrapped"), 1), Applied)
     append = AppendMetrics([["cpu", {}, [[1000, 1.0]]]])
@@ -122,8 +120,8 @@ def test_keyring_and_samples_are_not_told() -> None:
     assert machine.history.read_after(0, ALL) == []
 
 
-def test_a_loaded_machine_knows_nothing_of_before() -> None:
-    """The floor is its revision; the history is another object, so that watchers notice."""
+def test_load_starts_a_new_history() -> None:
+    """Watchers detect the load because the history is a new object."""
     machine = StateMachine()
     apply(machine, PutJob("web", b"\x80", {}), 1)
     before = machine.history

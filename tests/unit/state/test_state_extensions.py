@@ -1,4 +1,4 @@
-"""Tables of embedding services: what their rules may do to the state, and what stops a node."""
+"""Extension tables in the state machine: their effects, and the errors that stop a node."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ NOW_MS = 1_700_000_000_000
 
 
 class Sender:
-    """A machine whose extension `flags` answers what the test wants."""
+    """A state machine whose extension `flags` returns scripted results."""
 
     def __init__(self, *answers: Any, version: int = 1) -> None:
         self.answers = list(answers)
@@ -42,8 +42,7 @@ class Sender:
         return dict(self.machine.view().items("ext-flags"))
 
 
-def test_changes_are_rows_and_events_of_one_revision() -> None:
-    """A row is written, replaced or dropped; dropping what is not there does nothing."""
+def test_call_writes_rows_and_events_at_one_revision() -> None:
     sender = Sender({"b": b"1", "a": b"1"}, {"a": b"2", "b": None, "c": None})
     assert [sender.call(), sender.call()] == [Applied(1), Applied(2)]
     assert sender.rows() == {"a": b"2"}
@@ -52,8 +51,7 @@ def test_changes_are_rows_and_events_of_one_revision() -> None:
                       (2, "ext-flags", "a"), (2, "ext-flags", "b")]  # fmt: skip
 
 
-def test_apply_sees_the_rows_and_what_all_nodes_know() -> None:
-    """The payload, the time of the entry, the revision to come, and the caller's version."""
+def test_apply_receives_rows_payload_and_stamp() -> None:
     sender = Sender({"a": b"1"}, {}, version=3)
     sender.call()
     sender.call(version=2, payload=b"y")
@@ -64,7 +62,7 @@ MANY = {f"k{number}": b"" for number in range(limits.TRANSACTION_OPERATIONS + 1)
 
 
 @pytest.mark.parametrize(
-    ("answer", "reason", "words"),
+    ("apply_result", "reason", "message"),
     [
         (Refusal("conflict", "no such flag"), "conflict", "no such flag"),
         (Refusal("nonsense", "no such flag"), "invalid", "no such flag"),
@@ -75,12 +73,11 @@ MANY = {f"k{number}": b"" for number in range(limits.TRANSACTION_OPERATIONS + 1)
         (MANY, "too_large", "changes 501 rows at once, the limit is 500"),
     ],
 )
-def test_what_is_refused_has_no_effect(answer: Any, reason: str, words: str) -> None:
-    """Neither have the changes beside the one that cannot be."""
-    sender = Sender(answer)
+def test_rejected_call_has_no_effect(apply_result: Any, reason: str, message: str) -> None:
+    sender = Sender(apply_result)
     outcome = sender.call()
     assert isinstance(outcome, Rejected)
-    assert (outcome.reason, words in outcome.message) == (reason, True)
+    assert (outcome.reason, message in outcome.message) == (reason, True)
     assert sender.rows() == {}
     assert len(sender.machine.history) == 0
 
@@ -88,56 +85,54 @@ def test_what_is_refused_has_no_effect(answer: Any, reason: str, words: str) -> 
 @pytest.mark.parametrize(
     "parts", [{"name": 1}, {"name": "No Name"}, {"version": 0}, {"version": "1"}, {"payload": "x"}]
 )
-def test_a_malformed_call_is_refused(parts: dict[str, Any]) -> None:
-    """On every node alike, whatever it has registered."""
+def test_malformed_call_is_rejected(parts: dict[str, Any]) -> None:
     outcome = Sender().call(**parts)
     assert isinstance(outcome, Rejected) and outcome.reason == "invalid"
 
 
 @pytest.mark.parametrize(
-    ("parts", "words"),
+    ("parts", "message"),
     [
         ({"name": "other"}, "extension other version 1, which is not registered on this node"),
         ({"version": 2}, "extension flags version 2, which has version 1 on this node"),
         ({}, "extension flags failed at revision 1: IndexError"),
     ],
 )
-def test_what_no_node_can_apply_stops_it(parts: dict[str, Any], words: str) -> None:
-    """The extension is missing, too old, or raises: the defect says which, and what to do."""
-    with pytest.raises(StateDefect, match=words) as caught:
+def test_missing_outdated_or_failing_extension_stops_the_node(
+    parts: dict[str, Any], message: str
+) -> None:
+    with pytest.raises(StateDefect, match=message) as caught:
         Sender().call(**parts)
     assert "apply()" in str(caught.value.hint) or "ControlPlane.open" in str(caught.value.hint)
 
 
-def test_rows_stay_without_their_extension() -> None:
-    """A machine that does not know it loads them, and hands them on to one that does."""
+def test_rows_survive_on_a_node_without_their_extension() -> None:
     sender = Sender({"a": b"1"}, {"b": b"2"})
     sender.call()
-    stranger = StateMachine()
-    stranger.load(sender.machine.view().rows(), revision=1, epoch=1, time_ms=NOW_MS)
-    assert stranger.get("ext-flags", "a") == b"1"
-    sender.machine.load(stranger.view().rows(), revision=1, epoch=1, time_ms=NOW_MS)
+    plain_machine = StateMachine()
+    plain_machine.load(sender.machine.view().rows(), revision=1, epoch=1, time_ms=NOW_MS)
+    assert plain_machine.get("ext-flags", "a") == b"1"
+    sender.machine.load(plain_machine.view().rows(), revision=1, epoch=1, time_ms=NOW_MS)
     assert sender.call() == Applied(2)
     assert sender.rows() == {"a": b"1", "b": b"2"}
 
 
-def test_rows_of_a_newer_version_are_refused() -> None:
-    """An older one would misread them: whoever loads them says both versions and what to do, and
-    has its state as before. Without rows there is nothing to misread."""
+def test_rows_of_a_newer_extension_version_are_not_loaded() -> None:
+    """An older version would misread them. An empty table loads regardless of its version."""
     newer = Sender({"a": b"1"}, {}, {"a": None}, version=2)
     newer.call(version=2)
-    newer.call(version=1)  # of a node that was not restarted yet: the rows stay as they are
+    newer.call(version=1)  # This comes from a node that has not been upgraded yet.
     view, older = newer.machine.view(), Sender({"b": b"1"})
     older.call()
-    words = "rows of extension flags were written by version 2, this node has version 1"
-    with pytest.raises(StateDefect, match=words) as caught:
+    message = "rows of extension flags were written by version 2, this node has version 1"
+    with pytest.raises(StateDefect, match=message) as caught:
         load(older.machine, view)
     assert "start the node with version 2 or newer" in str(caught.value.hint)
     assert older.rows() == {"b": b"1"}
-    stranger = StateMachine()
-    load(stranger, view)
-    with pytest.raises(StateDefect, match=words):
-        stranger.register(older.machine.extensions)
+    plain_machine = StateMachine()
+    load(plain_machine, view)
+    with pytest.raises(StateDefect, match=message):
+        plain_machine.register(older.machine.extensions)
     newer.call(version=1)
     load(older.machine, newer.machine.view())
     assert older.rows() == {}
@@ -147,8 +142,8 @@ def load(machine: StateMachine, view: View) -> None:
     machine.load(view.rows(), revision=1, epoch=1, time_ms=NOW_MS, versions=view.versions)
 
 
-def test_a_section_without_rows_is_in_no_archive() -> None:
-    """So a node that only has it registered writes the archives and dumps that others write."""
+def test_empty_extension_table_is_omitted_from_views() -> None:
+    """Merely registering an extension must not change archives or Raft snapshots."""
     sender = Sender({"a": b"1"}, {"a": None})
     assert "ext-flags" not in sender.machine.view().kinds
     sender.call()
@@ -158,8 +153,8 @@ def test_a_section_without_rows_is_in_no_archive() -> None:
 
 
 @pytest.mark.parametrize("name", ["", "Flags", "a b", "-a", "a" * 64, "../a"])
-def test_a_name_is_that_of_a_section(name: str) -> None:
-    """An extension that cannot be saved cannot be made."""
+def test_invalid_extension_definition_is_rejected(name: str) -> None:
+    """The name must be a valid archive section name."""
     with pytest.raises(ValueError, match="lowercase letters"):
         Extension(name, lambda _rows, _payload, _stamp: {})
     with pytest.raises(ValueError, match="not a positive integer"):

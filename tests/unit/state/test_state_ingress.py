@@ -1,4 +1,4 @@
-"""Where a route may begin: each field by itself, and no two routes at one place."""
+"""Validation of ingress routes, and uniqueness of their host and path."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ SPEC = {"host": "shop.example.org", "path": "/", "job": "web", "port": 8080, "tl
 
 
 class Routes:
-    """A state with the job web."""
+    """A state machine that contains the job `web`."""
 
     def __init__(self) -> None:
         self.machine = StateMachine()
@@ -31,7 +31,7 @@ class Routes:
         return self.machine.apply(encode(envelope), Stamp(self._sent, NOW_MS))
 
     def send_old(self, name: str, **change: Any) -> Outcome:
-        """A put as the release before wrote it into its log."""
+        """Apply a put as the previous release wrote it to its log."""
         self._sent += 1
         body = [name, {**SPEC, **change}, None]
         parts = [9, 1, self._sent.to_bytes(16), NOW_MS, "operator", "test", body]
@@ -77,11 +77,11 @@ class Routes:
         ({"color": "red"}, "must have the fields host, job, path, port, tls"),
     ],
 )
-def test_each_field_is_checked_and_named(change: dict[str, Any], message: str) -> None:
-    """What has another, usual way to be written is refused with that one."""
-    reason, found = Routes().refused("shop", **change)
+def test_invalid_field_is_named_in_the_rejection(change: dict[str, Any], message: str) -> None:
+    """For a non-canonical value, the message gives the canonical form."""
+    reason, actual = Routes().refused("shop", **change)
     assert reason == "invalid"
-    assert message in found
+    assert message in actual
 
 
 @pytest.mark.parametrize("port", [1, 65535])
@@ -89,13 +89,11 @@ def test_each_field_is_checked_and_named(change: dict[str, Any], message: str) -
     "host", ["*", "*.example.org", "localhost", "xn--bro-hoa.example", "10.0.0.1"]
 )
 @pytest.mark.parametrize("path", ["/", "/.well-known/x", "/a%20b", "/~me/a.b-c_d"])
-def test_usual_forms_are_taken(port: int, host: str, path: str) -> None:
-    """The first and last port, every form of a host, paths with what URLs may have."""
+def test_valid_hosts_paths_and_ports_are_accepted(port: int, host: str, path: str) -> None:
     assert isinstance(Routes().put("shop", host=host, path=path, port=port), Applied)
 
 
-def test_a_place_has_one_route() -> None:
-    """The second one is a conflict that names the first, until that is gone or elsewhere."""
+def test_host_and_path_belong_to_one_route() -> None:
     routes = Routes()
     routes.put("shop")
     taken = ("conflict", "ingress b2b: shop.example.org/ is taken by ingress shop")
@@ -109,31 +107,29 @@ def test_a_place_has_one_route() -> None:
     assert isinstance(routes.put("shop"), Applied)
 
 
-def test_a_transaction_is_judged_as_a_whole() -> None:
-    """Routes may swap their places, and a new name may take that of a route which goes in the same
-    write; in the end each place has one route all the same."""
+def test_route_conflicts_are_checked_at_the_end_of_a_transaction() -> None:
+    """Routes may therefore swap locations or take over the location of a deleted route."""
     routes = Routes()
     blue, green = SPEC, {**SPEC, "host": "next.example.org"}
     assert isinstance(routes.put("blue", **blue), Applied)
     assert isinstance(routes.put("green", **green), Applied)
 
-    def together(*commands: Command) -> Outcome:
+    def transact(*commands: Command) -> Outcome:
         return routes.send(Transaction([to_operation(command) for command in commands]))
 
     swap = PutIngress("blue", green), PutIngress("green", blue)
-    assert isinstance(together(*swap), Applied)
-    assert isinstance(together(PutIngress("shop", blue), DeleteIngress("green")), Applied)
+    assert isinstance(transact(*swap), Applied)
+    assert isinstance(transact(PutIngress("shop", blue), DeleteIngress("green")), Applied)
     before = routes.machine.fingerprint("ingress")
-    outcome = together(PutIngress("a", {**SPEC, "path": "/a"}), PutIngress("b", blue))
+    outcome = transact(PutIngress("a", {**SPEC, "path": "/a"}), PutIngress("b", blue))
     assert isinstance(outcome, Rejected)
     assert outcome.message == "ingress b: shop.example.org/ is taken by ingress shop"
     assert routes.machine.fingerprint("ingress") == before
     assert routes.refused("c")[0] == "conflict"
 
 
-def test_routes_of_the_release_before_stay_as_they_are() -> None:
-    """Its log may have two at one place, and unusual forms: they are applied, kept and loaded, and
-    each can still be changed and deleted."""
+def test_routes_of_the_previous_release_remain_usable() -> None:
+    """Its log may contain duplicate locations and non-canonical forms."""
     routes = Routes()
     assert isinstance(routes.send_old("one", host="Example.org", path="/a/"), Applied)
     for name in ("two", "three"):

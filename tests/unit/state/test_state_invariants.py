@@ -1,4 +1,4 @@
-"""Each invariant is found when it is broken, and nothing is found in a sound state."""
+"""Each invariant violation is detected, and a valid state has none."""
 
 from __future__ import annotations
 
@@ -46,8 +46,8 @@ def machine() -> StateMachine:
     return machine
 
 
-def reloaded(view: View, **changed: bytes | None) -> list[str]:
-    """The violations after rows of kinds were replaced (or dropped) by `changed`."""
+def violations_after(view: View, **changed: bytes | None) -> list[str]:
+    """Return the violations after replacing or dropping the rows of the kinds in `changed`."""
     rows = []
     for kind, key, row in view.rows():
         name = key.partition("/")[0] if kind == "acl" else kind
@@ -59,15 +59,14 @@ def reloaded(view: View, **changed: bytes | None) -> list[str]:
     return find_violations(machine.view())
 
 
-def test_a_sound_state_has_no_violations(machine: StateMachine) -> None:
-    """Rows of every kind, and an extension's opaque rows, are sound."""
+def test_valid_state_has_no_violations(machine: StateMachine) -> None:
     rows = [*machine.view().rows(), ("ext-x", "../any key", b"\xc1")]
     machine.load(rows, revision=8, epoch=1, time_ms=NOW_MS)
     assert find_violations(machine.view()) == []
 
 
 @pytest.mark.parametrize(
-    ("kind", "change", "sentence"),
+    ("kind", "change", "message"),
     [
         ("jobs", {"spec": b"\x82\xa1b\x01\xa1a\x01"}, "job web: the spec is not canonical"),
         ("jobs", {"spec": b"\x81\xa1a\xcd\x00\x01"}, "job web: the spec is not canonical"),
@@ -104,42 +103,43 @@ def test_a_sound_state_has_no_violations(machine: StateMachine) -> None:
         ("metrics", {"points": b"\x80"}, "the block ends in the middle of a sample"),
     ],
 )
-def test_a_changed_row_is_found(
-    machine: StateMachine, kind: str, change: dict[str, Any], sentence: str
+def test_inconsistent_field_is_reported_with_its_row(
+    machine: StateMachine, kind: str, change: dict[str, Any], message: str
 ) -> None:
-    """Each field that contradicts the rest gives a sentence that names the row."""
     view = machine.view()
     row = next(row for k, key, row in view.rows() if kind in (k, key.partition("/")[0]))
-    found = reloaded(view, **{kind: pack_canonical({**unpack(row), **change})})
-    assert any(sentence in line for line in found), found
+    violations = violations_after(view, **{kind: pack_canonical({**unpack(row), **change})})
+    assert any(message in line for line in violations), violations
 
 
-def test_bytes_that_are_no_row_are_found(machine: StateMachine) -> None:
-    """Rows that cannot be read, or are in another order than the canonical one."""
+def test_undecodable_or_non_canonical_row_is_reported(machine: StateMachine) -> None:
     view = machine.view()
     fields = unpack(view.get("nodes", "n") or b"")
     backwards = pack({key: fields[key] for key in sorted(fields, reverse=True)})
-    assert reloaded(view, nodes=backwards) == ["node n: the row is not canonical"]
-    assert reloaded(view, nodes=b"\xc1")[0].startswith("node n: the row cannot be read")
-    assert reloaded(view, nodes=pack([])) == ["node n: the row has missing or unexpected fields"]
+    assert violations_after(view, nodes=backwards) == ["node n: the row is not canonical"]
+    assert violations_after(view, nodes=b"\xc1")[0].startswith("node n: the row cannot be read")
+    assert violations_after(view, nodes=pack([])) == [
+        "node n: the row has missing or unexpected fields"
+    ]
 
 
-def test_a_missing_row_is_found(machine: StateMachine) -> None:
-    """What points at a row that is gone is a violation."""
-    assert reloaded(machine.view(), jobs=None) == ["ingress shop: its job web does not exist"]
-    assert reloaded(machine.view(), policy=None) == ["token t1: its policy ci does not exist"]
+def test_dangling_reference_is_reported(machine: StateMachine) -> None:
+    assert violations_after(machine.view(), jobs=None) == [
+        "ingress shop: its job web does not exist"
+    ]
+    assert violations_after(machine.view(), policy=None) == [
+        "token t1: its policy ci does not exist"
+    ]
 
 
-def test_a_bad_name_is_found(machine: StateMachine) -> None:
-    """A row under a name that leaves a folder is a violation."""
+def test_invalid_name_is_reported(machine: StateMachine) -> None:
     row = machine.get("jobs", "web") or b""
     other = StateMachine()
     other.load([("jobs", "../web", row)], revision=8, epoch=1, time_ms=NOW_MS)
     assert find_violations(other.view()) == ['job ../web: its name has ".." in it']
 
 
-def test_a_wrong_count_or_fingerprint_is_found(machine: StateMachine) -> None:
-    """The counters are counted again, not believed."""
+def test_wrong_count_or_fingerprint_is_reported(machine: StateMachine) -> None:
     view = machine.view()
     table = view.tables["jobs"]
     counted = {**view.tables, "jobs": replace(table, count=2)}

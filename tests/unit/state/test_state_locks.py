@@ -1,4 +1,4 @@
-"""Locks as the state keeps them: a row while somebody holds one, whose revision is the fence."""
+"""Locks in the state machine: one row per held lock, whose revision is the fencing token."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ ONE, OTHER = b"1" * 16, b"2" * 16
 UNDER = Transaction([to_operation(Expectation(LOCKS, "invoices", 1))])
 
 
-class Locked:
-    """A state in which one lock is held; each command comes a second after the one before."""
+class LockedState:
+    """A state machine that holds one lock and advances one second per command."""
 
     def __init__(self) -> None:
         self.machine = StateMachine()
@@ -51,12 +51,11 @@ def take(name: str = "invoices", lease: bytes = ONE, **fields: Any) -> TakeLock:
     return TakeLock(name, lease, **({"holder": "web-1", "ttl_ms": 15_000} | fields))
 
 
-def test_a_lock_is_taken_once() -> None:
-    """Its row says who, since when and for what; who comes later is told."""
-    state = Locked()
-    found = state.row()
-    assert found is not None
-    assert (found["holder"], found["ttl_ms"], found["revision"]) == ("web-1", 15_000, 1)
+def test_held_lock_cannot_be_acquired_again() -> None:
+    state = LockedState()
+    row = state.row()
+    assert row is not None
+    assert (row["holder"], row["ttl_ms"], row["revision"]) == ("web-1", 15_000, 1)
     assert state.send(take(lease=OTHER)) == Rejected(
         "conflict", "lock invoices is held by web-1", 1
     )
@@ -65,27 +64,26 @@ def test_a_lock_is_taken_once() -> None:
     assert find_violations(state.machine.view()) == []
 
 
-def test_a_drop_hits_only_its_own_lease() -> None:
-    """So one that comes late frees nobody else's lock; the next holder has a higher fence."""
-    state = Locked()
+def test_release_affects_only_its_own_lease() -> None:
+    """A late release must not free the lock of the next holder."""
+    state = LockedState()
     late = DropLocks([["invoices", ONE], ["reports", ONE]])
     assert state.send(late) == Applied(2)
     assert state.row() is None and not state.machine.leases
     assert state.send(take(lease=OTHER)) == Applied(3)
     assert isinstance(state.send(late), Rejected)
-    found = state.row()
-    assert found is not None and (found["lease"], found["revision"]) == (OTHER, 3)
+    row = state.row()
+    assert row is not None and (row["lease"], row["revision"]) == (OTHER, 3)
 
 
 @pytest.mark.parametrize("at_once", [False, True])
-def test_a_broken_lock_is_not_renewed(at_once: bool) -> None:
-    """It stays until its ttl is over, with the same fence, or is free at once."""
-    state = Locked()
+def test_broken_lock_is_marked_or_freed_immediately(at_once: bool) -> None:
+    state = LockedState()
     assert state.send(BreakLock("invoices", at_once)) == Applied(2)
     assert state.machine.leases == ({} if at_once else {ONE: ("invoices", 15_000, True)})
-    found = state.row()
-    assert at_once == (found is None)
-    assert found is None or (found["revision"], found["broken_ms"]) == (1, state.time_ms)
+    row = state.row()
+    assert at_once == (row is None)
+    assert row is None or (row["revision"], row["broken_ms"]) == (1, state.time_ms)
     assert find_violations(state.machine.view()) == []
     if not at_once:
         assert state.send(BreakLock("invoices")) == Applied(3)
@@ -93,7 +91,7 @@ def test_a_broken_lock_is_not_renewed(at_once: bool) -> None:
 
 
 @pytest.mark.parametrize(
-    ("command", "reason", "words"),
+    ("command", "reason", "message"),
     [
         (take("../x"), "invalid", "lock name"),
         (take("a", b"short"), "invalid", "a lease has 16 bytes"),
@@ -110,25 +108,23 @@ def test_a_broken_lock_is_not_renewed(at_once: bool) -> None:
         (BreakLock("invoices", 1), "invalid", "at_once is 1"),  # type: ignore[arg-type]
     ],
 )
-def test_what_makes_no_sense_is_refused(command: Command, reason: str, words: str) -> None:
-    """With the reason, and nothing is changed."""
-    state = Locked()
+def test_invalid_lock_command_is_rejected(command: Command, reason: str, message: str) -> None:
+    state = LockedState()
     outcome = state.send(command)
     assert isinstance(outcome, Rejected), outcome
-    assert outcome.reason == reason and words in outcome.message
+    assert outcome.reason == reason and message in outcome.message
     assert state.machine.revision == 1
 
 
-def test_locks_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The leader looks at each of them once a second."""
+def test_number_of_locks_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The leader checks every lock once a second."""
     monkeypatch.setattr(limits, "LOCKS", 1)
-    outcome = Locked().send(take("reports", OTHER))
+    outcome = LockedState().send(take("reports", OTHER))
     assert outcome == Rejected("too_large", "1 locks are held already", 1)
 
 
-def test_a_transaction_can_depend_on_a_lock() -> None:
-    """On its fence: under that of another holder it has no effect."""
-    state = Locked()
+def test_transaction_can_require_a_fencing_token() -> None:
+    state = LockedState()
     put = to_operation(PutJob("web", b"\x80", {}))
     held, lost = (to_operation(Expectation(LOCKS, "invoices", fence)) for fence in (1, 9))
     assert state.send(Transaction([held, put])) == Applied(2)
@@ -138,14 +134,13 @@ def test_a_transaction_can_depend_on_a_lock() -> None:
 
 
 @pytest.mark.parametrize("command", [take(), DropLocks([]), BreakLock("a"), UNDER])
-def test_every_voter_must_know_locks(command: Command) -> None:
-    """None of this enters a log that a node of an older release has to apply."""
+def test_lock_commands_require_the_locks_schema(command: Command) -> None:
     assert required_schema(encode(Envelope(b"r" * 16, 1, "a", "b", command))) == LOCKS_SCHEMA
 
 
-def test_only_a_break_is_in_the_audit_log() -> None:
-    """Locks come and go by thousands."""
-    state = Locked()
+def test_only_breaking_a_lock_is_audited() -> None:
+    """Acquisitions and releases are too frequent to audit."""
+    state = LockedState()
     state.send(DropLocks([["invoices", ONE]]))
     assert state.machine.audit.number == 0
     state.send(take(lease=OTHER))
@@ -153,9 +148,9 @@ def test_only_a_break_is_in_the_audit_log() -> None:
     assert [record[6] for record in state.machine.audit.iter_newest_first()] == ["invoices"]
 
 
-def test_locks_are_in_dumps_only_while_there_are_any() -> None:
-    """A node of an older release can load a dump without them; who loads one has the leases."""
-    state = Locked()
+def test_raft_snapshot_has_the_lock_table_only_if_locks_exist() -> None:
+    """Nodes of older releases can load only snapshots without it."""
+    state = LockedState()
     dump = state.machine.dump()
     assert LOCKS in dump.view.kinds
     loaded = StateMachine()
@@ -167,9 +162,9 @@ def test_locks_are_in_dumps_only_while_there_are_any() -> None:
     assert LOCKS not in state.machine.view().kinds
 
 
-def test_a_restore_into_the_running_cluster_leaves_locks_alone() -> None:
-    """They are in no archive, and who takes one while somebody restores is in nobody's way."""
-    state = Locked()
+def test_online_restore_leaves_locks_unchanged() -> None:
+    """Archives contain no locks, and acquiring one does not conflict with a restore."""
+    state = LockedState()
     before = user_data_fingerprints(state.machine.view().tables)
     state.send(take("reports", OTHER))
     assert user_data_fingerprints(state.machine.view().tables) == before

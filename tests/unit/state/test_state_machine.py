@@ -1,4 +1,4 @@
-"""What holds for every command: expect, revisions, request ids, time, defects, dumps."""
+"""Rules for all commands: conditions, revisions, request ids, time, limits and loading."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ NOW_MS = 1_700_000_000_000
 
 
 class Driver:
-    """Applies commands with fresh request ids at a time that the test sets."""
+    """A state machine that applies commands with new request ids at a time set by the test."""
 
     def __init__(self) -> None:
         self.machine = StateMachine()
@@ -37,8 +37,7 @@ def put(name: str = "web", expect: int | None = None, spec: bytes = b"\x80") -> 
     return PutJob(name, spec, {}, expect)
 
 
-def test_each_applied_command_raises_the_revision_by_one() -> None:
-    """Applied carries the revision after the command; a refusal leaves it."""
+def test_each_applied_command_increments_the_revision() -> None:
     driver = Driver()
     assert driver.send(put()) == Applied(1)
     assert driver.send(DeleteJob("ghost")) == Rejected("not_found", "job ghost does not exist", 1)
@@ -46,8 +45,7 @@ def test_each_applied_command_raises_the_revision_by_one() -> None:
     assert driver.machine.revision == 2
 
 
-def test_a_row_carries_when_it_was_made_and_changed() -> None:
-    """created_* stay, modified_ms, revision and version move on with each put."""
+def test_row_records_its_creation_and_last_change() -> None:
     driver = Driver()
     driver.send(put("other"))
     driver.send(put())
@@ -75,8 +73,7 @@ def test_a_row_carries_when_it_was_made_and_changed() -> None:
         (2, "job web is at revision 1, not at 2"),
     ],
 )
-def test_expect_refuses_another_revision(expect: int, message: str) -> None:
-    """A put that saw something else is a conflict, and says what is there."""
+def test_wrong_expected_revision_is_a_conflict(expect: int, message: str) -> None:
     driver = Driver()
     driver.send(put(expect=0))
     before = driver.machine.get("jobs", "web")
@@ -85,8 +82,7 @@ def test_expect_refuses_another_revision(expect: int, message: str) -> None:
     assert driver.machine.get("jobs", "web") == before
 
 
-def test_expect_of_a_row_that_is_not_there_is_a_conflict() -> None:
-    """A put over a revision that was deleted is refused; a delete of nothing is not_found."""
+def test_expecting_a_missing_row_fails_put_and_delete() -> None:
     driver = Driver()
     message = "job web does not exist, revision 7 was expected"
     assert driver.send(put(expect=7)) == Rejected("conflict", message, 0)
@@ -94,8 +90,7 @@ def test_expect_of_a_row_that_is_not_there_is_a_conflict() -> None:
     assert gone == Rejected("not_found", "job web does not exist", 0)
 
 
-def test_expect_of_the_right_revision_is_applied() -> None:
-    """A put and a delete with the revision that is there have their effect."""
+def test_matching_expected_revision_is_applied() -> None:
     driver = Driver()
     driver.send(put(expect=0))
     assert driver.send(put(expect=1)) == Applied(2)
@@ -103,8 +98,7 @@ def test_expect_of_the_right_revision_is_applied() -> None:
     assert driver.machine.get("jobs", "web") is None
 
 
-def test_a_repeated_request_id_gives_the_first_outcome() -> None:
-    """A retry is not applied again, whether the first try was applied or refused."""
+def test_repeated_request_id_returns_the_first_outcome() -> None:
     driver = Driver()
     first = driver.send(put(expect=0), request_id=1)
     refused = driver.send(put(expect=0), request_id=2)
@@ -115,8 +109,7 @@ def test_a_repeated_request_id_gives_the_first_outcome() -> None:
 
 
 @pytest.mark.parametrize(("ago_ms", "expired"), [(-1, False), (0, False), (1, True)])
-def test_a_request_older_than_the_table_is_expired(ago_ms: int, expired: bool) -> None:
-    """Ten minutes and not a millisecond more after it was made a request is still taken."""
+def test_request_expires_after_exactly_the_age_limit(ago_ms: int, expired: bool) -> None:
     outcome = Driver().send(put(), ago_ms=limits.REQUEST_AGE_MS + ago_ms)
     assert isinstance(outcome, Rejected) == expired
     if expired:
@@ -127,8 +120,7 @@ def test_a_request_older_than_the_table_is_expired(ago_ms: int, expired: bool) -
         )
 
 
-def test_an_id_that_was_dropped_is_refused_and_never_applied_twice() -> None:
-    """After its outcome is gone by age, a retry with the old stamp is request_expired."""
+def test_request_dropped_by_age_is_not_applied_twice() -> None:
     driver = Driver()
     driver.send(put(), request_id=1)
     driver.now_ms += limits.REQUEST_AGE_MS + 1
@@ -139,8 +131,7 @@ def test_an_id_that_was_dropped_is_refused_and_never_applied_twice() -> None:
     assert driver.machine.revision == 2
 
 
-def test_an_id_that_was_crowded_out_is_refused() -> None:
-    """When more than REQUEST_IDS newer ones came, an id is expired before ten minutes."""
+def test_request_evicted_by_newer_ones_is_expired() -> None:
     table = RequestTable()
     for i in range(limits.REQUEST_IDS):
         table.record(i.to_bytes(16), NOW_MS + i, NOW_MS + i, Applied(i))
@@ -153,8 +144,8 @@ def test_an_id_that_was_crowded_out_is_refused() -> None:
     assert not table.is_expired(NOW_MS + 1, NOW_MS + limits.REQUEST_IDS)
 
 
-def test_the_first_request_after_a_quiet_time_drops_few_old_ones() -> None:
-    """All at once would hold the engine for 50 ms. Soon none of them is left, nor counts as new."""
+def test_expired_requests_are_dropped_incrementally() -> None:
+    """Dropping all of them at once would block the engine for 50 ms."""
     table, later_ms = RequestTable(), NOW_MS + limits.REQUEST_AGE_MS + 1
     for i in range(1000):
         table.record(i.to_bytes(16), NOW_MS, NOW_MS, Applied(i))
@@ -166,8 +157,7 @@ def test_the_first_request_after_a_quiet_time_drops_few_old_ones() -> None:
     assert len(table) == 21
 
 
-def test_a_request_stamped_ahead_is_applied_once_however_late_its_retry_comes() -> None:
-    """It is kept until its own stamp is old, and then refused."""
+def test_request_stamped_in_the_future_is_applied_once() -> None:
     driver = Driver()
     hour_ms = 3_600_000
     assert driver.send(put(), request_id=1, ago_ms=-hour_ms) == Applied(1)
@@ -181,8 +171,8 @@ def test_a_request_stamped_ahead_is_applied_once_however_late_its_retry_comes() 
     assert isinstance(late, Rejected) and late.reason == "request_expired"
 
 
-def test_a_clock_ahead_does_not_expire_the_requests_of_others() -> None:
-    """A stamp from the future that others crowd out moves the horizon only to the present."""
+def test_future_stamp_does_not_expire_other_requests() -> None:
+    """Evicting it moves the expiry horizon only to the present."""
     table = RequestTable()
     table.record(b"a" * 16, NOW_MS + 3_600_000, NOW_MS, Applied(1))
     for i in range(limits.REQUEST_IDS):
@@ -192,15 +182,14 @@ def test_a_clock_ahead_does_not_expire_the_requests_of_others() -> None:
     assert not table.is_expired(NOW_MS + 2, NOW_MS + 2)
 
 
-def test_an_expired_request_is_not_kept() -> None:
-    """Refusing an old request does not push out the outcomes of new ones."""
+def test_expired_request_is_not_recorded() -> None:
+    """Otherwise old requests could evict the outcomes of new ones."""
     driver = Driver()
     driver.send(put(), ago_ms=limits.REQUEST_AGE_MS + 1)
     assert len(RequestTable.from_bytes(driver.machine.dump().serialize_requests())) == 0
 
 
-def test_time_never_goes_back() -> None:
-    """An entry with an older time is applied at the time that was reached."""
+def test_state_time_never_decreases() -> None:
     driver = Driver()
     driver.send(put())
     driver.now_ms -= 60_000
@@ -211,8 +200,7 @@ def test_time_never_goes_back() -> None:
 
 
 @pytest.mark.parametrize(("kind", "version"), [(-1, 1), (99, 1), (1, 0), (1, VERSION + 1)])
-def test_an_unknown_command_is_a_defect(kind: int, version: int) -> None:
-    """A kind or version from a newer release stops the node, it is not skipped."""
+def test_unknown_command_kind_or_version_stops_the_node(kind: int, version: int) -> None:
     data = pack([kind, version, bytes(16), NOW_MS, "operator", "test", ["web", None]])
     with pytest.raises(StateDefect, match="log index 7: command kind"):
         StateMachine().apply(data, Stamp(7, NOW_MS))
@@ -234,8 +222,7 @@ def test_an_unknown_command_is_a_defect(kind: int, version: int) -> None:
         [1, 1, bytes(16), NOW_MS, "operator", "test", "body"],
     ],
 )
-def test_what_is_no_envelope_is_refused(parts: object) -> None:
-    """Wrong parts give Rejected invalid from apply and ValueError from decode."""
+def test_malformed_envelope_is_rejected(parts: object) -> None:
     machine = StateMachine()
     outcome = machine.apply(pack(parts), Stamp(1, NOW_MS))
     assert isinstance(outcome, Rejected)
@@ -245,15 +232,14 @@ def test_what_is_no_envelope_is_refused(parts: object) -> None:
         decode(pack(parts))
 
 
-def test_an_envelope_comes_back() -> None:
-    """decode gives what encode took."""
+def test_envelope_round_trips() -> None:
     envelope = Envelope(b"r" * 16, NOW_MS, "ci", "10.0.0.1", put(expect=3))
     assert decode(encode(envelope)) == envelope
 
 
 @pytest.mark.parametrize("value", ["\x01" * 170_000, "\U0001f600" * 40_000, "x" * 1000])
-def test_a_refusal_is_short_whatever_it_quotes(value: str) -> None:
-    """It is kept for ten minutes, and 65 536 of them must fit into a dump that can be loaded."""
+def test_rejection_message_is_truncated(value: str) -> None:
+    """Outcomes are kept for ten minutes, and 65,536 of them must fit in a Raft snapshot."""
     machine = StateMachine()
     spec = {"host": "h", "path": "/", "job": "j", "port": value, "tls": True}
     envelope = Envelope(b"r" * 16, NOW_MS, "ci", "test", PutIngress("x", spec))
@@ -265,8 +251,8 @@ def test_a_refusal_is_short_whatever_it_quotes(value: str) -> None:
     assert len(machine.dump().serialize_requests()) * limits.REQUEST_IDS < _DUMP_BYTES_MAX
 
 
-def test_kind_numbers_are_for_ever() -> None:
-    """The numbers that logs on disks hold; a change here makes old logs unreadable."""
+def test_command_kind_numbers_are_stable() -> None:
+    """Changing them would make existing logs unreadable."""
     assert [KINDS[number].__name__ for number in range(1, 46)] == [
         "PutJob",
         "DeleteJob",
@@ -318,13 +304,12 @@ def test_kind_numbers_are_for_ever() -> None:
 
 
 @pytest.mark.parametrize(("surplus", "refused"), [(-1, False), (0, False), (1, True)])
-def test_a_row_above_the_limit_is_refused_with_both_numbers(surplus: int, refused: bool) -> None:
-    """The limit is on the whole row, to the byte."""
+def test_row_size_limit_is_exact_and_reported(surplus: int, refused: bool) -> None:
     driver = Driver()
     driver.send(put("one", spec=b"x" * 1000))
     small = driver.machine.get("jobs", "one")
     assert small is not None
-    frame = len(small) - 1000 + 2  # a spec above 64 KiB has two length bytes more
+    frame = len(small) - 1000 + 2  # A spec over 64 KiB needs two more length bytes.
     spec = b"x" * (limits.ROW_BYTES - frame + surplus)
     outcome = driver.send(put("big", spec=spec))
     if not refused:
@@ -336,8 +321,7 @@ def test_a_row_above_the_limit_is_refused_with_both_numbers(surplus: int, refuse
     assert driver.machine.get("jobs", "big") is None
 
 
-def test_the_number_of_rows_has_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    """At the limit a new row is refused, an old one can change, a deleted one gives room."""
+def test_row_count_limit_rejects_only_new_rows(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "ROWS", 2)
     driver = Driver()
     driver.send(put("a"))
@@ -349,8 +333,7 @@ def test_the_number_of_rows_has_a_limit(monkeypatch: pytest.MonkeyPatch) -> None
     assert driver.send(put("c")) == Applied(5)
 
 
-def test_the_limit_of_rows_counts_loaded_rows(monkeypatch: pytest.MonkeyPatch) -> None:
-    """After a restore the limit is where it was before."""
+def test_row_count_limit_includes_loaded_rows(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "ROWS", 2)
     driver = Driver()
     driver.send(put("a"))
@@ -362,8 +345,7 @@ def test_the_limit_of_rows_counts_loaded_rows(monkeypatch: pytest.MonkeyPatch) -
     assert isinstance(driver.send(put("c")), Applied)
 
 
-def test_load_keeps_extension_sections_and_refuses_unknown_ones() -> None:
-    """Opaque `ext-` rows are kept and counted; another kind leaves the state as it was."""
+def test_load_keeps_extension_sections_and_rejects_unknown_ones() -> None:
     driver = Driver()
     driver.send(put())
     machine = driver.machine
@@ -378,8 +360,7 @@ def test_load_keeps_extension_sections_and_refuses_unknown_ones() -> None:
     assert machine.count("jobs") == 1
 
 
-def test_load_refuses_rows_that_no_machine_built() -> None:
-    """An ingress row without a job, or one that is no map, is a defect and not half loaded."""
+def test_load_rejects_malformed_rows_without_partial_effect() -> None:
     machine = StateMachine()
     for row in (pack({"host": "x"}), pack([1]), b"\xc1"):
         with pytest.raises(StateDefect):
@@ -387,8 +368,7 @@ def test_load_refuses_rows_that_no_machine_built() -> None:
     assert machine.count("ingress") == 0
 
 
-def test_a_damaged_request_table_is_refused() -> None:
-    """A dump's request table of another shape is a ValueError and changes nothing."""
+def test_damaged_request_table_is_rejected() -> None:
     driver = Driver()
     driver.send(put())
     for data in (b"", pack(3), pack([1, [3]]), pack([1, [[b"i", 1]]])):

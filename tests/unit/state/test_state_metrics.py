@@ -1,4 +1,4 @@
-"""Metric history: blocks, the window, the number of series, size, expiry."""
+"""Metric history: blocks, encoding, the retention window, limits and expiry."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from heroctl_core.state.outcome import Applied, Outcome, Rejected, Stamp
 from heroctl_core.state.points import decode_samples, empty_tail, encode_samples
 from heroctl_core.state.rows import decode_row
 
-NOW_MS = 1_700_000_000_000 - 1_700_000_000_000 % BLOCK_MS + 1000  # a second into a block
+NOW_MS = 1_700_000_000_000 - 1_700_000_000_000 % BLOCK_MS + 1000  # One second into a block.
 
 
 class Store:
@@ -43,22 +43,22 @@ class Store:
 
 
 def gauge(source: random.Random, level: float, most: int) -> Iterator[float]:
-    """Up and down by tenths."""
+    """Yield a random walk in steps of a tenth."""
     while True:
         level += source.randint(-most, most) / 10
         yield round(level, 1)
 
 
 def counter(source: random.Random, most: int) -> Iterator[float]:
-    """So many events a minute; begins anew now and then, as when a process is started again."""
+    """Yield a counter that occasionally resets, as after a process restart."""
     total = 0
     while True:
         total = 0 if source.random() < 1 / 5000 else total + source.randint(most // 2, most)
         yield total
 
 
-def test_samples_of_a_week_take_less_than_two_bytes() -> None:
-    """On average over what a machine tells every minute for seven days; with all of the row."""
+def test_week_of_samples_averages_under_two_bytes_each() -> None:
+    """The samples are typical machine metrics, and the size includes the row overhead."""
     source = random.Random(7)
     kinds = {
         "cpu_percent": gauge(source, 400.0, 12),
@@ -84,8 +84,8 @@ def test_samples_of_a_week_take_less_than_two_bytes() -> None:
     assert max(sizes.values()) < 3.0, sizes
 
 
-def test_a_block_of_the_release_before_goes_on_as_it_began() -> None:
-    """A log that both releases wrote gives the same rows everywhere, and every sample is read."""
+def test_block_of_the_previous_release_keeps_its_encoding() -> None:
+    """A log that both releases wrote must produce the same rows on every node."""
     store = Store()
     values = [(NOW_MS + i, float(i * i)) for i in range(9)]
     body = [[["cpu", {}, [list(pair) for pair in values[:3]]]]]
@@ -96,8 +96,7 @@ def test_a_block_of_the_release_before_goes_on_as_it_began() -> None:
     assert store.samples() == values
 
 
-def test_one_sample_at_a_time_gives_the_same_points_as_all_at_once() -> None:
-    """Points do not depend on how samples were cut into commands."""
+def test_encoding_does_not_depend_on_batching() -> None:
     values = [(NOW_MS + i * 1000, 20.5 + i % 3) for i in range(50)]
     one, all_at_once = Store(), Store()
     for pair in values:
@@ -109,24 +108,21 @@ def test_one_sample_at_a_time_gives_the_same_points_as_all_at_once() -> None:
     assert (left["version"], right["version"]) == (50, 1)
 
 
-def test_late_samples_are_sorted_in_and_the_newest_value_of_a_time_counts() -> None:
-    """A sample before the last one is taken; a repeated time takes the new value."""
+def test_late_samples_are_sorted_in_and_overwrite_equal_times() -> None:
     store = Store()
     store.append((NOW_MS + 2000, 2), (NOW_MS + 3000, 3))
     store.append((NOW_MS + 1000, 1), (NOW_MS + 3000, 30))
     assert store.samples() == [(NOW_MS + 1000, 1.0), (NOW_MS + 2000, 2.0), (NOW_MS + 3000, 30.0)]
 
 
-def test_the_last_time_again_takes_the_new_value() -> None:
-    """A time is in a block once, also when it is the block's last one that is repeated."""
+def test_repeating_the_last_time_overwrites_its_value() -> None:
     store = Store()
     store.append((NOW_MS, 1))
     store.append((NOW_MS, 2))
     assert store.samples() == [(NOW_MS, 2.0)]
 
 
-def test_more_decimals_come_later() -> None:
-    """A block that began with integers takes decimals, and values that are no decimals."""
+def test_integer_block_accepts_arbitrary_floats_later() -> None:
     store = Store()
     values = [(NOW_MS, 3), (NOW_MS + 1, 3.25), (NOW_MS + 2, 1 / 3), (NOW_MS + 3, 1e300)]
     for pair in values:
@@ -134,8 +130,7 @@ def test_more_decimals_come_later() -> None:
     assert store.samples() == [(time_ms, float(value)) for time_ms, value in values]
 
 
-def test_a_block_ends_after_six_hours() -> None:
-    """The last millisecond of a block and the next are in two rows."""
+def test_block_ends_after_six_hours() -> None:
     store = Store()
     end_ms = NOW_MS - NOW_MS % BLOCK_MS
     store.append((end_ms - 1, 1), (end_ms, 2))
@@ -143,8 +138,7 @@ def test_a_block_ends_after_six_hours() -> None:
     assert store.samples() == [(end_ms - 1, 1.0), (end_ms, 2.0)]
 
 
-def test_labels_make_series() -> None:
-    """Equal labels in any order are one series, other labels another."""
+def test_series_is_identified_by_its_labels_in_any_order() -> None:
     store = Store()
     store.append((NOW_MS, 1), a="1", b="2")
     store.append((NOW_MS + 1, 1), b="2", a="1")
@@ -152,8 +146,7 @@ def test_labels_make_series() -> None:
     assert store.machine.count("metrics") == 2
 
 
-def test_expiry_drops_whole_blocks() -> None:
-    """A block is dropped when its end has come, not a millisecond before."""
+def test_expiry_drops_only_blocks_that_have_ended() -> None:
     store = Store()
     end_ms = NOW_MS - NOW_MS % BLOCK_MS
     store.append((end_ms - 1, 1), (end_ms, 2))
@@ -164,13 +157,11 @@ def test_expiry_drops_whole_blocks() -> None:
 
 
 @pytest.mark.parametrize("before_ms", [-1, None, True, 1.5])
-def test_expiry_needs_a_time(before_ms: Any) -> None:
-    """Anything else is refused."""
+def test_expiry_rejects_an_invalid_time(before_ms: Any) -> None:
     assert isinstance(Store().send(ExpireMetrics(before_ms)), Rejected)
 
 
 def test_series_are_deleted_by_name_and_labels() -> None:
-    """Those that have all the labels, with all their blocks; without labels all of the name."""
     store = Store()
     for series, node, disk in (("cpu", "a", "x"), ("cpu", "a", "y"), ("cpu", "b", "x")):
         store.append((NOW_MS - BLOCK_MS, 1), (NOW_MS, 2), series=series, node=node, disk=disk)
@@ -189,10 +180,10 @@ def test_series_are_deleted_by_name_and_labels() -> None:
     assert store.samples() == [(NOW_MS, 7.0)]
 
 
-def test_a_deletion_looks_at_nothing_else(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The engine waits for it: it reads one row of each series of that name, and that once."""
+def test_deletion_reads_one_row_per_series_only_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The engine is blocked while the deletion runs."""
 
-    class Parts(list[Any]):
+    class UnscannableShards(list[Any]):
         def __iter__(self) -> Iterator[Any]:
             raise AssertionError("all rows were gone through")
 
@@ -200,7 +191,7 @@ def test_a_deletion_looks_at_nothing_else(monkeypatch: pytest.MonkeyPatch) -> No
     for node in "abc":
         store.append((NOW_MS - BLOCK_MS, 1), (NOW_MS, 2), node=node)
     table = store.machine._rows.tables["metrics"]
-    table.parts = Parts(table.parts)
+    table.parts = UnscannableShards(table.parts)
     monkeypatch.setattr(metrics, "decode_row", lambda *row: (read.append(row), decode_row(*row))[1])
     for _ in range(3):
         assert isinstance(store.send(DeleteMetrics("cpu", {"node": "d"})), Rejected)
@@ -212,14 +203,12 @@ def test_a_deletion_looks_at_nothing_else(monkeypatch: pytest.MonkeyPatch) -> No
 @pytest.mark.parametrize(
     ("series", "labels"), [("a b", {}), (3, {}), ("cpu", None), ("cpu", {"": "x"})]
 )
-def test_a_deletion_names_a_series(series: Any, labels: Any) -> None:
-    """Anything else is refused as invalid."""
+def test_deletion_rejects_an_invalid_series_or_labels(series: Any, labels: Any) -> None:
     outcome = Store().send(DeleteMetrics(series, labels))
     assert isinstance(outcome, Rejected) and outcome.reason == "invalid"
 
 
-def test_the_number_of_series_has_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A new series above the limit is refused with both numbers; expiry and deletion make room."""
+def test_series_limit_rejects_only_new_series(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "METRIC_SERIES", 2)
     store = Store()
     store.append((NOW_MS, 1), series="a")
@@ -237,14 +226,13 @@ def test_the_number_of_series_has_a_limit(monkeypatch: pytest.MonkeyPatch) -> No
 @pytest.mark.parametrize(
     ("time_ms", "taken"),
     [
-        (NOW_MS - 1000 - limits.METRIC_WINDOW_MS, True),  # the block of the window's start
+        (NOW_MS - 1000 - limits.METRIC_WINDOW_MS, True),  # This is in the window's first block.
         (NOW_MS - 1001 - limits.METRIC_WINDOW_MS, False),
         (NOW_MS + BLOCK_MS, True),
         (NOW_MS + BLOCK_MS + 1, False),
     ],
 )
-def test_the_window_has_two_edges(time_ms: int, taken: bool) -> None:
-    """Samples from before the seven days or from far ahead are refused, not kept for ever."""
+def test_samples_outside_the_window_are_rejected(time_ms: int, taken: bool) -> None:
     assert isinstance(Store().append((time_ms, 1)), Applied) == taken
 
 
@@ -267,8 +255,7 @@ def test_the_window_has_two_edges(time_ms: int, taken: bool) -> None:
         [["cpu", {"l": "x" * 5000}, [[NOW_MS, 1]]]],
     ],
 )
-def test_bad_samples_are_refused_together_with_the_good_ones(samples: Any) -> None:
-    """One bad sample in a command and none is taken."""
+def test_one_invalid_sample_rejects_the_whole_command(samples: Any) -> None:
     store = Store()
     good: list[Any] = ["good", {}, [[NOW_MS, 1]]]
     bad = [good, *samples] if samples else samples
@@ -277,8 +264,7 @@ def test_bad_samples_are_refused_together_with_the_good_ones(samples: Any) -> No
     assert store.machine.revision == 0
 
 
-def test_a_block_that_grows_beyond_a_row_is_refused_whole() -> None:
-    """Noise at one sample a millisecond hits the row's limit; what was there stays."""
+def test_append_that_overflows_a_row_has_no_effect() -> None:
     store, source = Store(), random.Random(7)
     store.append((NOW_MS, 1))
     noise = [(NOW_MS + 1 + i, source.random()) for i in range(limits.ROW_BYTES // 9 + 1)]
@@ -289,8 +275,8 @@ def test_a_block_that_grows_beyond_a_row_is_refused_whole() -> None:
     assert store.samples() == [(NOW_MS, 1.0)]
 
 
-def test_points_are_these_bytes() -> None:
-    """The encoding as documented, so that old archives stay readable."""
+def test_sample_encoding_matches_the_documented_bytes() -> None:
+    """Old archives must stay readable."""
     encoded, tail = encode_samples(
         empty_tail(0, 1), [(0, 0.5), (10, 0.4), (20, 0.4), (25, 0.4), (30, 1 / 3)]
     )
@@ -299,8 +285,7 @@ def test_points_are_these_bytes() -> None:
     assert (tail.count, tail.last_ms, tail.step_ms, tail.last_units) == (5, 30, 5, 4)
 
 
-def test_a_rise_is_expected_to_go_on() -> None:
-    """What is written of an even rise gets smaller, until the values fall."""
+def test_steady_increase_is_predicted_and_encodes_smaller() -> None:
     samples = [(i, float(value)) for i, value in enumerate([100, 108, 116, 124, 132, 140, 0, 8])]
     encoded, tail = encode_samples(empty_tail(0, rise=0), samples)
     assert encoded.hex(" ") == "a0 06 41 02 30 20 18 10 94 09 40"
@@ -311,7 +296,6 @@ def test_a_rise_is_expected_to_go_on() -> None:
 @pytest.mark.parametrize(
     "points", [b"\x80", b"\x01", b"\x02\x00", b"\x01\x80", b"\x02\x7f\xf0" + bytes(6)]
 )
-def test_damaged_points_are_refused(points: bytes) -> None:
-    """Bytes that end within a sample, or hold infinity, are a ValueError."""
+def test_damaged_points_raise_value_error(points: bytes) -> None:
     with pytest.raises(ValueError, match="the block"):
         decode_samples(points, start_ms=0, scale=0)

@@ -1,4 +1,4 @@
-"""Whether a catalogued node is heard, as the state keeps it."""
+"""The liveness state of catalog nodes in the state machine."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from heroctl_core.state.outcome import Applied, Outcome, Rejected, Stamp
 NOW_MS = 1_700_000_000_000
 
 
-class Catalogued:
-    """A state with the node n; each command comes a second after the one before."""
+class NodeState:
+    """A state machine that contains the node `n` and advances one second per command."""
 
     def __init__(self) -> None:
         self.machine = StateMachine()
@@ -34,9 +34,9 @@ class Catalogued:
         return fields
 
 
-def test_a_state_stands_beside_what_was_put() -> None:
-    """It keeps its revision, so that nobody meets a conflict, and a put keeps the state."""
-    node = Catalogued()
+def test_liveness_state_is_independent_of_puts() -> None:
+    """A state change keeps the revision, so it causes no conflict, and a put keeps the state."""
+    node = NodeState()
     assert "state" not in node.row
     assert node.send(PutNodeState("n", "ready", None, 60)) == Applied(2)
     assert (node.row["revision"], node.row["state_ms"]) == (1, node.time_ms)
@@ -48,9 +48,9 @@ def test_a_state_stands_beside_what_was_put() -> None:
     assert "ttl_s" not in node.row
 
 
-def test_whoever_saw_another_state_changes_nothing() -> None:
-    """A heartbeat and the leader's judgement may cross; the later one saw too little."""
-    node = Catalogued()
+def test_state_change_requires_the_expected_previous_state() -> None:
+    """A heartbeat can race with the leader marking the node as lost."""
+    node = NodeState()
     node.send(PutNodeState("n", "ready"))
     assert node.send(PutNodeState("n", "lost", "lost")) == Rejected(
         "conflict", "node n is in state ready, not lost", 2
@@ -58,9 +58,8 @@ def test_whoever_saw_another_state_changes_nothing() -> None:
     assert isinstance(node.send(PutNodeState("n", "lost", "ready")), Applied)
 
 
-def test_a_node_is_dropped_only_when_it_is_lost_since_then() -> None:
-    """One that came back and was lost again has its time anew."""
-    node = Catalogued()
+def test_node_expires_only_if_lost_since_the_given_time() -> None:
+    node = NodeState()
     node.send(PutNodeState("n", "ready"))
     assert isinstance(node.send(ExpireNode("n", node.time_ms)), Rejected)
     node.send(PutNodeState("n", "lost", "ready"))
@@ -82,7 +81,6 @@ def test_a_node_is_dropped_only_when_it_is_lost_since_then() -> None:
         (ExpireNode("other", 1), "not_found"),
     ],
 )
-def test_bad_states_are_refused(command: Command, reason: str) -> None:
-    """With the reason."""
-    outcome = Catalogued().send(command)
+def test_invalid_state_command_is_rejected(command: Command, reason: str) -> None:
+    outcome = NodeState().send(command)
     assert isinstance(outcome, Rejected) and outcome.reason == reason

@@ -1,4 +1,4 @@
-"""The rules of each kind of row: what is refused, why, and what points at what."""
+"""Validation and referential integrity for each kind of row."""
 
 from __future__ import annotations
 
@@ -92,8 +92,7 @@ def web() -> PutJob:
         ("web\n", "has a control or invisible character"),
     ],
 )
-def test_names(name: object, fault: str | None) -> None:
-    """A name is text that stays in its folder, or there is a reason why not."""
+def test_name_validation_reports_the_reason(name: object, fault: str | None) -> None:
     assert find_name_error(name) == fault
 
 
@@ -113,8 +112,7 @@ def test_names(name: object, fault: str | None) -> None:
         DeleteNode("../x"),
     ],
 )
-def test_every_kind_checks_its_name(command: Command) -> None:
-    """A name that would leave a folder is refused by every command that takes a name."""
+def test_every_command_validates_its_name(command: Command) -> None:
     reason, message = Sender(web()).refused(command)
     assert reason == "invalid"
     assert message.endswith("name '../x' has \"..\" in it")
@@ -130,10 +128,9 @@ def test_every_kind_checks_its_name(command: Command) -> None:
         (PutToken("t1", "ci", HASH, []), ("acl", "token/t1")),
     ],
 )
-def test_every_put_writes_a_row_that_a_second_put_changes(
+def test_second_put_updates_the_row_and_keeps_its_creation(
     command: Command, key: tuple[str, str]
 ) -> None:
-    """The row has a stamp, and keeps its creation when it is put again."""
     sender = Sender(web(), command)
     assert sender.row(*key)["version"] == 1
     sender.send(command)
@@ -151,10 +148,7 @@ def test_every_put_writes_a_row_that_a_second_put_changes(
         (PutNode("n", "10.0.0.1", {}, {}), DeleteNode("n"), ("nodes", "n")),
     ],
 )
-def test_every_delete_drops_its_row_once(
-    put: Command, delete: Command, key: tuple[str, str]
-) -> None:
-    """The second delete is not_found and names what it looked for."""
+def test_second_delete_is_not_found(put: Command, delete: Command, key: tuple[str, str]) -> None:
     sender = Sender(web(), put)
     assert sender.send(delete) == Applied(3)
     assert sender.machine.get(*key) is None
@@ -163,16 +157,14 @@ def test_every_delete_drops_its_row_once(
     assert message.endswith("does not exist")
 
 
-def test_labels_are_kept_in_canonical_order() -> None:
-    """Equal labels in another order give the same bytes."""
+def test_labels_are_stored_in_canonical_order() -> None:
     one = Sender(PutJob("web", b"\x80", {"a": "1", "b": "2"}))
     two = Sender(PutJob("web", b"\x80", {"b": "2", "a": "1"}))
     assert one.machine.get("jobs", "web") == two.machine.get("jobs", "web")
 
 
 @pytest.mark.parametrize("labels", [None, [], {"a": 1}, {"": "x"}])
-def test_labels_must_be_text(labels: Any) -> None:
-    """Labels and metadata map text to text."""
+def test_labels_must_map_text_to_text(labels: Any) -> None:
     sender = Sender()
     assert sender.refused(PutJob("web", b"\x80", labels))[0] == "invalid"
     assert sender.refused(PutSecret("db", b"s", labels))[0] == "invalid"
@@ -180,22 +172,19 @@ def test_labels_must_be_text(labels: Any) -> None:
 
 
 @pytest.mark.parametrize("sealed", [b"", None, "text"])
-def test_blobs_must_be_bytes(sealed: Any) -> None:
-    """A spec, a sealed value and a keyring are bytes and not empty."""
+def test_blobs_must_be_non_empty_bytes(sealed: Any) -> None:
     sender = Sender()
     assert sender.refused(PutJob("web", sealed, {}))[0] == "invalid"
     assert sender.refused(PutSecret("db", sealed, {}))[0] == "invalid"
     assert sender.refused(PutKeyring(sealed))[0] == "invalid"
 
 
-def test_an_ingress_needs_its_job() -> None:
-    """A route to a job that does not exist is refused."""
+def test_ingress_requires_an_existing_job() -> None:
     expected = ("invalid", "ingress shop: job web does not exist")
     assert Sender().refused(PutIngress("shop", SPEC)) == expected
 
 
-def test_a_job_that_an_ingress_uses_stays() -> None:
-    """Deleting it is a conflict that names the first ingress, until no ingress points at it."""
+def test_job_used_by_an_ingress_cannot_be_deleted() -> None:
     sender = Sender(web(), PutJob("api", b"\x80", {}))
     sender.send(PutIngress("shop", SPEC))
     sender.send(PutIngress("b2b", {**SPEC, "path": "/b2b"}))
@@ -208,7 +197,6 @@ def test_a_job_that_an_ingress_uses_stays() -> None:
 
 
 def test_references_survive_a_load() -> None:
-    """After rows were loaded a used job and a used policy are still kept."""
     sender = Sender(web(), PutPolicy("ci", [RULE]), PutToken("t1", "ci", HASH, ["ci"]))
     sender.send(PutIngress("shop", SPEC))
     rows = list(sender.machine.view().rows())
@@ -229,28 +217,26 @@ def test_references_survive_a_load() -> None:
         ({"extra": 1}, "must have the fields actions, effect, name, resource"),
     ],
 )
-def test_rules_are_checked_word_by_word(change: dict[str, Any], message: str) -> None:
-    """A rule that nobody can decide on is refused, with its number."""
-    reason, found = Sender().refused(PutPolicy("ci", [RULE, {**RULE, **change}]))
+def test_invalid_policy_rule_is_rejected_with_its_number(
+    change: dict[str, Any], message: str
+) -> None:
+    reason, actual = Sender().refused(PutPolicy("ci", [RULE, {**RULE, **change}]))
     assert reason == "invalid"
-    assert found.startswith("policy ci, rule 2")
-    assert message in found
+    assert actual.startswith("policy ci, rule 2")
+    assert message in actual
 
 
-def test_rules_are_stored_in_canonical_form() -> None:
-    """Actions are sorted and once each."""
+def test_rule_actions_are_sorted_and_deduplicated() -> None:
     sender = Sender(PutPolicy("ci", [{**RULE, "actions": ["write", "read", "read"]}]))
     assert sender.row("acl", "policy/ci")["rules"] == [{**RULE, "actions": ["read", "write"]}]
 
 
-def test_a_token_needs_its_policies() -> None:
-    """A token for a policy that does not exist is refused."""
+def test_token_requires_existing_policies() -> None:
     expected = ("invalid", "token t1: policy ci does not exist")
     assert Sender().refused(PutToken("t1", "x", HASH, ["ci"])) == expected
 
 
-def test_a_policy_that_a_token_uses_stays() -> None:
-    """Deleting it is a conflict that names the token, until no token uses it."""
+def test_policy_used_by_a_token_cannot_be_deleted() -> None:
     sender = Sender(PutPolicy("ci", [RULE]), PutPolicy("ro", [RULE]))
     sender.send(PutToken("t1", "x", HASH, ["ci", "ci"]))
     assert sender.refused(DeletePolicy("ci")) == ("conflict", "policy ci is used by token x")
@@ -273,8 +259,7 @@ def test_a_policy_that_a_token_uses_stays() -> None:
         DeleteToken("../x"),
     ],
 )
-def test_token_fields(command: Command) -> None:
-    """Accessor, hash and expiry have exact forms."""
+def test_invalid_token_accessor_hash_or_expiry_is_rejected(command: Command) -> None:
     assert Sender().refused(command)[0] == "invalid"
 
 
@@ -288,13 +273,11 @@ def test_token_fields(command: Command) -> None:
         (None, "resources must be a map of text to numbers"),
     ],
 )
-def test_node_resources(resources: Any, message: str) -> None:
-    """Resources are finite numbers by name."""
+def test_node_resources_must_be_finite_numbers(resources: Any, message: str) -> None:
     expected = ("invalid", f"node n: {message}")
     assert Sender().refused(PutNode("n", "10.0.0.1", {}, resources)) == expected
 
 
 @pytest.mark.parametrize("address", ["", None, "a\nb", "x" * 254])
-def test_node_addresses(address: Any) -> None:
-    """An address is a line of text within the limit."""
+def test_node_address_must_be_one_short_line(address: Any) -> None:
     assert Sender().refused(PutNode("n", address, {}, {}))[0] == "invalid"

@@ -1,4 +1,4 @@
-"""Settings: JSON values under a name, in a section of their own that older nodes keep."""
+"""Settings: named JSON values, stored in a section that older nodes preserve."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from heroctl_core.state.outcome import Applied, Outcome, Rejected, Stamp
 
 
 def send(machine: StateMachine, command: Command, *, rules: int | None = None) -> Outcome:
-    """What became of it, as a command of today or of an older version."""
+    """Apply a command, optionally as the older command version `rules`, and return its outcome."""
     number = machine.audit.number + 1
     parts = unpack(encode(Envelope(number.to_bytes(16), 0, "operator", "test", command)))
     parts[1] = rules or parts[1]
@@ -43,7 +43,7 @@ def row(machine: StateMachine) -> dict[str, Any]:
     return fields
 
 
-def test_a_setting_has_versions_and_goes() -> None:
+def test_setting_is_versioned_reverted_and_deleted() -> None:
     machine = StateMachine()
     assert send(machine, put([1])) == Applied(1)
     assert send(machine, put({"a": None}, 1)) == Applied(2)
@@ -59,13 +59,13 @@ def test_a_setting_has_versions_and_goes() -> None:
 @pytest.mark.parametrize(
     "part", [put(1), Expectation(SETTINGS, "limits", 0)], ids=["put", "expectation"]
 )
-def test_a_transaction_has_settings_only_since_nodes_know_them(part: Any) -> None:
-    """What an older node refused in the log is refused here, too."""
+def test_old_transaction_version_rejects_settings(part: Any) -> None:
+    """An entry that an older node rejected must have the same outcome here."""
     both = Transaction([to_operation(PutJob("web", b"\x80", {})), to_operation(part)])
     assert isinstance(send(StateMachine(), both, rules=2), Rejected)
     assert isinstance(send(StateMachine(), both), Applied)
 
 
-def test_no_extension_can_take_the_section() -> None:
+def test_settings_section_name_is_reserved() -> None:
     with pytest.raises(ValueError, match="extension name heroctl-settings is reserved"):
         Extension("heroctl-settings", lambda *_: {})

@@ -1,4 +1,4 @@
-"""A restore into a running cluster, as the machine sees it: staged, then all at once."""
+"""Online restore in the state machine: rows are staged, then committed atomically."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def apply(machine: StateMachine, command: Command, time_ms: int = T0) -> Outcome
     return machine.apply(encode(envelope), Stamp(1, time_ms))
 
 
-def filled(*commands: Command) -> StateMachine:
+def make_machine(*commands: Command) -> StateMachine:
     machine = StateMachine()
     for command in commands:
         assert isinstance(apply(machine, command), Applied)
@@ -48,19 +48,19 @@ def job(name: str) -> PutJob:
     return PutJob(name, pack_canonical({"image": name}), {})
 
 
-def archived() -> View:
-    """What the archive holds: two jobs, and a token that uses a policy."""
+def archive_view() -> View:
+    """Return the contents of an archive: two jobs, a policy and a token that uses it."""
     token = PutToken("ci", "ci", b"h" * 32, ["readers"])
-    return filled(job("a"), job("b"), PutPolicy("readers", [RULE]), token).view()
+    return make_machine(job("a"), job("b"), PutPolicy("readers", [RULE]), token).view()
 
 
-def running() -> StateMachine:
-    """A cluster with a job, a keyring and a record of a backup."""
-    return filled(job("x"), PutKeyring(b"wrapped"), PutBackupRecord("run/1", b"\x80"))
+def running_machine() -> StateMachine:
+    """Return a state machine with a job, a keyring and a backup record."""
+    return make_machine(job("x"), PutKeyring(b"wrapped"), PutBackupRecord("run/1", b"\x80"))
 
 
 def stage(machine: StateMachine, view: View, restore: str = "r") -> None:
-    """Begins, and sends every row in a command of its own."""
+    """Begin a restore and stage each row in its own command."""
     assert isinstance(apply(machine, StageRows(restore, "", [])), Applied)
     for kind, key, row in view.rows():
         assert isinstance(apply(machine, StageRows(restore, kind, [[key, row]])), Applied)
@@ -68,12 +68,12 @@ def stage(machine: StateMachine, view: View, restore: str = "r") -> None:
 
 def commit(view: View, restore: str = "r", revision: int = 0) -> CommitRestore:
     kinds = [kind for kind in view.kinds if view.count(kind)]
-    prints = {kind: view.fingerprint(kind).to_bytes(32) for kind in kinds}
-    return CommitRestore(restore, revision, T0, prints)
+    fingerprints = {kind: view.fingerprint(kind).to_bytes(32) for kind in kinds}
+    return CommitRestore(restore, revision, T0, fingerprints)
 
 
-def reloaded(machine: StateMachine) -> StateMachine:
-    """The machine of a node that got a dump of it."""
+def reload_from_dump(machine: StateMachine) -> StateMachine:
+    """Return the state machine of a node that installed a Raft snapshot of `machine`."""
     state, other = machine.dump(), StateMachine()
     view = state.view
     rows = [(kind, key, row) for kind in view.kinds for key, row in view.items(kind)]
@@ -88,10 +88,9 @@ def reloaded(machine: StateMachine) -> StateMachine:
     return other
 
 
-def test_the_old_state_serves_until_all_is_there() -> None:
-    """Then every row is the archive's, the epoch and another history tell it to watchers, and
-    revisions go on above both. Keyring and records of backups stay when the archive has none."""
-    machine, view = running(), archived()
+def test_old_state_serves_until_the_commit() -> None:
+    """The keyring and backup records are kept if the archive has none."""
+    machine, view = running_machine(), archive_view()
     stage(machine, view)
     assert machine.get("jobs", "x") is not None
     assert machine.get("jobs", "a") is None
@@ -110,20 +109,19 @@ def test_the_old_state_serves_until_all_is_there() -> None:
     assert "is used by token ci" in used.message
 
 
-def test_a_node_that_comes_in_between_ends_equal() -> None:
-    """The staged rows are in the dump that it gets."""
-    machine, view = running(), archived()
+def test_node_joining_during_restore_converges() -> None:
+    """The staged rows are part of the Raft snapshot."""
+    machine, view = running_machine(), archive_view()
     stage(machine, view)
-    late = reloaded(machine)
+    late = reload_from_dump(machine)
     command = encode(Envelope(next(_ids).to_bytes(16), T0, "root", "test", commit(view)))
     assert late.apply(command, Stamp(9, T0)) == machine.apply(command, Stamp(9, T0))
     assert late.fingerprints() == machine.fingerprints()
     assert late.audit.head() == machine.audit.head()
 
 
-def test_an_aborted_one_leaves_nothing() -> None:
-    """No rows, no trace in the fingerprints; afterwards its rows are refused."""
-    machine, view = running(), archived()
+def test_aborted_restore_leaves_no_trace() -> None:
+    machine, view = running_machine(), archive_view()
     before = machine.fingerprints()
     stage(machine, view)
     assert machine.active_restore == ("r", T0)
@@ -135,9 +133,8 @@ def test_an_aborted_one_leaves_nothing() -> None:
     assert late.reason == "conflict"
 
 
-def test_what_is_not_complete_is_not_committed() -> None:
-    """A missing row, or one that comes twice."""
-    machine, view = running(), archived()
+def test_duplicate_rows_and_incomplete_commits_are_rejected() -> None:
+    machine, view = running_machine(), archive_view()
     apply(machine, StageRows("r", "", []))
     row = view.get("jobs", "a")
     assert row is not None
@@ -151,11 +148,9 @@ def test_what_is_not_complete_is_not_committed() -> None:
 
 
 @pytest.mark.parametrize(("later_ms", "taken"), [(ABANDONED_MS - 1, False), (ABANDONED_MS, True)])
-def test_two_operators_at_once(later_ms: int, taken: bool) -> None:
-    """The second is refused while the first sends rows; an abandoned one does not stand in the
-    way."""
-    machine = running()
-    stage(machine, archived())
+def test_second_restore_starts_only_if_the_first_is_abandoned(later_ms: int, taken: bool) -> None:
+    machine = running_machine()
+    stage(machine, archive_view())
     outcome = apply(machine, StageRows("other", "", []), T0 + later_ms)
     assert isinstance(outcome, Applied) == taken
     restoring = machine.active_restore
@@ -163,21 +158,20 @@ def test_two_operators_at_once(later_ms: int, taken: bool) -> None:
     assert restoring[0] == ("other" if taken else "r")
 
 
-def test_it_is_put_in_place_only_over_what_was_seen() -> None:
-    """A write since then is a conflict and not lost; samples of metrics, which come all the time,
-    are none. A body from before there was such a condition has none."""
-    machine, view = running(), archived()
+def test_conditional_commit_conflicts_with_concurrent_writes() -> None:
+    """Metric samples do not conflict. Commands from before the condition existed have none."""
+    machine, view = running_machine(), archive_view()
     stage(machine, view)
-    careful = replace(commit(view), seen=user_data_fingerprints(machine.view().tables))
+    conditional = replace(commit(view), seen=user_data_fingerprints(machine.view().tables))
     assert isinstance(apply(machine, job("meanwhile")), Applied)
-    refused = apply(machine, careful)
+    refused = apply(machine, conditional)
     assert isinstance(refused, Rejected)
     assert (refused.reason, "was written while" in refused.message) == ("conflict", True)
-    again = replace(careful, seen=user_data_fingerprints(machine.view().tables))
+    again = replace(conditional, seen=user_data_fingerprints(machine.view().tables))
     assert isinstance(apply(machine, AppendMetrics([["cpu", {}, [[T0, 1.0]]]])), Applied)
     number, body = to_operation(commit(view))
     for missing in (1, 2):
-        late = reloaded(machine)
+        late = reload_from_dump(machine)
         older = pack([number, VERSION, b"o" * 16, T0, "root", "test", body[:-missing]])
         assert isinstance(late.apply(older, Stamp(9, T0)), Applied)
         assert late.fingerprint("jobs") == view.fingerprint("jobs")
@@ -186,9 +180,9 @@ def test_it_is_put_in_place_only_over_what_was_seen() -> None:
 
 
 @pytest.mark.parametrize("versions", [5, ["ext-flags"], {"ext-flags": "1"}, {b"ext-flags": 1}])
-def test_versions_that_are_none_are_refused(versions: Any) -> None:
-    """An exception would stop every node, again at each start."""
-    machine, view = running(), archived()
+def test_malformed_extension_versions_are_rejected(versions: Any) -> None:
+    """An exception would stop every node, and again on each restart."""
+    machine, view = running_machine(), archive_view()
     machine.register([Extension("flags", lambda *_: {})])
     stage(machine, view)
     refused = apply(machine, replace(commit(view), versions=versions))
@@ -196,9 +190,9 @@ def test_versions_that_are_none_are_refused(versions: Any) -> None:
     assert (refused.reason, machine.get("jobs", "x") is None) == ("invalid", False)
 
 
-def test_rows_of_a_newer_extension_change_nothing() -> None:
-    """The node stops before the old state is gone: until it has ended it still answers."""
-    archive, machine = StateMachine(), running()
+def test_restore_of_a_newer_extension_version_changes_nothing() -> None:
+    """The node keeps serving the old state until it has stopped."""
+    archive, machine = StateMachine(), running_machine()
     archive.load([("ext-flags", "dark", b"on")], revision=1, epoch=1, time_ms=T0)
     machine.register([Extension("flags", lambda *_: {})])
     stage(machine, archive.view())
@@ -208,18 +202,18 @@ def test_rows_of_a_newer_extension_change_nothing() -> None:
     assert machine.fingerprints() == before
 
 
-def test_what_it_replaced_is_known_to_who_asked_before() -> None:
-    """With the very last write, and once. A machine that was loaded since did not see it."""
-    machine, view = running(), archived()
+def test_replaced_state_is_captured_on_request() -> None:
+    """The captured view includes the last write and can be taken only once."""
+    machine, view = running_machine(), archive_view()
     stage(machine, view)
     machine.capture_view_on_restore("r")
     assert isinstance(apply(machine, job("last")), Applied)
     before = machine.view()
     assert isinstance(apply(machine, commit(view)), Applied)
-    found = machine.take_replaced_view("r")
-    assert found is not None
-    assert list(found.rows()) == list(before.rows())
-    assert (found.revision, found.epoch) == (before.revision, before.epoch)
+    replaced = machine.take_replaced_view("r")
+    assert replaced is not None
+    assert list(replaced.rows()) == list(before.rows())
+    assert (replaced.revision, replaced.epoch) == (before.revision, before.epoch)
     assert machine.take_replaced_view("r") is None
     stage(machine, view)
     assert isinstance(apply(machine, commit(view)), Applied)

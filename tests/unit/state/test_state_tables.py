@@ -1,4 +1,4 @@
-"""One table: shards, copy on write, order, fingerprint."""
+"""Tables: sharding, copy-on-write views, ordering and fingerprints."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.tables import Table, digest_sum, row_digest
 
 
-def filled(count: int) -> Table:
+def make_table(count: int) -> Table:
     table = Table("jobs")
     for i in range(count):
         table.put(f"job-{i:04}", b"%d" % i)
@@ -27,18 +27,17 @@ def filled(count: int) -> Table:
 
 
 def test_items_are_sorted_by_shard_and_key() -> None:
-    """The order of archives: the shard's number, then the key."""
-    keys = [key for key, _ in filled(500).view().items()]
+    """Archives use this order."""
+    keys = [key for key, _ in make_table(500).view().items()]
     assert keys == sorted(keys, key=lambda key: (shard_for_key(key), key))
     assert len({shard_for_key(key) for key in keys}) > limits.SHARDS // 2
 
 
-def test_items_come_whole_and_in_order_where_a_shard_is_sorted_in_steps(
+def test_incrementally_sorted_shards_yield_every_row_in_order(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Each row once, also of the prefixes that begin or end in the middle of a step."""
     monkeypatch.setattr(table_view, "_STEP_KEYS", 2)
-    view = filled(4000).view()
+    view = make_table(4000).view()
     names = sorted((f"job-{i:04}" for i in range(4000)), key=lambda key: (shard_for_key(key), key))
     for prefix in ("", "job-1", "job-12", "job-3999", "x"):
         expected = [name for name in names if name.startswith(prefix)]
@@ -46,9 +45,8 @@ def test_items_come_whole_and_in_order_where_a_shard_is_sorted_in_steps(
     assert all(row == b"%d" % int(key[4:]) for key, row in view.items())
 
 
-def test_by_name_is_sorted_by_key_over_all_shards() -> None:
-    """The order of lists, from behind a key and with a prefix."""
-    view = filled(500).view()
+def test_by_name_is_sorted_across_shards() -> None:
+    view = make_table(500).view()
     keys = [f"job-{i:04}" for i in range(500)]
     assert [key for key, _ in view.by_name()] == keys
     assert [key for key, _ in view.by_name(after="job-0497")] == ["job-0498", "job-0499"]
@@ -62,8 +60,7 @@ def test_by_name_is_sorted_by_key_over_all_shards() -> None:
     ]
 
 
-def test_lists_follow_what_came_and_went() -> None:
-    """Every view lists its own rows, whoever sorted their keys, and a list before it or not."""
+def test_each_view_lists_its_own_rows_after_random_changes() -> None:
     random, table = Random(7), Table("jobs")
     rows: dict[str, bytes] = {}
     views = []
@@ -85,9 +82,9 @@ def test_lists_follow_what_came_and_went() -> None:
         assert [*view.by_name("job-1")] == [row for row in expected if row[0].startswith("job-1")]
 
 
-def test_a_page_sorts_only_what_changed_since_the_page_before() -> None:
-    """Or a list would sort every row for each of its pages."""
-    table = filled(2000)
+def test_write_invalidates_only_the_order_of_its_shard() -> None:
+    """Otherwise each page of a list would sort all rows."""
+    table = make_table(2000)
     for _ in table.view().by_name():
         pass
     table.put("job-0001", b"another row under a key that is there")
@@ -97,30 +94,32 @@ def test_a_page_sorts_only_what_changed_since_the_page_before() -> None:
     assert [order.keys for order in table.view().orders].count(None) == 2
 
 
-def interrupted(write: Callable[[], object], look: Callable[[], object], step: int) -> bool:
-    """Whether `write` had so many steps: `look` came in between, as another thread would. Machine
-    code has none."""
-    left, before = step, sys.gettrace()
+def interrupt_at(write: Callable[[], object], look: Callable[[], object], step: int) -> bool:
+    """Call `look` at bytecode `step` of `write`, as a thread switch would.
+
+    Return whether `write` had that many steps. Compiled code has none.
+    """
+    remaining, before = step, sys.gettrace()
 
     def trace(frame: FrameType, event: str, _: object) -> Any:
-        nonlocal left
+        nonlocal remaining
         frame.f_trace_opcodes = True
-        left -= event == "opcode"
-        if not left:
+        remaining -= event == "opcode"
+        if not remaining:
             sys.settrace(None)
             look()
-        return trace if left else None
+        return trace if remaining else None
 
     sys.settrace(trace)
     try:
         write()
     finally:
         sys.settrace(before)
-    return not left
+    return not remaining
 
 
-def test_who_looks_in_the_middle_of_a_write_changes_no_view() -> None:
-    """Calls of extensions are tried on other threads. A dump or an archive must have every row."""
+def test_read_during_a_write_corrupts_no_view() -> None:
+    """Extension calls are tried on other threads, and snapshots must still have every row."""
     machine = StateMachine()
     table = machine._rows.tables["jobs"]
     keys = [
@@ -130,8 +129,8 @@ def test_who_looks_in_the_middle_of_a_write_changes_no_view() -> None:
     ]
     table.bulk_load((key, b"row") for key in keys)
 
-    def look() -> None:
-        with suppress(KeyError):  # a row went meanwhile
+    def read_rows() -> None:
+        with suppress(KeyError):  # A row was deleted concurrently.
             list(machine.current_rows("jobs").items())
 
     writes: dict[Callable[[], object], list[str]] = {
@@ -139,20 +138,20 @@ def test_who_looks_in_the_middle_of_a_write_changes_no_view() -> None:
         lambda: table.put("job-0", b"row"): sorted(keys),
     }
     for step in range(1, 1000):
-        told = []
+        was_interrupted = []
         for write, expected in writes.items():
             before, held = table.view(), sorted(key for part in table.parts for key in part)
-            told.append(interrupted(write, look, step))
+            was_interrupted.append(interrupt_at(write, read_rows, step))
             assert [key for key, _ in before.items()] == held
             assert [key for key, _ in table.view().items()] == expected
-        if not any(told):
+        if not any(was_interrupted):
             break
     else:
         pytest.fail("a write has no end")
 
 
-def test_who_looks_meanwhile_sorts_only_what_has_changed(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Or each call of an extension that lists some rows would sort all of them."""
+def test_current_rows_sorts_only_changed_shards(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise each extension call that lists a few rows would sort all of them."""
     machine = StateMachine()
     table = machine._rows.tables["jobs"]
     table.bulk_load((f"job-{number}", b"row") for number in range(5000))
@@ -164,9 +163,8 @@ def test_who_looks_meanwhile_sorts_only_what_has_changed(monkeypatch: pytest.Mon
     assert len(parts) == 1
 
 
-def test_a_dict_is_copied_only_while_a_view_lives() -> None:
-    """A write copies the dict of a living view once, and none when the view is gone."""
-    table = filled(10)
+def test_shard_is_copied_only_while_a_view_is_alive() -> None:
+    table = make_table(10)
     number = next(i for i, part in enumerate(table.parts) if "job-0001" in part)
     first = table.parts[number]
     view = table.view()
@@ -185,9 +183,8 @@ def test_a_dict_is_copied_only_while_a_view_lives() -> None:
     assert table.parts[number] is copied
 
 
-def test_an_older_view_stays_whole_when_a_newer_one_goes() -> None:
-    """Each view keeps what it saw, whatever happens to the others."""
-    table = filled(1)
+def test_older_view_survives_the_release_of_a_newer_one() -> None:
+    table = make_table(1)
     old = table.view()
     table.put("job-0000", b"a")
     newer = table.view()
@@ -200,8 +197,7 @@ def test_an_older_view_stays_whole_when_a_newer_one_goes() -> None:
     assert (table.count, old.count) == (0, 1)
 
 
-def test_the_fingerprint_does_not_depend_on_the_way() -> None:
-    """Rows that came and went leave nothing behind; the empty table has 0."""
+def test_fingerprint_depends_only_on_the_current_rows() -> None:
     one, two = Table("jobs"), Table("jobs")
     one.put("a", b"1")
     one.put("b", b"2")
@@ -216,9 +212,7 @@ def test_the_fingerprint_does_not_depend_on_the_way() -> None:
     assert two.fingerprint == 0
 
 
-def test_fill_gives_the_table_that_puts_give() -> None:
-    """Rows, count and fingerprint are the same, also when the table was filled before and holds
-    more than one batch."""
+def test_bulk_load_is_equivalent_to_puts() -> None:
     rows = [(f"job-{n}", b"row" * (n % 7)) for n in range(1200)]
     one, two = Table("jobs"), Table("jobs")
     for key, row in rows:
@@ -230,9 +224,8 @@ def test_fill_gives_the_table_that_puts_give() -> None:
     assert list(two.view().items()) == list(one.view().items())
 
 
-def test_fill_leaves_an_older_view_as_it_is() -> None:
-    """A view shares shards with the table until they are written."""
-    table = filled(3)
+def test_bulk_load_does_not_change_an_older_view() -> None:
+    table = make_table(3)
     view = table.view()
     before = list(view.items())
     table.bulk_load([("another", b"row")])
@@ -240,22 +233,19 @@ def test_fill_leaves_an_older_view_as_it_is() -> None:
     assert table.get("another") == b"row"
 
 
-def test_fill_refuses_a_key_that_is_there() -> None:
-    """A key that comes twice would be counted twice."""
+def test_bulk_load_rejects_a_duplicate_key() -> None:
     table = Table("jobs")
     with pytest.raises(ValueError, match="jobs web appears twice"):
         table.bulk_load([("web", b"1"), ("api", b"2"), ("web", b"3")])
 
 
-def test_digest_sum_is_the_sum_of_the_row_digests() -> None:
-    """The fast way over many rows gives what the slow one gives, whatever the keys are."""
+def test_digest_sum_equals_the_sum_of_row_digests() -> None:
     rows = [("", b""), ("web", b"row"), ("größe", b"x" * 1000), ("k" * 300, b"\0")]
     assert digest_sum("jobs", rows) == sum(row_digest("jobs", key, row) for key, row in rows)
     assert digest_sum("jobs", []) == 0
 
 
-def test_row_digest_tells_kind_key_and_row_apart() -> None:
-    """Moving a byte from one part to the next changes the digest; the value is fixed for ever."""
+def test_row_digest_separates_its_fields_and_is_stable() -> None:
     digests = {
         row_digest("jobs", "ab", b"c"),
         row_digest("jobs", "a", b"bc"),
@@ -267,9 +257,8 @@ def test_row_digest_tells_kind_key_and_row_apart() -> None:
     assert f"{row_digest('jobs', 'web', b'row'):064x}" == fixed
 
 
-def test_a_view_is_released_little_by_little() -> None:
-    """Others get a turn after some dicts; the table and other views keep their rows."""
-    table = filled(100)
+def test_view_is_released_incrementally() -> None:
+    table = make_table(100)
     view, other = table.view(), table.view()
     turns: list[int] = []
     view.release(lambda: turns.append(len(view.parts)))

@@ -1,4 +1,4 @@
-"""Scheduled tasks in the state: records that change only for who knows them as they are."""
+"""Task records in the state machine: conditional writes, fencing and auditing."""
 
 from __future__ import annotations
 
@@ -20,14 +20,13 @@ NUMBERS = count(1)
 def send(machine: StateMachine, command: Command) -> Outcome:
     number = next(NUMBERS)
     envelope = encode(Envelope(number.to_bytes(16), 0, "operator", "test", command))
-    assert required_schema(envelope) == 8  # an older node would stop at it
+    assert required_schema(envelope) == 8  # An older node would stop at it.
     outcome = machine.apply(envelope, Stamp(number, number))
     assert find_violations(machine.view()) == []
     return outcome
 
 
-def test_a_record_is_written_on_condition() -> None:
-    """Of two that know the same record one has its way."""
+def test_task_record_is_written_conditionally() -> None:
     machine = StateMachine()
     assert send(machine, NoteTask("invoices", pack([1]), 0)) == Applied(1)
     assert isinstance(send(machine, NoteTask("invoices", pack([2]), 0)), Rejected)
@@ -37,8 +36,7 @@ def test_a_record_is_written_on_condition() -> None:
     assert send(machine, DeleteTask("invoices", 2)) == Applied(3)
 
 
-def test_a_claim_needs_the_lock_of_the_task() -> None:
-    """Who slept while another one took it claims nothing."""
+def test_claim_requires_the_current_task_lock() -> None:
     machine = StateMachine()
     assert isinstance(send(machine, NoteTask("invoices", pack([1]), 0, 1)), Rejected)
     assert send(
@@ -52,8 +50,8 @@ def test_a_claim_needs_the_lock_of_the_task() -> None:
     assert isinstance(send(machine, NoteTask("invoices", pack([2]), 2, 1)), Rejected)
 
 
-def test_only_what_people_ask_for_is_in_the_audit_log() -> None:
-    """A task of every minute would push everything else out."""
+def test_only_operator_changes_to_tasks_are_audited() -> None:
+    """A task that runs every minute would push all other records out."""
     machine = StateMachine()
     for number, command in enumerate((NoteTask, PutTask, NoteTask)):
         assert send(machine, command("invoices", pack([number]), None)) == Applied(number + 1)

@@ -1,4 +1,4 @@
-"""Transactions: everything with one revision, or nothing and no trace of it."""
+"""Transactions in the state machine: one revision, or no effect at all."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ SPEC = {"host": "shop.example.org", "job": "web", "path": "/", "port": 80, "tls"
 
 
 class Machine:
-    """A machine, with commands as the log brings them."""
+    """A state machine that applies encoded commands."""
 
     def __init__(self) -> None:
         self.state = StateMachine()
@@ -40,14 +40,14 @@ class Machine:
         envelope = Envelope(self._number.to_bytes(16), 1000, "operator", "test", command)
         return self.state.apply(encode(envelope), Stamp(self._number, 1000))
 
-    def all(self, *parts: Command | list[Any]) -> Outcome:
-        """The outcome of a transaction of commands, and of operations as they are."""
+    def transact(self, *parts: Command | list[Any]) -> Outcome:
+        """Apply a transaction of commands and raw operations, and return its outcome."""
         return self.apply(
             Transaction([p if isinstance(p, list) else to_operation(p) for p in parts])
         )
 
-    def trace(self) -> object:
-        """All that a refused transaction must leave as it was."""
+    def capture_state(self) -> object:
+        """Return everything that a rejected transaction must leave unchanged."""
         rows = self.state._rows
         return (
             list(self.state.view().rows()),
@@ -58,7 +58,7 @@ class Machine:
             dict(rows.job_references.counts),
             dict(rows.location_references.counts),
             {job: set(routes) for job, routes in rows.job_references.keys.items()},
-            {place: set(routes) for place, routes in rows.location_references.keys.items()},
+            {location: set(routes) for location, routes in rows.location_references.keys.items()},
             dict(rows.acl_references.counts),
             len(self.state.history),
         )
@@ -66,22 +66,21 @@ class Machine:
 
 @pytest.fixture
 def machine() -> Machine:
-    made = Machine()
-    made.apply(PutJob("web", b"\x80", {}))
-    made.apply(PutJob("old", b"\x80", {}))
-    made.apply(PutIngress("shop", SPEC))
-    return made
+    created = Machine()
+    created.apply(PutJob("web", b"\x80", {}))
+    created.apply(PutJob("old", b"\x80", {}))
+    created.apply(PutIngress("shop", SPEC))
+    return created
 
 
-def refused(outcome: Outcome) -> Rejected:
+def as_rejection(outcome: Outcome) -> Rejected:
     assert isinstance(outcome, Rejected)
     return outcome
 
 
-def test_all_of_it_has_one_revision(machine: Machine) -> None:
-    """Later operations see earlier ones; watchers get all events of the revision together."""
+def test_all_operations_and_events_share_one_revision(machine: Machine) -> None:
     before = machine.state.revision
-    outcome = machine.all(
+    outcome = machine.transact(
         PutJob("cart", b"\x80", {}),
         PutIngress("cart", {**SPEC, "path": "/cart", "job": "cart"}),
         PutSecret("db", b"sealed", {}),
@@ -90,8 +89,8 @@ def test_all_of_it_has_one_revision(machine: Machine) -> None:
     )
     assert outcome == Applied(before + 1)
     assert machine.state.revision == before + 1
-    told = machine.state.history.read_after(before, 100)
-    assert [(revision, kind, key, gone) for revision, kind, key, _, gone in told] == [
+    events = machine.state.history.read_after(before, 100)
+    assert [(revision, kind, key, gone) for revision, kind, key, _, gone in events] == [
         (before + 1, "jobs", "cart", False),
         (before + 1, "ingress", "cart", False),
         (before + 1, "secrets", "db", False),
@@ -99,11 +98,11 @@ def test_all_of_it_has_one_revision(machine: Machine) -> None:
         (before + 1, "jobs", "old", True),
     ]
     assert find_violations(machine.state.view()) == []
-    assert refused(machine.apply(DeleteJob("cart"))).reason == "conflict", "it is referred to"
+    assert as_rejection(machine.apply(DeleteJob("cart"))).reason == "conflict", "it is referred to"
 
 
 @pytest.mark.parametrize(
-    ("last", "reason", "words"),
+    ("last", "reason", "message"),
     [
         (PutJob("web", b"\x80", {}, 99), "conflict", "operation 5: job web is at revision 1, not"),
         (DeleteJob("web"), "conflict", "operation 5: job web is used by"),
@@ -124,13 +123,12 @@ def test_all_of_it_has_one_revision(machine: Machine) -> None:
         (["1", []], "invalid", "operation 5: a command of kind '1' cannot be part"),
     ],
 )
-def test_nothing_is_left_of_a_refused_one(
-    machine: Machine, last: Command | list[Any], reason: str, words: str
+def test_rejected_transaction_leaves_no_trace(
+    machine: Machine, last: Command | list[Any], reason: str, message: str
 ) -> None:
-    """Rows, references, events, revision and fingerprints are as before."""
-    before = machine.trace()
-    outcome = refused(
-        machine.all(
+    before = machine.capture_state()
+    outcome = as_rejection(
+        machine.transact(
             PutJob("cart", b"\x80", {}),
             PutIngress("cart", {**SPEC, "path": "/cart", "job": "cart"}),
             DeleteIngress("shop"),
@@ -138,7 +136,7 @@ def test_nothing_is_left_of_a_refused_one(
             last,
         )
         if not isinstance(last, DeleteJob) or last.name != "web"
-        else machine.all(
+        else machine.transact(
             PutJob("cart", b"\x80", {}),
             PutIngress("cart", {**SPEC, "path": "/cart", "job": "cart"}),
             PutJob("web", b"\x81\xa1a\x01", {}),
@@ -147,52 +145,52 @@ def test_nothing_is_left_of_a_refused_one(
         )
     )
     assert outcome.reason == reason
-    assert outcome.message.startswith(words)
-    assert machine.trace() == before
+    assert outcome.message.startswith(message)
+    assert machine.capture_state() == before
     assert find_violations(machine.state.view()) == []
     assert isinstance(machine.apply(DeleteIngress("shop")), Applied)
     assert isinstance(machine.apply(DeleteJob("web")), Applied)
 
 
-def test_expectations_hold_without_a_write(machine: Machine) -> None:
-    """Of rows that are there, at their revision, and of rows that are not."""
-    outcome = machine.all(
+def test_expectations_match_existing_and_missing_rows(machine: Machine) -> None:
+    outcome = machine.transact(
         [0, ["jobs", "web", 1]], [0, ["secrets", "db", 0]], PutJob("cart", b"\x80", {}, 0)
     )
     assert isinstance(outcome, Applied)
 
 
 @pytest.mark.parametrize("operations", [[], None, {}, [[]], [None], [[1, {}]], "x"])
-def test_what_is_no_transaction_is_refused(machine: Machine, operations: Any) -> None:
-    """As a value, on every node alike."""
-    before = machine.trace()
-    assert refused(machine.apply(Transaction(operations))).reason == "invalid"
-    assert machine.trace() == before
+def test_malformed_transaction_is_rejected(machine: Machine, operations: Any) -> None:
+    before = machine.capture_state()
+    assert as_rejection(machine.apply(Transaction(operations))).reason == "invalid"
+    assert machine.capture_state() == before
 
 
 @pytest.mark.parametrize("more", [0, 1])
-def test_operations_are_bounded(machine: Machine, more: int) -> None:
-    """At the limit, and one above it."""
+def test_number_of_operations_is_limited(machine: Machine, more: int) -> None:
     count = limits.TRANSACTION_OPERATIONS + more
-    outcome = machine.all(*(PutJob(f"job-{n}", b"\x80", {}) for n in range(count)))
+    outcome = machine.transact(*(PutJob(f"job-{n}", b"\x80", {}) for n in range(count)))
     if more:
-        assert refused(outcome).reason == "too_large"
+        assert as_rejection(outcome).reason == "too_large"
     else:
         assert isinstance(outcome, Applied)
     assert machine.state.count("jobs") == 2 + (0 if more else count)
 
 
-def test_the_limit_of_rows_holds(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The count is as before when there was no room for all."""
+def test_transaction_over_the_row_limit_has_no_effect(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(limits, "ROWS", 5)
-    before = machine.trace()
-    outcome = machine.all(*(PutJob(f"job-{n}", b"\x80", {}) for n in range(3)))
-    assert refused(outcome).reason == "too_large"
-    assert machine.trace() == before
-    assert isinstance(machine.all(*(PutJob(f"job-{n}", b"\x80", {}) for n in range(2))), Applied)
+    before = machine.capture_state()
+    outcome = machine.transact(*(PutJob(f"job-{n}", b"\x80", {}) for n in range(3)))
+    assert as_rejection(outcome).reason == "too_large"
+    assert machine.capture_state() == before
+    assert isinstance(
+        machine.transact(*(PutJob(f"job-{n}", b"\x80", {}) for n in range(2))), Applied
+    )
 
 
-def test_an_operation_is_the_command_again() -> None:
-    """For rights, which are checked before anything is proposed."""
+def test_operation_round_trips_to_its_command() -> None:
+    """Permission checks rely on this before anything is proposed."""
     for command in (PutJob("web", b"\x80", {"a": "b"}, 3), DeleteJob("web"), DeleteIngress("i", 2)):
         assert from_operation(to_operation(command)) == command

@@ -1,4 +1,4 @@
-"""Former versions of jobs and secrets, what leaves them alone, and the change of their data key."""
+"""Version history of jobs and secrets, and re-encryption with a new data key."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ OLD, NEW = b"old key.", b"new key."
 
 
 class Sender:
-    """Sends commands at a time that rises with each."""
+    """A state machine whose time advances with each command."""
 
     def __init__(self) -> None:
         self.machine = StateMachine()
@@ -49,7 +49,7 @@ class Sender:
         return fields
 
     def versions(self, kind: str = "jobs", name: str = "web") -> list[int]:
-        """The numbers of the former versions and of the one that counts."""
+        """Return the version numbers of the history, followed by the current one."""
         row = self.row(kind, name)
         return [unpack(data)["version"] for data in row.get("history", [])] + [row["version"]]
 
@@ -62,8 +62,7 @@ def sealed(key: bytes, text: bytes) -> bytes:
     return b"\x01" + key + text
 
 
-def test_a_put_keeps_what_it_replaces() -> None:
-    """Spec, labels and when they were written; the oldest goes when there are too many."""
+def test_put_keeps_a_limited_history() -> None:
     sender = Sender()
     for number in range(limits.HISTORY_VERSIONS + 3):
         sender.send(job(number, team=str(number)))
@@ -78,8 +77,7 @@ def test_a_put_keeps_what_it_replaces() -> None:
     }
 
 
-def test_a_put_that_changes_nothing_is_no_version() -> None:
-    """It is a write all the same: whoever expects the revision of before meets a conflict."""
+def test_unchanged_put_adds_a_revision_but_no_version() -> None:
     sender = Sender()
     sender.send(job(1))
     sender.send(job(2))
@@ -92,23 +90,22 @@ def test_a_put_that_changes_nothing_is_no_version() -> None:
 
 
 @pytest.mark.parametrize(
-    ("sizes", "left"),
+    ("sizes", "kept"),
     [
-        ([5000] * 5, [2, 3, 4, 5]),  # 16 KiB hold three beside the one that counts
-        ([50_000] * 3, [2, 3]),  # the last one is kept whatever its size,
-        ([120_000] * 2, [2]),  # when the row has room for both
+        ([5000] * 5, [2, 3, 4, 5]),  # 16 KiB hold three earlier versions.
+        ([50_000] * 3, [2, 3]),  # The previous version is kept regardless of its size.
+        ([120_000] * 2, [2]),  # It is dropped if the row cannot hold both.
     ],
 )
-def test_history_is_bounded_in_bytes(sizes: list[int], left: list[int]) -> None:
-    """And never makes a job too large that would fit alone."""
+def test_history_is_limited_in_bytes(sizes: list[int], kept: list[int]) -> None:
+    """The history never causes a job that fits by itself to be rejected."""
     sender = Sender()
     for number, size in enumerate(sizes):
         assert isinstance(sender.send(job(number, size)), Applied)
-    assert sender.versions() == left
+    assert sender.versions() == kept
 
 
-def test_a_status_leaves_no_room_for_history_before_it_is_refused() -> None:
-    """What was observed now counts for more than what was wanted once."""
+def test_large_status_displaces_the_history() -> None:
     sender = Sender()
     sender.send(job(1, 60_000))
     sender.send(job(2, 60_000))
@@ -118,8 +115,7 @@ def test_a_status_leaves_no_room_for_history_before_it_is_refused() -> None:
     assert sender.row()["status"] == status
 
 
-def test_a_former_version_comes_back_as_a_new_one() -> None:
-    """The one before, or any that is kept; the status stays what it is."""
+def test_revert_creates_a_new_version_and_keeps_the_status() -> None:
     sender = Sender()
     for number in (1, 2, 3):
         sender.send(job(number, team=str(number)))
@@ -145,16 +141,17 @@ def test_a_former_version_comes_back_as_a_new_one() -> None:
         (RevertSecret("db"), "not_found", "secret db has no former version"),
     ],
 )
-def test_what_is_not_kept_cannot_come_back(command: Command, reason: str, message: str) -> None:
-    """The refusal says what is missing."""
+def test_revert_to_a_missing_version_is_rejected(
+    command: Command, reason: str, message: str
+) -> None:
     sender = Sender()
     sender.send(job(1))
     sender.send(PutSecret("db", b"sealed", {}))
     assert sender.send(command) == Rejected(reason, message, 2)
 
 
-def test_commands_of_the_first_rules_keep_nothing() -> None:
-    """Their log must give the rows that it gave when it was written."""
+def test_version_1_commands_keep_no_history() -> None:
+    """Replaying an old log must produce the same rows as when it was written."""
     sender = Sender()
     for number in (1, 1, 2):
         sender.send(job(number), rules=1)
@@ -162,28 +159,27 @@ def test_commands_of_the_first_rules_keep_nothing() -> None:
     assert sender.row()["version"] == 3
 
 
-def test_a_secret_is_sealed_anew_with_its_former_versions() -> None:
-    """Neither revision nor version changes, and watchers hear nothing."""
+def test_reseal_covers_all_versions_without_a_revision_or_event() -> None:
     sender = Sender()
     for text in (b"1", b"2"):
         sender.send(PutSecret("db", sealed(OLD, text), {"owner": "x"}))
     before = sender.row("secrets", "db")
-    anew = ResealSecret("db", [sealed(NEW, b"2'"), sealed(NEW, b"1'")], expect=2)
-    assert isinstance(sender.send(anew), Applied)
+    reseal = ResealSecret("db", [sealed(NEW, b"2'"), sealed(NEW, b"1'")], expect=2)
+    assert isinstance(sender.send(reseal), Applied)
     after = sender.row("secrets", "db")
     assert after["sealed"] == sealed(NEW, b"2'")
     assert unpack(after["history"][0])["sealed"] == sealed(NEW, b"1'")
     assert {**after, "sealed": 0, "history": 0} == {**before, "sealed": 0, "history": 0}
     assert [event[0] for event in sender.machine.history.read_after(0, 100)] == [1, 2]
     sender.send(PutSecret("db", sealed(NEW, b"3"), {}))
-    late = sender.send(anew)
+    late = sender.send(reseal)
     assert isinstance(late, Rejected) and late.reason == "conflict"
     short = sender.send(ResealSecret("db", [sealed(NEW, b"3")], expect=4))
     assert isinstance(short, Rejected) and short.message == "secret db has 3 versions"
 
 
-def test_a_data_key_that_is_replaced_seals_nothing_more() -> None:
-    """Not by a put and not by a late sealing anew: the value would be lost with its key."""
+def test_retired_data_key_cannot_encrypt_new_values() -> None:
+    """Such a value would be lost when the key is removed."""
     sender = Sender()
     sender.send(PutKeyring(b"both keys"))
     sender.send(PutSecret("db", sealed(OLD, b"1"), {}))

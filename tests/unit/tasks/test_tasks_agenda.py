@@ -1,4 +1,4 @@
-"""When a task runs, and what is said of times without a run, as values."""
+"""Pure scheduling decisions: when a task runs, and how skipped times are recorded."""
 
 from __future__ import annotations
 
@@ -27,216 +27,206 @@ DAY_MS = 24 * HOUR_MS
 NIGHTLY = TaskPlan(Schedule("0 3 * * *"))
 AN_HOUR_LATE = replace(NIGHTLY, late_s=3600)
 AGAIN = replace(NIGHTLY, is_repeated=True)
-ME, OTHER = TaskHolder("n1:7", 5), TaskHolder("n2:9", 6)
+HOLDER, OTHER = TaskHolder("n1:7", 5), TaskHolder("n2:9", 6)
 
 
 def ms(text: str) -> int:
-    """A time of December 2026, as `23 03:00`."""
+    """Convert a time in December 2026, such as `23 03:00`, to epoch milliseconds."""
     day, clock = text.split()
     return int(datetime.fromisoformat(f"2026-12-{day}T{clock}+00:00").timestamp() * 1000)
 
 
-def shown(time_ms: int) -> str:
+def format_day_time(time_ms: int) -> str:
     return datetime.fromtimestamp(time_ms / 1000, UTC).strftime("%d %H:%M")
 
 
-def look(
-    task: TaskRecord | None, at: str, plan: TaskPlan = NIGHTLY, holder: TaskHolder = ME
+def claim_at(
+    task: TaskRecord | None, at: str, plan: TaskPlan = NIGHTLY, holder: TaskHolder = HOLDER
 ) -> TaskRecord:
     return claim_next_run(task, plan, holder, ms(at), 1)
 
 
-def told(task: TaskRecord) -> list[tuple[str, str]]:
-    """What became of which time, the newest first."""
-    return [(shown(run.due_ms), run.state.value) for run in task.runs]
+def list_runs(task: TaskRecord) -> list[tuple[str, str]]:
+    """Return the due time and state of each run, newest first."""
+    return [(format_day_time(run.due_ms), run.state.value) for run in task.runs]
 
 
-def done(task: TaskRecord, state: TaskRunState = TaskRunState.DONE) -> TaskRecord:
-    """The run that is under way is over."""
+def finish_run(task: TaskRecord, state: TaskRunState = TaskRunState.DONE) -> TaskRecord:
+    """Record the end of the running run."""
     [run] = [run for run in task.runs if run.state is TaskRunState.RUNNING]
     return record_run_result(task, replace(run, state=state, ended_ms=run.noted_ms + 1))
 
 
 @pytest.fixture
 def ran() -> TaskRecord:
-    """First seen on the 22nd, and done on the 23rd."""
-    task = done(look(look(None, "22 12:00"), "23 03:00"))
-    assert told(task) == [("23 03:00", "done")]
+    """Return a task that was registered on the 22nd and ran on the 23rd."""
+    task = finish_run(claim_at(claim_at(None, "22 12:00"), "23 03:00"))
+    assert list_runs(task) == [("23 03:00", "done")]
     return task
 
 
-def test_a_time_has_one_run(ran: TaskRecord) -> None:
-    """Nothing of before the schedule was first seen, and nothing before it is due."""
-    assert look(None, "22 12:00").runs == ()
+def test_each_due_time_runs_once(ran: TaskRecord) -> None:
+    """Times before the schedule was registered never run."""
+    assert claim_at(None, "22 12:00").runs == ()
     for at in ("23 03:01", "23 12:00", "24 02:59"):
-        assert look(ran, at) == ran
-    assert told(look(ran, "24 03:00")) == [("24 03:00", "running"), *told(ran)]
+        assert claim_at(ran, at) == ran
+    assert list_runs(claim_at(ran, "24 03:00")) == [("24 03:00", "running"), *list_runs(ran)]
     assert get_next_due_ms(ran) == ms("24 03:00")
 
 
-def test_several_missed_times_are_one_run(ran: TaskRecord) -> None:
-    """The newest, which stands for all of them."""
-    task = look(ran, "28 09:00")
-    assert told(task) == [("28 03:00", "running"), *told(ran)]
-    assert shown(task.runs[0].first_ms) == "24 03:00"
-    assert look(done(task), "28 09:01") == done(task)
+def test_several_missed_times_are_coalesced_into_one_run(ran: TaskRecord) -> None:
+    task = claim_at(ran, "28 09:00")
+    assert list_runs(task) == [("28 03:00", "running"), *list_runs(ran)]
+    assert format_day_time(task.runs[0].first_ms) == "24 03:00"
+    assert claim_at(finish_run(task), "28 09:01") == finish_run(task)
 
 
 @pytest.mark.parametrize(
     ("late_s", "at", "state"),
     [
-        (0, "24 03:01", "running"),  # in such a time another process takes over
+        (0, "24 03:01", "running"),  # A takeover may take this long.
         (0, "24 03:02", "missed"),
         (3600, "24 04:00", "running"),
         (3600, "24 04:01", "missed"),
         (None, "24 23:00", "running"),
     ],
 )
-def test_a_missed_time_runs_as_late_as_it_may(
+def test_late_run_starts_only_within_the_allowed_delay(
     ran: TaskRecord, late_s: int | None, at: str, state: str
 ) -> None:
-    """Or is told as missed, once."""
     plan = replace(NIGHTLY, late_s=late_s)
-    task = look(ran, at, plan)
-    assert told(task) == [("24 03:00", state), *told(ran)]
+    task = claim_at(ran, at, plan)
+    assert list_runs(task) == [("24 03:00", state), *list_runs(ran)]
     if state == "missed":
-        assert look(task, "24 23:00", plan) == task
+        assert claim_at(task, "24 23:00", plan) == task
 
 
-def test_a_run_that_outlasts_its_interval_delays_the_next() -> None:
-    """One run makes up for all that were due meanwhile."""
+def test_run_that_outlasts_its_interval_delays_the_next() -> None:
     every = TaskPlan(Schedule("*/10 * * * *"))
-    task = look(look(None, "23 02:55", every), "23 03:00", every)
-    task = look(done(task), "23 03:35", every)
-    assert told(task) == [("23 03:30", "running"), ("23 03:00", "done")]
-    assert shown(task.runs[0].first_ms) == "23 03:10"
+    task = claim_at(claim_at(None, "23 02:55", every), "23 03:00", every)
+    task = claim_at(finish_run(task), "23 03:35", every)
+    assert list_runs(task) == [("23 03:30", "running"), ("23 03:00", "done")]
+    assert format_day_time(task.runs[0].first_ms) == "23 03:10"
 
 
-def test_the_run_of_a_lost_process_is_left() -> None:
-    """At most once: how far it came is for people to find out."""
-    task = look(look(None, "22 12:00"), "23 03:00")
-    task = look(task, "23 03:01", holder=OTHER)
-    assert told(task) == [("23 03:00", "lost")]
+def test_run_of_a_lost_process_is_not_repeated_by_default() -> None:
+    task = claim_at(claim_at(None, "22 12:00"), "23 03:00")
+    task = claim_at(task, "23 03:01", holder=OTHER)
+    assert list_runs(task) == [("23 03:00", "lost")]
     assert "n1:7 exited" in str(task.runs[0].error)
-    assert look(task, "23 03:02", holder=OTHER) == task
+    assert claim_at(task, "23 03:02", holder=OTHER) == task
 
 
-def test_the_run_of_a_lost_process_begins_again_where_that_is_asked_for() -> None:
-    """At least once, however late, but not for ever: the run may be what ends the processes."""
-    task = look(look(None, "22 12:00", AGAIN), "23 03:00", AGAIN)
+def test_lost_run_is_repeated_up_to_the_attempt_limit() -> None:
+    """The attempts are limited, because the run itself may be what kills the process."""
+    task = claim_at(claim_at(None, "22 12:00", AGAIN), "23 03:00", AGAIN)
     for attempt in range(2, MAX_ATTEMPTS + 1):
-        task = look(task, "27 09:00", replace(AGAIN, late_s=0), TaskHolder("n2:9", attempt))
-        assert told(task)[0] == ("23 03:00", "running")
+        task = claim_at(task, "27 09:00", replace(AGAIN, late_s=0), TaskHolder("n2:9", attempt))
+        assert list_runs(task)[0] == ("23 03:00", "running")
         assert task.runs[0].attempt == attempt
-    task = look(task, "27 09:00", AGAIN, OTHER)
-    assert told(task)[:2] == [("27 03:00", "running"), ("23 03:00", "lost")]
+    task = claim_at(task, "27 09:00", AGAIN, OTHER)
+    assert list_runs(task)[:2] == [("27 03:00", "running"), ("23 03:00", "lost")]
 
 
-def test_a_run_by_hand_begins_at_once(ran: TaskRecord) -> None:
-    """Also of a paused task; it takes no time of the schedule its run."""
-    asked = request_manual_run(replace(ran, paused_by="ann"), "ann", ms("24 02:00"))
-    assert told(asked) == [("24 02:00", "requested"), *told(ran)]
-    task = look(asked, "24 02:01")
-    assert told(task) == [("24 02:00", "running"), *told(ran)]
+def test_manual_run_starts_while_paused_and_keeps_the_schedule(ran: TaskRecord) -> None:
+    requested = request_manual_run(replace(ran, paused_by="ann"), "ann", ms("24 02:00"))
+    assert list_runs(requested) == [("24 02:00", "requested"), *list_runs(ran)]
+    task = claim_at(requested, "24 02:01")
+    assert list_runs(task) == [("24 02:00", "running"), *list_runs(ran)]
     assert task.runs[0].by == "ann"
-    task = look(replace(done(task), paused_by=None), "24 03:00")
-    assert told(task)[0] == ("24 03:00", "running")
+    task = claim_at(replace(finish_run(task), paused_by=None), "24 03:00")
+    assert list_runs(task)[0] == ("24 03:00", "running")
 
 
-def test_a_request_that_comes_again_asks_for_nothing_more(ran: TaskRecord) -> None:
-    """Neither the one that asked for the run nor one that came while it waited."""
+def test_repeated_manual_request_adds_no_run(ran: TaskRecord) -> None:
     task = request_manual_run(ran, "ann", ms("24 02:00"), b"first")
     task = request_manual_run(task, "bob", ms("24 02:00") + 1, b"second")
-    task = TaskRecord.from_bytes(done(look(task, "24 02:01")).to_bytes())
+    task = TaskRecord.from_bytes(finish_run(claim_at(task, "24 02:01")).to_bytes())
     for request_id in (b"first", b"second"):
         assert request_manual_run(task, "ann", ms("24 02:02"), request_id) == task
         assert task.find_requested_run(request_id) == task.runs[0]
     assert request_manual_run(task, "ann", ms("24 02:02"), b"third").requested is not None
 
 
-def test_a_paused_task_makes_up_for_nothing(ran: TaskRecord) -> None:
-    """What was due meanwhile was not wanted."""
+def test_resumed_task_skips_the_times_of_its_pause(ran: TaskRecord) -> None:
     paused = replace(ran, paused_by="ann")
-    assert look(paused, "24 03:00") == paused
+    assert claim_at(paused, "24 03:00") == paused
     task = resume_schedule(paused, ms("25 12:00"))
-    assert look(task, "25 12:01") == task
-    assert told(look(task, "26 03:00"))[0] == ("26 03:00", "running")
+    assert claim_at(task, "25 12:01") == task
+    assert list_runs(claim_at(task, "26 03:00"))[0] == ("26 03:00", "running")
 
 
-def test_another_schedule_counts_from_now(ran: TaskRecord) -> None:
-    """What the old one had missed gets a word."""
+def test_new_schedule_applies_from_now(ran: TaskRecord) -> None:
+    """Times that the old schedule missed are recorded."""
     later = TaskPlan(Schedule("0 5 * * *", "UTC"))
-    assert look(ran, "23 06:00", later).runs == ran.runs
-    task = look(ran, "24 06:00", later)
-    assert told(task) == [("24 03:00", "missed"), *told(ran)]
+    assert claim_at(ran, "23 06:00", later).runs == ran.runs
+    task = claim_at(ran, "24 06:00", later)
+    assert list_runs(task) == [("24 03:00", "missed"), *list_runs(ran)]
     assert '"0 5 * * *" (UTC)' in str(task.runs[0].error)
     assert get_next_due_ms(task) == ms("25 05:00")
 
 
-def test_after_a_restore_nothing_is_made_up_for(ran: TaskRecord) -> None:
-    """The cluster that was lost may have done it; people can tell, and run it by hand."""
-    running = look(ran, "24 03:00")
+def test_times_missed_before_a_restore_are_marked_unknown(ran: TaskRecord) -> None:
+    """The lost cluster may have run them. An operator can check and start a manual run."""
+    running = claim_at(ran, "24 03:00")
     for task, old in ((ran, []), (running, ["24 03:00"])):
         task = claim_next_run(task, AGAIN, OTHER, ms("26 12:00"), 2)
-        assert told(task)[: 1 + len(old)] == [(at, "unknown") for at in ("26 03:00", *old)]
+        assert list_runs(task)[: 1 + len(old)] == [(at, "unknown") for at in ("26 03:00", *old)]
         assert claim_next_run(task, AGAIN, OTHER, ms("26 13:00"), 2) == task
         task = claim_next_run(task, AGAIN, OTHER, ms("27 03:00"), 2)
-        assert told(task)[0] == ("27 03:00", "running")
+        assert list_runs(task)[0] == ("27 03:00", "running")
 
 
-def test_a_run_that_a_restore_forgot_is_told_at_its_end(ran: TaskRecord) -> None:
-    """It went on while the rows were exchanged."""
+def test_result_of_a_run_that_a_restore_dropped_is_recorded(ran: TaskRecord) -> None:
     run = TaskRun(ms("24 03:00"), ms("24 03:00"), ms("24 03:00"), TaskRunState.DONE, fence=5)
-    assert told(record_run_result(ran, run)) == [("24 03:00", "done"), *told(ran)]
+    assert list_runs(record_run_result(ran, run)) == [("24 03:00", "done"), *list_runs(ran)]
 
 
-def test_a_clock_that_was_a_day_ahead_for_an_hour(ran: TaskRecord) -> None:
-    """The time that it saw too early has its run again when it comes, the one before has not."""
-    wrong = done(look(ran, "24 12:00"))
-    assert told(wrong) == [("24 03:00", "done"), ("23 03:00", "done")]
-    task = look(wrong, "23 13:00")
+def test_time_that_ran_early_on_a_wrong_clock_runs_again(ran: TaskRecord) -> None:
+    wrong = finish_run(claim_at(ran, "24 12:00"))
+    assert list_runs(wrong) == [("24 03:00", "done"), ("23 03:00", "done")]
+    task = claim_at(wrong, "23 13:00")
     assert task.runs[0].by == "a clock that was ahead"
-    assert look(task, "24 02:59") == task
-    assert told(look(task, "24 03:00"))[0] == ("24 03:00", "running")
+    assert claim_at(task, "24 02:59") == task
+    assert list_runs(claim_at(task, "24 03:00"))[0] == ("24 03:00", "running")
 
 
-def test_what_a_wrong_clock_gave_up_has_its_run() -> None:
-    """At 02:30 it was a day ahead, so that 03:00 seemed to be long past."""
-    task = look(None, "22 12:00", AN_HOUR_LATE)
-    task = look(task, "24 02:30", AN_HOUR_LATE)
-    assert told(task) == [("23 03:00", "missed")]
-    task = look(task, "23 03:30", AN_HOUR_LATE)
-    assert told(task) == [("23 03:00", "running")]
+def test_time_marked_missed_by_a_wrong_clock_still_runs() -> None:
+    """At 02:30 the clock was a day ahead, so 03:00 seemed long past."""
+    task = claim_at(None, "22 12:00", AN_HOUR_LATE)
+    task = claim_at(task, "24 02:30", AN_HOUR_LATE)
+    assert list_runs(task) == [("23 03:00", "missed")]
+    task = claim_at(task, "23 03:30", AN_HOUR_LATE)
+    assert list_runs(task) == [("23 03:00", "running")]
 
 
-def test_what_a_wrong_clock_began_late_does_not_run_again() -> None:
-    """It was begun, whatever the time was."""
-    task = done(look(look(None, "22 12:00"), "24 02:30"))
-    assert told(task) == [("23 03:00", "done")]
-    assert told(look(task, "23 03:30")) == told(task)
+def test_run_started_late_by_a_wrong_clock_is_not_repeated() -> None:
+    task = finish_run(claim_at(claim_at(None, "22 12:00"), "24 02:30"))
+    assert list_runs(task) == [("23 03:00", "done")]
+    assert list_runs(claim_at(task, "23 03:30")) == list_runs(task)
 
 
-def test_a_clock_that_is_a_little_behind_brings_no_run_twice(ran: TaskRecord) -> None:
-    """Members differ by seconds, and the next holder plans by another majority."""
-    assert look(ran, "23 02:59") == ran
-    assert look(look(ran, "23 02:59"), "23 03:00") == ran
+def test_small_clock_skew_does_not_repeat_a_run(ran: TaskRecord) -> None:
+    """Member clocks differ by seconds, and the next holder may use another majority's time."""
+    assert claim_at(ran, "23 02:59") == ran
+    assert claim_at(claim_at(ran, "23 02:59"), "23 03:00") == ran
 
 
-def test_a_claim_whose_answer_got_lost_is_not_lost(ran: TaskRecord) -> None:
-    """Who asks runs nothing: it has not begun yet."""
-    task = look(ran, "24 03:00")
-    assert look(task, "24 03:01") == task
-    assert task.find_active_run(ME.fence) == task.runs[0]
+def test_claim_with_a_lost_response_stays_with_its_holder(ran: TaskRecord) -> None:
+    task = claim_at(ran, "24 03:00")
+    assert claim_at(task, "24 03:01") == task
+    assert task.find_active_run(HOLDER.fence) == task.runs[0]
     assert task.find_active_run(OTHER.fence) is None
 
 
-def test_a_record_forgets_old_runs_and_survives_its_form(ran: TaskRecord) -> None:
-    """Also with what a newer release keeps beside it."""
+def test_record_limits_its_runs_and_ignores_unknown_fields(ran: TaskRecord) -> None:
     task = ran
     for day in range(24, 31):
         for _ in "ab":
-            task = done(look(request_manual_run(task, "ann", ms(f"{day} 12:00")), f"{day} 12:00"))
+            task = finish_run(
+                claim_at(request_manual_run(task, "ann", ms(f"{day} 12:00")), f"{day} 12:00")
+            )
     assert len(task.runs) == RUNS_KEPT
-    kept = unpack(task.to_bytes())
-    newer = {**kept, "new": 1, "runs": [{**run, "new": 2} for run in kept["runs"]]}
+    stored = unpack(task.to_bytes())
+    newer = {**stored, "new": 1, "runs": [{**run, "new": 2} for run in stored["runs"]]}
     assert TaskRecord.from_bytes(pack_canonical(newer)) == task

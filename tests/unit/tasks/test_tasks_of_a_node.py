@@ -1,4 +1,4 @@
-"""Tasks of a service that carries a node."""
+"""Scheduled tasks in a service that embeds a node."""
 
 from __future__ import annotations
 
@@ -14,13 +14,12 @@ from heroctl_core import ActiveRun, CommandRejected, ControlPlane, Lock, TaskRun
 
 @pytest.fixture(scope="module")
 def plane(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:
-    folder: Path = tmp_path_factory.mktemp("tasks")
-    with ControlPlane.open(data_dir=folder) as plane:
+    directory: Path = tmp_path_factory.mktemp("tasks")
+    with ControlPlane.open(data_dir=directory) as plane:
         yield plane
 
 
-def test_a_function_runs_and_writes_under_its_lock(plane: ControlPlane) -> None:
-    """By hand here: nobody waits for the night."""
+def test_task_runs_and_writes_under_its_lock(plane: ControlPlane) -> None:
     ended = threading.Event()
     with plane.watch("tasks/") as watch:
 
@@ -30,16 +29,16 @@ def test_a_function_runs_and_writes_under_its_lock(plane: ControlPlane) -> None:
             plane.transaction([plane.settings.put_command("by", run.fence)], under=run.lock)
             ended.set()
 
-        next(iter(watch))  # it is known now
+        next(iter(watch))  # The task is now registered.
         plane.tasks.run("invoices")
         assert ended.wait(30)
-        done = next(each.value for each in watch if each.value.done_ms)
+        done = next(item.value for item in watch if item.value.done_ms)
     assert [run.state for run in done.runs] == [TaskRunState.DONE]
     assert plane.settings.get("by").value == done.runs[0].fence
 
 
 @pytest.mark.parametrize(
-    ("more", "words"),
+    ("overrides", "message"),
     [
         ({"cron": "0 3 * *"}, "has 4 fields"),
         ({"zone": "Mars"}, "not a time zone"),
@@ -49,21 +48,19 @@ def test_a_function_runs_and_writes_under_its_lock(plane: ControlPlane) -> None:
         ({"name": "a" * 250}, "lock name 'task/a+' has 255 bytes"),
     ],
 )
-def test_a_mistake_is_told_where_it_is_made(
-    plane: ControlPlane, more: dict[str, Any], words: str
+def test_invalid_task_is_rejected_at_registration(
+    plane: ControlPlane, overrides: dict[str, Any], message: str
 ) -> None:
-    """Not in a log, at night."""
-    with pytest.raises((CommandRejected, UsageError), match=words):
-        plane.task(**{"name": "mails", "cron": "0 3 * * *", **more})(print)
+    with pytest.raises((CommandRejected, UsageError), match=message):
+        plane.task(**{"name": "mails", "cron": "0 3 * * *", **overrides})(print)
     with pytest.raises(CommandRejected, match="lock name 'a//b'"):
         plane.elect("a//b", print)
 
 
-def test_a_task_has_one_function_that_a_thread_can_call(plane: ControlPlane) -> None:
-    """A coroutine would never run."""
+def test_task_takes_exactly_one_synchronous_function(plane: ControlPlane) -> None:
 
     async def wrong(_: ActiveRun) -> None:
-        """Nobody awaits it."""
+        """Do nothing, because no thread would await this coroutine."""
 
     with pytest.raises(UsageError, match="not a synchronous function"):
         plane.task("mails", "0 3 * * *")(wrong)  # type: ignore[type-var]
@@ -72,18 +69,17 @@ def test_a_task_has_one_function_that_a_thread_can_call(plane: ControlPlane) -> 
         plane.task("mails", "0 3 * * *")(print)
 
 
-def test_all_work_ends_at_the_same_time(tmp_path: Path) -> None:
-    """Whoever stops a service does not wait for one after the other."""
-    begun, lost, ended = threading.Barrier(3), threading.Barrier(2), []
+def test_closing_the_node_ends_all_elections_together(tmp_path: Path) -> None:
+    started, lost, ended = threading.Barrier(3), threading.Barrier(2), []
 
     def work(lock: Lock) -> None:
-        begun.wait(10)
+        started.wait(10)
         lock.lost.wait()
-        lost.wait(10)  # fails unless the other one has lost its lock, too
+        lost.wait(10)  # This fails unless the other lock is lost too.
         ended.append(lock.name)
 
     with ControlPlane.open(data_dir=tmp_path) as plane:
         for name in ("a", "b"):
             plane.elect(name, work)
-        begun.wait(10)
+        started.wait(10)
     assert sorted(ended) == ["a", "b"]

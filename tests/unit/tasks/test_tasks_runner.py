@@ -1,5 +1,4 @@
-"""A task of one process: what is claimed runs once, and its end is told, whatever becomes of the
-lock."""
+"""The task runner executes each claimed run once and records its result."""
 
 from __future__ import annotations
 
@@ -25,7 +24,7 @@ RUN = TaskRun(DUE_MS, DUE_MS, DUE_MS, runner="n1", fence=5)
 
 
 class FakeLock:
-    """Held until somebody loses it."""
+    """A lock that is held until `lose` is called."""
 
     fence = 5
 
@@ -44,8 +43,8 @@ class FakeLock:
         self.lost.set()
 
 
-class FakeDesk:
-    """Gives out what is there, and remembers the ends. `faults` come first."""
+class FakeTaskService:
+    """A task service that hands out runs and records results, after raising any `faults`."""
 
     def __init__(self, lock: FakeLock, *runs: TaskRun) -> None:
         self._lock, self._runs = lock, [*runs]
@@ -67,42 +66,43 @@ class FakeDesk:
 
 
 @pytest.fixture(autouse=True)
-def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
+def _poll_quickly(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(runner, "_POLL_INTERVAL_S", 0.001)
 
 
 @pytest.fixture
 def lock() -> Iterator[FakeLock]:
-    made = FakeLock()
-    yield made
-    made.lose("the test is over")
+    created = FakeLock()
+    yield created
+    created.lose("the test is over")
 
 
-def hold(
-    lock: FakeLock, desk: FakeDesk, work: Callable[[ActiveRun], object], max_s: float | None = None
+def run_task(
+    lock: FakeLock,
+    service: FakeTaskService,
+    work: Callable[[ActiveRun], object],
+    max_s: float | None = None,
 ) -> list[tuple[TaskRunState, str | None]]:
-    TaskRunner("invoices", work, PLAN, max_s, desk, "n1").run_while_held(lock)
-    return desk.ends
+    TaskRunner("invoices", work, PLAN, max_s, service, "n1").run_while_held(lock)
+    return service.ends
 
 
-def test_a_run_knows_its_time_and_its_fence(lock: FakeLock) -> None:
-    """The time in the zone of the task, so that its date is the night that is meant."""
+def test_run_has_its_local_due_time_and_fencing_token(lock: FakeLock) -> None:
     seen: list[ActiveRun] = []
-    assert hold(lock, FakeDesk(lock, RUN), seen.append) == [(TaskRunState.DONE, None)]
+    assert run_task(lock, FakeTaskService(lock, RUN), seen.append) == [(TaskRunState.DONE, None)]
     assert seen[0].due == datetime(2026, 10, 25, 1, 0, tzinfo=ZoneInfo("Europe/Berlin"))
     assert (seen[0].fence, seen[0].attempt) == (5, 1)
 
 
-def test_what_the_function_raises_is_on_record(lock: FakeLock) -> None:
-    """Also when it would end a program, or was a coroutine that somebody cancelled: a run without a
-    word would be begun again."""
+def test_any_exception_is_recorded_as_a_failure(lock: FakeLock) -> None:
+    """This includes SystemExit and CancelledError, because a run without a result is repeated."""
     errors = [ValueError("no such customer"), SystemExit(3), CancelledError("by a timeout")]
 
     def work(run: ActiveRun) -> None:
         raise errors[run.attempt - 1]
 
     runs = (replace(RUN, attempt=attempt) for attempt in (1, 2, 3))
-    assert hold(lock, FakeDesk(lock, *runs), work) == [
+    assert run_task(lock, FakeTaskService(lock, *runs), work) == [
         (TaskRunState.FAILED, "ValueError: no such customer"),
         (TaskRunState.FAILED, "SystemExit: 3"),
         (TaskRunState.FAILED, "CancelledError: by a timeout"),
@@ -113,30 +113,31 @@ def test_error_with_a_lone_surrogate_is_recorded_escaped(lock: FakeLock) -> None
     def work(_: ActiveRun) -> None:
         raise ValueError("no file \udcff")
 
-    assert hold(lock, FakeDesk(lock, RUN), work) == [
+    assert run_task(lock, FakeTaskService(lock, RUN), work) == [
         (TaskRunState.FAILED, "ValueError: no file \\udcff")
     ]
 
 
-def test_a_run_may_take_for_ever(lock: FakeLock) -> None:
-    """No clock of the machine counts so far."""
-    assert hold(lock, FakeDesk(lock, RUN), lambda _: None, math.inf) == [(TaskRunState.DONE, None)]
+def test_infinite_time_limit_is_accepted(lock: FakeLock) -> None:
+    assert run_task(lock, FakeTaskService(lock, RUN), lambda _: None, math.inf) == [
+        (TaskRunState.DONE, None)
+    ]
 
 
-def test_the_end_is_told_until_it_is_known(lock: FakeLock) -> None:
-    """There may be no quorum for a while. What can never be noted does not run again."""
-    desk = FakeDesk(lock, RUN)
-    desk.faults = [NotApplied("no quorum")] * 3
-    assert hold(lock, desk, lambda _: None) == [(TaskRunState.DONE, None)]
+def test_recording_a_result_is_retried_after_transient_errors(lock: FakeLock) -> None:
+    """A run whose result is permanently rejected does not run again."""
+    service = FakeTaskService(lock, RUN)
+    service.faults = [NotApplied("no quorum")] * 3
+    assert run_task(lock, service, lambda _: None) == [(TaskRunState.DONE, None)]
     lock, runs = FakeLock(), []
-    desk = FakeDesk(lock, RUN, RUN)
-    desk.faults = [CommandRejected("denied", "n1 may not write task invoices")]
-    assert hold(lock, desk, runs.append) == []
+    service = FakeTaskService(lock, RUN, RUN)
+    service.faults = [CommandRejected("denied", "n1 may not write task invoices")]
+    assert run_task(lock, service, runs.append) == []
     assert len(runs) == 1
 
 
-def test_a_run_that_hangs_is_told_so_and_others_have_the_next(lock: FakeLock) -> None:
-    """It learns of it at its next check; until it ends this process has no other."""
+def test_timed_out_run_fails_and_gives_up_the_lock(lock: FakeLock) -> None:
+    """The function notices at its next check, and no other run starts here until it returns."""
     seen: list[str] = []
 
     def work(run: ActiveRun) -> None:
@@ -146,13 +147,13 @@ def test_a_run_that_hangs_is_told_so_and_others_have_the_next(lock: FakeLock) ->
         except LockLost:
             seen.append("stopped")
 
-    ends = hold(lock, FakeDesk(lock, RUN, RUN), work, max_s=0.01)
+    ends = run_task(lock, FakeTaskService(lock, RUN, RUN), work, max_s=0.01)
     assert ends == [(TaskRunState.FAILED, "the run took longer than 0.01 s")]
     assert seen == ["stopped"]
 
 
-def test_a_run_that_stops_because_the_task_was_lost_is_left_to_the_next(lock: FakeLock) -> None:
-    """It may begin it again. Another lock that was lost meanwhile is a failure like any other."""
+def test_run_aborted_by_losing_the_task_lock_records_no_result(lock: FakeLock) -> None:
+    """The next holder may repeat it. Losing any other lock is an ordinary failure."""
 
     def work(run: ActiveRun) -> None:
         if run.attempt == 2:
@@ -160,10 +161,11 @@ def test_a_run_that_stops_because_the_task_was_lost_is_left_to_the_next(lock: Fa
         raise LockLost("lost")
 
     again = TaskRun(DUE_MS, DUE_MS, DUE_MS, runner="n1", fence=5, attempt=2)
-    assert hold(lock, FakeDesk(lock, RUN, again), work) == [(TaskRunState.FAILED, "lost")]
+    assert run_task(lock, FakeTaskService(lock, RUN, again), work) == [
+        (TaskRunState.FAILED, "lost")
+    ]
 
 
-def test_who_loses_the_lock_goes_on_to_the_end_of_the_run(lock: FakeLock) -> None:
-    """What came of it is told all the same."""
-    desk = FakeDesk(lock, RUN, RUN)
-    assert hold(lock, desk, lambda _: lock.lose("cut off")) == [(TaskRunState.DONE, None)]
+def test_run_that_finishes_after_losing_the_lock_is_recorded(lock: FakeLock) -> None:
+    service = FakeTaskService(lock, RUN, RUN)
+    assert run_task(lock, service, lambda _: lock.lose("cut off")) == [(TaskRunState.DONE, None)]
