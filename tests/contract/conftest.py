@@ -1,4 +1,4 @@
-"""S3 servers that tests of destinations share; each test has a prefix of its own."""
+"""S3 servers shared by the storage tests. Each test uses its own prefix."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def ceph(tmp_path_factory: pytest.TempPathFactory) -> Iterator[S3Server]:
 
 @pytest.fixture(scope="session")
 def minio_running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Minio]:
-    """MinIO with all that it can do; tests take buckets of their own."""
+    """Run one MinIO server for the session. Tests create their own buckets."""
     with run_minio(tmp_path_factory.mktemp("minio")) as running:
         yield running
 
@@ -37,6 +37,6 @@ def minio(minio_running: Minio) -> S3Server:
 
 @pytest.fixture(params=S3_SERVERS)
 def server(request: pytest.FixtureRequest) -> S3Server:
-    """Each of them: for what must hold at every S3 server."""
-    found: S3Server = request.getfixturevalue(request.param)
-    return found
+    """Return each S3 server in turn, for behavior that must hold on all of them."""
+    s3: S3Server = request.getfixturevalue(request.param)
+    return s3

@@ -1,8 +1,8 @@
-"""The S3 servers that destinations are tested on: rclone always, MinIO with scripts/test --system,
-and Ceph's RADOS Gateway, which large installations have.
+"""The S3 servers for storage tests: rclone, MinIO and Ceph's RADOS Gateway.
 
-The gateway takes ten seconds to start and wants four Debian packages, so only `scripts/test --ceph`
-uses it. It keeps everything in memory.
+rclone is always used, and MinIO with `scripts/test --system`. The gateway takes ten seconds to
+start and needs four Debian packages, so only `scripts/test --ceph` uses it. It keeps everything in
+memory.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ from heroctl_core.crypto import pki
 from tests.harness.s3_server import S3Server
 
 MINIO: Final = pytest.param("minio", marks=pytest.mark.system)
-S3_SERVERS: Final = [  # names of fixtures
+S3_SERVERS: Final = [  # These are fixture names.
     "rclone",
     MINIO,
     pytest.param("ceph", marks=pytest.mark.ceph),
 ]
 START_S: Final = 60
-_ATTEMPTS: Final = 20  # of the first request, with pauses that grow: the gateway starts meanwhile
+_ATTEMPTS: Final = 20  # The first request is retried with backoff while the gateway starts.
 _CONF: Final = """\
 [global]
 fsid = {fsid}
@@ -63,7 +63,7 @@ rgw_frontends = beast ssl_endpoint=127.0.0.1:{port} ssl_certificate={cert} ssl_p
 
 @contextmanager
 def ceph_gateway(folder: Path) -> Iterator[S3Server]:
-    """A gateway with an empty bucket. Its objects are nowhere on the disk."""
+    """Run an in-memory RADOS Gateway with an empty bucket."""
     pki.create_ca(folder, "ceph")
     issued = pki.issue_certificate(folder, "s3", addresses=["127.0.0.1"])
     port, mon_port = find_free_ports(2)
@@ -111,7 +111,10 @@ def ceph_gateway(folder: Path) -> Iterator[S3Server]:
 
 
 def _make_bucket(server: S3Server) -> None:
-    """With object lock, which only a new bucket can get; objects are free unless somebody asks."""
+    """Create a bucket with object lock enabled, which is possible only at creation.
+
+    Objects are not locked by default.
+    """
     client = boto3.client(
         "s3",
         endpoint_url=server.endpoint_url,

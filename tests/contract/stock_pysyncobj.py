@@ -1,9 +1,9 @@
-"""Stock pysyncobj on a bench: a clock that stands still, messages that wait to be delivered.
+"""A deterministic test bench for unmodified pysyncobj.
 
-A `Bench` owns the time. A `Stock` is one unchanged SyncObj whose outgoing messages lie in `sent`
-until the test delivers, repeats or drops them. Nothing runs by itself, so each defect is a short
-story with exact numbers. Use the fixture of test_contract_pysyncobj_stock.py: it takes the patches
-of pysyncobj's module back after each test.
+A `Bench` owns the clock. A `Stock` is one unmodified SyncObj whose outgoing messages wait in `sent`
+until the test delivers, repeats or drops them. Nothing runs in the background, so each defect is
+reproduced by a short, exact scenario. Use the `bench` fixture of test_contract_pysyncobj_stock.py,
+which undoes the patches to pysyncobj after each test.
 """
 
 from __future__ import annotations
@@ -24,24 +24,24 @@ Message = dict[str, Any]
 Entry = tuple[bytes, int, int]  # content, index, term
 NOOP, MEMBERSHIP = b"\x01", b"\x02"
 FOLLOWER, CANDIDATE, LEADER = 0, 1, 2
-FAR_AWAY = 1e9  # a deadline that no test reaches
-FIRST: Entry = (NOOP, 1, 0)  # what every empty log begins with
+FAR_AWAY = 1e9  # No test reaches this deadline.
+FIRST: Entry = (NOOP, 1, 0)  # Every new log starts with this entry.
 
 
 def command(text: str) -> bytes:
-    """The content of a regular entry."""
+    """Return the content of a regular entry."""
     return b"\x00" + text.encode()
 
 
 def membership(verb: str, name: str) -> bytes:
-    """The content of an entry that adds or removes a member, as pysyncobj writes it."""
+    """Return the content of an entry that adds or removes a member, in pysyncobj's format."""
     return MEMBERSHIP + pickle.dumps([verb, name, Node(name)], 2)
 
 
 def append_entries(
     term: int, entries: Iterable[Entry] = (), *, previous: tuple[int, int], commit: int = 1
 ) -> Message:
-    """An AppendEntries message; `previous` is (index, term) of the entry before the first."""
+    """Build an AppendEntries message that follows the (index, term) in `previous`."""
     return {
         "type": "append_entries",
         "term": term,
@@ -53,13 +53,13 @@ def append_entries(
 
 
 def snapshot_parts(term: int, content: bytes, *, commit: int) -> list[Message]:
-    """The messages that carry a snapshot: one with all of it, and the empty last one."""
+    """Build the messages of a snapshot: one with all the content, and an empty final one."""
     header = {"type": "append_entries", "term": term, "commit_index": commit}
     return [header | {"serialized": part} for part in ((content, True, False), (b"", False, True))]
 
 
 class Disk(Journal):
-    """A journal that outlives its node: what stands here is what a crash leaves."""
+    """An in-memory journal that survives a simulated crash of its node."""
 
     def __init__(
         self, entries: Iterable[Entry] = (), *, term: int = 0, commit: int = 1, vote: Any = None
@@ -68,7 +68,7 @@ class Disk(Journal):
         self.term, self.vote, self.commit = term, vote, commit
 
     def copy(self) -> Disk:
-        """The same content, for the node that starts after a crash."""
+        """Return a copy for the node that starts after a crash."""
         return Disk(self.entries, term=self.term, commit=self.commit, vote=self.vote)
 
     def add(self, command: bytes, idx: int, term: int) -> None:
@@ -109,7 +109,7 @@ class Disk(Journal):
 
 
 class Outbox(Transport):
-    """Keeps what the core sends."""
+    """A transport that records outgoing messages."""
 
     def __init__(self, core: SyncObj, me: Node | None, others: Iterable[Node]) -> None:
         super().__init__(core, me, others)
@@ -121,7 +121,7 @@ class Outbox(Transport):
 
 
 class Recorder(SyncObj):
-    """Stock, except that applying a regular entry writes it down instead of unpickling a call."""
+    """A SyncObj that records regular entries instead of unpickling and calling them."""
 
     applied: list[bytes]
 
@@ -133,7 +133,7 @@ class Recorder(SyncObj):
 
 
 class IdlePoller:
-    """Waits for nothing."""
+    """A poller that returns immediately."""
 
     def poll(self, timeout: float) -> None:
         pass
@@ -149,7 +149,8 @@ class Stock:
     name: str
     core: Any
     disk: Disk
-    outcomes: list[int] = field(default_factory=list)  # what the clients of `propose` were told
+    # The error codes that the callers of `propose` received.
+    outcomes: list[int] = field(default_factory=list)
 
     @property
     def log(self) -> list[Entry]:
@@ -177,11 +178,11 @@ class Stock:
 
     @property
     def others(self) -> set[str]:
-        """The other voters that this node believes in."""
+        """The other voters in this node's configuration."""
         return {node.id for node in self.core.otherNodes}
 
     def connect(self, *names: str) -> None:
-        """Reports connections, without which the core does nothing for these nodes."""
+        """Report these nodes as connected. The core sends nothing to them otherwise."""
         for name in names:
             self.core._SyncObj__onNodeConnected(Node(name))
 
@@ -193,18 +194,18 @@ class Stock:
             self.core._SyncObj__onMessageReceived(Node(sender), message)
 
     def take(self, to: str | None = None, kind: str | None = None) -> list[Message]:
-        """Takes the waiting messages (to one node, of one kind) out of the outbox."""
+        """Remove and return the queued messages, optionally filtered by recipient and type."""
         outbox = self.core._SyncObj__transport
         wanted = [m for m in outbox.sent if to in (None, m[0]) and kind in (None, m[1]["type"])]
         outbox.sent = [m for m in outbox.sent if m not in wanted]
         return [message for _, message in wanted]
 
     def answer(self) -> Message:
-        """The newest next_node_idx; the outbox is empty after it."""
+        """Remove the queued `next_node_idx` responses and return the newest one."""
         return self.take(kind="next_node_idx")[-1]
 
     def propose(self, text: str) -> None:
-        """Queues a command; the client's error code comes into `outcomes`."""
+        """Queue a command, and append its error code to `outcomes` when it ends."""
         self.core._applyCommand(command(text), lambda _, error: self.outcomes.append(error))
 
     def stay_follower(self) -> None:
@@ -212,7 +213,7 @@ class Stock:
 
 
 class Bench:
-    """Time, and the nodes that were started in it."""
+    """A manual clock and a factory of nodes that use it."""
 
     def __init__(self) -> None:
         self.now = 0.0
@@ -227,7 +228,7 @@ class Bench:
         dump: Path | None = None,
         **settings: Any,
     ) -> Stock:
-        """A node that knows the members of `others` (one letter each). `dump` is its dump file."""
+        """Start a node whose peers are the letters of `others` and whose dump file is `dump`."""
         disk = disk if disk is not None else Disk()
         if dump is not None:
             settings = {"serializer": write_dump, "deserializer": read_dump} | settings
@@ -249,14 +250,14 @@ class Bench:
         return node
 
     def cluster(self, names: str) -> dict[str, Stock]:
-        """Connected nodes whose deadlines are far away, so that only the test starts elections."""
+        """Start connected nodes that never begin an election by themselves."""
         nodes = {n: self.start(n, names.replace(n, "")) for n in names}
         for node in nodes.values():
             node.stay_follower()
         return nodes
 
     def leader(self, name: str, others: str, disk: Disk | None = None, **settings: Any) -> Stock:
-        """A node that has just won an election among `others`; its outbox is empty."""
+        """Start a node, make it win an election among `others`, and empty its outbox."""
         node = self.start(name, others, disk, **settings)
         self.campaign(node)
         for voter in others[: len(others) // 2 + 1]:
@@ -266,15 +267,15 @@ class Bench:
         return node
 
     def campaign(self, node: Stock) -> None:
-        """The node's election deadline passes."""
+        """Make the node's election timeout expire."""
         self.now += 1
         node.core._SyncObj__raftElectionDeadline = self.now - 0.5
         node.tick()
 
     def run(self, nodes: dict[str, Stock], rounds: int = 20, *, cut: str = "") -> None:
-        """Delivers and ticks. `cut` lists the nodes of one side of a partition."""
+        """Deliver messages and tick all nodes. `cut` lists one side of a partition."""
         for _ in range(rounds):
-            self.now += 0.15  # above the heartbeat's period
+            self.now += 0.15  # This exceeds the heartbeat interval.
             for node in nodes.values():
                 for name in nodes:
                     messages = node.take(to=name)
@@ -287,12 +288,12 @@ class Bench:
 
 
 def entries(first: int, last: int, term: int = 1) -> list[tuple[bytes, int, int]]:
-    """Regular entries with the indexes first to last."""
+    """Return regular entries with the indexes `first` to `last`."""
     return [(command(f"{index} of term {term}"), index, term) for index in range(first, last + 1)]
 
 
 def led_cluster(bench: Bench, names: str = "ABC") -> dict[str, Stock]:
-    """A cluster led by A in term 1, whose no-op is committed everywhere."""
+    """Return a cluster that A leads in term 1, with its no-op committed everywhere."""
     nodes = bench.cluster(names)
     bench.campaign(nodes["A"])
     bench.run(nodes)
@@ -302,23 +303,23 @@ def led_cluster(bench: Bench, names: str = "ABC") -> dict[str, Stock]:
 
 
 def write_dump(path: str, content: Any) -> None:
-    """pysyncobj's serializer hook."""
+    """Write a dump, as pysyncobj's serializer hook."""
     Path(path).write_bytes(pickle.dumps(content))
 
 
 def read_dump(path: str) -> Any:
-    """pysyncobj's deserializer hook."""
+    """Read a dump, as pysyncobj's deserializer hook."""
     return pickle.loads(Path(path).read_bytes())
 
 
 def dump_at(index: int, term: int, members: str) -> bytes:
-    """The content of a dump whose last included entry is (index, term)."""
+    """Return the content of a dump whose last included entry is (index, term)."""
     last, before = (command("z"), index, term), (command("y"), index - 1, term)
     return pickle.dumps((last, before, [Node(name) for name in members]))
 
 
 def patch(monkeypatch: Any, bench: Bench) -> None:
-    """Puts the bench's clock and journals under pysyncobj until the test ends."""
+    """Make pysyncobj use the bench's clock and journals until the test ends."""
     module = pysyncobj.syncobj
     monkeypatch.setattr(module, "monotonicTime", lambda: bench.now)
     monkeypatch.setattr(module, "createJournal", lambda journal: journal)

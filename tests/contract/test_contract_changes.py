@@ -1,5 +1,4 @@
-"""Where continuous backup stores changes: at a MinIO whose buckets keep or lock all, and whose keys
-may do little."""
+"""Change segment storage on MinIO, with versioning, object lock and restricted keys."""
 
 from __future__ import annotations
 
@@ -20,62 +19,60 @@ from tests.harness.s3_server import S3Server
 
 pytestmark = pytest.mark.system
 
-AT_ONCE = S3RetryPolicy(idle_timeout_s=1.0, waits_s=(0.0, 0.0))
+FAST_RETRIES = S3RetryPolicy(idle_timeout_s=1.0, waits_s=(0.0, 0.0))
 BACKUP = Backup(continuous=Continuous())
 
 
-def fetched(storage: BackupStorage, name: str) -> bytes:
+def download(storage: BackupStorage, name: str) -> bytes:
     sink = io.BytesIO()
     storage.get(name, sink)
     return sink.getvalue()
 
 
 def storage_at(server: S3Server) -> BackupStorage:
-    return open_segment_storage(server.storage(), AT_ONCE)
+    return open_segment_storage(server.storage(), FAST_RETRIES)
 
 
-def test_a_key_that_may_only_write_sends_changes(
+def test_write_only_key_can_store_segments(
     minio_running: Minio, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A thief of the node deletes nothing, and the doctor says what the bucket has to do."""
+    """An attacker who controls the node cannot delete them."""
     server = minio_running.create_bucket("only-write")
     role = minio_running.create_role(server.bucket, "prod/", ("s3:PutObject",))
     role.set_environment(monkeypatch)
-    storage = open_segment_storage(role.storage(server.storage()), AT_ONCE)
+    storage = open_segment_storage(role.storage(server.storage()), FAST_RETRIES)
     for _ in range(2):
         storage.put_bytes("a", b"changes")
     for call in (lambda: [*storage.list()], lambda: storage.delete("a")):
         with pytest.raises(StorageDenied):
             call()
-    found = check_segment_storage(storage, BACKUP)
-    assert found.level is Level.OK and "nothing else is allowed" in found.text
-    assert fetched(storage_at(server), "a") == b"changes"
+    finding = check_segment_storage(storage, BACKUP)
+    assert finding.level is Level.OK and "nothing else is allowed" in finding.text
+    assert download(storage_at(server), "a") == b"changes"
 
 
-def test_a_bucket_that_keeps_versions_frees_them_when_it_is_told(minio_running: Minio) -> None:
-    """What retention deletes is hidden, and then gone for good; the doctor leaves nothing."""
+def test_retention_deletes_objects_and_then_their_versions(minio_running: Minio) -> None:
     storage = storage_at(minio_running.create_bucket("changes-kept", versions=True))
     assert check_segment_storage(storage, BACKUP).level is Level.OK
     for name in ("a", "b", "b", "c"):
         storage.put_bytes(name, b"changes")
     assert delete_within_time_limit(storage, deque(["a", "b"])) == 2
-    assert [each.name for each in storage.list()] == ["c"]
-    versions = [each.name for each in storage.list_versions()]
+    assert [item.name for item in storage.list()] == ["c"]
+    versions = [item.name for item in storage.list_versions()]
     assert [name.partition("?")[0] for name in versions] == ["a", "b", "b"]
     delete_within_time_limit(storage, deque(versions))
     assert not [*storage.list_versions()]
 
 
-def test_a_bucket_that_is_written_once_keeps_each_piece(minio_running: Minio) -> None:
-    """A deletion hides it, and cannot end it before its lock does; the snapshots' folder shows
-    neither."""
+def test_object_lock_protects_deleted_segments(minio_running: Minio) -> None:
+    """A deletion only hides the segment, and its versions do not appear among the snapshots."""
     server = minio_running.create_bucket("changes-locked", lock_days=1)
     storage = storage_at(server)
-    for _ in range(2):  # as after an answer that was lost
+    for _ in range(2):  # Simulate a retry after a lost response.
         storage.put_bytes("a", b"changes")
     storage.delete("a")
     assert not [*storage.list()] and not [*open_storage(server.storage()).list_versions()]
-    newest = next(each.name for each in storage.list_versions())
-    assert fetched(storage, newest) == b"changes"
+    newest = next(item.name for item in storage.list_versions())
+    assert download(storage, newest) == b"changes"
     with pytest.raises(StorageDenied, match="locked"):
         delete_within_time_limit(storage, deque([newest]))

@@ -1,5 +1,7 @@
-"""An OutcomeFuture does what a Future of the standard library does, and leaves most of one out
-until it is needed. Red when a new Python changes what that relies on."""
+"""`OutcomeFuture` behaves like a standard `Future`, although it initializes lazily.
+
+These tests fail if a new Python version changes the internals that it relies on.
+"""
 
 from __future__ import annotations
 
@@ -21,33 +23,32 @@ from heroctl_core.state.outcome import Applied, Outcome
 LONG_S = 10.0
 
 
-def a_future() -> Future[Outcome]:
-    """As an executor has one that runs."""
+def standard_future() -> Future[Outcome]:
+    """Return a standard future in the running state."""
     future: Future[Outcome] = Future()
     future.set_running_or_notify_cancel()
     return future
 
 
-@pytest.fixture(params=[OutcomeFuture, a_future])
+@pytest.fixture(params=[OutcomeFuture, standard_future])
 def future(request: pytest.FixtureRequest) -> Future[Outcome]:
-    """Ours and theirs: what holds for one holds for the other."""
+    """Return our future and the standard one in turn."""
     make: Callable[[], Future[Outcome]] = request.param
     return make()
 
 
-def test_it_runs_and_cannot_be_cancelled(future: Future[Outcome]) -> None:
-    """Its command may be in a log."""
+def test_future_is_running_and_cannot_be_canceled(future: Future[Outcome]) -> None:
+    """Its command may already be in the log."""
     assert future.running()
     assert not future.done()
     assert not future.cancel()
     assert not future.cancelled()
-    for timeout_s in (0, -0.5):  # of a deadline that has passed
+    for timeout_s in (0, -0.5):  # A deadline that has passed gives a negative timeout.
         with pytest.raises(TimeoutError):
             future.result(timeout_s)
 
 
-def test_it_ends_once(future: Future[Outcome]) -> None:
-    """Every later end is an error, and the first one stays."""
+def test_future_completes_only_once(future: Future[Outcome]) -> None:
     future.set_result(Applied(1))
     for end in (lambda: future.set_result(Applied(2)), lambda: future.set_exception(ValueError())):
         with pytest.raises(InvalidStateError):
@@ -57,8 +58,7 @@ def test_it_ends_once(future: Future[Outcome]) -> None:
     assert future.exception() is None
 
 
-def test_an_exception_is_raised_each_time(future: Future[Outcome]) -> None:
-    """And nothing can follow it."""
+def test_exception_is_raised_by_every_result_call(future: Future[Outcome]) -> None:
     future.set_exception(OutcomeUnknown("gone"))
     for _ in range(2):
         with pytest.raises(OutcomeUnknown, match="gone"):
@@ -67,8 +67,7 @@ def test_an_exception_is_raised_each_time(future: Future[Outcome]) -> None:
         future.set_result(Applied(1))
 
 
-def test_callbacks_come_whether_it_has_ended_or_not(future: Future[Outcome]) -> None:
-    """Each once."""
+def test_callbacks_run_once_whether_added_before_or_after(future: Future[Outcome]) -> None:
     seen: list[Outcome] = []
     future.add_done_callback(lambda each: seen.append(each.result()))
     future.set_result(Applied(1))
@@ -76,8 +75,7 @@ def test_callbacks_come_whether_it_has_ended_or_not(future: Future[Outcome]) -> 
     assert seen == [Applied(1)] * 2
 
 
-def test_many_threads_wait_for_it(future: Future[Outcome]) -> None:
-    """By its own method and by those of the library."""
+def test_result_as_completed_and_wait_all_wake_up(future: Future[Outcome]) -> None:
     ready = threading.Barrier(4)
     waits: list[Callable[[], object]] = [
         lambda: future.result(LONG_S),
@@ -85,33 +83,31 @@ def test_many_threads_wait_for_it(future: Future[Outcome]) -> None:
         lambda: wait([future], LONG_S).done.pop().result(),
     ]
 
-    def begin(work: Callable[[], object]) -> object:
+    def run_when_ready(work: Callable[[], object]) -> object:
         ready.wait(LONG_S)
         return work()
 
     with ThreadPoolExecutor(len(waits)) as pool:
-        found = [pool.submit(begin, work) for work in waits]
+        waiters = [pool.submit(run_when_ready, work) for work in waits]
         ready.wait(LONG_S)
         future.set_result(Applied(1))
-        assert [each.result(LONG_S) for each in found] == [Applied(1)] * 3
+        assert [item.result(LONG_S) for item in waiters] == [Applied(1)] * 3
 
 
-def test_asyncio_waits_for_it(future: Future[Outcome]) -> None:
-    """As in a service with an event loop."""
+def test_asyncio_can_await_the_future(future: Future[Outcome]) -> None:
 
-    async def ask() -> Outcome:
+    async def await_future() -> Outcome:
         threading.Timer(0, future.set_result, [Applied(1)]).start()
         return await asyncio.wrap_future(future)
 
-    assert asyncio.run(ask()) == Applied(1)
+    assert asyncio.run(await_future()) == Applied(1)
 
 
 @pytest.mark.parametrize("make", [EngineFuture, OutcomeFuture])
-def test_an_interrupted_caller_leaves_no_lock_to_the_engine(
+def test_interrupted_caller_does_not_block_the_engine(
     make: Callable[[], Future[Outcome]],
 ) -> None:
-    """A signal's handler may raise between any two steps in Python, also when a lock was just
-    taken; the trace does so at that moment."""
+    """A signal handler can raise right after a lock is acquired. The trace function does that."""
     future = make()
 
     def interrupt(frame: FrameType, event: str, _: object) -> Any:

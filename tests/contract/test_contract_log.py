@@ -1,4 +1,4 @@
-"""What every log promises: the durable one and the simulator's give the same answers."""
+"""The Raft log contract, which the durable log and the simulator's log both fulfill."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ ANCHOR = b"\x01"
 
 
 class Subject(Protocol):
-    """A log and the way to see what a power cut would leave of it."""
+    """A log, and a way to simulate a power cut."""
 
     log: RaftLog | MemoryLog
 
@@ -25,10 +25,10 @@ class Subject(Protocol):
 
 
 class DurableSubject:
-    """A crash copies the folder: what was not synced is in no file yet."""
+    """A log on disk. A crash copies its directory, which lacks all unsynced data."""
 
-    def __init__(self, folder: Path, dump: DumpRef | None = None) -> None:
-        self._folder = folder / "log-0"
+    def __init__(self, directory: Path, dump: DumpRef | None = None) -> None:
+        self._folder = directory / "log-0"
         self._count = 0
         self.log: RaftLog = RaftLog.create(self._folder, dump=dump, segment_bytes=8192)
 
@@ -71,20 +71,18 @@ def fill(log: LogState, first: int, last: int, term: int) -> None:
         log.append(b"entry %d of term %d" % (index, term) + bytes(500), index, term)  # type: ignore[attr-defined]
 
 
-def places(log: LogState) -> list[tuple[int, int]]:
+def indexes_and_terms(log: LogState) -> list[tuple[int, int]]:
     return [(index, term) for _, index, term in log.entries]
 
 
-def test_new_log_is_an_anchor(make: Make) -> None:
-    """A new log holds only the anchor (1, 0), has no vote and is not dirty."""
+def test_new_log_contains_only_the_anchor(make: Make) -> None:
     log = make().log
     assert log.entries == [(ANCHOR, 1, 0)]
     assert (log.term, log.vote, log.commit_index, log.dump) == (0, None, 1, None)
     assert (log.synced_index, log.dirty) == (1, False)
 
 
-def test_log_from_a_dump(make: Make) -> None:
-    """A log made with a dump begins at the dump's place, in its term, committed so far."""
+def test_log_created_from_a_dump_starts_at_its_index_and_term(make: Make) -> None:
     subject = make(dump_at(2, 1))
     for _ in range(2):
         log = subject.log
@@ -93,8 +91,7 @@ def test_log_from_a_dump(make: Make) -> None:
         subject.crash()
 
 
-def test_only_synced_entries_survive(make: Make) -> None:
-    """Appended entries are there at once, durable after sync, and gone in a crash before it."""
+def test_only_synced_entries_survive_a_crash(make: Make) -> None:
     subject = make()
     fill(subject.log, 2, 30, 1)
     assert (subject.log.dirty, subject.log.synced_index) == (True, 1)
@@ -107,8 +104,7 @@ def test_only_synced_entries_survive(make: Make) -> None:
     assert subject.log.synced_index == 30
 
 
-def test_truncate_and_append_again(make: Make) -> None:
-    """Truncation needs a sync like everything; the entries after it are the new ones."""
+def test_truncation_is_durable_only_after_sync(make: Make) -> None:
     subject = make()
     fill(subject.log, 2, 30, 1)
     subject.log.sync()
@@ -120,29 +116,26 @@ def test_truncate_and_append_again(make: Make) -> None:
     subject.log.truncate_from(5)
     subject.crash()
     assert subject.log.entries == entries
-    assert places(subject.log)[-6:] == [(10, 1), *((i, 3) for i in range(11, 16))]
+    assert indexes_and_terms(subject.log)[-6:] == [(10, 1), *((i, 3) for i in range(11, 16))]
 
 
-def test_truncated_before_sync(make: Make) -> None:
-    """Entries that were truncated before any sync leave no trace."""
+def test_entries_truncated_before_sync_leave_no_trace(make: Make) -> None:
     subject = make()
     fill(subject.log, 2, 9, 1)
     subject.log.truncate_from(4)
     fill(subject.log, 4, 5, 2)
     subject.log.sync()
     subject.crash()
-    assert places(subject.log) == [(1, 0), (2, 1), (3, 1), (4, 2), (5, 2)]
+    assert indexes_and_terms(subject.log) == [(1, 0), (2, 1), (3, 1), (4, 2), (5, 2)]
 
 
 def test_truncating_beyond_the_end_does_nothing(make: Make) -> None:
-    """Dropping entries that are not there is no change."""
     log = make().log
     log.truncate_from(2)
     assert (log.entries, log.dirty) == ([(ANCHOR, 1, 0)], False)
 
 
-def test_term_and_vote_are_durable_at_once(make: Make) -> None:
-    """set_term is durable when it returns, also without a vote and without a sync."""
+def test_term_and_vote_are_durable_without_sync(make: Make) -> None:
     subject = make()
     fill(subject.log, 2, 3, 0)
     subject.log.set_term(4, "a" * 32)
@@ -154,8 +147,7 @@ def test_term_and_vote_are_durable_at_once(make: Make) -> None:
     assert (subject.log.term, subject.log.vote) == (5, None)
 
 
-def test_commit_rides_with_the_next_frame(make: Make) -> None:
-    """The commit index alone does not make the log dirty; it is durable with the next entries."""
+def test_commit_index_becomes_durable_with_the_next_entries(make: Make) -> None:
     subject = make()
     fill(subject.log, 2, 9, 1)
     subject.log.sync()
@@ -171,8 +163,8 @@ def test_commit_rides_with_the_next_frame(make: Make) -> None:
     assert subject.log.commit_index == 8
 
 
-def test_commit_is_never_above_the_entries(make: Make) -> None:
-    """A commit index above the durable end is cut to it (defect 11)."""
+def test_commit_index_is_clamped_to_the_durable_entries(make: Make) -> None:
+    """See defect 11 in docs/explanation/pysyncobj.md."""
     subject = make()
     fill(subject.log, 2, 9, 1)
     subject.log.set_commit(100)
@@ -186,7 +178,7 @@ def test_commit_is_never_above_the_entries(make: Make) -> None:
 
 
 def test_sync_commit_makes_the_commit_index_durable(make: Make) -> None:
-    """A clean stop can note the commit index without a new entry."""
+    """A clean shutdown can then record the commit index without a new entry."""
     subject = make()
     fill(subject.log, 2, 9, 1)
     subject.log.sync()
@@ -196,8 +188,7 @@ def test_sync_commit_makes_the_commit_index_durable(make: Make) -> None:
     assert subject.log.commit_index == 9
 
 
-def test_compact_moves_the_anchor(make: Make) -> None:
-    """Compaction names the dump and drops what lies below the new anchor, durably."""
+def test_compaction_moves_the_anchor_durably(make: Make) -> None:
     subject = make()
     fill(subject.log, 2, 40, 1)
     fill(subject.log, 41, 60, 2)
@@ -206,13 +197,12 @@ def test_compact_moves_the_anchor(make: Make) -> None:
     for _ in range(2):
         log = subject.log
         assert log.entries[0] == (ANCHOR, 45, 2)
-        assert places(log)[1:] == [(i, 2) for i in range(46, 61)]
+        assert indexes_and_terms(log)[1:] == [(i, 2) for i in range(46, 61)]
         assert (log.dump, log.commit_index) == (dump_at(50, 2), 50)
         subject.crash()
 
 
-def test_compact_up_to_the_end(make: Make) -> None:
-    """A log whose every entry is in the dump is only an anchor, and goes on from it."""
+def test_fully_compacted_log_continues_from_its_anchor(make: Make) -> None:
     subject = make()
     fill(subject.log, 2, 40, 3)
     subject.log.sync()
@@ -220,11 +210,10 @@ def test_compact_up_to_the_end(make: Make) -> None:
     fill(subject.log, 41, 41, 3)
     subject.log.sync()
     subject.crash()
-    assert places(subject.log) == [(40, 3), (41, 3)]
+    assert indexes_and_terms(subject.log) == [(40, 3), (41, 3)]
 
 
-def test_compact_twice_and_truncate_between(make: Make) -> None:
-    """Compaction, truncation and new entries in any order give the same log after a crash."""
+def test_mixed_compaction_and_truncation_survive_a_crash(make: Make) -> None:
     subject = make()
     fill(subject.log, 2, 40, 1)
     subject.log.sync()
@@ -238,11 +227,10 @@ def test_compact_twice_and_truncate_between(make: Make) -> None:
     entries = list(subject.log.entries)
     subject.crash()
     assert subject.log.entries == entries
-    assert places(subject.log)[0] == (60, 2)
+    assert indexes_and_terms(subject.log)[0] == (60, 2)
 
 
-def test_install_replaces_everything(make: Make) -> None:
-    """An installed dump is the whole log; entries before it and unsynced ones are gone."""
+def test_installed_dump_replaces_the_whole_log(make: Make) -> None:
     subject = make()
     fill(subject.log, 2, 40, 1)
     subject.log.sync()
@@ -257,11 +245,10 @@ def test_install_replaces_everything(make: Make) -> None:
     fill(subject.log, 501, 560, 8)
     subject.log.sync()
     subject.crash()
-    assert places(subject.log)[:2] == [(500, 7), (501, 8)]
+    assert indexes_and_terms(subject.log)[:2] == [(500, 7), (501, 8)]
 
 
-def test_the_list_of_entries_stays_the_same_object(make: Make) -> None:
-    """Whoever holds `entries` sees every change."""
+def test_entries_list_is_mutated_in_place(make: Make) -> None:
     log = make().log
     entries = log.entries
     fill(log, 2, 40, 1)
@@ -271,8 +258,7 @@ def test_the_list_of_entries_stays_the_same_object(make: Make) -> None:
     assert log.entries is entries
 
 
-def test_misuse_is_refused_and_changes_nothing(make: Make) -> None:
-    """Gaps, falling terms and cutting the anchor are defects of the caller, not of the log."""
+def test_invalid_operation_raises_and_changes_nothing(make: Make) -> None:
     log = make().log
     fill(log, 2, 9, 5)
     log.set_term(6, None)
@@ -288,5 +274,5 @@ def test_misuse_is_refused_and_changes_nothing(make: Make) -> None:
     ):
         with pytest.raises(ValueError, match=r"\d"):
             wrong()
-    assert places(log) == [(1, 0), *((i, 5) for i in range(2, 10))]
+    assert indexes_and_terms(log) == [(1, 0), *((i, 5) for i in range(2, 10))]
     assert (log.term, log.dirty) == (6, False)

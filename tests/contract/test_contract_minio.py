@@ -1,4 +1,4 @@
-"""Destinations at a real MinIO: what its buckets and keys do that others do not."""
+"""S3 storage on a real MinIO: prefixes, policies, quotas, locks and versions."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.harness.s3_server import S3Server
 
 pytestmark = pytest.mark.system
 
-AT_ONCE = S3RetryPolicy(idle_timeout_s=5.0, waits_s=(0.0, 0.0))
+FAST_RETRIES = S3RetryPolicy(idle_timeout_s=5.0, waits_s=(0.0, 0.0))
 OWN_OBJECTS = ("s3:GetObject", "s3:PutObject", "s3:DeleteObject")
 
 
@@ -36,82 +36,86 @@ def source(tmp_path: Path) -> Path:
 
 
 @pytest.mark.parametrize("prefix", ["/x/", "//x/", "/", "x", "x/y/", "/x"])
-def test_what_is_stored_is_listed_whatever_the_prefix(
+def test_objects_are_listed_for_any_form_of_prefix(
     minio: S3Server, source: Path, tmp_path: Path, prefix: str
 ) -> None:
-    """MinIO takes `/x/a` for `x/a` in every call but a list."""
-    storage = S3Storage(minio.storage(prefix=prefix.replace("x", tmp_path.name)), AT_ONCE)
+    """MinIO treats `/x/a` as `x/a` in every call except a listing."""
+    storage = S3Storage(minio.storage(prefix=prefix.replace("x", tmp_path.name)), FAST_RETRIES)
     storage.put("a", source, {})
     assert [listed.name for listed in storage.list()] == ["a"]
     storage.delete("a")
     assert not list(storage.list())
 
 
-def test_a_key_for_its_own_prefix_tells_what_is_missing(
+def test_prefix_scoped_key_detects_missing_objects(
     minio_running: Minio, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A copy that is gone can be taken off the record; that needs no right to the whole bucket."""
+    """Detecting a lost copy must not require permissions for the whole bucket."""
     server = minio_running.server
     role = minio_running.create_role(server.bucket, "own/", (*OWN_OBJECTS, "s3:ListBucket"))
     role.set_environment(monkeypatch)
-    storage = S3Storage(role.storage(server.storage(prefix="own/")), AT_ONCE)
+    storage = S3Storage(role.storage(server.storage(prefix="own/")), FAST_RETRIES)
     with pytest.raises(ObjectMissing):
         storage.head("gone")
     assert not list(storage.list())
-    beside = S3Storage(role.storage(server.storage(prefix="other/")), AT_ONCE)
+    other_prefix = S3Storage(role.storage(server.storage(prefix="other/")), FAST_RETRIES)
     with pytest.raises(StorageDenied):
-        list(beside.list())
+        list(other_prefix.list())
 
 
-def test_a_quota_is_a_full_destination(minio_running: Minio, source: Path) -> None:
-    """Whoever reads it makes room, and does not look for a missing right."""
+def test_exceeded_quota_is_reported_as_a_full_destination(
+    minio_running: Minio, source: Path
+) -> None:
     server = minio_running.create_bucket("small")
     minio_running.set_quota("small", 500)
     with pytest.raises(StorageUnavailable, match="the destination is full"):
-        S3Storage(server.storage(), AT_ONCE).put("a", source, {})
+        S3Storage(server.storage(), FAST_RETRIES).put("a", source, {})
 
 
-SEES_LOCKS = ("s3:GetObjectRetention", "s3:GetObjectLegalHold")
+LOCK_PERMISSIONS = ("s3:GetObjectRetention", "s3:GetObjectLegalHold")
 
 
 @pytest.mark.parametrize(
-    ("rights", "sees"),
-    [((), None), (("s3:GetBucketObjectLockConfiguration",), False), (SEES_LOCKS, True)],
+    ("permissions", "sees"),
+    [((), None), (("s3:GetBucketObjectLockConfiguration",), False), (LOCK_PERMISSIONS, True)],
 )
-def test_a_key_that_does_not_see_locks_is_told_so(
+def test_doctor_warns_if_the_key_cannot_read_object_locks(
     minio_running: Minio,
     monkeypatch: pytest.MonkeyPatch,
-    rights: tuple[str, ...],
+    permissions: tuple[str, ...],
     sees: bool | None,
 ) -> None:
-    """Retention would hide what is locked, and nobody would find it."""
+    """Retention would otherwise hide locked objects without anyone noticing."""
     bucket = f"locked-{str(sees).lower()}"
     server = minio_running.create_bucket(bucket, lock_days=1)
-    role = minio_running.create_role(bucket, "prod/", (*OWN_OBJECTS, "s3:ListBucket", *rights))
+    role = minio_running.create_role(bucket, "prod/", (*OWN_OBJECTS, "s3:ListBucket", *permissions))
     role.set_environment(monkeypatch)
-    storage = S3Storage(role.storage(server.storage()), AT_ONCE)
-    found = check_destination(storage, [], SystemClock())
-    warned = [finding.action for finding in found if finding.level == "warn"]
+    storage = S3Storage(role.storage(server.storage()), FAST_RETRIES)
+    findings = check_destination(storage, [], SystemClock())
+    warned = [finding.action for finding in findings if finding.level == "warn"]
     if sees:
-        assert not warned and "objects are locked; the probe object is locked until" in str(found)
+        assert not warned and "objects are locked; the probe object is locked until" in str(
+            findings
+        )
     else:
         [action] = warned
-        assert all(right in action for right in SEES_LOCKS)
+        assert all(permission in action for permission in LOCK_PERMISSIONS)
         assert ("s3:GetBucketObjectLockConfiguration" in action) is (sees is None)
 
 
-def test_former_versions_come_back_and_go_for_good(
+def test_old_versions_are_listed_read_and_deleted(
     minio_running: Minio, source: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What was deleted or overwritten is there, under the name of its version; on all pages."""
     call = S3Client.call
 
-    def paged(self: S3Client, operation: str, **parameters: object) -> dict[str, Any]:
+    def call_with_small_pages(
+        self: S3Client, operation: str, **parameters: object
+    ) -> dict[str, Any]:
         more = {"MaxKeys": 1} if operation == "list_object_versions" else {}
         return call(self, operation, **parameters, **more)
 
-    monkeypatch.setattr(S3Client, "call", paged)
-    storage = S3Storage(minio_running.create_bucket("versions", versions=True).storage(), AT_ONCE)
+    monkeypatch.setattr(S3Client, "call", call_with_small_pages)
+    storage = S3Storage(minio_running.create_bucket("versions", versions=True).storage(), FAST_RETRIES)
     first = source.read_bytes()
     storage.put("a", source, {"sha256": "1"})
     source.write_bytes(b"forged")
@@ -131,16 +135,15 @@ def test_former_versions_come_back_and_go_for_good(
         storage.head(a)
 
 
-def test_the_doctor_leaves_no_version(minio_running: Minio) -> None:
-    """Each look would cost a MiB for ever."""
-    storage = S3Storage(minio_running.create_bucket("looked", versions=True).storage(), AT_ONCE)
-    found = check_destination(storage, [], SystemClock())
-    assert all(finding.level == "ok" for finding in found)
+def test_doctor_leaves_no_object_version(minio_running: Minio) -> None:
+    """Each check would otherwise leave 1 MiB behind permanently."""
+    storage = S3Storage(minio_running.create_bucket("looked", versions=True).storage(), FAST_RETRIES)
+    findings = check_destination(storage, [], SystemClock())
+    assert all(finding.level == "ok" for finding in findings)
     assert not list(storage.list_versions())
 
 
-def test_the_rule_that_we_advise_is_one(minio_running: Minio) -> None:
-    """A bucket takes it as it stands in the doctor's words."""
+def test_recommended_lifecycle_rule_is_accepted(minio_running: Minio) -> None:
     server = minio_running.create_bucket("rule", versions=True)
     rule = json.loads(build_lifecycle_rule("prod/", 30))
     client = minio_running.client()
@@ -149,13 +152,12 @@ def test_the_rule_that_we_advise_is_one(minio_running: Minio) -> None:
     assert kept["NoncurrentVersionExpiration"] == {"NoncurrentDays": 30}
 
 
-def test_an_upload_goes_on_after_the_store_was_killed(tmp_path: Path) -> None:
-    """In the middle of a large file, and its parts are there after the restart."""
+def test_upload_resumes_after_the_server_was_killed(tmp_path: Path) -> None:
     large, sent = tmp_path / "large", list[int]()
     large.write_bytes(os.urandom(4 * PART_BYTES))
     (tmp_path / "minio").mkdir()
     with run_minio(tmp_path / "minio") as running:
-        storage = S3Storage(replace(running.server.storage(), connections=1), AT_ONCE)
+        storage = S3Storage(replace(running.server.storage(), connections=1), FAST_RETRIES)
 
         def kill(size_bytes: int) -> None:
             sent.append(size_bytes)
@@ -165,8 +167,8 @@ def test_an_upload_goes_on_after_the_store_was_killed(tmp_path: Path) -> None:
         with pytest.raises(StorageUnavailable):
             storage.put("large", large, {}, kill)
         running.start()
-        told, sink = list[int](), io.BytesIO()
-        storage.put("large", large, {}, told.append)
+        progress, sink = list[int](), io.BytesIO()
+        storage.put("large", large, {}, progress.append)
         storage.get("large", sink)
         assert sink.getvalue() == large.read_bytes()
-        assert told[:2] == [PART_BYTES, PART_BYTES]  # they were there, and are told at once
+        assert progress[:2] == [PART_BYTES, PART_BYTES]  # Existing parts are reported immediately.

@@ -1,7 +1,7 @@
-"""What our engine does where stock pysyncobj stalls, forgets callers or trusts the wire.
+"""Our engine stays live and safe where stock pysyncobj stalls or trusts the network.
 
-Stories for rows 21 to 30 of docs/explanation/pysyncobj.md; the stock side is in
-test_contract_pysyncobj_stock_liveness.py.
+These scenarios cover rows 21 to 30 of docs/explanation/pysyncobj.md. test_contract_pysyncobj_stock_liveness.py
+shows the defects.
 """
 
 from __future__ import annotations
@@ -19,8 +19,7 @@ from heroctl_core.state.outcome import Applied, Outcome, Stamp
 from tests.harness.raft_bench import RaftBench, append_entries, entries, job, members
 
 
-def test_row_21_a_learner_becomes_a_voter_and_keeps_its_progress() -> None:
-    """Its connection may end and come back at any time: it gets every entry, and counts."""
+def test_row_21_learner_is_promoted_despite_reconnects() -> None:
     bench = RaftBench()
     leader = bench.start_cluster("ab")
     bench.start("d", members(""))
@@ -33,11 +32,11 @@ def test_row_21_a_learner_becomes_a_voter_and_keeps_its_progress() -> None:
     assert leader.configuration == members("abd")
     written = bench.write("a", 1)
     bench.run(0.2, cut="b")
-    assert written.result(0) == Applied(1)  # with the vote of d
+    assert written.result(0) == Applied(1)  # The majority includes d.
 
 
-def test_row_22_a_removed_node_deposes_nobody() -> None:
-    """It does not know that it is removed and goes on asking; nobody who hears a leader grants."""
+def test_row_22_removed_node_cannot_depose_the_leader() -> None:
+    """It keeps campaigning, but nodes that are in contact with a leader reject it."""
     bench = RaftBench()
     leader = bench.start_cluster()
     leader.core.append(b"\x02" + members("ab").encode())
@@ -47,8 +46,8 @@ def test_row_22_a_removed_node_deposes_nobody() -> None:
     assert (leader.leading, leader.core.term) == (True, 1)
 
 
-def test_row_23_a_candidate_need_not_be_known_to_be_voted_for() -> None:
-    """Who is a voter is for the candidate's majority to say (thesis, 4.1)."""
+def test_row_23_unknown_candidate_can_get_a_vote() -> None:
+    """The candidate's configuration decides who votes (Ongaro's thesis, section 4.1)."""
     bench = RaftBench()
     bench.start("b", members("abc"))
     bench.receive("b", "a", append_entries(1, entries(2, 5), previous=(1, 0)))
@@ -56,8 +55,8 @@ def test_row_23_a_candidate_need_not_be_known_to_be_voted_for() -> None:
     assert bench.receive("b", "d", ["rv", 2, 1, 6]) == [["vote", 2]]
 
 
-def test_row_25_what_waits_ends_when_a_snapshot_jumps_over_it() -> None:
-    """Its caller is told that the outcome is not known here, and the same request id gives it."""
+def test_row_25_pending_write_ends_when_a_snapshot_covers_it() -> None:
+    """Its outcome is unknown on this node, and a retry with the same request id returns it."""
     bench = RaftBench()
     bench.start_cluster()
     waiting = bench.write("a", 1)
@@ -76,19 +75,19 @@ def test_row_25_what_waits_ends_when_a_snapshot_jumps_over_it() -> None:
     assert again.result(0) == Applied(2)
 
 
-def test_row_26_a_backlog_is_applied_in_slices() -> None:
-    """A turn applies for five milliseconds at most, so heartbeats and votes go on."""
+def test_row_26_backlog_is_applied_in_slices() -> None:
+    """Each iteration applies for about 5 ms, so that heartbeats and votes continue."""
     bench = RaftBench()
     node = bench.start("b", members("abc"))
     commands = [[b"\x00" + _entry(n), n, 1] for n in range(2, 1002)]
     bench.receive("b", "a", append_entries(1, commands, previous=(1, 0)))
     apply, longest_s = node.machine.apply, 0.0
 
-    def slow(command: bytes, stamp: Stamp) -> Outcome:
+    def apply_slowly(command: bytes, stamp: Stamp) -> Outcome:
         bench.clock.advance(0.001)
         return apply(command, stamp)
 
-    node.machine.apply = slow  # type: ignore[method-assign]
+    node.machine.apply = apply_slowly  # type: ignore[method-assign]
     bench.receive("b", "a", append_entries(1, previous=(1001, 1), commit=1001))
     while node.core.applied_index < 1001:
         before_s = bench.clock.monotonic_s()
@@ -101,8 +100,7 @@ def _entry(number: int) -> bytes:
     return codec.pack([1_700_000_000_000, [job(number)[0]]])
 
 
-def test_row_28_answers_of_an_earlier_term_keep_no_leader_in_place() -> None:
-    """Only what followers say in its own term counts as hearing them."""
+def test_row_28_responses_of_an_earlier_term_do_not_keep_a_leader() -> None:
     bench = RaftBench()
     leader = bench.start_cluster()
     leader = bench.elect("b")
@@ -115,7 +113,7 @@ def test_row_28_answers_of_an_earlier_term_keep_no_leader_in_place() -> None:
 
 
 class Touch:
-    """Unpickling it makes a file."""
+    """An object that creates a file when it is unpickled."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -125,13 +123,12 @@ class Touch:
 
 
 @pytest.mark.parametrize("kind", [1, 2, 3])
-def test_row_30_nothing_from_the_wire_is_unpickled(kind: int, tmp_path: Path) -> None:
-    """A pickle in an entry of any kind that pysyncobj knows is data, or cuts its sender off; also
-    when the log is read again."""
+def test_row_30_nothing_from_the_network_is_unpickled(kind: int, tmp_path: Path) -> None:
+    """A pickle is treated as data or disconnects its sender, including when the log is replayed."""
     bench = RaftBench()
     node = bench.start("b", members("abc"))
-    made = tmp_path / "made by the sender"
-    content = bytes([kind]) + pickle.dumps(["add", "d", Touch(made)])
+    marker = tmp_path / "made by the sender"
+    content = bytes([kind]) + pickle.dumps(["add", "d", Touch(marker)])
     frame = append_entries(1, [(content, 2, 1)], previous=(1, 0), commit=2)
     if kind == 1:
         bench.receive("b", "a", frame)
@@ -140,4 +137,4 @@ def test_row_30_nothing_from_the_wire_is_unpickled(kind: int, tmp_path: Path) ->
         with pytest.raises(ConnectionError, match="entry 2"):
             bench.receive("b", "a", frame)
         assert node.log.entries[-1][1] == 1
-    assert not made.exists()
+    assert not marker.exists()

@@ -1,7 +1,7 @@
-"""What our engine does where stock pysyncobj counts votes, commits or answers that it should not.
+"""Our engine ignores the votes, commits and responses that stock pysyncobj wrongly counts.
 
-Stories for the safety rows 7 to 13 of docs/explanation/pysyncobj.md; rows 0 to 6 are in
-test_contract_pysyncobj_cured.py, the stock side is in test_contract_pysyncobj_stock.py.
+These scenarios cover the safety rows 7 to 13 of docs/explanation/pysyncobj.md. Rows 0 to 6 are in
+test_contract_pysyncobj_cured.py, and test_contract_pysyncobj_stock.py shows the defects.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from tests.harness.memory_log import MemoryLog
 from tests.harness.raft_bench import RaftBench, append_entries, entries, members
 
 
-def follower(bench: RaftBench, letters: str = "abc") -> None:
-    """Node b alone, which the test feeds as if it were the leader a."""
+def start_follower(bench: RaftBench, letters: str = "abc") -> None:
+    """Start only node b. The test sends it the messages of leader a."""
     bench.start("b", members(letters))
 
 
-def candidate(bench: RaftBench, letters: str = "abcde") -> int:
-    """Node a asks all others for their votes; the term of it."""
+def start_candidate(bench: RaftBench, letters: str = "abcde") -> int:
+    """Start node a, make it campaign, and return its term."""
     bench.start("a", members(letters))
     for other in letters[1:]:
         bench.nodes["a"].set_connected(other, connected=True)
@@ -31,10 +31,9 @@ def candidate(bench: RaftBench, letters: str = "abcde") -> int:
     return bench.run_iteration("a").core.term
 
 
-def test_row_7_a_vote_counts_once() -> None:
-    """Three copies of one voter's answer do not make a majority of five."""
+def test_row_7_duplicate_vote_counts_once() -> None:
     bench = RaftBench()
-    term = candidate(bench)
+    term = start_candidate(bench)
     for _ in range(3):
         bench.receive("a", "b", ["vote", term])
     assert not bench.nodes["a"].leading
@@ -42,38 +41,36 @@ def test_row_7_a_vote_counts_once() -> None:
     assert bench.nodes["a"].leading
 
 
-def test_row_7_a_stranger_has_no_vote() -> None:
-    """Nor has a learner."""
+def test_row_7_vote_of_a_non_member_is_ignored() -> None:
     bench = RaftBench()
-    term = candidate(bench, "abc")
-    for stranger in "def":
-        bench.receive("a", stranger, ["vote", term])
+    term = start_candidate(bench, "abc")
+    for non_member in "def":
+        bench.receive("a", non_member, ["vote", term])
     assert not bench.nodes["a"].leading
 
 
-def test_row_8_a_lone_voter_commits_only_what_is_durable() -> None:
-    """At the moment in which a client is told, a power cut would lose neither term nor entry."""
+def test_row_8_single_voter_acknowledges_only_durable_entries() -> None:
     bench = RaftBench()
     node = bench.start("a", members("a"))
-    kept: list[MemoryLog] = []
-    told = bench.write("a", 1)
-    told.add_done_callback(lambda _: kept.append(bench.logs["a"].crash()))
+    crashed_logs: list[MemoryLog] = []
+    write = bench.write("a", 1)
+    write.add_done_callback(lambda _: crashed_logs.append(bench.logs["a"].crash()))
     bench.run(0.1)
-    assert told.result(0) == Applied(1)
-    assert kept[0].entries == node.log.entries
-    assert (kept[0].term, kept[0].vote) == (1, "a")
+    assert write.result(0) == Applied(1)
+    assert crashed_logs[0].entries == node.log.entries
+    assert (crashed_logs[0].term, crashed_logs[0].vote) == (1, "a")
 
 
 class WatchedLog(MemoryLog):
-    """A log that refuses a commit index above what is durable."""
+    """A log that asserts that its commit index never exceeds the durable entries."""
 
     def set_commit(self, index: int) -> None:
         assert index <= self.synced_index
         super().set_commit(index)
 
 
-def test_row_8_a_lone_voter_commits_nothing_before_its_sync() -> None:
-    """Not even the no-op, in the one tick in which it becomes leader."""
+def test_row_8_single_voter_commits_nothing_before_sync() -> None:
+    """This includes the no-op in the tick in which it becomes leader."""
     bench = RaftBench()
     node = bench.start("a", members("a"), WatchedLog.create())
     for number in range(3):
@@ -82,8 +79,7 @@ def test_row_8_a_lone_voter_commits_nothing_before_its_sync() -> None:
     assert node.machine.revision == 3
 
 
-def test_row_8_no_index_and_term_get_two_commands() -> None:
-    """The no-op of a term that was lost in a crash is never another entry of the same term."""
+def test_row_8_index_and_term_are_never_reused_after_a_crash() -> None:
     bench = RaftBench()
     bench.start("a", members("a"))
     seen: dict[tuple[int, int], bytes] = {}
@@ -100,37 +96,37 @@ def test_row_8_no_index_and_term_get_two_commands() -> None:
 
 
 def hello(member_id: str, boot_nonce: str) -> Hello:
-    """What a node of the test says of itself."""
+    """Build the handshake message of a test node."""
     return Hello("shop", "c1", ((1, "r1"),), member_id, boot_nonce, "n", "n:1", "k", 0)
 
 
-def test_row_9_a_wiped_node_is_somebody_else() -> None:
-    """It comes back with a new member id, and the candidate does not count its vote."""
+def test_row_9_wiped_node_returns_as_a_new_member() -> None:
+    """It has a new member id, so its vote does not count."""
     bench = RaftBench()
     bench.start_cluster()
     bench.write("a", 1)
     bench.run(0.1, cut="c")
     bench.stop("a")
     bench.stop("b")
-    bench.start("d", members(""))  # b's machine after the wipe
+    bench.start("d", members(""))  # This is b's machine after the wipe.
     assert not bench.elect("c").leading
 
 
-def test_row_9_two_processes_with_one_member_id_are_refused() -> None:
-    """A copied data folder would vote twice."""
+def test_row_9_duplicate_member_id_is_rejected() -> None:
+    """A copied data directory would otherwise vote twice."""
     verdict = classify_peer(hello("m1", "boot-1"), hello("m1", "boot-2"))
     assert verdict.relation is Relation.REFUSED
     assert "data directory was copied" in verdict.reason
 
 
-def test_row_9_a_node_that_lost_what_it_acknowledged_does_not_vote_until_it_has_it_again() -> None:
-    """An older state of its disk comes back: the former leader tells it, and fills it again."""
+def test_row_9_rolled_back_node_does_not_vote_until_it_caught_up() -> None:
+    """The node restarts with an older copy of its disk. The leader detects this and refills it."""
     bench = RaftBench()
     leader = bench.start_cluster()
     older = bench.logs["b"].crash()
-    told = bench.write("a", 1)
+    write = bench.write("a", 1)
     bench.run(0.3, cut="c")
-    assert told.result(0) == Applied(1)
+    assert write.result(0) == Applied(1)
     node = bench.restart("b", older)
     bench.deliver(cut="c")
     assert not node.participates_in_elections
@@ -142,14 +138,13 @@ def test_row_9_a_node_that_lost_what_it_acknowledged_does_not_vote_until_it_has_
     assert node.participates_in_elections
 
 
-def test_row_10_somebody_elses_entry_is_no_answer() -> None:
-    """A forwarded write is lost with its leader; the entry that takes its index does not count, and
-    the write is told its own revision when the next leader has it."""
+def test_row_10_forwarded_write_gets_its_own_outcome() -> None:
+    """Its leader fails, and another entry takes its index."""
     bench = RaftBench()
     bench.start_cluster()
     mine = bench.write("b", 1)
     bench.run_iteration("b")
-    bench.deliver(cut="a")  # the forwarded write never arrives
+    bench.deliver(cut="a")  # The forwarded write is lost.
     bench.stop("a")
     bench.elect("c")
     other = bench.write("c", 2)
@@ -160,8 +155,7 @@ def test_row_10_somebody_elses_entry_is_no_answer() -> None:
         assert Applied(row["revision"]) == future.result(0)
 
 
-def test_row_10_a_repeated_write_is_applied_once() -> None:
-    """The same request id through another node gives the first outcome."""
+def test_row_10_repeated_write_is_applied_once() -> None:
     bench = RaftBench()
     bench.start_cluster()
     first = bench.write("b", 1)
@@ -172,8 +166,7 @@ def test_row_10_a_repeated_write_is_applied_once() -> None:
     assert bench.nodes["a"].machine.revision == 1
 
 
-def test_row_11_a_commit_index_beyond_the_log_commits_nothing_new() -> None:
-    """It is clamped to what the log has."""
+def test_row_11_commit_index_beyond_the_log_is_clamped() -> None:
     bench = RaftBench()
     base = LogCheckpoint(1, 0, 3, 1, 1, None, 100, None)
     node = bench.start("b", members("abc"), MemoryLog(base, [(b"\x01", 1, 0), *entries(2, 3)]))
@@ -182,8 +175,7 @@ def test_row_11_a_commit_index_beyond_the_log_commits_nothing_new() -> None:
     assert node.core.applied_index == 3
 
 
-def test_row_11_with_a_dump_the_commit_index_is_not_below_what_is_applied() -> None:
-    """After a start the applied index is the dump's, and so is the least commit index."""
+def test_row_11_commit_index_starts_at_least_at_the_dump() -> None:
     bench = RaftBench()
     bench.start("a", members("a"))
     bench.elect("a")
@@ -195,10 +187,10 @@ def test_row_11_with_a_dump_the_commit_index_is_not_below_what_is_applied() -> N
     assert node.core.commit_index >= dump.index
 
 
-def test_row_12_the_first_message_meets_the_dump() -> None:
-    """Before any turn: entries below the dump are taken as committed, not as missing."""
+def test_row_12_dump_is_loaded_before_the_first_message() -> None:
+    """Entries below the dump count as committed, not as missing."""
     bench = RaftBench()
-    follower(bench)
+    start_follower(bench)
     bench.receive("b", "a", append_entries(1, entries(2, 20), previous=(1, 0), commit=20))
     bench.write_dump("b")
     bench.restart("b")
@@ -207,43 +199,43 @@ def test_row_12_the_first_message_meets_the_dump() -> None:
     assert bench.nodes["b"].log.entries[-1][1] == 20
 
 
-def test_row_13_an_answer_of_an_earlier_term_does_not_count() -> None:
-    """Figure 8 of the paper: an old acknowledgement must not commit an entry of the new term."""
+def test_row_13_response_of_an_earlier_term_is_ignored() -> None:
+    """An old acknowledgement must not commit an entry of the new term (Raft paper, figure 8)."""
     bench = RaftBench()
     leader = bench.start_cluster()
     bench.elect("b")
     bench.elect("a")
     assert leader.leading
     assert leader.core.term == 3
-    told = bench.write("a", 1)
+    write = bench.write("a", 1)
     bench.run_iteration("a")
     bench.sent.clear()
     last = leader.log.entries[-1][1]
     for sender in "bc":
         bench.receive("a", sender, ["next", 2, 1, last + 1, True])
-    assert not told.done()
+    assert not write.done()
     bench.receive("a", "b", ["next", 3, leader.replication.seq, last + 1, True])
-    assert told.result(0) == Applied(1)
+    assert write.result(0) == Applied(1)
 
 
-def test_row_13_a_stale_leader_is_told_and_steps_down() -> None:
-    """It gets the newer term as answer, and forwards what its clients wrote."""
+def test_row_13_stale_leader_learns_the_new_term_and_steps_down() -> None:
+    """It then forwards its pending writes."""
     bench = RaftBench()
     stale = bench.start_cluster()
     bench.elect("b", cut="a")
     assert bench.nodes["b"].leading
-    told = bench.write("a", 1)
+    write = bench.write("a", 1)
     bench.sent.clear()
     bench.run(0.3)
     assert not stale.leading
-    assert told.result(0) == Applied(1)
+    assert write.result(0) == Applied(1)
     assert bench.nodes["b"].leading
 
 
-def test_two_leaders_of_one_term_stop_the_node() -> None:
-    """It cannot happen; if it does, going on would harm the data."""
+def test_two_leaders_in_one_term_stop_the_node() -> None:
+    """Raft rules this out, so continuing could corrupt data."""
     bench = RaftBench()
-    follower(bench)
+    start_follower(bench)
     bench.receive("b", "a", append_entries(4))
     with pytest.raises(NodeFault, match="two leaders in term 4"):
         bench.receive("b", "c", append_entries(4))

@@ -1,7 +1,8 @@
-"""The private names of pysyncobj that raft/pysyncobj_adapter.py overrides, sets and reads.
+"""The private pysyncobj names that raft/pysyncobj_adapter.py overrides, sets and reads.
 
-A renamed attribute would not fail by itself: Python would make a new one and the core would go on
-with its own. So each override is shown to be called, and each value that is set to be obeyed.
+Setting a renamed attribute would not fail: Python would create it, and the core would keep using
+its own. These tests therefore show that each override is called and each assigned value has an
+effect.
 """
 
 from __future__ import annotations
@@ -46,10 +47,10 @@ USED = sorted(
 )
 
 
-# What raft/pysyncobj_adapter.py drives or derives from. When one differs, read what changed, above
-# all in the bodies of OVERRIDDEN, in `_onTick` and in `__onMessageReceived`; then put the new one
-# here.
-READ = {
+# These are the files that raft/pysyncobj_adapter.py drives or subclasses. If a digest changes,
+# review the changes, especially in the OVERRIDDEN methods, `_onTick` and `__onMessageReceived`, and
+# then update it.
+REVIEWED_DIGESTS = {
     "syncobj.py": "e8bdf06797085d734df86e24ab4802fe87893dff77268565ec036f7ad4a1cfe4",
     "node.py": "e4a3f027cd8291f558334bb9c977e952f6b6989e7e1fa1588d3005ef0b990e2c",
     "journal.py": "9cf1eaf6acc704581a4cf7d3de330a404403913107adc91c929778b7e3f35edf",
@@ -59,23 +60,23 @@ READ = {
 
 @pytest.fixture
 def bench(monkeypatch: pytest.MonkeyPatch) -> Bench:
-    """A bench with its clock at zero."""
-    made = Bench()
-    patch(monkeypatch, made)
-    return made
+    """Return a bench with its clock at zero."""
+    created = Bench()
+    patch(monkeypatch, created)
+    return created
 
 
-@pytest.mark.parametrize("name", READ)
-def test_the_source_is_the_one_that_was_read(name: str) -> None:
-    """A distribution may patch it without another version number."""
+@pytest.mark.parametrize("name", REVIEWED_DIGESTS)
+def test_pysyncobj_source_matches_the_reviewed_digest(name: str) -> None:
+    """A distribution may patch the source without changing the version number."""
     content = Path(pysyncobj.syncobj.__file__).with_name(name).read_bytes()
-    assert sha256(content).hexdigest() == READ[name]
+    assert sha256(content).hexdigest() == REVIEWED_DIGESTS[name]
 
 
-def counting(calls: Counter[str]) -> type[SyncObj]:
-    """A stock core that counts the calls of the overridden methods and does what they did."""
+def make_counting_core(calls: Counter[str]) -> type[SyncObj]:
+    """Return a stock core class that counts the calls of the overridden methods."""
 
-    def counted(name: str) -> Any:
+    def wrap_method(name: str) -> Any:
         original = getattr(Recorder, name)
 
         def method(self: SyncObj, *arguments: Any) -> Any:
@@ -84,16 +85,15 @@ def counting(calls: Counter[str]) -> type[SyncObj]:
 
         return method
 
-    return type("Counting", (Recorder,), {name: counted(name) for name in OVERRIDDEN})
+    return type("Counting", (Recorder,), {name: wrap_method(name) for name in OVERRIDDEN})
 
 
 @pytest.mark.parametrize("name", OVERRIDDEN)
-def test_an_override_is_called(bench: Bench, name: str) -> None:
-    """In the life of a leader – election, a command, a new member – each override is reached."""
+def test_overridden_method_is_called(bench: Bench, name: str) -> None:
     calls: Counter[str] = Counter()
-    leader = bench.leader("A", "BC", kind=counting(calls))
-    answer = {"type": "next_node_idx", "next_node_idx": 3, "success": True, "reset": False}
-    leader.receive("B", answer)
+    leader = bench.leader("A", "BC", kind=make_counting_core(calls))
+    response = {"type": "next_node_idx", "next_node_idx": 3, "success": True, "reset": False}
+    leader.receive("B", response)
     leader.tick()
     leader.propose("x")
     leader.core.addNodeToCluster(Node("D"))
@@ -101,25 +101,21 @@ def test_an_override_is_called(bench: Bench, name: str) -> None:
     assert calls[name] > 0
 
 
-def test_the_engine_overrides_nothing_else() -> None:
-    """An override that is not in this file's list would be an untested one."""
-    ours = {name for name in vars(pysyncobj_adapter.RaftCore) if hasattr(SyncObj, name)}
-    assert {name for name in ours if not name.endswith("__")} == set(OVERRIDDEN)
+def test_adapter_overrides_only_the_listed_methods() -> None:
+    overrides = {name for name in vars(pysyncobj_adapter.RaftCore) if hasattr(SyncObj, name)}
+    assert {name for name in overrides if not name.endswith("__")} == set(OVERRIDDEN)
 
 
 @pytest.mark.parametrize("name", USED)
-def test_a_name_that_the_engine_uses_exists(bench: Bench, name: str) -> None:
-    """A stock core has every private name that raft/pysyncobj_adapter.py mentions."""
+def test_private_name_used_by_the_adapter_exists(bench: Bench, name: str) -> None:
     assert hasattr(bench.start("A", "BC").core, name)
 
 
-def test_the_look_for_names_finds_some() -> None:
-    """The list above is not empty by mistake."""
+def test_scan_for_private_names_is_not_empty() -> None:
     assert "_SyncObj__raftLog" in USED
 
 
-def test_the_election_deadline_is_obeyed(bench: Bench) -> None:
-    """Infinity: never a candidate, however long it is. Zero: a candidate in the next tick."""
+def test_assigned_election_deadline_takes_effect(bench: Bench) -> None:
     node = bench.start("A", "BC")
     node.core._SyncObj__raftElectionDeadline = math.inf
     bench.now = FAR_AWAY
@@ -130,14 +126,13 @@ def test_the_election_deadline_is_obeyed(bench: Bench) -> None:
     assert [m["type"] for m in node.take()] == ["request_vote", "request_vote"]
 
 
-def test_a_deadline_comes_from_the_timeout_method_only(bench: Bench) -> None:
-    """With an infinite timeout, neither start nor heartbeat nor election sets another deadline."""
+def test_election_deadline_comes_only_from_the_timeout_method(bench: Bench) -> None:
 
-    class Patient(Recorder):
+    class NeverTimesOut(Recorder):
         def _SyncObj__generateRaftTimeout(self) -> float:
             return math.inf
 
-    node = bench.start("A", "BC", kind=Patient)
+    node = bench.start("A", "BC", kind=NeverTimesOut)
     assert node.core._SyncObj__raftElectionDeadline == math.inf
     node.receive("B", append_entries(1, previous=(1, 0)))
     assert node.core._SyncObj__raftElectionDeadline == math.inf
@@ -145,8 +140,7 @@ def test_a_deadline_comes_from_the_timeout_method_only(bench: Bench) -> None:
     assert node.core._SyncObj__raftElectionDeadline == math.inf
 
 
-def test_the_journal_can_be_exchanged(bench: Bench) -> None:
-    """After `_SyncObj__raftLog` was set, votes are refused by the end of the new journal."""
+def test_assigned_journal_takes_effect(bench: Bench) -> None:
     node = bench.start("A", "BC")
     node.core._SyncObj__raftLog = Disk([FIRST, (NOOP, 2, 5)], term=5)
     request = {"type": "request_vote", "term": 6, "last_log_term": 4, "last_log_index": 9}
@@ -154,8 +148,7 @@ def test_the_journal_can_be_exchanged(bench: Bench) -> None:
     assert node.take() == []
 
 
-def test_term_and_vote_are_obeyed_and_stored(bench: Bench) -> None:
-    """A set term and vote count, and a new one reaches the journal before the answer is sent."""
+def test_assigned_term_and_vote_take_effect_and_are_stored(bench: Bench) -> None:
     node = bench.start("A", "BC")
     node.core._SyncObj__raftCurrentTerm = 7
     node.core._SyncObj__votedForNodeId = "C"
@@ -166,8 +159,7 @@ def test_term_and_vote_are_obeyed_and_stored(bench: Bench) -> None:
     assert (node.disk.term, node.disk.vote) == (8, "B")
 
 
-def test_the_heartbeat_time_is_obeyed(bench: Bench) -> None:
-    """A leader sends nothing while its next time is infinity and nothing was applied."""
+def test_assigned_heartbeat_time_takes_effect(bench: Bench) -> None:
     leader = bench.leader("A", "BC", appendEntriesUseBatch=True)
     leader.core._SyncObj__newAppendEntriesTime = math.inf
     bench.now += 10
@@ -178,8 +170,7 @@ def test_the_heartbeat_time_is_obeyed(bench: Bench) -> None:
     assert len(leader.take(kind="append_entries")) == 2
 
 
-def test_applying_can_ask_for_a_heartbeat(bench: Bench) -> None:
-    """True from `_SyncObj__applyLogEntries` makes a leader send at once."""
+def test_true_from_apply_log_entries_triggers_a_heartbeat(bench: Bench) -> None:
 
     class Eager(Recorder):
         def _SyncObj__applyLogEntries(self) -> bool:
@@ -191,8 +182,7 @@ def test_applying_can_ask_for_a_heartbeat(bench: Bench) -> None:
     assert len(leader.take(kind="append_entries")) == 2
 
 
-def test_the_commit_rule_reads_members_and_match_indexes(bench: Bench) -> None:
-    """Set members and match indexes decide what is committed; the journal hears of it."""
+def test_commit_rule_uses_assigned_members_and_match_indexes(bench: Bench) -> None:
     leader = bench.leader("A", "BC")
     fourth, fifth = Node("D"), Node("E")
     leader.core._SyncObj__otherNodes = {Node("B"), Node("C"), fourth, fifth}
@@ -202,14 +192,13 @@ def test_the_commit_rule_reads_members_and_match_indexes(bench: Bench) -> None:
         leader.core._SyncObj__lastResponseTime[node] = math.inf
     leader.core._SyncObj__raftMatchIndex[Node("B")] = 2
     leader.tick()
-    assert leader.commit == 1  # two of five
+    assert leader.commit == 1  # Only two of five nodes have the entry.
     leader.core._SyncObj__raftMatchIndex[fourth] = 2
     leader.tick()
     assert leader.commit == leader.disk.commit == 2
 
 
-def test_a_leader_keeps_its_place_while_answers_are_infinitely_fresh(bench: Bench) -> None:
-    """With `_SyncObj__lastResponseTime` at infinity the fallback never strikes; else it does."""
+def test_infinite_response_time_disables_the_leader_fallback(bench: Bench) -> None:
     leader = bench.leader("A", "BC")
     for name in "BC":
         leader.core._SyncObj__lastResponseTime[Node(name)] = math.inf
@@ -223,7 +212,6 @@ def test_a_leader_keeps_its_place_while_answers_are_infinitely_fresh(bench: Benc
 
 
 def test_readonly_members_get_entries_but_do_not_count(bench: Bench) -> None:
-    """A node in `_SyncObj__readonlyNodes` is sent entries; its match index commits nothing."""
     leader = bench.leader("A", "BC")
     learner = Node("L")
     leader.core._SyncObj__readonlyNodes = {learner}
@@ -236,8 +224,7 @@ def test_readonly_members_get_entries_but_do_not_count(bench: Bench) -> None:
     assert leader.commit == 1
 
 
-def test_state_and_leader_can_be_taken_away(bench: Bench) -> None:
-    """A leader whose state is set to follower sends nothing more and knows no leader."""
+def test_assigned_follower_state_demotes_a_leader(bench: Bench) -> None:
     leader = bench.leader("A", "BC")
     assert leader.core._SyncObj__raftState == LEADER
     leader.core._SyncObj__raftState = FOLLOWER
@@ -249,8 +236,7 @@ def test_state_and_leader_can_be_taken_away(bench: Bench) -> None:
     assert leader.core._getLeader() is None
 
 
-def test_applied_and_commit_index_are_obeyed(bench: Bench) -> None:
-    """Applying begins after the set applied index and ends at the set commit index."""
+def test_assigned_applied_and_commit_indexes_take_effect(bench: Bench) -> None:
     log = [FIRST, *((command(str(index)), index, 1) for index in range(2, 9))]
     node = bench.start("A", "BC", Disk(log, term=1))
     node.core._SyncObj__raftLastApplied = 4
@@ -259,15 +245,13 @@ def test_applied_and_commit_index_are_obeyed(bench: Bench) -> None:
     assert node.applied == [b"5", b"6"]
 
 
-def test_the_no_op_of_a_new_leader_is_known(bench: Bench) -> None:
-    """`_SyncObj__noopIDx` is the index of the entry that an election appends."""
+def test_noop_index_is_the_new_leaders_first_entry(bench: Bench) -> None:
     leader = bench.leader("A", "BC", Disk([FIRST, (command("a"), 2, 1)], term=1))
     assert leader.core._SyncObj__noopIDx == 3
     assert leader.log[2] == (NOOP, 3, 2)
 
 
-def test_without_a_connection_nobody_campaigns(bench: Bench) -> None:
-    """The reports of connected and disconnected nodes gate elections."""
+def test_node_without_connections_does_not_campaign(bench: Bench) -> None:
     node = bench.start("A", "BC")
     for name in "BC":
         node.core._SyncObj__onNodeDisconnected(Node(name))
@@ -278,8 +262,8 @@ def test_without_a_connection_nobody_campaigns(bench: Bench) -> None:
     assert node.term == 1
 
 
-def test_a_made_up_vote_request_steps_a_leader_down(bench: Bench) -> None:
-    """A request with a log that is older than any takes the term and gives no vote."""
+def test_synthetic_vote_request_makes_a_leader_step_down(bench: Bench) -> None:
+    """With an impossibly old log, the request raises the term but gets no vote."""
     leader = bench.leader("A", "BC")
     request = {"type": "request_vote", "term": 9, "last_log_term": -1, "last_log_index": 0}
     leader.receive("X", request)
@@ -287,18 +271,16 @@ def test_a_made_up_vote_request_steps_a_leader_down(bench: Bench) -> None:
 
 
 @pytest.mark.parametrize("name", ["createJournal", "createPoller", "monotonicTime"])
-def test_the_bench_really_replaces_the_module_names(bench: Bench, name: str) -> None:
-    """What the harness patches is what the core calls: without it these tests would prove less."""
+def test_bench_patches_the_names_that_the_core_calls(bench: Bench, name: str) -> None:
     assert getattr(pysyncobj.syncobj, name).__module__ == "stock_pysyncobj"
     node = bench.start("A")
     assert node.core._SyncObj__raftLog is node.disk
     assert node.core._SyncObj__startTime == bench.now
 
 
-def test_timeouts_are_drawn_from_the_module_random(
+def test_election_timeout_is_drawn_from_the_modules_random(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The stock election timeout lies between its bounds as pysyncobj.syncobj.random says."""
 
     class Highest:
         @staticmethod

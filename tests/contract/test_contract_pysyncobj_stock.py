@@ -1,8 +1,8 @@
-"""What stock pysyncobj does wrong: the reasons for the guard, the log and the overrides.
+"""The safety defects of stock pysyncobj, which justify our guard, log and overrides.
 
-Each test shows one defect as it is today; the numbers are those of docs/explanation/pysyncobj.md.
-When a new version fails one of them, the cure beside it may be dropped: read the row, then decide.
-None of this touches our own engine; tests/contract and tests/simulation show that it does better.
+Each test demonstrates one defect, numbered as in docs/explanation/pysyncobj.md. If a test fails
+with a new version, read its row and decide whether the workaround can be removed. These tests do
+not use our engine, which is covered by the other contract tests and by tests/simulation.
 """
 
 from __future__ import annotations
@@ -34,19 +34,18 @@ from stock_pysyncobj import (
 
 @pytest.fixture
 def bench(monkeypatch: pytest.MonkeyPatch) -> Bench:
-    """A bench with its clock at zero."""
-    made = Bench()
-    patch(monkeypatch, made)
-    return made
+    """Return a bench with its clock at zero."""
+    created = Bench()
+    patch(monkeypatch, created)
+    return created
 
 
-def test_the_version_is_the_one_that_was_read() -> None:
-    """These tests speak about 0.3.17; another version has to be read again before it is used."""
+def test_pysyncobj_is_the_reviewed_version() -> None:
+    """Another version must be reviewed before it is used."""
     assert pysyncobj.version.VERSION == "0.3.17"
 
 
-def test_row_0_a_matching_message_truncates_acknowledged_entries(bench: Bench) -> None:
-    """A delayed copy of an AppendEntries cuts off all that came after it."""
+def test_row_0_matching_message_truncates_acknowledged_entries(bench: Bench) -> None:
     follower = bench.start("B", "AC")
     follower.receive("A", append_entries(1, entries(2, 10), previous=(1, 0)))
     assert follower.answer()["next_node_idx"] == 11
@@ -54,13 +53,13 @@ def test_row_0_a_matching_message_truncates_acknowledged_entries(bench: Bench) -
     assert follower.last[1] == 2
 
 
-def test_row_0_a_committed_entry_is_lost(bench: Bench) -> None:
-    """The same across a cluster: a client was told "done", and the next leader lacks the entry."""
+def test_row_0_committed_entry_is_lost(bench: Bench) -> None:
+    """A client's write is acknowledged, but the next leader lacks the entry."""
     nodes = led_cluster(bench)
     nodes["A"].propose("paid")
     bench.run(nodes, cut="C")
     assert nodes["A"].outcomes == [FAIL_REASON.SUCCESS]
-    nodes["B"].receive("A", append_entries(1, previous=(1, 0)))  # an old heartbeat comes late
+    nodes["B"].receive("A", append_entries(1, previous=(1, 0)))  # An old heartbeat arrives late.
     del nodes["A"]
     bench.campaign(nodes["C"])
     bench.run(nodes)
@@ -68,8 +67,8 @@ def test_row_0_a_committed_entry_is_lost(bench: Bench) -> None:
     assert all(b"paid" not in content for content, _, _ in nodes["C"].log)
 
 
-def test_row_1_two_majorities_after_two_changes_at_once(bench: Bench) -> None:
-    """A cut-off leader adds two nodes at once and commits with them, while the rest elects."""
+def test_row_1_concurrent_changes_form_two_majorities(bench: Bench) -> None:
+    """An isolated leader adds two nodes and commits with them, while the rest elect a leader."""
     nodes = led_cluster(bench)
     for name in "DE":
         nodes[name] = bench.start(name, "ABC")
@@ -87,16 +86,14 @@ def test_row_1_two_majorities_after_two_changes_at_once(bench: Bench) -> None:
     assert (nodes["A"].applied, nodes["B"].applied) == ([b"on A"], [b"on B"])
 
 
-def test_row_2_a_restart_forgets_the_configuration_in_the_log(bench: Bench) -> None:
-    """After a restart the given peers count, not the newest configuration that is in the log."""
+def test_row_2_restart_forgets_the_configuration_in_the_log(bench: Bench) -> None:
     log = [FIRST, (NOOP, 2, 1), (membership("add", "D"), 3, 1)]
     node = bench.start("B", "AC", Disk(log, term=1, commit=2))
     node.tick()
     assert node.others == {"A", "C"}
 
 
-def test_row_2_catching_up_walks_back_through_old_configurations(bench: Bench) -> None:
-    """Applying a change that was appended long ago makes it again, over the newer ones."""
+def test_row_2_catching_up_reactivates_old_configurations(bench: Bench) -> None:
     node = bench.start("B", "ACDE")
     changes = [("rem", "D"), ("rem", "E"), ("add", "D"), ("add", "E")]
     log = [(membership(*change), index, 1) for index, change in enumerate(changes, 2)]
@@ -107,13 +104,11 @@ def test_row_2_catching_up_walks_back_through_old_configurations(bench: Bench) -
     assert node.others == set("AC")
 
 
-def test_row_2_a_dump_carries_a_configuration_from_above_its_index(
-    bench: Bench, tmp_path: Path
-) -> None:
-    """The dump at index 2 names a member that only the uncommitted entry 3 adds."""
+def test_row_2_dump_has_a_configuration_from_above_its_index(bench: Bench, tmp_path: Path) -> None:
+    """The dump at index 2 lists a member that only the uncommitted entry 3 adds."""
     dump = tmp_path / "dump"
     leader = bench.leader("A", "BC", dump=dump)
-    leader.receive("B", {"type": "next_node_idx", "reset": False} | acknowledged(2))
+    leader.receive("B", {"type": "next_node_idx", "reset": False} | acknowledgement(2))
     leader.tick()
     leader.core.addNodeToCluster(Node("D"))
     leader.core.forceLogCompaction()
@@ -123,13 +118,13 @@ def test_row_2_a_dump_carries_a_configuration_from_above_its_index(
     assert {node.id for node in members} == set("ABCD")
 
 
-def acknowledged(index: int) -> dict[str, object]:
-    """The rest of a follower's answer that it has everything up to `index`."""
+def acknowledgement(index: int) -> dict[str, object]:
+    """Return the response fields with which a follower acknowledges entries up to `index`."""
     return {"next_node_idx": index + 1, "success": True}
 
 
-def test_row_3_a_message_without_previous_index_commits_an_unverified_tail(bench: Bench) -> None:
-    """While a leader writes its dump, its heartbeat makes a follower apply a dead leader's tail."""
+def test_row_3_message_without_previous_index_commits_stale_entries(bench: Bench) -> None:
+    """While a leader writes its dump, its heartbeat commits the entries of a former leader."""
     follower = bench.start("B", "AC")
     follower.tick()
     follower.receive("C", append_entries(1, entries(2, 50), previous=(1, 0)))
@@ -140,8 +135,8 @@ def test_row_3_a_message_without_previous_index_commits_an_unverified_tail(bench
     assert all(content.endswith(b"of term 1") for content in follower.applied)
 
 
-def dumped_follower(bench: Bench, dump: Path) -> Stock:
-    """A follower that acknowledged 2 to 21, applied to 11, and has its dump at 11 on disk."""
+def start_dumped_follower(bench: Bench, dump: Path) -> Stock:
+    """Start a follower that acknowledged entries 2 to 21 and has a dump at index 11."""
     follower = bench.start("B", "AC", dump=dump)
     follower.receive("A", append_entries(1, entries(2, 21), previous=(1, 0), commit=11))
     assert follower.answer()["next_node_idx"] == 22
@@ -151,18 +146,18 @@ def dumped_follower(bench: Bench, dump: Path) -> Stock:
     return follower
 
 
-def test_row_4_a_crash_before_the_log_is_trimmed_clears_it(bench: Bench, tmp_path: Path) -> None:
-    """The dump is renamed, the log not yet trimmed: at the next start ten entries are gone."""
-    follower = dumped_follower(bench, tmp_path / "dump")
+def test_row_4_crash_before_compaction_clears_the_log(bench: Bench, tmp_path: Path) -> None:
+    """The dump is renamed but the log is not yet trimmed, and the restart loses ten entries."""
+    follower = start_dumped_follower(bench, tmp_path / "dump")
     assert follower.last[1] == 21
     again = bench.start("B", "AC", follower.disk.copy(), dump=tmp_path / "dump")
     again.tick()
     assert [index for _, index, _ in again.log] == [10, 11]
 
 
-def test_row_4_a_dump_that_is_read_as_lists_clears_the_log(bench: Bench, tmp_path: Path) -> None:
-    """Entries are compared as tuples: a serializer without tuples loses the rest of the log."""
-    follower = dumped_follower(bench, tmp_path / "dump")
+def test_row_4_dump_deserialized_as_lists_clears_the_log(bench: Bench, tmp_path: Path) -> None:
+    """Entries are compared as tuples, so a serializer without tuples loses the rest of the log."""
+    follower = start_dumped_follower(bench, tmp_path / "dump")
     follower.tick()
     assert [index for _, index, _ in follower.log] == [*range(10, 22)]
 
@@ -176,8 +171,7 @@ def test_row_4_a_dump_that_is_read_as_lists_clears_the_log(bench: Bench, tmp_pat
     assert again.last[1] == 11
 
 
-def test_row_5_an_older_snapshot_wipes_a_newer_log(bench: Bench, tmp_path: Path) -> None:
-    """A late snapshot of index 10 replaces a log that is committed and applied up to 100."""
+def test_row_5_older_snapshot_wipes_a_newer_log(bench: Bench, tmp_path: Path) -> None:
     follower = bench.start("B", "AC", dump=tmp_path / "dump")
     follower.receive("A", append_entries(1, entries(2, 100), previous=(1, 0), commit=100))
     follower.tick()
@@ -186,19 +180,21 @@ def test_row_5_an_older_snapshot_wipes_a_newer_log(bench: Bench, tmp_path: Path)
     assert (follower.last[1], follower.core.raftLastApplied) == (10, 10)
 
 
-def test_row_5_a_damaged_snapshot_is_answered_with_success(bench: Bench, tmp_path: Path) -> None:
-    """The load fails, the answer says that everything is there, up to a dead leader's tail."""
+def test_row_5_damaged_snapshot_is_acknowledged(bench: Bench, tmp_path: Path) -> None:
+    """The acknowledgement even covers the entries of a former leader."""
     follower = bench.start("B", "AC", dump=tmp_path / "dump")
     follower.receive("C", append_entries(1, entries(2, 50), previous=(1, 0)))
     follower.take()
     follower.receive("A", *snapshot_parts(3, b"no dump at all", commit=20))
-    answer = follower.answer()
-    assert (answer["success"], answer["next_node_idx"]) == (True, 51)
+    response = follower.answer()
+    assert (response["success"], response["next_node_idx"]) == (True, 51)
     assert follower.commit == 20
 
 
-def test_row_5_a_lost_chunk_replaces_the_good_dump(bench: Bench, tmp_path: Path) -> None:
-    """Chunks have no offset: what is missing is not noticed before the good file is gone."""
+def test_row_5_snapshot_with_a_lost_chunk_replaces_the_good_dump(
+    bench: Bench, tmp_path: Path
+) -> None:
+    """Chunks have no offset, so the gap is not detected."""
     dump = tmp_path / "dump"
     follower = bench.start("B", "AC", dump=dump)
     dump.write_bytes(dump_at(5, 1, "ABC"))
@@ -208,16 +204,15 @@ def test_row_5_a_lost_chunk_replaces_the_good_dump(bench: Bench, tmp_path: Path)
     assert dump.read_bytes() == b"firstthird"
 
 
-def test_row_5_an_own_dump_overwrites_a_newer_one(bench: Bench, tmp_path: Path) -> None:
-    """A snapshot of 50 comes while the own dump of 11 is being written; the file ends as 11."""
+def test_row_5_own_older_dump_overwrites_an_installed_one(bench: Bench, tmp_path: Path) -> None:
     dump = tmp_path / "dump"
     parts = snapshot_parts(1, dump_at(50, 1, "ABC"), commit=50)
 
-    def slow(path: str, content: object) -> None:
+    def write_during_install(path: str, content: object) -> None:
         follower.receive("A", *parts)
         write_dump(path, content)
 
-    follower = bench.start("B", "AC", dump=dump, serializer=slow)
+    follower = bench.start("B", "AC", dump=dump, serializer=write_during_install)
     follower.receive("A", append_entries(1, entries(2, 21), previous=(1, 0), commit=11))
     follower.core.forceLogCompaction()
     follower.tick()
@@ -225,15 +220,15 @@ def test_row_5_an_own_dump_overwrites_a_newer_one(bench: Bench, tmp_path: Path) 
     assert read_dump(str(dump))[0][1] == 11
 
 
-def test_row_6_a_dump_is_renamed_before_it_is_written(bench: Bench, tmp_path: Path) -> None:
-    """A serializer that goes on in the background destroys the good dump when it returns."""
+def test_row_6_dump_is_renamed_before_it_is_complete(bench: Bench, tmp_path: Path) -> None:
+    """A serializer that continues in the background destroys the good dump when it returns."""
     dump = tmp_path / "dump"
     written = []
 
-    def goes_on_later(path: str, content: object) -> None:
+    def write_partially(path: str, content: object) -> None:
         written.append(Path(path).write_bytes(b"half of it"))
 
-    follower = bench.start("B", "AC", dump=dump, serializer=goes_on_later)
+    follower = bench.start("B", "AC", dump=dump, serializer=write_partially)
     follower.receive("A", append_entries(1, entries(2, 21), previous=(1, 0), commit=11))
     follower.tick()
     dump.write_bytes(b"the good dump")
@@ -243,8 +238,7 @@ def test_row_6_a_dump_is_renamed_before_it_is_written(bench: Bench, tmp_path: Pa
     assert dump.read_bytes() == b"half of it"
 
 
-def test_row_7_one_vote_counts_twice(bench: Bench) -> None:
-    """Of five voters, one answer that arrives twice makes a leader of two votes."""
+def test_row_7_duplicate_vote_counts_twice(bench: Bench) -> None:
     candidate = bench.start("A", "BCDE")
     bench.campaign(candidate)
     vote = {"type": "response_vote", "term": candidate.term}
@@ -254,16 +248,15 @@ def test_row_7_one_vote_counts_twice(bench: Bench) -> None:
     assert candidate.leads
 
 
-def test_row_7_a_stranger_votes(bench: Bench) -> None:
-    """The answer of a node that is no member elects."""
+def test_row_7_vote_of_a_non_member_counts(bench: Bench) -> None:
     candidate = bench.start("A", "BC")
     bench.campaign(candidate)
     candidate.receive("X", {"type": "response_vote", "term": candidate.term})
     assert candidate.leads
 
 
-def test_row_8_a_lone_voter_commits_in_one_tick(bench: Bench) -> None:
-    """Candidate, leader, no-op, commit: one tick, so no sync of term or entry lies between."""
+def test_row_8_single_voter_commits_in_one_tick(bench: Bench) -> None:
+    """Election, no-op and commit happen with no chance to sync the term or the entry."""
     node = bench.start("A")
     node.tick()
     before = node.disk.copy()
@@ -272,8 +265,8 @@ def test_row_8_a_lone_voter_commits_in_one_tick(bench: Bench) -> None:
     assert (node.term, node.commit, node.last) == (1, 2, (NOOP, 2, 1))
 
 
-def test_row_8_the_same_index_and_term_get_two_commands(bench: Bench) -> None:
-    """Whoever saw what a lone voter sent in that tick keeps another command under its index."""
+def test_row_8_index_and_term_are_reused_after_a_crash(bench: Bench) -> None:
+    """A node that received the first command keeps it, although the leader now has another."""
     synced = Disk([FIRST])
 
     def boot(text: str) -> Stock:
@@ -289,14 +282,14 @@ def test_row_8_the_same_index_and_term_get_two_commands(bench: Bench) -> None:
     assert after.log[2] == (command("two"), 3, 1)
 
 
-def test_row_9_a_wiped_node_votes_again(bench: Bench) -> None:
-    """A node that lost its disk comes back under its id, and a majority forgets a write."""
+def test_row_9_wiped_node_votes_again(bench: Bench) -> None:
+    """It returns under its old id, and the new majority loses an acknowledged write."""
     nodes = led_cluster(bench)
     nodes["A"].propose("paid")
     bench.run(nodes, cut="C")
     assert nodes["A"].outcomes == [FAIL_REASON.SUCCESS]
     del nodes["A"]
-    nodes["B"] = bench.start("B", "AC")  # an empty disk
+    nodes["B"] = bench.start("B", "AC")  # It starts with an empty disk.
     nodes["B"].stay_follower()
     bench.campaign(nodes["C"])
     bench.run(nodes)
@@ -304,16 +297,16 @@ def test_row_9_a_wiped_node_votes_again(bench: Bench) -> None:
     assert all(b"paid" not in content for content, _, _ in nodes["C"].log)
 
 
-def test_row_10_somebody_elses_entry_is_reported_as_success(bench: Bench) -> None:
-    """Request numbers begin at 1 with each process: an answer to the one before is taken."""
+def test_row_10_another_entry_is_reported_as_success(bench: Bench) -> None:
+    """Request numbers restart at 1 in each process, so a response to the previous one matches."""
     follower = bench.start("B", "AC")
     follower.receive("A", append_entries(1, previous=(1, 0)))
     follower.take()
     follower.propose("never arrives")
     follower.tick()
     assert follower.take(kind="apply_command")[0]["request_id"] == 1
-    answer = {"type": "apply_command_response", "request_id": 1, "log_idx": 2, "log_term": 1}
-    follower.receive("A", answer)
+    response = {"type": "apply_command_response", "request_id": 1, "log_idx": 2, "log_term": 1}
+    follower.receive("A", response)
     foreign = [(command("foreign"), 2, 1)]
     follower.receive("A", append_entries(1, foreign, previous=(1, 0), commit=2))
     follower.tick()
@@ -321,8 +314,8 @@ def test_row_10_somebody_elses_entry_is_reported_as_success(bench: Bench) -> Non
     assert follower.outcomes == [FAIL_REASON.SUCCESS]
 
 
-def test_row_11_a_commit_index_beyond_the_log_commits_new_entries_at_once(bench: Bench) -> None:
-    """The stored commit index is believed: entries count as committed before anybody has them."""
+def test_row_11_commit_index_beyond_the_log_commits_new_entries(bench: Bench) -> None:
+    """The stored commit index is trusted, so entries are committed before they are replicated."""
     log = [FIRST, (command("a"), 2, 1)]
     leader = bench.leader("A", "BC", Disk(log, term=1, commit=10))
     leader.propose("nowhere else")
@@ -332,10 +325,7 @@ def test_row_11_a_commit_index_beyond_the_log_commits_new_entries_at_once(bench:
     assert leader.commit == 10 > leader.last[1]
 
 
-def test_row_11_after_a_dump_the_commit_index_is_below_the_applied_one(
-    bench: Bench, tmp_path: Path
-) -> None:
-    """A dump at 50 and a commit index that was not written down: commit 1, applied 50."""
+def test_row_11_commit_index_starts_below_the_dump(bench: Bench, tmp_path: Path) -> None:
     dump = tmp_path / "dump"
     dump.write_bytes(dump_at(50, 2, "ABC"))
     before, last = (command("y"), 49, 2), (command("z"), 50, 2)
@@ -344,8 +334,8 @@ def test_row_11_after_a_dump_the_commit_index_is_below_the_applied_one(
     assert (node.commit, node.core.raftLastApplied) == (1, 50)
 
 
-def test_row_12_before_the_first_tick_the_dump_is_not_there(bench: Bench, tmp_path: Path) -> None:
-    """A node with a dump at 1000 votes for an empty one when it is asked before its first tick."""
+def test_row_12_dump_is_not_loaded_before_the_first_tick(bench: Bench, tmp_path: Path) -> None:
+    """Until then, a node with a dump at index 1000 votes for a candidate with an empty log."""
     dump = tmp_path / "dump"
     dump.write_bytes(dump_at(1000, 7, "ABC"))
     node = bench.start("A", "BC", dump=dump)
@@ -354,22 +344,23 @@ def test_row_12_before_the_first_tick_the_dump_is_not_there(bench: Bench, tmp_pa
     assert node.take("B", "response_vote") == [{"type": "response_vote", "term": 8}]
 
 
-def test_row_13_an_answer_of_an_earlier_term_counts(bench: Bench) -> None:
-    """Answers carry no term: one that was given in term 1 commits what only the leader has."""
+def test_row_13_response_of_an_earlier_term_counts(bench: Bench) -> None:
+    """Responses carry no term, so one from term 1 commits entries that only the leader has."""
     follower = bench.start("B", "AC")
     follower.receive("A", append_entries(1, entries(2, 6), previous=(1, 0)))
     late = follower.answer()
     assert "term" not in late
     log = [FIRST, (NOOP, 2, 1), *entries(3, 5, term=2)]
-    leader = bench.leader("A", "BC", Disk(log, term=2))  # term 3; its own no-op stands at 6
+    # It leads term 3, with its no-op at index 6.
+    leader = bench.leader("A", "BC", Disk(log, term=2))
     leader.receive("B", late)
     leader.tick()
     assert leader.term == 3
     assert leader.commit == 6
 
 
-def test_row_13_a_stale_leader_gets_no_answer(bench: Bench) -> None:
-    """A message of a lower term is dropped in silence, so its sender never learns of the new."""
+def test_row_13_stale_leader_gets_no_response(bench: Bench) -> None:
+    """It therefore never learns of the new term."""
     follower = bench.start("B", "AC")
     follower.receive("C", append_entries(4, previous=(1, 0)))
     follower.take()

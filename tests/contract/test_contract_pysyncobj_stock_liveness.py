@@ -1,8 +1,7 @@
-"""What stock pysyncobj does wrong besides losing writes: rows 21 to 30 of
+"""The other defects of stock pysyncobj: rows 21 to 30 of
 docs/explanation/pysyncobj.md.
 
-As in test_contract_pysyncobj_stock.py: when a new version fails one of them, read the row, then
-decide whether its cure may go.
+If a test fails with a new version, read its row and decide whether the workaround can be removed.
 """
 
 from __future__ import annotations
@@ -45,14 +44,14 @@ DEADLINE_S = 20.0
 
 @pytest.fixture
 def bench(monkeypatch: pytest.MonkeyPatch) -> Bench:
-    """A bench with its clock at zero."""
-    made = Bench()
-    patch(monkeypatch, made)
-    return made
+    """Return a bench with its clock at zero."""
+    created = Bench()
+    patch(monkeypatch, created)
+    return created
 
 
-def test_row_21_a_promoted_learner_breaks_every_tick(bench: Bench) -> None:
-    """The end of the learner's connection takes the new voter's match index away."""
+def test_row_21_promoted_learner_breaks_every_tick(bench: Bench) -> None:
+    """Closing the learner's connection deletes the new voter's match index."""
     leader = bench.start("A")
     leader.tick()
     bench.campaign(leader)
@@ -67,19 +66,18 @@ def test_row_21_a_promoted_learner_breaks_every_tick(bench: Bench) -> None:
             leader.tick()
 
 
-def test_row_21_a_learner_without_peers_elects_itself(bench: Bench) -> None:
-    """A node that is to join a cluster leads one of its own instead."""
+def test_row_21_learner_without_peers_elects_itself(bench: Bench) -> None:
     joiner = bench.start("L")
     bench.campaign(joiner)
     assert joiner.leads
 
 
-def test_row_22_a_removed_node_never_learns_it_and_deposes_the_leader(bench: Bench) -> None:
-    """The leader stops sending before the removed node has the entry; its campaigns go on."""
+def test_row_22_removed_node_deposes_the_leader(bench: Bench) -> None:
+    """The leader stops replicating before that node learns of its removal."""
     nodes = led_cluster(bench)
     nodes["A"].core.removeNodeFromCluster(Node("C"))
     nodes["A"].tick()
-    nodes["A"].take("C")  # an answer that comes late is a KeyError on the leader
+    nodes["A"].take("C")  # A late response would raise KeyError on the leader.
     nodes["C"].take()
     bench.run(nodes, 50)
     assert nodes["A"].others == {"B"}
@@ -90,13 +88,12 @@ def test_row_22_a_removed_node_never_learns_it_and_deposes_the_leader(bench: Ben
     assert not nodes["A"].leads
 
 
-def test_row_23_a_candidate_that_is_not_known_is_hung_up_on() -> None:
-    """A voter that has not heard of a new member does not even listen to its request for a vote."""
-    (mine,) = find_free_ports(1)
-    voter = SyncObj(f"127.0.0.1:{mine}", [], SyncObjConf(autoTick=False))
+def test_row_23_unknown_candidate_is_disconnected() -> None:
+    (port,) = find_free_ports(1)
+    voter = SyncObj(f"127.0.0.1:{port}", [], SyncObjConf(autoTick=False))
     voter.doTick(0)
     content = zlib.compress(pickle.dumps("127.0.0.1:9"))
-    with socket.create_connection(("127.0.0.1", mine)) as candidate:
+    with socket.create_connection(("127.0.0.1", port)) as candidate:
         candidate.setblocking(False)
         hung_up, end_s = False, time.monotonic() + DEADLINE_S
         while not hung_up and time.monotonic() < end_s:
@@ -113,21 +110,18 @@ def test_row_23_a_candidate_that_is_not_known_is_hung_up_on() -> None:
     assert hung_up
 
 
-def test_row_24_under_load_leadership_is_never_handed_over(bench: Bench) -> None:
-    """The follower would have to hold an entry that was appended a moment ago."""
+def test_row_24_leadership_transfer_never_succeeds_under_load(bench: Bench) -> None:
+    """The target would need an entry that was appended just before."""
     nodes = led_cluster(bench)
-    ends: list[int] = []
+    results: list[int] = []
     for number in range(30):
         nodes["A"].propose(str(number))
         bench.run(nodes, 1)
-        nodes["A"].core.transferLeadership(callback=lambda _, error: ends.append(error))
-    assert ends == [FAIL_REASON.REQUEST_DENIED] * 30
+        nodes["A"].core.transferLeadership(callback=lambda _, error: results.append(error))
+    assert results == [FAIL_REASON.REQUEST_DENIED] * 30
 
 
-def test_row_25_what_waits_is_forgotten_when_a_snapshot_jumps_over_it(
-    bench: Bench, tmp_path: Path
-) -> None:
-    """Five clients of a deposed leader are never told anything, although all is applied."""
+def test_row_25_pending_writes_never_end_after_a_snapshot(bench: Bench, tmp_path: Path) -> None:
     leader = bench.leader("A", "BC", dump=tmp_path / "dump")
     for number in range(5):
         leader.propose(str(number))
@@ -142,7 +136,7 @@ def test_row_25_what_waits_is_forgotten_when_a_snapshot_jumps_over_it(
 
 
 class Slow(Recorder):
-    """Each command takes ten milliseconds of the bench's time."""
+    """A core that takes 10 ms of bench time per command."""
 
     bench: Bench
 
@@ -151,8 +145,8 @@ class Slow(Recorder):
         return super()._SyncObj__doApplyCommand(content)
 
 
-def test_row_26_a_backlog_is_applied_in_one_tick(bench: Bench) -> None:
-    """Ten seconds without a heartbeat, while others elect somebody else."""
+def test_row_26_backlog_is_applied_in_one_tick(bench: Bench) -> None:
+    """Ten seconds without a heartbeat would let the other nodes elect a new leader."""
     Slow.bench = bench
     log = [FIRST, *entries(2, 1001)]
     node = bench.start("A", "BC", Disk(log, term=1, commit=1001), kind=Slow)
@@ -161,8 +155,7 @@ def test_row_26_a_backlog_is_applied_in_one_tick(bench: Bench) -> None:
     assert bench.now > 9
 
 
-def test_row_26_nothing_bounds_what_is_under_way_to_a_follower(bench: Bench) -> None:
-    """The whole log is sent at once to a follower that has answered nothing."""
+def test_row_26_in_flight_entries_are_unbounded(bench: Bench) -> None:
     leader = bench.leader("A", "BC")
     for _ in range(200):
         leader.propose("x" * 10_000)
@@ -174,8 +167,8 @@ def test_row_26_nothing_bounds_what_is_under_way_to_a_follower(bench: Bench) -> 
     assert sum(len(message["entries"]) for message in sent) == 200
 
 
-def test_row_27_the_order_of_members_depends_on_the_process() -> None:
-    """Who is sent to first follows from Python's hash seed, so no simulation repeats."""
+def test_row_27_member_order_depends_on_the_hash_seed() -> None:
+    """This would make simulations unrepeatable."""
     code = "from pysyncobj.node import Node; print([n.id for n in {Node(x) for x in 'ABCDEFGH'}])"
     orders = {
         subprocess.run(
@@ -189,21 +182,21 @@ def test_row_27_the_order_of_members_depends_on_the_process() -> None:
     assert len(orders) > 1
 
 
-def test_row_28_a_leader_without_followers_leads_on(bench: Bench) -> None:
-    """For half a minute, and answers to messages of an earlier term make it longer."""
+def test_row_28_isolated_leader_stays_leader(bench: Bench) -> None:
+    """It stays for 30 seconds, and responses from an earlier term extend that."""
     leader = bench.leader("A", "BC")
     bench.now += 29
     leader.tick()
     assert leader.leads
     late = {"type": "next_node_idx", "next_node_idx": 2, "success": True, "reset": False}
-    leader.receive("B", late)  # nothing in it says to which term's message it answers
+    leader.receive("B", late)  # The response has no term.
     bench.now += 29
     leader.tick()
     assert leader.leads
 
 
 class Defective(Recorder):
-    """Every tick fails; after the third one the thread is told to end."""
+    """A core that fails to apply any command and stops its thread after three ticks."""
 
     ticks = 0
 
@@ -217,13 +210,13 @@ class Defective(Recorder):
         raise ZeroDivisionError
 
 
-def test_row_29_an_exception_is_logged_and_the_tick_tried_again(bench: Bench) -> None:
-    """The node lives on, applies nothing any more, and who waited is never told."""
+def test_row_29_exception_is_logged_and_the_tick_retried(bench: Bench) -> None:
+    """The node keeps running but applies nothing, and its callers wait forever."""
     leader = bench.leader("A", "BC", kind=Defective)
     leader.propose("x")
     leader.tick()
-    answer = {"type": "next_node_idx", "next_node_idx": 4, "success": True, "reset": False}
-    leader.receive("B", answer)
+    response = {"type": "next_node_idx", "next_node_idx": 4, "success": True, "reset": False}
+    leader.receive("B", response)
     leader.core.ticks = 0
     leader.core._SyncObj__initialised = threading.Event()
     leader.core._SyncObj__mainThread = threading.current_thread()
@@ -233,8 +226,8 @@ def test_row_29_an_exception_is_logged_and_the_tick_tried_again(bench: Bench) ->
     assert leader.outcomes == []
 
 
-def test_row_29_an_entry_of_two_batches_cannot_be_received(bench: Bench) -> None:
-    """Its parts are counted by the length of the content, but what is sent is a pickle of it."""
+def test_row_29_entry_spanning_two_batches_cannot_be_received(bench: Bench) -> None:
+    """Its parts are counted by the content's length, but a longer pickle is sent."""
     leader = bench.leader("A", "BC", appendEntriesBatchSizeBytes=1000)
     follower = bench.start("B", "AC")
     leader.propose("x" * 1999)
@@ -248,7 +241,7 @@ def test_row_29_an_entry_of_two_batches_cannot_be_received(bench: Bench) -> None
 
 
 class Touch:
-    """Unpickling it makes a file."""
+    """An object that creates a file when it is unpickled."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -257,18 +250,17 @@ class Touch:
         return Path.touch, (self.path,)
 
 
-def test_row_30_a_message_can_run_code(bench: Bench, tmp_path: Path) -> None:
-    """A membership entry is unpickled as it arrives: whoever reaches the port runs code here."""
+def test_row_30_message_can_execute_code(bench: Bench, tmp_path: Path) -> None:
+    """Membership entries are unpickled on arrival, so anyone who reaches the port can run code."""
     follower = bench.start("B", "AC")
-    made = tmp_path / "made by the sender"
-    content = MEMBERSHIP + pickle.dumps(["add", "D", Touch(made)])
+    marker = tmp_path / "made by the sender"
+    content = MEMBERSHIP + pickle.dumps(["add", "D", Touch(marker)])
     with pytest.raises(Exception, match="NoneType"):
         follower.receive("A", append_entries(1, [(content, 2, 1)], previous=(1, 0)))
-    assert made.exists()
+    assert marker.exists()
 
 
-def test_row_30_an_observer_gets_every_entry(bench: Bench) -> None:
-    """A connection that only says "readonly" is sent the log like a member."""
+def test_row_30_any_readonly_connection_receives_the_log(bench: Bench) -> None:
     leader = bench.leader("A", "BC")
     leader.core._SyncObj__onReadonlyNodeConnected(Node("whoever"))
     leader.propose("a secret")

@@ -1,6 +1,7 @@
-"""What every replicator promises (raft/interface.py). An adapter joins with one line in FACTORIES.
+"""The contract of every replicator (raft/interface.py).
 
-A factory gives a replicator of one voter that leads, or will lead within DEADLINE_S.
+To test another adapter, add it to FACTORIES. A factory returns a single-voter replicator that
+becomes leader within DEADLINE_S.
 """
 
 from __future__ import annotations
@@ -32,9 +33,9 @@ def in_memory(_folder: Path) -> Replicator:
     return InMemoryReplicator()
 
 
-def engine(folder: Path) -> Replicator:
-    """The real one: disk, thread and pysyncobj."""
-    data = DataDirectory.open(folder / "data", node_name="node-1", cluster_name="test")
+def engine(directory: Path) -> Replicator:
+    """Start the real replicator, with disk, thread and pysyncobj."""
+    data = DataDirectory.open(directory / "data", node_name="node-1", cluster_name="test")
     settings = RaftSettings("node-1", "test", "key", expect=1)
     runtime = Runtime(data, settings, SystemClock(), PeerCredentials(b"key"))
     runtime.start()
@@ -46,13 +47,13 @@ FACTORIES: list[Callable[[Path], Replicator]] = [in_memory, engine]
 
 @pytest.fixture(params=FACTORIES, ids=lambda factory: factory.__name__)
 def replicator(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Replicator]:
-    made: Replicator = request.param(tmp_path)
+    instance: Replicator = request.param(tmp_path)
     deadline_s = time.monotonic() + DEADLINE_S
-    while made.status().role != "leader":
-        assert time.monotonic() < deadline_s, made.status()
-        made.call(lambda: None).result(DEADLINE_S)
-    yield made
-    made.close()
+    while instance.status().role != "leader":
+        assert time.monotonic() < deadline_s, instance.status()
+        instance.call(lambda: None).result(DEADLINE_S)
+    yield instance
+    instance.close()
 
 
 _sent = iter(range(1, 1_000_000))
@@ -71,16 +72,14 @@ def put(name: str, expect: int | None = None) -> PutJob:
     return PutJob(name, b"\x80", {}, expect)
 
 
-def test_a_write_is_visible_when_its_future_is_done(replicator: Replicator) -> None:
-    """The outcome is the machine's, and a read of this node's machine shows the row."""
+def test_write_is_visible_when_its_future_completes(replicator: Replicator) -> None:
     outcome = propose(replicator, put("web")).result(DEADLINE_S)
     assert isinstance(outcome, Applied)
     assert replicator.machine.get("jobs", "web") is not None
     assert replicator.machine.revision == outcome.revision
 
 
-def test_a_write_that_is_waited_for_is_the_same(replicator: Replicator) -> None:
-    """Applied and refused, from many threads; repeated, also as a future, it is applied once."""
+def test_blocking_write_and_propose_give_the_same_outcome(replicator: Replicator) -> None:
 
     def write(name: str) -> Outcome:
         now_ms = time.time_ns() // 1_000_000
@@ -92,20 +91,18 @@ def test_a_write_that_is_waited_for_is_the_same(replicator: Replicator) -> None:
 
     with ThreadPoolExecutor(8) as pool:
         outcomes = list(pool.map(write, ["web", "db", "web", "cache"] * 10))
-    assert sum(isinstance(each, Applied) for each in outcomes) == 3
-    assert {each.reason for each in outcomes if isinstance(each, Rejected)} == {"conflict"}
+    assert sum(isinstance(item, Applied) for item in outcomes) == 3
+    assert {item.reason for item in outcomes if isinstance(item, Rejected)} == {"conflict"}
     assert replicator.machine.count("jobs") == 3
 
 
-def test_a_refusal_is_a_value(replicator: Replicator) -> None:
-    """What the machine refuses is a result, not an exception."""
+def test_rejection_is_a_result_not_an_exception(replicator: Replicator) -> None:
     outcome = propose(replicator, DeleteJob("ghost")).result(DEADLINE_S)
     assert isinstance(outcome, Rejected)
     assert outcome.reason == "not_found"
 
 
-def test_a_repeated_request_id_is_applied_once(replicator: Replicator) -> None:
-    """Both futures have the first outcome, also when both are under way at once."""
+def test_repeated_request_id_is_applied_once(replicator: Replicator) -> None:
     request_id = new_request_id(time.time_ns() // 1_000_000, b"same-retry")
     first = propose(replicator, put("web", 0), request_id)
     second = propose(replicator, put("web", 0), request_id)
@@ -117,16 +114,14 @@ def test_a_repeated_request_id_is_applied_once(replicator: Replicator) -> None:
 
 
 def test_writes_of_one_thread_are_applied_in_order(replicator: Replicator) -> None:
-    """Pipelined writes have rising revisions in the order of the calls."""
     futures = [propose(replicator, put(f"job-{i}")) for i in range(500)]
     outcomes = [future.result(DEADLINE_S) for future in futures]
-    revisions = [each.revision for each in outcomes if isinstance(each, Applied)]
+    revisions = [item.revision for item in outcomes if isinstance(item, Applied)]
     assert len(revisions) == 500
     assert revisions == sorted(set(revisions))
 
 
-def test_writes_of_many_threads_all_end(replicator: Replicator) -> None:
-    """Each thread gets its own outcomes; with expect=0 exactly one of them wins a name."""
+def test_concurrent_writes_each_get_their_own_outcome(replicator: Replicator) -> None:
 
     def write(thread: int) -> list[Outcome]:
         own = [propose(replicator, put(f"own-{thread}-{i}")) for i in range(20)]
@@ -134,16 +129,15 @@ def test_writes_of_many_threads_all_end(replicator: Replicator) -> None:
         return [future.result(DEADLINE_S) for future in own + raced]
 
     with ThreadPoolExecutor(8) as pool:
-        outcomes = [each for found in pool.map(write, range(8)) for each in found]
-    applied = [each for each in outcomes if isinstance(each, Applied)]
+        outcomes = [item for result in pool.map(write, range(8)) for item in result]
+    applied = [item for item in outcomes if isinstance(item, Applied)]
     assert len(applied) == 8 * 20 + 20
-    assert len({each.revision for each in applied}) == len(applied)
-    assert {each.reason for each in outcomes if isinstance(each, Rejected)} == {"conflict"}
+    assert len({item.revision for item in applied}) == len(applied)
+    assert {item.reason for item in outcomes if isinstance(item, Rejected)} == {"conflict"}
 
 
-def test_a_barrier_shows_what_was_acknowledged(replicator: Replicator) -> None:
-    """Its result is the applied index, which never falls and rises with a write; the status, which
-    is published a few times a second, follows."""
+def test_read_barrier_covers_acknowledged_writes(replicator: Replicator) -> None:
+    """The status is published only a few times a second, so it follows later."""
     before = replicator.read_barrier().result(DEADLINE_S)
     propose(replicator, put("web")).result(DEADLINE_S)
     after = replicator.read_barrier().result(DEADLINE_S)
@@ -156,7 +150,7 @@ def test_a_barrier_shows_what_was_acknowledged(replicator: Replicator) -> None:
 
 
 def test_call_runs_between_entries(replicator: Replicator) -> None:
-    """Views that are taken during writes are whole: count, revision and rows belong together."""
+    """Views that are taken during writes are therefore consistent."""
     views = []
     futures = []
     for i in range(200):
@@ -171,8 +165,7 @@ def test_call_runs_between_entries(replicator: Replicator) -> None:
         assert view.count("jobs") == view.revision - base == len(list(view.items("jobs")))
 
 
-def test_call_gives_the_exception_to_its_caller(replicator: Replicator) -> None:
-    """A function that fails does not stop the node."""
+def test_exception_in_call_reaches_only_its_caller(replicator: Replicator) -> None:
 
     def fail() -> None:
         raise LookupError("of the caller")
@@ -182,34 +175,31 @@ def test_call_gives_the_exception_to_its_caller(replicator: Replicator) -> None:
     assert isinstance(propose(replicator, put("web")).result(DEADLINE_S), Applied)
 
 
-def test_a_listener_is_told_of_changes(replicator: Replicator) -> None:
-    """After they can be read; also when the machine's content is another one."""
-    told = threading.Event()
-    replicator.on_change(told.set)
+def test_listener_is_notified_of_writes_and_loads(replicator: Replicator) -> None:
+    notified = threading.Event()
+    replicator.on_change(notified.set)
     propose(replicator, put("web"))
-    assert told.wait(DEADLINE_S)
+    assert notified.wait(DEADLINE_S)
     deadline_s = time.monotonic() + DEADLINE_S
     while not replicator.machine.history.read_after(0, 1):
         assert time.monotonic() < deadline_s
-        assert told.wait(DEADLINE_S)
-        told.clear()
-    told.clear()
+        assert notified.wait(DEADLINE_S)
+        notified.clear()
+    notified.clear()
     machine = replicator.machine
     replicator.call(lambda: machine.load([], revision=90, epoch=1, time_ms=1)).result(DEADLINE_S)
-    assert told.wait(DEADLINE_S)
+    assert notified.wait(DEADLINE_S)
 
 
-def test_heartbeats_are_remembered(replicator: Replicator) -> None:
-    """With how long ago they came, for those that came."""
+def test_heartbeats_are_reported_with_their_age(replicator: Replicator) -> None:
     assert replicator.heartbeat().result(DEADLINE_S).ages == {}
     replicator.heartbeat("machine").result(DEADLINE_S)
-    heard = replicator.heartbeat().result(DEADLINE_S)
-    assert heard.ages.keys() == {"machine"}
-    assert 0 <= heard.ages["machine"] <= heard.listening_s
+    heartbeats = replicator.heartbeat().result(DEADLINE_S)
+    assert heartbeats.ages.keys() == {"machine"}
+    assert 0 <= heartbeats.ages["machine"] <= heartbeats.listening_s
 
 
-def test_a_lock_is_held_while_it_is_renewed(replicator: Replicator) -> None:
-    """Who comes second hears by whom, and when it is his turn; a renewal writes nothing."""
+def test_lease_renewal_writes_nothing_and_admits_waiters(replicator: Replicator) -> None:
     one, other = b"1" * 16, b"2" * 16
     taken = propose(replicator, TakeLock("invoices", one, "web-1", 5_000)).result(DEADLINE_S)
     assert isinstance(taken, Applied)
@@ -226,8 +216,7 @@ def test_a_lock_is_held_while_it_is_renewed(replicator: Replicator) -> None:
     )
 
 
-def test_status_of_one_voter(replicator: Replicator) -> None:
-    """One voter leads itself in NORMAL, and its indexes are in order."""
+def test_single_voter_reports_itself_as_leader(replicator: Replicator) -> None:
     propose(replicator, put("web")).result(DEADLINE_S)
     status = replicator.status()
     assert status.mode is Mode.NORMAL
@@ -237,8 +226,7 @@ def test_status_of_one_voter(replicator: Replicator) -> None:
     assert status.first_index <= status.applied_index <= status.commit_index <= status.last_index
 
 
-def test_after_close_nothing_is_taken(replicator: Replicator) -> None:
-    """close may be called twice; a write and a barrier then fail with one of our errors."""
+def test_closed_replicator_fails_writes_and_barriers(replicator: Replicator) -> None:
     replicator.close()
     replicator.close()
     with pytest.raises(HeroctlError):

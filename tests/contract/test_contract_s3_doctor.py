@@ -1,4 +1,4 @@
-"""What the doctor says of a real S3 server whose credentials may not do everything."""
+"""The findings of the backup doctor for an S3 server that denies some operations."""
 
 from __future__ import annotations
 
@@ -15,33 +15,31 @@ from tests.harness.s3_server import s3_server
 
 @pytest.fixture(scope="module")
 def proxy(tmp_path_factory: pytest.TempPathFactory) -> Iterator[S3Faults]:
-    """A server whose refusals can be planned."""
-    with s3_server(tmp_path_factory.mktemp("s3")) as behind, s3_faults(behind) as running:
+    """Yield a fault-injecting proxy in front of an S3 server."""
+    with s3_server(tmp_path_factory.mktemp("s3")) as upstream, s3_faults(upstream) as running:
         yield running
 
 
-def unwell(proxy: S3Faults) -> list[Finding]:
+def find_problems(proxy: S3Faults) -> list[Finding]:
     storage = open_storage(proxy.server.storage())
-    found = check_destination(storage, [], SystemClock())
-    return [finding for finding in found if finding.level != "ok"]
+    findings = check_destination(storage, [], SystemClock())
+    return [finding for finding in findings if finding.level != "ok"]
 
 
-def test_a_server_that_lets_us_do_everything(proxy: S3Faults) -> None:
-    """Nothing is wrong and nothing stays there."""
-    assert not unwell(proxy)
+def test_healthy_server_has_no_findings_and_no_leftovers(proxy: S3Faults) -> None:
+    assert not find_problems(proxy)
     assert not list(open_storage(proxy.server.storage()).list())
 
 
 @pytest.mark.parametrize(
-    ("request_line", "level", "right"),
+    ("request_line", "level", "permission"),
     [("^PUT ", "fail", "s3:PutObject"), ("^DELETE ", "warn", "s3:DeleteObject"),
      (r"^GET .*list-type", "warn", "s3:ListBucket"), (r"^GET [^?]*probe", "warn", "s3:GetObject")],
 )  # fmt: skip
-def test_a_missing_right_has_its_name(
-    proxy: S3Faults, request_line: str, level: str, right: str
+def test_finding_names_the_missing_permission(
+    proxy: S3Faults, request_line: str, level: str, permission: str
 ) -> None:
-    """The one to ask the administrator of the bucket for."""
     proxy.plan_fault(request_line, Fault(status=403, code="AccessDenied"))
-    [finding] = unwell(proxy)
+    [finding] = find_problems(proxy)
     assert (finding.level, finding.subject) == (level, "far")
-    assert right in finding.text + finding.action
+    assert permission in finding.text + finding.action

@@ -1,4 +1,4 @@
-"""What happens to large files on their way to a real S3 server over TLS."""
+"""Multipart uploads to real S3 servers over TLS."""
 
 from __future__ import annotations
 
@@ -35,12 +35,11 @@ def source(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 class Interrupted(Exception):
-    """What a test raises in the middle of an upload."""
+    """The exception with which a test aborts an upload."""
 
 
-def test_a_large_file_travels_in_parts(server: S3Server, source: Path) -> None:
-    """Boto3's newer checksums break such uploads at stores that are not AWS,
-    and only over TLS. It arrives whole with its metadata, and each byte is told once."""
+def test_large_file_is_uploaded_in_parts(server: S3Server, source: Path) -> None:
+    """The newer checksums of boto3 break such uploads to stores other than AWS, only over TLS."""
     storage, sent, sink = S3Storage(server.storage()), list[int](), io.BytesIO()
     storage.put("in-parts", source, {"sha256": "ab"}, sent.append)
     storage.get("in-parts", sink)
@@ -50,7 +49,7 @@ def test_a_large_file_travels_in_parts(server: S3Server, source: Path) -> None:
 
 
 def put_until_killed(config: model.Storage, source: Path) -> None:
-    """Ends this process when two parts and a half are sent."""
+    """Upload `source`, and kill this process after two and a half parts."""
     sent: list[int] = []
 
     def kill(size_bytes: int) -> None:
@@ -61,43 +60,43 @@ def put_until_killed(config: model.Storage, source: Path) -> None:
     S3Storage(config).put("cut", source, {}, kill)
 
 
-def test_an_upload_goes_on_after_its_process_was_killed(server: S3Server, source: Path) -> None:
-    """The parts that arrived are not sent again: a restart of the node costs no day of uploads."""
-    two_at_a_time = replace(server.storage(), provider="r2")  # so that one has arrived
+def test_upload_resumes_after_its_process_was_killed(server: S3Server, source: Path) -> None:
+    # This limit ensures that a part has arrived.
+    two_at_a_time = replace(server.storage(), provider="r2")
     killed = get_context("spawn").Process(target=put_until_killed, args=(two_at_a_time, source))
     killed.start()
     killed.join()
     assert killed.exitcode == -signal.SIGKILL
-    storage, told, sink = S3Storage(server.storage()), list[int](), io.BytesIO()
-    storage.put("cut", source, {}, told.append)
+    storage, progress, sink = S3Storage(server.storage()), list[int](), io.BytesIO()
+    storage.put("cut", source, {}, progress.append)
     storage.get("cut", sink)
     assert sink.getvalue() == source.read_bytes()
-    assert sum(told) == SIZE
-    assert PART_BYTES in told  # a part that was there is told at once
+    assert sum(progress) == SIZE
+    assert PART_BYTES in progress  # An existing part is reported in one step.
 
 
 def test_r2_gets_equal_parts_two_at_a_time(rclone: S3Server, source: Path, tmp_path: Path) -> None:
-    """It refuses other parts, and more requests under way."""
+    """R2 rejects unequal parts and higher concurrency."""
     config = replace(rclone.storage(prefix=f"{tmp_path.name}/"), provider="r2")
-    told: dict[int, int] = {}
+    progress: dict[int, int] = {}
 
-    def stop_in_the_third(size_bytes: int) -> None:
+    def stop_in_third_part(size_bytes: int) -> None:
         thread = threading.get_ident()
-        told[thread] = told.get(thread, 0) + size_bytes
-        if sum(told.values()) > 2.5 * PART_BYTES:
+        progress[thread] = progress.get(thread, 0) + size_bytes
+        if sum(progress.values()) > 2.5 * PART_BYTES:
             raise Interrupted
 
     with pytest.raises(Interrupted):
-        S3Storage(config).put("parts", source, {}, stop_in_the_third)
-    assert len(told) == 2
+        S3Storage(config).put("parts", source, {}, stop_in_third_part)
+    assert len(progress) == 2
     client, key = S3Client(config, S3RetryPolicy()), f"{tmp_path.name}/parts"
     (upload,) = client.call("list_multipart_uploads", Prefix=key)["Uploads"]
     parts = client.call("list_parts", Key=key, UploadId=upload["UploadId"])["Parts"]
     assert {part["Size"] for part in parts if part["PartNumber"] < 4} == {PART_BYTES}
 
 
-def begun(storage: S3Storage, name: str, source: Path) -> None:
-    """Leaves an upload that nobody ends."""
+def abandon_upload(storage: S3Storage, name: str, source: Path) -> None:
+    """Start an upload and leave it incomplete."""
 
     def stop(_bytes: int) -> None:
         raise Interrupted
@@ -107,41 +106,45 @@ def begun(storage: S3Storage, name: str, source: Path) -> None:
 
 
 @pytest.fixture(params=[server for server in S3_SERVERS if server != MINIO])
-def shows_uploads(request: pytest.FixtureRequest) -> S3Server:
-    """MinIO lists an upload for its full key only, and drops it itself after a day."""
-    found: S3Server = request.getfixturevalue(request.param)
-    return found
+def server_listing_uploads(request: pytest.FixtureRequest) -> S3Server:
+    """Return each server that lists incomplete uploads by prefix.
+
+    MinIO lists one only by its full key, and deletes it after a day.
+    """
+    s3: S3Server = request.getfixturevalue(request.param)
+    return s3
 
 
-def test_uploads_that_nobody_ends_are_dropped(
-    shows_uploads: S3Server, source: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_own_abandoned_uploads_are_aborted(
+    server_listing_uploads: S3Server, source: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Their parts cost money and no listing shows them. What others began stays."""
-    server = shows_uploads
+    """Their parts cost money and appear in no listing. Uploads of other clusters are kept."""
+    server = server_listing_uploads
     storage = S3Storage(server.storage(prefix=f"{tmp_path.name}/"))
     ours, theirs = (
         [build_archive_name("prod", cluster_id, 1, n, n, "ab" * 32) for n in (1, 2)]
         for cluster_id in ("0" * 32, "f" * 32)
     )
-    begun(storage, ours[0], source)
-    begun(storage, theirs[0], source)
+    abandon_upload(storage, ours[0], source)
+    abandon_upload(storage, theirs[0], source)
     monkeypatch.setattr(s3_upload, "_ABANDONED_AFTER", timedelta(0))
     small = tmp_path / "small"
     small.touch()
     storage.put(ours[1], small, {})
     client = S3Client(server.storage(), S3RetryPolicy())
-    left = client.call("list_multipart_uploads", Prefix=f"{tmp_path.name}/")["Uploads"]
-    assert [upload["Key"] for upload in left] == [f"{tmp_path.name}/{theirs[0]}"]
+    remaining = client.call("list_multipart_uploads", Prefix=f"{tmp_path.name}/")["Uploads"]
+    assert [upload["Key"] for upload in remaining] == [f"{tmp_path.name}/{theirs[0]}"]
 
 
-def test_uploads_that_did_not_end_are_looked_for_on_all_pages(
+def test_incomplete_uploads_are_searched_on_all_pages(
     server: S3Server, source: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What was cut off goes on, also when it is not on the first page."""
-    call, asked = S3Client.call, list[str]()
+    call, operations = S3Client.call, list[str]()
 
-    def paged(self: S3Client, operation: str, **parameters: object) -> dict[str, Any]:
-        asked.append(operation)
+    def call_with_small_pages(
+        self: S3Client, operation: str, **parameters: object
+    ) -> dict[str, Any]:
+        operations.append(operation)
         if operation == "list_multipart_uploads":
             parameters["MaxUploads"] = 1
         return call(self, operation, **parameters)
@@ -150,16 +153,16 @@ def test_uploads_that_did_not_end_are_looked_for_on_all_pages(
     client = S3Client(server.storage(), S3RetryPolicy())
     for _ in range(2):
         client.call("create_multipart_upload", Key=f"{tmp_path.name}/c")
-    begun(storage, "c", source)
-    monkeypatch.setattr(S3Client, "call", paged)
+    abandon_upload(storage, "c", source)
+    monkeypatch.setattr(S3Client, "call", call_with_small_pages)
     storage.put("c", source, {})
-    assert asked.count("list_multipart_uploads") >= 3
-    assert "create_multipart_upload" not in asked
+    assert operations.count("list_multipart_uploads") >= 3
+    assert "create_multipart_upload" not in operations
 
 
 @pytest.mark.ceph
-def test_a_locked_object_says_until_when(ceph: S3Server, source: Path) -> None:
-    """Retention must know what it cannot delete; a legal hold has no end."""
+def test_head_reports_when_an_object_lock_ends(ceph: S3Server, source: Path) -> None:
+    """Retention must know which objects it cannot delete."""
     storage = S3Storage(ceph.storage())
     storage.put("locked", source, {})
     until = datetime.now(UTC).replace(microsecond=0) + timedelta(minutes=1)

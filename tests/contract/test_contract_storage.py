@@ -1,5 +1,7 @@
-"""What every destination promises (backup/storage/base.py). An adapter joins with its own name in
-KINDS."""
+"""The contract of every backup destination (backup/storage/base.py).
+
+To test another adapter, add it to KINDS.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +29,7 @@ KINDS = ["memory", "local", "folder below", *S3_SERVERS]
 
 @pytest.fixture(params=KINDS)
 def storage(request: pytest.FixtureRequest, tmp_path: Path) -> BackupStorage:
-    """An empty destination."""
+    """Return an empty destination."""
     if request.param == "memory":
         return MemoryStorage()
     if request.param in ("local", "folder below"):
@@ -45,7 +47,7 @@ def source(tmp_path: Path) -> Path:
     return path
 
 
-def fetched(storage: BackupStorage, name: str) -> bytes:
+def download(storage: BackupStorage, name: str) -> bytes:
     sink = io.BytesIO()
     storage.get(name, sink)
     return sink.getvalue()
@@ -55,15 +57,14 @@ def names(storage: BackupStorage) -> list[str]:
     return [listed.name for listed in storage.list()]
 
 
-def test_what_was_put_comes_back(storage: BackupStorage, source: Path) -> None:
-    """The same bytes, and whoever watches is told of each of them, in both directions."""
+def test_object_round_trips_with_progress_reports(storage: BackupStorage, source: Path) -> None:
     sent: list[int] = []
-    got: list[int] = []
+    received: list[int] = []
     sink = io.BytesIO()
     storage.put("a.tar.gz", source, METADATA, sent.append)
-    storage.get("a.tar.gz", sink, got.append)
+    storage.get("a.tar.gz", sink, received.append)
     assert sink.getvalue() == source.read_bytes()
-    assert sum(sent) == sum(got) == source.stat().st_size
+    assert sum(sent) == sum(received) == source.stat().st_size
 
 
 def test_read_start_returns_only_the_first_bytes(storage: BackupStorage) -> None:
@@ -76,8 +77,7 @@ def test_read_start_returns_only_the_first_bytes(storage: BackupStorage) -> None
         storage.read_start("absent", 4)
 
 
-def test_the_head_says_size_time_and_metadata(storage: BackupStorage, source: Path) -> None:
-    """An object tells what was stored beside it, without being fetched."""
+def test_head_returns_size_time_and_metadata(storage: BackupStorage, source: Path) -> None:
     storage.put("a.tar.gz", source, METADATA)
     head = storage.head("a.tar.gz")
     assert (head.size_bytes, dict(head.metadata)) == (1_500_000, METADATA)
@@ -85,26 +85,24 @@ def test_the_head_says_size_time_and_metadata(storage: BackupStorage, source: Pa
     assert head.locked_until_ms is None
 
 
-def test_a_second_put_replaces_the_first(
+def test_second_put_replaces_content_and_metadata(
     storage: BackupStorage, source: Path, tmp_path: Path
 ) -> None:
-    """Bytes and metadata are those of the last put; an empty object is one too."""
     empty = tmp_path / "empty"
     empty.touch()
     storage.put("a.tar.gz", source, METADATA)
     storage.put("a.tar.gz", empty, {"sha256": "cd" * 32})
-    assert fetched(storage, "a.tar.gz") == b""
+    assert download(storage, "a.tar.gz") == b""
     assert dict(storage.head("a.tar.gz").metadata) == {"sha256": "cd" * 32}
     assert names(storage) == ["a.tar.gz"]
 
 
-def test_small_objects_are_stored_at_once(storage: BackupStorage) -> None:
-    """Whole, under their name, also when the same bytes come a second time."""
+def test_put_bytes_stores_small_objects_idempotently(storage: BackupStorage) -> None:
     data = os.urandom(10_000)
     for _ in range(2):
         storage.put_bytes("b.piece", data)
     storage.put_bytes("a.piece", b"")
-    assert fetched(storage, "b.piece") == data
+    assert download(storage, "b.piece") == data
     assert [(listed.name, listed.size_bytes) for listed in storage.list()] == [
         ("a.piece", 0),
         ("b.piece", 10_000),
@@ -115,7 +113,7 @@ def test_small_objects_are_stored_at_once(storage: BackupStorage) -> None:
 
 @pytest.fixture(params=["local", *S3_SERVERS])
 def config(request: pytest.FixtureRequest, tmp_path: Path) -> model.Storage:
-    """An empty destination as server.yaml names it."""
+    """Return the configuration of an empty destination."""
     if request.param == "local":
         (tmp_path / "near").mkdir()
         return model.Storage("local", "near", path=tmp_path / "near")
@@ -123,24 +121,22 @@ def config(request: pytest.FixtureRequest, tmp_path: Path) -> model.Storage:
     return server.storage(prefix=f"{tmp_path.name}/")
 
 
-def test_changes_lie_where_no_listing_of_snapshots_looks(
+def test_segments_and_snapshots_have_separate_namespaces(
     config: model.Storage, source: Path
 ) -> None:
-    """Both are at one destination, and neither list shows or deletes what is the other's."""
     snapshots, changes = open_storage(config), open_segment_storage(config)
     assert names(changes) == []
-    changes.delete("a")  # as if nobody had ever stored any
+    changes.delete("a")  # No segment has been stored yet.
     snapshots.put("a", source, METADATA)
     changes.put_bytes("a", b"changes")
     changes.put_bytes("b", b"changes")
     assert names(snapshots) == ["a"] and names(changes) == ["a", "b"]
     assert list(snapshots.list_versions()) == []
     snapshots.delete("a")
-    assert names(snapshots) == [] and fetched(changes, "a") == b"changes"
+    assert names(snapshots) == [] and download(changes, "a") == b"changes"
 
 
-def test_a_listing_is_sorted_and_says_sizes(storage: BackupStorage, source: Path) -> None:
-    """By the bytes of the names, so capital letters come first."""
+def test_listing_is_sorted_bytewise_and_has_sizes(storage: BackupStorage, source: Path) -> None:
     assert list(storage.list()) == []
     for name in ("b.tar.gz", "a é+&%?.txt", "Z", "a"):
         storage.put(name, source, METADATA)
@@ -150,13 +146,12 @@ def test_a_listing_is_sorted_and_says_sizes(storage: BackupStorage, source: Path
     listed = next(iter(storage.list()))
     head = storage.head("Z")
     assert listed == ListedObject("Z", 1_500_000, listed.modified_ms)
-    # S3 tells seconds in a head, and a server may take the two times a moment apart.
+    # S3 reports whole seconds for HEAD, and a server may record the two times slightly apart.
     assert abs(listed.modified_ms // 1000 - head.modified_ms // 1000) <= 1
-    assert fetched(storage, "a é+&%?.txt") == source.read_bytes()
+    assert download(storage, "a é+&%?.txt") == source.read_bytes()
 
 
-def test_what_is_not_there_is_missing(storage: BackupStorage, source: Path) -> None:
-    """Reading says so; deleting is content, also the second time."""
+def test_missing_object_fails_reads_but_not_deletes(storage: BackupStorage, source: Path) -> None:
     with pytest.raises(ObjectMissing, match=r"a\.tar\.gz"):
         storage.head("a.tar.gz")
     with pytest.raises(ObjectMissing, match=r"a\.tar\.gz"):
@@ -168,10 +163,7 @@ def test_what_is_not_there_is_missing(storage: BackupStorage, source: Path) -> N
 
 
 @pytest.mark.parametrize("name", ["", ".", "..", "a/b", "/a", "a\nb", "x" * 201, "a.partial"])
-def test_a_name_that_could_leave_the_destination_is_refused(
-    storage: BackupStorage, source: Path, name: str
-) -> None:
-    """Each call refuses it, before anybody is asked."""
+def test_unsafe_object_name_is_rejected(storage: BackupStorage, source: Path, name: str) -> None:
     for call in (storage.head, storage.delete, lambda name: storage.get(name, io.BytesIO())):
         with pytest.raises(UsageError, match="not a valid object name"):
             call(name)
@@ -179,17 +171,16 @@ def test_a_name_that_could_leave_the_destination_is_refused(
         storage.put(name, source, METADATA)
 
 
-def test_a_source_that_cannot_be_read_changes_nothing(storage: BackupStorage, source: Path) -> None:
-    """It is no fault of the destination, and what was there stays."""
+def test_unreadable_source_keeps_the_existing_object(storage: BackupStorage, source: Path) -> None:
     storage.put("a.tar.gz", source, METADATA)
     with pytest.raises(FileFault, match="nowhere"):
         storage.put("a.tar.gz", source.with_name("nowhere"), {})
-    assert fetched(storage, "a.tar.gz") == source.read_bytes()
+    assert download(storage, "a.tar.gz") == source.read_bytes()
     assert dict(storage.head("a.tar.gz").metadata) == METADATA
 
 
-def test_who_watches_can_end_a_transfer(storage: BackupStorage, source: Path) -> None:
-    """A node that stops does not wait for an upload; what was there stays."""
+def test_progress_callback_can_abort_a_transfer(storage: BackupStorage, source: Path) -> None:
+    """A node that shuts down must not wait for an upload."""
 
     def stop(_bytes: int) -> None:
         raise KeyboardInterrupt
@@ -199,23 +190,22 @@ def test_who_watches_can_end_a_transfer(storage: BackupStorage, source: Path) ->
         storage.put("a.tar.gz", source, METADATA, stop)
     with pytest.raises(KeyboardInterrupt):
         storage.get("a.tar.gz", io.BytesIO(), stop)
-    assert fetched(storage, "a.tar.gz") == source.read_bytes()
+    assert download(storage, "a.tar.gz") == source.read_bytes()
 
 
-def test_many_threads_may_use_one_destination(storage: BackupStorage, source: Path) -> None:
-    """Eight writers at a time, each of whose objects is whole."""
+def test_destination_is_thread_safe(storage: BackupStorage, source: Path) -> None:
     wanted = [f"{number:02}.tar.gz" for number in range(16)]
     with ThreadPoolExecutor(8) as pool:
         list(pool.map(lambda name: storage.put(name, source, {"name": name}), wanted))
-        found = list(pool.map(lambda name: fetched(storage, name), wanted))
+        contents = list(pool.map(lambda name: download(storage, name), wanted))
     assert names(storage) == wanted
-    assert found == [source.read_bytes()] * len(wanted)
+    assert contents == [source.read_bytes()] * len(wanted)
     assert [storage.head(name).metadata["name"] for name in wanted] == wanted
 
 
-def test_whether_old_versions_are_kept(
+def test_has_versions_matches_the_kind_of_destination(
     storage: BackupStorage, request: pytest.FixtureRequest
 ) -> None:
-    """A bucket with object lock does, a folder cannot know. Asking never fails."""
-    known = {"local": None, "folder below": None, "ceph": True}
-    assert storage.has_versions() is known.get(request.node.callspec.params["storage"], False)
+    """A bucket with object lock has versions, and for a local directory it is unknown."""
+    expected = {"local": None, "folder below": None, "ceph": True}
+    assert storage.has_versions() is expected.get(request.node.callspec.params["storage"], False)
