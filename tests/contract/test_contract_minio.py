@@ -115,7 +115,9 @@ def test_old_versions_are_listed_read_and_deleted(
         return call(self, operation, **parameters, **more)
 
     monkeypatch.setattr(S3Client, "call", call_with_small_pages)
-    storage = S3Storage(minio_running.create_bucket("versions", versions=True).storage(), FAST_RETRIES)
+    storage = S3Storage(
+        minio_running.create_bucket("versions", versions=True).storage(), FAST_RETRIES
+    )
     first = source.read_bytes()
     storage.put("a", source, {"sha256": "1"})
     source.write_bytes(b"forged")
@@ -137,7 +139,9 @@ def test_old_versions_are_listed_read_and_deleted(
 
 def test_doctor_leaves_no_object_version(minio_running: Minio) -> None:
     """Each check would otherwise leave 1 MiB behind permanently."""
-    storage = S3Storage(minio_running.create_bucket("looked", versions=True).storage(), FAST_RETRIES)
+    storage = S3Storage(
+        minio_running.create_bucket("looked", versions=True).storage(), FAST_RETRIES
+    )
     findings = check_destination(storage, [], SystemClock())
     assert all(finding.level == "ok" for finding in findings)
     assert not list(storage.list_versions())

@@ -28,7 +28,7 @@ REQUIREMENTS = [
 ]
 # The tests that exercise each dependency, below tests/.
 TESTS = {
-    "pysyncobj": ["contract/test_contract_pysyncobj_names.py"],
+    "pysyncobj": ["contract/test_contract_pysyncobj_private_names.py"],
     "msgpack": ["unit/test_codec.py", "vectors/test_vectors_dump.py"],
     "cryptography": ["unit/crypto"],
     "PyYAML": ["unit/config/test_config_yaml_mistakes.py", "unit/config/test_config_yaml_plain.py"],

@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives import serialization
 from heroctl_core.base.clock import Clock, SystemClock
 from heroctl_core.crypto import pki
 from heroctl_core.errors import ConfigError, FileFault, HeroctlError, UsageError
-from heroctl_core.raft.network import load_credentials as credentials_module
+from heroctl_core.raft.network import credentials as credentials_module
 from heroctl_core.raft.network.authentication import Certificate
 from heroctl_core.raft.network.credentials import TlsContexts, TlsCredentials, TlsFiles
 from tests.harness.clock import ManualClock

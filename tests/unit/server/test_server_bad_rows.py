@@ -87,7 +87,7 @@ def test_a_valid_schedule_replaces_one_with_an_unknown_zone(served: ServedNode) 
     assert (task.zone, task.problem, task.runs[0].state) == ("UTC", None, "unknown")
 
 
-def test_jobs_and_settings_with_values_that_are_not_json(served: ServedNode) -> None:
+def test_non_json_jobs_and_settings_are_listed_with_a_problem(served: ServedNode) -> None:
     node, client = served.node, served.client()
     node.jobs.put("good", {"replicas": 2})
     node.jobs.put_status("good", {"running": 1})
@@ -108,7 +108,7 @@ def test_jobs_and_settings_with_values_that_are_not_json(served: ServedNode) -> 
     assert [job["name"] for job in client.get("/v1/jobs?lacks_copies=1").body["items"]] == ["good"]
 
 
-def test_a_token_that_expires_after_the_year_9999(served: ServedNode) -> None:
+def test_token_expiring_after_the_year_9999_is_listed_with_a_problem(served: ServedNode) -> None:
     served.node.acl.put_policy("p", [])
     store(served.node, served.node.acl.tokens.put_command("far", ["p"], expires_ms=2**62)[0])
     [token] = served.client().get("/v1/acl/tokens").body["items"]
@@ -136,7 +136,7 @@ def test_undecryptable_secret_does_not_fail_the_batch(served: ServedNode) -> Non
     assert [(each["operation"], each["reason"]) for each in answer["refused"]] == [(1, "wrong_key")]
 
 
-def test_backup_records_that_cannot_be_decoded(served: ServedNode) -> None:
+def test_undecodable_backup_records_do_not_break_status_or_metrics(served: ServedNode) -> None:
     names = {"archive/a", "run/a", "test/a"}
     store(served.node, *(PutBackupRecord(name, pack({"state": "new"}), 0) for name in names))
     assert 'heroctl_metrics_collector_failed{collector="backups"} 0' in scrape(served)

@@ -49,7 +49,7 @@ def grant(served: ServedNode, *rules: str, name: str = "bot", **options: Any) ->
 
 @pytest.fixture
 def troubled(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> ServedNode:
-    """A node with every alert and every kind of warning. Each private word contains "payroll"."""
+    """Return a node with every alert and warning. Each private word contains "payroll"."""
     alerts = tuple(
         rule.build_alert(
             subject, AlertProblem(f"{subject} failed", f"{subject} error"), has_unit=True
@@ -122,7 +122,7 @@ def test_metrics_can_require_a_token_and_follow_its_permissions(tmp_path: Path) 
 
 @pytest.fixture
 def occupied(served: ServedNode) -> ServedNode:
-    """A node whose objects named "payroll" are in the way of writes to those named "shop"."""
+    """Return a node whose objects named "payroll" conflict with writes to those named "shop"."""
     node = served.node
     node.jobs.put("shop", {})
     node.ingress.put("payroll", host="example.org", job="shop", port=1)
@@ -229,7 +229,7 @@ def test_renewal_does_not_list_waiters_of_other_locks(served: ServedNode) -> Non
 
 @pytest.fixture
 def expiring(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> tuple[str, Actor]:
-    """A token that expires in an hour, on a node that sends no bookmark during the test."""
+    """Return a token that expires in an hour, and disable bookmarks during the test."""
     monkeypatch.setattr(watching, "_BOOKMARK_INTERVAL_S", 3600.0)
     return grant(served, "read setting *", expires_ms=served.node.acl.time_ms() + 3_600_000)
 

@@ -13,7 +13,7 @@ from typing import Any, Final
 import pytest
 from openapi_python_client import Config, generate
 from openapi_python_client.config import ConfigFile, MetaType
-from test_server_rights import BODIES
+from test_server_permissions import BODIES
 
 from heroctl_core.server import openapi
 from heroctl_core.server.routes import ROUTES

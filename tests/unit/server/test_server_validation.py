@@ -38,8 +38,10 @@ def example_path(route: Route) -> str:
 
 
 def accepted_types(route: Route, path: JsonPath, valid: Any) -> set[type]:
-    """Return the types that the API documents for a place in the example, independently of the
-    schemas under test. An empty set means that any type is accepted."""
+    """Return the documented types for a path in the example body.
+
+    They are independent of the schemas under test. An empty set means that any type is accepted.
+    """
     if not FREE_FORM.isdisjoint(path[:-1]) or ("settings" in route.path and path):
         return set()
     if path[-1:] in (("expires",), ("start",)) or (path[-3:-2], path[-1:]) == (("samples",), (0,)):

@@ -1,7 +1,7 @@
 """Our engine keeps the entries, members and dumps that stock pysyncobj loses.
 
 These scenarios cover the safety rows 0 to 6 of docs/explanation/pysyncobj.md. Rows 7 to 13 are in
-test_contract_pysyncobj_cured_votes.py, and test_contract_pysyncobj_stock.py shows the defects.
+test_contract_pysyncobj_fixed_votes.py, and test_contract_pysyncobj_stock.py shows the defects.
 """
 
 from __future__ import annotations

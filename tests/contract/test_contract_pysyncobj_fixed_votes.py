@@ -1,7 +1,7 @@
 """Our engine ignores the votes, commits and responses that stock pysyncobj wrongly counts.
 
 These scenarios cover the safety rows 7 to 13 of docs/explanation/pysyncobj.md. Rows 0 to 6 are in
-test_contract_pysyncobj_cured.py, and test_contract_pysyncobj_stock.py shows the defects.
+test_contract_pysyncobj_fixed.py, and test_contract_pysyncobj_stock.py shows the defects.
 """
 
 from __future__ import annotations

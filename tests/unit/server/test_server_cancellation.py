@@ -28,12 +28,13 @@ class EndlessList:
         monkeypatch.setattr(TableView, "by_name", lambda *_: self._generate_rows())
         host, port = served.address.split(":")
         self.client = socket.create_connection((host, int(port)), LONG_S)
-        head = f"GET /v1/jobs?prefix=x HTTP/1.1\r\nAuthorization: Bearer {self._token(served)}\r\n\r\n"
+        token = self._create_token(served)
+        head = f"GET /v1/jobs?prefix=x HTTP/1.1\r\nAuthorization: Bearer {token}\r\n\r\n"
         self.client.sendall(head.encode())
         assert self.begun.wait(LONG_S)
 
     @staticmethod
-    def _token(served: ServedNode) -> str:
+    def _create_token(served: ServedNode) -> str:
         return served.token({"resource": "job", "name": "api", "actions": ["read"]})
 
     def _generate_rows(self) -> Iterator[tuple[str, Any]]:
@@ -48,9 +49,9 @@ class EndlessList:
 @pytest.fixture
 def endless(monkeypatch: pytest.MonkeyPatch, served: ServedNode) -> Iterator[EndlessList]:
     """Start a list request that never finishes."""
-    request = EndlessList(monkeypatch, served)
-    yield request
-    request.client.close()
+    pending = EndlessList(monkeypatch, served)
+    yield pending
+    pending.client.close()
 
 
 def test_list_is_canceled_after_its_client_disconnects(

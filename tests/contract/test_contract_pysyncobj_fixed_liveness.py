@@ -1,7 +1,7 @@
 """Our engine stays live and safe where stock pysyncobj stalls or trusts the network.
 
-These scenarios cover rows 21 to 30 of docs/explanation/pysyncobj.md. test_contract_pysyncobj_stock_liveness.py
-shows the defects.
+These scenarios cover rows 21 to 30 of docs/explanation/pysyncobj.md.
+test_contract_pysyncobj_stock_liveness.py shows the defects.
 """
 
 from __future__ import annotations
