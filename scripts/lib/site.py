@@ -1,7 +1,6 @@
-"""Builds the manual as a website with search: the pages as they lie in the repository.
+"""Build the manual as a searchable website.
 
-Zensical, by the makers of Material for MkDocs, turns them into HTML and ends with an error for a
-link to a page or heading that is not there.
+Zensical converts the pages to HTML, and fails on a link to a missing page or heading.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ docs_dir = "pages"
 nav = [{nav}]
 
 [project.theme]
-font = false  # a page asks no other host for anything
+font = false  # Do not load fonts from another host.
 features = ["navigation.sections", "navigation.top", "content.code.copy", "search.highlight"]
 palette = [
   {{ media = "(prefers-color-scheme: light)", scheme = "default" }},
@@ -43,6 +42,8 @@ permalink = true
 slugify = {{ object = "pymdownx.slugs.slugify", kwds = {{ case = "lower" }} }}
 
 [project.markdown_extensions.pymdownx.highlight]
+
+# On pages with a diagram, the theme loads the Mermaid script from a CDN.
 [project.markdown_extensions.pymdownx.superfences]
 custom_fences = [
   {{ name = "mermaid", class = "mermaid", format = "pymdownx.superfences.fence_code_format" }},
@@ -50,61 +51,65 @@ custom_fences = [
 """
 
 
-def sections(readme: str, pages: list[str]) -> dict[str, list[str]]:
-    """Heading → pages, as the README's manual has them; what it does not name comes last."""
+def parse_navigation(readme: str, pages: list[str]) -> dict[str, list[str]]:
+    """Return the pages of each section in the README's table, followed by all other pages."""
     table = re.findall(r"^\| \*\*(.+?)\*\* \| (.*)", readme, re.MULTILINE)
     found = {name: re.findall(r"\]\(([^)#]+\.md)", links) for name, links in table}
     named = {"README.md", *(page for listed in found.values() for page in listed)}
     return {**found, "More": [page for page in pages if page not in named]}
 
 
-def shown(page: str) -> str:
-    """The page without the word by which tests know what to run: the generator would take such a
-    block for text."""
+def strip_run_markers(page: str) -> str:
+    """Remove the `run` marker from code fences, because Zensical would treat them as text."""
     return page.replace("```python run\n", "```python\n")
 
 
-def sources(root: Path) -> list[str]:
-    """What the site has of a checkout: only what git knows. Keys may lie beside the examples."""
+def list_sources(root: Path) -> list[str]:
+    """List the files to publish. Untracked files are excluded, because they may be keys."""
     command = ["git", "-C", root, "ls-files", "-z", "--", *SOURCES]
     return subprocess.check_output(command, text=True).split("\0")[:-1]
 
 
 def build(folder: Path) -> int:
-    """Writes the site into a new folder; the generator's exit code."""
+    """Write the site to a new directory, and return the generator's exit code."""
     with tempfile.TemporaryDirectory() as name:
         work = Path(name)
-        for source in sources(ROOT):
+        for source in list_sources(ROOT):
             path, copy = ROOT / source, work / "pages" / source
             copy.parent.mkdir(parents=True, exist_ok=True)
             shutil.copyfile(path, copy)
             if path.suffix == ".md":
-                copy.write_text(shown(path.read_text(encoding="utf-8")), encoding="utf-8")
+                copy.write_text(
+                    strip_run_markers(path.read_text(encoding="utf-8")), encoding="utf-8"
+                )
         pages = sorted(str(path.relative_to(work / "pages")) for path in work.rglob("*.md"))
         readme = (ROOT / "README.md").read_text(encoding="utf-8")
-        nav = [f"{{{json.dumps(k)} = {json.dumps(v)}}}" for k, v in sections(readme, pages).items()]
+        nav = [
+            f"{{{json.dumps(k)} = {json.dumps(v)}}}"
+            for k, v in parse_navigation(readme, pages).items()
+        ]
         settings = SETTINGS.format(nav=", ".join(['"README.md"', *nav]))
         (work / "zensical.toml").write_text(settings, encoding="utf-8")
         uvx = Path(sys.executable).with_name("uvx")
         command = [uvx, "--quiet", "--from", GENERATOR, "zensical", "build", "--strict"]
         done = subprocess.run(command, cwd=work, check=False)
         if done.returncode == 0:
-            if folder == SITE:  # an earlier one
+            if folder == SITE:  # Replace the previous build.
                 shutil.rmtree(folder, ignore_errors=True)
             shutil.copytree(work / "site", folder)
     return done.returncode
 
 
 def main() -> int:
-    """The exit code."""
+    """Build the site, and return the exit code."""
     parser = argparse.ArgumentParser(prog="scripts/site", description=__doc__)
     parser.add_argument("folder", nargs="?", type=Path, default=SITE)
     folder = parser.parse_args().folder
     if folder != SITE and folder.exists():
-        parser.error(f"{folder} is there already")
+        parser.error(f"{folder} already exists")
     if code := build(folder):
         return code
-    print(f"look at it: python3 -m http.server --bind 127.0.0.1 --directory {folder}")
+    print(f"to view it, run: python3 -m http.server --bind 127.0.0.1 --directory {folder}")
     return 0
 
 

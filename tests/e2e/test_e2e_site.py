@@ -50,3 +50,10 @@ def test_search_knows_the_manual(site: Path) -> None:
     """What somebody types in an emergency is in its index."""
     index = json.dumps(json.loads((site / "search.json").read_text(encoding="utf-8")))
     assert "force-bootstrap" in index and "docs/how-to/runbooks/" in index
+
+
+def test_mermaid_blocks_are_marked_for_rendering(site: Path) -> None:
+    """The theme draws only elements of this class, and shows other blocks as source code."""
+    source = (ROOT / "docs/explanation/architecture.md").read_text(encoding="utf-8")
+    page = (site / "docs/explanation/architecture/index.html").read_text(encoding="utf-8")
+    assert page.count('class="mermaid"') == source.count("```mermaid") > 0

@@ -1,4 +1,4 @@
-"""Every command that the pages show can be typed: it exists, and so do its options."""
+"""Check that every command, option and script in the documentation exists."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ PAGES = [
     for path in sorted(ROOT.glob(pattern))
 ]
 BLOCK = re.compile(r"^ *```(console|bash)\n(.*?)^ *```$", re.DOTALL | re.MULTILINE)
-# Not the names in the format of archives, as `heroctl archive v1 mac`.
+# This excludes the archive format's labels, such as `heroctl archive v1 mac`.
 INLINE = re.compile(r"`((?:sudo )?(?:heroctl(?! \w+ v1)|scripts/\w+)(?: [^`]*)?)`")
 END = set("();<>|&")
-IN_FRONT = re.compile(r"[();<>|&]+|sudo|do|then|time|--|\w+=.*")  # of a command, in its line
+BEFORE_COMMAND = re.compile(r"[();<>|&]+|sudo|do|then|time|--|\w+=.*")
 
 
-def typed(text: str) -> Iterator[str]:
-    """The lines of a page that a shell gets, and the commands in its sentences."""
+def find_shell_lines(text: str) -> Iterator[str]:
+    """Yield the shell lines in a page's code blocks and its inline commands."""
     for kind, block in BLOCK.findall(text):
         lines = block.replace("\\\n", " ").splitlines()
         yield from (line.lstrip()[2:] for line in lines if line.lstrip().startswith("$ "))
@@ -37,14 +37,14 @@ def typed(text: str) -> Iterator[str]:
     yield from INLINE.findall(BLOCK.sub("", text))
 
 
-def commands(line: str) -> Iterator[list[str]]:
-    """The words of each call of heroctl or of a script in the line."""
+def split_commands(line: str) -> Iterator[list[str]]:
+    """Yield the arguments of each call of heroctl or a script in a shell line."""
     lexer = shlex.shlex(re.sub(r"\b2>", ">", line), posix=True, punctuation_chars=True)
     lexer.whitespace_split = True
     found: list[str] | None = None
     try:
         words = [*lexer, ";"]
-    except ValueError:  # one line of a text in quotes
+    except ValueError:  # The line is part of a multi-line quoted string.
         return
     for before, word in pairwise([";", *words]):
         if set(word) <= END:
@@ -53,12 +53,12 @@ def commands(line: str) -> Iterator[list[str]]:
             found = None
         elif found is not None:
             found.append(word)
-        elif IN_FRONT.fullmatch(before) and re.search(r"(^|/)heroctl$|^scripts/", word):
+        elif BEFORE_COMMAND.fullmatch(before) and re.search(r"(^|/)heroctl$|^scripts/", word):
             found = [word]
 
 
-def fault(words: list[str]) -> str | None:
-    """What is wrong with a call, but for values: those are examples."""
+def find_usage_error(words: list[str]) -> str | None:
+    """Return the usage error of a call, ignoring its values, which are only examples."""
     program, *rest = words
     if not program.endswith("heroctl"):
         return None if (ROOT / program).exists() else f"there is no {program}"
@@ -85,22 +85,20 @@ def fault(words: list[str]) -> str | None:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
-def test_commands_can_be_typed(page: Path) -> None:
-    """No page names a command, an option or a script that is not there."""
-    lines = typed(page.read_text(encoding="utf-8"))
-    calls = [words for line in lines for words in commands(line)]
-    assert [(words, told) for words in calls if (told := fault(words))] == []
+def test_documented_commands_exist(page: Path) -> None:
+    lines = find_shell_lines(page.read_text(encoding="utf-8"))
+    calls = [words for line in lines for words in split_commands(line)]
+    assert [(words, error) for words in calls if (error := find_usage_error(words))] == []
 
 
 def test_the_pages_have_commands() -> None:
-    """So many that the pattern cannot have missed most."""
-    lines = [line for page in PAGES for line in typed(page.read_text(encoding="utf-8"))]
-    assert sum(len([*commands(line)]) for line in lines) > 300
+    """A low count would mean that the patterns miss most commands."""
+    lines = [line for page in PAGES for line in find_shell_lines(page.read_text(encoding="utf-8"))]
+    assert sum(len([*split_commands(line)]) for line in lines) > 300
 
 
 @pytest.mark.parametrize(
     "line", ["heroctl jobs list", "heroctl job lst", "a | heroctl job list --no-such", "scripts/no"]
 )
 def test_a_wrong_command_is_found(line: str) -> None:
-    """The check can fail."""
-    assert [fault(words) for words in commands(line)] != [None]
+    assert [find_usage_error(words) for words in split_commands(line)] != [None]

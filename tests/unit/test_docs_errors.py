@@ -1,4 +1,4 @@
-"""docs/reference/errors.md against the code: exit codes and reasons."""
+"""Check the exit codes and reasons in docs/reference/errors.md against the code."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ PAGE = (Path(__file__).parents[2] / "docs/reference/errors.md").read_text(encodi
 ROW = re.compile(r"^\| (\d+) \| `([a-z_]+)` (\d{3}) \| (.+) \|$", re.MULTILINE)
 
 
-def errors_of_the_code() -> dict[str, tuple[int, int]]:
-    """Reason → exit code and HTTP status, of every error class and of every refusal."""
+def collect_error_codes() -> dict[str, tuple[int, int]]:
+    """Return the exit code and HTTP status of every error class and rejection, by reason."""
     found = dict(REJECT_REASONS)
     waiting: list[type[HeroctlError]] = [HeroctlError]
     while waiting:
@@ -23,15 +23,13 @@ def errors_of_the_code() -> dict[str, tuple[int, int]]:
     return found
 
 
-def test_every_reason_has_its_row() -> None:
-    """With its exit code, its status, and what to do; and nothing else has one."""
+def test_table_lists_exactly_the_reasons_in_the_code() -> None:
     rows = ROW.findall(PAGE)
     listed = {reason: (int(code), int(status)) for code, reason, status, _ in rows}
     assert len(listed) == len(rows), "a reason is listed twice"
-    assert listed == errors_of_the_code()
+    assert listed == collect_error_codes()
 
 
-def test_the_rows_are_in_the_order_of_the_codes() -> None:
-    """So that whoever has a number finds it."""
+def test_table_is_sorted_by_exit_code() -> None:
     codes = [int(code) for code, *_ in ROW.findall(PAGE)]
     assert codes == sorted(codes) and len(set(codes)) > 10

@@ -1,4 +1,4 @@
-"""docs/reference/limits.md against the code: every limit is there, with its value."""
+"""Check that docs/reference/limits.md lists every limit with the value in the code."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ UNITS_BYTES = {"B": 1, "KiB": 1024, "MiB": 1024 * 1024}
 ARE_UNITS = {"KIB", "MIB"}
 
 
-def rows() -> dict[str, float]:
-    """Name → value of every row of the page's tables, in the unit that the name ends with."""
+def read_documented_limits() -> dict[str, float]:
+    """Return each documented value by name, converted to the unit of its constant."""
     found = {}
     for name, number, unit in ROW.findall(PAGE.read_text(encoding="utf-8")):
         value = float(number.replace(" ", ""))
@@ -33,33 +33,30 @@ def rows() -> dict[str, float]:
     return found
 
 
-def value_of(name: str) -> float:
-    """What the code says: `NAME` of limits.py, or `module.NAME`."""
+def read_constant(name: str) -> float:
+    """Return the value of `NAME` in limits.py, or of `module.NAME`."""
     module, _, constant = name.rpartition(".")
     return float(getattr(importlib.import_module(f"heroctl_core.{module or 'limits'}"), constant))
 
 
 def test_every_limit_is_on_the_page() -> None:
-    """A limit that is added to limits.py is added to the page, one that goes leaves it."""
     named = {name for name in vars(limits) if name.isupper()} - ARE_UNITS
-    assert {name for name in rows() if "." not in name} == named
+    assert {name for name in read_documented_limits() if "." not in name} == named
 
 
-@pytest.mark.parametrize("name", sorted(rows()))
-def test_the_value_on_the_page_is_that_of_the_code(name: str) -> None:
-    """Units included: 192 KiB on the page are 196608 in the code."""
-    assert rows()[name] == value_of(name)
+@pytest.mark.parametrize("name", sorted(read_documented_limits()))
+def test_documented_value_matches_the_code(name: str) -> None:
+    assert read_documented_limits()[name] == read_constant(name)
 
 
-def test_no_row_escapes_the_comparison() -> None:
-    """A row that the pattern does not match could name a constant that is long gone."""
+def test_every_table_row_is_parsed() -> None:
+    """An unparsed row could name a constant that no longer exists."""
     lines = PAGE.read_text(encoding="utf-8").splitlines()
     assert [line for line in lines if line.startswith("| `") and not ROW.match(line)] == []
 
 
-def test_the_page_can_be_wrong() -> None:
-    """The table is really read: it holds numbers of each unit, and a known one is not another."""
-    found = rows()
+def test_units_are_converted() -> None:
+    found = read_documented_limits()
     assert len(found) > 40
     assert found["ROW_BYTES"] == 196_608
     assert found["METRIC_WINDOW_MS"] == 604_800_000

@@ -1,4 +1,4 @@
-"""Links and names of files in the documents lead somewhere."""
+"""Check that the links and file names in the documentation resolve."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ NAMED_PAGE = re.compile(r"\bdocs/[a-z/-]+\.md")
 NAMED_MODULE = re.compile(r"`((?:\w+/)+[a-z_]+\.py)`(?:, `(\w+)`)?")
 
 
-def anchors(page: Path) -> set[str]:
-    """The anchors of a page's headings, as GitHub makes them."""
+def find_anchors(page: Path) -> set[str]:
+    """Return the anchors that GitHub generates for a page's headings."""
     text = FENCE.sub("", page.read_text(encoding="utf-8"))
     found = set()
     for heading in HEADING.findall(text):
@@ -31,27 +31,25 @@ def anchors(page: Path) -> set[str]:
     return found
 
 
-def broken(page: Path, text: str) -> list[str]:
-    """The relative links of `text` that lead nowhere, seen from `page`."""
+def find_broken_links(page: Path, text: str) -> list[str]:
+    """Return the relative links in `text` that do not resolve from `page`."""
     found = []
     for link in LINK.findall(FENCE.sub("", text)):
         if "://" in link or link.startswith("mailto:"):
             continue
         path, _, anchor = link.partition("#")
         target = (page.parent / path).resolve() if path else page
-        if not target.exists() or (anchor and anchor not in anchors(target)):
+        if not target.exists() or (anchor and anchor not in find_anchors(target)):
             found.append(link)
     return found
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
-def test_links_lead_somewhere(page: Path) -> None:
-    """Every relative link names a file that is there, and a heading that is in it."""
-    assert broken(page, page.read_text(encoding="utf-8")) == []
+def test_relative_links_resolve(page: Path) -> None:
+    assert find_broken_links(page, page.read_text(encoding="utf-8")) == []
 
 
 def test_pages_that_the_code_names_exist() -> None:
-    """A docstring that says docs/NAME.md points to a page."""
     named = {
         name for path in SOURCES for name in NAMED_PAGE.findall(path.read_text(encoding="utf-8"))
     }
@@ -60,8 +58,7 @@ def test_pages_that_the_code_names_exist() -> None:
 
 
 def test_modules_that_the_pages_name_exist() -> None:
-    """`raft/proposals.py`, `DEADLINE_S` is a module, from the root or heroctl_core/, with that name
-    in it."""
+    """A name in backticks that directly follows a module's path must occur in that module."""
     named = {found for page in PAGES for found in NAMED_MODULE.findall(page.read_text("utf-8"))}
     assert len(named) > 30
     missing = []
@@ -73,7 +70,6 @@ def test_modules_that_the_pages_name_exist() -> None:
 
 
 def test_every_page_is_reached_from_the_readme() -> None:
-    """Following links from README.md leads to every page of docs/."""
     seen: set[Path] = set()
     waiting = [ROOT / "README.md"]
     while waiting:
@@ -88,5 +84,4 @@ def test_every_page_is_reached_from_the_readme() -> None:
 
 @pytest.mark.parametrize("link", ["nowhere.md", "limits.md#no-such-heading", "#neither"])
 def test_a_broken_link_is_found(link: str) -> None:
-    """The check can fail."""
-    assert broken(ROOT / "docs/reference/limits.md", f"see [this]({link})") == [link]
+    assert find_broken_links(ROOT / "docs/reference/limits.md", f"see [this]({link})") == [link]

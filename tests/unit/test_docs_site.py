@@ -1,4 +1,4 @@
-"""What `scripts/site` puts on a website, and what it leaves alone."""
+"""Check which files `scripts/site` publishes, and that it overwrites nothing."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from pathlib import Path
 SCRIPT = Path(__file__).parents[2] / "scripts/lib/site.py"
 
 
-def test_a_key_beside_the_examples_is_no_page(tmp_path: Path) -> None:
-    """docs/how-to/install.md has it made there; only what is committed is public."""
+def test_untracked_key_is_not_published(tmp_path: Path) -> None:
+    """The installation guide creates a key next to the examples."""
     git = ["git", "-C", tmp_path]
     names = [
         "README.md",
@@ -24,13 +24,13 @@ def test_a_key_beside_the_examples_is_no_page(tmp_path: Path) -> None:
         (tmp_path / name).touch()
     subprocess.run([*git, "init", "--quiet"], check=True)
     subprocess.run([*git, "add", *names], check=True)
-    assert runpy.run_path(str(SCRIPT))["sources"](tmp_path) == names[:-1]
+    assert runpy.run_path(str(SCRIPT))["list_sources"](tmp_path) == names[:-1]
 
 
-def test_a_folder_that_is_there_stays(tmp_path: Path) -> None:
-    """Other people's sites have a search.json, too."""
+def test_existing_directory_is_not_overwritten(tmp_path: Path) -> None:
+    """A search.json does not prove that the directory is an earlier build of our site."""
     mine = tmp_path / "search.json"
     mine.touch()
     done = subprocess.run([sys.executable, SCRIPT, tmp_path], capture_output=True, text=True)
     assert (done.returncode, mine.exists()) == (2, True)
-    assert "is there already" in done.stderr
+    assert "already exists" in done.stderr
