@@ -1,7 +1,7 @@
 """Find out which states of a cluster its destinations hold.
 
 Snapshot names lack the restore id, so the manifest of each snapshot is read with a ranged request.
-Segments are listed only after the newest snapshot of each timeline. Manifests are not
+Segments are listed only after the last known revision of each timeline. Manifests are not
 authenticated here; that takes the whole archive, and is the job of the caller who relies on one.
 """
 
@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import threading
 from collections import defaultdict
-from collections.abc import Callable, Iterator, MutableMapping, Sequence
+from collections.abc import Callable, Collection, Iterator, MutableMapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
@@ -37,7 +37,7 @@ from .segments import SegmentStore, Warn, timeline_of
 from .storage.base import BackupStorage
 from .storage.factory import open_segment_storage, open_storage
 from .storage.sources import local_backup_destination
-from .timelines import Point, Timeline, group_timelines
+from .timelines import Point, Timeline, group_timelines, list_ancestry
 
 _THREADS: Final = 16
 _FORMER_MAX: Final = 10
@@ -174,7 +174,7 @@ class Catalog:
                     self._outages[storage] = error
 
     def _find_tails(self, cluster_id: str, timelines: dict[str, Timeline]) -> Iterator[Point]:
-        revisions = {key: timeline.last.revision for key, timeline in timelines.items()}
+        revisions = _find_known_revisions(cluster_id, timelines.values())
         tails: dict[str, list[tuple[str, SegmentName]]] = defaultdict(list)
         for name, segment in self.segments.list_tails(cluster_id, revisions).items():
             tails[timeline_of(segment)].append((name, segment))
@@ -203,6 +203,22 @@ class Catalog:
         head = piece.head
         times = piece.time_ms, piece.real_ms
         return Point(head.cluster_id, head.lineage, head.revision, *times, epoch=head.epoch)
+
+
+def _find_known_revisions(cluster_id: str, timelines: Collection[Timeline]) -> dict[str, int]:
+    """Return by timeline id the revision after which its segments have to be listed.
+
+    This includes the timelines that have no snapshot left but that a manifest mentions, since
+    their segments may continue.
+    """
+    revisions: dict[str, int] = {}
+    for timeline in timelines:
+        revisions |= dict.fromkeys(list_ancestry(cluster_id, timeline.last.lineage), 0)
+    recorded = (entry for timeline in timelines for entry in timeline.replaces.items())
+    revisions |= sorted(  # The lowest recorded revision comes last, so it wins.
+        (entry for entry in recorded if entry[0].startswith(cluster_id)), reverse=True
+    )
+    return revisions | {timeline.id: timeline.last.revision for timeline in timelines}
 
 
 def point_of(header: ManifestHeader, name: str) -> Point:

@@ -9,7 +9,7 @@ The records also show whether the 3-2-1 rule is met: three copies, on two media,
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from shutil import disk_usage
@@ -127,7 +127,9 @@ def compare_with_listing(
     )
 
 
-def reconcile(backups: Backups, storage: BackupStorage, cluster_id: str, now_ms: int) -> Difference:
+def reconcile(
+    backups: Backups, storage: BackupStorage, cluster_id: str, now_ms: int, ignored: Collection[str] = ()
+) -> Difference:
     """Correct a destination's records from a listing, and return the differences found.
 
     If there are too many orphans to record, the newest ones are adopted.
@@ -152,7 +154,7 @@ def reconcile(backups: Backups, storage: BackupStorage, cluster_id: str, now_ms:
     free_slots = max(_ADOPTION_LIMIT - len(archives), 0)
     known = {archive.name for archive in archives}
     orphans = sorted(
-        {*difference.orphans} - {*renamed.values()}, key=stored.__getitem__, reverse=True
+        {*difference.orphans} - {*renamed.values(), *ignored}, key=stored.__getitem__, reverse=True
     )
     unknown = [name for name in orphans if name not in known][:free_slots]
     for name in (*(name for name in orphans if name in known), *reversed(unknown)):

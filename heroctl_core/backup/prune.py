@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from types import MappingProxyType
 from typing import Any, Final
@@ -40,9 +40,11 @@ from .destination_contents import (
 )
 from .names import VERSION_SEPARATOR, segment_listing_marker
 from .restore_test_history import filter_readable
-from .retention import DAY_MS, Plan, holds_segments, plan_retention, plan_versions
+from .retention import DAY_MS, Plan, TimelineCheck, holds_segments, plan_retention, plan_versions
 from .segment_retention import SegmentPrunePlan, delete_within_time_limit, plan_segment_deletion
 from .storage.base import BackupStorage
+
+_RECHECK_MS: Final = 15 * 60_000  # The wait after an incomplete timeline check.
 
 log: Final = logging.getLogger("heroctl.backup")
 
@@ -85,9 +87,13 @@ class Retention:
         keys: Sequence[BackupKey] = (),
         changes: BackupStorage | None = None,
         destinations: Sequence[str] = (),
+        check_timelines: Callable[[str], TimelineCheck] = lambda _: TimelineCheck(),
     ) -> None:
         """`keys` open backups. `changes` has the pieces of continuous backup; a node's own folder
-        has none. `destinations` names all that are configured."""
+        has none. `destinations` names all that are configured. `check_timelines` is called with
+        the name of this destination before each plan."""
+        self._check_timelines = check_timelines
+        self._recheck_ms: int | None = None
         self._destinations = destinations
         self._replicator = replicator
         self._backups = backups
@@ -115,6 +121,8 @@ class Retention:
         if self._old_pieces and (warning := self._delete_pieces(self._old_pieces).warning):
             self._old_pieces.clear()
             self.note(Pruned(self._replicator.clock_ms(), 0, warning))
+        if self._recheck_ms is not None and self._replicator.clock_ms() >= self._recheck_ms:
+            self._done = self._seen = self._recheck_ms = None
         records = self._replicator.machine.fingerprint(BACKUPS)
         if records == self._seen:
             return
@@ -142,7 +150,14 @@ class Retention:
         Raises:
             StorageError: The destination cannot be listed.
         """
+        return self._make_plan(self._check_timelines(self.name), lost, manual=manual)
+
+    def _make_plan(
+        self, timelines: TimelineCheck, lost: Iterable[str] = (), *, manual: bool = False
+    ) -> Plan:
         hold = self._hold()
+        if (self._backups.record(CONFLICT) or {}).get("holds_retention"):
+            timelines = replace(timelines, has_conflict=True)
         plan = plan_retention(
             [*(listed.name for listed in self.storage.list()), *lost],
             self._policy,
@@ -154,7 +169,7 @@ class Retention:
             readable=filter_readable(self._destinations, self._backups.archives()),
             stored_elsewhere=self._stored_elsewhere(),
             hold=None if manual else hold,
-            has_conflict=bool((self._backups.record(CONFLICT) or {}).get("holds_retention")),
+            timelines=timelines,
             unreadable_records=self._find_unreadable_records(),  # Last: the lists above fill it.
         )
         # A blocked plan shows no deletions, so confirming it must not release any.
@@ -270,10 +285,14 @@ class Retention:
     def _pruned(self) -> Pruned:
         """What a look did. StorageUnavailable: the next look tries again."""
         now_ms = self._replicator.clock_ms()
+        timelines = self._check_timelines(self.name)
+        self._recheck_ms = None if timelines.outage is None else now_ms + _RECHECK_MS
         try:
-            reconcile(self._backups, self.storage, self._cluster_id, now_ms)
-            self._forget_lost()
-            plan = self.plan_all() if self._policy.changes_days else self.plan()
+            self.reconcile_records(timelines)
+            self._forget_lost(timelines)
+            plan = self._make_plan(timelines)
+            if self._policy.changes_days:
+                plan = self._with_pieces(plan)
         except StorageDenied as error:
             if self._may_only_write:  # a choice: then the destination's own rules delete
                 return Pruned(now_ms, 0)
@@ -285,6 +304,15 @@ class Retention:
         if plan.pieces and not done.warning:
             self._old_pieces = deque(plan.pieces.deletes)
         return Pruned(now_ms, len(done.names), done.warning or _describe_hold(plan))
+
+    def reconcile_records(self, timelines: TimelineCheck | None = None) -> None:
+        """Update the records from a listing, leaving out the snapshots of abandoned timelines."""
+        abandoned = (timelines or self._check_timelines(self.name)).abandoned
+        now_ms = self._replicator.clock_ms()
+        reconcile(self._backups, self.storage, self._cluster_id, now_ms, ignored=abandoned)
+        for archive in self._backups.archives():
+            if archive.name in abandoned and self.name in archive.copies:
+                self._forget(archive.name, LEADER)
 
     def note(self, pruned: Pruned) -> None:
         """Puts it on record, for alerts and `heroctl backup status`."""
@@ -315,12 +343,12 @@ class Retention:
             self._forget(name, actor)
         return None
 
-    def _forget_lost(self) -> None:
+    def _forget_lost(self, timelines: TimelineCheck) -> None:
         """Takes copies off the record that are gone and would be deleted by now: rules of the
         bucket may have come first, and nobody else would ever end the alert."""
         copies = ((a.name, a.copies.get(self.name)) for a in self._backups.archives())
         lost = {name for name, copy in copies if copy and copy.state is CopyState.MISSING}
-        for name in lost.intersection(self.plan(lost).deletes if lost else ()):
+        for name in lost.intersection(self._make_plan(timelines, lost).deletes if lost else ()):
             self._forget(name, LEADER)
 
     def _forget(self, name: str, actor: Actor) -> None:

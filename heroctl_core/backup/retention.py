@@ -80,6 +80,26 @@ class Plan:
 
 
 @dataclass(frozen=True, slots=True)
+class TimelineCheck:
+    """The facts about timelines that retention needs before it deletes anything.
+
+    Attributes:
+        has_conflict: Whether timelines of this cluster id conflict.
+        outage: Why a conflict cannot be ruled out, or None if the check was complete.
+        abandoned: The snapshots of timelines that the cluster does not descend from.
+        damaged: The objects that have the name of a snapshot but not its manifest.
+    """
+
+    has_conflict: bool = False
+    outage: str | None = None
+    abandoned: frozenset[str] = frozenset()
+    damaged: frozenset[str] = frozenset()
+
+
+_SINGLE_TIMELINE: Final = TimelineCheck()
+
+
+@dataclass(frozen=True, slots=True)
 class _Ours:
     """An archive of this cluster."""
 
@@ -105,7 +125,7 @@ def plan_retention(
     readable: Collection[str] = (),
     stored_elsewhere: Container[str] = (),
     hold: RetentionHold | None = None,
-    has_conflict: bool = False,
+    timelines: TimelineCheck = _SINGLE_TIMELINE,
     unreadable_records: Collection[str] = (),
 ) -> Plan:
     """What becomes of each object at one destination.
@@ -115,9 +135,12 @@ def plan_retention(
     time because one machine's clock is. `hold` protects the backups from before a restore.
 
     `readable` are the destinations that restore tests can read. A failed test does not protect the
-    archives that are `stored_elsewhere`. Nothing is deleted while the cluster `has_conflict`
-    between timelines, because the policy would count the snapshots of both. Nor is anything
-    deleted while there are `unreadable_records`: one may be a failed run or restore test.
+    archives that are `stored_elsewhere`. Nothing is deleted while `timelines` may conflict, because
+    it is unknown which one is production. Nor is anything deleted while there are
+    `unreadable_records`: one may be a failed run or restore test.
+
+    Abandoned and damaged snapshots expire under the same policy, but never take the place of one
+    in the cluster's own history.
     """
     ours: list[_Ours] = []
     others: list[Verdict] = []
@@ -132,26 +155,33 @@ def plan_retention(
     ours.sort(key=lambda archive: archive.time, reverse=True)
     present = [archive for archive in ours if not is_future_dated(archive.facts.created_ms, now_ms)]
     kept = {archive.name: "dated in the future" for archive in ours[: len(ours) - len(present)]}
-    kept |= _kept(present, policy, now_ms)
+    uncounted = timelines.abandoned | timelines.damaged.difference(verified)
+    history = [archive for archive in ours if archive.name not in uncounted]
+    present_history = [archive for archive in present if archive.name not in uncounted]
+    kept |= {name: why for name, why in _kept(present, policy, now_ms).items() if name in uncounted}
+    kept |= _kept(present_history, policy, now_ms)
     needed_here = [archive for archive in ours if archive.name not in stored_elsewhere]
     doubted = _doubted(needed_here, find_failures(tests, readable))
     kept = doubted | kept
-    base = _base(present, doubted, now_ms - policy.changes_days * DAY_MS)
+    base = _base(present_history, doubted, now_ms - policy.changes_days * DAY_MS)
     if base and policy.changes_days:
         kept.setdefault(
             base, f"changes of {format_count(policy.changes_days, 'day')} begin with it"
         )
-    held = {name: why for name, why in _held(present, hold, now_ms) if name not in kept}
+    protected = (*_held(present, hold, now_ms), *_held(present_history, hold, now_ms))
+    held = {name: why for name, why in protected if name not in kept}
     kept |= held
     age = f"older than {format_count(policy.days, 'day')}"
     verdicts = [Verdict(a.name, a.name not in kept, kept.get(a.name, age)) for a in ours]
     going = [archive for archive in ours if archive.name not in kept]
-    wrong = _blocked(ours, now_ms, verified, last_run) if ours else "there is no backup"
-    if has_conflict:
+    wrong = _blocked(history, now_ms, verified, last_run) if history else "there is no backup"
+    if timelines.outage is not None:
+        wrong = f"the timelines could not be checked for a conflict: {timelines.outage}"
+    if timelines.has_conflict:
         wrong = "timelines of this cluster conflict"
     if unreadable_records:
         wrong = f"this node cannot decode backup record {min(unreadable_records)}"
-    unsure = None if wrong else _dates(ours) or _share(present, going)
+    unsure = None if wrong else _dates(history) or _share(present, going)
     waits = wrong or unsure
     if base is None and not waits:
         waits = f"no verified backup is older than {format_count(policy.changes_days, 'day')}"

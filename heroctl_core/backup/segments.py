@@ -110,7 +110,8 @@ class SegmentStore:
     def list_tails(self, cluster_id: str, snapshot_revisions: Mapping[str, int]) -> Segments:
         """Return the segments that follow the newest snapshot of their timeline.
 
-        `snapshot_revisions` has the revision of that snapshot by timeline id.
+        `snapshot_revisions` has the revision of that snapshot by timeline id. For a timeline
+        without snapshots, it has the revision up to which the segments do not matter.
         """
         starts = sorted(
             segment_listing_marker(cluster_id, each) for each in snapshot_revisions.values()

@@ -46,7 +46,6 @@ from .destination_contents import (
     list_stored_archives,
     merge_listings,
     merge_rewrapped_records,
-    reconcile,
 )
 from .names import VERSION_SEPARATOR
 from .prune import Deleted, Retention
@@ -200,9 +199,8 @@ class StoredBackups:
         Raises:
             CommandRejected: Permission is denied.
         """
-        cluster_id, now_ms = self._replicator.status().cluster_id, self._replicator.clock_ms()
         calls = {
-            retention.name: partial(reconcile, self._backups, retention.storage, cluster_id, now_ms)
+            retention.name: retention.reconcile_records
             for retention in self._select_destinations(None, "write", actor)
         }
         return split_results_and_errors(call_in_parallel(calls))[1]

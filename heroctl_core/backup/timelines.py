@@ -174,8 +174,18 @@ def select_timeline(points: Sequence[Point], query: Query) -> Timeline | None:
         selected = require_single(remaining or started)
         if selected in pruned:
             return None
+        if rivals := find_orphaned_rivals(selected, timelines, query):
+            raise TimelineConflict([*rivals, selected])
     refuse_reverted(selected, query)
     return selected
+
+
+def refuse_takeover(selected: Timeline, points: Sequence[Point], ancestry: Sequence[str]) -> None:
+    """Raise TimelineConflict if `selected` appears to have replaced a cluster that still runs."""
+    for timeline in group_timelines(points):
+        is_rival = timeline.cluster_id == selected.cluster_id and selected.id not in ancestry
+        if is_rival and timeline.id in ancestry[-1:]:
+            raise TimelineConflict([timeline, selected])
 
 
 def select_snapshot(timeline: Timeline, query: Query) -> Point:
@@ -239,6 +249,33 @@ def find_pruned(timelines: Sequence[Timeline], query: Query) -> list[Timeline]:
     return [each for each in existing if not has_started(each, query)]
 
 
+def find_orphaned_rivals(
+    selected: Timeline, timelines: Sequence[Timeline], query: Query
+) -> list[Timeline]:
+    """Return the timelines that conflict with `selected` although their snapshots are lost.
+
+    They cannot be restored, but their segments can prove that `selected` is only a rehearsal.
+    """
+    started = [timeline for timeline in timelines if has_started(timeline, query)]
+    return [
+        orphan
+        for orphan in timelines
+        if not orphan.snapshots
+        and orphan.cluster_id == selected.cluster_id
+        and not may_descend_from(orphan, selected)
+        and not any(is_replaced(orphan, new) or is_superseded(orphan, new) for new in started)
+    ]
+
+
+def may_descend_from(timeline: Timeline, ancestor: Timeline) -> bool:
+    """Return whether `timeline` may continue `ancestor`, which a replay reports as a gap."""
+    lineage = timeline.last.lineage
+    is_lineage_unknown = len(lineage) == 1  # Without the key, only the segment's name is known.
+    return timeline.generation > ancestor.generation and (
+        is_lineage_unknown or ancestor.id in list_ancestry(timeline.cluster_id, lineage)
+    )
+
+
 def find_running(timelines: Sequence[Timeline], query: Query) -> Timeline | None:
     """Return the running cluster's own timeline. While it runs, nothing has replaced it."""
     return next((timeline for timeline in timelines if timeline.id in query.ancestry[-1:]), None)
@@ -289,10 +326,16 @@ def refuse_reverted(timeline: Timeline, query: Query) -> None:
     """Raise TimelineConflict if a lower revision is newer than the highest one up to the target.
 
     The base snapshot is checked too, because the segments of a reverted disk can overtake it.
+    Revisions that `--accept-older` gave up in this timeline do not contradict later ones.
     """
     *earlier, last = filter(query.includes, timeline.points)
+    given_up = timeline.replaces.get(timeline.id, -1)
     for highest in (last, select_snapshot(timeline, query)):
-        newer = [point for point in earlier if contradicts(point, highest)]
+        newer = [
+            point
+            for point in earlier
+            if contradicts(point, highest) and not point.revision <= given_up < highest.revision
+        ]
         if newer:
             raise TimelineConflict([timeline], (highest, newer[-1]))
 

@@ -8,12 +8,10 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from ..backup.catalog import Location
 from ..backup.continuous.segment_writer import SegmentWriter
 from ..backup.continuous.sender import SegmentSender
 from ..backup.continuous.service import ContinuousBackupService
 from ..backup.continuous.spool import Spool
-from ..backup.prune import Retention
 from ..backup.run import BackupCounters, Runner
 from ..backup.save import SnapshotSaver
 from ..backup.scheduler import DestinationTasks, RunPlanner, Scheduler
@@ -37,7 +35,9 @@ from ..recovery.online_target import StagingCluster
 from ..recovery.restore_test_runner import Drills
 from ..recovery.restore_tests import RestoreTests
 from ..recovery.target import RestoreTestTarget
-from .destinations import open_local_storage, open_retention
+from .destinations import open_local_storage
+from .destinations import open_retention
+from .destinations import open_surveyor
 from .keys import NodeKeys
 from .scratch_node import ScratchNode, ScratchReplayer
 
@@ -63,11 +63,8 @@ def open_scheduler(
         folder.backups.mkdir(mode=0o700, exist_ok=True)
     local = open_local_storage(config, folder)
     storages = [open_storage(entry) for entry in block.storage]
-    locations = [Location(local)]
-    locations += map(Location, storages, map(open_segment_storage, block.storage))
-    monitor = TimelineMonitor(
-        replicator, backups, locations, keys, clock, advance, cluster=config.cluster.name, node=node
-    )
+    surveyor = open_surveyor(config, replicator, [local, *storages], keys)
+    monitor = TimelineMonitor(replicator, backups, surveyor, clock, advance, node=node)
     runner = Runner(
         replicator,
         backups,
@@ -83,10 +80,6 @@ def open_scheduler(
     schedule = Schedule(block.schedule, block.timezone)
     planner = RunPlanner(replicator, backups, runner, schedule, block.jitter_s)
 
-    def prune_after_check(retention: Retention) -> None:
-        monitor.check_due()
-        retention.prune_due()
-
     def build_destination(storage: BackupStorage) -> DestinationTasks:
         uploads = SnapshotUploader(
             replicator,
@@ -100,10 +93,11 @@ def open_scheduler(
             spool_dir=folder.spool,
             is_closing=closing.is_set,
         )
-        retention = open_retention(config, replicator, backups, storage)
+        retention = open_retention(config, replicator, backups, storage, surveyor)
         periodic_tasks: list[Callable[[], object]] = [
             uploads.upload_pending,
-            partial(prune_after_check, retention),
+            monitor.check_due,
+            retention.prune_due,
         ]
         if any(entry.name == storage.name and entry.type == "local" for entry in block.storage):
             periodic_tasks.append(partial(publish_visibility, replicator, backups, storage, node))

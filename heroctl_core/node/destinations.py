@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 
+from ..backup.catalog import Location
 from ..backup.destination_contents import (
     describe_destinations,
     list_stored_archives,
@@ -20,6 +21,7 @@ from ..backup.stored_archives import (
     call_in_parallel,
     split_results_and_errors,
 )
+from ..backup.timeline_survey import TimelineSurveyor
 from ..catalogue.backup_records import LOCAL_PREFIX
 from ..catalogue.backups import Backups
 from ..config.model import Config
@@ -34,6 +36,7 @@ def open_retention(
     replicator: Replicator,
     backups: Backups,
     storage: BackupStorage,
+    surveyor: TimelineSurveyor,
     keys: Sequence[BackupKey] = (),
 ) -> Retention:
     """Build the retention service for one destination. `keys` decrypt its archives."""
@@ -50,7 +53,19 @@ def open_retention(
         keys=keys,
         changes=changes,
         destinations=[entry.name for entry in config.backup.storage],
+        check_timelines=surveyor.check_before_deleting,
     )
+
+
+def open_surveyor(
+    config: Config, replicator: Replicator, storages: Sequence[Storage], keys: Sequence[BackupKey]
+) -> TimelineSurveyor:
+    """Return a surveyor of `storages` and of the change segments that belong to them."""
+    segments = {
+        destination.name: open_segment_storage(destination) for destination in config.backup.storage
+    }
+    locations = [Location(storage, segments.get(storage.name)) for storage in storages]
+    return TimelineSurveyor(replicator, locations, config.cluster.name, keys)
 
 
 def open_local_storage(config: Config, folder: DataDirectory) -> BackupStorage:
@@ -67,10 +82,14 @@ def open_stored_backups(
 ) -> StoredBackups:
     """Build the service for the backups at this node's destinations and on its own disk."""
     storages = [open_local_storage(config, folder), *map(open_storage, config.backup.storage)]
+    surveyor = open_surveyor(config, replicator, storages, keys)
     return StoredBackups(
         replicator,
         backups,
-        [open_retention(config, replicator, backups, storage, keys) for storage in storages],
+        [
+            open_retention(config, replicator, backups, storage, surveyor, keys)
+            for storage in storages
+        ],
         describe_destinations(config.backup.storage),
     )
 

@@ -204,9 +204,8 @@ class BackupRepository:
         reporter = reporter or Reporter()
         catalog = self.open_catalog(request.destination, reporter)
         target = Target(request.before, request.at_ms)
-        position = None
-        if self._locate is not None and request.prefer_running:
-            position = self._locate(target.is_a_moment)
+        flush = target.is_a_moment and request.prefer_running
+        position = None if self._locate is None else self._locate(flush)
         with ExitStack() as stack:
             downloader = Downloader(self._keys, reporter, stack, self._spool_dir)
             recovery = _Recovery(catalog, downloader, reporter, request, position, self._keys)
@@ -277,13 +276,16 @@ class _Recovery:
         self._catalog = catalog
         self._reporter = reporter
         self._request = request
-        self._position = position
         self._keys = keys
-        ancestry = () if position is None else position.ancestry
+        running = () if position is None else position.ancestry
+        ancestry, position = (running, position) if request.prefer_running else ((), None)
+        self._position = position
         self._query = Query(
             request.at_ms, request.before, request.timeline, request.cluster_id, ancestry
         )
-        self._selector = Selector(catalog, downloader, reporter, self._query)
+        if request.prefer_running or request.timeline is not None:
+            running = ()
+        self._selector = Selector(catalog, downloader, reporter, self._query, running)
         self.timeline, self._base, self.download = self._selector.select()
         reporter.note(f"the newest archive is {self.download.label}")
         if position is not None and position.cluster_id[:12] != self.timeline.cluster_id:
@@ -300,6 +302,8 @@ class _Recovery:
             # Listings and the console show a snapshot by this second. It stays restorable by that
             # time after its change segments have expired, and the usual warning says where it ends.
             replay.behind_gap, is_continuous = 0, False
+        destination = self.download.label.partition("/")[0]
+        self._selector.refuse_fallback(self.timeline, replay.revision, destination)
         replay.refuse_unreached()
         if at_ms is not None and not self._request.snapshot_only:
             self._refuse_ambiguous_time(replay, at_ms)

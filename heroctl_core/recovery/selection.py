@@ -16,6 +16,7 @@ from ..backup.timelines import (
     TimelineConflict,
     filter_requested,
     group_timelines,
+    refuse_takeover,
     select_snapshot,
     select_timeline,
 )
@@ -26,6 +27,7 @@ from ..errors import (
     HeroctlError,
     ObjectMissing,
     RecoveryError,
+    StorageError,
     UnsupportedVersion,
     UsageError,
 )
@@ -35,11 +37,22 @@ _LIST_HINT: Final = "look at all of them: heroctl snapshot list"
 
 
 class Selector:
-    """Select the timeline and the base snapshot for one query."""
+    """Select the timeline and the base snapshot for one query.
+
+    `running` is the ancestry of a running cluster that does not break ties. It still proves that
+    its timeline was not replaced.
+    """
 
     def __init__(
-        self, catalog: Catalog, downloader: Downloader, reporter: Reporter, query: Query
+        self,
+        catalog: Catalog,
+        downloader: Downloader,
+        reporter: Reporter,
+        query: Query,
+        running: Sequence[str] = (),
     ) -> None:
+        self._running = running
+        self._unreachable: list[tuple[Point, StorageError]] = []
         self._catalog = catalog
         self._downloader = downloader
         self._reporter = reporter
@@ -54,8 +67,11 @@ class Selector:
         while True:
             try:
                 timeline = select_timeline(self._catalog.points, self._query)
+                if timeline is not None:
+                    refuse_takeover(timeline, self._catalog.points, self._running)
             except TimelineConflict as conflict:
-                evidence = [*conflict.branches, *(t.snapshots[-1] for t in conflict.timelines)]
+                newest = (point for each in conflict.timelines for point in each.snapshots[-1:])
+                evidence = [*conflict.branches, *newest]
                 # A destination that stopped answering has not disproved its snapshots.
                 if self._authenticate(evidence) or self._downloader.errors:
                     raise explain_conflict(self._catalog.cluster, conflict) from None
@@ -77,7 +93,23 @@ class Selector:
         if download is None:
             self._has_rejected = True
             self._catalog.discard(snapshot.name)
+            errors = self._downloader.errors
+            self._unreachable += ((point, errors[s]) for s in snapshot.storages if s in errors)
         return download
+
+    def refuse_fallback(self, timeline: Timeline, revision: int, destination: str) -> None:
+        """Raise the error of a destination whose snapshot may have given a better result.
+
+        An outage does not disprove a snapshot, so only segments may stand in for it. The result
+        is `revision` of `timeline`, from a snapshot at `destination`.
+        """
+        for point, error in self._unreachable:
+            is_covered = point.timeline_id == timeline.id and point.revision <= revision
+            if self._query.includes(point) and not is_covered:
+                raise type(error)(
+                    f"{error.message}; it has a snapshot of revision {point.revision}",
+                    hint=f"try again, or accept an older state with --dest {destination}",
+                ) from error
 
     def _authenticate(self, points: Iterable[Point]) -> bool:
         return all(self.download(point) for point in points if point.snapshot is not None)
@@ -134,26 +166,38 @@ class Selector:
             return refusal
         error: Damaged | ObjectMissing = Damaged("no copy is whole", hint=_LIST_HINT)
         if not self._has_rejected:
-            catalog = self._catalog
-            where = ", ".join(location.name for location in catalog.locations)
-            error = ObjectMissing(
-                f"there is no such archive of cluster {catalog.cluster} at {where}",
-                hint=_suggest_correction(catalog, self._query),
-            )
+            error = _explain_missing_snapshot(self._catalog, self._query)
         former = self._list_former(None)
         return suggest_former(error, former, self._reporter, "heroctl snapshot restore ")
 
 
+def _explain_missing_snapshot(catalog: Catalog, query: Query) -> ObjectMissing:
+    where = ", ".join(location.name for location in catalog.locations)
+    points = filter_requested(catalog.points, query)
+    snapshots = [point for point in points if point.snapshot is not None]
+    if not snapshots:
+        return ObjectMissing(
+            f"there is no such archive of cluster {catalog.cluster} at {where}",
+            hint=_suggest_correction(catalog, query),
+        )
+    # Earlier snapshots that belong to a rejected timeline cannot serve the target.
+    snapshots = [point for point in snapshots if not query.includes(point)] or snapshots
+    if query.at_ms is None:
+        target = f"--before {query.before}"
+        first = f"revision {min(point.revision for point in snapshots)}"
+        last = str(max(point.revision for point in points))
+    else:
+        target = f"--at {rfc3339(query.at_ms)}"
+        first = rfc3339(min(point.state_ms for point in snapshots))
+        last = rfc3339(max(point.state_ms for point in points))
+    return ObjectMissing(
+        f"{target} is before the oldest snapshot at {where}",
+        hint=f"the stored states range from {first} to {last}; heroctl backup timeline shows gaps",
+    )
+
+
 def _suggest_correction(catalog: Catalog, query: Query) -> str:
-    points = catalog.snapshot_points
-    requested = filter_requested(points, query)
-    if requested and query.at_ms is not None:
-        oldest_ms = min(point.state_ms for point in requested)
-        return f"the oldest is of {rfc3339(oldest_ms)}, and --at says {rfc3339(query.at_ms)}"
-    if requested:
-        oldest = min(point.revision for point in requested)
-        return f"the oldest is of revision {oldest}, and --before says {query.before}"
-    if points and query.timeline is not None:
+    if catalog.snapshot_points and query.timeline is not None:
         return f"the stored timelines are {_describe_all(group_timelines(catalog.points))}"
     if catalog.snapshots:
         return _LIST_HINT
@@ -200,8 +244,10 @@ def _find_anchor(timeline: Timeline, end: Point) -> str:
 
 
 def _describe_all(timelines: Sequence[Timeline]) -> str:
-    return "; ".join(
-        f"{each.id} ({rfc3339(each.first.state_ms)} to {rfc3339(each.last.state_ms)}, "
-        f"revision {each.last.revision})"
-        for each in timelines
-    )
+    return "; ".join(map(_describe_timeline, timelines))
+
+
+def _describe_timeline(timeline: Timeline) -> str:
+    period = f"{rfc3339(timeline.first.state_ms)} to {rfc3339(timeline.last.state_ms)}"
+    extent = period if timeline.snapshots else "no snapshot is left"
+    return f"{timeline.id} ({extent}, revision {timeline.last.revision})"

@@ -117,7 +117,7 @@ def test_the_newest_archive_needs_no_name(copies: Copies, tmp_path: Path) -> Non
     assert f"{newer} at far differs from the snapshot that was stored there" in done.stderr
     assert f"the newest archive is far/{copies.name}" in done.stderr
     before = heroctl(*words[:2], "--at", "2020-01-01T00:00:00Z", *words[3:], **here)
-    assert before.returncode == 6 and "no such archive of cluster heroctl" in before.stderr
+    assert before.returncode == 6 and "is before the oldest snapshot" in before.stderr
     elsewhere = heroctl(*words, "--dest", "moon", **here)
     assert elsewhere.returncode == 2 and "there is no destination 'moon'" in elsewhere.stderr
     assert heroctl("snapshot", "restore", **here).returncode == 2

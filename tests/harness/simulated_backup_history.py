@@ -161,8 +161,6 @@ class BackupHistory:
         self._evidence += self.site.objects[-2:]
         self._wait()
         cluster.revert(image)
-        if self.has_wrong_clocks:  # a slow clock dates the accepted state before the abandoned one
-            self.doubts.add("reverted disk")
         if cluster.release == "write-only":
             cluster.save(self.site.buckets)
             self._evidence.append(self.site.objects[-1])
@@ -236,11 +234,26 @@ class BackupHistory:
         self.site.now_ms += HOUR_MS
         expired = self._list_own_snapshots()
         self._accept_older()
-        for each in expired:
+        self._delete(expired)
+        self.log.append("prune")
+
+    def lose_own_snapshots(self) -> None:
+        """Rehearse, and then lose every snapshot of production's timeline."""
+        self.site.now_ms += 10 * MINUTE_MS
+        self._restore(self.truth[-1])
+        self.site.now_ms += 10 * MINUTE_MS
+        self.production.write()
+        self.production.flush(self.site.buckets)
+        self._delete(self._list_own_snapshots())
+        self.had_rival = True
+        self.doubts.add("conflict")
+        self.log.append("lose_own_snapshots")
+
+    def _delete(self, snapshots: Sequence[StoredObject]) -> None:
+        for each in snapshots:
             while each.copies:
                 each.copies.pop().delete(each.name)
         self.doubts.add("lost snapshot")
-        self.log.append("prune")
 
     def _list_own_snapshots(self) -> list[StoredObject]:
         own = (each for each in self.site.objects if each.states[0] in self.production.states)
@@ -251,7 +264,6 @@ class BackupHistory:
         snapshots = self._list_own_snapshots()
         if not snapshots:
             self.production.save(self.site.buckets)
-        self._evidence.append((snapshots or self.site.objects)[-1])
         self._wait()
         rival.write()
         rival.flush(self.site.buckets)

@@ -20,6 +20,7 @@ from heroctl_core.backup.names import build_archive_name, build_segment_name
 from heroctl_core.backup.position import ClusterPosition
 from heroctl_core.backup.save import write_view
 from heroctl_core.backup.timeline_monitor import TimelineMonitor
+from heroctl_core.backup.timeline_survey import TimelineSurveyor
 from heroctl_core.backup.timelines import Lineage, format_timeline_id, read_replaces
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.catalogue.backup_records import Run
@@ -251,10 +252,8 @@ class BackupWriter:
         return TimelineMonitor(
             cast("Any", replicator),
             cast("Any", self.records),
-            locations,
-            self.site.keys,
+            TimelineSurveyor(cast("Any", replicator), locations, CLUSTER, self.site.keys),
             SystemClock(),
             advance,
-            cluster=CLUSTER,
             node="node-1",
         )

@@ -52,13 +52,16 @@ class BackupModel:
         self._check(RecoveryRequest(before=revision + 1), wanted)
         if history.has_wrong_clocks or history.doubts:
             return
-        # These two endings need more steps in the right order than chance usually provides.
+        # These endings need more steps in the right order than chance usually provides.
         ending = random.random()
         if ending < 0.15:
             self._check_idle_rehearsal()
         elif ending < 0.3:
             state = history.recover_from_conflict()
             self._check(RecoveryRequest(at_ms=state.view.time_ms), [state])
+        elif ending < 0.45:
+            history.lose_own_snapshots()
+            self._check(RecoveryRequest(), history.truth[-1:])
 
     def _check_idle_rehearsal(self) -> None:
         history, wanted = self._history, self._history.truth[-1:]

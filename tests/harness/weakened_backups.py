@@ -36,6 +36,7 @@ BACKUPS_WITHOUT: Final[dict[str, tuple[object, str, Callable[..., object]]]] = {
     "backup-reverted-disk": (timelines, "refuse_reverted", lambda *_: None),
     "backup-started": (timelines, "has_started", lambda timeline, _: bool(timeline.snapshots)),
     "backup-pruned": (timelines, "find_pruned", lambda *_: []),
+    "backup-orphaned": (timelines, "find_orphaned_rivals", lambda *_: []),
     "backup-running-cluster": (timelines, "find_running", lambda *_: None),
     "backup-lineage": (timelines, "break_tie", lambda tied, *_: tied),
     "backup-gap": (Replay, "refuse_unreached", lambda _: None),

@@ -79,7 +79,8 @@ def fetch(
         storage.get(name, file, progress)
     with wrap_os_errors(path), path.open("rb") as file:
         actual = hashlib.file_digest(file, "sha256").hexdigest()
-    is_same = actual.startswith(expected or (parsed.sha256 if parsed else ""))
+    # The digest in the name comes first, because the metadata may be what is damaged.
+    is_same = actual.startswith(parsed.sha256 if parsed else expected or "")
     if not is_same or (parsed is not None and not matches_object_name(name, path)):
         raise Damaged(f"{name} at {storage.name} differs from the snapshot that was stored there")
 

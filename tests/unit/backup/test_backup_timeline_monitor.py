@@ -5,16 +5,22 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import pytest
 from backed_up import BackedUp
 
 from heroctl_core.backup.catalog import Location, read_header
+from heroctl_core.backup.names import archive_name
 from heroctl_core.backup.object_metadata import build_archive_record, build_metadata
 from heroctl_core.backup.prune import Retention
+from heroctl_core.backup.retention import TimelineCheck
+from heroctl_core.backup.storage.base import Storage
 from heroctl_core.backup.timeline_monitor import CHECK_EVERY_S, REQUESTED_BY, TimelineMonitor
+from heroctl_core.backup.timeline_survey import TimelineSurveyor
 from heroctl_core.backup.timelines import format_timeline_id
 from heroctl_core.catalogue.backups import CONFLICT, ORIGIN
+from heroctl_core.config.model import Keep
 from heroctl_core.config.retention_policy import Policy
 from heroctl_core.errors import StorageDenied, StorageUnavailable
 from heroctl_core.raft.interface import Generation
@@ -23,6 +29,7 @@ from tests.harness.changing_cluster import ChangingCluster
 from tests.harness.memory_node import CLUSTER, KEY
 
 OTHER_ID = "fe" * 16
+DAY_S = 86_400
 
 
 class Leader(BackedUp):
@@ -32,14 +39,13 @@ class Leader(BackedUp):
         super().__init__(folder)
         self.advances: list[Sequence[tuple[int, int]]] = []
         locations = [Location(store) for store in (self.own, *self.stores.values())]
+        self.surveyor = TimelineSurveyor(self.node.replicator, locations, CLUSTER, [KEY])
         self.monitor = TimelineMonitor(
             self.node.replicator,
             self.backups,
-            locations,
-            [KEY],
+            self.surveyor,
             self.clock,
             self.advances.append,
-            cluster=CLUSTER,
             node="memory",
         )
         self.runner._prepare = self.monitor.prepare_snapshot
@@ -83,10 +89,28 @@ class Leader(BackedUp):
         monkeypatch.setattr(replicator, "status", lambda: restored)
         replicator.machine._rows.epoch += 1
 
+    def open_retention(self, storage: Storage | None = None, **policy: Any) -> Retention:
+        """Return retention at `far` or at `storage`. It keeps one day and at least one snapshot."""
+        return Retention(
+            *(self.node.replicator, self.backups, storage or self.stores["far"]),
+            Policy(1, **{"keep_at_least": 1, **policy}),
+            node="memory",
+            check_timelines=self.surveyor.check_before_deleting,
+        )
+
     def is_retention_blocked(self) -> bool:
-        policy, far = Policy(1, keep_at_least=1), self.stores["far"]
-        plan = Retention(self.node.replicator, self.backups, far, policy, node="memory").plan()
-        return plan.waits == "timelines of this cluster conflict"
+        return self.open_retention().plan().waits == "timelines of this cluster conflict"
+
+    def back_up_with_one_expired(self) -> str:
+        """Store two snapshots that are two days apart, and return the name of the first."""
+        self.back_up()
+        expired = self.newest.name
+        self.clock.advance(2 * DAY_S)
+        self.back_up()
+        return expired
+
+    def list_far(self) -> set[str]:
+        return {listed.name for listed in self.stores["far"].list()}
 
 
 @pytest.fixture
@@ -152,6 +176,18 @@ def test_restore_records_nothing_if_a_destination_cannot_be_listed(
     assert leader.back_up() == {}
 
 
+def test_accept_older_ends_two_histories_although_the_clock_is_slow(leader: Leader) -> None:
+    leader.back_up()
+    now_ms = leader.clock.time_ms()
+    leader.clock.set_time_ms(now_ms + 86_400_000)
+    own = leader.plant(leader.lineage, 2)
+    leader.clock.set_time_ms(now_ms)
+    leader.back_up()
+    assert "two histories" in (leader.backups.record(CONFLICT) or {})["text"]
+    assert own in leader.back_up(accept_older=True)
+    assert leader.backups.record(CONFLICT) is None
+
+
 def test_accept_older_advances_past_a_reverted_disk_or_without_a_listing(leader: Leader) -> None:
     leader.back_up()
     leader.stores["near"].failures["list"] = StorageDenied("near: write-only")
@@ -164,3 +200,63 @@ def test_accept_older_advances_past_a_reverted_disk_or_without_a_listing(leader:
     assert "two histories" in (leader.backups.record(CONFLICT) or {})["text"]
     leader.back_up(accept_older=True)
     assert [revision for revision, _ in leader.advances[1]] == [900]
+
+
+@pytest.mark.parametrize(("destination", "operation"), [("near", "list"), ("far", "get")])
+def test_retention_waits_for_a_complete_conflict_check(
+    leader: Leader, destination: str, operation: str
+) -> None:
+    expired, retention = leader.back_up_with_one_expired(), leader.open_retention()
+    leader.plant(((1, "a" * 16),), 50, OTHER_ID)  # Its manifest has not been read yet.
+    leader.stores[destination].failures[operation] = StorageUnavailable("no answer")
+    assert retention.plan(manual=True).deletes == ()
+    assert leader.open_retention(leader.own).plan().deletes == (expired,), "the disk must not fill"
+    retention.prune_due()
+    assert "could not be checked for a conflict" in str(leader.backups.pruned()["far"].warning)
+    assert expired in leader.list_far()
+    del leader.stores[destination].failures[operation]
+    leader.clock.advance(CHECK_EVERY_S)
+    retention.prune_due()
+    assert expired not in leader.list_far()
+
+
+def test_write_only_destination_does_not_stop_retention_elsewhere(leader: Leader) -> None:
+    expired = leader.back_up_with_one_expired()
+    leader.stores["near"].failures["list"] = StorageDenied("near: write-only")
+    assert leader.open_retention().plan().deletes == (expired,)
+
+
+def test_manual_prune_sees_a_conflict_before_the_hourly_check(leader: Leader) -> None:
+    leader.back_up_with_one_expired()
+    leader.plant((*leader.lineage, (2, "a" * 16)), 5000)
+    assert leader.backups.record(CONFLICT) is None
+    assert leader.open_retention().plan(manual=True).blocked == "timelines of this cluster conflict"
+
+
+def test_abandoned_snapshot_neither_displaces_production_nor_stays_on_record(
+    leader: Leader,
+) -> None:
+    leader.back_up()
+    production = leader.newest.name
+    leader.clock.advance(2 * DAY_S)
+    leader.plant((*leader.lineage, (2, "a" * 16)), 5000)
+    [abandoned] = leader.list_far() - {production}
+    leader.open_retention().reconcile_records(TimelineCheck())  # as release 0.5.0 records it
+    assert leader.newest.name == abandoned
+    leader.clock.advance(2 * DAY_S)
+    leader.back_up(accept_older=True)
+    retention = leader.open_retention(keep_at_least=1, keep=Keep(daily=2))
+    plan = retention.plan()
+    assert (plan.deletes, plan.blocked, plan.doubt) == ((), None, None)
+    for _ in range(2):
+        retention.reconcile_records()
+        assert abandoned not in {archive.name for archive in leader.backups.archives()}
+    assert leader.open_retention().plan().deletes == (production, abandoned)
+
+
+def test_junk_with_a_future_name_does_not_stop_retention(leader: Leader) -> None:
+    expired, future_ms = leader.back_up_with_one_expired(), leader.clock.time_ms() + 10**10
+    junk = archive_name(CLUSTER, leader.newest.cluster_id, 1, 10**9, future_ms, "0" * 64)
+    leader.stores["far"].put_bytes(junk, b"junk")
+    leader.open_retention().prune_due()
+    assert leader.list_far() == {junk, leader.newest.name}, expired

@@ -134,6 +134,54 @@ def test_rehearsal_conflicts_with_a_production_segment(site: Site) -> None:
     assert not site.warnings
 
 
+@pytest.mark.parametrize("records", [True, False])
+def test_rehearsal_does_not_win_when_production_has_lost_its_snapshots(
+    site: Site, *, records: bool
+) -> None:
+    site.write("early")
+    rehearsal = site.rehearse(records=records)
+    site.far.snapshots.delete(site.snapshot)
+    assert site.recover() == {"early", "restored"}, "so far it is an ordinary recovery"
+    site.cluster.time_ms += HOUR_MS
+    site.write("real")
+    for request in ({}, {"at_ms": site.cluster.time_ms}):
+        with pytest.raises(RecoveryError, match="2 conflicting timelines") as refused:
+            site.recover(**request)
+        assert re.search(rf"{timeline_id(site.cluster)} \(no snapshot", str(refused.value))
+    assert site.recover(timeline=timeline_id(rehearsal)) == {"early", "restored"}
+
+
+def test_latest_state_is_refused_if_it_replaces_the_running_cluster(site: Site) -> None:
+    """Production has stored nothing since the rehearsal, but it answers."""
+    rehearsal = site.rehearse()
+    site.run()
+    with pytest.raises(RecoveryError, match="2 conflicting timelines"):
+        site.recover(prefer_running=False)
+    assert site.recover(prefer_running=False, timeline=timeline_id(rehearsal)) == {"restored"}
+    assert not any(site.flushes)
+
+
+def test_unreachable_snapshot_is_skipped_only_if_segments_replace_it(site: Site) -> None:
+    put(site.cluster, "a")
+    site.near.save(site.cluster)
+    site.near.snapshots.failures["head"] = StorageUnavailable("near: no answer")
+    with pytest.raises(StorageUnavailable, match="near: no answer") as refused:
+        site.recover()
+    assert "--dest far" in str(refused.value.hint)
+    assert site.recover(destination="far") == set()
+    site.far.send(site.cluster)
+    assert site.recover() == {"a"}
+
+
+def test_wrong_digest_in_the_metadata_does_not_condemn_an_intact_snapshot(site: Site) -> None:
+    (file := site.directory / "copy").write_bytes(
+        site.far.snapshots.read_start(site.snapshot, 10**6)
+    )
+    site.far.snapshots.put(site.snapshot, file, {"sha256": "0" * 64})
+    assert site.recover() == set()
+    assert not site.warnings
+
+
 def test_time_inside_the_last_segment_reveals_an_unrecorded_conflict(site: Site) -> None:
     site.rehearse(records=False)
     site.write("soon")
@@ -230,11 +278,11 @@ def test_segment_under_an_unknown_key_still_shows_a_conflict(site: Site) -> None
 
 def test_missing_target_is_explained(site: Site) -> None:
     oldest_ms = site.cluster.machine.time_ms
-    with pytest.raises(
-        ObjectMissing, match="no such archive of cluster shop at near, far"
-    ) as error:
+    site.write("a")
+    with pytest.raises(ObjectMissing, match="is before the oldest snapshot at near, far") as error:
         site.recover(at_ms=oldest_ms - 1)
-    assert str(error.value.hint).startswith(f"the oldest is of {rfc3339(oldest_ms)}, and --at says")
+    newest = rfc3339(site.cluster.machine.time_ms)
+    assert f"range from {rfc3339(oldest_ms)} to {newest}" in str(error.value.hint)
     assert site.recover(at_ms=oldest_ms) == set()
     with pytest.raises(ObjectMissing) as error:
         site.recover(timeline="unknown")

@@ -1,0 +1,160 @@
+"""List the stored timelines, and judge them from the position of a running cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from ..catalogue.backup_records import LOCAL_PREFIX
+from ..crypto.keys import BackupKey
+from ..errors import Damaged, HeroctlError, StorageDenied, StorageUnavailable
+from ..raft.interface import Replicator
+from .catalog import Catalog, Location, ManifestCache
+from .retention import TimelineCheck
+from .stored_archives import call_in_parallel
+from .timelines import (
+    Point,
+    Query,
+    Timeline,
+    TimelineConflict,
+    find_orphaned_rivals,
+    find_survivors,
+    group_timelines,
+    list_ancestry,
+    refuse_reverted,
+)
+
+_LIST_TIMEOUT_S: Final = 10.0
+_RIVALS_NAMED: Final = 3
+_REVISION_MAX: Final = 2**53  # Listings are not authenticated, and no cluster gets this far.
+
+
+@dataclass(frozen=True, slots=True)
+class TimelineSurvey:
+    """The result of listing all locations.
+
+    Attributes:
+        timelines: The timelines that were found. Some may have change segments only.
+        damaged: The names of snapshots whose manifest does not match the name.
+        errors: The requests that failed or timed out.
+    """
+
+    timelines: Sequence[Timeline]
+    damaged: frozenset[str]
+    errors: Sequence[HeroctlError]
+
+    @property
+    def outages(self) -> list[HeroctlError]:
+        """The errors other than denials, which are normal for write-only credentials."""
+        return [error for error in self.errors if not isinstance(error, StorageDenied)]
+
+    def find_timeline(self, timeline_id: str) -> Timeline | None:
+        """Return the timeline with this id, or None if it has no snapshot."""
+        return next((t for t in self.timelines if t.id == timeline_id and t.snapshots), None)
+
+    def find_survivors(self) -> list[Timeline]:
+        """Return the timelines with snapshots that no other one has replaced or superseded."""
+        return find_survivors([timeline for timeline in self.timelines if timeline.snapshots])
+
+    def describe_conflict(self, own: Timeline) -> Mapping[str, object] | None:
+        """Return the record of a conflict, or None if `--latest` selects the end of `own`."""
+        survivors = self.find_survivors()
+        rivals = [timeline for timeline in survivors if timeline.id != own.id]
+        rivals += find_orphaned_rivals(own, self.timelines, Query())
+        if rivals or not survivors:
+            names = ", ".join(rival.id for rival in rivals[-_RIVALS_NAMED:]) or "another one"
+            return {
+                "text": f"restore --latest would not select this cluster's timeline {own.id}: the "
+                f"backups also hold {names}",
+                "holds_retention": own not in survivors
+                or any(rival.cluster_id == own.cluster_id for rival in rivals),
+            }
+        try:
+            refuse_reverted(own, Query())
+        except TimelineConflict:
+            text = f"timeline {own.id} has two histories, as after a disk was reverted"
+            return {"text": text, "holds_retention": True}
+        return None
+
+
+class TimelineSurveyor:
+    """List the timelines at `locations` for a running cluster, caching manifests. Thread-safe."""
+
+    def __init__(
+        self,
+        replicator: Replicator,
+        locations: Sequence[Location],
+        cluster: str,
+        keys: Sequence[BackupKey],
+    ) -> None:
+        self._replicator = replicator
+        self._locations = locations
+        self._cluster = cluster
+        self._keys = keys
+        self._manifests: ManifestCache = {}
+
+    def read_ancestry(self) -> tuple[str, ...]:
+        """Return the timeline ids of the cluster's lineage. The last is its own."""
+        status = self._replicator.status()
+        lineage = tuple((entry.number, entry.restore_id) for entry in status.lineage)
+        return list_ancestry(status.cluster_id, lineage)
+
+    def survey(self, *, with_own_segments: bool = False, only: str | None = None) -> TimelineSurvey:
+        """List all locations in parallel, or `only` one. Blocks for ten seconds at most."""
+        calls = {
+            location.name: partial(self._list_location, location, with_own_segments)
+            for location in self._locations
+            if only in (None, location.name)
+        }
+        points, damaged, errors = list[Point](), set[str](), list[HeroctlError]()
+        for result in call_in_parallel(calls, _LIST_TIMEOUT_S).values():
+            if isinstance(result, HeroctlError):
+                errors.append(result)
+                continue
+            listed, damaged_names, failures = result
+            points += (point for point in listed if point.revision < _REVISION_MAX)
+            damaged.update(damaged_names)
+            errors += failures
+        names = {point.snapshot for point in points}
+        if not errors and only is None:
+            for name in set(self._manifests) - names:
+                self._manifests.pop(name, None)
+        return TimelineSurvey(group_timelines(points), frozenset(damaged - names), errors)
+
+    def check_before_deleting(self, location_name: str) -> TimelineCheck:
+        """Survey the timelines now, for retention at one location.
+
+        An outage elsewhere does not count for a node's own directory. No other cluster writes
+        there, and keeping everything would fill the disk that the Raft log needs.
+        """
+        survey = self.survey(only=location_name if location_name.startswith(LOCAL_PREFIX) else None)
+        ancestry = self.read_ancestry()
+        own = survey.find_timeline(ancestry[-1]) if ancestry else None
+        conflict = None if own is None else survey.describe_conflict(own)
+        others = (timeline for timeline in survey.timelines if timeline.id not in ancestry)
+        return TimelineCheck(
+            has_conflict=bool(conflict and conflict["holds_retention"]),
+            outage=next((error.message for error in survey.outages), None),
+            abandoned=frozenset(str(point.snapshot) for t in others for point in t.snapshots),
+            damaged=survey.damaged,
+        )
+
+    def _list_location(
+        self, location: Location, with_own_segments: bool
+    ) -> tuple[Sequence[Point], list[str], list[HeroctlError]]:
+        """Return the points, the names of the damaged snapshots and the errors of one location."""
+        catalog = Catalog([location], self._cluster, self._keys, manifests=self._manifests)
+        points, own_ids = catalog.snapshot_points, self.read_ancestry()[-1:]
+        # Segments cannot reveal a conflict if the snapshots know of no other timeline.
+        if with_own_segments or any(
+            point.timeline_id not in own_ids or point.replaces or len(point.lineage) > 1
+            for point in points
+        ):
+            points = catalog.points
+        unread = [(s.name, error) for s in catalog.snapshots.values() for error in s.errors]
+        failures = StorageUnavailable if points else StorageUnavailable | StorageDenied
+        errors: list[HeroctlError] = [*catalog.errors.values(), *catalog.segments.errors]
+        errors += (error for _, error in unread if isinstance(error, failures))
+        return points, [name for name, error in unread if isinstance(error, Damaged)], errors
