@@ -63,9 +63,13 @@ LINES: Final = (
     Line("lost_median_s", "median lost", "s"),
     Line("short_s", f"restore plan, {SHORT_TAIL:,} segments after the snapshot", "s", at_most=2),
     Line("short_cpu_s", "its CPU", "s"),
+    Line("short_selected_cpu_s", "its CPU until the selection is printed", "s"),
+    Line("short_requests", "its requests", ""),
     Line("short_pages", "its listings of segments", "pages"),
     Line("long_s", f"restore plan, {LONG_TAIL:,} segments after the snapshot", "s", at_most=2),
     Line("long_cpu_s", "its CPU", "s"),
+    Line("long_selected_cpu_s", "its CPU until the selection is printed", "s"),
+    Line("long_requests", "its requests", ""),
     Line("long_pages", "its listings of segments", "pages"),
     Line("doctor_s", "backup doctor", "s"),
     Line("doctor_cpu_s", "its CPU", "s"),
@@ -73,13 +77,13 @@ LINES: Final = (
     Line("segments", "segments in a complete listing of the bucket", ""),
 )
 
-# The command line, with one line on stderr for each HTTP request.
+# The command line, with one line on stderr for each HTTP request. It ends with the CPU time.
 _TRACED_CLI: Final = """
-import os, urllib3
+import os, time, urllib3
 from heroctl_cli.main import main
 send = urllib3.HTTPConnectionPool.urlopen
 def urlopen(pool, method, url, *arguments, **options):
-    os.write(2, f"request {method} {url}\\n".encode())
+    os.write(2, f"request {method} {url} {time.process_time()}\\n".encode())
     return send(pool, method, url, *arguments, **options)
 urllib3.HTTPConnectionPool.urlopen = urlopen
 main()
@@ -230,11 +234,17 @@ def _measure_command(key: str, config: Path, *words: str, expect: str = "") -> d
     if expect not in "".join(line for line in output if not line.startswith("request ")):
         raise RuntimeError(f"heroctl {' '.join(words)} did not print {expect}")
     cpu_s = sum(os.times()[2:4]) - sum(before[2:4])  # of child processes
-    return {
+    figures = {
         f"{key}_s": statistics.median(times_s),
         f"{key}_cpu_s": cpu_s / COMMAND_ROUNDS,
         f"{key}_pages": _count_pages(output),
     }
+    if expect:
+        selected = next(n for n, line in enumerate(output) if "; downloading " in line)
+        following = next(line for line in output[selected:] if line.startswith("request "))
+        figures[f"{key}_selected_cpu_s"] = float(following.split()[-1])
+        figures[f"{key}_requests"] = sum(line.startswith("request ") for line in output)
+    return figures
 
 
 def _count_pages(output: list[str]) -> int:

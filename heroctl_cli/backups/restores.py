@@ -105,8 +105,14 @@ def review_plan(plan: PlanJson, options: RestoreOptions, *, dry_run: bool, yes: 
 
     Raise an error if the restore is refused or is not confirmed.
     """
+    from heroctl_core.recovery.plan import SUGGEST_LATEST
+
+    # With --at or --before, the operator has deliberately asked for an earlier state.
+    parameters = click.get_current_context().params
+    is_rollback = any(parameters.get(name) is not None for name in ("at", "revision"))
     for warning in plan["warnings"]:
-        output.warn(warning)
+        if not (is_rollback and warning.endswith(SUGGEST_LATEST)):
+            output.warn(warning)
     if plan["refusals"] and dry_run:
         print_plan(plan, err=True)
     raise_if_refused(plan)

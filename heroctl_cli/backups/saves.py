@@ -18,7 +18,15 @@ from heroctl_core.base.formatting import format_count
 from heroctl_core.catalogue.backup_records import LOCAL_PREFIX
 from heroctl_core.client.http_client import Client, Download, DownloadSink, build_path
 from heroctl_core.client.wire import parse_problem
-from heroctl_core.errors import Damaged, Interrupted, NotApplied, PartialCopy, Unreachable
+from heroctl_core.errors import (
+    Busy,
+    CommandRejected,
+    Damaged,
+    Interrupted,
+    NotApplied,
+    PartialCopy,
+    Unreachable,
+)
 from heroctl_core.snapshot.archive import outline
 
 from ..cluster import connection, local
@@ -43,6 +51,7 @@ def save_snapshot(
     unencrypted: bool = False,
     upload: bool = False,
     include_uncommitted: bool = False,
+    with_key: bool = False,
 ) -> Mapping[str, Any]:
     """Save a snapshot to `file` and return its summary, warning if data may be missing.
 
@@ -68,7 +77,12 @@ def save_snapshot(
     else:
         with client:
             summary = _save_online(
-                client, file, overwrite=overwrite, unencrypted=unencrypted, upload=upload
+                client,
+                file,
+                overwrite=overwrite,
+                unencrypted=unencrypted,
+                upload=upload,
+                with_key=with_key,
             )
             if upload:
                 summary = _wait_for_uploads(client, summary)
@@ -94,12 +108,13 @@ def _wait_for_uploads(client: Client, summary: Mapping[str, Any]) -> Mapping[str
 
 
 def _save_online(
-    client: Client, file: str, *, overwrite: bool, unencrypted: bool, upload: bool
+    client: Client, file: str, *, overwrite: bool, unencrypted: bool, upload: bool, with_key: bool
 ) -> Mapping[str, Any]:
     """Download a snapshot, verify it, publish it as `file`, and return its summary."""
 
     def download_snapshot(sink: DownloadSink) -> Download:
         query = {"unencrypted": unencrypted or None, "upload": upload or None}
+        query["with_key"] = with_key or None
         with progress.track_progress("save") as bar:
             return client.download(
                 build_path("snapshot"), query, bar.wrap_stream(sink), bar.set_total
@@ -184,13 +199,38 @@ def verify_download(received: Download, descriptor: int) -> None:
 def run_backup(addr: str | None, *, accept_older: bool) -> None:
     with connection.connect(addr) as client:
         try:
-            started = client.write("POST", "/v1/backup/runs", {"accept_older": accept_older}).body
+            started = _request_run(client, accept_older=accept_older)
             backup_run = wait_for_backup_run(client, started["name"])
         except KeyboardInterrupt as interrupt:
             hint = "a backup that has already started will continue: see heroctl backup status"
             raise Interrupted("interrupted", hint=hint) from interrupt
     output.print_result(backup_run, text=lambda: _print_backup_run(backup_run))
     check_all_copies_stored(backup_run)
+
+
+def _request_run(client: Client, *, accept_older: bool) -> Any:
+    """Request a backup run, after waiting for one that is in progress.
+
+    That run may have started before the caller's last write, so it is no substitute.
+    """
+    progressed_s, announced = time.monotonic(), False
+    while True:
+        try:
+            return client.write("POST", "/v1/backup/runs", {"accept_older": accept_older}).body
+        except Busy as busy:
+            try:
+                runs = client.get("/v1/backup/runs").body["items"]
+            except CommandRejected:
+                raise busy from None
+            active = [run for run in runs if run["state"] == "running" and not run["stalled"]]
+            if active:
+                progressed_s = time.monotonic()
+                if not announced:
+                    output.print_notice(f"waiting for backup run {active[0]['name']} to finish")
+                announced = True
+            elif time.monotonic() - progressed_s > _START_TIMEOUT_S:
+                raise
+        time.sleep(_POLL_S)
 
 
 def wait_for_backup_run(client: Client, name: str) -> dict[str, Any]:

@@ -22,6 +22,7 @@ from ..terminal import output
 from . import archives, running, stored_names
 
 if TYPE_CHECKING:
+    from heroctl_core.recovery.facts import StoredEnds
     from heroctl_core.recovery.repository import RecoveryRequest
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -121,6 +122,7 @@ class Chosen:
     name: str
     path: Path
     file_keys: FileKeys | None = None
+    stored_ends: StoredEnds | None = None
 
 
 def resolve_reader(addr: str | None, key_files: tuple[Path, ...]) -> local.LocalMachine:
@@ -201,7 +203,11 @@ def choose(
             locate=None if connect is None else partial(running.fetch_cluster_position, connect),
         )
         with repository.recover(wanted, TerminalReporter()) as state:
-            yield Chosen(state.name, state.path)
+            # With --data-dir, the backups in the configured data directory were not listed.
+            configured = here.config.node.data_dir
+            is_complete = here.data_dir == configured or not configured.exists()
+            ends = state.stored_ends if is_complete else None
+            yield Chosen(state.name, state.path, stored_ends=ends)
     else:
         with TemporaryDirectory(prefix="heroctl-") as directory:
             path = Path(directory, "export")

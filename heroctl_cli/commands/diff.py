@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from base64 import b64decode
 from collections import Counter
 from contextlib import ExitStack
 from pathlib import Path
@@ -10,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from heroctl_core.snapshot.archive import open_archive
+from heroctl_core.snapshot.archive import FileKeys, open_archive
 
 from ..backups import archives, saves, states, stored_names
 from ..cluster import connection, local
@@ -56,15 +57,18 @@ def diff_snapshots(
     with ExitStack() as stack:
 
         def open_side(name: str | None) -> DiffSide:
+            file_keys = None
             if name == _LIVE:
                 directory = stack.enter_context(TemporaryDirectory(prefix="heroctl-"))
                 name = str(Path(directory, _LIVE))
-                saves.save_snapshot(addr, name, data_dir, key_files)
+                summary = saves.save_snapshot(addr, name, data_dir, key_files, with_key=not keys)
+                if file_key := summary.get("file_key"):
+                    file_keys = FileKeys.from_file_key(b64decode(file_key))
             if name is None:
                 chosen = stack.enter_context(states.as_file(None, moment, machine, addr, data_dir))
             else:
                 chosen = states.Chosen(
-                    name, stack.enter_context(archives.provide_archive_file(name))
+                    name, stack.enter_context(archives.provide_archive_file(name)), file_keys
                 )
             opened = open_archive(
                 chosen.path, keys, allow_unencrypted=unencrypted, file_keys=chosen.file_keys

@@ -35,6 +35,7 @@ def export_snapshot(
 ) -> None:
     from heroctl_core.backup.timelines import format_timeline_id
     from heroctl_core.recovery.downloads import copy_archive  # This import is slow.
+    from heroctl_core.recovery.plan_json import serialize_archive_origin
 
     if [moment.latest, moment.at is not None, moment.before is not None].count(True) != 1:
         raise UsageError(
@@ -61,8 +62,10 @@ def export_snapshot(
         "state_at": rfc3339(header.time_ms),
         "size_bytes": written.size_bytes,
         "sha256": written.sha256,
+        "made_of": serialize_archive_origin(header),
     }
     summary = f"exported revision {header.revision} of {result['state_at']} to {file}"
-    output.print_result(
-        result, text=lambda: output.print_line(f"{summary} ({format_size(written.size_bytes)})")
-    )
+    summary += f" ({format_size(written.size_bytes)})"
+    if header.made_of is not None and (unreachable := header.made_of.behind_hole):
+        summary += f"; after a gap, changes up to revision {unreachable} cannot be reached"
+    output.print_result(result, text=lambda: output.print_line(summary))

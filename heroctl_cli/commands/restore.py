@@ -161,7 +161,7 @@ def restore_snapshot(
                         client, send_request, options, dry_run=dry_run, yes=yes
                     )
             else:
-                result = _restore_offline(archive, machine, options, dry_run=dry_run, yes=yes)
+                result = _restore_offline(source, machine, options, dry_run=dry_run, yes=yes)
     restores.print_restore_result(result, report, dry_run=dry_run, yes=yes)
 
 
@@ -193,7 +193,7 @@ def _select_source(
 
 @suspend_gc()
 def _restore_offline(
-    archive: Path,
+    source: states.Chosen,
     machine: local.LocalMachine,
     options: RestoreOptions,
     *,
@@ -209,9 +209,11 @@ def _restore_offline(
     from heroctl_core.recovery.preflight import STOP_INSTRUCTIONS
 
     stopped = machine.describe_stopped_node()
+    if (ends := source.stored_ends) is not None:
+        stopped = replace(stopped, find_ends=lambda: ends)
     try:
         with open_restore(
-            archive,
+            source.path,
             stopped,
             options,
             probe=machine.build_peer_probe(stopped),

@@ -113,13 +113,13 @@ def _rewrap_destinations(machine: local.LocalMachine, dest: str) -> dict[str, di
 def _warn_if_former_key_needed(
     location: Location, machine: local.LocalMachine, keep_days: int
 ) -> None:
-    from heroctl_core.backup.former_keys import find_former_key_use
+    from heroctl_core.backup.former_keys import find_former_key_uses
 
     key_ids = [wrapper.key_id for wrapper in machine.load_key_wrappers()]
     if location.segments is None or not key_ids:
         return
     try:
-        use = find_former_key_use(
+        uses = find_former_key_uses(
             location.snapshots,
             location.segments,
             lambda a: a.cluster == machine.cluster_name,
@@ -128,7 +128,7 @@ def _warn_if_former_key_needed(
     except StorageError as error:
         output.warn(f"stored changes may still need the former key: {error}")
         return
-    if use is not None:
+    for use in uses:
         output.warn(f"{location.name}: {use.describe(keep_days)}")
 
 

@@ -121,6 +121,7 @@ def build_restore_panel(
     The commands select the backup by its time, which is shorter than its name.
     """
     seconds, at = find_last_recovery_time_s(tests), shell_quote(backup.created_at)
+    at += f" --timeline {shell_quote(backup.name)}"  # The time alone may select another timeline.
     return RestorePanel(
         backup,
         plan,

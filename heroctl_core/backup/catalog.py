@@ -34,12 +34,11 @@ from ..snapshot.reader import peek_manifest
 from .destination_contents import read_archive_record
 from .names import ArchiveName, SegmentName, build_archive_name, parse_archive_name
 from .segments import SegmentStore, Warn, timeline_of
-from .storage.base import BackupStorage
+from .storage.base import PARALLEL_READS, BackupStorage
 from .storage.factory import open_segment_storage, open_storage
 from .storage.sources import local_backup_destination
 from .timelines import Point, Timeline, group_timelines, list_ancestry
 
-_THREADS: Final = 16
 _FORMER_MAX: Final = 10
 _TAIL_ATTEMPTS: Final = 8  # damaged segments at the end of a timeline that are skipped
 
@@ -297,7 +296,7 @@ def _run_in_parallel(tasks: list[Callable[[], None]]) -> None:
             except Exception as error:  # noqa: BLE001 - raised again in the caller's thread
                 failures.append(error)
 
-    threads = [threading.Thread(target=work, daemon=True) for _ in tasks[:_THREADS]]
+    threads = [threading.Thread(target=work, daemon=True) for _ in tasks[:PARALLEL_READS]]
     for thread in threads:
         thread.start()
     for thread in threads:

@@ -63,7 +63,10 @@ def measure_coverage(
     for (timeline, _), (points, named) in sorted(epochs.items()):
         chains = _join_segments(named)
         spans += sorted(_find_spans(points, chains), key=lambda span: span.snapshots[0].revision)
-        gaps += _find_gaps(timeline, points, chains)
+        # Retention can delete an abandoned timeline's snapshots before its segments.
+        given_up = max((point.replaces.get(timeline, -1) for point in snapshots), default=-1)
+        if points or chains[-1].end > given_up:
+            gaps += _find_gaps(timeline, points, chains)
     return spans, gaps
 
 

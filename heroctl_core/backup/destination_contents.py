@@ -128,7 +128,11 @@ def compare_with_listing(
 
 
 def reconcile(
-    backups: Backups, storage: BackupStorage, cluster_id: str, now_ms: int, ignored: Collection[str] = ()
+    backups: Backups,
+    storage: BackupStorage,
+    cluster_id: str,
+    now_ms: int,
+    ignored: Collection[str] = (),
 ) -> Difference:
     """Correct a destination's records from a listing, and return the differences found.
 

@@ -29,7 +29,7 @@ from ..config.model import Backup
 from ..config.retention_policy import Policy
 from ..errors import HeroctlError, StorageDenied, StorageError
 from .destination_contents import check_redundancy, describe_destinations
-from .former_keys import find_former_key_use
+from .former_keys import find_former_key_uses
 from .names import VERSION_SEPARATOR, ArchiveName, parse_archive_name
 from .object_metadata import KEY_IDS
 from .retention import DAY_MS
@@ -448,16 +448,18 @@ def check_former_key(
     `key_ids` are all configured keys, and the first is the current one.
     """
     try:
-        use = find_former_key_use(snapshots, segments, is_ours, key_ids[:1])
+        uses = find_former_key_uses(snapshots, segments, is_ours, key_ids[:1])
     except StorageDenied:  # The other checks have reported the missing permission.
         return []
-    if use is None:
-        return []
-    text = use.describe(Policy.from_config(backup).changes_days)
-    if set(use.key_ids) & set(key_ids):
-        return [ok_finding(snapshots.name, text)]
     action = "that key is not configured: add it to backup.encryption_key_file, after the new one"
-    return [Finding(Level.WARN, snapshots.name, text, action)]
+    findings = []
+    for use in uses:
+        text = use.describe(Policy.from_config(backup).changes_days)
+        if set(use.key_ids) & set(key_ids):
+            findings.append(ok_finding(snapshots.name, text))
+        else:
+            findings.append(Finding(Level.WARN, snapshots.name, text, action))
+    return findings
 
 
 def _is_listed(storage: BackupStorage, name: str) -> bool:

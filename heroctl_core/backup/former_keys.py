@@ -44,13 +44,13 @@ class FormerKeyUse:
         return f"changes before {rfc3339(self.replaced_ms)} need {key}: keep it until {until}"
 
 
-def find_former_key_use(
+def find_former_key_uses(
     snapshots: BackupStorage,
     segments: BackupStorage,
     is_ours: Callable[[ArchiveName], bool],
     key_ids: Sequence[str],
-) -> FormerKeyUse | None:
-    """Find the segments that the current key, the first of `key_ids`, cannot decrypt.
+) -> list[FormerKeyUse]:
+    """Return each former key that segments need, oldest first. `key_ids[0]` is the current key.
 
     A key change triggers a snapshot, so it is enough to bisect over the snapshots and read the
     first segment after each. Without a key change, this reads only the oldest segment.
@@ -61,7 +61,7 @@ def find_former_key_use(
     parsed = (parse_archive_name(listed.name) for listed in snapshots.list())
     own_snapshots = sorted((a for a in parsed if a and is_ours(a)), key=lambda a: a.created_ms)
     if not own_snapshots:
-        return None
+        return []
     cluster_id = own_snapshots[-1].cluster_id
     own_snapshots = sorted(
         (a for a in own_snapshots if a.cluster_id == cluster_id), key=lambda a: a.revision
@@ -71,14 +71,19 @@ def find_former_key_use(
         used = _read_next_key_ids(segments, cluster_id, revision)
         return () if key_ids[0] in used else tuple(key for key in used if key not in key_ids)
 
-    if not (former := find_former_keys(0)):
-        return None
-    first = bisect_left(
-        own_snapshots, True, key=lambda archive: not find_former_keys(archive.revision)
-    )
-    return FormerKeyUse(
-        former, own_snapshots[first].created_ms if first < len(own_snapshots) else None
-    )
+    def find_replacement(former: tuple[str, ...], start: int) -> int:
+        return bisect_left(
+            own_snapshots, True, start, key=lambda a: find_former_keys(a.revision) != former
+        )
+
+    uses, former, index = list[FormerKeyUse](), find_former_keys(0), -1
+    while former:
+        index = find_replacement(former, index + 1)
+        if index == len(own_snapshots):
+            return [*uses, FormerKeyUse(former, None)]
+        uses.append(FormerKeyUse(former, own_snapshots[index].created_ms))
+        former = find_former_keys(own_snapshots[index].revision)
+    return uses
 
 
 def _read_next_key_ids(segments: BackupStorage, cluster_id: str, revision: int) -> tuple[str, ...]:

@@ -39,11 +39,10 @@ from .names import (
     segment_listing_marker,
     strip_version,
 )
-from .storage.base import BackupStorage, ListedObject, ProgressCallback, no_progress
+from .storage.base import PARALLEL_READS, BackupStorage, ListedObject, ProgressCallback, no_progress
 from .timelines import format_timeline_id
 
-_THREADS: Final = 16
-_PREFETCH_COUNT: Final = 4 * _THREADS
+_PREFETCH_COUNT: Final = 4 * PARALLEL_READS
 _PREFETCH_BYTES: Final = 64 * limits.MIB
 # Timelines can interleave in a listing, so one irrelevant name does not end it. Half a page does.
 _IRRELEVANT_RUN: Final = 500
@@ -217,7 +216,7 @@ class SegmentStore:
         Names must be requested in `order`, but may be skipped. The function raises
         StorageUnavailable and StorageDenied.
         """
-        with ThreadPoolExecutor(_THREADS, "heroctl-pieces") as pool:
+        with ThreadPoolExecutor(PARALLEL_READS, "heroctl-pieces") as pool:
             prefetcher = _Prefetcher(pool, order, self._stored, self._download)
 
             def read(name: str) -> ChangeSegment | None:
@@ -248,7 +247,7 @@ class SegmentStore:
         with wrap_os_errors(folder):
             if size > disk_usage(folder).free // 2:
                 raise FileFault(f"{folder}: there is no ample room for {size} bytes of changes")
-            with ThreadPoolExecutor(_THREADS, "heroctl-pieces") as pool:
+            with ThreadPoolExecutor(PARALLEL_READS, "heroctl-pieces") as pool:
                 prefetcher = _Prefetcher(pool, order, self._stored, self._download)
                 for name in order:
                     with suppress(ObjectMissing, Damaged):

@@ -245,6 +245,17 @@ def find_pruned(timelines: Sequence[Timeline], query: Query) -> list[Timeline]:
         for point in earlier
         for timeline_id in (*list_ancestry(point.cluster_id, point.lineage), *point.replaces)
     }
+    # A restore exceeds every stored generation. A timeline that has replaced one of the same or a
+    # higher generation therefore ran beside it, and did so with --accept-older.
+    known.update(
+        winner.id
+        for rival in timelines
+        if has_started(rival, query)
+        for winner in timelines
+        if winner.cluster_id == rival.cluster_id
+        and winner.generation <= rival.generation
+        and is_replaced(rival, winner)
+    )
     existing = (each for each in timelines if each.id in known and each.snapshots)
     return [each for each in existing if not has_started(each, query)]
 

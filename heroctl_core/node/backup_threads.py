@@ -35,9 +35,7 @@ from ..recovery.online_target import StagingCluster
 from ..recovery.restore_test_runner import Drills
 from ..recovery.restore_tests import RestoreTests
 from ..recovery.target import RestoreTestTarget
-from .destinations import open_local_storage
-from .destinations import open_retention
-from .destinations import open_surveyor
+from .destinations import open_local_storage, open_retention, open_surveyor
 from .keys import NodeKeys
 from .scratch_node import ScratchNode, ScratchReplayer
 

@@ -58,7 +58,10 @@ def open_retention(
 
 
 def open_surveyor(
-    config: Config, replicator: Replicator, storages: Sequence[Storage], keys: Sequence[BackupKey]
+    config: Config,
+    replicator: Replicator,
+    storages: Sequence[BackupStorage],
+    keys: Sequence[BackupKey],
 ) -> TimelineSurveyor:
     """Return a surveyor of `storages` and of the change segments that belong to them."""
     segments = {

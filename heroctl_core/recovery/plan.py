@@ -41,6 +41,7 @@ from .preflight import (
 from .revisions import choose_revision
 
 _NOT_LISTED: Final = StoredEnds()
+SUGGEST_LATEST: Final = "; --latest restores the newest one"
 SAFETY_COPY_PREFIX: Final = "before-restore-"  # The file name prefix of safety copies.
 NOT_IN_ARCHIVE: Final = (
     "server.yaml",
@@ -256,7 +257,7 @@ def _find_newer_state(
         return []
     end = max(newer)
     text = f"{end.destination} has a newer state, revision {end.revision} at {rfc3339(end.time_ms)}"
-    return [text if options.newest else f"{text}; --latest restores the newest one"]
+    return [text if options.newest else text + SUGGEST_LATEST]
 
 
 def stays_in_timeline(archive: ArchiveFacts, present: TargetFacts, options: RestoreOptions) -> bool:
@@ -314,7 +315,7 @@ def _adapt_to_online(plan: RestorePlan) -> RestorePlan:
     tokens = "no token is valid" if options.revoke_tokens else "only the archive's tokens are valid"
     outcome = "switches to the restored state and keeps running"
     steps = [f"{tokens}; to list tokens without one, run on a node: heroctl acl token list"]
-    if options.paused:
+    if options.paused and not plan.is_rehearsal:
         steps.append("after checking the restored state: heroctl cluster resume")
     return replace(
         plan,
@@ -411,9 +412,10 @@ def _build_next_steps(
     if others and present.unapplied is not None:
         others.append("if one stops at the same log entry: move its data directory away first")
     steps += others
-    if others and not options.rehearsal:
+    is_rehearsal = options.rehearsal or present.is_rehearsal
+    if others and not is_rehearsal:
         steps.append(OTHERS_DESTROYED_STEP)
-    if options.paused:
+    if options.paused and not is_rehearsal:
         steps.append(f"on {node}, after checking the restored state: heroctl cluster resume")
     return tuple(steps)
 

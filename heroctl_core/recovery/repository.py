@@ -16,7 +16,7 @@ from typing import Final, Self
 from ..backup.catalog import Catalog, Location, filter_locations, open_locations
 from ..backup.names import SegmentName
 from ..backup.position import ClusterPosition
-from ..backup.segments import SegmentStore, timeline_of
+from ..backup.segments import SegmentStore, filter_following, timeline_of
 from ..backup.storage.sources import fetch_first_intact
 from ..backup.timelines import Point, Query, group_timelines, has_started
 from ..base.clock import rfc3339
@@ -29,12 +29,15 @@ from ..errors import NoKey, RecoveryError, UsageError, WrongKey
 from ..snapshot.archive import Outline, open_archive, outline
 from .chain import Target
 from .downloads import Download, Downloader, Reporter, copy_archive, temporary_directory
+from .facts import StoredEnds
 from .replay import Replay, Source, load_state, measure_clock_offset
 from .selection import Selector
+from .stored_ends import read_stored_ends
 from .timeline_report import TimelineReport, describe_timelines
 from .verification import VerificationReport, verify_destinations
 
 _SECOND_END_MS: Final = 999  # a time in whole seconds stands for the end of that second
+_LONG_REPLAY: Final = 100  # From this many segments on, the selection is reported in advance.
 _REQUEST_TYPES: Final = (
     (("at_ms", "before"), (int, NoneType), "an integer or None"),
     (("timeline", "destination"), (str, NoneType), "a string or None"),
@@ -92,6 +95,7 @@ class RecoveredState:
         revision: The revision of the state.
         time_ms: The audit log time of the state.
         warnings: Reasons why a newer or more exact state may exist.
+        stored_ends: Where the stored timelines end, or None unless all destinations were listed.
     """
 
     path: Path
@@ -100,6 +104,7 @@ class RecoveredState:
     revision: int
     time_ms: int
     warnings: tuple[str, ...]
+    stored_ends: StoredEnds | None = None
 
 
 class BackupRepository:
@@ -206,6 +211,7 @@ class BackupRepository:
         target = Target(request.before, request.at_ms)
         flush = target.is_a_moment and request.prefer_running
         position = None if self._locate is None else self._locate(flush)
+        ends = read_stored_ends(catalog) if request.destination in (None, "all") else None
         with ExitStack() as stack:
             downloader = Downloader(self._keys, reporter, stack, self._spool_dir)
             recovery = _Recovery(catalog, downloader, reporter, request, position, self._keys)
@@ -220,7 +226,7 @@ class BackupRepository:
                 _report_replay(replay, reporter)
             reached, timeline = (replay.revision, replay.time_ms), recovery.timeline.id
             del replay  # the rows would otherwise stay in memory during the whole restore
-            yield RecoveredState(path, name, timeline, *reached, tuple(reporter.warnings))
+            yield RecoveredState(path, name, timeline, *reached, tuple(reporter.warnings), ends)
 
     def export(
         self,
@@ -318,6 +324,13 @@ class _Recovery:
             source = self._list_segments(base)
         target = Target(request.before, request.at_ms)
         replay = Replay(download.path, manifest.header, source, target, by_wall_clock=by_wall)
+        following = filter_following(source.current, manifest.header)
+        if self._query.is_latest and len(following) >= _LONG_REPLAY:
+            end = self.timeline.last
+            self._reporter.note(
+                f"timeline {self.timeline.id} ends at revision {end.revision} of "
+                f"{rfc3339(end.state_ms)}; downloading {len(following)} change segments"
+            )
         with self._reporter.track("add what changed since") as progress:
             replay.run(progress)
         return replay

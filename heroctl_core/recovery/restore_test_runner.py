@@ -51,16 +51,20 @@ _RECORD_RETRY_S: Final = 1.0
 log: Final = logging.getLogger("heroctl.restore_test")
 
 
-def newest_copy(archives: Iterable[Archive], names: Sequence[str]) -> tuple[Archive, str] | None:
-    """The newest archive with a copy at one of the destinations, and which; None: there is none.
-    One that may not be read is taken when there is no other. `archives` has the newest first."""
-    found = (
-        (archive, name)
-        for archive in archives
-        for name in names
-        if name in archive.copies and is_copy_stored(archive.copies[name])
+def select_recorded_copy(archives: Iterable[Archive], destination: str) -> Archive | None:
+    """Return the archive with the latest state that is recorded as stored at a destination.
+
+    As in a restore, the revision decides and not the date. A copy that could not be read back is
+    taken only if there is no other.
+    """
+
+    def rank(archive: Archive) -> tuple[bool, int, int]:
+        return not archive.copies[destination].is_unread, archive.generation, archive.revision
+
+    stored = (
+        a for a in archives if destination in a.copies and is_copy_stored(a.copies[destination])
     )
-    return min(found, key=lambda place: place[0].copies[place[1]].is_unread, default=None)
+    return max(stored, key=rank, default=None)
 
 
 def due_ms(
@@ -162,7 +166,8 @@ class Drills:
         """Return the newest copy of this cluster's own history at a destination.
 
         The records also list what a rehearsal or an old partition stored there. A snapshot without
-        a readable manifest remains a candidate, so that the test reports the damage.
+        a readable manifest remains a candidate, so that the test reports the damage, whereas
+        `BackupRepository` would skip it.
         """
         status = self._replicator.status()
         lineage = tuple((each.number, each.restore_id) for each in status.lineage)
@@ -178,7 +183,9 @@ class Drills:
         ]
         ancestry = list_ancestry(status.cluster_id, lineage)
         abandoned = {point.snapshot for point in find_abandoned(points, ancestry)}
-        return newest_copy((each for each in archives if each.name not in abandoned), [destination])
+        candidates = (archive for archive in archives if archive.name not in abandoned)
+        selected = select_recorded_copy(candidates, destination)
+        return None if selected is None else (selected, destination)
 
     def _record(self, done: RestoreTest) -> None:
         """Waits for a leader: the verdict may have taken an hour, and somebody may wait for it."""

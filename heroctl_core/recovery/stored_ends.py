@@ -34,21 +34,40 @@ def find_stored_ends(config: Config, keys: Sequence[BackupKey]) -> StoredEnds:
             reason = str(answer).removeprefix(f"{name}: ")
             warnings.append(f"{name} was not checked for higher revisions: {reason}")
             continue
-        sane = {e for e in answer if e.generation < _GENERATION_MAX and e.revision < _REVISION_MAX}
+        sane = set(filter(_is_plausible, answer))
         if sane != answer:
             warnings.append(f"{name} has a backup with an impossible revision; it is ignored")
         ends |= sane
     return StoredEnds(tuple(sorted(ends)), tuple(warnings))
 
 
+def read_stored_ends(catalog: Catalog) -> StoredEnds | None:
+    """Return the ends in a catalog of all destinations, which saves listing them again.
+
+    Return None if there is anything to warn about; `find_stored_ends` then names the destination.
+    """
+    ends = _collect_ends(catalog, "a destination")
+    if catalog.errors or catalog.segments.errors or not all(map(_is_plausible, ends)):
+        return None
+    return StoredEnds(tuple(sorted(ends)))
+
+
+def _is_plausible(end: TimelineEnd) -> bool:
+    return end.generation < _GENERATION_MAX and end.revision < _REVISION_MAX
+
+
 def _list_ends(location: Location, cluster: str, keys: Sequence[BackupKey]) -> set[TimelineEnd]:
     catalog = Catalog([location], cluster, keys)
-    timelines = group_timelines(catalog.points)
+    ends = _collect_ends(catalog, location.name)
     for error in (*catalog.errors.values(), *catalog.segments.errors):
         raise error
+    return ends
+
+
+def _collect_ends(catalog: Catalog, destination: str) -> set[TimelineEnd]:
     ends = {
-        TimelineEnd(t.generation, t.last.revision, t.last.wall_ms, t.id, location.name)
-        for t in timelines
+        TimelineEnd(t.generation, t.last.revision, t.last.wall_ms, t.id, destination)
+        for t in group_timelines(catalog.points)
     }
     # The name of a snapshot proves its revision even if its manifest cannot be read.
     unread = (each.parsed for each in catalog.snapshots.values() if each.header is None)

@@ -24,6 +24,7 @@ _UNIT_S: Final = {
 }
 _TERM: Final = re.compile(r"([0-9]{1,9}) ?([a-z]+)")
 _CAPITAL_M: Final = re.compile(r"(?<![A-Za-z])M(?![A-Za-z])")  # Other tools read it as months.
+_FRACTION: Final = re.compile(r"[.,][0-9]")
 _RELATIVE: Final = re.compile(rf"(?:{_TERM.pattern} ?)+ ago")
 
 
@@ -53,7 +54,7 @@ def parse_target_time(text: str, now_ms: int, zone: tzinfo | None = None) -> int
         time_ms = (moment.astimezone(UTC) - _EPOCH) // timedelta(milliseconds=1)
     except (ValueError, OverflowError) as error:
         raise _not_a_time(text) from error
-    return time_ms if time_ms % _SECOND_MS else time_ms + _SECOND_MS - 1
+    return time_ms if _FRACTION.search(text) else time_ms + _SECOND_MS - 1
 
 
 def _count_back(text: str, now_ms: int) -> int:

@@ -6,6 +6,7 @@ proposed for the actor, or raises a HeroctlError. The node's services check the 
 
 from __future__ import annotations
 
+from base64 import b64encode
 from collections.abc import Callable
 from dataclasses import replace
 from functools import cache, partial
@@ -126,9 +127,13 @@ def save_snapshot(
     of the backup run, or None if there is no quorum to record it.
     """
     path, encrypted = directory / "snapshot", not call.parse_flag("unencrypted")
+    if with_key := call.parse_flag("with_key"):
+        actor.check("restore", "snapshot", "*")  # The key reveals every secret in the archive.
     if not call.parse_flag("upload"):
         saved = node.snapshot.save(path, encrypted=encrypted, actor=actor)
-        return path, saved, summarize_snapshot(saved)
+        file_key = node.repository.read_file_key(path) if with_key else None
+        key_field = {} if file_key is None else {"file_key": b64encode(file_key).decode()}
+        return path, saved, summarize_snapshot(saved) | key_field
     if not encrypted:
         raise UsageError("an unencrypted snapshot cannot be uploaded to backup destinations")
     node.planned.check(actor)
@@ -396,7 +401,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route(
         "GET", "/v1/watch", StreamRoute.WATCH, query="prefix since rows", response=schemas.EVENTS
     ),
-    Route("GET", "/v1/snapshot", StreamRoute.SNAPSHOT, query="unencrypted upload"),
+    Route("GET", "/v1/snapshot", StreamRoute.SNAPSHOT, query="unencrypted upload with_key"),
     Route(
         "POST",
         "/v1/snapshot",

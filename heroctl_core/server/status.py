@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from ..alerts.alert import Alert
@@ -27,6 +27,7 @@ STALLED_AFTER_S: Final = 10.0
 _REHEARSAL_WARNING: Final = (
     "REHEARSAL: this cluster makes no backups and sends no alerts. Do not use it in production"
 )
+_PAUSED_REHEARSAL_WARNING: Final = "PAUSED since the restore: tasks and expiry are suspended"
 _PAUSED_WARNING: Final = (
     "PAUSED since the restore: backups, retention, alerts, scheduled tasks and expiry are "
     "suspended. After checking the restored state, run: heroctl cluster resume"
@@ -226,10 +227,11 @@ class Status:
             ],
             "warnings": [
                 *([_REHEARSAL_WARNING] if self.is_rehearsal else ()),
-                *([_PAUSED_WARNING] if self.is_paused else ()),
+                *([_PAUSED_WARNING] if self.is_paused and not self.is_rehearsal else ()),
+                *([_PAUSED_REHEARSAL_WARNING] if self.is_paused and self.is_rehearsal else ()),
                 *filter(None, [self.stall]),
                 *self.process_warnings,
-                *get_member_warnings(raft, actor),
+                *get_member_warnings(_omit_unconfirmed(raft) if self.is_rehearsal else raft, actor),
                 *_filter_warnings(self.tls.warnings if self.tls else (), "operator", actor),
                 *_filter_warnings(self.exposed, "acl", actor, ANONYMOUS),
                 *_filter_warnings(self.backup, "backup", actor),
@@ -251,6 +253,12 @@ class Status:
         # The summary text can name a destination, whereas the recovery point's text never does.
         text = HIDDEN if self.recovery_point is None else self.recovery_point.text
         return {**lag, "text": text, "destinations": visible}
+
+
+def _omit_unconfirmed(raft: RaftStatus) -> RaftStatus:
+    """Drop the advice to confirm the generation. A rehearsal's former members are production."""
+    warnings = tuple(text for text in raft.warnings if not text.startswith("UNCONFIRMED"))
+    return replace(raft, warnings=warnings)
 
 
 def get_member_warnings(raft: RaftStatus, actor: Actor) -> list[str]:

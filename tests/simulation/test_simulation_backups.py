@@ -10,6 +10,7 @@ from tests.harness.simulate import main, run_backups
 from tests.harness.weakened_backups import BACKUPS_WITHOUT
 
 SEEDS = 10
+ONCE_FAILED = (822,)
 WRONG, REFUSED = "wrong state", "needless refusal"
 # After a change to the model, find new seeds with: scripts/simulate --seeds 500 --without RULE
 CAUGHT_BY = {
@@ -23,6 +24,7 @@ CAUGHT_BY = {
     "backup-reverted-disk": (100065, WRONG),
     "backup-started": (100001, "a defect"),
     "backup-pruned": (100200, WRONG),
+    "backup-orphaned": (100006, WRONG),
     "backup-running-cluster": (100200, WRONG),
     "backup-lineage": (100215, REFUSED),
     "backup-gap": (100027, WRONG),
@@ -33,7 +35,7 @@ CAUGHT_BY = {
 
 def test_random_histories_mostly_give_the_right_state_and_never_a_wrong_one() -> None:
     stats = Counter[str]()
-    for seed in range(SEEDS):
+    for seed in (*range(SEEDS), *ONCE_FAILED):
         run = run_backups(seed)
         assert run.violation is None, run.command()
         stats.update(run.stats)

@@ -12,6 +12,7 @@ from ...errors import UsageError
 from ...state.names import has_hidden_characters
 
 NAME_BYTES: Final = 200
+PARALLEL_READS: Final = 16  # The number of small objects that are read at the same time.
 
 # A callback that receives the number of newly transferred bytes. It may be called from other
 # threads, but never concurrently. An exception from it aborts the transfer.

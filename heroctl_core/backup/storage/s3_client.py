@@ -21,14 +21,18 @@ import ssl
 import threading
 import time
 from collections.abc import Callable, Mapping
+from contextlib import suppress
+from datetime import datetime
 from email.utils import parsedate_to_datetime
 from pathlib import Path
 from typing import Any, Final, TypeVar
 from urllib.parse import urlsplit
 
 import boto3
+import botocore.session
 from botocore import exceptions as boto
 from botocore.config import Config
+from botocore.utils import parse_timestamp
 
 from ...base.clock import add_clock_hint, is_certificate_date_error
 from ...base.secret_files import read_secret
@@ -36,7 +40,7 @@ from ...config.model import Storage
 from ...config.s3_providers import get_provider, resolve_endpoint
 from ...errors import FileFault, StorageDenied, StorageUnavailable
 from ...version import __version__
-from .base import ProgressCallback
+from .base import PARALLEL_READS, ProgressCallback
 from .s3_errors import (
     KEY_HINT,
     RetryAction,
@@ -189,14 +193,17 @@ class S3Client:
             retries={"mode": "standard", "total_max_attempts": 1},
             connect_timeout=CONNECT_S,
             read_timeout=self._retry_policy.idle_timeout_s or config.timeout_s,
-            max_pool_connections=2 * self.connections,
+            max_pool_connections=max(2 * self.connections, PARALLEL_READS),
             tcp_keepalive=True,
             proxies=proxies if config.proxy_url else None,
-            user_agent_extra=f"heroctl/{__version__}",
+            user_agent=f"heroctl/{__version__}",  # The default is rebuilt for every request.
         )
         self._check_ca_file()
         try:
-            client = boto3.Session().client(
+            session = botocore.session.get_session()
+            parsers = session.get_component("response_parser_factory")
+            parsers.set_parser_defaults(timestamp_parser=_parse_timestamp)
+            client = boto3.Session(botocore_session=session).client(
                 "s3",
                 region_name=config.region or provider.region,
                 endpoint_url=resolve_endpoint(config.provider, config.endpoint_url, config.region),
@@ -270,6 +277,17 @@ class S3Client:
         )
         url = next(url for url in map(urlsplit, filter(None, candidates)) if url.netloc)
         return f"{url.scheme}://{url.netloc.rpartition('@')[2]}"
+
+
+def _parse_timestamp(text: str) -> datetime:
+    """Parse the two usual formats directly. botocore's general parser dominates a listing's CPU."""
+    with suppress(ValueError):
+        if text.endswith("Z"):
+            return datetime.fromisoformat(text)
+        if text.endswith(" GMT"):
+            return parsedate_to_datetime(text)
+    parsed: datetime = parse_timestamp(text)
+    return parsed
 
 
 def _mark_body_signed(request: Any, **_: object) -> None:

@@ -69,3 +69,17 @@ def test_doctor_says_how_long_segments_need_the_former_key(node: Sending) -> Non
     (finding,) = examine(node, NEW_KEY, KEY)
     assert finding.level is Level.OK and finding.text.endswith(f"keep it until {until}")
     assert [each.level for each in examine(node, NEW_KEY)] == [Level.WARN]
+
+
+def test_doctor_names_every_former_key(node: Sending) -> None:
+    newest_key = BackupKey(b"3" * 32)
+    for name, key in (("c", NEW_KEY), ("d", newest_key)):
+        node.node.snapshot._wrappers = node.cutter._wrappers = [key]
+        node.clock.advance(60)
+        node.go(60)
+        assert node.save()
+        put(node, name)
+        node.go(60)
+    oldest, middle = examine(node, newest_key, KEY)
+    assert oldest.level is Level.OK and KEY.key_id in oldest.text
+    assert middle.level is Level.WARN and NEW_KEY.key_id in middle.text

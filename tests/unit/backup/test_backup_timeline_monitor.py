@@ -11,11 +11,11 @@ import pytest
 from backed_up import BackedUp
 
 from heroctl_core.backup.catalog import Location, read_header
-from heroctl_core.backup.names import archive_name
+from heroctl_core.backup.names import build_archive_name
 from heroctl_core.backup.object_metadata import build_archive_record, build_metadata
 from heroctl_core.backup.prune import Retention
 from heroctl_core.backup.retention import TimelineCheck
-from heroctl_core.backup.storage.base import Storage
+from heroctl_core.backup.storage.base import BackupStorage
 from heroctl_core.backup.timeline_monitor import CHECK_EVERY_S, REQUESTED_BY, TimelineMonitor
 from heroctl_core.backup.timeline_survey import TimelineSurveyor
 from heroctl_core.backup.timelines import format_timeline_id
@@ -89,7 +89,7 @@ class Leader(BackedUp):
         monkeypatch.setattr(replicator, "status", lambda: restored)
         replicator.machine._rows.epoch += 1
 
-    def open_retention(self, storage: Storage | None = None, **policy: Any) -> Retention:
+    def open_retention(self, storage: BackupStorage | None = None, **policy: Any) -> Retention:
         """Return retention at `far` or at `storage`. It keeps one day and at least one snapshot."""
         return Retention(
             *(self.node.replicator, self.backups, storage or self.stores["far"]),
@@ -256,7 +256,7 @@ def test_abandoned_snapshot_neither_displaces_production_nor_stays_on_record(
 
 def test_junk_with_a_future_name_does_not_stop_retention(leader: Leader) -> None:
     expired, future_ms = leader.back_up_with_one_expired(), leader.clock.time_ms() + 10**10
-    junk = archive_name(CLUSTER, leader.newest.cluster_id, 1, 10**9, future_ms, "0" * 64)
+    junk = build_archive_name(CLUSTER, leader.newest.cluster_id, 1, 10**9, future_ms, "0" * 64)
     leader.stores["far"].put_bytes(junk, b"junk")
     leader.open_retention().prune_due()
     assert leader.list_far() == {junk, leader.newest.name}, expired

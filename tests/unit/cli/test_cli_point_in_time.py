@@ -79,6 +79,9 @@ def test_token_alone_reaches_the_exact_revision(cli: Cli, by_token: Production) 
     latest = cli("snapshot", "restore", "--latest", "--online", "--dry-run", "-o", "json")
     assert json.loads(latest.out)["archive_revision"] < mistake, "--latest must not flush"
 
+    differences = cli("snapshot", "diff", "--before", mistake, "live")
+    assert differences.code == 0 and "removed secrets db" in differences.out, differences.err
+
     done = cli("snapshot", "restore-object", "--before", mistake, "secret/db")
     assert done.code == 0, done.err
     assert plane.secrets.get("db").value == b"s3cret"
@@ -98,6 +101,8 @@ def test_reading_backups_by_token_needs_the_restore_permission(
     acl.put_policy("most", [Rule("*", "*", ("*",)), Rule("snapshot", "*", ("restore",), "deny")])
     monkeypatch.setenv("HEROCTL_TOKEN", str(acl.put_token("most", ["most"]).text))
     refused = cli("snapshot", "restore-object", "--latest", "secret/db")
+    assert refused.code == 5 and "restore" in refused.err
+    refused = cli("snapshot", "diff", "live", "live")
     assert refused.code == 5 and "restore" in refused.err
 
     written = by_token.put("pending")

@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from heroctl_core.backup.object_metadata import build_archive_record, build_metadata
+from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.backup.storage.factory import open_segment_storage, open_storage
 from heroctl_core.base.clock import rfc3339
 from heroctl_core.config import model
@@ -223,3 +224,37 @@ def test_timeline_and_verify_without_a_node(
     damaged = cli("backup", "verify")
     assert damaged.code == 7 and f"damaged: {segments[1].name}" in damaged.out
     assert json.loads(cli("backup", "verify", "-o", "json").out)["ok"] is False
+
+
+def test_deliberate_rollback_has_no_warning_about_a_newer_state(
+    cli: Callable[..., Any], cluster: ChangingCluster, tmp_path: Path
+) -> None:
+    done = cli("snapshot", "restore", "--before", cluster.machine.revision - 7, "--dry-run")
+    assert done.code == 0 and "newer state" not in done.err
+    assert "newer state" in cli("snapshot", "restore", tmp_path / "saved", "--dry-run").err
+
+
+def test_export_reports_a_gap_as_a_restore_does(
+    cli: Callable[..., Any], cluster: ChangingCluster, tmp_path: Path
+) -> None:
+    sorted((tmp_path / "near").rglob("heroctl-*.piece"))[4].unlink()
+    plan = cli("snapshot", "restore", "--latest", "--dry-run", "-o", "json")
+    done = cli("snapshot", "export", "--latest", tmp_path / "out", "-o", "json")
+    assert (plan.code, done.code) == (0, 0) and "changes are missing" in done.err
+    assert json.loads(done.out)["made_of"] == json.loads(plan.out)["made_of"]
+    text = cli("snapshot", "export", "--latest", tmp_path / "out", "--overwrite").out
+    assert f"changes up to revision {cluster.machine.revision} cannot be reached" in text
+
+
+def test_plan_lists_the_segments_once(
+    cli: Callable[..., Any], cluster: ChangingCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    listings, original = list[str](), DirectoryStorage.list
+
+    def record(storage: DirectoryStorage, after: str = "") -> Any:
+        listings.append(after)
+        return original(storage, after)
+
+    monkeypatch.setattr(DirectoryStorage, "list", record)
+    assert cli("snapshot", "restore", "--latest", "--dry-run").code == 0
+    assert len(listings) == 2, "one of the snapshots and one of the segments"

@@ -106,3 +106,27 @@ def test_ctrl_c_ends_the_wait_and_not_the_backup(served: ServedNode) -> None:
     assert process.returncode == 130
     assert told.startswith("error: interrupted\n")
     assert "a backup that has already started will continue: see heroctl backup status" in told
+
+
+def test_run_waits_for_the_backup_in_progress_and_then_makes_its_own(
+    cli: Cli, served: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = served.node
+    scheduled = Run(1, 1, "n1", "m1", state=RunState.RUNNING)
+    node.backups.put_run(scheduled)
+    attempts, ask = list[int](), node.planned.request_run
+    monkeypatch.setattr(
+        node.planned, "request_run", lambda **kwargs: attempts.append(1) or ask(**kwargs)
+    )
+
+    def lead() -> None:
+        wait(lambda: len(attempts) > 1)
+        node.backups.put_run(replace(scheduled, state=RunState.DONE), scheduled)
+        saved(node, wait(lambda: [run for run in node.backups.runs() if run.by_hand])[0])
+
+    thread = threading.Thread(target=lead, daemon=True)
+    thread.start()
+    done = cli("backup", "run")
+    assert done.code == 0, done.err
+    thread.join()
+    assert done.err.count("waiting for backup run") == 1 and "backup saved: a" in done.out

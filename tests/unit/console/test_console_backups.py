@@ -37,6 +37,7 @@ def test_page_offers_restore_commands_for_the_selected_backup(
     chosen = browser.get(f"/backups?of={names[1]}&from=1").text
     assert "Restore the backup of yesterday" in chosen
     assert f"heroctl snapshot restore --online --at {yesterday['created_at']}" in chosen
+    assert f"--at {yesterday['created_at']} --timeline {names[1]}" in chosen
     assert "15–16 of 16" in browser.get("/backups?from=15").text
     assert "1–14 of 16" in browser.get("/backups?from=17").text
     assert 'href="?from=2"' in browser.get("/backups?from=16").html

@@ -93,6 +93,19 @@ def test_snapshot_of_another_timeline_is_not_tested(tmp_path: Path, *, has_own: 
     assert done.verdict is (Verdict.PASSED if has_own else Verdict.CANNOT_TEST), done.error
 
 
+def test_highest_revision_is_tested_although_the_clock_went_back(tmp_path: Path) -> None:
+    clock, keyring = ManualClock(1_900_000_000_000), Keyring.create()
+    replicator, far, cluster = InMemoryReplicator(clock), Bucket(tmp_path), ChangingCluster()
+    backups, status = Catalogue(replicator, lambda: keyring).backups, replicator.status()
+    cluster.cluster_id, cluster.lineage = status.cluster_id, ((1, replicator.restore_id),)
+    for cluster.clock_offset_ms in (WEEK_MS, 0):
+        cluster.change(5)
+        newest = far.save(cluster)
+    reconcile(backups, far.snapshots, status.cluster_id, clock.time_ms())
+    drills = Drills(replicator, backups, [far.snapshots], None, tmp_path, clock, "n1")
+    assert drills.run(clock.time_ms()).archive == newest
+
+
 def drilled(
     folder: Path, near: MemoryStorage, changes: MemoryStorage, key: Path
 ) -> tuple[RestoreTest, HereAndNow]:

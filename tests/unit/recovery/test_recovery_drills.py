@@ -25,7 +25,7 @@ from heroctl_core.catalogue.backup_records import (
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import HeroctlError, NodeFault, StorageUnavailable, WrongKey
-from heroctl_core.recovery.restore_test_runner import Drills, due_ms, newest_copy
+from heroctl_core.recovery.restore_test_runner import Drills, due_ms, select_recorded_copy
 from heroctl_core.recovery.target import RestoreTestResult
 from heroctl_core.snapshot.archive import outline
 from heroctl_core.state.outcome import Outcome
@@ -117,17 +117,19 @@ def test_the_newest_copy_that_is_there_is_taken() -> None:
     """Never the one on the node's own disk: after a fire there is none."""
     newest = archive(FOURTH, near=CopyState.PENDING, **{"local@n1": CopyState.OK})
     older = archive(FOURTH - 1, near=CopyState.MISSING, far=CopyState.OK)
-    assert newest_copy([newest, older], ["near", "far"]) == (older, "far")
-    assert newest_copy([newest], ["near", "far"]) is None
+    assert select_recorded_copy([newest, older], "far") == older
+    assert select_recorded_copy([newest, older], "near") is None
+    assert select_recorded_copy([newest], "far") is None
 
 
 def test_a_copy_that_may_be_read_goes_first() -> None:
     """Credentials that may only write say nothing about the backups at the other destination."""
-    newest, older = archive(2, near=CopyState.OK), archive(1, near=CopyState.OK, far=CopyState.OK)
+    newest = archive(2, near=CopyState.OK, far=CopyState.OK)
+    older = archive(1, near=CopyState.OK, far=CopyState.OK)
     read = replace(older.copies["far"], verified_ms=1)
     older = replace(older, copies={**older.copies, "far": read})
-    assert newest_copy([newest, older], ["near", "far"]) == (older, "far")
-    assert newest_copy([newest, older], ["near"]) == (newest, "near")
+    assert select_recorded_copy([newest, older], "far") == older
+    assert select_recorded_copy([newest, older], "near") == newest
 
 
 @dataclass

@@ -158,6 +158,17 @@ def test_conflict_names_both_timelines(site: Site) -> None:
     assert get_timeline_id(copy) in str(report.conflict)
 
 
+def test_leftover_segments_of_an_abandoned_timeline_are_no_gap(site: Site) -> None:
+    """Retention has deleted the snapshot of a rehearsal that production gave up."""
+    copy = restore(site.cluster, 7, 10_000)
+    site.put(copy)
+    site.far.send(copy)
+    assert site.list_problems() == [("far", "gap", get_timeline_id(copy))]
+    site.cluster.replaces = {get_timeline_id(copy): copy.machine.revision}
+    site.far.save(site.cluster)
+    assert site.list_problems() == []
+
+
 def test_export_writes_a_whole_archive_or_nothing(site: Site, tmp_path: Path) -> None:
     (directory := tmp_path / "out").mkdir()
     file = directory / "state.tar.gz"

@@ -32,7 +32,10 @@ def test_rehearsal_survives_resume_restart_and_online_restore(
         archive, data_dir=data, key_file=key, confirm_cluster="heroctl", rehearsal=True, paused=True
     )
     assert report.to_json()["rehearsal"] is True
+    assert "cluster resume" not in str(report.to_json()["next_steps"])
     with ControlPlane.open(data_dir=data, key_file=key) as plane:
+        warnings = str(plane.status().to_json()["warnings"])
+        assert "PAUSED" in warnings and "cluster resume" not in warnings
         plane.lifecycle.resume(others_destroyed=False)
         assert plane.snapshot.restore(archive, confirm_cluster="heroctl").to_json()["rehearsal"]
     storage = (Storage("local", "far", path=far),)

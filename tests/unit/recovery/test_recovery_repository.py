@@ -23,6 +23,7 @@ from heroctl_core.errors import (
     UsageError,
     WrongKey,
 )
+from heroctl_core.recovery.downloads import Reporter
 from heroctl_core.recovery.replay import load_state
 from heroctl_core.recovery.repository import BackupRepository, RecoveryRequest
 from heroctl_core.snapshot.archive import outline
@@ -147,8 +148,8 @@ def test_rehearsal_does_not_win_when_production_has_lost_its_snapshots(
     for request in ({}, {"at_ms": site.cluster.time_ms}):
         with pytest.raises(RecoveryError, match="2 conflicting timelines") as refused:
             site.recover(**request)
-        assert re.search(rf"{timeline_id(site.cluster)} \(no snapshot", str(refused.value))
-    assert site.recover(timeline=timeline_id(rehearsal)) == {"early", "restored"}
+        assert re.search(rf"{get_timeline_id(site.cluster)} \(no snapshot", str(refused.value))
+    assert site.recover(timeline=get_timeline_id(rehearsal)) == {"early", "restored"}
 
 
 def test_latest_state_is_refused_if_it_replaces_the_running_cluster(site: Site) -> None:
@@ -157,7 +158,7 @@ def test_latest_state_is_refused_if_it_replaces_the_running_cluster(site: Site) 
     site.run()
     with pytest.raises(RecoveryError, match="2 conflicting timelines"):
         site.recover(prefer_running=False)
-    assert site.recover(prefer_running=False, timeline=timeline_id(rehearsal)) == {"restored"}
+    assert site.recover(prefer_running=False, timeline=get_timeline_id(rehearsal)) == {"restored"}
     assert not any(site.flushes)
 
 
@@ -428,6 +429,20 @@ def test_listing_skips_the_segments_that_snapshots_cover(site: Site) -> None:
     counts.clear()
     assert site.recover(at_ms=at_ms) == {"a"}
     assert counts["listed"] < 1200
+
+
+def test_selection_is_reported_before_a_long_download(site: Site) -> None:
+    class Recorder(Reporter):
+        def note(self, text: str) -> None:
+            downloads_at[text] = site.far.segments.counts["downloaded"]
+
+    downloads_at = dict[str, int]()
+    for number in range(100):
+        site.write(f"n{number}")
+    repository = BackupRepository([site.far.location], "shop", [KEY])
+    with repository.recover(RecoveryRequest(), Recorder()) as state:
+        [selection] = [text for text in downloads_at if "downloading 100 change segments" in text]
+    assert f"ends at revision {state.revision}" in selection and downloads_at[selection] == 1
 
 
 def test_catalog_reads_each_manifest_once_without_downloading(site: Site) -> None:

@@ -73,3 +73,8 @@ def test_clock_change_is_refused_with_both_alternatives(
         end_of(f"{day}T{time}Z") for time in utc_times
     ]
     assert parse_target_time(f"{day}T03:00:00", NOW_MS, BERLIN)
+
+
+def test_explicit_zero_milliseconds_do_not_include_the_rest_of_the_second() -> None:
+    end_ms = end_of("2027-01-01T14:05:00Z")
+    assert parse_target_time("2027-01-01T14:05:00.000Z", NOW_MS) == end_ms - 999
