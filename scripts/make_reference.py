@@ -13,7 +13,7 @@ import json
 import re
 import sys
 import textwrap
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, Final
 
@@ -22,8 +22,10 @@ from public_surface import lost, surface
 from python_page import python_page
 
 from heroctl_cli.main import heroctl
+from heroctl_core.client.intermediaries import NODE_KEYS
 from heroctl_core.config.keys import KEYS, build_json_schema, resolve_block, walk_keys
 from heroctl_core.server.openapi import build_openapi_document
+from heroctl_core.server.route import Retry, Route, StreamRoute
 from heroctl_core.server.routes import ROUTES
 
 ROOT: Final = Path(__file__).resolve().parents[1]
@@ -62,6 +64,13 @@ is replaced by that environment variable, also for numbers and booleans.
 changed key, and whether it needs a restart.
 """
 
+REQUEST_RULES_HEAD: Final = '''\
+"""The client's rules for each request, generated from the server's declarations. Do not edit.
+
+Run scripts/make_reference.py instead. Each entry is a prefix, and `?` marks the end of a path.
+"""
+
+'''
 API_HEAD: Final = f"""\
 # Requests of the API
 {MADE}
@@ -198,6 +207,38 @@ def _names(operation: Any, place: str) -> str:
     return ", ".join(f"`{p['name']}`" for p in operation["parameters"] if p["in"] == place)
 
 
+def render_request_rules() -> str:
+    """Render the client's rules, so that it need not import the server."""
+
+    def format_prefix(route: Route) -> str:
+        start, brace, _ = route.path.partition("{")
+        return start if brace else f"{start}?"
+
+    def format_table(name: str, entries: Iterable[str]) -> str:
+        text = " ".join(f'"{entry}",'.replace(" ", "~") for entry in dict.fromkeys(entries))
+        lines = textwrap.wrap(text, 96, break_on_hyphens=False)
+        rows = "".join(f"    {line.replace('~', ' ')}\n" for line in lines)
+        return f"{name} = (\n{rows})  # fmt: skip\n"
+
+    requests = [(route, f"{route.method} {format_prefix(route)}") for route in ROUTES]
+    repeatable = (Retry.SAFE, Retry.WITH_KEY)
+    writes = [text for r, text in requests if r.method != "GET" and r.retry in repeatable]
+    without_keys = [
+        format_prefix(route)
+        for route in ROUTES
+        if route.response.get("type") == "object"
+        and NODE_KEYS.isdisjoint(route.response.get("required", ()))
+        and not isinstance(route.handler, StreamRoute)
+    ]
+    return (
+        REQUEST_RULES_HEAD
+        + format_table("REPEATABLE_WRITES", writes)
+        + format_table("NODE_BOUND_REQUESTS", (text for r, text in requests if r.is_bound))
+        + "# Any JSON object counts as a node's response here; see intermediaries.py.\n"
+        + format_table("PATHS_WITHOUT_NODE_KEYS", without_keys)
+    )
+
+
 def python() -> str:
     """docs/reference/python.md."""
     return f"# Python API\n{MADE}\n\n{python_page()}\n"
@@ -209,6 +250,7 @@ def public_names() -> str:
 
 
 FILES: Final = {
+    "heroctl_core/client/request_rules.py": render_request_rules,
     SURFACE: public_names,
     "docs/reference/api.md": api,
     "docs/reference/commands.md": commands,

@@ -5,18 +5,13 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from .request_rules import PATHS_WITHOUT_NODE_KEYS
 from .response_parser import ResponseHead
 
 _NODE_HEADER: Final = "x-heroctl-revision"
 # Keys of write results, pages and resources. They identify a node behind a gateway that drops the
 # response headers that it does not know.
-_NODE_KEYS: Final = frozenset({"revision", "items", "meta"})
-# Routes whose results have none of those keys. Any JSON object counts there.
-_OTHER_ROUTES: Final = (
-    *("/v1/acl/can", "/v1/alerts/", "/v1/audit/", "/v1/backup/", "/v1/cluster/", "/v1/keyring"),
-    *("/v1/lock-renewals", "/v1/node-heartbeat/", "/v1/task-", "/v1/openapi.json"),
-    *("/livez", "/readyz"),
-)
+NODE_KEYS: Final = frozenset({"revision", "items", "meta"})
 _MEDIA_TYPE: Final = re.compile(r"[\w.+-]{1,30}/[\w.+-]{1,60}", re.ASCII)
 _SECONDS: Final = re.compile(r"[0-9]{1,9}")
 
@@ -27,7 +22,7 @@ def is_from_node(head: ResponseHead, document: object, target: str) -> bool:
         return True
     if not isinstance(document, dict):
         return target.startswith("/metrics") and parse_media_type(head) in ("text/plain", "")
-    return target.startswith(_OTHER_ROUTES) or not _NODE_KEYS.isdisjoint(document)
+    return f"{target}?".startswith(PATHS_WITHOUT_NODE_KEYS) or not NODE_KEYS.isdisjoint(document)
 
 
 def parse_media_type(head: ResponseHead) -> str:

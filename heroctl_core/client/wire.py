@@ -1,6 +1,6 @@
 """Build the client's requests and parse its responses and events. This module does no I/O.
 
-docs/reference/http.md describes the protocol. This module also decides which requests are safe to
+docs/reference/http.md describes the protocol. request_rules.py lists the requests that are safe to
 retry.
 """
 
@@ -28,27 +28,9 @@ from ..errors import (
     UsageError,
 )
 from .intermediaries import describe_response, is_from_node, parse_retry_after
+from .request_rules import NODE_BOUND_REQUESTS, REPEATABLE_WRITES
 from .response_parser import MalformedResponse, ResponseHead
 
-# Writes that a node applies once per request id, and requests that are idempotent anyway. A test
-# compares this list with the server's routes.
-_RETRYABLE_PATHS: Final = tuple(
-    f"/v1/{path}"
-    for path in (
-        *("jobs/", "job-status/", "job-revert/", "secrets/", "secret-revert/", "settings/"),
-        *("setting-revert/", "acl/policies/", "acl/roles/", "acl/tokens/", "ingress/", "nodes/"),
-        *("keyring/rotate", "metrics", "transaction", "locks/", "lock-leases/", "tasks/"),
-        *("backup/runs", "extensions/", "check", "node-heartbeat/", "lock-renewals"),
-    )
-)
-# These requests concern the node that receives them, or make it query its destinations, which is
-# slow.
-_NODE_BOUND_PATHS: Final = (
-    *("/v1/status", "/v1/restore", "/v1/cluster/resume", "/v1/cluster/yield"),
-    *("/v1/backup/archives", "/v1/backup/retention", "/v1/backup/doctor"),
-    *("/v1/backup/flush", "/v1/backup/position", "/v1/backup/timeline", "/v1/backup/verify"),
-    *("/livez", "/readyz", "/metrics"),
-)
 _DEFAULT_PARAMETER: Final = ("consistency", "linearizable")
 _METHODS: Final = ("GET", "PUT", "POST", "DELETE")
 _PATH: Final = re.compile(r"/[\x21-\x7e]*")
@@ -184,16 +166,15 @@ def build_call(
             data = json.dumps(body, ensure_ascii=False, separators=(",", ":")).encode()
         except (RecursionError, TypeError, ValueError) as error:
             raise UsageError(f"the body cannot be encoded as JSON: {error}") from error
-    # A new token's text is returned only once, so a retry could not recover it.
-    makes_token = method == "PUT" and path.startswith("/v1/acl/tokens/")
+    request = f"{method} {path}?"
     return ApiCall(
         method,
         with_query(path, query),
         lines,
         data,
         sent_id,
-        may_repeat=is_read or (path.startswith(_RETRYABLE_PATHS) and not makes_token),
-        is_bound=path.startswith(_NODE_BOUND_PATHS),
+        may_repeat=is_read or request.startswith(REPEATABLE_WRITES),
+        is_bound=request.startswith(NODE_BOUND_REQUESTS),
     )
 
 

@@ -5,48 +5,71 @@ The node's services check the permissions.
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
 from ..base.clock import rfc3339
 from ..catalogue.access_control.authorization import Actor
 from ..catalogue.backup_records import RestoreTest, to_json
 from ..recovery.audit_report import build_test_report
-from . import documents, schemas
+from .declaration import IGNORED, operation
 from .node_interface import ApiNode
-from .route import Route, StreamRoute
-from .wire import ApiCall, ApiReply
+from .query import (
+    DESTINATION,
+    flag,
+)
+from .route import Retry
+from .schemas import (
+    TIME,
+    Json,
+    choice,
+    list_of,
+    map_of,
+)
+
+_Destination = Annotated[str | None, DESTINATION]
+_RUN: Final = {"name state": str, "copies": Json}
+_POSITION: Final = {"timeline": str, "stored": Json, "behind": [str]}
+_DELETED: Final = {"deleted": [str], "skipped": dict[str, str]}
+_TEST: Final = {"name verdict": str, "started_at": TIME}
+_FINDING: Final = {"level": choice("ok", "warn", "fail"), "subject text action": str}
+_SCHEDULE: Final = {"words": str, "next_at": [TIME]}
+_STATUS: Final = {"holds": bool}
+_TIMELINES: Final = {"timelines": [Json]}
+_VERIFIED: Final = {"ok": bool, "destinations": [Json]}
+_ARCHIVES: Final = list_of(Json)
+_PLANS: Final = Json
 
 
-def get_backup_schedule(node: ApiNode, actor: Actor, _: ApiCall) -> ApiReply:
+@operation("GET /v1/backup/schedule", returns=_SCHEDULE)
+def get_backup_schedule(node: ApiNode, actor: Actor) -> Json:
     """Return a description of this node's backup schedule and the next run times."""
-    return ApiReply(node.planned.timetable(actor=actor).to_json())
+    return node.planned.timetable(actor=actor).to_json()
 
 
-def list_backup_runs(node: ApiNode, actor: Actor, _: ApiCall) -> ApiReply:
+@operation("GET /v1/backup/runs", returns=list_of(_RUN))
+def list_backup_runs(node: ApiNode, actor: Actor) -> Json:
     """List the recorded backup runs and the copies that they made, newest first."""
     items = [progress.to_json() for progress in node.planned.runs(actor=actor)]
-    return ApiReply({"kind": "backup run", "items": items})
+    return {"kind": "backup run", "items": items}
 
 
-def get_backup_run(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
+@operation("GET /v1/backup/runs/{name}", returns=_RUN)
+def get_backup_run(node: ApiNode, actor: Actor, name: str) -> Json:
     """Return one backup run, or its latest attempt if it was restarted."""
-    return ApiReply(node.planned.progress(call.names["name"], actor=actor).to_json())
+    return node.planned.progress(name, actor=actor).to_json()
 
 
-def start_backup(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
+@operation("POST /v1/backup/runs", retry=Retry.WITH_KEY, body="backup run", returns=_RUN)
+def start_backup(
+    node: ApiNode, actor: Actor, request_id: bytes | None, *, accept_older: bool = False
+) -> Json:
     """Ask the leader to start a backup now."""
-    body = documents.validate_fields(call, "backup run", "accept_older")
-    accept_older = bool(body.get("accept_older"))
-    progress = node.planned.request_run(
-        accept_older=accept_older, request_id=call.request_id, actor=actor
-    )
-    return ApiReply(progress.to_json())
+    run = node.planned.request_run(accept_older=accept_older, request_id=request_id, actor=actor)
+    return run.to_json()
 
 
-_RUN: Final = schemas.make_response(name=schemas.TEXT, state=schemas.TEXT, copies=schemas.MAP)
-
-
-def get_backup_status(node: ApiNode, actor: Actor, _: ApiCall) -> ApiReply:
+@operation("GET /v1/backup/status", returns=_STATUS)
+def get_backup_status(node: ApiNode, actor: Actor) -> Json:
     """Return the backup status.
 
     It includes the copies of each snapshot, compliance with the 3-2-1 rule, the last retention
@@ -56,106 +79,112 @@ def get_backup_status(node: ApiNode, actor: Actor, _: ApiCall) -> ApiReply:
     body["next_run"] = schedule.to_json()["next_at"][0] if schedule.enabled else None
     body["keys"] = [*node.doctor.keys()]
     lag = node.status().outlook
-    return ApiReply(body | {"exposure": None if lag is None else lag.to_json()})
+    return body | {"exposure": None if lag is None else lag.to_json()}
 
 
-def flush_backup(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
-    """Upload pending changes to every destination now, and return the position of each."""
-    documents.refuse_fields(call)
-    return ApiReply(node.continuous_backup.flush(actor=actor).to_json())
-
-
-def get_backup_position(node: ApiNode, actor: Actor, _: ApiCall) -> ApiReply:
+@operation("GET /v1/backup/position", returns=_POSITION, is_bound=True)
+def get_backup_position(node: ApiNode, actor: Actor) -> Json:
     """Return the cluster's timeline and the highest revision stored at each destination."""
-    return ApiReply(node.continuous_backup.position(actor=actor).to_json())
+    return node.continuous_backup.position(actor=actor).to_json()
 
 
-def describe_timelines(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
+@operation("POST /v1/backup/flush", returns=_POSITION, is_bound=True)
+def flush_backup(node: ApiNode, actor: Actor) -> Json:
+    """Upload pending changes to every destination now, and return the position of each."""
+    return node.continuous_backup.flush(actor=actor).to_json()
+
+
+@operation("GET /v1/backup/timeline", returns=_TIMELINES, is_bound=True)
+def get_backup_timeline(node: ApiNode, actor: Actor, dest: _Destination) -> Json:
     """Return the restorable ranges, gaps, required keys and conflicts of the stored timelines."""
     actor.check("list", "backup", "*")
-    return ApiReply(node.repository.describe_timelines(call.query.get("dest")).to_json())
+    return node.repository.describe_timelines(dest).to_json()
 
 
-def verify_stored_backups(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
+@operation(
+    "POST /v1/backup/verify",
+    guard=lambda actor: actor.check("restore", "snapshot", "*"),
+    returns=_VERIFIED,
+    is_bound=True,
+)
+def verify_backup(node: ApiNode, dest: _Destination) -> Json:
     """Read and authenticate every stored object, and return the problems of each destination."""
-    actor.check("restore", "snapshot", "*")
-    documents.refuse_fields(call)
-    return ApiReply(node.repository.verify(call.query.get("dest")).to_json())
+    return node.repository.verify(dest).to_json()
 
 
-_TIMELINES: Final = schemas.make_response(timelines=schemas.make_array(schemas.MAP))
-_VERIFIED: Final = schemas.make_response(
-    ok=schemas.FLAG, destinations=schemas.make_array(schemas.MAP)
-)
-_POSITION: Final = schemas.make_response(
-    timeline=schemas.TEXT, stored=schemas.MAP, behind=schemas.make_array(schemas.TEXT)
-)
-
-
-def list_archives(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
+@operation("GET /v1/backup/archives", returns=_ARCHIVES, is_bound=True)
+def list_backup_archives(node: ApiNode, actor: Actor, dest: _Destination) -> Json:
     """List the cluster's archives at one or all destinations, newest first."""
-    return ApiReply(node.stored.list(call.query.get("dest"), actor=actor).to_json())
+    return node.stored.list(dest, actor=actor).to_json()
 
 
-def reconcile_archives(node: ApiNode, actor: Actor, _: ApiCall) -> ApiReply:
+@operation("POST /v1/backup/archives", body=IGNORED, returns={"warnings": [str]}, is_bound=True)
+def reconcile_backup_archives(node: ApiNode, actor: Actor) -> Json:
     """Update the backup records from what the destinations currently hold.
 
     Use this, for example, after providing another key for existing archives.
     """
-    return ApiReply({"warnings": [*node.stored.reconcile(actor=actor)]})
+    return {"warnings": [*node.stored.reconcile(actor=actor)]}
 
 
-def get_retention_plans(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
+_Newest = Annotated[bool, flag("allow deleting the newest verified archive")]
+_Versions = Annotated[bool, flag("plan for the noncurrent object versions that a bucket keeps")]
+
+
+@operation("DELETE /v1/backup/archives/{name}", returns=map_of(_DELETED), is_bound=True)
+def delete_backup_archive(
+    node: ApiNode, actor: Actor, name: str, dest: _Destination, newest: _Newest
+) -> Json:
+    """Delete an archive from one destination, or from all that this node can reach."""
+    result = node.stored.delete(name, dest, newest=newest, actor=actor)
+    return {destination: deleted.to_json() for destination, deleted in result.items()}
+
+
+@operation("GET /v1/backup/retention", returns=_PLANS, is_bound=True)
+def get_backup_retention(
+    node: ApiNode, actor: Actor, dest: _Destination, versions: _Versions
+) -> Json:
     """Return what retention would delete now and why the rest is kept.
 
     With `versions`, the plan covers noncurrent object versions.
     """
-    versions = call.parse_flag("versions")
-    by_destination = node.stored.plans(call.query.get("dest"), versions=versions, actor=actor)
-    return ApiReply({name: plan.to_json() for name, plan in by_destination.items()})
+    by_destination = node.stored.plans(dest, versions=versions, actor=actor)
+    return {name: plan.to_json() for name, plan in by_destination.items()}
 
 
-def prune_backups(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
+@operation("POST /v1/backup/retention/{dest}", body="prune", returns=_DELETED, is_bound=True)
+def prune_backups(
+    node: ApiNode,
+    actor: Actor,
+    dest: str,
+    *,
+    delete: list[str],
+    changes: Annotated[str | None, str] = None,
+    versions: bool = False,
+) -> Json:
     """Delete exactly the archives in `delete`, provided that the plan still lists them all.
 
     If `changes` is set to the base archive of a plan, delete the change segments that this archive
     covers instead, or with `versions` their noncurrent versions. One request deletes as many
     segments as it can within a few seconds.
     """
-    body = documents.validate_fields(call, "prune", "delete changes versions")
-    names, base = documents.require_field(body, "prune", "delete"), body.get("changes")
-    if base is None:
-        result = node.stored.prune(call.names["dest"], names, actor=actor)
-    else:
-        versions = bool(body.get("versions"))
-        result = node.stored.prune_segments(
-            call.names["dest"], base, versions=versions, actor=actor
-        )
-    return ApiReply(result.to_json())
+    if changes is None:
+        return node.stored.prune(dest, delete, actor=actor).to_json()
+    return node.stored.prune_segments(dest, changes, versions=versions, actor=actor).to_json()
 
 
-def delete_archive(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
-    """Delete an archive from one destination, or from all that this node can reach."""
-    name, newest = call.names["name"], call.parse_flag("newest")
-    result = node.stored.delete(name, call.query.get("dest"), newest=newest, actor=actor)
-    return ApiReply({destination: deleted.to_json() for destination, deleted in result.items()})
-
-
-_DELETED: Final = schemas.make_response(
-    deleted=schemas.make_array(schemas.TEXT), skipped=schemas.TEXT_MAP
-)
-
-
-def list_restore_tests(node: ApiNode, actor: Actor, _: ApiCall) -> ApiReply:
+@operation("GET /v1/backup/tests", returns=list_of(_TEST))
+def list_backup_tests(node: ApiNode, actor: Actor) -> Json:
     """List the recorded restore tests, newest first."""
     cluster = node.status().cluster
     items = [serialize_restore_test(test, cluster) for test in node.restore_tests.list(actor=actor)]
-    return ApiReply({"kind": "restore test", "items": items})
+    return {"kind": "restore test", "items": items}
 
 
-def start_restore_test(node: ApiNode, actor: Actor, _: ApiCall) -> ApiReply:
+@operation("POST /v1/backup/tests", body=IGNORED, returns={"name": str})
+def start_restore_test(node: ApiNode, actor: Actor) -> Json:
     """Start a restore test on this node and return the name under which it will be listed."""
-    return ApiReply({"name": node.restore_tests.start(actor=actor)})
+    return {"name": node.restore_tests.start(actor=actor)}
 
 
 def serialize_restore_test(test: RestoreTest, cluster: str) -> dict[str, Any]:
@@ -172,127 +201,14 @@ def serialize_restore_test(test: RestoreTest, cluster: str) -> dict[str, Any]:
     }
 
 
-_TEST: Final = schemas.make_response(
-    name=schemas.TEXT, verdict=schemas.TEXT, started_at=schemas.TIME
-)
-
-
-def diagnose_backups(node: ApiNode, actor: Actor, _: ApiCall) -> ApiReply:
+@operation("POST /v1/backup/doctor", body=IGNORED, returns={"items": [_FINDING]}, is_bound=True)
+def examine_backups(node: ApiNode, actor: Actor) -> Json:
     """Check everything that backups depend on, including one access to each destination."""
-    return ApiReply({"items": [finding.to_json() for finding in node.doctor.examine(actor=actor)]})
+    return {"items": [finding.to_json() for finding in node.doctor.examine(actor=actor)]}
 
 
-def confirm_key_copy(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
+@operation("POST /v1/backup/key-copies", body="key copy", returns={"key_id": str})
+def confirm_backup_key(node: ApiNode, actor: Actor, *, key_id: str) -> Json:
     """Record that the caller has a copy of the key that new backups are encrypted with."""
-    body = documents.validate_fields(call, "key copy", "key_id")
-    key_id = documents.require_field(body, "key copy", "key_id")
     node.doctor.confirm(key_id, actor=actor)
-    return ApiReply({"key_id": key_id})
-
-
-_FINDING: Final = schemas.make_response(
-    level=schemas.make_enum("ok", "warn", "fail"),
-    subject=schemas.TEXT,
-    text=schemas.TEXT,
-    action=schemas.TEXT,
-)
-
-
-ROUTES: Final = (
-    Route(
-        "GET",
-        "/v1/backup/schedule",
-        get_backup_schedule,
-        response=schemas.make_response(
-            words=schemas.TEXT, next_at=schemas.make_array(schemas.TIME)
-        ),
-    ),
-    Route("GET", "/v1/backup/runs", list_backup_runs, response=schemas.make_list_response(_RUN)),
-    Route("GET", "/v1/backup/runs/{name}", get_backup_run, response=_RUN),
-    Route(
-        "POST",
-        "/v1/backup/runs",
-        start_backup,
-        is_idempotent=True,
-        body=schemas.make_request_body(accept_older=schemas.FLAG),
-        response=_RUN,
-    ),
-    Route(
-        "GET",
-        "/v1/backup/status",
-        get_backup_status,
-        response=schemas.make_response(holds=schemas.FLAG),
-    ),
-    Route("GET", "/v1/backup/position", get_backup_position, response=_POSITION),
-    Route("POST", "/v1/backup/flush", flush_backup, response=_POSITION),
-    Route(
-        "GET",
-        "/v1/backup/export",
-        StreamRoute.EXPORT,
-        query="at_ms before_revision timeline confirm_cluster dest snapshot_only ignore_running "
-        "with_key",
-    ),
-    Route("GET", "/v1/backup/timeline", describe_timelines, query="dest", response=_TIMELINES),
-    Route("POST", "/v1/backup/verify", verify_stored_backups, query="dest", response=_VERIFIED),
-    Route(
-        "GET",
-        "/v1/backup/archives",
-        list_archives,
-        query="dest",
-        response=schemas.make_list_response(schemas.MAP),
-    ),
-    Route(
-        "POST",
-        "/v1/backup/archives",
-        reconcile_archives,
-        response=schemas.make_response(warnings=schemas.make_array(schemas.TEXT)),
-    ),
-    Route(
-        "DELETE",
-        "/v1/backup/archives/{name}",
-        delete_archive,
-        query="dest newest",
-        response={"type": "object", "additionalProperties": _DELETED},
-    ),
-    Route(
-        "GET",
-        "/v1/backup/retention",
-        get_retention_plans,
-        query="dest versions",
-        response=schemas.MAP,
-    ),
-    Route(
-        "POST",
-        "/v1/backup/retention/{dest}",
-        prune_backups,
-        body=schemas.make_request_body(
-            "delete",
-            delete=schemas.make_array(schemas.TEXT),
-            changes=schemas.TEXT,
-            versions=schemas.FLAG,
-        ),
-        response=_DELETED,
-    ),
-    Route(
-        "GET", "/v1/backup/tests", list_restore_tests, response=schemas.make_list_response(_TEST)
-    ),
-    Route(
-        "POST",
-        "/v1/backup/tests",
-        start_restore_test,
-        response=schemas.make_response(name=schemas.TEXT),
-    ),
-    Route(
-        "POST",
-        "/v1/backup/doctor",
-        diagnose_backups,
-        response=schemas.make_response(items=schemas.make_array(_FINDING)),
-    ),
-    Route(
-        "POST",
-        "/v1/backup/key-copies",
-        confirm_key_copy,
-        body=schemas.make_request_body("key_id", key_id=schemas.TEXT),
-        response=schemas.make_response(key_id=schemas.TEXT),
-    ),
-)
+    return {"key_id": key_id}

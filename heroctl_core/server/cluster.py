@@ -7,172 +7,205 @@ join a cluster or change its generation.
 from __future__ import annotations
 
 import base64
-from typing import Final
+import re
+from typing import Annotated, Final
 
 from .. import limits
 from ..alerts.message import serialize_active_alert
 from ..catalogue.access_control.authorization import Actor
-from ..catalogue.audit import DEFAULT_LIMIT
 from ..catalogue.members import serialize_members
 from ..errors import UsageError
 from ..raft.interface import Mode
-from . import documents, schemas
+from .declaration import IGNORED, operation
 from .node_interface import ApiNode
+from .query import (
+    AFTER,
+    CONSISTENCY,
+    Consistency,
+    Query,
+    flag,
+    integer,
+    page_limit,
+    read_query,
+)
+from .schemas import (
+    TIME,
+    Json,
+    Schema,
+    choice,
+    list_of,
+)
 from .status import get_member_warnings
-from .wire import ApiCall, ApiReply
+from .wire import ApiCall
+
+_REVISION_LIST: Final = re.compile(r"[0-9]{1,18}(,[0-9]{1,18})*")
+_MEMBER: Final = Schema(
+    {
+        "name member_id version": str,
+        "address": str | None,
+        "role": choice("voter", "learner"),
+        "voter is_leader is_connected": bool,
+        "match_index lag": int | None,
+        "heard_s clock_ahead_s": float | None,
+    },
+    title="Member",
+)
+_ALERT: Final = Json
+_STATUS: Final = Schema(
+    {
+        "cluster cluster_id node caller member_id version role fencing": str,
+        "mode": Mode,
+        "mode_since": TIME,
+        "has_quorum is_ready is_paused": bool,
+        "leader restore_id": str | None,
+        "term generation revision epoch": int,
+        "age_s": float | None,
+        "members": [_MEMBER],
+        "rows": Json,
+        "alerts": [_ALERT],
+        "warnings": [str],
+    },
+    title="Status",
+)
 
 
-def list_members(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
+@operation("GET /v1/status", returns=_STATUS, is_bound=True)
+def get_status(node: ApiNode, actor: Actor) -> Json:
+    """Return the status of the cluster as this node sees it."""
+    return node.status().to_json(actor)
+
+
+_AUDIT_RECORD: Final = Schema(
+    {"number revision": int, "time": TIME, "actor source result": str, "what": [str]},
+    title="AuditRecord",
+)
+_AUDIT_QUERY: Final = {
+    # Every JSON parser represents numbers up to this maximum exactly.
+    "after": integer(AFTER.description, 2**53)._replace(type=str),
+    "limit": page_limit(limits.AUDIT_ROWS),
+    "rights": flag("only permission changes and restores"),
+    "contains": Query("only records whose actor, action or result contains this text"),
+    "consistency": CONSISTENCY,
+}
+
+
+@operation("GET /v1/audit", query=_AUDIT_QUERY, returns=list_of(_AUDIT_RECORD))
+def list_audit(node: ApiNode, actor: Actor, call: ApiCall) -> Json:
+    """List the latest audit records, or those after record number `after`, oldest first."""
+    query = {name: value for name, value in read_query(_AUDIT_QUERY, call).items() if value}
+    records = node.audit.list(**query, actor=actor)
+    return {"kind": "audit", "items": [record.to_json() for record in records]}
+
+
+_Revisions = Annotated[str, Query("comma-separated revisions, such as 17,42")]
+
+
+@operation("GET /v1/audit/authors", returns={"authors": dict[str, str]})
+def get_audit_authors(node: ApiNode, actor: Actor, revisions: _Revisions = "") -> Json:
+    """Return the author of each given revision that is still in the audit log."""
+    actor.check("read", "operator", "audit")
+    if not _REVISION_LIST.fullmatch(revisions):
+        raise UsageError("revisions must be comma-separated numbers, such as 17,42")
+    by_revision = node.audit.authors([*map(int, revisions.split(","))], actor=actor)
+    return {"authors": {str(revision): by for revision, by in by_revision.items()}}
+
+
+@operation("GET /v1/audit/chain", returns={"chain": str})
+def get_audit_chain(node: ApiNode, actor: Actor, consistency: Consistency) -> Json:
+    """Return the stored audit chain in base64, so that the caller can verify it."""
+    data = node.audit.chain(consistency=consistency, actor=actor)
+    return {"chain": base64.b64encode(data).decode()}
+
+
+@operation("GET /v1/cluster/members", returns=list_of(_MEMBER))
+def list_cluster_members(node: ApiNode, actor: Actor, consistency: Consistency) -> Json:
     """List all members as the leader sees them, or as this node does in a stale read.
 
     The response includes this node's warnings, for example about unreachable members.
     """
-    items = serialize_members(node.members.list(consistency=call.consistency), actor)
-    body = {
-        "kind": "member",
-        "items": items,
-        "warnings": get_member_warnings(node.status().raft, actor),
-    }
-    return ApiReply(body, stale=call.is_stale)
+    items = serialize_members(node.members.list(consistency=consistency), actor)
+    warnings = get_member_warnings(node.status().raft, actor)
+    return {"kind": "member", "items": items, "warnings": warnings}
 
 
-def remove_member(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
+_Revoke = Annotated[bool, flag("also revoke the member's certificates")]
+
+
+@operation("DELETE /v1/cluster/members/{name}", returns={"removed": str})
+def delete_cluster_member(node: ApiNode, actor: Actor, name: str, revoke: _Revoke) -> Json:
     """Remove a member by name or id, and optionally revoke its certificates."""
-    member, revoke = call.names["name"], call.parse_flag("revoke")
     if revoke and node.status().tls is None:
         raise UsageError(
-            f"the cluster does not use TLS, so {member} has no certificate to revoke",
+            f"the cluster does not use TLS, so {name} has no certificate to revoke",
             hint="omit the revoke option; the nodes are reachable only from this machine",
         )
-    node.members.remove(member, revoke=revoke, actor=actor)
-    return ApiReply({"removed": member})
+    node.members.remove(name, revoke=revoke, actor=actor)
+    return {"removed": name}
 
 
-def transfer_leader(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
+@operation("POST /v1/cluster/transfer-leader", body="transfer-leader", returns=_MEMBER)
+def transfer_leader(node: ApiNode, actor: Actor, *, to: str | None = None) -> Json:
     """Transfer leadership to the voter in `to`, or to the most up-to-date voter."""
-    to = documents.validate_fields(call, "transfer-leader", "to").get("to")
-    [leader] = serialize_members([node.members.transfer_leader(to or "", actor=actor)], actor)
-    return ApiReply(leader)
+    return serialize_members([node.members.transfer_leader(to or "", actor=actor)], actor)[0]
 
 
-def sync_time(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
+@operation("POST /v1/cluster/sync-time", returns={"moved_s": float})
+def sync_time(node: ApiNode, actor: Actor) -> Json:
     """Advance the cluster's time to match the members' clocks. This cannot be undone."""
-    documents.refuse_fields(call)
-    return ApiReply({"moved_s": node.members.sync_time(actor=actor)})
+    return {"moved_s": node.members.sync_time(actor=actor)}
 
 
-def join_cluster(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
+@operation(
+    "POST /v1/cluster/join",
+    body="join",
+    guard=lambda actor: actor.check_operator("a node joins a cluster"),
+    returns={"joining": str},
+)
+def join_cluster(node: ApiNode, *, address: str) -> Json:
     """Join the cluster of the member at `address`. This node's data directory must be empty."""
-    actor.check_operator("a node joins a cluster")
-    body = documents.validate_fields(call, "join", "address")
-    address = documents.require_field(body, "join", "address")
     node.lifecycle.join(address)
-    return ApiReply({"joining": address})
+    return {"joining": address}
 
 
-_NUMBER_MAX: Final = 2**53  # Every JSON parser represents numbers up to this one exactly.
+def _require_operator(actor: Actor) -> None:
+    actor.check_operator("a running node changes its generation")
 
 
-def list_audit_records(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
-    """List the latest audit records, or those after record number `after`, oldest first."""
-    records = node.audit.list(
-        limit=call.parse_integer("limit", maximum=limits.AUDIT_ROWS) or DEFAULT_LIMIT,
-        after=call.parse_integer("after", maximum=_NUMBER_MAX),
-        rights=call.parse_flag("rights"),
-        contains=call.query.get("contains", ""),
-        consistency=call.consistency,
-        actor=actor,
-    )
-    return ApiReply(
-        {"kind": "audit", "items": [record.to_json() for record in records]}, stale=call.is_stale
-    )
+@operation(
+    "POST /v1/cluster/resume",
+    body="resume",
+    guard=_require_operator,
+    returns=_STATUS,
+    is_bound=True,
+)
+def resume_cluster(node: ApiNode, actor: Actor, *, others_destroyed: bool = False) -> Json:
+    """End a split-brain conflict or a pause, or declare the other nodes destroyed."""
+    node.lifecycle.resume(others_destroyed=others_destroyed, actor=actor)
+    return node.status().to_json()
 
 
-def get_audit_chain(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
-    """Return the stored audit chain in base64, so that the caller can verify it."""
-    data = node.audit.chain(consistency=call.consistency, actor=actor)
-    return ApiReply({"chain": base64.b64encode(data).decode()}, stale=call.is_stale)
+@operation(
+    "POST /v1/cluster/yield",
+    body="yield",
+    guard=_require_operator,
+    returns={"done": str},
+    is_bound=True,
+)
+def yield_generation(node: ApiNode, *, to: str, confirm_cluster: str) -> Json:
+    """Abandon this node's generation in favor of another node's."""
+    return {"done": node.lifecycle.yield_to(to, confirm_cluster=confirm_cluster)}
 
 
-def send_test_alerts(node: ApiNode, actor: Actor, _: ApiCall) -> ApiReply:
+@operation("POST /v1/alerts/test", id="test_alerts", body=IGNORED, returns={"channels": [Json]})
+def send_test_alerts(node: ApiNode, actor: Actor) -> Json:
     """Send a test message to each of this node's alert channels and return the results."""
     problems = node.alerts.test(actor=actor)
-    return ApiReply(
-        {"channels": [{"name": name, "problem": problem} for name, problem in problems.items()]}
-    )
+    return {"channels": [{"name": name, "problem": problem} for name, problem in problems.items()]}
 
 
-def acknowledge_alert(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
+@operation("POST /v1/alerts/acknowledge", body="acknowledgement", returns=_ALERT)
+def acknowledge_alerts(
+    node: ApiNode, actor: Actor, *, name: str, subject: str | None = None
+) -> Json:
     """Acknowledge the alert with this `name` and `subject` on all nodes until it resolves."""
-    body = documents.validate_fields(call, "acknowledgement", "name subject")
-    name, subject = (
-        documents.require_field(body, "acknowledgement", "name"),
-        body.get("subject") or "",
-    )
-    return ApiReply(serialize_active_alert(node.alerts.acknowledge(name, subject, actor=actor)))
-
-
-def resume_cluster(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
-    """End a split-brain conflict or a pause, or declare the other nodes destroyed."""
-    actor.check_operator("a running node changes its generation")
-    body = documents.validate_fields(call, "resume", "others_destroyed")
-    node.lifecycle.resume(others_destroyed=bool(body.get("others_destroyed")), actor=actor)
-    return ApiReply(node.status().to_json())
-
-
-def yield_generation(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
-    """Abandon this node's generation in favor of another node's."""
-    actor.check_operator("a running node changes its generation")
-    body = documents.validate_fields(call, "yield", "to confirm_cluster")
-    to, cluster = (documents.require_field(body, "yield", f) for f in ("to", "confirm_cluster"))
-    return ApiReply({"done": node.lifecycle.yield_to(to, confirm_cluster=cluster)})
-
-
-MEMBER: Final = schemas.add_title(
-    "Member",
-    schemas.make_response(
-        name=schemas.TEXT,
-        member_id=schemas.TEXT,
-        address=schemas.make_nullable(schemas.TEXT),
-        role=schemas.make_enum("voter", "learner"),
-        voter=schemas.FLAG,
-        is_leader=schemas.FLAG,
-        is_connected=schemas.FLAG,
-        match_index=schemas.make_nullable(schemas.COUNT),
-        lag=schemas.make_nullable(schemas.COUNT),
-        heard_s=schemas.make_nullable(schemas.NUMBER),
-        clock_ahead_s=schemas.make_nullable(schemas.NUMBER),
-        version=schemas.TEXT,
-    ),
-)
-STATUS: Final = schemas.add_title(
-    "Status",
-    schemas.make_response(
-        **dict.fromkeys(
-            ("cluster", "cluster_id", "node", "caller", "member_id", "version"), schemas.TEXT
-        ),
-        mode=schemas.make_enum(*Mode),
-        mode_since=schemas.TIME,
-        **dict.fromkeys(("has_quorum", "is_ready", "is_paused"), schemas.FLAG),
-        **dict.fromkeys(("role", "fencing"), schemas.TEXT),
-        **dict.fromkeys(("leader", "restore_id"), schemas.make_nullable(schemas.TEXT)),
-        **dict.fromkeys(("term", "generation", "revision", "epoch"), schemas.COUNT),
-        age_s=schemas.make_nullable(schemas.NUMBER),
-        members=schemas.make_array(MEMBER),
-        rows=schemas.MAP,
-        alerts=schemas.make_array(schemas.MAP),
-        warnings=schemas.make_array(schemas.TEXT),
-    ),
-)
-AUDIT_RECORD: Final = schemas.add_title(
-    "AuditRecord",
-    schemas.make_response(
-        number=schemas.COUNT,
-        time=schemas.TIME,
-        actor=schemas.TEXT,
-        source=schemas.TEXT,
-        what=schemas.make_array(schemas.TEXT),
-        result=schemas.TEXT,
-        revision=schemas.COUNT,
-    ),
-)
+    return serialize_active_alert(node.alerts.acknowledge(name, subject or "", actor=actor))

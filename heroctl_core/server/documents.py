@@ -6,7 +6,7 @@ field is ignored.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from datetime import UTC, datetime
 from functools import lru_cache
 from typing import Any, Final, Protocol
@@ -65,9 +65,7 @@ def make_encodable(content: dict[str, Any]) -> dict[str, Any]:
     return result
 
 
-_format_time: Final = lru_cache(maxsize=4096)(
-    format_timestamp
-)  # Many series share the same timestamps.
+_format_time: Final = lru_cache(maxsize=4096)(format_timestamp)  # Many series share timestamps.
 
 
 def serialize_series(metric_series: JsonConvertible, *, with_samples: bool) -> dict[str, Any]:
@@ -91,12 +89,13 @@ def serialize_series(metric_series: JsonConvertible, *, with_samples: bool) -> d
     return result
 
 
-def validate_fields(call: ApiCall, kind: str, allowed: str, *, key: str = "name") -> dict[str, Any]:
+def validate_fields(
+    call: ApiCall, kind: str, fields: Iterable[str] = (), *, key: str = "name"
+) -> dict[str, Any]:
     """Return the request body after checking its kind, its name and its field names.
 
     Raises:
-        CommandRejected: The body has the wrong kind or name, or a field that is not in the
-            space-separated list `allowed`.
+        CommandRejected: The body has the wrong kind or name, or a field that is not in `fields`.
     """
     body = call.body
     if not isinstance(body, dict):
@@ -111,9 +110,9 @@ def validate_fields(call: ApiCall, kind: str, allowed: str, *, key: str = "name"
             f"the body has the {key} {_quote_unless_secret(body[key], kind)}, "
             f"but the path has {name!r}"
         )
-    known = {"kind", "meta", key, *allowed.split()}
-    unknown = sorted(set(body) - known)
-    if unknown:
+    known = {"kind", "meta", key, *fields}
+    if not known.issuperset(body):
+        unknown = sorted(set(body) - known)
         suggestion = did_you_mean(unknown[0], sorted(known - set(body)))
         allowed = ", ".join(sorted(known))
         # A missing space or quote turns part of a secret into a key, usually without a value.
@@ -123,10 +122,11 @@ def validate_fields(call: ApiCall, kind: str, allowed: str, *, key: str = "name"
     return body
 
 
-def refuse_fields(call: ApiCall) -> None:
-    """Raise CommandRejected unless the body is empty, so that no option is silently ignored."""
+def refuse_fields(call: ApiCall) -> dict[str, Any]:
+    """Return no fields. Raise CommandRejected if there are any, so that none is ignored."""
     if call.body not in (None, {}):
         raise make_invalid_error("this request takes no fields in its body; send {}")
+    return {}
 
 
 def _quote_unless_secret(value: object, kind: str) -> str:
@@ -137,16 +137,6 @@ def _quote_unless_secret(value: object, kind: str) -> str:
     return repr(value) if is_safe else HIDDEN
 
 
-def parse_node_spec(call: ApiCall) -> dict[str, Any]:
-    """Return the address, labels and resources from a node document."""
-    body = validate_fields(call, "node", "address labels resources")
-    return {
-        "address": require_field(body, "node", "address"),
-        "labels": body.get("labels"),
-        "resources": body.get("resources") or {},
-    }
-
-
 def require_field(body: Mapping[str, Any], kind: str, field: str) -> Any:
     """Return a field of the body, or raise CommandRejected if it is missing or null."""
     if body.get(field) is None:
@@ -154,9 +144,8 @@ def require_field(body: Mapping[str, Any], kind: str, field: str) -> Any:
     return body[field]
 
 
-def parse_secret_value(name: str, body: Mapping[str, Any]) -> bytes:
+def parse_secret_value(name: str, text: str | None, encoded: str | None) -> bytes:
     """Return the plaintext value from a secret's document. Errors never quote the value."""
-    text, encoded = body.get("value"), body.get("value_base64")
     if (text is None) == (encoded is None):
         raise make_invalid_error(f"secret {name}: specify exactly one of value and value_base64")
     if text is not None:

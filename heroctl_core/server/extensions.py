@@ -5,22 +5,42 @@ Binary values are base64-encoded in JSON. catalogue/extensions.py checks the per
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Annotated, Final
 
 from ..base.text import from_base64
 from ..catalogue.access_control.authorization import Actor
 from ..catalogue.extensions import ExtensionTable
 from ..errors import CommandRejected, UsageError
 from ..values.rows import ExtensionRow
-from . import documents, resources, schemas
+from . import documents
+from .declaration import operation
 from .node_interface import ApiNode
-from .route import Route
-from .wire import ApiCall, ApiReply
+from .query import (
+    CONSISTENCY,
+    Query,
+)
+from .resource_routes import PAGE_QUERY, encode_page, read_page_limit
+from .route import Retry
+from .schemas import (
+    NAME,
+    Schema,
+    page_of,
+)
+from .wire import ApiCall, ApiReply, build_write_reply
+
+_BYTES: Final = Schema(str, contentEncoding="base64")
+_ROW: Final = Schema({"kind": str, "name": NAME, "row": _BYTES}, title="ExtensionRow")
+_KEY: Final = Query("the key of a single row to return")
 
 
-def list_extension_rows(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
+@operation(
+    "GET /v1/extensions/{name}",
+    query={"key": _KEY, **PAGE_QUERY, "consistency": CONSISTENCY},
+    returns=page_of(_ROW),
+)
+def list_extension_rows(node: ApiNode, actor: Actor, name: str, call: ApiCall) -> ApiReply:
     """List one page of an extension table's rows by key, or only the row with `key`."""
-    table, query = _get_permitted_table(node, actor, call, "list", "read"), call.query
+    table, query = _get_permitted_table(node, actor, name, "list", "read"), call.query
     if "key" in query:
         if query.keys() & {"prefix", "limit", "after"}:
             raise UsageError(
@@ -28,8 +48,8 @@ def list_extension_rows(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
             )
         row = table.get(query["key"], consistency=call.consistency, actor=actor)
         items = [] if row is None else [ExtensionRow(table.table, query["key"], row)]
-        return ApiReply(resources.encode_page(table.table, items, 2), stale=call.is_stale)
-    limit = call.parse_integer("limit", maximum=resources.PAGE_ITEMS) or resources.PAGE_ITEMS
+        return ApiReply(encode_page(table.table, items, 2))
+    limit = read_page_limit(call)
     items = table.list(
         query.get("prefix", ""),
         limit=limit,
@@ -37,30 +57,27 @@ def list_extension_rows(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
         consistency=call.consistency,
         actor=actor,
     )
-    return ApiReply(resources.encode_page(table.table, items, limit), stale=call.is_stale)
+    return ApiReply(encode_page(table.table, items, limit))
 
 
-def call_extension(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
+@operation("POST /v1/extensions/{name}", retry=Retry.WITH_KEY, body="call")
+def call_extension(
+    node: ApiNode, actor: Actor, name: str, call: ApiCall, *, payload: Annotated[str, _BYTES]
+) -> ApiReply:
     """Replicate a payload and have the extension apply it on every node."""
-    body = documents.validate_fields(call, "call", "payload")
     try:
-        payload = from_base64(documents.require_field(body, "call", "payload"))
-    except (AttributeError, ValueError) as error:
+        data = from_base64(payload)
+    except ValueError as error:
         raise documents.make_invalid_error("call: payload is not base64") from error
-    written = _get_permitted_table(node, actor, call, "write").call(
-        payload, request_id=call.request_id, actor=actor
-    )
-    return ApiReply(written.to_json(), revision=written.revision)
+    table = _get_permitted_table(node, actor, name, "write")
+    return build_write_reply(table.call(data, request_id=call.request_id, actor=actor))
 
 
-def _get_permitted_table(
-    node: ApiNode, actor: Actor, call: ApiCall, *actions: str
-) -> ExtensionTable:
+def _get_permitted_table(node: ApiNode, actor: Actor, name: str, *actions: str) -> ExtensionTable:
     """Return the table named in the path if the actor may perform one of `actions` on it.
 
     Permissions are checked first, so that other callers cannot learn which tables exist.
     """
-    name = call.names["name"]
     if not any(actor.may(action, "extension", name) for action in actions):
         raise actor.build_denial(f"{actions[0]} extension {name}")
     if name not in node.extensions:
@@ -70,27 +87,3 @@ def _get_permitted_table(
             hint="send the request to a node embedded in the service that registers the extension",
         )
     return node.extensions[name]
-
-
-_BYTES: Final = {**schemas.TEXT, "contentEncoding": "base64"}
-_ROW: Final = schemas.add_title(
-    "ExtensionRow", schemas.make_response(kind=schemas.TEXT, name=schemas.NAME, row=_BYTES)
-)
-
-ROUTES: Final = (
-    Route(
-        "GET",
-        "/v1/extensions/{name}",
-        list_extension_rows,
-        query="key prefix limit after consistency",
-        response=schemas.make_page_response(_ROW),
-    ),
-    Route(
-        "POST",
-        "/v1/extensions/{name}",
-        call_extension,
-        is_idempotent=True,
-        body=schemas.make_request_body("payload", payload=_BYTES),
-        response=schemas.WRITTEN,
-    ),
-)

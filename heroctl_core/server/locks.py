@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
 from .. import limits
 from ..catalogue.access_control.authorization import Actor
@@ -17,41 +17,96 @@ from ..raft.interface import READ_TIMEOUT_S, Waiter
 from ..state.commands import Command
 from ..state.lock_commands import DropLocks
 from ..state.names import has_hidden_characters
-from . import documents, resources, schemas
+from . import documents
+from .declaration import operation
 from .node_interface import ApiNode
-from .route import Route
-from .wire import ApiCall, ApiReply
+from .query import (
+    Query,
+    flag,
+)
+from .resource_routes import declare_reads
+from .route import Retry
+from .schemas import (
+    META,
+    NAME,
+    Json,
+    Schema,
+    choice,
+    closed,
+)
 
 _ID_PATTERN: Final = re.compile(r"[0-9a-f]{32}")
 _GRACE_S: Final = 1.0
 _WAITED_MS_MAX: Final = 10**12  # About thirty years.
+_HEX_ID: Final = Schema(str, pattern=_ID_PATTERN.pattern)
+_WAITER: Final = closed({"waiter": _HEX_ID, "lock": NAME, "holder": str, "waited_ms": int})
+_LOCK: Final = Schema(
+    {
+        "kind": choice("lock"),
+        "name": NAME,
+        "holder note": str,
+        "is_broken": bool,
+        "waiting": [str],
+        "meta": META,
+    },
+    title="Lock",
+)
+
+READS: Final = declare_reads("lock", "/v1/locks", lambda node: node.locks, _LOCK)
 
 
-def acquire_lock(node: ApiNode, _: Actor, call: ApiCall) -> Command:
+@operation(
+    "PUT /v1/locks/{name:.+}",
+    id="take_lock",
+    retry=Retry.WITH_KEY,
+    body="lock",
+    is_nonblocking=True,
+)
+def acquire_lock(
+    node: ApiNode,
+    name: str,
+    *,
+    lease: Annotated[str, _HEX_ID],
+    holder: str,
+    ttl_s: float,
+    note: str | None = None,
+) -> Command:
     """Acquire a lock, which the holder must then renew. The revision is its fencing token."""
-    body = documents.validate_fields(call, "lock", "lease holder ttl_s note")
-    lease = _parse_hex_id("lease", documents.require_field(body, "lock", "lease"))
-    holder, ttl_s = (documents.require_field(body, "lock", field) for field in ("holder", "ttl_s"))
-    note = body.get("note") or ""
-    return node.leases.take_command(call.names["name"], lease, holder, ttl_s, note)
+    return node.leases.take_command(name, _parse_hex_id("lease", lease), holder, ttl_s, note or "")
 
 
-def renew_leases(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
+_Now = Annotated[bool, flag("free the lock immediately, although its holder may still be using it")]
+
+
+@operation("DELETE /v1/locks/{name:.+}", retry=Retry.WITH_KEY, is_nonblocking=True)
+def break_lock(node: ApiNode, name: str, now: _Now) -> Command:
+    """Break a lock. It becomes free after its TTL, or immediately with `now=1`."""
+    return node.locks.drop_command(name, now=now)
+
+
+@operation(
+    "POST /v1/lock-renewals", retry=Retry.SAFE, body="renewal", returns={"alive may_try": [_HEX_ID]}
+)
+def renew_locks(
+    node: ApiNode,
+    actor: Actor,
+    *,
+    leases: dict[str, Annotated[str, NAME]] | None = None,
+    waiting: list[Annotated[Json, _WAITER]] | None = None,
+) -> Json:
     """Renew leases and register the clients that are waiting for locks.
 
     The response lists the leases that remain valid for their TTL, counted from when the request was
     sent, and the waiters that may now try to acquire their lock.
     """
-    body = documents.validate_fields(call, "renewal", "leases waiting")
-    leases = body.get("leases") or {}
-    held = {_parse_hex_id("leases", lease): name for lease, name in leases.items()}
-    future = node.leases.renew(held, list(_parse_waiters(body.get("waiting") or [])), actor=actor)
+    held = {_parse_hex_id("leases", lease): name for lease, name in (leases or {}).items()}
+    future = node.leases.renew(held, list(_parse_waiters(waiting or [])), actor=actor)
     try:
         renewal = future.result(READ_TIMEOUT_S + _GRACE_S)
     except TimeoutError as error:
         raise NoLeader("no leader answered the renewal") from error
     ids_by_field = {"alive": renewal.alive, "may_try": renewal.may_try}
-    return ApiReply({field: sorted(map(bytes.hex, ids)) for field, ids in ids_by_field.items()})
+    return {field: sorted(map(bytes.hex, ids)) for field, ids in ids_by_field.items()}
 
 
 def _parse_waiters(entries: list[Any]) -> Iterator[Waiter]:
@@ -76,101 +131,16 @@ def _parse_waiters(entries: list[Any]) -> Iterator[Waiter]:
                 )
 
 
-def release_lock(node: ApiNode, _: Actor, call: ApiCall) -> Command:
+_Lease = Annotated[str | None, Query("the id of the lease that holds the lock")]
+
+
+@operation("DELETE /v1/lock-leases/{name:.+}", retry=Retry.WITH_KEY, is_nonblocking=True)
+def release_lock(name: str, lease: _Lease) -> Command:
     """Release a lock that is held by the given lease."""
-    return DropLocks([[call.names["name"], _parse_hex_id("lease", call.query.get("lease"))]])
-
-
-def break_lock(node: ApiNode, _: Actor, call: ApiCall) -> Command:
-    """Break a lock. It becomes free after its TTL, or immediately with `now=1`."""
-    return node.locks.drop_command(call.names["name"], now=call.parse_flag("now"))
+    return DropLocks([[name, _parse_hex_id("lease", lease)]])
 
 
 def _parse_hex_id(field: str, text: Any) -> bytes:
     if not isinstance(text, str) or not _ID_PATTERN.fullmatch(text):
         raise documents.make_invalid_error(f"{field}: {str(text)[:40]!r} is not 32 hex digits")
     return bytes.fromhex(text)
-
-
-_LOCK: Final = schemas.add_title(
-    "Lock",
-    schemas.make_response(
-        kind=schemas.make_enum("lock"),
-        name=schemas.NAME,
-        holder=schemas.TEXT,
-        note=schemas.TEXT,
-        is_broken=schemas.FLAG,
-        waiting=schemas.make_array(schemas.TEXT),
-        meta=schemas.META,
-    ),
-)
-_HEX_ID: Final = {"type": "string", "pattern": _ID_PATTERN.pattern}
-_HEX_IDS: Final = schemas.make_array(_HEX_ID)
-_WAITER: Final = schemas.make_request_body(
-    "waiter lock holder waited_ms",
-    waiter=_HEX_ID,
-    lock=schemas.NAME,
-    holder=schemas.TEXT,
-    waited_ms=schemas.COUNT,
-)
-_LOCK_PATH: Final = "/v1/locks/{name:.+}"
-
-ROUTES: Final = (
-    Route(
-        "GET",
-        "/v1/locks",
-        resources.make_list_handler("lock", lambda node: node.locks),
-        query="prefix limit after before consistency",
-        response=schemas.make_page_response(_LOCK),
-    ),
-    Route(
-        "GET",
-        _LOCK_PATH,
-        resources.make_get_handler(lambda node: node.locks),
-        query="consistency",
-        response=_LOCK,
-    ),
-    Route(
-        "PUT",
-        _LOCK_PATH,
-        acquire_lock,
-        is_nonblocking=True,
-        is_idempotent=True,
-        body=schemas.make_request_body(
-            "lease holder ttl_s",
-            lease=_HEX_ID,
-            holder=schemas.TEXT,
-            ttl_s={"type": "number"},
-            note=schemas.make_nullable(schemas.TEXT),
-        ),
-        response=schemas.WRITTEN,
-    ),
-    Route(
-        "DELETE",
-        _LOCK_PATH,
-        break_lock,
-        is_nonblocking=True,
-        is_idempotent=True,
-        query="now",
-        response=schemas.WRITTEN,
-    ),
-    Route(
-        "POST",
-        "/v1/lock-renewals",
-        renew_leases,
-        body=schemas.make_request_body(
-            leases=schemas.make_nullable({"type": "object", "additionalProperties": schemas.NAME}),
-            waiting=schemas.make_nullable(schemas.make_array(_WAITER)),
-        ),
-        response=schemas.make_response(alive=_HEX_IDS, may_try=_HEX_IDS),
-    ),
-    Route(
-        "DELETE",
-        "/v1/lock-leases/{name:.+}",
-        release_lock,
-        is_nonblocking=True,
-        is_idempotent=True,
-        query="lease",
-        response=schemas.WRITTEN,
-    ),
-)

@@ -8,10 +8,11 @@ from typing import Any, Final
 
 from ..base.request_ids import KEY_PATTERN
 from ..version import __version__
-from . import schemas, wire
+from . import wire
 from .metrics import CONTENT_TYPE as PROMETHEUS
-from .operation_ids import derive_operation_id
+from .query import Query
 from .route import Route, StreamRoute
+from .schemas import NAME, PROBLEM, JsonSchema, Schema, to_json_schema
 
 _PATH_PARAMETER: Final = re.compile(r"\{(\w+)\}")
 _BYTES: Final = {"type": "string", "format": "binary"}
@@ -26,18 +27,16 @@ _API_DESCRIPTION: Final = (
     "X-Heroctl-Generation and X-Heroctl-Leader. A response that may be stale also has "
     "X-Heroctl-Age, in seconds."
 )
-_HEADERS: Final[dict[str, tuple[str, schemas.Schema]]] = {
-    "If-Match": (
-        "write only if the resource has this revision",
-        {"type": "string", "pattern": '^"[0-9]{1,18}"$'},
+_HEADERS: Final = {
+    "If-Match": Query(
+        "write only if the resource has this revision", Schema(str, pattern='^"[0-9]{1,18}"$')
     ),
-    "If-None-Match": (
-        "write only if the resource does not exist",
-        {"type": "string", "pattern": r"^\*$"},
+    "If-None-Match": Query(
+        "write only if the resource does not exist", Schema(str, pattern=r"^\*$")
     ),
-    "Idempotency-Key": (
+    "Idempotency-Key": Query(
         "a write that is repeated with the same key takes effect once; use a UUID",
-        {"type": "string", "pattern": KEY_PATTERN},
+        Schema(str, pattern=KEY_PATTERN),
     ),
 }
 
@@ -86,24 +85,21 @@ def _extract_titled_schemas(part: Any, schemas: dict[str, Any]) -> Any:
     return {"$ref": f"#/components/schemas/{name}"}
 
 
-def _add_default_title(schema: schemas.Schema, name: str) -> schemas.Schema:
+def _add_default_title(schema: JsonSchema, name: str) -> JsonSchema:
     """Give an object schema the title `name` unless it already has one."""
     return {"title": name, **schema} if schema.get("type") == "object" else schema
 
 
 def _build_operation(route: Route) -> dict[str, Any]:
-    name = derive_operation_id(
-        route.method, route.template, is_list="items" in route.response.get("properties", ())
-    )
-    title = name.title().replace("_", "")
+    title = route.id.title().replace("_", "")
     content = (
         _CONTENT_TYPES.get(route.handler) or _CONTENT_TYPES.get(route.path) or "application/json"
     )
     response = _add_default_title(route.response, f"{title}Answer") or (
-        schemas.ANY if content == "application/json" else schemas.TEXT
+        to_json_schema(Any if content == "application/json" else str)
     )
     operation: dict[str, Any] = {
-        "operationId": name,
+        "operationId": route.id,
         "summary": route.summary,
         "parameters": list(_build_parameters(route)),
         "responses": {
@@ -123,18 +119,16 @@ def _build_operation(route: Route) -> dict[str, Any]:
 
 def _build_parameters(route: Route) -> Iterable[dict[str, Any]]:
     for name in _PATH_PARAMETER.findall(route.template):
-        yield {"name": name, "in": "path", "required": True, "schema": schemas.NAME}
-    for location, names, definitions in (
-        ("query", route.query.split(), schemas.QUERY),
-        ("header", route.headers, _HEADERS),
-    ):
-        for name in names:
-            description, schema = definitions[name]
+        yield {"name": name, "in": "path", "required": True, "schema": NAME.json}
+    headers = {name: _HEADERS[name] for name in route.headers}
+    for location, parameters in (("query", route.query), ("header", headers)):
+        for name, (description, declared, _) in parameters.items():
+            schema = to_json_schema(declared)
             yield {"name": name, "in": location, "description": description, "schema": schema}
 
 
 def _build_problem_response() -> dict[str, Any]:
     return {
         "description": "The reason why the request failed, and a suggested next step",
-        "content": {wire.PROBLEM_TYPE: {"schema": schemas.PROBLEM}},
+        "content": {wire.PROBLEM_TYPE: {"schema": PROBLEM.json}},
     }

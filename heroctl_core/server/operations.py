@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
-from typing import Any, Final, TypeVar, cast
+from typing import Annotated, Any, Final, TypeVar, cast
 
 from .. import limits
 from ..base.formatting import describe_type
@@ -30,19 +30,53 @@ from ..state.commands import Command, Expectation, Transaction
 from ..state.extensions import SETTINGS
 from ..state.machine import Row, StateMachine, View
 from ..state.outcome import Outcome, Stamp
-from . import documents, resources, schemas, wire
+from . import documents, resource_routes, series, wire
+from .declaration import operation
 from .node_interface import ApiNode
-from .route import RouteHandler
+from .query import Consistency
+from .resources import KINDS
+from .route import Retry
+from .schemas import NAME, Json, Schema, any_of, choice, closed, get_fields
 from .validation import compile_schema
 from .wire import ApiCall, ApiReply
 
 T = TypeVar("T")
 
+_TRANSACTION_KINDS: Final = ("job", "secret", "setting", "ingress", "node")
+
+
+def _describe_operation(kind: str, title: str, *actions: str) -> Schema:
+    """Return the type of a batch operation: a document of this kind with an action."""
+    fields = get_fields(series.DOCUMENT.json if kind == "metrics" else KINDS[kind][1].body)
+    optional = {name.rstrip("?") + "?": field for name, field in fields.items()}
+    key = "series" if kind == "metrics" else "name"
+    required = {"action": choice(*actions), "kind": choice(kind), key: NAME}
+    return Schema({**optional, **required, "expect?": int | None}, title=kind.title() + title)
+
+
+_FENCE: Final = Schema(int, description="the fencing token of the lock")
+_LOCK: Final = {"action": choice("expect"), "kind": choice("lock"), "name": NAME, "expect": _FENCE}
+_WRITES: Final = [
+    *(_describe_operation(k, "Operation", "put", "delete", "expect") for k in _TRANSACTION_KINDS),
+    closed(_LOCK, title="LockOperation"),
+]
+_CHECKS: Final = [_describe_operation(k, "Check", "put", "delete") for k in (*KINDS, "metrics")]
+_READ: Final = closed(
+    {"action": choice("get"), "kind": choice(*KINDS), "name": NAME}, title="Named"
+)
+_REFUSAL: Final = Schema(
+    {"operation": int, "reason detail": str},
+    title="Refusal",
+    description="The error of one operation",
+)
 _VALIDATORS: Final = {
     validator.kind: validator
-    for schema in (*schemas.OPERATION["anyOf"], *schemas.CHECK_OPERATION["anyOf"])
-    if (validator := compile_schema(schema)) is not None
+    for schema in (*_WRITES, *_CHECKS)
+    if (validator := compile_schema(schema.json)) is not None
 }
+_Writes = list[Annotated[Json, any_of(*_WRITES)]]
+_Checks = list[Annotated[Json, any_of(*_CHECKS)]]
+_Reads = list[Annotated[Json, _READ]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,21 +99,17 @@ class BatchOperation:
 
 
 def parse_operations(
-    call: ApiCall, request_kind: str, *, actions: str, kinds: str, limit: int
+    entries: list[Json], request_kind: str, actions: str, kinds: Iterable[str], limit: int
 ) -> Iterator[BatchOperation]:
     """Yield the operations of a body: at most `limit`, each with one of these actions and kinds."""
-    body = documents.validate_fields(call, request_kind, "operations")
-    entries = documents.require_field(body, request_kind, "operations")
     if len(entries) > limit:
         raise CommandRejected(
             "too_large", f"the {request_kind} has {len(entries)} operations, the limit is {limit}"
         )
     for number, entry in enumerate(entries, 1):
         label = f"operation {number}"
-        action, kind = (
-            _require_choice(entry, label, "action", actions),
-            _require_choice(entry, label, "kind", kinds),
-        )
+        action = _require_choice(entry, label, "action", actions.split())
+        kind = _require_choice(entry, label, "kind", kinds)
         key = "series" if kind == "metrics" else "name"
         names = {"name": documents.require_field(entry, label, key)}
         body = {key: value for key, value in entry.items() if key not in ("action", "expect")}
@@ -88,10 +118,12 @@ def parse_operations(
         )
 
 
-def _require_choice(operation: dict[str, Any], label: str, field: str, allowed: str) -> str:
+def _require_choice(
+    operation: dict[str, Any], label: str, field: str, allowed: Iterable[str]
+) -> str:
     word = documents.require_field(operation, label, field)
-    if not isinstance(word, str) or word not in allowed.split():
-        choices = ", ".join(allowed.split())
+    if not isinstance(word, str) or word not in allowed:
+        choices = ", ".join(allowed)
         quoted = (
             repr(word) if isinstance(word, str) and is_plain_word(word) else describe_type(word)
         )
@@ -107,29 +139,14 @@ _INDEPENDENT_TABLES: Final = (
     (SETTINGS, "setting"),
     ("nodes", "node"),
 )
-_TRANSACTION_KINDS: Final = ("job", "secret", "setting", "ingress", "node", "lock")
-# For each kind, a function that returns its service, and the handler that writes one row.
-_KINDS: Final[dict[str, tuple[Callable[[ApiNode], Resource[Any]], RouteHandler]]] = {
-    "job": (lambda node: node.jobs, resources.put_job),
-    "secret": (lambda node: node.secrets, resources.put_secret),
-    "setting": (lambda node: node.settings, resources.put_setting),
-    "policy": (lambda node: node.acl.policies, resources.put_policy),
-    "role": (lambda node: node.acl.roles, resources.put_role),
-    "token": (lambda node: node.acl.tokens, resources.put_token),
-    "ingress": (lambda node: node.ingress, resources.put_ingress),
-    "node": (lambda node: node.nodes, resources.put_node),
-}
 
 
-def build_transaction(node: ApiNode, actor: Actor, call: ApiCall) -> Command:
+@operation("POST /v1/transaction", retry=Retry.WITH_KEY, body="transaction")
+def transact(node: ApiNode, actor: Actor, *, operations: _Writes) -> Command:
     """Apply all operations atomically, with a single revision."""
-    kinds, limit = " ".join(_TRANSACTION_KINDS), limits.TRANSACTION_OPERATIONS
-    operations = parse_operations(
-        call, "transaction", actions="put delete expect", kinds=kinds, limit=limit
-    )
-    return Transaction(
-        [to_operation(_build_numbered_part(node, actor, item)) for item in operations]
-    )
+    kinds, limit = (*_TRANSACTION_KINDS, "lock"), limits.TRANSACTION_OPERATIONS
+    items = parse_operations(operations, "transaction", "put delete expect", kinds, limit)
+    return Transaction([to_operation(_build_numbered_part(node, actor, item)) for item in items])
 
 
 def _build_numbered_part(
@@ -148,11 +165,11 @@ def _build_transaction_part(
 ) -> Command | Expectation:
     item.check_types()
     call = item.call
-    service = node.locks if item.kind == "lock" else _KINDS[item.kind][0](node)
+    service = node.locks if item.kind == "lock" else KINDS[item.kind][0](node)
     if item.action != "expect" and not isinstance(service, Resource):
         raise documents.make_invalid_error(f"a {item.kind} supports only the action expect")
     if item.action == "put":
-        return cast("Command", _KINDS[item.kind][1](node, actor, call))
+        return cast("Command", KINDS[item.kind][1].run(node, actor, call))
     part: Command | Expectation
     if isinstance(service, Resource) and item.action == "delete":
         part = service.delete_command(item.name, expect=call.expect)
@@ -160,27 +177,33 @@ def _build_transaction_part(
         raise documents.make_invalid_error("expect is missing")
     else:
         part = service.expectation(item.name, call.expect)
-    documents.validate_fields(call, item.kind, "")
+    documents.validate_fields(call, item.kind)
     return part
 
 
-def read_documents(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
+@operation(
+    "POST /v1/read",
+    id="read",
+    body="read",
+    returns={"items": [Json], "refused": [_REFUSAL], "next": int | None},
+)
+def read_documents(
+    node: ApiNode, actor: Actor, call: ApiCall, consistency: Consistency, *, operations: _Reads
+) -> ApiReply:
     """Return the documents that the operations name, omitting those that do not exist.
 
     `next` is the number of the first operation that did not fit into this response.
     """
     encoded: list[bytes] = []
     refused: list[dict[str, Any]] = []
-    consistency, remaining_bytes, next_number = call.consistency, resources.PAGE_BYTES, None
-    for item in parse_operations(
-        call, "read", actions="get", kinds=" ".join(_KINDS), limit=limits.API_OPERATIONS
-    ):
-        documents.validate_fields(item.call, item.kind, "")
+    remaining_bytes, next_number = resource_routes.PAGE_BYTES, None
+    for item in parse_operations(operations, "read", "get", KINDS, limits.API_OPERATIONS):
+        documents.validate_fields(item.call, item.kind)
         if remaining_bytes <= 0:
             next_number = item.number
             break
         try:
-            service = _KINDS[item.kind][0](node)
+            service = KINDS[item.kind][0](node)
             resource = service.get(item.name, consistency=consistency, actor=actor)
         # ArchiveError means that a secret cannot be decrypted.
         except (CommandRejected, ArchiveError) as error:
@@ -192,7 +215,7 @@ def read_documents(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
             remaining_bytes -= len(encoded[-1])
         consistency = "stale"  # The first read has already confirmed that this node is up to date.
     parts = b",".join(encoded), wire.encode(refused), wire.encode(next_number)
-    return ApiReply(b'{"items":[%b],"refused":%b,"next":%b}' % parts, stale=call.is_stale)
+    return ApiReply(b'{"items":[%b],"refused":%b,"next":%b}' % parts)
 
 
 def _describe_rejection(error: HeroctlError, call: ApiCall) -> dict[str, Any]:
@@ -206,33 +229,30 @@ def _describe_rejection(error: HeroctlError, call: ApiCall) -> dict[str, Any]:
     return wire.build_problem_document(error)
 
 
-def check_operations(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
+@operation(
+    "POST /v1/check", id="check", retry=Retry.SAFE, body="check", returns={"items": [_REFUSAL]}
+)
+def check_operations(node: ApiNode, actor: Actor, call: ApiCall, *, operations: _Checks) -> Json:
     """Report which of the operations would be rejected, without writing anything.
 
     An operation may depend on what the preceding ones write.
     """
-    kinds, limit = " ".join([*_KINDS, "metrics"]), limits.API_OPERATIONS
-    operations = list(
-        parse_operations(call, "check", actions="put delete", kinds=kinds, limit=limit)
-    )
+    kinds, limit = (*KINDS, "metrics"), limits.API_OPERATIONS
+    items = list(parse_operations(operations, "check", "put delete", kinds, limit))
     view = node.view()
     # Denied operations are rejected without reading any rows.
-    allowed = [item for item in operations if _is_permitted(actor, item)]
+    allowed = [item for item in items if _is_permitted(actor, item)]
     dry_run = create_dry_run_catalogue(
         view, _select_affected_rows(view, allowed), node.acl.time_ms()
     )
     refused = {}
     # Ingress deletions come first, because another route may replace them in the same transaction.
-    for item in sorted(
-        operations, key=lambda each: (each.action, each.kind) != ("delete", "ingress")
-    ):
+    for item in sorted(items, key=lambda each: (each.action, each.kind) != ("delete", "ingress")):
         try:
             _apply_to_dry_run(dry_run, actor, item)
         except HeroctlError as error:
             refused[item.number] = _describe_rejection(error, call)
-    return ApiReply(
-        {"items": [{"operation": number, **refused[number]} for number in sorted(refused)]}
-    )
+    return {"items": [{"operation": number, **refused[number]} for number in sorted(refused)]}
 
 
 def _is_permitted(actor: Actor, item: BatchOperation) -> bool:
@@ -242,14 +262,15 @@ def _is_permitted(actor: Actor, item: BatchOperation) -> bool:
 
 def _apply_to_dry_run(dry_run: Catalogue, actor: Actor, item: BatchOperation) -> None:
     item.check_types()
-    put: RouteHandler = resources.append_samples
-    delete: RouteHandler = resources.delete_series
-    if item.kind != "metrics":
-        get_service, put = _KINDS[item.kind]
-        delete = resources.make_delete_handler(get_service)
-    # These handlers use only the catalogue of the node.
-    node = cast("ApiNode", CatalogueParts(dry_run))
-    result = (put if item.action == "put" else delete)(node, actor, item.call)
+    node = cast("ApiNode", CatalogueParts(dry_run))  # These operations use only the catalogue.
+    if item.action == "delete":
+        if item.kind == "metrics":
+            node.metrics.delete(item.name, labels={}, actor=actor)
+        else:
+            KINDS[item.kind][0](node).delete(item.name, expect=item.call.expect, actor=actor)
+        return
+    put = series.append_metrics if item.kind == "metrics" else KINDS[item.kind][1]
+    result = put.run(node, actor, item.call)
     if not isinstance(result, ApiReply):
         unwrap_outcome(dry_run.submit(result, actor).result())
 
@@ -259,7 +280,7 @@ def _select_affected_rows(view: View, operations: Sequence[BatchOperation]) -> I
 
     Ingress routes that the operations overwrite are left out, because two routes may swap places.
     """
-    names_by_kind: dict[str, set[str]] = {kind: set() for kind in (*_KINDS, "metrics")}
+    names_by_kind: dict[str, set[str]] = {kind: set() for kind in (*KINDS, "metrics")}
     for item in operations:
         names_by_kind[item.kind].add(str(item.name))
         if item.kind == "ingress":

@@ -1,4 +1,4 @@
-"""Restore and export of stored backups over the API, and parsing of restore options."""
+"""Operations that transfer or restore an archive. http/transfers.py does the streaming."""
 
 from __future__ import annotations
 
@@ -7,42 +7,180 @@ import shutil
 from base64 import b64encode
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Final
+from typing import TYPE_CHECKING, Any, Final
 
 from ..base.files import wrap_os_errors
 from ..catalogue.access_control.authorization import Actor
+from ..errors import NotApplied, UsageError
 from ..recovery.facts import RestoreOptions
+from .declaration import IGNORED, operation
 from .node_interface import ApiNode
-from .wire import ApiCall, ApiReply
+from .query import (
+    DESTINATION,
+    Query,
+    flag,
+    integer,
+    read_query,
+)
+from .route import Retry, Route, StreamRoute
+from .schemas import (
+    Json,
+    Schema,
+)
+from .wire import ApiCall, ApiReply, summarize_snapshot
 
-_EPOCH_MAX: Final = 2**53
-_REVISION_MAX: Final = 10**18 - 1
+if TYPE_CHECKING:
+    from ..backup.save import Snapshot
+
 _TIME_MAX_MS: Final = 253_402_300_799_999  # The end of the year 9999.
 _CLUSTER_ID: Final = re.compile(r"[0-9a-f]{8,}")
 _WARNINGS_MAX, _WARNING_LENGTH = 8, 400  # The summary has to fit into a response header.
+
+_UNENCRYPTED: Final = flag("the archive is not encrypted")
+_WITH_KEY: Final = flag("include the key of this one archive in X-Heroctl-Snapshot")
+_CONFIRM_CLUSTER: Final = Query("the cluster whose state is replaced, as a confirmation")
+# Apart from `unencrypted` and `without`, these are the fields of `RestoreOptions`.
+_RESTORE_QUERY: Final = {
+    "confirm_cluster": _CONFIRM_CLUSTER,
+    "expect_sha256": Query("the SHA-256 digest that the archive must have"),
+    "unencrypted": _UNENCRYPTED,
+    "revoke_tokens": flag("revoke all tokens that the archive contains"),
+    "paused": flag("pause backups, expiry and other background work until resumed"),
+    "archive_name": Query("the file name to show for the uploaded archive"),
+    "without": Query("sections to leave out of the restore, such as metrics,ext-notes"),
+    "dry_run": flag("report what would happen without changing anything"),
+    "plan": Query("the restore_id from a dry run on this node; only that plan is executed"),
+    "present_epoch": integer(
+        "the epoch from a dry run; the restore is refused if another one has happened since", 2**53
+    ),
+}
+_EXPORT_QUERY: Final = {
+    "at_ms": integer("the state at this audit log time, in milliseconds since 1970", _TIME_MAX_MS),
+    "before_revision": integer("the state just before this revision", 10**18 - 1),
+    "timeline": Query("the id of a timeline, or the name of one of its snapshots"),
+    "confirm_cluster": _CONFIRM_CLUSTER,
+    "dest": DESTINATION,
+    "snapshot_only": flag("a snapshot as it was saved, without later changes"),
+    "ignore_running": flag("do not flush, and do not prefer this cluster's timeline"),
+    "with_key": _WITH_KEY,
+}
+_UPLOAD: Final = flag("also store the snapshot at all destinations; needs `write` on `backup`")
+_REPORT: Final = Schema(Json)
+_TEST_RESULT: Final = Schema(Json)
+
+TRANSFERS: Final = [
+    Route(
+        "GET",
+        "/v1/snapshot",
+        StreamRoute.SNAPSHOT,
+        "get_snapshot",
+        "Download a verified snapshot, with its digest.",
+        Retry.SAFE,
+        {"unencrypted": _UNENCRYPTED, "upload": _UPLOAD, "with_key": _WITH_KEY},
+    ),
+    Route(
+        "GET",
+        "/v1/backup/export",
+        StreamRoute.EXPORT,
+        "export_backup",
+        "Download the latest stored state, or that of a time or revision, as an archive.",
+        Retry.SAFE,
+        _EXPORT_QUERY,
+    ),
+    Route(
+        "POST",
+        "/v1/snapshot",
+        StreamRoute.RESTORE_ONLINE,
+        "restore_snapshot",
+        "Replace the state of the whole cluster with the archive in the body.",
+        Retry.NEVER,
+        _RESTORE_QUERY,
+        response=_REPORT.json,
+    ),
+    Route(
+        "POST",
+        "/v1/drill",
+        StreamRoute.DRILL,
+        "drill",
+        "Run a restore test of the archive in the body, on a cluster that may be wiped.",
+        Retry.NEVER,
+        response=_TEST_RESULT.json,
+        is_public=True,
+    ),
+    Route(
+        "POST",
+        "/v1/restore",
+        StreamRoute.RESTORE,
+        "force_bootstrap",
+        "Bootstrap a new single-node cluster on this node from the archive in the body.",
+        Retry.NEVER,
+        {name: query for name, query in _RESTORE_QUERY.items() if name != "present_epoch"},
+        response=_REPORT.json,
+        is_bound=True,
+    ),
+]
+
+
+def save_snapshot(
+    node: ApiNode, actor: Actor, call: ApiCall, directory: Path
+) -> tuple[Path, Snapshot, dict[str, Any]]:
+    """Save a verified archive in `directory` and return its path, details and summary.
+
+    With the `upload` flag, the archive also becomes a backup. The summary's `run` is then the name
+    of the backup run, or None if there is no quorum to record it.
+    """
+    path, encrypted = directory / "snapshot", not call.parse_flag("unencrypted")
+    if with_key := call.parse_flag("with_key"):
+        actor.check("restore", "snapshot", "*")  # The key reveals every secret in the archive.
+    if not call.parse_flag("upload"):
+        saved = node.snapshot.save(path, encrypted=encrypted, actor=actor)
+        file_key = node.repository.read_file_key(path) if with_key else None
+        key_field = {} if file_key is None else {"file_key": b64encode(file_key).decode()}
+        return path, saved, summarize_snapshot(saved) | key_field
+    if not encrypted:
+        raise UsageError("an unencrypted snapshot cannot be uploaded to backup destinations")
+    node.planned.check(actor)
+    saved = node.snapshot.save(path, actor=actor)
+    try:
+        run = node.planned.record_snapshot(path, saved.warning, actor=actor).name
+    except NotApplied:
+        run = None
+    return path, saved, {**summarize_snapshot(saved), "run": run}
+
+
+def force_bootstrap(
+    node: ApiNode, actor: Actor, call: ApiCall, archive: Path, *, file_key: bytes | None = None
+) -> ApiReply:
+    """Force a bootstrap from `archive`, or preview it with `dry_run`, and return the report."""
+    options = parse_restore_options(actor, call, file_key)
+    return ApiReply(node.lifecycle.force_bootstrap(archive, options).to_json())
+
+
+def restore_online(
+    node: ApiNode, actor: Actor, call: ApiCall, archive: Path, *, file_key: bytes | None = None
+) -> ApiReply:
+    """Restore `archive` into the running cluster, or preview it, and return the report."""
+    options = parse_restore_options(actor, call, file_key)
+    return ApiReply(node.lifecycle.restore_online(archive, options, actor).to_json())
 
 
 def parse_restore_options(
     actor: Actor, call: ApiCall, file_key: bytes | None = None
 ) -> RestoreOptions:
     """Build the restore options from the request's query parameters."""
-    return RestoreOptions(
-        confirm_cluster=call.query.get("confirm_cluster"),
-        expect_sha256=call.query.get("expect_sha256"),
-        encrypted=not call.parse_flag("unencrypted"),
-        revoke_tokens=call.parse_flag("revoke_tokens"),
-        paused=call.parse_flag("paused"),
-        archive_name=call.query.get("archive_name"),
-        dry_run=call.parse_flag("dry_run"),
-        by=actor.name,
-        plan=call.query.get("plan"),
-        present_epoch=call.parse_integer("present_epoch", maximum=_EPOCH_MAX),
-        without=tuple(filter(None, call.query.get("without", "").split(","))),
-        file_key=file_key,
-    )
+    query = read_query(_RESTORE_QUERY, call)
+    query["encrypted"] = not query.pop("unencrypted")
+    query["without"] = tuple(filter(None, (query["without"] or "").split(",")))
+    return RestoreOptions(**query, by=actor.name, file_key=file_key)
 
 
-def restore_stored_backup(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
+@operation(
+    "POST /v1/backup/restore/{name}",
+    body=IGNORED,
+    query={name: query for name, query in _RESTORE_QUERY.items() if name != "archive_name"},
+    returns=_REPORT,
+)
+def restore_backup(node: ApiNode, actor: Actor, name: str, call: ApiCall) -> Json:
     """Replace the running cluster's state with a stored backup, or preview it with `dry_run`.
 
     The node fetches the backup itself, and prefers a copy on its own disk.
@@ -52,8 +190,8 @@ def restore_stored_backup(node: ApiNode, actor: Actor, call: ApiCall) -> ApiRepl
     with wrap_os_errors(node.spool_dir):
         directory = TemporaryDirectory(prefix="api-", dir=node.spool_dir)
     with directory as path:
-        archive = node.repository.fetch(call.names["name"], Path(path))
-        return ApiReply(node.lifecycle.restore_online(archive, options, actor).to_json())
+        archive = node.repository.fetch(name, Path(path))
+        return node.lifecycle.restore_online(archive, options, actor).to_json()
 
 
 def export_state(node: ApiNode, call: ApiCall, file: Path) -> tuple[str, dict[str, object]]:
@@ -67,22 +205,22 @@ def export_state(node: ApiNode, call: ApiCall, file: Path) -> tuple[str, dict[st
     from ..snapshot.archive import outline
 
     repository, reporter = node.repository, Reporter()
-    confirmed = call.query.get("confirm_cluster", "")
+    query = read_query(_EXPORT_QUERY, call)
+    confirmed = query["confirm_cluster"] or ""
     # Only a cluster id narrows the selection. A mistyped name is rejected later, by the restore.
     is_id = confirmed != repository.cluster and _CLUSTER_ID.fullmatch(confirmed)
     request = RecoveryRequest(
-        call.parse_integer("at_ms", maximum=_TIME_MAX_MS),
-        call.parse_integer("before_revision", maximum=_REVISION_MAX),
-        call.query.get("timeline"),
+        query["at_ms"],
+        query["before_revision"],
+        query["timeline"],
         confirmed if is_id else "",
-        call.query.get("dest"),
-        snapshot_only=call.parse_flag("snapshot_only"),
-        prefer_running=not call.parse_flag("ignore_running"),
+        query["dest"],
+        snapshot_only=query["snapshot_only"],
+        prefer_running=not query["ignore_running"],
     )
-    with_key = call.parse_flag("with_key")
     with repository.recover(request, reporter) as state, wrap_os_errors(file):
         shutil.move(state.path, file)
-    file_key = repository.read_file_key(file) if with_key else None
+    file_key = repository.read_file_key(file) if query["with_key"] else None
     return outline(file).sha256, {
         "name": state.name,
         "timeline": state.timeline,

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
-from enum import Enum
+from enum import Enum, auto
 from urllib.parse import unquote
 
 from ..catalogue.access_control.authorization import Actor
 from ..errors import CommandRejected, UsageError
 from ..state.commands import Command
-from . import schemas
 from .node_interface import ApiNode
-from .schemas import Schema
+from .query import Query
+from .schemas import JsonSchema
 from .validation import Validator, compile_schema
 from .wire import ApiCall, ApiReply
 
@@ -20,45 +20,61 @@ RouteHandler = Callable[[ApiNode, Actor, ApiCall], ApiReply | Command]
 
 
 class StreamRoute(Enum):
-    """The streaming routes, which are implemented in http/. Each value is an OpenAPI summary."""
+    """The handlers of the streaming routes, which are implemented in http/."""
 
-    WATCH = "Stream changes as server-sent events, from a cursor or from now on."
-    SNAPSHOT = "Download a verified snapshot, with its digest."
-    EXPORT = "Download the latest stored state, or that of a time or revision, as an archive."
-    RESTORE_ONLINE = "Replace the state of the whole cluster with the archive in the body."
-    DRILL = "Run a restore test of the archive in the body, on a cluster that may be wiped."
-    RESTORE = "Bootstrap a new single-node cluster on this node from the archive in the body."
+    WATCH = auto()
+    SNAPSHOT = auto()
+    EXPORT = auto()
+    RESTORE_ONLINE = auto()
+    DRILL = auto()
+    RESTORE = auto()
+
+
+class Retry(Enum):
+    """Whether a client may repeat a request whose outcome is unknown."""
+
+    SAFE = "yes"  # Repeating it changes nothing.
+    WITH_KEY = "with its key"  # It is applied once per Idempotency-Key.
+    MANUAL = "manually, with its key"  # It is also applied once, but our clients do not repeat it.
+    NEVER = "no"
 
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """One method and path of the API, with its handler and schemas.
+    """One method and path of the API, as `declaration.operation` builds it.
 
     Attributes:
         method: The HTTP method.
         path: The path, which may end with a `{name}` or `{name:.+}` parameter.
         handler: Returns the reply, or a command that is then proposed for the actor.
+        id: The operation id, which becomes a method name in generated clients.
+        summary: The description for OpenAPI and the reference page.
+        retry: Whether a client may repeat the request.
+        query: The allowed query parameters.
+        body: The JSON schema of the request body.
+        response: The JSON schema of the response body.
         is_public: The route can be called without a token.
         is_nonblocking: The handler never blocks, so it can run on the event loop.
         is_scrape: The handler runs on a dedicated thread, so that it delays no other request.
         is_conditional: The route supports If-Match and If-None-Match.
-        is_idempotent: A write that is repeated with the same Idempotency-Key is applied once.
-        query: The allowed query parameters, as space-separated keys of `schemas.QUERY`.
-        body: The JSON schema of the request body.
-        response: The JSON schema of the response body.
+        is_bound: A client must not fail over, because the request concerns the node that receives
+            it, or makes that node query its destinations, which is slow.
     """
 
     method: str
     path: str
     handler: RouteHandler | StreamRoute
+    id: str
+    summary: str
+    retry: Retry
+    query: Mapping[str, Query] = field(default_factory=dict)
+    body: JsonSchema = field(default_factory=dict)
+    response: JsonSchema = field(default_factory=dict)
     is_public: bool = False
     is_nonblocking: bool = False
     is_scrape: bool = False
     is_conditional: bool = False
-    is_idempotent: bool = False
-    query: str = ""
-    body: Schema = field(default_factory=lambda: schemas.ANY)
-    response: Schema = field(default_factory=lambda: schemas.ANY)
+    is_bound: bool = False
     _validator: Validator | None = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
@@ -78,7 +94,13 @@ class Route:
     def headers(self) -> tuple[str, ...]:
         """The names of the request headers that the route supports, besides Authorization."""
         conditions = ("If-Match", "If-None-Match") if self.is_conditional else ()
-        return (*conditions, "Idempotency-Key") if self.is_idempotent else conditions
+        has_key = self.retry in (Retry.WITH_KEY, Retry.MANUAL)
+        return (*conditions, "Idempotency-Key") if has_key else conditions
+
+    def run(self, node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply | Command:
+        """Call the handler of a route that does not stream. The body's types must be checked."""
+        assert not isinstance(self.handler, StreamRoute)
+        return self.handler(node, actor, call)
 
     def check_body(self, body: object, name: str | None) -> None:
         """Raise CommandRejected if the type of a value in the body does not match its schema."""
@@ -90,18 +112,10 @@ class Route:
 
         `label.KEY` in the allowed parameters stands for any label.
         """
-        allowed = self.query.split()
         for name in names:
-            if ("label.KEY" if name.startswith("label.") else name) not in allowed:
-                choices = ", ".join(allowed) or "none"
+            if ("label.KEY" if name.startswith("label.") else name) not in self.query:
+                choices = ", ".join(self.query) or "none"
                 raise UsageError(f"unknown query parameter {name[:40]!r}; allowed: {choices}")
-
-    @property
-    def summary(self) -> str:
-        """The description of the route for OpenAPI, taken from the handler's docstring."""
-        if isinstance(self.handler, StreamRoute):
-            return self.handler.value
-        return " ".join((self.handler.__doc__ or "").split())
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,9 +138,8 @@ class Router:
     """
 
     def __init__(self, routes: Iterable[Route]) -> None:
-        self._paths: dict[
-            str, _PathRoutes
-        ] = {}  # Keyed by the part of the path before any parameter.
+        # The key is the part of the path before any parameter.
+        self._paths: dict[str, _PathRoutes] = {}
         for route in routes:
             start, _, parameter = route.path.partition("{")
             name, _, pattern = parameter.removesuffix("}").partition(":")

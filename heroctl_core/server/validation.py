@@ -1,7 +1,8 @@
 """Check the types in a request body against the JSON schema that its route publishes. Pure.
 
-Only types are checked here. Missing and unknown fields, ranges and names are checked by the code
-that uses them, which also serves the Python API. No message quotes a value: it may be a secret.
+Only types are checked here. declaration.py checks for missing and unknown fields. Ranges and names
+are checked by the code that uses them, which also serves the Python API. No message quotes a value:
+it may be a secret.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from typing import Any, Final
 
 from ..base.formatting import describe_type
 from ..errors import CommandRejected
-from .schemas import Schema
+from .schemas import JsonSchema
 
 # For each type of JSON Schema, its Python types and its name in a message.
 _TYPES: Final[dict[str, tuple[tuple[type, ...], str]]] = {
@@ -89,7 +90,7 @@ class Validator:
         return None
 
 
-def compile_schema(schema: Schema) -> Validator | None:
+def compile_schema(schema: JsonSchema) -> Validator | None:
     """Return the validator for a schema, or None if the schema allows any value.
 
     If `anyOf` offers several kinds of objects, their fields are not checked: the route has to pick
@@ -114,7 +115,7 @@ def compile_schema(schema: Schema) -> Validator | None:
     )
 
 
-def _flatten_alternatives(schema: Schema) -> Iterator[tuple[str, Schema]]:
+def _flatten_alternatives(schema: JsonSchema) -> Iterator[tuple[str, JsonSchema]]:
     """Yield each type that the schema allows, with the part of the schema that describes it."""
     if "anyOf" in schema:
         for alternative in schema["anyOf"]:
@@ -124,6 +125,8 @@ def _flatten_alternatives(schema: Schema) -> Iterator[tuple[str, Schema]]:
         yield from ((name, schema) for name in ([names] if isinstance(names, str) else names))
 
 
-def _find_only_alternative(alternatives: Iterable[tuple[str, Schema]], type_name: str) -> Schema:
+def _find_only_alternative(
+    alternatives: Iterable[tuple[str, JsonSchema]], type_name: str
+) -> JsonSchema:
     matching = [schema for name, schema in alternatives if name == type_name]
     return matching[0] if len(matching) == 1 else {}

@@ -20,6 +20,8 @@ from ..errors import CommandRejected, HeroctlError, UsageError
 
 if TYPE_CHECKING:
     from ..backup.save import Snapshot
+    from ..values.permissions import TokenWritten
+    from ..values.rows import Written
 
 PROBLEM_TYPE: Final = "application/problem+json"
 EVENTS_TYPE: Final = "text/event-stream"
@@ -111,6 +113,11 @@ class ApiReply(NamedTuple):
     revision: int | None = None
     content_type: str = "application/json"
     headers: Mapping[str, str] = MappingProxyType({})
+
+
+def build_write_reply(written: Written | TokenWritten) -> ApiReply:
+    """Return the reply to a write, with its revision as the ETag."""
+    return ApiReply(written.to_json(), revision=written.revision)
 
 
 def decode_body(data: bytes) -> Any:

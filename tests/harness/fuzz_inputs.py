@@ -155,7 +155,7 @@ class Generator:
         route = random.choice(random.choice([_WITH_BODY, ROUTES]))
         name = NAME if random.random() < 0.8 else self.text()
         target = re.sub(r"\{.*\}", lambda _: _quote(name), route.path)
-        if keys := route.query.split():
+        if keys := list(route.query):
             chosen = random.sample(keys, random.randint(0, min(2, len(keys))))
             target += "?" + "&".join(f"{key}={_quote(self.text())}" for key in chosen)
         body = json.dumps(self.body(route)).encode() if route.takes_body else b""

@@ -21,9 +21,10 @@ from ...errors import HeroctlError, NotApplied, UsageError
 from ...state.commands import Command
 from ...state.outcome import Outcome
 from .. import wire
+from ..monitoring import require_token_for_metrics
 from ..node_interface import ApiNode
 from ..route import Route, Router, StreamRoute
-from ..routes import ROUTES, require_token_for_metrics
+from ..routes import ROUTES
 from .auth import RequestAuthenticator
 from .exchange import HttpExchange, NodeStateHeaders
 from .listeners import UnauthenticatedApiConnections
@@ -232,9 +233,6 @@ class RequestDispatcher:
     def _call_handler(
         self, exchange: HttpExchange, route: Route, names: dict[str, str], data: bytes | None
     ) -> StepResult:
-        handler = route.handler
-        assert not isinstance(handler, StreamRoute)
-
         def run_handler() -> wire.ApiReply | Command:
             body = None if data is None else wire.decode_body(data)
             route.check_body(body, names.get("name"))
@@ -243,9 +241,9 @@ class RequestDispatcher:
                 raise UsageError("If-Match and If-None-Match are not supported by this route")
             # A write completes even if the client disconnects.
             if exchange.request.method != "GET":
-                return handler(self._node, exchange.actor, call)
+                return route.run(self._node, exchange.actor, call)
             with cancellation_scope(exchange.request.connection.check_open):
-                return handler(self._node, exchange.actor, call)
+                return route.run(self._node, exchange.actor, call)
 
         if route.is_scrape:
             self._continue_in_task(exchange, self._scrape_pool.run(run_handler))

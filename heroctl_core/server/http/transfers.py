@@ -20,10 +20,9 @@ from ...client.wire import format_repr_digest
 from ...crypto.keys import KEY_BYTES, parse_key
 from ...errors import Overloaded
 from ...recovery.target import FILE_KEY_HEADER, KEY_HEADER
-from .. import routes, wire
+from .. import restores, wire
 from ..documents import make_invalid_error
 from ..node_interface import ApiNode
-from ..restores import export_state
 from .auth import NO_ACTOR, RequestAuthenticator, make_unauthenticated_error
 from .exchange import HttpExchange
 from .pool import BoundedThreadPool
@@ -54,7 +53,7 @@ class ArchiveTransfers:
         self._check_spool_limit(exchange)
         async with self._create_spool_directory() as directory:
             path, saved, summary = await self._pool.run(
-                lambda: routes.save_snapshot(self._node, exchange.actor, call, directory)
+                lambda: restores.save_snapshot(self._node, exchange.actor, call, directory)
             )
             await self._send_archive(exchange, path, saved.sha256, summary, stale=saved.stale)
             return None
@@ -65,7 +64,9 @@ class ArchiveTransfers:
         self._check_spool_limit(exchange)
         async with self._create_spool_directory() as directory:
             path = directory / "export"
-            sha256, summary = await self._pool.run(lambda: export_state(self._node, call, path))
+            sha256, summary = await self._pool.run(
+                lambda: restores.export_state(self._node, call, path)
+            )
             await self._send_archive(exchange, path, sha256, summary)
             return None
 
@@ -104,7 +105,7 @@ class ArchiveTransfers:
         """Force a bootstrap from the archive in the request body."""
         exchange.actor.check_operator("a running node changes its generation")
         return await self._receive_and_restore(
-            exchange, call, _bind_file_key(exchange, routes.force_bootstrap)
+            exchange, call, _bind_file_key(exchange, restores.force_bootstrap)
         )
 
     async def restore_online(
@@ -113,7 +114,7 @@ class ArchiveTransfers:
         """Replace the running cluster's state with the archive in the request body."""
         exchange.actor.check("restore", "snapshot", "*")
         return await self._receive_and_restore(
-            exchange, call, _bind_file_key(exchange, routes.restore_online)
+            exchange, call, _bind_file_key(exchange, restores.restore_online)
         )
 
     async def run_restore_test(

@@ -12,7 +12,7 @@ import pytest
 from heroctl_cli.cluster import rows
 from heroctl_cli.documents import applying, checks, reading
 from heroctl_core import limits
-from heroctl_core.server import resources
+from heroctl_core.server import resource_routes
 from tests.harness.memory_node import ServedNode
 
 EXAMPLES = Path(__file__).resolve().parents[3] / "examples" / "catalogue"
@@ -247,7 +247,7 @@ def test_rows_are_compared_whatever_the_node_takes(
     """One that answers in small parts, and one of an older release that has no answer at all."""
     text = "---\n".join(JOB.format(f"j{n}") for n in range(5))
     assert cli("apply", "-f", "-", stdin=text).code == 0
-    monkeypatch.setattr(resources, "PAGE_BYTES", size)
+    monkeypatch.setattr(resource_routes, "PAGE_BYTES", size)
     assert cli("apply", "-f", "-", stdin=text).out == "unchanged: 5 jobs\n"
     monkeypatch.setattr(rows, "build_path", lambda *_: "/v1/of-tomorrow")
     assert cli("apply", "-f", "-", stdin=text).out == "unchanged: 5 jobs\n"

@@ -10,7 +10,7 @@ import pytest
 
 from heroctl_cli.terminal import output, streams
 from heroctl_cli.terminal.tables import TableLayout
-from heroctl_core.server import resources
+from heroctl_core.server import resource_routes
 from tests.harness.memory_node import ServedNode
 
 
@@ -22,7 +22,7 @@ def test_pages_are_printed_as_one_list(
     for number in range(7):
         served.node.jobs.put(f"job-{number}", {"image": "web:1"})
     whole = cli("job", "list", "-o", form)
-    monkeypatch.setattr(resources, "PAGE_ITEMS", 3)
+    monkeypatch.setattr(resource_routes, "PAGE_ITEMS", 3)
     assert cli("job", "list", "-o", form) == whole
     assert whole.code == 0 and whole.out.count("job-") == 7
 

@@ -10,7 +10,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from heroctl_core.server import documents, resources
+from heroctl_core.server import documents
+from heroctl_core.server import series as series_routes
 from tests.harness.memory_node import ServedNode
 
 
@@ -80,7 +81,7 @@ def test_a_graph_of_a_node_of_an_older_release(
     served.node.metrics.append("cpu", [(now_ms + n, value) for n, value in enumerate((5, 1, 9, 7))])
     graph = cli("metrics", "graph", "cpu")
     monkeypatch.setattr(
-        resources, "documents", Mock(wraps=documents, serialize_series=series_as_before)
+        series_routes, "documents", Mock(wraps=documents, serialize_series=series_as_before)
     )
     assert cli("metrics", "graph", "cpu") == graph
     assert re.search(r" 1 +9 +7$", graph.out.strip())
@@ -92,7 +93,7 @@ def test_a_graph_while_series_come(
     """Where a node of an older release is read three times, one that was not there each time is
     left out, and moves no other one's figures."""
     monkeypatch.setattr(
-        resources, "documents", Mock(wraps=documents, serialize_series=series_as_before)
+        series_routes, "documents", Mock(wraps=documents, serialize_series=series_as_before)
     )
     now_ms, get, nodes = served.node.replicator.time_ms(), served.node.metrics.get, iter("cba")
 

@@ -32,7 +32,8 @@ SENT_ONCE = {("PUT", "/v1/acl/tokens/{name:.+}"), ("POST", "/v1/task-run/{name:.
 @pytest.mark.parametrize("route", ROUTES, ids=lambda route: f"{route.method} {route.template}")
 def test_client_retries_exactly_the_idempotent_routes(route: Route) -> None:
     call = build_call(route.method, route.path.partition("{")[0] + "x" * ("{" in route.path))
-    is_safe = route.method == "GET" or route.is_idempotent or (route.method, route.path) in HARMLESS
+    has_key = "Idempotency-Key" in route.headers
+    is_safe = route.method == "GET" or has_key or (route.method, route.path) in HARMLESS
     assert call.may_repeat == (is_safe and (route.method, route.path) not in SENT_ONCE)
 
 

@@ -183,7 +183,7 @@ def test_overload_is_rejected_while_health_checks_succeed(served: ServedNode) ->
 def test_nonblocking_route_does_not_block_the_event_loop(served: ServedNode, route: Route) -> None:
     documents = {path.split("/")[2]: body for path, body in DOCUMENTS}
     documents["locks"] = {"lease": "0" * 32, "holder": "web", "ttl_s": 10}
-    path = route.path.replace("{name:.+}", "x") + ("?lease=" + "0" * 32) * (route.query == "lease")
+    path = route.path.replace("{name:.+}", "x") + ("?lease=" + "0" * 32) * ("lease" in route.query)
     body = documents.get(path.split("/")[2], {"status": {}}) if route.takes_body else None
     served.node.replicator.stall()
     with ThreadPoolExecutor(1) as pool:

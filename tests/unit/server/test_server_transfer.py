@@ -23,7 +23,7 @@ from heroctl_core.client.http_client import Client
 from heroctl_core.errors import CommandRejected, Damaged, FileFault, RecoveryError, Unreachable
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.recovery.target import FILE_KEY_HEADER
-from heroctl_core.server import routes
+from heroctl_core.server import restores
 from heroctl_core.snapshot.archive import open_archive
 from tests.harness.memory_node import KEY, ServedNode
 
@@ -66,8 +66,8 @@ def test_concurrent_snapshot_downloads_are_limited(
     served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each download spools an archive next to the log, so slow readers could fill the disk."""
-    may_end, save = threading.Event(), routes.save_snapshot
-    monkeypatch.setattr(routes, "save_snapshot", lambda *asked: may_end.wait() and save(*asked))
+    may_end, save = threading.Event(), restores.save_snapshot
+    monkeypatch.setattr(restores, "save_snapshot", lambda *asked: may_end.wait() and save(*asked))
     bearer = f"Bearer {served.token()}"
     head = f"GET /v1/snapshot HTTP/1.1\r\nHost: x\r\nAuthorization: {bearer}\r\n\r\n"
     host, port = served.address.split(":")
@@ -148,7 +148,7 @@ def test_restore_is_exempt_from_the_client_timeout(
 
         return wait
 
-    monkeypatch.setattr(routes, "restore_online", delay(routes.restore_online))
+    monkeypatch.setattr(restores, "restore_online", delay(restores.restore_online))
     monkeypatch.setattr(served.node, "status", delay(served.node.status))
     with ThreadPoolExecutor(1) as thread, Client(address, timeout_s=0.2) as client:
         restored = thread.submit(client.upload, "/v1/snapshot", {}, io.BytesIO(b"x"), 1)

@@ -82,8 +82,8 @@ def test_example_and_null_for_an_optional_field_pass_the_type_check(route: Route
 def test_wrong_type_of_any_query_parameter_is_refused(seeded: ServedNode) -> None:
     client, revision = seeded.client(), seeded.node.revision
     for route in ROUTES:
-        for name in route.query.split():
-            schema = schemas.QUERY[name][1]
+        for name, parameter in route.query.items():
+            schema = schemas.to_json_schema(parameter.type)
             if "enum" in schema or schema["type"] == "integer":
                 for wrong in ("true", "", "-1", "1.0", "9" * 30):
                     target = f"{example_path(route)}?{name}={wrong}"

@@ -1,0 +1,36 @@
+"""The client's rules for each request, generated from the server's declarations. Do not edit.
+
+Run scripts/make_reference.py instead. Each entry is a prefix, and `?` marks the end of a path.
+"""
+
+REPEATABLE_WRITES = (
+    "PUT /v1/jobs/", "DELETE /v1/jobs/", "POST /v1/job-revert/", "PUT /v1/job-status/",
+    "PUT /v1/secrets/", "DELETE /v1/secrets/", "POST /v1/secret-revert/", "PUT /v1/settings/",
+    "DELETE /v1/settings/", "POST /v1/setting-revert/", "PUT /v1/acl/policies/",
+    "DELETE /v1/acl/policies/", "PUT /v1/acl/roles/", "DELETE /v1/acl/roles/",
+    "DELETE /v1/acl/tokens/", "PUT /v1/ingress/", "DELETE /v1/ingress/", "PUT /v1/nodes/",
+    "DELETE /v1/nodes/", "PUT /v1/node-heartbeat/", "POST /v1/keyring/rotate?", "POST /v1/metrics?",
+    "DELETE /v1/metrics/", "POST /v1/transaction?", "POST /v1/check?", "PUT /v1/locks/",
+    "DELETE /v1/locks/", "POST /v1/lock-renewals?", "DELETE /v1/lock-leases/",
+    "POST /v1/backup/runs?", "DELETE /v1/tasks/", "POST /v1/extensions/",
+)  # fmt: skip
+NODE_BOUND_REQUESTS = (
+    "POST /v1/restore?", "GET /v1/status?", "POST /v1/cluster/resume?", "POST /v1/cluster/yield?",
+    "GET /v1/backup/position?", "POST /v1/backup/flush?", "GET /v1/backup/timeline?",
+    "POST /v1/backup/verify?", "GET /v1/backup/archives?", "POST /v1/backup/archives?",
+    "DELETE /v1/backup/archives/", "GET /v1/backup/retention?", "POST /v1/backup/retention/",
+    "POST /v1/backup/doctor?", "GET /livez?", "GET /readyz?", "GET /metrics?",
+)  # fmt: skip
+# Any JSON object counts as a node's response here; see intermediaries.py.
+PATHS_WITHOUT_NODE_KEYS = (
+    "/v1/node-heartbeat/", "/v1/acl/can?", "/v1/keyring?", "/v1/keyring/rotate?",
+    "/v1/backup/restore/", "/v1/audit/authors?", "/v1/audit/chain?", "/v1/cluster/members/",
+    "/v1/cluster/transfer-leader?", "/v1/cluster/sync-time?", "/v1/cluster/join?",
+    "/v1/cluster/yield?", "/v1/alerts/test?", "/v1/alerts/acknowledge?", "/v1/lock-renewals?",
+    "/v1/backup/schedule?", "/v1/backup/runs/", "/v1/backup/runs?", "/v1/backup/status?",
+    "/v1/backup/position?", "/v1/backup/flush?", "/v1/backup/timeline?", "/v1/backup/verify?",
+    "/v1/backup/archives?", "/v1/backup/archives/", "/v1/backup/retention?",
+    "/v1/backup/retention/", "/v1/backup/tests?", "/v1/backup/key-copies?", "/v1/task-run/",
+    "/v1/task-pause/", "/v1/task-claim/", "/v1/task-end/", "/livez?", "/readyz?",
+    "/v1/openapi.json?",
+)  # fmt: skip

@@ -1,0 +1,174 @@
+'''The `operation` decorator, which turns a typed function into a route of the API.
+
+One declaration provides request validation, OpenAPI, the reference page and the client's retry
+rule. Run scripts/make_reference.py after changing one, to regenerate the last two.
+
+    @operation("PUT /v1/task-pause/{name:.+}", body="pause", returns={"paused": bool})
+    def pause_task(node: ApiNode, actor: Actor, name: str, *, paused: bool) -> Json:
+        """Pause or resume the scheduled runs of a task."""
+
+The function's name is the operation id, which is public, and its docstring is the summary. It takes
+only the parameters that it needs:
+
+- `node`, `actor`, the path parameter, `request_id` (from Idempotency-Key), `expect` (from If-Match
+  and If-None-Match, which are refused without this parameter), and `call` (the whole request).
+- Query parameters, such as `now: Annotated[bool, flag("...")]`; see query.py.
+- The fields of the body, which are keyword-only; see schemas.py for their types. A field without a
+  default is required, and null counts as absent.
+
+It returns a JSON object, an `ApiReply`, or a command that is then proposed for the actor.
+'''
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from inspect import Parameter, signature
+from types import ModuleType, SimpleNamespace
+from typing import Any, Final, NamedTuple, get_args, get_type_hints
+
+from ..catalogue.access_control.authorization import Actor
+from ..state.commands import Command
+from . import documents
+from .node_interface import ApiNode
+from .query import Query
+from .route import Retry, Route
+from .schemas import NAME, WRITTEN, Json, Schema, choice, closed, to_json_schema
+from .wire import ApiCall, ApiReply
+
+Handler = Callable[..., Json | ApiReply | Command]
+IGNORED: Final = Schema()  # Released operations that accept any body must keep doing so.
+_CONTEXT: Final = ("node", "actor", "call", "request_id", "expect")
+
+
+class Document(NamedTuple):
+    """A body that also publishes `kind`, `name` and `meta`, so that a read can be written back."""
+
+    kind: str
+    title: str = ""
+
+
+def operation(
+    request: str,
+    *,
+    id: str = "",  # noqa: A002
+    returns: object = WRITTEN,
+    retry: Retry | None = None,
+    body: str | Document | Schema = "",
+    query: Mapping[str, Query] | None = None,
+    guard: Callable[[Actor], None] | None = None,
+    **flags: bool,
+) -> Callable[[Handler], Route]:
+    """Declare an operation. routes.py collects the result from the function's module.
+
+    Args:
+        request: The method and the path, such as "GET /v1/jobs/{name:.+}".
+        id: The operation id, if it is not the function's name.
+        returns: The type of the response, with every field.
+        retry: The retry rule. The default is SAFE for GET, and NEVER for other methods.
+        body: The kind of the body, as errors name it. With a `Schema`, only its types are checked,
+            and the function reads `call.body`. By default, a body must be empty.
+        query: Query parameters that the function reads from `call` instead of its arguments.
+        guard: A permission check that precedes the checks of the query and the field names.
+        **flags: The `is_*` attributes of `Route`.
+    """
+    method, path = request.split()
+
+    def declare(function: Handler) -> Route:
+        parameters = signature(function).parameters
+        own = {
+            name: parameter.annotation
+            for name, parameter in parameters.items()
+            if name not in _CONTEXT and f"{{{name}" not in path
+        }
+        types = get_type_hints(
+            SimpleNamespace(__annotations__=own), function.__globals__, include_extras=True
+        )
+        fields = {n: parameters[n] for n in own if parameters[n].kind is Parameter.KEYWORD_ONLY}
+        in_query = {name: get_args(types[name])[1] for name in own if name not in fields}
+        all_query = {**in_query, **(query or {})}
+        readers = [
+            (name, _make_reader(name, in_query.get(name), parameter.default))
+            for name, parameter in parameters.items()
+            if name not in fields
+        ]
+        body_schema, read_body = _declare_body(body, fields, types)
+        may_be_stale = "consistency" in all_query
+
+        def handle(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply | Command:
+            if guard is not None:
+                guard(actor)
+            arguments = {name: read(node, actor, call) for name, read in readers}
+            result = function(**arguments, **read_body(call))
+            if isinstance(result, dict):
+                result = ApiReply(result)
+            if may_be_stale and isinstance(result, ApiReply) and call.is_stale:
+                return result._replace(stale=True)
+            return result
+
+        return Route(
+            method,
+            path,
+            handle,
+            id or function.__name__,
+            " ".join((function.__doc__ or "").split()),
+            retry or (Retry.SAFE if method == "GET" else Retry.NEVER),
+            all_query,
+            body_schema.json,
+            to_json_schema(returns),
+            is_conditional="expect" in parameters,
+            **flags,
+        )
+
+    return declare
+
+
+def _make_reader(
+    name: str, query: Query | None, default: object
+) -> Callable[[ApiNode, Actor, ApiCall], object]:
+    """Return a function that provides the argument for a parameter that is not a body field."""
+    if query is not None:
+        absent = None if default is Parameter.empty else default
+        return lambda _, __, call: absent if (value := query.read(call, name)) is None else value
+    return {
+        "node": lambda node, _, __: node,
+        "actor": lambda _, actor, __: actor,
+        "call": lambda _, __, call: call,
+        "request_id": lambda _, __, call: call.request_id,
+        "expect": lambda _, __, call: call.expect,
+    }.get(name, lambda _, __, call: call.names[name])
+
+
+def _declare_body(
+    body: str | Document | Schema, fields: Mapping[str, Parameter], types: Json
+) -> tuple[Schema, Callable[[ApiCall], Json]]:
+    """Return the schema of a body, and a function that checks and returns its fields."""
+    if fields and (not body or isinstance(body, Schema)):
+        raise TypeError(f"the body with the fields {', '.join(fields)} needs a kind: body=KIND")
+    if isinstance(body, Schema):
+        return body, lambda _: {}
+    if not body:
+        return IGNORED, documents.refuse_fields
+    required = [name for name, field in fields.items() if field.default is Parameter.empty]
+    declared = {name + "?" * (name not in required): types[name] for name in fields}
+    kind, title = body if isinstance(body, Document) else (body, "")
+    if isinstance(body, Document):
+        declared = {"kind?": choice(kind), "name?": NAME, "meta?": Any, **declared}
+
+    def read_fields(call: ApiCall) -> Json:
+        given = documents.validate_fields(call, kind, fields)
+        values = {name: value for name in fields if (value := given.get(name)) is not None}
+        for name in required:
+            if name not in values:  # Null is a value only for a field that may hold any JSON.
+                is_null = types[name] is Any and name in given
+                values[name] = None if is_null else documents.require_field(given, kind, name)
+        return values
+
+    return closed(declared, **({"title": title} if title else {})), read_fields
+
+
+def collect_routes(*modules: ModuleType) -> Iterator[Route]:
+    """Yield the routes, and the lists of routes, that the modules define, in source order."""
+    for module in modules:
+        for value in vars(module).values():
+            candidates = value if isinstance(value, list) else [value]
+            yield from (route for route in candidates if isinstance(route, Route))

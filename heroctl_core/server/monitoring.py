@@ -1,0 +1,121 @@
+"""Operations for monitoring: the stream of changes, health probes and the node's own metrics."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any, Final
+
+from ..base.clock import SystemClock
+from ..catalogue.access_control.acl import ANONYMOUS
+from ..catalogue.access_control.authorization import OPERATOR, Actor
+from ..catalogue.backup_records import filter_copies, list_active_locations
+from ..errors import CommandRejected, NodeFault, NotApplied, ReadOnly
+from ..raft.interface import Mode
+from . import metrics
+from .declaration import operation
+from .metrics import (
+    collect_backup_metrics,
+    collect_process_metrics,
+    collect_restore_test_metrics,
+    collect_task_metrics,
+)
+from .node_interface import ApiNode
+from .query import (
+    PREFIX,
+    SINCE,
+    flag,
+)
+from .route import Retry, Route, StreamRoute
+from .schemas import (
+    Json,
+    Schema,
+)
+from .status import STALLED_AFTER_S
+from .wire import ApiCall, ApiReply
+
+_EVENTS: Final = Schema(
+    str,
+    description="Server-sent events with JSON data. `put` and `delete` events have `cursor`, "
+    "`revision`, `action`, `kind`, `name`, and the document as `value`. A `bookmark` event "
+    "confirms that all changes up to its `cursor` have been sent, by a node that may be `age_s` "
+    "seconds behind. A `rows` event is followed by a `put` for each row and then a `bookmark`. "
+    "An `end` event carries a problem document. `prefix` is a collection followed by a name "
+    "prefix, such as jobs/web.",
+)
+_ROWS: Final = flag("send all rows first, unless the watch can resume from `since`")
+WATCH: Final = Route(
+    "GET",
+    "/v1/watch",
+    StreamRoute.WATCH,
+    "watch",
+    "Stream changes as server-sent events, from a cursor or from now on.",
+    Retry.SAFE,
+    query={"prefix": PREFIX, "since": SINCE, "rows": _ROWS},
+    response=_EVENTS.json,
+)
+
+
+@operation("GET /livez", returns={"status": str}, is_public=True, is_bound=True)
+def get_livez(node: ApiNode) -> Json:
+    """Check that this node's Raft thread is running (liveness probe)."""
+    age_s = node.status().raft.tick_age_s
+    if age_s > STALLED_AFTER_S:
+        raise NodeFault(f"the Raft thread has been blocked for {age_s:.1f} s")
+    return {"status": "ok"}
+
+
+@operation("GET /readyz", returns={"status": str}, is_public=True, is_bound=True)
+def get_readyz(node: ApiNode) -> Json:
+    """Check that this node accepts writes (readiness probe)."""
+    node_status = node.status()
+    if node_status.mode is Mode.STARTING:
+        raise NotApplied("this node is not part of the cluster yet, or has not applied its log yet")
+    if not node_status.has_quorum:
+        raise ReadOnly(f"mode is {node_status.mode}")
+    if not node_status.is_ready:
+        raise NotApplied(node_status.stall or "no leader is known")
+    return {"status": "ok", "mode": str(node_status.mode)}
+
+
+@operation("GET /metrics", returns=Any, is_public=True, is_scrape=True, is_bound=True)
+def get_node_metrics(node: ApiNode) -> ApiReply:
+    """Return the node's own metrics in the Prometheus text format."""
+    return _render_metrics(node, OPERATOR)
+
+
+def _get_node_metrics_with_token(node: ApiNode, actor: Actor, _: ApiCall) -> ApiReply:
+    if actor.name == ANONYMOUS:
+        error = CommandRejected(
+            "denied", "no token was given, and api.metrics_require_token is set"
+        )
+        error.http_status = 401
+        raise error
+    return _render_metrics(node, actor)
+
+
+def require_token_for_metrics(route: Route) -> Route:
+    """Return the route as it is served with `api.metrics_require_token`."""
+    if route is not get_node_metrics:
+        return route
+    return replace(route, handler=_get_node_metrics_with_token, is_public=False)
+
+
+def _render_metrics(node: ApiNode, actor: Actor) -> ApiReply:
+    node_status, now_ms = node.status(), SystemClock().time_ms()
+    locations = list_active_locations(
+        node_status.destinations, (member.name for member in node_status.raft.members)
+    )
+    extra_metrics = metrics.run_collectors(
+        {
+            "process": collect_process_metrics,
+            "backups": lambda: collect_backup_metrics(
+                filter_copies(node.backups.archives(), locations), node_status.destinations, now_ms
+            ),
+            "restore_tests": lambda: collect_restore_test_metrics(
+                node.backups.restore_tests(), now_ms
+            ),
+            "tasks": lambda: collect_task_metrics(node.tasks.list_local()),
+        }
+    )
+    text = metrics.render_exposition(node_status, extra_metrics, actor)
+    return ApiReply(text.encode(), content_type=metrics.CONTENT_TYPE)

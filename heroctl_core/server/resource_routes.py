@@ -1,0 +1,226 @@
+"""The operations that kinds of resources have in common: list, get, delete, history, revert."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from itertools import zip_longest
+from typing import Annotated, Any, Final
+
+from .. import limits
+from ..base.json_text import diff_fields
+from ..catalogue.access_control.authorization import Actor
+from ..catalogue.reads import Fields
+from ..catalogue.resources.base import ReadOnlyResource, Resource
+from ..catalogue.resources.jobs import is_missing_replicas
+from ..state.commands import Command
+from . import documents
+from .declaration import Document, operation
+from .node_interface import ApiNode
+from .query import (
+    AFTER,
+    CONSISTENCY,
+    PREFIX,
+    Consistency,
+    Query,
+    integer,
+    page_limit,
+)
+from .route import Retry, Route
+from .schemas import (
+    Json,
+    Schema,
+    page_of,
+)
+from .wire import ApiCall, ApiReply, build_write_reply, encode
+
+PAGE_ITEMS: Final = 1000
+PAGE_BYTES: Final = 4 * limits.MIB  # A page stays in memory until a slow client has read it.
+_SYSTEM_FIELDS: Final = ("kind", "name", "meta")
+_Version = Annotated[int | None, integer("the number of an earlier version", 10**12)]
+PAGE_QUERY: Final = {"prefix": PREFIX, "limit": page_limit(PAGE_ITEMS), "after": AFTER}
+BEFORE: Final = Query("return the last items before this name instead of the first items")
+
+
+def declare_reads(
+    kind: str,
+    path: str,
+    get_service: Callable[[ApiNode], ReadOnlyResource[Any]],
+    document: Schema,
+    filters: Mapping[str, Query] | None = None,
+) -> list[Route]:
+    """Declare the operations that list the resources of a kind and read one of them."""
+    filters = {"before": BEFORE, "consistency": CONSISTENCY} if filters is None else filters
+    list_id = f"list_{path.rpartition('/')[2]}"
+
+    @operation(
+        f"GET {path}", id=list_id, query={**PAGE_QUERY, **filters}, returns=page_of(document)
+    )
+    def list_resources(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
+        """List one page of the resources that the caller may see, ordered by name.
+
+        `total` is the overall count. It is absent if counting would require reading every row.
+        """
+        limit, service = read_page_limit(call), get_service(node)
+        prefix = call.query.get("prefix", "")
+        before, predicate = call.query.get("before"), _build_row_filter(call)
+        options: dict[str, Any] = {
+            "labels": call.selector,
+            "limit": limit,
+            "after": call.query.get("after"),
+            "consistency": call.consistency,
+            "actor": actor,
+        }
+        if before is None and predicate is None:
+            items = service.list(prefix, **options)
+        else:
+            items = service.page(prefix, **options, before=before, fits=predicate)
+        total = None
+        if (
+            not call.selector
+            and predicate is None
+            and service.keyed_by_name
+            and actor.sees_all(service.right)
+        ):
+            total = node.view(consistency="stale").count(service.table, service.prefix + prefix)
+        # With `before`, more rows always follow this page.
+        page_size = limit if before is None else len(items) or 1
+        return ApiReply(encode_page(kind, items, page_size, total))
+
+    @operation(f"GET {path}/{{name:.+}}", id=f"get_{kind}", returns=document)
+    def get_resource(node: ApiNode, actor: Actor, name: str, consistency: Consistency) -> ApiReply:
+        """Return the resource with this name."""
+        return _build_reply(get_service(node).get(name, consistency=consistency, actor=actor))
+
+    return [list_resources, get_resource]
+
+
+def read_page_limit(call: ApiCall) -> int:
+    """Return the number of items that a list request asks for."""
+    return call.parse_integer("limit", maximum=PAGE_ITEMS) or PAGE_ITEMS
+
+
+def _build_row_filter(call: ApiCall) -> Callable[[Fields], bool] | None:
+    """Return a predicate for the query's filters other than name and labels, or None."""
+    predicates: list[Callable[[Fields], bool]] = []
+    if call.parse_flag("lacks_copies"):
+        predicates.append(is_missing_replicas)
+    if (since := call.query.get("changed_since")) is not None:
+        since_ms = documents.parse_time_ms("changed_since", since)
+        predicates.append(lambda fields: fields["modified_ms"] >= since_ms)
+    return (lambda fields: all(matches(fields) for matches in predicates)) if predicates else None
+
+
+def encode_page(kind: str, items: Sequence[Any], limit: int, total: int | None = None) -> bytes:
+    """Encode as many items as fit into one response, with the cursor of the next page."""
+    encoded: list[bytes] = []
+    size = 0
+    for item in items:
+        encoded.append(documents.encode_document(documents.serialize_resource(item)))
+        size += len(encoded[-1])
+        if size >= PAGE_BYTES:
+            break
+    is_last = len(encoded) == len(items) < limit
+    next_name = None if is_last else items[len(encoded) - 1].name
+    total_field = b"" if total is None else b',"total":%b' % encode(total)
+    parts = encode(kind), b",".join(encoded), encode(next_name), total_field
+    return b'{"kind":%b,"items":[%b],"next":%b%b}' % parts
+
+
+def _build_reply(resource: documents.JsonConvertible) -> ApiReply:
+    """Return a reply with the resource's document and its revision as the ETag.
+
+    There is no ETag if the document includes a job's status or a node's state. These change without
+    a new revision, so a conditional request would wrongly report no change.
+    """
+    document = documents.serialize_resource(resource)
+    meta, body = document["meta"], documents.encode_document(document)
+    has_etag = meta.keys().isdisjoint(("state", "status"))
+    return ApiReply(body, revision=meta["revision"] if has_etag else None)
+
+
+def declare_delete(
+    kind: str, path: str, get_service: Callable[[ApiNode], Resource[Any]], *, is_nonblocking: bool
+) -> Route:
+    """Declare the operation that deletes a resource. `is_nonblocking` needs a single command."""
+
+    @operation(
+        f"DELETE {path}/{{name:.+}}",
+        id=f"delete_{kind}",
+        retry=Retry.WITH_KEY,
+        is_nonblocking=is_nonblocking,
+    )
+    def delete_resource(
+        node: ApiNode, actor: Actor, name: str, expect: int | None, request_id: bytes | None
+    ) -> ApiReply | Command:
+        """Delete the resource with this name."""
+        service = get_service(node)
+        if is_nonblocking:
+            return service.delete_command(name, expect=expect)
+        written = service.delete(name, expect=expect, request_id=request_id, actor=actor)
+        return build_write_reply(written)
+
+    return delete_resource
+
+
+def declare_versions(
+    kind: str, path: str, get_service: Callable[[ApiNode], Any], document: Schema
+) -> list[Route]:
+    """Declare the operations of a `Versioned` service. The first replaces the ordinary read."""
+
+    @operation(f"GET {path}/{{name:.+}}", id=f"get_{kind}", returns=document)
+    def get_version(
+        node: ApiNode, actor: Actor, name: str, version: _Version, consistency: Consistency
+    ) -> ApiReply:
+        """Return the current or an earlier version of the resource with this name."""
+        service = get_service(node)
+        return _build_reply(
+            service.get(name, version=version, consistency=consistency, actor=actor)
+        )
+
+    @operation(
+        f"GET /v1/{kind}-history/{{name:.+}}", id=f"get_{kind}_history", returns=page_of(document)
+    )
+    def list_versions(node: ApiNode, actor: Actor, name: str, consistency: Consistency) -> Json:
+        """List the retained versions of the resource, newest first.
+
+        `meta.changes` has the old and new value of each field that differs from the previous
+        version. `meta.by` names the author if the audit log still has the record and the caller may
+        read it.
+        """
+        versions = get_service(node).history(name, consistency=consistency, actor=actor)
+        items = [documents.make_encodable(documents.serialize_resource(v)) for v in versions]
+        authors = node.audit.authors([version.revision for version in versions], actor=actor)
+        for item, previous in zip_longest(items, items[1:]):
+            meta = item["meta"]
+            if (by := authors.get(meta["revision"])) is not None:
+                meta["by"] = by
+            if previous is not None:
+                meta["changes"] = diff_fields(
+                    _select_user_fields(previous), _select_user_fields(item)
+                )
+        return {"kind": kind, "items": items, "next": None}
+
+    revert = f"POST /v1/{kind}-revert/{{name:.+}}"
+
+    @operation(revert, id=f"revert_{kind}", retry=Retry.WITH_KEY, body=Document("revert", "Revert"))
+    def revert_resource(
+        node: ApiNode,
+        actor: Actor,
+        name: str,
+        expect: int | None,
+        request_id: bytes | None,
+        *,
+        version: int | None = None,
+    ) -> ApiReply:
+        """Revert the resource by writing an earlier version as a new version."""
+        service = get_service(node)
+        return build_write_reply(
+            service.revert(name, to=version, expect=expect, request_id=request_id, actor=actor)
+        )
+
+    return [get_version, list_versions, revert_resource]
+
+
+def _select_user_fields(document: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the fields of a document that the user wrote."""
+    return {key: value for key, value in document.items() if key not in _SYSTEM_FIELDS}
