@@ -50,7 +50,7 @@ def test_what_dev_says_to_type_works(tmp_path: Path) -> None:
             check=False,
             env=environment(),
         )
-        browser = ConsoleBrowser(said.partition(", open ")[2].partition("\n")[0])
+        browser = ConsoleBrowser(said.partition("web console: ")[2].partition("\n")[0])
         browser.log_in()
         shown = browser.get("/jobs")
         wait(lambda: list((tmp_path / "a b" / "backups").glob("*.tar.gz")))

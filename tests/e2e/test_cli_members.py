@@ -134,5 +134,5 @@ def test_a_removed_server_ends_with_code_9_and_stays_away(cluster: LocalCluster)
     again = start(gone)
     assert again.returncode == 9
     assert "was removed from cluster local" in again.stderr
-    assert f"move {gone.data_dir} away" in again.stderr
+    assert f"move {gone.data_dir} aside" in again.stderr
     assert members(through).keys() == cluster.nodes.keys() - {leader}

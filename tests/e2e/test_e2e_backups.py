@@ -169,7 +169,7 @@ def test_a_pending_copy_is_stored_by_the_node_that_has_it(site: Site) -> None:
     away = site.far.with_name("away")
     site.far.rename(away)
     done = site.backup()
-    assert done.returncode == 10 and "not at far" in done.stderr
+    assert done.returncode == 10 and "not stored at far" in done.stderr
     run = json.loads(done.stdout)
     assert run["copies"]["s3-1"]["state"] == "ok"
     assert "does not exist" in run["copies"]["far"]["error"]

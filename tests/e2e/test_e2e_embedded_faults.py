@@ -151,7 +151,7 @@ def test_a_disk_that_cannot_sync_stops_the_node(
     assert isinstance(plane.fault, LogFault)
     assert str(tmp_path) in str(plane.fault)
     plane.close()
-    with pytest.raises(NodeFault, match="suspect") as caught:
+    with pytest.raises(NodeFault, match="may be inconsistent after a failed write") as caught:
         ControlPlane.open(data_dir=tmp_path)
     assert "reboot" in str(caught.value.hint)
 

@@ -106,7 +106,7 @@ def test_rows_come_back_with_a_restore(tmp_path: Path) -> None:
 def test_an_older_version_does_not_open_what_a_newer_one_wrote(tmp_path: Path) -> None:
     """Neither its folder, nor an archive of it: restored on a new machine, or into a running
     cluster, whose rows stay. The newer version goes on."""
-    newer, words = replace(FLAGS, version=2), "written by version 2, this node has version 1"
+    newer, words = replace(FLAGS, version=2), "written by version 2, but this node has version 1"
     key_file, archive = tmp_path / "backup.key", tmp_path / "now.tar.gz"
     generate_key_file(key_file)
     old, new = tmp_path / "old", tmp_path / "new"

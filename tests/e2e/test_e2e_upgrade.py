@@ -183,7 +183,7 @@ def check_refused(cluster: LocalCluster, name: str, older: str) -> None:
     """The node writes nothing of it, and names the older one."""
     with cluster.nodes[name].client() as client:
         for path, body in NEW:
-            with pytest.raises(NotApplied, match=f"node {older} knows schema 7"):
+            with pytest.raises(NotApplied, match=f"node {older} supports only schema 7"):
                 client.write("PUT", path, body)
 
 
@@ -312,11 +312,11 @@ def test_a_rolling_upgrade_and_a_way_back(old: Path, tmp_path: Path) -> None:
             cluster.wait(writer.more(), "writes are acknowledged")
             change(cluster, writer, first, None)
             change(cluster, writer, second, None)
-            with pytest.raises(NotApplied, match=f"node {third} knows schema 4"):
+            with pytest.raises(NotApplied, match=f"node {third} supports only schema 4"):
                 back_up(cluster, first)
             change(cluster, writer, second, old)
             change(cluster, writer, third, None)
-            with pytest.raises(NotApplied, match=f"node {second} knows schema 4"):
+            with pytest.raises(NotApplied, match=f"node {second} supports only schema 4"):
                 back_up(cluster, first)
             change(cluster, writer, second, None)
             cluster.wait(lambda: is_backed_up(cluster, first), "the backup is made")
