@@ -17,7 +17,7 @@ from benchmarks.asking import ASYNC, KINDS
 from benchmarks.cluster import serving
 from benchmarks.load import medians
 from benchmarks.report import Line, show
-from heroctl_core.client.http_client import Client
+from heroctl_core import Client
 from heroctl_core.crypto.pki import CA_CERTIFICATE
 
 ROUNDS: Final = 5
@@ -46,9 +46,9 @@ def main(as_json: bool) -> int:
     with serving(1, tls=True) as nodes, tempfile.TemporaryDirectory() as folder:
         [name] = nodes.names
         token_file, ca_file = Path(folder, "token"), nodes.folder / CA_CERTIFICATE
-        with Client(f"unix:{nodes.socket(name)}") as client:
-            made = client.write("POST", "/v1/acl/bootstrap", {}, retry=False).body
-            client.write("PUT", "/v1/jobs/web", {"spec": {"image": "shop/web:2"}})
+        with Client(f"unix:{nodes.socket(name)}", fail_fast=True) as client:
+            made = client.request("POST", "/v1/acl/bootstrap", body={}).body
+            client.request("PUT", "/v1/jobs/web", body={"spec": {"image": "shop/web:2"}})
         token_file.write_text(made["token"])
         address = f"https://{nodes.api(name)}"
         rounds = [_round(address, token_file, ca_file, notes) for _ in range(ROUNDS)]

@@ -17,7 +17,7 @@ from typing import Any, Final
 from benchmarks import etcd
 from benchmarks.cluster import Serving, serving
 from benchmarks.report import Line, show
-from heroctl_core.client.http_client import Client
+from heroctl_core import Client
 from heroctl_core.errors import HeroctlError
 
 _ROUNDS: Final = 7
@@ -75,16 +75,16 @@ def _ours(nodes: Serving) -> float:
 
 def _write(target: str) -> None:
     body = {"spec": {"value": "x" * 256}}
-    with Client(target, timeout_s=_TRY_S) as client:
-        client.write("PUT", "/v1/jobs/failover", body, retry=False)
+    with Client(target, fail_fast=True).within(_TRY_S) as client:
+        client.request("PUT", "/v1/jobs/failover", body=body)
 
 
 def _transfer(nodes: Serving) -> float:
     """Seconds of one leader transfer, as the operator waits for it."""
     follower = next(name for name in nodes.names if name != nodes.leader())
-    with Client(f"unix:{nodes.socket(follower)}") as client:
+    with Client(f"unix:{nodes.socket(follower)}", fail_fast=True) as client:
         started = time.perf_counter()
-        client.write("POST", "/v1/cluster/transfer-leader", {"to": follower}, retry=False)
+        client.request("POST", "/v1/cluster/transfer-leader", body={"to": follower})
         took_s = time.perf_counter() - started
     nodes.leader()
     return took_s

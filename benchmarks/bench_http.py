@@ -23,7 +23,7 @@ from benchmarks import etcd
 from benchmarks.cluster import Serving, serving
 from benchmarks.load import VALUE, Put, blocking, medians, prefixed
 from benchmarks.report import Line, percentile, show
-from heroctl_core.client.http_client import Client
+from heroctl_core import Client
 
 ROUNDS: Final = 15
 CLIENTS: Final = {1: 100, 16: 20, 64: 8}  # writes of each
@@ -99,8 +99,8 @@ class _Ours:
     def __init__(self, nodes: Serving) -> None:
         leader = nodes.leader()
         self.address = nodes.api(leader)
-        with Client(f"unix:{nodes.socket(leader)}") as client:
-            token = client.write("POST", "/v1/acl/bootstrap", {}, retry=False).body["token"]
+        with Client(f"unix:{nodes.socket(leader)}", fail_fast=True) as client:
+            token = client.request("POST", "/v1/acl/bootstrap", body={}).body["token"]
         self.headers = {"Content-Type": "application/json", "Authorization": f"Bearer {token}"}
 
     def single(self) -> Put:

@@ -28,13 +28,13 @@ from benchmarks.day import DAY_S, EVERY_S
 from benchmarks.filled import CLUSTER, job_name, job_spec
 from benchmarks.report import Line, show
 from heroctl_cli.cluster.local_cluster import LocalCluster
+from heroctl_core import Client
 from heroctl_core.backup.continuous.segment_writer import build_segment, capture_changes
 from heroctl_core.backup.names import build_segment_name
 from heroctl_core.backup.object_metadata import build_archive_record, build_metadata
 from heroctl_core.backup.save import write_view
 from heroctl_core.backup.storage.factory import open_segment_storage, open_storage
 from heroctl_core.base.codec import pack_canonical
-from heroctl_core.client.http_client import Client
 from heroctl_core.config.values import to_json_tree
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file, load_key_file
@@ -134,12 +134,12 @@ def _measure_loss(directory: Path, bucket: S3Server) -> float:
 
 def _write_jobs(socket: Path, acknowledged_s: list[float]) -> None:
     """Write numbered jobs until the node is gone, and record when each was acknowledged."""
-    with Client(f"unix:{socket}", timeout_s=5.0) as client:
+    with Client(f"unix:{socket}", fail_fast=True).within(5.0) as client:
         while True:
             number = len(acknowledged_s)
             path, body = f"/v1/jobs/{job_name(number)}", {"spec": job_spec(number)}
             try:
-                client.write("PUT", path, body, retry=False)
+                client.request("PUT", path, body=body)
             except HeroctlError:
                 return
             acknowledged_s.append(time.monotonic())

@@ -18,7 +18,7 @@ from benchmarks.bench_etcd import over_gateway
 from benchmarks.cluster import serving
 from benchmarks.load import Put, blocking, medians, prefixed
 from benchmarks.report import Line, show
-from heroctl_core.client.http_client import Client
+from heroctl_core import Client
 from heroctl_core.errors import CommandRejected, HeroctlError
 
 ROUNDS: Final = 7
@@ -63,7 +63,7 @@ def _ours() -> dict[str, float]:
         name = next(name for name in nodes.names if name != leader)
         nodes.kill(name)
         _miss(lambda: over_http(nodes.socket(leader)))
-        with Client(f"unix:{nodes.socket(name)}") as client:
+        with Client(f"unix:{nodes.socket(name)}", fail_fast=True) as client:
 
             def has_last() -> bool:
                 try:

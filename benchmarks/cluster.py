@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from benchmarks.filled import CLUSTER, fill_folders
-from heroctl_core.client.http_client import Client
+from heroctl_core import Client
 from heroctl_core.config.model import Api, Backup, Cluster, Config, Log, Node, Raft, Tls
 from heroctl_core.config.values import to_json_tree
 from heroctl_core.config.yaml_text import dump
@@ -139,7 +139,7 @@ class Serving:
     def status(self, name: str) -> dict[str, Any]:
         """What a node says of itself; ConnectionError while it does not answer."""
         try:
-            with Client(f"unix:{self.socket(name)}", timeout_s=5.0) as client:
+            with Client(f"unix:{self.socket(name)}", fail_fast=True).within(5.0) as client:
                 return dict(client.get("/v1/status").body)
         except HeroctlError as error:
             raise ConnectionError(error.message) from error

@@ -22,10 +22,10 @@ from typing import Any, Final
 from benchmarks.cluster import serving
 from benchmarks.filled import job_name, job_spec, secret_name
 from benchmarks.report import Line
+from heroctl_core import Client
 from heroctl_core.backup.names import build_archive_name, parse_archive_name
 from heroctl_core.backup.retention import DAY_MS
 from heroctl_core.base.clock import rfc3339
-from heroctl_core.client.http_client import Client
 from heroctl_core.config.model import Backup
 from heroctl_core.config.yaml_text import dump
 
@@ -129,12 +129,12 @@ def _first_line(address: str) -> float:
 def _count(address: str) -> None:
     """A slowly changing value of each series, a sample a minute for a day."""
     start = time.strftime("%Y-%m-%dT%H:%M:00Z", time.gmtime(time.time() - _DAY_S))
-    with Client(address) as client:
+    with Client(address, fail_fast=True) as client:
         for number in range(SERIES):
             steps = (random.randint(-9, 9) for _ in range(_DAY_S // 60))
             values = [level / 10 for level in accumulate(steps, initial=400)]
             document = {"series": "cpu", "labels": {"node": str(number)}, "values": values}
-            client.write("POST", "/v1/metrics", {**document, "start": start, "step_s": 60})
+            client.request("POST", "/v1/metrics", body={**document, "start": start, "step_s": 60})
 
 
 def _add_old_copies(folder: Path) -> None:

@@ -18,9 +18,9 @@ from typing import Any, Final
 
 import click
 
+from heroctl_core import ServerSentEvent, build_path
 from heroctl_core.base.clock import rfc3339
 from heroctl_core.base.formatting import shell_quote
-from heroctl_core.client.http_client import ServerSentEvent, build_path
 from heroctl_core.errors import (
     CommandRejected,
     Compacted,
@@ -277,7 +277,9 @@ def _build_delete_command(kind: str) -> click.Command:
             _warn_if_last_token(addr, name)
         output.confirm(f"delete {kind} {name}?", yes=yes)
         with connection.connect(addr) as client:
-            response = client.write("DELETE", reading.get_resource_path(kind, name), expect=expect)
+            response = client.request(
+                "DELETE", reading.get_resource_path(kind, name), expect=expect
+            )
         result = {"kind": kind, "name": name, **response.body}
         output.print_result(result, text=lambda: output.print_line(f"{kind} {name}: deleted"))
 
@@ -368,7 +370,7 @@ def _build_revert_command(kind: str) -> click.Command:
     def run_revert(addr: str | None, name: str, expect: int | None, version: int | None) -> None:
         with connection.connect(addr) as client:
             path, body = build_path(f"{kind}-revert", name), {"version": version}
-            response = client.write("POST", path, body, expect=expect).body
+            response = client.request("POST", path, body=body, expect=expect).body
         result = {"kind": kind, "name": name, **response}
         output.print_result(
             result,

@@ -56,7 +56,7 @@ if TYPE_CHECKING:
     from .client.aio.client import AsyncClient
     from .client.blocking.client import Client
     from .client.documents import Part
-    from .client.wire import Answer
+    from .client.wire import Answer, Download, ServerSentEvent, build_path, parse_problem
     from .cluster import Cluster
     from .config.model import Config
     from .config.model import Keep as RetentionPeriods
@@ -181,7 +181,7 @@ _MODULE_BY_NAME: Final = {
         "client.aio.client": "AsyncClient",
         "client.blocking.client": "Client",
         "client.documents": "Part",
-        "client.wire": "Answer",
+        "client.wire": "Answer Download ServerSentEvent build_path parse_problem",
         "cluster": "Cluster",
         "config.model": "Config RetentionPeriods",
         "config.retention_policy": "RetentionPolicy",
@@ -252,7 +252,8 @@ __all__ = [
     "BackupRepository", "BackupRun", "BackupRunState", "Backups", "Busy", "CallStamp", "Change",
     "Check", "Client", "Cluster", "ClusterPosition", "Command", "CommandRejected", "CommitTimes",
     "Compacted", "Config", "ConfigError", "Consistency", "ContinuousBackup", "ControlPlane",
-    "Damaged", "Decision", "Delivery", "Doctor", "DrillHost", "Election", "EpochChanged",
+    "Damaged", "Decision", "Delivery", "Doctor", "Download",
+    "DrillHost", "Election", "EpochChanged",
     "Evidence", "Expectation", "Extension", "ExtensionRow", "ExtensionTable", "FileFault",
     "Finding", "FindingLevel", "HeldLock", "HeroctlError", "Ingress", "IngressRoute", "Job", "Jobs",
     "Leases", "Lifecycle", "LocalCopy", "Lock", "LockLost", "Locks", "Loss", "MadeOf", "Manifest",
@@ -264,7 +265,8 @@ __all__ = [
     "RestoreRefusal", "RestoreReport", "RestoreReportJson", "RestoreTest", "RestoreTestVerdict",
     "RestoreTests", "RetentionHold", "RetentionPeriods", "RetentionPolicy",
     "RightsChanged", "Role", "Roles", "Rotation", "RotationProgress", "Rule",
-    "Sample", "Secret", "Secrets", "Setting", "Settings", "Severity", "SlowConsumer", "Snapshot",
+    "Sample", "Secret", "Secrets", "ServerSentEvent",
+    "Setting", "Settings", "Severity", "SlowConsumer", "Snapshot",
     "Snapshots", "Status", "StorageError", "StoredBackups", "TableView", "Task", "TaskRun",
     "TaskRunState", "Tasks",
     "TimelineReport",
@@ -272,8 +274,10 @@ __all__ = [
     "Unreachable", "UnsupportedVersion", "UsageError",
     "VerificationReport",
     "View", "Watch", "WatchEnded", "Watches",
-    "Written", "WrongKey", "__version__", "generate_key_file", "let_threads_alternate",
-    "new_request_id", "outline", "restore",
+    "Written", "WrongKey", "__version__", "build_path",
+    "generate_key_file", "let_threads_alternate",
+    "new_request_id", "outline", "parse_problem",
+    "restore",
 ]
 # fmt: on
 

@@ -111,11 +111,11 @@ class Burned:
                     cluster.start(first)
                     cluster.wait_ready(first)
                     with cluster.nodes[first].client() as client:
-                        client.write("PUT", "/v1/jobs/first", {"spec": {}})
+                        client.request("PUT", "/v1/jobs/first", body={"spec": {}})
             cluster.start(*others)
             cluster.wait_for_all_voters()
         with cluster.nodes[first].client() as client:
-            client.write("DELETE", "/v1/jobs/first")
+            client.request("DELETE", "/v1/jobs/first")
 
     def restore(self, cluster: LocalCluster) -> None:
         """The one command, with the times of its two halves."""

@@ -24,9 +24,8 @@ from playwright.sync_api import Route  # noqa: E402
 from heroctl_cli.cluster.local_cluster import LocalCluster  # noqa: E402
 from heroctl_cli.console import web  # noqa: E402
 from heroctl_cli.main import run  # noqa: E402
-from heroctl_core import ControlPlane  # noqa: E402
+from heroctl_core import Client, ControlPlane  # noqa: E402
 from heroctl_core.base.clock import rfc3339  # noqa: E402
-from heroctl_core.client.http_client import Client  # noqa: E402
 from tests.harness.backup_history import seed_restore_tests  # noqa: E402
 from tests.harness.browser import launch_chromium  # noqa: E402
 from tests.harness.skewed_clock import SkewedClocks  # noqa: E402
@@ -63,7 +62,9 @@ def main() -> None:
             with ControlPlane.open(cluster.nodes["node-3"].config_file) as plane:
                 _remember(plane)
                 address, token = cluster.nodes["node-1"].api, cluster.token_file.read_text().strip()
-                with web.serve_console(lambda: Client(address, token=token)) as link:
+                with web.serve_console(
+                    lambda: Client(address, token=token, fail_fast=True)
+                ) as link:
                     _take(link)
 
 
@@ -99,9 +100,11 @@ def _live(cluster: LocalCluster, clocks: SkewedClocks) -> None:
     run(["key", "confirm", str(cluster.key_file)])
     run(["apply", "-f", str(ROOT / "examples/catalogue")])
     with cluster.nodes["node-1"].client() as client:
-        ana = client.write("PUT", "/v1/acl/tokens/ana", {"policies": ["operator"]}, retry=False)
+        ana = client.request("PUT", "/v1/acl/tokens/ana", body={"policies": ["operator"]})
     for ago, change in zip(range(4, -1, -1), CHANGES, strict=True):
-        _change(Client(cluster.nodes["node-1"].api, token=ana.body["token"]), change)
+        _change(
+            Client(cluster.nodes["node-1"].api, token=ana.body["token"], fail_fast=True), change
+        )
         restart(night_s - ago * DAY_S + 1)
         due = rfc3339(int(night_s - ago * DAY_S) * 1000)
         cluster.wait(partial(_has_run, cluster, due), f"the backup of {due} is made")
@@ -119,7 +122,7 @@ def _change(client: Client, fields: dict[str, object]) -> None:
     with client:
         job = client.get("/v1/jobs/pay-api").body
         spec = {**job["spec"], **fields}
-        client.write("PUT", "/v1/jobs/pay-api", {"spec": spec, "labels": job["labels"]})
+        client.request("PUT", "/v1/jobs/pay-api", body={"spec": spec, "labels": job["labels"]})
 
 
 def _remember(plane: ControlPlane) -> None:

@@ -238,7 +238,7 @@ KNOWN = {
         ("control_plane", "def f():\n    import boto3", "whose adapter is backup.storage.s3"),
         ("base.codec", "from pickle import loads", "formats are forbidden"),
         ("raft.pysyncobj_adapter", "import pysyncobj.pickle", "formats are forbidden"),
-        ("client.http_client", "import requests", "without an adapter"),
+        ("client.wire", "import requests", "without an adapter"),
         (
             "heroctl_cli.main",
             "from heroctl_core.raft.pysyncobj_adapter import Engine",

@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from heroctl_core import build_path
 from heroctl_core.base.formatting import format_count, shell_quote
-from heroctl_core.client.http_client import TRANSFER_TIMEOUT_S, build_path, with_query
 from heroctl_core.errors import ArchiveError, CommandRejected, StorageError, UsageError, WrongKey
+from heroctl_core.limits import TRANSFER_TIMEOUT_S
 
 from ..cluster import connection, local
 from ..terminal import output, progress
@@ -95,7 +96,7 @@ def _request_report(addr: str | None, method: str, name: str, dest: str, timeout
         try:
             if method == "GET":
                 return client.get(path, query).body
-            return client.write(method, with_query(path, query), {}, retry=False).body
+            return client.request(method, path, query=query, body={}).body
         except CommandRejected as error:
             if error.reason != "not_found":
                 raise

@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from heroctl_core import Client, build_path
 from heroctl_core.base.files import wrap_os_errors
-from heroctl_core.client.http_client import Client, build_path, with_query
 from heroctl_core.errors import Interrupted, WrongKey
 
 from ..terminal import output, progress
@@ -58,8 +58,8 @@ def build_fetch_requester(client: Client, name: str) -> RestoreRequester:
     """Return a request function that makes the node fetch the stored backup `name`."""
 
     def send_fetch_request(query: Mapping[str, object]) -> PlanJson:
-        path = with_query(build_path("backup", "restore", name), query)
-        body: PlanJson = client.write("POST", path, {}, retry=False).body
+        path = build_path("backup", "restore", name)
+        body: PlanJson = client.request("POST", path, query=query, body={}).body
         return body
 
     return send_fetch_request
@@ -88,7 +88,7 @@ def restore_through_node(
         "dry_run": None,
     }
     if restores.is_verbose():
-        output.print_notice(f"the running node at {client.target} will perform the restore")
+        output.print_notice(f"the running node at {client.address} will perform the restore")
     plan = send_request({**query, "dry_run": True})
     restores.review_plan(plan, options, dry_run=dry_run, yes=yes)
     if dry_run:

@@ -7,9 +7,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from heroctl_core import Client, build_path
 from heroctl_core.base.clock import rfc3339
 from heroctl_core.base.files import wrap_os_errors
-from heroctl_core.client.http_client import Client, build_path
 from heroctl_core.errors import (
     CommandRejected,
     NotApplied,
@@ -49,7 +49,7 @@ def fetch_cluster_position(connect: Connect, flush: bool) -> ClusterPosition | N
             if not flush or position.revision is None:
                 return position
             try:
-                flushed = client.write("POST", build_path("backup", "flush"), {}, retry=False)
+                flushed = client.request("POST", build_path("backup", "flush"), body={})
             except (CommandRejected, NotApplied, OutcomeUnknown) as error:
                 output.warn(f"pending changes were not flushed: {error.message}")
                 return position

@@ -9,14 +9,14 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from tempfile import TemporaryFile, gettempdir
-from typing import TYPE_CHECKING, Any, BinaryIO, Final
+from typing import IO, TYPE_CHECKING, Any, BinaryIO, Final
 
 import click
 
+from heroctl_core import Client, Download, build_path
 from heroctl_core.base.files import AtomicFile, wrap_os_errors
 from heroctl_core.base.formatting import format_count
 from heroctl_core.catalogue.backup_records import LOCAL_PREFIX
-from heroctl_core.client.http_client import Client, Download, DownloadSink, build_path
 from heroctl_core.client.wire import parse_problem
 from heroctl_core.errors import (
     Busy,
@@ -112,7 +112,7 @@ def _save_online(
 ) -> Mapping[str, Any]:
     """Download a snapshot, verify it, publish it as `file`, and return its summary."""
 
-    def download_snapshot(sink: DownloadSink) -> Download:
+    def download_snapshot(sink: IO[bytes] | AtomicFile) -> Download:
         query = {"unencrypted": unencrypted or None, "upload": upload or None}
         query["with_key"] = with_key or None
         with progress.track_progress("save") as bar:
@@ -216,7 +216,9 @@ def _request_run(client: Client, *, accept_older: bool) -> Any:
     progressed_s, announced = time.monotonic(), False
     while True:
         try:
-            return client.write("POST", "/v1/backup/runs", {"accept_older": accept_older}).body
+            return client.request(
+                "POST", "/v1/backup/runs", body={"accept_older": accept_older}
+            ).body
         except Busy as busy:
             try:
                 runs = client.get("/v1/backup/runs").body["items"]

@@ -12,9 +12,10 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
+from heroctl_core import Client
 from heroctl_core.base.clock import SystemClock, rfc3339
-from heroctl_core.client.http_client import TRANSFER_TIMEOUT_S, Client
 from heroctl_core.errors import Unreachable, UsageError
+from heroctl_core.limits import TRANSFER_TIMEOUT_S
 from heroctl_core.snapshot.archive import FileKeys, report_errors_as
 
 from ..cluster import connection, local

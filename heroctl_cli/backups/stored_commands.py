@@ -8,20 +8,16 @@ from typing import Any, Final
 
 import click
 
+from heroctl_core import Client, build_path
 from heroctl_core.base.formatting import format_count, format_size, shell_quote
-from heroctl_core.client.http_client import (
-    DESTINATIONS_TIMEOUT_S,
-    TRANSFER_TIMEOUT_S,
-    Client,
-    build_path,
-    with_query,
-)
 from heroctl_core.errors import PartialCopy, StorageDenied, StorageError, Unreachable
+from heroctl_core.limits import TRANSFER_TIMEOUT_S
 
 from ..cluster import connection, local
 from ..terminal import output
 from . import stored_names
 
+DESTINATIONS_TIMEOUT_S: Final = 25.0  # A node times out on its destinations sooner.
 # Start small, because a request must finish within the client's timeout.
 _INITIAL_DELETE_BATCH_SIZE: Final = 50
 _FAST_REQUEST_S: Final = 2.0  # The batch size doubles after a request that is faster than this.
@@ -158,7 +154,7 @@ def _prune_snapshots(client: Client, destination: str, plan: Mapping[str, Any]) 
     results: dict[str, Any] = {"deleted": [], "skipped": {}, "warning": None}
     path, batch_size = build_path("backup", "retention", destination), _INITIAL_DELETE_BATCH_SIZE
     if plan.get("ends_hold") and not pending:
-        client.write("POST", path, {"delete": []})
+        client.request("POST", path, body={"delete": []})
     while pending:
         # If another object is retained instead of this one, the node downloads and opens that
         # object. Send at most one such deletion per request.
@@ -167,11 +163,11 @@ def _prune_snapshots(client: Client, destination: str, plan: Mapping[str, Any]) 
             batch_size,
         )
         batch, pending, started_s = pending[:count], pending[count:], time.monotonic()
-        timeout_s = TRANSFER_TIMEOUT_S if batch[-1].get("instead") else None
+        timeout_s = TRANSFER_TIMEOUT_S if batch[-1].get("instead") else DESTINATIONS_TIMEOUT_S
         for archive in batch:
             output.print_notice(f"{destination}: delete {archive['name']}: {archive['reason']}")
         body = {"delete": [archive["name"] for archive in batch]}
-        response = client.write("POST", path, body, timeout_s=timeout_s).body
+        response = client.within(timeout_s).request("POST", path, body=body).body
         results["deleted"] += response["deleted"]
         results["skipped"] |= response["skipped"]
         results["keeps_versions"] = response.get("keeps_versions", False)
@@ -192,7 +188,9 @@ def _prune_change_segments(
     output.print_notice(f"{destination}: {_describe_segment_plan(changes)}")
     body, deleted = {"delete": [], "changes": changes["base"], "versions": versions}, 0
     while True:
-        response = client.write("POST", build_path("backup", "retention", destination), body).body
+        response = client.request(
+            "POST", build_path("backup", "retention", destination), body=body
+        ).body
         deleted += response["changes"]["deleted"]
         if response["warning"] or not response["changes"]["left"]:
             break
@@ -226,8 +224,8 @@ def delete_backup(addr: str | None, name: str, dest: str, *, newest: bool, yes: 
     output.confirm(f"delete backup {name} from {target}?", yes=yes)
     with connection.connect(addr, timeout_s=DESTINATIONS_TIMEOUT_S) as client:
         query = {**_build_destination_query(dest), "newest": newest}
-        path = with_query(build_path("backup", "archives", name), query)
-        results = client.write("DELETE", path, retry=False).body
+        path = build_path("backup", "archives", name)
+        results = client.request("DELETE", path, query=query).body
     output.print_result(results, text=lambda: _print_deletions(results))
     was_skipped = any(response["skipped"] for response in results.values())
     return _report_deletion_warnings(results) or (PartialCopy.exit_code if was_skipped else 0)

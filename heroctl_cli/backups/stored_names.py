@@ -13,8 +13,8 @@ from typing import Final
 import click
 from click.shell_completion import CompletionItem
 
+from heroctl_core import build_path
 from heroctl_core.backup.names import parse_archive_name
-from heroctl_core.client.http_client import build_path
 from heroctl_core.errors import HeroctlError
 
 from ..cluster import local, names

@@ -11,17 +11,17 @@ from __future__ import annotations
 import getpass
 import os
 import socket
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, TypeVar
 
 import click
 from click.core import ParameterSource
 
+from heroctl_core import Answer, Client
 from heroctl_core.client import discovery
-from heroctl_core.client.http_client import TIMEOUT_S, Client, connect_to_first_reachable
-from heroctl_core.client.wire import Answer
-from heroctl_core.errors import ConfigError, NotApplied, UsageError
+from heroctl_core.errors import ConfigError, NotApplied, Unreachable, UsageError
+from heroctl_core.limits import CLI_OVERLOAD_RETRIES, FAIL_FAST_TIMEOUT_S
 
 from ..terminal.output import CliSettings, add_output_option, warn
 
@@ -66,7 +66,7 @@ def add_connection_options(function: F) -> F:
 
 
 def connect(
-    addr: str | None, *, data_dir: Path | None = None, timeout_s: float = TIMEOUT_S
+    addr: str | None, *, data_dir: Path | None = None, timeout_s: float = FAIL_FAST_TIMEOUT_S
 ) -> Client:
     """Return a client for the selected node.
 
@@ -85,19 +85,54 @@ def connect(
         )
         addresses = discovery.split_addresses(context.addr)
         return connect_to_first_reachable(
-            addresses, token=token, tls=context.tls, timeout_s=timeout_s
+            addresses,
+            token=token,
+            ca_file=context.ca_file,
+            cert_file=context.cert_file,
+            key_file=context.key_file,
+            timeout_s=timeout_s,
         )
     if addr:
+        tls = discovery.read_env_tls()
         return connect_to_first_reachable(
             discovery.split_addresses(addr),
             token=discovery.read_env_token(),
-            tls=discovery.read_env_tls(),
+            ca_file=tls.ca_file,
+            cert_file=tls.cert_file,
+            key_file=tls.key_file,
             timeout_s=timeout_s,
         )
     return connect_to_local_node(data_dir, timeout_s)
 
 
-def build_client_factory(addr: str | None, timeout_s: float = TIMEOUT_S) -> Callable[[], Client]:
+def connect_to_first_reachable(
+    addresses: Sequence[str], *, timeout_s: float = FAIL_FAST_TIMEOUT_S, **credentials: Any
+) -> Client:
+    """Return a client that is connected to the first reachable node in `addresses`.
+
+    Raises:
+        Unreachable: No node responded. The message lists all of them.
+    """
+    hint = "start a node (heroctl server, heroctl dev), or specify one: --addr HOST:PORT"
+    if not addresses:
+        raise Unreachable("no node address is known", hint=hint)
+    client = Client(
+        addresses,
+        ca_setting="HEROCTL_CACERT",
+        fail_fast=True,
+        overload_retries=CLI_OVERLOAD_RETRIES,
+        **credentials,
+    )
+    try:
+        return client.within(timeout_s).connect()
+    except Unreachable as error:
+        error.hint = error.hint or hint
+        raise
+
+
+def build_client_factory(
+    addr: str | None, timeout_s: float = FAIL_FAST_TIMEOUT_S
+) -> Callable[[], Client]:
     """Return a function that connects to the selected node and works on any thread."""
     context = click.get_current_context()
 
@@ -113,7 +148,9 @@ def get_process_name() -> str:
     return f"{getpass.getuser()}@{socket.gethostname()}, pid {os.getpid()}"
 
 
-def connect_to_local_node(data_dir: Path | None = None, timeout_s: float = TIMEOUT_S) -> Client:
+def connect_to_local_node(
+    data_dir: Path | None = None, timeout_s: float = FAIL_FAST_TIMEOUT_S
+) -> Client:
     """Return a client for the local node, ignoring any address in the environment."""
     addresses = [f"unix:{path}" for path in dict.fromkeys(discovery.find_socket_paths(data_dir))]
     return connect_to_first_reachable(addresses, timeout_s=timeout_s)

@@ -20,8 +20,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, Self, TypeVar
 
+from heroctl_core import Client
 from heroctl_core.base.files import write_atomic
-from heroctl_core.client.http_client import Client
 from heroctl_core.config.documents import read_documents, read_text_file
 from heroctl_core.config.yaml_text import dump
 from heroctl_core.crypto.keys import generate_key_file
@@ -90,7 +90,7 @@ class LocalNode:
 
     def client(self, *, timeout_s: float = 10.0) -> Client:
         """Return a client that connects over the Unix socket with operator permissions."""
-        return Client(f"unix:{self.socket}", timeout_s=timeout_s)
+        return Client([f"unix:{self.socket}"], fail_fast=True).within(timeout_s)
 
 
 class LocalCluster:
@@ -288,7 +288,7 @@ class LocalCluster:
         """Create the operator token if it does not exist yet, and return its path."""
         if not self.token_file.exists():
             with next(iter(self.nodes.values())).client() as client:
-                token = client.write("POST", "/v1/acl/bootstrap", {}, retry=False).body["token"]
+                token = client.request("POST", "/v1/acl/bootstrap", body={}).body["token"]
             write_atomic(self.token_file, token.encode() + b"\n")
         return self.token_file
 

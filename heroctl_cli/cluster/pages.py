@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from itertools import chain
 from typing import Any
 
-from heroctl_core.client.http_client import Client
+from heroctl_core import Client
 
 from ..documents.reading import get_collection_path
 from .connection import read_with_stale_fallback

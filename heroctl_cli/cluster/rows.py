@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from heroctl_core.client.http_client import Client, build_path
+from heroctl_core import Client, build_path
 from heroctl_core.client.wire import parse_problem
 from heroctl_core.errors import CommandRejected, HeroctlError
 
@@ -69,7 +69,7 @@ def _read_batch(client: Client, batch: Sequence[RowKey], rows: BatchReadResult) 
     The response has a size limit, so it may cover only the start of the batch.
     """
     operations = [{"action": "get", "kind": kind, "name": name} for kind, name in batch]
-    response = client.write("POST", build_path("read"), {"operations": operations}).body
+    response = client.request("POST", build_path("read"), body={"operations": operations}).body
     for item in response["items"]:
         rows.documents[item["kind"], item["name"]] = item
     for problem in response["refused"]:

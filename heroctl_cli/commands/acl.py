@@ -9,8 +9,8 @@ from typing import Any, Final
 
 import click
 
+from heroctl_core import build_path
 from heroctl_core.base.files import chown_like
-from heroctl_core.client.http_client import build_path
 from heroctl_core.client.local_socket import get_login_name
 from heroctl_core.config.model import Api
 from heroctl_core.errors import REJECT_REASONS, NotApplied, Unreachable, UsageError
@@ -49,9 +49,7 @@ _token_group = build_resource_group(
 @connection.add_connection_options
 def _bootstrap_acl(addr: str | None) -> None:
     with connection.connect(addr) as client:
-        _print_bootstrap_token(
-            client.write("POST", build_path("acl", "bootstrap"), {}, retry=False).body
-        )
+        _print_bootstrap_token(client.request("POST", build_path("acl", "bootstrap"), body={}).body)
 
 
 @click.command(
@@ -74,9 +72,7 @@ def _reset_tokens(addr: str | None, data_dir: Path | None, *, yes: bool) -> None
         _print_bootstrap_token(_reset_tokens_offline(machine))
     else:
         with client:
-            _print_bootstrap_token(
-                client.write("POST", build_path("acl", "reset"), {}, retry=False).body
-            )
+            _print_bootstrap_token(client.request("POST", build_path("acl", "reset"), body={}).body)
 
 
 def _reset_tokens_offline(machine: local.LocalMachine) -> dict[str, Any]:

@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from heroctl_core.client.http_client import build_path
+from heroctl_core import build_path
 from heroctl_core.errors import ChannelError, ConfigError
 
 from ..cluster import connection
@@ -17,9 +17,7 @@ from ..terminal import output
 @connection.add_connection_options
 def _test_channels(addr: str | None) -> None:
     with connection.connect(addr) as client:
-        channels = client.write("POST", build_path("alerts", "test"), {}, retry=False).body[
-            "channels"
-        ]
+        channels = client.request("POST", build_path("alerts", "test"), body={}).body["channels"]
     if not channels:
         raise ConfigError(
             "no alert channel is configured", hint="add one to the alerts section of server.yaml"
@@ -64,7 +62,7 @@ def print_alerts(alerts: list[dict[str, Any]]) -> None:
 def _acknowledge_alert(addr: str | None, name: str, subject: str) -> None:
     with connection.connect(addr) as client:
         path, body = build_path("alerts", "acknowledge"), {"name": name, "subject": subject}
-        alert = client.write("POST", path, body, retry=False).body
+        alert = client.request("POST", path, body=body).body
     output.print_result(alert, text=lambda: print_alerts([alert]))
 
 

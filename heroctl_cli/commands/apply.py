@@ -9,8 +9,8 @@ from typing import Final
 
 import click
 
+from heroctl_core import Client
 from heroctl_core.base.formatting import format_count, shell_quote
-from heroctl_core.client.http_client import Client
 from heroctl_core.errors import HeroctlError, OutcomeUnknown, UsageError
 
 from ..cluster import connection

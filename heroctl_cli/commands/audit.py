@@ -10,9 +10,8 @@ from typing import Any, Final
 
 import click
 
-from heroctl_core import limits
+from heroctl_core import build_path, limits
 from heroctl_core.base.formatting import format_count
-from heroctl_core.client.http_client import build_path
 from heroctl_core.errors import UsageError
 
 from ..backups import archives, stored_names

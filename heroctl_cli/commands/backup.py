@@ -9,8 +9,9 @@ from typing import Any, Final
 
 import click
 
-from heroctl_core.client.http_client import TRANSFER_TIMEOUT_S, Client
+from heroctl_core import Client
 from heroctl_core.errors import DrillFailed, DrillNoVerdict, PartialCopy, Unreachable, UsageError
+from heroctl_core.limits import TRANSFER_TIMEOUT_S
 
 from ..backups import inspection, restores, saves, stored_commands
 from ..cluster import connection, local
@@ -37,7 +38,7 @@ def _collect_findings(addr: str | None, path: Path | None) -> list[dict[str, Any
     try:
         if path is None:
             with connection.connect(addr, timeout_s=TRANSFER_TIMEOUT_S) as client:
-                results = client.write("POST", "/v1/backup/doctor", {}, retry=False).body["items"]
+                results = client.request("POST", "/v1/backup/doctor", body={}).body["items"]
                 return list(results)
         config = local.resolve_local_machine(None, config_file=path).config
     except Unreachable:
@@ -66,7 +67,7 @@ def _print_findings(findings: list[dict[str, Any]]) -> None:
 def flush_changes(addr: str | None) -> None:
     """Upload pending changes. Exit with code 10 if a destination is still behind."""
     with connection.connect(addr, timeout_s=TRANSFER_TIMEOUT_S) as client:
-        position = client.write("POST", "/v1/backup/flush", {}, retry=False).body
+        position = client.request("POST", "/v1/backup/flush", body={}).body
 
     def print_position() -> None:
         for name, revision in position["stored"].items():
@@ -121,7 +122,7 @@ def show_or_run_restore_test(
 
 def _run_restore_test(client: Client) -> list[dict[str, Any]]:
     """Start a restore test, wait for it, and return its result as a one-item list."""
-    name = client.write("POST", _RESTORE_TESTS_PATH, {}).body["name"]
+    name = client.request("POST", _RESTORE_TESTS_PATH, body={}).body["name"]
     output.print_notice("downloading, restoring and checking the newest remote copy")
     while True:
         items = client.get(_RESTORE_TESTS_PATH).body["items"]

@@ -8,8 +8,8 @@ from typing import Any
 
 import click
 
+from heroctl_core import build_path
 from heroctl_core.base.formatting import format_age
-from heroctl_core.client.http_client import build_path, with_query
 from heroctl_core.errors import RecoveryError, Unreachable
 
 from ..backups.restores import read_confirmation
@@ -60,7 +60,7 @@ def _print_members(items: Sequence[dict[str, Any]]) -> None:
 def transfer_leader(addr: str | None, node: str | None) -> None:
     with connection.connect(addr) as client:
         path = build_path("cluster", "transfer-leader")
-        leader = client.write("POST", path, {"to": node}, retry=False).body
+        leader = client.request("POST", path, body={"to": node}).body
     output.print_result(leader, text=lambda: output.print_line(f"leader: {leader['name']}"))
 
 
@@ -74,7 +74,7 @@ def transfer_leader(addr: str | None, node: str | None) -> None:
 def sync_time(addr: str | None, *, yes: bool) -> None:
     output.confirm("the state time cannot be moved back: are the nodes' clocks correct?", yes=yes)
     with connection.connect(addr) as client:
-        result = client.write("POST", build_path("cluster", "sync-time"), {}, retry=False).body
+        result = client.request("POST", build_path("cluster", "sync-time"), body={}).body
     moved = format_age(int(result["moved_s"]))
     output.print_result(
         result, text=lambda: output.print_line(f"state time moved forward by {moved}")
@@ -93,9 +93,9 @@ def sync_time(addr: str | None, *, yes: bool) -> None:
 @connection.add_connection_options
 def remove_member(addr: str | None, member: str, *, revoke: bool, yes: bool) -> None:
     output.confirm(f"remove member {member}?", yes=yes)
-    path = with_query(build_path("cluster", "members", member), {"revoke": revoke or None})
+    path = build_path("cluster", "members", member)
     with connection.connect(addr) as client:
-        result = client.write("DELETE", path, retry=False).body
+        result = client.request("DELETE", path, query={"revoke": revoke or None}).body
     output.print_result(result, text=lambda: output.print_line(f"member {member}: removed"))
 
 
@@ -110,7 +110,7 @@ def join_cluster(address: str) -> None:
     """Join the cluster of the member at `address`. A stopped node joins when it starts."""
     try:
         with connection.connect_to_local_node() as client:
-            client.write("POST", build_path("cluster", "join"), {"address": address}, retry=False)
+            client.request("POST", build_path("cluster", "join"), body={"address": address})
         text = f"joining the cluster at {address}"
     except Unreachable:
         from heroctl_core.node import offline
@@ -167,7 +167,7 @@ def bootstrap_cluster(config_file: Path | None) -> None:
 def _resume_cluster(addr: str | None, *, others_destroyed: bool) -> None:
     with connection.connect(addr) as client:
         body = {"others_destroyed": others_destroyed}
-        status = client.write("POST", build_path("cluster", "resume"), body, retry=False).body
+        status = client.request("POST", build_path("cluster", "resume"), body=body).body
     state = "PAUSED" if status["is_paused"] else status["fencing"]
     text = f"node {status['node']}, generation {status['generation']}: {state}"
     output.print_result(status, text=lambda: output.print_line(text))
@@ -197,7 +197,7 @@ def _yield_generation(
         )
         entered = read_confirmation(question, cluster, yes=yes, confirm_cluster=confirm_cluster)
         body = {"to": node, "confirm_cluster": entered}
-        result = client.write("POST", build_path("cluster", "yield"), body, retry=False).body
+        result = client.request("POST", build_path("cluster", "yield"), body=body).body
     output.print_result(result, text=lambda: output.print_line(result["done"]))
 
 

@@ -12,14 +12,14 @@ from queue import SimpleQueue
 import click
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
+from heroctl_core import Client
 from heroctl_core.base.files import wrap_os_errors, write_atomic
 from heroctl_core.base.formatting import format_count, shell_quote
 from heroctl_core.base.secret_files import read_secret
-from heroctl_core.client.dialing import ClientTls
-from heroctl_core.client.http_client import Client, connect_to_first_reachable
 from heroctl_core.crypto.pki import CA_CERTIFICATE
 from heroctl_core.errors import Busy, Unreachable
 
+from ..cluster.connection import connect_to_first_reachable
 from ..console import web
 from ..terminal import output, signals
 
@@ -75,8 +75,8 @@ def _build_backup_block(directory: Path) -> dict[str, object]:
 def _connect_to_cluster(cluster: LocalCluster) -> Client:
     """Return a client with all permissions for the first reachable node."""
     addresses = [f"https://{node.api}" for node in cluster.nodes.values()]
-    tls = ClientTls(cluster.tls_dir / CA_CERTIFICATE)
-    return connect_to_first_reachable(addresses, token=read_secret(cluster.token_file), tls=tls)
+    token, ca_file = read_secret(cluster.token_file), cluster.tls_dir / CA_CERTIFICATE
+    return connect_to_first_reachable(addresses, token=token, ca_file=ca_file)
 
 
 def _check_not_running(cluster: LocalCluster) -> None:

@@ -10,8 +10,8 @@ import click
 from heroctl_core.base.clock import rfc3339
 from heroctl_core.base.files import AtomicFile
 from heroctl_core.base.formatting import format_size
-from heroctl_core.client.http_client import TRANSFER_TIMEOUT_S
 from heroctl_core.errors import UsageError
+from heroctl_core.limits import TRANSFER_TIMEOUT_S
 
 from ..backups import archives, states
 from ..cluster import connection, local

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from heroctl_core.client.http_client import build_path
+from heroctl_core import build_path
 
 from ..cluster import connection
 from ..cluster.names import add_name_argument
@@ -22,7 +22,9 @@ from ..terminal import output
 def _set_job_status(addr: str | None, name: str, sources: tuple[str, ...]) -> None:
     status = reading.load_mapping(sources)
     with connection.connect(addr) as client:
-        response = client.write("PUT", build_path("job-status", name), {"status": status}).body
+        response = client.request(
+            "PUT", build_path("job-status", name), body={"status": status}
+        ).body
     result = {"kind": "job", "name": name, **response}
     output.print_result(result, text=lambda: output.print_line(f"job {name}: status written"))
 

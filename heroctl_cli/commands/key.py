@@ -15,9 +15,8 @@ from typing import Any, Final
 
 import click
 
-from heroctl_core import limits
+from heroctl_core import build_path, limits
 from heroctl_core.base.formatting import format_count
-from heroctl_core.client.http_client import build_path
 from heroctl_core.crypto.keys import BackupKey, generate_key_file, load_key_file, parse_key
 from heroctl_core.errors import NoKey, UsageError
 
@@ -92,7 +91,7 @@ def _confirm_key_copy(addr: str | None, copy: str) -> None:
             f"{copy} is the node's own key file", hint="give the external copy, or type the key"
         )
     with connection.connect(addr) as client:
-        client.write("POST", build_path("backup", "key-copies"), {"key_id": key.key_id})
+        client.request("POST", build_path("backup", "key-copies"), body={"key_id": key.key_id})
     output.print_result(
         {"key_id": key.key_id},
         text=lambda: output.print_line(f"{key.key_id}: confirmed as a copy of the backup key"),
@@ -127,7 +126,7 @@ def _describe_rotation_progress(progress: dict[str, Any]) -> str:
 @connection.add_connection_options
 def _rotate_secrets_key(addr: str | None) -> None:
     with connection.connect(addr) as client:
-        progress = client.write("POST", build_path("keyring", "rotate"), {}).body
+        progress = client.request("POST", build_path("keyring", "rotate"), body={}).body
         output.print_notice("the leader continues the rotation even if this command is interrupted")
         last_remaining = None
         while not progress["done"]:

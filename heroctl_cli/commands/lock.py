@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import click
 
-from heroctl_core.client.http_client import build_path, with_query
+from heroctl_core import build_path
 from heroctl_core.client.remote_locks import RemoteLocks
 from heroctl_core.errors import CommandRejected, NotApplied, OutcomeUnknown
 from heroctl_core.locks.lock import RENEWALS_PER_TTL, Lock
@@ -74,7 +74,7 @@ def _run_with_lock(
     conflict_exit_code: int,
 ) -> int:
     client = connection.connect(addr, timeout_s=ttl / RENEWALS_PER_TTL)
-    locks = RemoteLocks(client.calls, ttl / RENEWALS_PER_TTL)
+    locks = RemoteLocks(client._calls, ttl / RENEWALS_PER_TTL)
     session = LockSession(locks, connection.get_process_name())
     try:
         with _acquire_lock(session, name, ttl, wait) as lock:
@@ -153,8 +153,8 @@ def _list_locks(addr: str | None, prefix: str) -> None:
 def _break_lock(addr: str | None, name: str, *, now: bool, yes: bool) -> None:
     output.confirm(f"revoke lock {name} from its holder?", yes=yes)
     with connection.connect(addr) as client:
-        path = with_query(build_path("locks", name), {"now": now or None})
-        response = client.write("DELETE", path).body
+        path = build_path("locks", name)
+        response = client.request("DELETE", path, query={"now": now or None}).body
     outcome = "released" if now else "will be released when its TTL expires"
     result = {"kind": "lock", "name": name, **response}
     output.print_result(result, text=lambda: output.print_line(f"lock {name}: {outcome}"))

@@ -12,7 +12,6 @@ import click
 
 from heroctl_core.base.clock import parse_duration_s, rfc3339
 from heroctl_core.base.formatting import format_count
-from heroctl_core.client.http_client import with_query
 from heroctl_core.errors import CommandRejected, UsageError
 
 from .. import resource
@@ -281,8 +280,8 @@ def _delete_series(addr: str | None, series: str, labels: dict[str, str], *, yes
     )
     output.confirm(f"delete metrics {description}?", yes=yes)
     with connection.connect(addr) as client:
-        path = with_query(reading.get_resource_path("metrics", series), labels)
-        response = client.write("DELETE", path)
+        path = reading.get_resource_path("metrics", series)
+        response = client.request("DELETE", path, query=labels)
     result = {"kind": "metrics", "name": series, **response.body}
     output.print_result(result, text=lambda: output.print_line(f"metrics {description}: deleted"))
 

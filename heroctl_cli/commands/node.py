@@ -6,7 +6,7 @@ import time
 
 import click
 
-from heroctl_core.client.http_client import build_path
+from heroctl_core import build_path
 from heroctl_core.errors import NotApplied, OutcomeUnknown, Unreachable
 
 from ..cluster import connection
@@ -48,7 +48,7 @@ def _run_heartbeat(addr: str | None, name: str, every: int | None, ttl: int | No
 
 def _send_heartbeat(addr: str | None, name: str, body: dict[str, int]) -> None:
     with connection.connect(addr) as client:
-        client.write("PUT", build_path("node-heartbeat", name), body)
+        client.request("PUT", build_path("node-heartbeat", name), body=body)
 
 
 command = build_resource_group(

@@ -16,16 +16,18 @@ from typing import TYPE_CHECKING
 
 import click
 
+from heroctl_core import Client
 from heroctl_core.base.files import has_systemd_unit
-from heroctl_core.client.http_client import TRANSFER_TIMEOUT_S, Client, connect_to_first_reachable
 from heroctl_core.config.model import SOCKET_NAME
 from heroctl_core.errors import Busy, NoKey, Unreachable, UsageError, WrongKey
 from heroctl_core.interpreter import suspend_gc
+from heroctl_core.limits import TRANSFER_TIMEOUT_S
 from heroctl_core.recovery.target import FILE_KEY_HEADER
 from heroctl_core.snapshot.archive import open_archive
 
 from ..backups import archives, online_restore, restores, running, states, stored_names
 from ..cluster import connection, local
+from ..cluster.connection import connect_to_first_reachable
 from ..terminal import output, progress
 
 if TYPE_CHECKING:

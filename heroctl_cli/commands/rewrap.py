@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from heroctl_core import build_path
 from heroctl_core.base.formatting import format_count, shell_quote
-from heroctl_core.client.http_client import build_path
 from heroctl_core.config.retention_policy import Policy
 from heroctl_core.errors import ArchiveError, HeroctlError, StorageDenied, StorageError, UsageError
 from heroctl_core.snapshot.archive import rewrap as rewrap_file
@@ -136,7 +136,9 @@ def _request_archive_rescan() -> None:
     """Ask the cluster to rescan its archives now instead of after the next backup."""
     try:
         with connection.connect(None) as client:
-            warnings = client.write("POST", build_path("backup", "archives"), {}).body["warnings"]
+            warnings = client.request("POST", build_path("backup", "archives"), body={}).body[
+                "warnings"
+            ]
     except HeroctlError as error:
         warnings = [error.message]
     for warning in warnings:

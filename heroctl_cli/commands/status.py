@@ -6,8 +6,8 @@ from typing import Any, Final
 
 import click
 
+from heroctl_core import build_path
 from heroctl_core.base.formatting import format_count
-from heroctl_core.client.http_client import build_path
 from heroctl_core.errors import ReadOnly
 
 from ..cluster import connection

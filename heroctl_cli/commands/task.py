@@ -13,8 +13,8 @@ from typing import Any, Final
 
 import click
 
+from heroctl_core import Client, build_path
 from heroctl_core.base.formatting import quote_last_argument
-from heroctl_core.client.http_client import Client, build_path
 from heroctl_core.client.remote_locks import RemoteLocks, RemoteTasks
 from heroctl_core.errors import HeroctlError, Interrupted, NotApplied, OutcomeUnknown
 from heroctl_core.locks.election import Election
@@ -100,7 +100,7 @@ def _format_due_times(run: Mapping[str, Any]) -> str:
 def _run_task_now(addr: str | None, name: str) -> None:
     with connection.connect(addr) as client:
         try:
-            requested = client.write("POST", build_path("task-run", name), {}, retry=False).body
+            requested = client.request("POST", build_path("task-run", name), body={}).body
             run = _wait_for_manual_run(client, name, requested["due_at"])
         except KeyboardInterrupt as interrupt:
             command = f"heroctl task history {quote_last_argument(name)}"
@@ -151,7 +151,7 @@ def _resume_task(addr: str | None, name: str) -> None:
 
 def _set_paused(addr: str | None, name: str, *, is_paused: bool) -> None:
     with connection.connect(addr) as client:
-        client.write("PUT", build_path("task-pause", name), {"paused": is_paused})
+        client.request("PUT", build_path("task-pause", name), body={"paused": is_paused})
     state = "paused; use heroctl task resume to resume it" if is_paused else "resumed"
     result = {"kind": "task", "name": name, "paused": is_paused}
     output.print_result(result, text=lambda: output.print_line(f"task {name}: {state}"))
@@ -164,7 +164,7 @@ def _set_paused(addr: str | None, name: str, *, is_paused: bool) -> None:
 def _delete_task(addr: str | None, name: str, *, yes: bool) -> None:
     output.confirm(f"delete task {name} and its history?", yes=yes)
     with connection.connect(addr) as client:
-        client.write("DELETE", build_path("tasks", name))
+        client.request("DELETE", build_path("tasks", name))
     result = {"kind": "task", "name": name}
     output.print_result(result, text=lambda: output.print_line(f"task {name}: deleted"))
 
@@ -208,7 +208,7 @@ def _serve_task(
     HEROCTL_LOCK_FENCE increases with each machine that takes over the task.
     """
     context, process = click.get_current_context(), connection.get_process_name()
-    plan, calls = build_plan(cron, zone, late, on_lost), connection.connect(addr).calls
+    plan, calls = build_plan(cron, zone, late, on_lost), connection.connect(addr)._calls
 
     def execute_run(run: ActiveRun) -> None:
         with context.scope(cleanup=False):

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import parse_qsl, unquote, urlsplit
 
+from heroctl_core import Client
 from heroctl_core.base.clock import SystemClock
-from heroctl_core.client.http_client import Client
 from heroctl_core.errors import CommandRejected, HeroctlError, UsageError
 
 from . import guards

@@ -6,8 +6,9 @@ import math
 from collections.abc import Mapping
 from typing import Any
 
-from heroctl_core.client.http_client import TRANSFER_TIMEOUT_S, Client, build_path, with_query
+from heroctl_core import Client, build_path
 from heroctl_core.errors import CommandRejected, NotApplied
+from heroctl_core.limits import TRANSFER_TIMEOUT_S
 
 
 def _replace_unknown_age(age_s: float | None) -> float:
@@ -67,9 +68,11 @@ class ClusterApi:
 
     def write(self, method: str, path: str, body: object, *, expect: int | None = None) -> Any:
         """Send a write and return the response body. `expect` is the required revision, if any."""
-        return self._client.write(method, path, body, expect=expect).body
+        return self._client.request(method, path, body=body, expect=expect).body
 
     def preview_restore(self, backup: str) -> Any:
         """Return the dry-run result of restoring `backup`. The node reads the whole archive."""
-        path = with_query(build_path("backup", "restore", backup), {"dry_run": True})
-        return self._client.write("POST", path, {}, timeout_s=TRANSFER_TIMEOUT_S).body
+        path, query = build_path("backup", "restore", backup), {"dry_run": True}
+        return (
+            self._client.within(TRANSFER_TIMEOUT_S).request("POST", path, query=query, body={}).body
+        )

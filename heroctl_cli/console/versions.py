@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from itertools import takewhile
 from typing import Any, Final
 
-from heroctl_core.client.http_client import build_path
+from heroctl_core import build_path
 
 from .cluster import ClusterApi
 from .page import PageRequest

@@ -17,8 +17,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from threading import Thread
 from typing import Any, Final, cast
 
+from heroctl_core import Client
 from heroctl_core.base.file_limit import EXHAUSTED, accept_failures
-from heroctl_core.client.http_client import Client
 from heroctl_core.errors import Busy
 
 from .application import ConsoleApplication, ConsoleResponse

@@ -13,8 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from heroctl_core import limits
-from heroctl_core.client.http_client import Client, build_path
+from heroctl_core import Client, build_path, limits
 from heroctl_core.errors import ArchiveError, CommandRejected, HeroctlError
 
 from ..cluster.rows import BatchReadResult, ProgressCallback, RowKey, ignore_progress, read_rows
@@ -154,7 +153,7 @@ def _write_step(client: Client, step: PlanStep, result: ApplyResult) -> None:
     try:
         if step.document is None:
             path = reading.get_resource_path(step.kind, step.name)
-            result.add(step, client.write("DELETE", path, expect=step.expect).body)
+            result.add(step, client.request("DELETE", path, expect=step.expect).body)
         else:
             result.add(step, write_document(client, step.document, expect=step.expect))
     except HeroctlError as error:
@@ -202,7 +201,7 @@ def _commit_transaction(client: Client, steps: Sequence[PlanStep]) -> dict[str, 
     """
     try:
         body = {"operations": [_build_operation(step) for step in steps]}
-        response: dict[str, Any] = client.write("POST", build_path("transaction"), body).body
+        response: dict[str, Any] = client.request("POST", build_path("transaction"), body=body).body
     except HeroctlError as error:
         match = _OPERATION_PREFIX.match(error.message)
         if len(steps) > 1 and (match is None or error.reason == "too_large"):

@@ -11,9 +11,8 @@ import json
 from collections.abc import Callable, Iterator, Sequence, Set
 from typing import Any, Final
 
-from heroctl_core import limits
+from heroctl_core import Client, build_path, limits
 from heroctl_core.base.formatting import format_count
-from heroctl_core.client.http_client import Client, build_path
 from heroctl_core.client.wire import parse_problem
 from heroctl_core.errors import CommandRejected, HeroctlError
 
@@ -109,9 +108,9 @@ def _validate_batch(
     placeholders = [] if is_whole_plan else list(_build_placeholders(steps, planned_rows))
     operations = [*placeholders, *map(_build_operation, steps)]
     try:
-        problems = client.write("POST", build_path("check"), {"operations": operations}).body[
-            "items"
-        ]
+        problems = client.request(
+            "POST", build_path("check"), body={"operations": operations}
+        ).body["items"]
     except CommandRejected as error:
         if error.reason != "too_large" or len(steps) < 2:
             raise
@@ -190,9 +189,7 @@ def write_document(
         path, method = reading.get_collection_path(document.kind), "POST"
     else:
         path, method = reading.get_resource_path(document.kind, document.name), "PUT"
-    # Only the first response for a new token contains its secret, so do not retry.
-    retry = document.kind != "token"
-    response = client.write(method, path, document.body, expect=expect, retry=retry)
+    response = client.request(method, path, body=document.body, expect=expect)
     for warning in response.body.pop("warnings", ()):
         output.warn(warning)
     return {"kind": document.kind, "name": document.name, **response.body}

@@ -19,7 +19,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import cache
 
-from heroctl_core.client.http_client import Client
+from heroctl_core import Client
 from heroctl_core.errors import UsageError
 
 from ..cluster.rows import read_rows

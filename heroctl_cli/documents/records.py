@@ -15,8 +15,7 @@ from collections.abc import Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from heroctl_core import limits
-from heroctl_core.client.http_client import Client
+from heroctl_core import Client, limits
 from heroctl_core.errors import UsageError
 
 from ..cluster.pages import fetch_all_items

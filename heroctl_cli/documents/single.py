@@ -13,13 +13,12 @@ from typing import Any, Final
 
 import click
 
-from heroctl_core import limits
+from heroctl_core import Client, limits
 from heroctl_core.base import json_text
 from heroctl_core.base.files import wrap_os_errors
 from heroctl_core.base.formatting import shell_quote
 from heroctl_core.base.secret_files import check_is_path
 from heroctl_core.base.text import TextParseError
-from heroctl_core.client.http_client import Client
 from heroctl_core.errors import CommandRejected, UsageError
 
 from ..cluster import connection

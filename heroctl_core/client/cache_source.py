@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from time import monotonic
 from typing import Any, Final, Generic, TypeVar
 
@@ -16,8 +16,6 @@ from ..cache.contents import CacheContents
 from ..errors import NodeFault, NotApplied, Unreachable, UsageError
 from .blocking.backend import get_connection_owner
 from .blocking.calls import ClientTransport, EventStream
-from .credentials import ClientCredentials
-from .dialing import NodeAddress
 from .documents import Document
 from .wire import ResponseLost, ServerSentEvent, build_call
 
@@ -26,17 +24,6 @@ T = TypeVar("T")
 _OPEN_TIMEOUT_S: Final = 5.0
 _IDLE_TIMEOUT_S: Final = 6.0  # A node sends an event at least every two seconds.
 _MAX_LAG_S: Final = 10.0  # Switch to another node if this one is further behind the cluster.
-
-
-class CacheSourceFactory:
-    """The factory for one client's cache sources. It owns a blocking connection pool."""
-
-    def __init__(self, targets: Sequence[NodeAddress], credentials: ClientCredentials) -> None:
-        self.calls = ClientTransport(targets, credentials)
-
-    def create_source(self, path: str, parse: Callable[[Document], T]) -> HttpCacheSource[T]:
-        """Return a source for the collection at the API `path`, decoding documents with `parse`."""
-        return HttpCacheSource(self.calls, path.rpartition("/")[2], parse)
 
 
 class HttpCacheSource(Generic[T]):

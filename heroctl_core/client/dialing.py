@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Final
 
 from ..base.addresses import API_PORT, ApiUrl, check_loopback, parse_api_url, split_address
 from ..base.clock import EXPIRED, NOT_YET_VALID, add_clock_hint, strip_clock_advice
-from ..crypto import pem
 from ..errors import CommandRejected, ConfigError, HeroctlError, Unreachable, UsageError
 
 if TYPE_CHECKING:
@@ -63,6 +62,8 @@ class ClientTls:
                     self.cert_file, self.key_file, password=_supply_empty_password
                 )
         except ssl.SSLError as error:
+            from ..crypto import pem
+
             files = ", ".join(str(f) for f in (self.ca_file, self.cert_file, self.key_file) if f)
             expected = [("", f, pem.CERTIFICATE) for f in (self.ca_file, self.cert_file) if f]
             expected += [("", self.key_file, pem.PRIVATE_KEY)] if self.key_file else []

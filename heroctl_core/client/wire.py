@@ -12,7 +12,7 @@ import os
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, Protocol
 from urllib.parse import quote, unquote, urlencode
 
 from .. import limits
@@ -118,6 +118,33 @@ class Answer:
     generation: int | None
     leader: str | None
     age_s: float | None
+
+
+@dataclass(frozen=True, slots=True)
+class Download:
+    """A finished download.
+
+    Attributes:
+        size_bytes: The number of bytes received.
+        sha256: Their digest, which matches the one that the node reported.
+        summary: The node's description of the archive.
+    """
+
+    size_bytes: int
+    sha256: str
+    summary: Mapping[str, Any]
+
+
+class UploadSource(Protocol):
+    """A readable binary stream to upload."""
+
+    def read(self, size: int, /) -> bytes: ...
+
+
+class DownloadSink(Protocol):
+    """A writable binary stream that receives a download."""
+
+    def write(self, data: bytes, /) -> object: ...
 
 
 @dataclass(frozen=True, slots=True)

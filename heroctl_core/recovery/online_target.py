@@ -25,8 +25,7 @@ from ..catalogue.access_control.authorization import Actor
 from ..catalogue.backup_records import Check
 from ..catalogue.catalogue import Catalogue
 from ..catalogue.writes import unwrap_outcome
-from ..client.dialing import ClientTls
-from ..client.http_client import Client
+from ..client.blocking.client import Client
 from ..config.model import NamedCluster
 from ..crypto.keys import KEY_BYTES, BackupKey
 from ..crypto.sealed import Keyring
@@ -329,9 +328,14 @@ class StagingCluster:
             raise
         except ArchiveError as error:
             return RestoreTestResult((Check("archive", False, str(error)),), {})
-        tls = ClientTls(self._cluster.ca_file, named_in=f"clusters.{self.name}.ca_file")
         headers = {KEY_HEADER: base64.b64encode(one_time_key).decode()}
-        with Client(self._cluster.addr, token=token, tls=tls) as client:
+        with Client(
+            [self._cluster.addr],
+            token=token,
+            ca_file=self._cluster.ca_file,
+            ca_setting=f"clusters.{self.name}.ca_file",
+            fail_fast=True,
+        ) as client:
             self._client = client
             result = self._upload_with_retry(client, archive, headers)
         try:
@@ -361,4 +365,4 @@ class StagingCluster:
         """Close the connection. The staging cluster finishes its test and wipes its state."""
         self._closed.set()
         if self._client is not None:
-            self._client.abort()
+            self._client.abort_streams()

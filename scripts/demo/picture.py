@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
-from heroctl_core.client.http_client import Client, build_path
+from heroctl_core import Client, build_path
 
 from .screen import StoryFailed, say
 

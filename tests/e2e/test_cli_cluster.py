@@ -64,12 +64,12 @@ def test_the_cluster_goes_on_when_the_leader_is_killed(cluster: LocalCluster) ->
     """Another node leads; what was acknowledged is there; the killed one comes back."""
     leader, others = roles(cluster)
     with cluster.nodes[leader].client() as client:
-        client.write("PUT", "/v1/jobs/a", {"spec": {}})
+        client.request("PUT", "/v1/jobs/a", body={"spec": {}})
     cluster.kill(leader)
     assert cluster.wait_leader() in others
     with cluster.nodes[others[0]].client() as client:
         assert client.get("/v1/jobs/a").body["name"] == "a"
-        client.write("PUT", "/v1/jobs/b", {"spec": {}})
+        client.request("PUT", "/v1/jobs/b", body={"spec": {}})
     cluster.start(leader)
     cluster.wait_ready(leader)
     with cluster.nodes[leader].client() as client:
@@ -88,7 +88,7 @@ def test_without_a_quorum_writes_fail_at_once_and_reads_say_how_old_they_are(
     cluster.wait(lambda: cluster.status("node-3")["mode"] == "READ_ONLY", "READ_ONLY")
     with cluster.nodes["node-3"].client() as client:
         with pytest.raises(ReadOnly):  # one that waits for its deadline ends with NoLeader
-            client.write("PUT", "/v1/jobs/a", {"spec": {}})
+            client.request("PUT", "/v1/jobs/a", body={"spec": {}})
         refused = at("node-3", "job", "put", "-f", path)
         assert refused.returncode == 4 and "--force-bootstrap" in refused.stderr
         assert client.get("/v1/jobs/a", {"consistency": "stale"}).age_s is not None
@@ -114,7 +114,7 @@ def test_a_snapshot_through_a_follower_while_writes_go_on(
     def write() -> None:
         with cluster.nodes[leader].client() as client:
             while not stop.is_set():
-                client.write("PUT", f"/v1/jobs/j{len(written):06}", {"spec": {}})
+                client.request("PUT", f"/v1/jobs/j{len(written):06}", body={"spec": {}})
                 written.append(1)
 
     writer = threading.Thread(target=write)

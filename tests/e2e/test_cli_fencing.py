@@ -37,7 +37,7 @@ def at(cluster: FaultyCluster) -> Callable[..., Any]:
 
 def write(cluster: FaultyCluster, name: str, job: str) -> None:
     with cluster.nodes[name].client() as client:
-        client.write("PUT", f"/v1/jobs/{job}", {"spec": {}})
+        client.request("PUT", f"/v1/jobs/{job}", body={"spec": {}})
 
 
 def jobs(cluster: FaultyCluster, name: str) -> list[str]:

@@ -55,7 +55,7 @@ def test_machines_stay_while_the_leader_dies_and_come_back_after_silence(
     through = next(node for name, node in cluster.nodes.items() if name != leader)
     with through.client() as client:
         for name in ("beats", "pauses", "by-hand"):
-            client.write("PUT", f"/v1/nodes/{name}", {"address": "10.0.0.1"})
+            client.request("PUT", f"/v1/nodes/{name}", body={"address": "10.0.0.1"})
     command = [sys.executable, "-m", "heroctl_cli", "node", "heartbeat", "beats", "--every", "1"]
     env = os.environ | {"HEROCTL_CONFIG": str(through.config_file)}
     with subprocess.Popen(command, env=env, stderr=subprocess.DEVNULL) as agent:

@@ -54,7 +54,7 @@ def wait_said(node: LocalNode, before: int, last: str) -> list[str]:
 
 def put_100_kb(node: LocalNode) -> None:
     with node.client() as client:
-        client.write("PUT", "/v1/jobs/a", {"spec": {"text": "x" * 100_000}})
+        client.request("PUT", "/v1/jobs/a", body={"spec": {"text": "x" * 100_000}})
 
 
 def test_a_reload_takes_what_it_can_and_says_what_it_cannot(node: LocalNode) -> None:

@@ -40,8 +40,8 @@ def cluster(tmp_path: Path, size: int) -> Iterator[LocalCluster]:
         nodes.wait_ready()
         with nodes.nodes["node-1"].client() as client:
             for name in ("a", "b", "c"):
-                client.write("PUT", f"/v1/jobs/{name}", {"spec": {"name": name}})
-            client.write("PUT", "/v1/secrets/s", {"value": "hunter2"})
+                client.request("PUT", f"/v1/jobs/{name}", body={"spec": {"name": name}})
+            client.request("PUT", "/v1/secrets/s", body={"value": "hunter2"})
         yield nodes
 
 
@@ -62,8 +62,8 @@ def archive(cluster: LocalCluster, at: Callable[..., Any], tmp_path: Path) -> Pa
     last = f"node-{len(cluster.nodes)}"
     assert at(last, "snapshot", "save", path).returncode == 0
     with cluster.nodes["node-1"].client() as client:
-        client.write("DELETE", "/v1/jobs/a")
-        client.write("PUT", "/v1/jobs/later", {"spec": {}})
+        client.request("DELETE", "/v1/jobs/a")
+        client.request("PUT", "/v1/jobs/later", body={"spec": {}})
     return path
 
 

@@ -36,4 +36,4 @@ def test_a_node_serves_what_another_release_saved(tmp_path: Path, release: str) 
         with node.client() as client:
             for name, value in told["secrets"].items():
                 assert client.get(f"/v1/secrets/{quote(name, safe='')}").body["value"] == value
-            client.write("PUT", "/v1/jobs/new", {"spec": {}})
+            client.request("PUT", "/v1/jobs/new", body={"spec": {}})

@@ -16,7 +16,7 @@ from test_cli_restore import CLUSTER, on_terminal
 from test_cli_server import heroctl
 
 from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode
-from heroctl_core.client.http_client import new_request_id
+from heroctl_core.client.wire import new_request_id
 from heroctl_core.crypto.keys import load_key_file
 from heroctl_core.errors import HeroctlError
 from heroctl_core.snapshot.archive import open_archive
@@ -47,7 +47,7 @@ def at(cluster: LocalCluster, *words: object) -> subprocess.CompletedProcess[str
 
 def put(cluster: LocalCluster, name: str) -> None:
     with cluster.nodes["node-1"].client() as client:
-        client.write("PUT", f"/v1/jobs/{name}", {"spec": {}})
+        client.request("PUT", f"/v1/jobs/{name}", body={"spec": {}})
 
 
 def jobs(cluster: LocalCluster) -> set[str]:
@@ -75,7 +75,7 @@ class Writer(threading.Thread):
         for number in count():
             if self._ending.is_set():
                 return
-            name, request_id = f"{self._node.name}-{number:06d}", new_request_id()
+            name, request_id = f"{self._node.name}-{number:06d}", new_request_id().hex()
             while not self._is_written(name, request_id):
                 pass
             self.acknowledged.append(name)
@@ -83,7 +83,7 @@ class Writer(threading.Thread):
     def _is_written(self, name: str, request_id: str) -> bool:
         try:
             with self._node.client() as client:
-                client.write("PUT", f"/v1/jobs/{name}", {"spec": {}}, request_id=request_id)
+                client.request("PUT", f"/v1/jobs/{name}", body={"spec": {}}, request_id=request_id)
         except HeroctlError:
             return False
         return True
@@ -130,9 +130,9 @@ def test_what_is_written_while_the_question_stands_is_not_lost(
         def meanwhile() -> None:
             with cluster.nodes["node-2"].client() as client:
                 samples = [[int(time.time() * 1000), 1.0]]
-                client.write("POST", "/v1/metrics", {"series": "cpu", "samples": samples})
+                client.request("POST", "/v1/metrics", body={"series": "cpu", "samples": samples})
                 if name is not None:
-                    client.write("PUT", f"/v1/jobs/{name}", {"spec": {}})
+                    client.request("PUT", f"/v1/jobs/{name}", body={"spec": {}})
 
         return on_terminal(*words, typed=CLUSTER, meanwhile=meanwhile, HEROCTL_CONFIG=config)
 

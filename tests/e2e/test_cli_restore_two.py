@@ -30,9 +30,9 @@ def test_one_is_done_and_the_other_is_told(tmp_path: Path) -> None:
         states = {}
         for name in ("a", "b"):
             with cluster.nodes["node-1"].client() as client:
-                client.write("PUT", f"/v1/jobs/{name}", {"spec": {}})
+                client.request("PUT", f"/v1/jobs/{name}", body={"spec": {}})
                 if name == "b":
-                    client.write("DELETE", "/v1/jobs/a")
+                    client.request("DELETE", "/v1/jobs/a")
             saved = heroctl("snapshot", "save", tmp_path / name, HEROCTL_CONFIG=config)
             assert saved.returncode == 0, saved.stderr
             states[name] = jobs(cluster, "node-1")

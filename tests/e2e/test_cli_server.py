@@ -85,13 +85,13 @@ def test_what_was_written_is_there_after_stop_and_kill(lone: LocalCluster) -> No
     lone.start(bootstrap=True)
     lone.wait_ready()
     with lone.nodes["node-1"].client() as client:
-        client.write("PUT", "/v1/jobs/a", {"spec": {"n": 1}})
+        client.request("PUT", "/v1/jobs/a", body={"spec": {"n": 1}})
     assert lone.stop() == {"node-1": 0}
     assert not lone.nodes["node-1"].socket.exists()
     lone.start()
     lone.wait_ready()
     with lone.nodes["node-1"].client() as client:
-        client.write("PUT", "/v1/secrets/b", {"value": "x"})
+        client.request("PUT", "/v1/secrets/b", body={"value": "x"})
     lone.kill()
     lone.start()
     lone.wait_ready()
@@ -144,7 +144,7 @@ def test_with_another_key_a_server_stops_itself(lone: LocalCluster) -> None:
     lone.wait_ready()
     node = lone.nodes["node-1"]
     with node.client() as client:
-        client.write("PUT", "/v1/secrets/b", {"value": "x"})
+        client.request("PUT", "/v1/secrets/b", body={"value": "x"})
     lone.stop()
     ids = [heroctl("key", "id", lone.key_file).stdout.strip()]
     lone.key_file.unlink()

@@ -44,8 +44,9 @@ def test_people_hear_of_a_backup_that_cannot_be_made(tmp_path: Path) -> None:
         wait(lambda: "key_missing" in [a["name"] for t in taken.payloads for a in t["alerts"]])
         assert "key_missing" in [alert["name"] for alert in cluster.status("node-1")["alerts"]]
         with node.client() as client:
-            assert 'heroctl_alerts{name="key_missing",severity="critical"} 1' in client.get_text(
-                "/metrics"
+            assert (
+                'heroctl_alerts{name="key_missing",severity="critical"} 1'
+                in client.get("/metrics").body
             )
         said = node.log_file.read_text()
         assert "key_missing: no backup key is configured" in said and "s3cret" not in said

@@ -19,8 +19,8 @@ from schemathesis.specs.openapi.checks import (
     positive_data_acceptance,
 )
 
+from heroctl_core import Client
 from heroctl_core.catalogue.backup_records import LOCAL_PREFIX
-from heroctl_core.client.http_client import Client
 from heroctl_core.server import openapi
 from heroctl_core.server.routes import ROUTES
 from tests.harness.api_examples import LEASE, NAME, seed

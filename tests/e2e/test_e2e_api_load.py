@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
-from heroctl_core.client.http_client import Client
+from heroctl_core import Client
 from heroctl_core.errors import HeroctlError, NodeFault, OutcomeUnknown
 from tests.harness.forked import ForkedCluster
 
@@ -46,7 +46,7 @@ def test_a_thousand_watchers_see_a_change(lone: LocalCluster) -> None:
             while stream.readline() != b"event: bookmark\n":
                 pass
         with node.client() as client:
-            client.write("PUT", "/v1/jobs/web", {"spec": {"image": "shop/web:2"}})
+            client.request("PUT", "/v1/jobs/web", body={"spec": {"image": "shop/web:2"}})
             for stream in watchers:
                 while stream.readline() != b"event: put\n":
                     pass
@@ -60,10 +60,10 @@ def test_a_stop_in_the_middle_of_work_loses_nothing(lone: LocalCluster) -> None:
 
     def write(number: int) -> tuple[int, HeroctlError]:
         """How many writes were acknowledged, and what ended them."""
-        with Client(node.api, token=token) as client:
+        with Client(node.api, token=token, fail_fast=True) as client:
             for count in range(1_000_000):
                 try:
-                    client.write("PUT", f"/v1/jobs/job-{number}", {"spec": {"count": count}})
+                    client.request("PUT", f"/v1/jobs/job-{number}", body={"spec": {"count": count}})
                 except HeroctlError as error:
                     return count, error
                 if count == 20:
@@ -71,7 +71,7 @@ def test_a_stop_in_the_middle_of_work_loses_nothing(lone: LocalCluster) -> None:
         raise AssertionError("the server did not stop")
 
     def watch() -> list[str]:
-        with Client(node.api, token=token) as client:
+        with Client(node.api, token=token, fail_fast=True) as client:
             events = client.stream_events("/v1/watch", {"prefix": "jobs/"})
             assert next(events).name == "bookmark"
             under_way.release()

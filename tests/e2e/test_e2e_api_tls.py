@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from heroctl_core import Client
 from heroctl_core.client.dialing import ClientTls
-from heroctl_core.client.http_client import Client
 from heroctl_core.crypto import pki
 from heroctl_core.errors import ConfigError, OutcomeUnknown, Unreachable, UsageError
 from tests.harness.forked import ForkedCluster
@@ -47,7 +47,13 @@ class Lone:
     def client(self, host: str = "127.0.0.2", tls: ClientTls | None = None) -> Client:
         """A client with the operator's token."""
         token = self.cluster.make_token().read_text().strip()
-        return Client(f"https://{host}:{self.port}", token=token, tls=tls or self.trusted)
+        return Client(
+            f"https://{host}:{self.port}",
+            token=token,
+            ca_file=(tls or self.trusted).ca_file,
+            ca_setting="HEROCTL_CACERT",
+            fail_fast=True,
+        )
 
 
 @pytest.fixture(scope="module")
@@ -64,7 +70,7 @@ def lone(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lone]:
 def test_a_node_is_reached_at_each_of_its_addresses(lone: Lone, host: str) -> None:
     """Reads, writes and streams, with a token."""
     with lone.client(host) as client:
-        assert client.write("PUT", "/v1/jobs/web", JOB).revision
+        assert client.request("PUT", "/v1/jobs/web", body=JOB).revision
         assert client.get("/v1/jobs/web").body["spec"] == JOB["spec"]
         assert next(client.stream_events("/v1/watch")).name == "bookmark"
 
@@ -91,8 +97,8 @@ def test_strangers_who_say_nothing_are_given_up(lone: Lone, *, is_greeted: bool)
         others = [socket.create_connection(address, LONG_S) for _ in range(1000)]
         assert oldest.recv(1) == b""
         with lone.client() as other:
-            other.write("PUT", "/v1/jobs/web", JOB)
-            other.write("DELETE", "/v1/jobs/web")
+            other.request("PUT", "/v1/jobs/web", body=JOB)
+            other.request("DELETE", "/v1/jobs/web")
         assert next(event for event in stream if event.name == "delete").body["name"] == "web"
     for connection in (oldest, *others):
         connection.close()
@@ -110,20 +116,22 @@ def test_another_authority_is_refused(lone: Lone, tmp_path: Path) -> None:
 def test_plain_http_is_told_to_use_tls(lone: Lone) -> None:
     """The node hangs up; the client knows what that may mean."""
     with pytest.raises(Unreachable) as read:
-        Client(f"127.0.0.1:{lone.port}").get("/v1/jobs")
+        Client(f"127.0.0.1:{lone.port}", fail_fast=True).get("/v1/jobs")
     with pytest.raises(OutcomeUnknown) as written:
-        Client(f"127.0.0.1:{lone.port}").write("PUT", "/v1/jobs/web", JOB)
+        Client(f"127.0.0.1:{lone.port}", fail_fast=True).request("PUT", "/v1/jobs/web", body=JOB)
     for caught in (read, written):
         assert f"https://127.0.0.1:{lone.port}" in str(caught.value.hint)
     with pytest.raises(UsageError, match="needs TLS") as refused:
-        Client("192.0.2.1:7100")
+        Client("192.0.2.1:7100", fail_fast=True)
     assert "https://192.0.2.1:7100" in str(refused.value.hint)
 
 
 def test_the_raft_port_is_recognised_behind_tls(lone: Lone) -> None:
     """It greets everybody, and hangs up on who shows no certificate of a node."""
     with pytest.raises(Unreachable) as caught:
-        Client(f"https://{lone.cluster.nodes[NAME].raft}", tls=lone.trusted).get("/v1/jobs")
+        Client(
+            f"https://{lone.cluster.nodes[NAME].raft}", ca_file=lone.trusted.ca_file, fail_fast=True
+        ).get("/v1/jobs")
     assert "is this the Raft port?" in str(caught.value.hint)
 
 
@@ -141,7 +149,7 @@ def test_tls_is_told_to_use_plain_http() -> None:
         thread.start()
         address = f"127.0.0.1:{listener.getsockname()[1]}"
         with pytest.raises(Unreachable, match="failed the TLS handshake") as caught:
-            Client(f"https://{address}").get("/v1/jobs")
+            Client(f"https://{address}", fail_fast=True).get("/v1/jobs")
         thread.join()
     assert caught.value.hint == f"to connect without TLS, use http://{address}"
 
@@ -182,7 +190,7 @@ def test_a_certificate_that_has_expired_is_refused(tmp_path: Path) -> None:
         thread.start()
         address = f"https://127.0.0.1:{listener.getsockname()[1]}"
         with pytest.raises(Unreachable, match="expired") as caught:
-            Client(address, tls=ClientTls(authority)).get("/v1/jobs")
+            Client(address, ca_file=authority, fail_fast=True).get("/v1/jobs")
         thread.join()
     assert "heroctl tls issue" in str(caught.value.hint)
     assert "this machine's clock shows 20" in str(caught.value.hint)
@@ -208,8 +216,10 @@ def test_a_proxy_may_ask_who_comes(tmp_path: Path) -> None:
         thread = threading.Thread(target=answer)
         thread.start()
         address = f"https://127.0.0.1:{listener.getsockname()[1]}"
-        tls = ClientTls(authority, mine.cert_file, mine.key_file)
-        assert Client(address, tls=tls).get_text("/metrics") == "ok"
+        client = Client(
+            address, ca_file=authority, cert_file=mine.cert_file, key_file=mine.key_file
+        )
+        assert client.get("/metrics").body == "ok"
         thread.join()
 
 
@@ -218,5 +228,7 @@ def test_files_that_are_no_certificates_are_named(tmp_path: Path) -> None:
     (tmp_path / "ca.crt").write_text("nonsense")
     for name, said in (("nothing.crt", "no such file"), ("ca.crt", "not a PEM certificate")):
         with pytest.raises(ConfigError, match=said) as caught:
-            Client("https://127.0.0.1:7100", tls=ClientTls(tmp_path / name)).get("/v1/jobs")
+            Client("https://127.0.0.1:7100", ca_file=tmp_path / name, fail_fast=True).get(
+                "/v1/jobs"
+            )
         assert name in str(caught.value)

@@ -41,7 +41,7 @@ def test_an_old_disk_replaces_no_backup_until_somebody_says_so(tmp_path: Path) -
         cluster.start()
         cluster.wait_ready()
         with node.client() as client:
-            client.write("PUT", "/v1/jobs/important", {"spec": {}})
+            client.request("PUT", "/v1/jobs/important", body={"spec": {}})
         assert back_up().returncode == 0
         cluster.stop()
         shutil.rmtree(node.data_dir)

@@ -20,10 +20,10 @@ import pytest
 import yaml
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
+from heroctl_core import Client
 from heroctl_core.backup.object_metadata import build_archive_record, build_metadata
 from heroctl_core.backup.retention import DAY_MS
 from heroctl_core.backup.storage.directory import DirectoryStorage
-from heroctl_core.client.http_client import Client
 from heroctl_core.snapshot.archive import outline
 from tests.harness.forked import ForkedCluster, run_command
 from tests.harness.s3_faults import Fault, s3_faults
@@ -193,7 +193,7 @@ def test_a_leader_that_dies_in_a_run_is_replaced(site: Site) -> None:
     with site.client() as client:
         for part in range(20):
             named = [{**job, "name": f"{part}-{i}"} for i, job in enumerate(jobs)]
-            client.write("POST", "/v1/transaction", {"operations": named})
+            client.request("POST", "/v1/transaction", body={"operations": named})
     name = _killed_in_a_run(site)
 
     def done() -> list[dict[str, Any]] | None:
@@ -216,7 +216,7 @@ def _killed_in_a_run(site: Site) -> str:
         other = next(node for name, node in site.cluster.nodes.items() if name != leader)
         assert process is not None
         with other.client() as client:
-            name = str(client.write("POST", "/v1/backup/runs", {}).body["name"])
+            name = str(client.request("POST", "/v1/backup/runs", body={}).body["name"])
             path = f"/v1/backup/runs/{name}"
             site.cluster.wait(
                 lambda: client.get(path).body["state"] != "requested",  # noqa: B023
@@ -300,8 +300,8 @@ def test_an_upload_that_hangs_does_not_hold_the_node(tmp_path: Path) -> None:
                 cluster.wait(lambda: copies() == ["ok"], "the first backup is stored")
                 for number in range(70):  # more than one part: noise cannot be compressed
                     noise = base64.b64encode(os.urandom(130_000)).decode()
-                    client.write("PUT", f"/v1/jobs/{number}", {"spec": {"noise": noise}})
-                client.write("POST", "/v1/backup/runs", {})
+                    client.request("PUT", f"/v1/jobs/{number}", body={"spec": {"noise": noise}})
+                client.request("POST", "/v1/backup/runs", body={})
                 hangs = re.compile("partNumber=2")
                 cluster.wait(lambda: any(map(hangs.search, proxy.requests)), "the upload hangs")
             assert cluster.stop() == {"node-1": 0}

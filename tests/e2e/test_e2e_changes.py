@@ -40,7 +40,7 @@ def test_nothing_is_lost_with_the_leader(tmp_path: Path) -> None:
 
         def write(name: str) -> int:
             with cluster.nodes[other].client() as client:
-                answer = client.write("PUT", f"/v1/jobs/{name}", {"spec": {}})
+                answer = client.request("PUT", f"/v1/jobs/{name}", body={"spec": {}})
                 return int(answer.body["revision"])
 
         # Before the first change: one that the snapshot has is in no piece.

@@ -105,7 +105,7 @@ def test_copies_count_on_under_another_key(site: Site, tmp_path: Path) -> None:
     assert said.returncode == 0 and snapshot["copies"] == before["copies"], said.stdout
     assert snapshot["name"] != before["name"]
     with site.node.client() as client:
-        metrics = client.get_text("/metrics")
+        metrics = client.get("/metrics").body
     for place in ("local@node-1", "near", "far"):
         assert f'heroctl_backup_copies{{dest="{place}",state="ok"}} 1' in metrics
 

@@ -14,8 +14,7 @@ from typing import Any
 import pytest
 
 from heroctl_cli.cluster.local_cluster import LocalNode
-from heroctl_core.client.dialing import ClientTls
-from heroctl_core.client.http_client import Client
+from heroctl_core import Client
 from heroctl_core.client.local_socket import get_login_name
 from heroctl_core.crypto.pki import CA_CERTIFICATE
 from heroctl_core.errors import CommandRejected, RecoveryError
@@ -58,8 +57,8 @@ def clusters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[LocalNo
             production.start(bootstrap=True)
             production.wait_ready()
             with production.nodes["node-1"].client() as client:
-                client.write("PUT", "/v1/jobs/web", {"spec": {"image": "shop/web:2"}})
-                client.write("PUT", "/v1/secrets/db", {"value": "hunter2"})
+                client.request("PUT", "/v1/jobs/web", body={"spec": {"image": "shop/web:2"}})
+                client.request("PUT", "/v1/secrets/db", body={"value": "hunter2"})
             production.make_token()
             production.wait(lambda: _is_backed_up(production.nodes["node-1"]), "a backup of all")
             yield production.nodes["node-1"], target
@@ -70,7 +69,9 @@ def _is_backed_up(node: LocalNode) -> bool:
     with node.client() as client:
         asked = [run for run in client.get("/v1/backup/runs").body["items"] if run["by_hand"]]
         if not asked:
-            client.write("POST", "/v1/backup/runs", {})  # Busy while the first one is under way
+            client.request(
+                "POST", "/v1/backup/runs", body={}
+            )  # Busy while the first one is under way
         return any(run["copies"].get("far", {}).get("state") == "ok" for run in asked)
 
 
@@ -85,8 +86,8 @@ def heroctl(node: LocalNode, *words: str) -> dict[str, Any]:
 
 def over_tls(node: LocalNode, token: str) -> Client:
     """A client from another machine, as far as the node can tell."""
-    trusted = ClientTls(node.directory.parent / "tls" / CA_CERTIFICATE)
-    return Client(f"https://{node.api}", token=token, tls=trusted)
+    ca_file = node.directory.parent / "tls" / CA_CERTIFICATE
+    return Client(f"https://{node.api}", token=token, ca_file=ca_file, fail_fast=True)
 
 
 def reload(node: LocalNode, config: dict[str, Any]) -> None:
@@ -105,7 +106,7 @@ def test_a_staging_cluster_tests_the_backup_and_forgets_it(
     """It has another backup key and keeps its own id; afterwards nothing of production is there."""
     production, staging = clusters
     with staging.client() as client:
-        client.write("PUT", "/v1/jobs/old", {"spec": {}})
+        client.request("PUT", "/v1/jobs/old", body={"spec": {}})
         before = client.get("/v1/status").body
     found = heroctl(production, "backup", "test", "--run")
     assert (found["verdict"], found["target"]) == ("passed", "staging-cluster")
@@ -148,7 +149,7 @@ def test_a_target_without_an_address_is_no_silence(clusters: tuple[LocalNode, Lo
     production, _ = clusters
     reload(production, production.read_config() | {"clusters": {}})
     with production.client() as client:
-        name = client.write("POST", "/v1/backup/tests", {}).body["name"]
+        name = client.request("POST", "/v1/backup/tests", body={}).body["name"]
 
         def ended() -> list[dict[str, Any]]:
             items = client.get("/v1/backup/tests").body["items"]
@@ -180,7 +181,7 @@ def test_a_cluster_is_never_wiped_for_the_test_of_its_own_backup(
     """One server.yaml for production and staging, with a wrong address in it."""
     _, staging = clusters
     with staging.client() as client:
-        client.write("PUT", "/v1/jobs/kept", {"spec": {}})
+        client.request("PUT", "/v1/jobs/kept", body={"spec": {}})
     heroctl(staging, "snapshot", "save", str(tmp_path / "own"))
     archive, key = (tmp_path / "own").read_bytes(), staging.directory.parent / "backup.key"
     with (

@@ -15,7 +15,7 @@ import pytest
 from cluster_fixture import DEADLINE_S
 
 from heroctl_cli.cluster.local_cluster import find_free_ports
-from heroctl_core.client.http_client import Client
+from heroctl_core import Client
 from heroctl_core.config.model import Config, Node
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.errors import (
@@ -115,12 +115,14 @@ def test_a_member_answers_where_its_configuration_says(tmp_path: Path) -> None:
         wait(lambda: plane.status().is_ready)
         plane.acl.put_policy("all", [{"resource": "*", "name": "*", "actions": ["*"]}])
         plane.jobs.put("web", {"replicas": 3})
-        with Client(address, token=plane.acl.put_token("test", ["all"]).text) as client:
+        with Client(
+            address, token=plane.acl.put_token("test", ["all"]).text, fail_fast=True
+        ) as client:
             assert client.get("/v1/jobs/web").body["spec"] == {"replicas": 3}
             assert client.get("/readyz").body["status"] == "ok"
-            assert "heroctl_" in client.get_text("/metrics")
+            assert "heroctl_" in client.get("/metrics").body
     with pytest.raises(Unreachable):
-        Client(address).get("/livez")
+        Client(address, fail_fast=True).get("/livez")
     path.write_text(node)
     with ControlPlane.open(path) as plane:
         assert plane._serving._servers == {}

@@ -42,10 +42,10 @@ def test_a_mistake_is_undone_and_a_lost_machine_rebuilt(tmp_path: Path) -> None:
         cluster.wait(lambda: [*near.glob("*.tar.gz")], "there is a first snapshot")
         with node.client() as client:
             for name in ("web", "shop"):
-                client.write("PUT", f"/v1/jobs/{name}", {"spec": {"image": name}})
-            client.write("PUT", "/v1/secrets/db", {"value": "s3cret"})
-            mistake = int(client.write("DELETE", "/v1/jobs/web").body["revision"])
-            client.write("DELETE", "/v1/jobs/shop")
+                client.request("PUT", f"/v1/jobs/{name}", body={"spec": {"image": name}})
+            client.request("PUT", "/v1/secrets/db", body={"value": "s3cret"})
+            mistake = int(client.request("DELETE", "/v1/jobs/web").body["revision"])
+            client.request("DELETE", "/v1/jobs/shop")
         cluster.wait(lambda: stored(mistake + 1), "the changes are stored")
         moment = ("--before", mistake)
 
@@ -60,7 +60,7 @@ def test_a_mistake_is_undone_and_a_lost_machine_rebuilt(tmp_path: Path) -> None:
 
         cluster.wait(lambda: len([*near.glob("*.tar.gz")]) > 1, "there is a snapshot of it")
         with node.client() as client:
-            client.write("PUT", "/v1/jobs/last", {"spec": {}})
+            client.request("PUT", "/v1/jobs/last", body={"spec": {}})
         cluster.stop()
         cluster.destroy(node.name)
         assert "no gaps" in run("snapshot", "restore", "--latest", "--dry-run")

@@ -83,7 +83,7 @@ def lose_leader(cluster: LocalCluster, sender: str) -> None:
     leader = cluster.wait(lambda: cluster.status(sender)["leader"], "a leader")
     if leader == sender:
         with cluster.nodes[sender].client() as client, suppress(NotApplied, RecoveryError):
-            client.write("POST", "/v1/cluster/transfer-leader", {})
+            client.request("POST", "/v1/cluster/transfer-leader", body={})
         return
     term = cluster.status(sender)["term"]
     cluster.kill(leader)
@@ -121,7 +121,7 @@ def test_nodes_are_lost_meanwhile(cluster: LocalCluster, archive: Path, lost: st
     sender = follower(cluster)
     others = [name for name in cluster.nodes if name != sender]
     with cluster.nodes[sender].client() as client:
-        client.write("PUT", "/v1/jobs/mine", {"spec": {}})
+        client.request("PUT", "/v1/jobs/mine", body={"spec": {}})
     before = rows(cluster, sender)
     with restore(cluster, sender, archive) as process:
         if lost == "the quorum":

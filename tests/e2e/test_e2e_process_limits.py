@@ -14,9 +14,10 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from heroctl_cli.cluster.connection import connect_to_first_reachable
 from heroctl_cli.cluster.local_cluster import find_free_ports
+from heroctl_core import Client
 from heroctl_core.client import local_socket
-from heroctl_core.client.http_client import Client, connect_to_first_reachable
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.errors import Unreachable
 from tests.harness.polling import wait
@@ -77,7 +78,7 @@ def open_full_pipe() -> Iterator[int]:
 
 def test_a_server_with_blocked_output_serves_and_obeys_sigterm(tmp_path: Path) -> None:
     with open_full_pipe() as pipe, run_server(tmp_path, pipe) as server:
-        server.operator.write("PUT", "/v1/settings/a", {"value": 1})
+        server.operator.request("PUT", "/v1/settings/a", body={"value": 1})
         assert server.operator.get("/v1/settings/a").body["value"] == 1
         server.process.terminate()
         assert server.process.wait(TIMEOUT_S) == 0
@@ -99,7 +100,7 @@ def test_listeners_stay_quiet_at_the_open_file_limit(tmp_path: Path) -> None:
             wait(lambda: "the API listener cannot accept" in server.read_warnings(), TIMEOUT_S)
             # Network clients have left descriptors for the operator and for the node's files.
             with connect_to_first_reachable([f"unix:{tmp_path}/data/heroctl.sock"]) as second:
-                second.write("PUT", "/v1/settings/a", {"value": 1})
+                second.request("PUT", "/v1/settings/a", body={"value": 1})
 
             resource.prlimit(server.process.pid, resource.RLIMIT_NOFILE, (8, 96))
             held.enter_context(local_socket.connect(tmp_path / "data/heroctl.sock", TIMEOUT_S))

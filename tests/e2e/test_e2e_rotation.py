@@ -45,7 +45,7 @@ def fill(node: LocalNode) -> None:
                 {"action": "put", "kind": "secret", "name": name, "value": VALUE.format(name)}
                 for name in names
             ]
-            client.write("POST", "/v1/transaction", {"operations": puts})
+            client.request("POST", "/v1/transaction", body={"operations": puts})
 
 
 def read_all(node: LocalNode) -> dict[str, Any]:
@@ -71,7 +71,7 @@ def test_a_leader_that_is_killed_leaves_nothing_that_does_not_open(cluster: Loca
         with others[1].client() as client:
             while not ended.is_set():
                 try:
-                    client.write("PUT", "/v1/secrets/busy", {"value": str(len(written))})
+                    client.request("PUT", "/v1/secrets/busy", body={"value": str(len(written))})
                 except (NotApplied, OutcomeUnknown, Unreachable):
                     continue
                 written.append(str(len(written)))

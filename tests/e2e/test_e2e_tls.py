@@ -77,7 +77,7 @@ class Writer:
         while not self._stop.is_set():
             job = {"spec": {"image": "shop/web:1", "replicas": self.written % 9 + 1}}
             try:
-                clients[self.written % 3].write("PUT", "/v1/jobs/web", job)
+                clients[self.written % 3].request("PUT", "/v1/jobs/web", body=job)
                 self.written += 1
             except HeroctlError as error:
                 self.failed.append(error)
@@ -150,7 +150,7 @@ def test_a_node_with_another_authority_is_refused(cluster: LocalCluster, tmp_pat
     cluster.wait(lambda: "certificate" in warnings("node-1"), "a warning of the others")
     assert cluster.status("node-3")["mode"] in ("STARTING", "READ_ONLY")
     with cluster.nodes["node-1"].client() as client:
-        client.write("PUT", "/v1/jobs/web", {"spec": {"image": "shop/web:1"}})
+        client.request("PUT", "/v1/jobs/web", body={"spec": {"image": "shop/web:1"}})
 
 
 def test_a_revoked_machine_needs_a_new_certificate(cluster: LocalCluster, tmp_path: Path) -> None:

@@ -19,7 +19,7 @@ from heroctl_cli.cluster.local_cluster import LocalCluster
 from heroctl_core.backup.names import build_segment_name
 from heroctl_core.backup.object_metadata import build_archive_record, build_metadata
 from heroctl_core.backup.storage.factory import open_segment_storage, open_storage
-from heroctl_core.client.http_client import new_request_id
+from heroctl_core.client.wire import new_request_id
 from heroctl_core.config import model
 from heroctl_core.errors import HeroctlError, NotApplied
 from heroctl_core.raft.members.membership import Configuration, MemberSpec, decode
@@ -98,13 +98,15 @@ class Writer(threading.Thread):
         nodes = list(self._cluster.nodes.values())
         number = 0
         while not self.ending.is_set():
-            name, request_id = f"job-{number:05d}", new_request_id()
+            name, request_id = f"job-{number:05d}", new_request_id().hex()
             while not self.ending.is_set():
                 number += 1
                 try:
                     with nodes[number % len(nodes)].client(timeout_s=10.0) as client:
                         path = f"/v1/jobs/{name}"
-                        client.write("PUT", path, {"spec": {}}, expect=0, request_id=request_id)
+                        client.request(
+                            "PUT", path, body={"spec": {}}, expect=0, request_id=request_id
+                        )
                 except HeroctlError as error:
                     assert error.reason != "conflict", "a write was applied twice"
                     self.ending.wait(0.02)
@@ -146,7 +148,7 @@ def change(cluster: LocalCluster, writer: Writer, name: str, release: Path | Non
 def back_up(cluster: LocalCluster, name: str) -> None:
     """A command that the old release does not know."""
     with cluster.nodes[name].client() as client:
-        client.write("POST", "/v1/backup/runs", {})
+        client.request("POST", "/v1/backup/runs", body={})
 
 
 def is_backed_up(cluster: LocalCluster, name: str) -> bool:
@@ -170,7 +172,7 @@ def write_new(cluster: LocalCluster, name: str) -> None:
     """All of it through one node, which is of our release; NotApplied while one is missing."""
     with cluster.nodes[name].client() as client:
         for path, body in NEW:
-            client.write("PUT", path, body)
+            client.request("PUT", path, body=body)
 
 
 def schema_of(release: Path) -> int:
@@ -184,7 +186,7 @@ def check_refused(cluster: LocalCluster, name: str, older: str) -> None:
     with cluster.nodes[name].client() as client:
         for path, body in NEW:
             with pytest.raises(NotApplied, match=f"node {older} supports only schema 7"):
-                client.write("PUT", path, body)
+                client.request("PUT", path, body=body)
 
 
 def jobs(cluster: LocalCluster, name: str) -> list[str]:

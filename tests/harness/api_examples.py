@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterator
 from typing import Any, Final
 
-from heroctl_core.client.http_client import Client
+from heroctl_core import Client
 from heroctl_core.errors import CommandRejected
 from heroctl_core.server.route import Route
 
@@ -78,29 +78,31 @@ def seed(client: Client, *, only: str = "") -> None:
     """
     bodies = _build_example_bodies(1)
     if not only:
-        client.write("PUT", "/v1/jobs/base", _JOB)
-        client.write("PUT", "/v1/acl/policies/base", {"rules": [_RULE]})
+        client.request("PUT", "/v1/jobs/base", body=_JOB)
+        client.request("PUT", "/v1/acl/policies/base", body={"rules": [_RULE]})
     older = {"jobs": {"spec": {}}, "secrets": {"value": "old"}, "settings": {"value": "old"}}
     for kind, body in older.items():  # so that there is a version to revert to
         if only in kind:
-            client.write("PUT", f"/v1/{kind}/{NAME}", body)
+            client.request("PUT", f"/v1/{kind}/{NAME}", body=body)
     for kind in (*older, "acl/policies", "acl/roles", "acl/tokens", "ingress", "nodes"):
         if only in kind:
-            client.write("PUT", f"/v1/{kind}/{NAME}", bodies[f"/v1/{kind}"])
+            client.request("PUT", f"/v1/{kind}/{NAME}", body=bodies[f"/v1/{kind}"])
     if only in "metrics":
-        client.write("POST", "/v1/metrics", bodies["/v1/metrics"])
+        client.request("POST", "/v1/metrics", body=bodies["/v1/metrics"])
     if only in "locks":
         _acquire_lock(client, NAME, LEASE)
     if only in "tasks":
         fence = _acquire_lock(client, f"task/{NAME}", _TASK_LEASE)
-        client.write("POST", f"/v1/task-claim/{NAME}", {**_PLAN, "fence": fence})
-        client.write("DELETE", f"/v1/locks/task/{NAME}?now=1")  # A held task cannot be deleted.
+        client.request("POST", f"/v1/task-claim/{NAME}", body={**_PLAN, "fence": fence})
+        client.request("DELETE", f"/v1/locks/task/{NAME}?now=1")  # A held task cannot be deleted.
 
 
 def _acquire_lock(client: Client, name: str, lease: str) -> int:
     """Acquire the lock unless it is held, and return its fencing token."""
     try:
-        client.write("PUT", f"/v1/locks/{name}", {"lease": lease, "holder": "h", "ttl_s": 120})
+        client.request(
+            "PUT", f"/v1/locks/{name}", body={"lease": lease, "holder": "h", "ttl_s": 120}
+        )
     except CommandRejected as error:
         if error.reason != "conflict":
             raise

@@ -14,8 +14,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from heroctl_core.client.http_client import Client, build_path, new_request_id
-from heroctl_core.client.wire import Answer
+from heroctl_core import Client, build_path
+from heroctl_core.client.wire import Answer, new_request_id
 from heroctl_core.errors import CommandRejected, HeroctlError, NotApplied, Unreachable
 
 from .call_history import CALL_DEADLINE_S, SLACK_S, CallHistory, make_unknown_write
@@ -137,7 +137,7 @@ class _LoadClient:
     def _write_key(self, kind: Kind, key: str, value: State, *, once: bool) -> bool | None:
         """Write a key and return whether the write was applied, or None if that is unknown."""
         started_s = time.monotonic()
-        request_id = new_request_id()
+        request_id = new_request_id().hex()
         maybe_applied = False
         for node in self._choose_nodes():
             began_s = time.monotonic()
@@ -229,7 +229,9 @@ class _LoadClient:
 
 def _send_write(client: Client, kind: Kind, key: str, value: State, request_id: str) -> Answer:
     if kind is Kind.DELETE:
-        return client.write("DELETE", build_path("jobs", key), request_id=request_id)
+        return client.request("DELETE", build_path("jobs", key), request_id=request_id)
     body: Mapping[str, object] = {"spec": {"v": value}}
     expect = 0 if kind is Kind.CREATE else None
-    return client.write("PUT", build_path("jobs", key), body, expect=expect, request_id=request_id)
+    return client.request(
+        "PUT", build_path("jobs", key), body=body, expect=expect, request_id=request_id
+    )

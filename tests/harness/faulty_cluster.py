@@ -149,7 +149,7 @@ class FaultyCluster(ForkedCluster):
             number += 1
             try:
                 with self.nodes[name].client(timeout_s=2.0) as client:
-                    client.write("PUT", f"/v1/jobs/bulk-{number % 8}", {"spec": _BULK})
+                    client.request("PUT", f"/v1/jobs/bulk-{number % 8}", body={"spec": _BULK})
             except HeroctlError:
                 pass  # The node with the full disk, or one that has not reconnected yet.
             if time.monotonic() > end_s:

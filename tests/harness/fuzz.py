@@ -57,7 +57,9 @@ class BackgroundWriter:
             began_s = time.monotonic()
             spec = {"image": "shop/web:1", "replicas": self.written % 9 + 1}
             try:
-                clients[self.written % len(clients)].write("PUT", "/v1/jobs/web", {"spec": spec})
+                clients[self.written % len(clients)].request(
+                    "PUT", "/v1/jobs/web", body={"spec": spec}
+                )
                 self.written += 1
             except HeroctlError:
                 self.failed += 1

@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import Final
 
 from heroctl_cli.cluster.local_cluster import find_free_ports
-from heroctl_core.client.http_client import Client
+from heroctl_core import Client
 from heroctl_core.crypto.keys import generate_key_file
 
 from .lock_worker import LOCK
@@ -99,8 +99,8 @@ class Workers:
 
         def query_next_node() -> list[object]:
             with Client(
-                f"unix:{self.directory / next(names) / 'heroctl.sock'}", timeout_s=2
-            ) as node:
+                f"unix:{self.directory / next(names) / 'heroctl.sock'}", fail_fast=True
+            ).within(2) as node:
                 value = node.get(path).body[field]
             return [] if value is None else [value]
 
@@ -141,8 +141,8 @@ def run(
         for name in NAMES:
             workers.start(name)
         workers.wait_for_leader()
-        with Client(f"unix:{directory / 'n1' / 'heroctl.sock'}") as node:
-            node.write("PUT", _COUNTER, {"value": 0}, expect=0)
+        with Client(f"unix:{directory / 'n1' / 'heroctl.sock'}", fail_fast=True) as node:
+            node.request("PUT", _COUNTER, body={"value": 0}, expect=0)
         for kind in kinds:
             name = _inject_fault(workers, kind, rng)
             counts[kind] += 1

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from heroctl_cli.cluster.local_cluster import find_free_ports
+from heroctl_core import Client
 from heroctl_core.alerts.acknowledgements import Acknowledgements
 from heroctl_core.alerts.alerts import Alerts
 from heroctl_core.backup.catalog import Location
@@ -30,7 +31,6 @@ from heroctl_core.catalogue.accessors import CatalogueParts
 from heroctl_core.catalogue.backup_records import LOCAL_PREFIX
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.catalogue.rotation import KeyringSource, Rotation
-from heroctl_core.client.http_client import Client
 from heroctl_core.config.model import Backup, Config, Limits, Node
 from heroctl_core.config.retention_policy import Policy
 from heroctl_core.crypto.keys import BackupKey
@@ -247,7 +247,7 @@ class ServedNode:
     def client(self, token: str | None = None) -> Client:
         """Return a client that uses TCP if given a token, and the Unix socket otherwise."""
         target = f"unix:{self.socket}" if token is None else self.address
-        self._clients.append(Client(target, token=token))
+        self._clients.append(Client(target, token=token, fail_fast=True))
         return self._clients[-1]
 
     def token(self, *rules: dict[str, Any]) -> str:

@@ -109,7 +109,7 @@ def run_site_loss(
         cluster.start()
         cluster.wait_for_all_voters()
         with next(iter(cluster.nodes.values())).client() as client:
-            client.write("PUT", "/v1/secrets/first", {"value": "opens"})
+            client.request("PUT", "/v1/secrets/first", body={"value": "opens"})
         cluster.wait(
             lambda: _has_snapshot_everywhere(cluster), "the first snapshot is at both destinations"
         )
@@ -235,7 +235,7 @@ def _kill_leader(cluster: LocalCluster) -> None:
 def _make_post_action(path: str) -> Callable[[LocalCluster], None]:
     def post(cluster: LocalCluster) -> None:
         with next(iter(cluster.nodes.values())).client() as client:
-            client.write("POST", path, {}, retry=False)
+            client.request("POST", path, body={})
 
     return post
 

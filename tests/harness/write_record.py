@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from heroctl_core.client.http_client import Client, build_path
+from heroctl_core import Client, build_path
 from heroctl_core.errors import HeroctlError
 
 EVERY_S: Final = 10  # The shortest interval that backup.continuous accepts.
@@ -94,9 +94,11 @@ class Writers:
                 value = None if count % _DELETED_EACH == 0 and count > JOBS else count
                 path, body = build_path("jobs", job), {"spec": {"count": count}}
                 try:
-                    response = client.write("DELETE", path) if value is None else client.write(
-                        "PUT", path, body
-                    )  # fmt: skip
+                    response = (
+                        client.request("DELETE", path)
+                        if value is None
+                        else client.request("PUT", path, body=body)
+                    )
                     revision = int(response.body["revision"])
                 except HeroctlError:
                     revision = None

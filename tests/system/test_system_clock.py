@@ -48,7 +48,7 @@ class Server:
     def put(self, name: str) -> str:
         """When the job was made, as the state has it."""
         with self.node.client() as client:
-            client.write("PUT", f"/v1/jobs/{name}", {"spec": {}})
+            client.request("PUT", f"/v1/jobs/{name}", body={"spec": {}})
         return str(self.get(f"/v1/jobs/{name}")["meta"]["created_at"])
 
     def alerts(self) -> set[str]:

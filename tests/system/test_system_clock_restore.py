@@ -8,7 +8,7 @@ import pytest
 from commands import heroctl
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
-from heroctl_core.client.http_client import Client
+from heroctl_core import Client
 from tests.harness.skewed_clock import SkewedClocks
 
 pytestmark = pytest.mark.system
@@ -20,7 +20,7 @@ CLUSTER = "local"
 def put(cluster: LocalCluster, node: str, job: str) -> str:
     """The name of a job whose write was acknowledged."""
     with cluster.nodes[node].client() as client:
-        client.write("PUT", f"/v1/jobs/{job}", {"spec": {}})
+        client.request("PUT", f"/v1/jobs/{job}", body={"spec": {}})
     return job
 
 
@@ -65,5 +65,5 @@ def test_the_clock_of_another_year(tmp_path: Path, off_s: float) -> None:
         kept |= {put(cluster, name, f"again-{name}") for name in cluster.nodes}
         for name, node in cluster.nodes.items():
             assert jobs(cluster, name) == kept
-            with Client(f"http://{node.api}", token=token) as client:
+            with Client(f"http://{node.api}", token=token, fail_fast=True) as client:
                 assert client.get("/v1/jobs/alone").body["name"] == "alone"

@@ -16,7 +16,7 @@ import pytest
 from heroctl_cli.cluster.local_cluster import LocalCluster
 from heroctl_cli.console import web
 from heroctl_cli.main import run
-from heroctl_core.client.http_client import Client
+from heroctl_core import Client
 from tests.harness.backup_history import seed_backups
 from tests.harness.browser import find_accessibility_problems, launch_chromium, open_page
 from tests.harness.memory_node import serve
@@ -101,7 +101,7 @@ def test_a_choice_moves_with_its_row(tmp_path: Path) -> None:
     (tmp_path / "node").mkdir()
     with (
         serve(tmp_path / "node") as served,
-        web.serve_console(lambda: Client(f"unix:{served.socket}")) as link,
+        web.serve_console(lambda: Client(f"unix:{served.socket}", fail_fast=True)) as link,
         launch_chromium() as browser,
         open_page(browser) as page,
     ):
@@ -134,9 +134,11 @@ def _opened() -> Iterator[str]:
 
 def _change_a_job(address: str, token: str) -> None:
     """Gives pay-api a second version."""
-    with Client(address, token=token) as client:
+    with Client(address, token=token, fail_fast=True) as client:
         spec = client.get("/v1/jobs/pay-api").body["spec"]
-        client.write("PUT", "/v1/jobs/pay-api", {"spec": {**spec, "replicas": 9}, "labels": LABELS})
+        client.request(
+            "PUT", "/v1/jobs/pay-api", body={"spec": {**spec, "replicas": 9}, "labels": LABELS}
+        )
 
 
 def _is_fit(browser: Any, home: str, paths: Any, cookies: Any) -> None:

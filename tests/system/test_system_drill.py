@@ -75,6 +75,6 @@ def _restore_test(cluster: LocalCluster) -> dict[str, Any]:
             return any(run["copies"].get("far", {}).get("state") == "ok" for run in runs)
 
         cluster.wait(is_stored, "there is a backup")
-        client.write("POST", "/v1/backup/tests", {})
+        client.request("POST", "/v1/backup/tests", body={})
         items = cluster.wait(lambda: client.get("/v1/backup/tests").body["items"], "it was tested")
     return dict(items[0])

@@ -36,7 +36,7 @@ def saved(tmp_path: Path, size: int, jobs: int) -> Iterator[tuple[LocalCluster, 
             with node.client() as client:
                 for number in range(jobs):
                     spec = {"pad": os.urandom(PAD_BYTES).hex()}
-                    client.write("PUT", f"/v1/jobs/saved-{number}", {"spec": spec})
+                    client.request("PUT", f"/v1/jobs/saved-{number}", body={"spec": spec})
             assert heroctl(node, "snapshot", "save", archive).returncode == 0
             put(node, "new-1")
             yield cluster, disk, archive
@@ -47,7 +47,7 @@ def saved(tmp_path: Path, size: int, jobs: int) -> Iterator[tuple[LocalCluster, 
 
 def put(node: LocalNode, name: str) -> None:
     with node.client() as client:
-        client.write("PUT", f"/v1/jobs/{name}", {"spec": {}})
+        client.request("PUT", f"/v1/jobs/{name}", body={"spec": {}})
 
 
 def newer(node: LocalNode) -> list[str]:

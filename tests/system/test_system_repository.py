@@ -124,7 +124,7 @@ def read_json(node: LocalNode, *arguments: object, exit_code: int = 0) -> Any:
 def put_job(node: LocalNode, name: str) -> int:
     """Write a job, and return its revision."""
     with node.client() as client:
-        return int(client.write("PUT", f"/v1/jobs/{name}", {"spec": {}}).body["revision"])
+        return int(client.request("PUT", f"/v1/jobs/{name}", body={"spec": {}}).body["revision"])
 
 
 def store_job(node: LocalNode, name: str) -> int:

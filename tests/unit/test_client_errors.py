@@ -10,14 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core import errors
-from heroctl_core.client import http_client as client
-from heroctl_core.client.http_client import (
-    Client,
-    build_path,
-    connect_to_first_reachable,
-    with_query,
-)
+from heroctl_cli.cluster.connection import connect_to_first_reachable
+from heroctl_core import Client, build_path, errors
+from heroctl_core.client.blocking import endpoints
+from heroctl_core.client.wire import with_query
 from heroctl_core.errors import (
     CommandRejected,
     Damaged,
@@ -54,7 +50,9 @@ def test_a_lost_answer_is_asked_for_once_more_with_the_same_id(
 ) -> None:
     """The node then tells the first outcome again: no second effect, no error."""
     there = node(None, OK)
-    assert Client(there.address).write("PUT", "/v1/jobs/a", {}).body == {"revision": 1}
+    assert Client(there.address, fail_fast=True).request("PUT", "/v1/jobs/a", body={}).body == {
+        "revision": 1
+    }
     first, second = there.requests
     assert key_of(first) == key_of(second)
 
@@ -63,7 +61,7 @@ def test_an_answer_that_is_lost_twice_is_unknown(node: Callable[..., ScriptedNod
     """Nobody knows whether it was applied: never reported as failed."""
     there = node(None, None)
     with pytest.raises(OutcomeUnknown, match="request id") as caught:
-        Client(there.address).write("PUT", "/v1/jobs/a", {})
+        Client(there.address, fail_fast=True).request("PUT", "/v1/jobs/a", body={})
     assert "retry with the same request id" in str(caught.value.hint)
     assert "is this the Raft port?" in str(caught.value.hint)
 
@@ -74,14 +72,14 @@ def test_a_node_that_dies_after_the_first_try_leaves_the_outcome_unknown(
     """The second try finds nobody; but the first may have been applied."""
     there = node(None)
     with pytest.raises(OutcomeUnknown):
-        Client(there.address).write("DELETE", "/v1/jobs/a")
+        Client(there.address, fail_fast=True).request("DELETE", "/v1/jobs/a")
 
 
 def test_a_write_that_must_not_be_repeated_is_not(node: Callable[..., ScriptedNode]) -> None:
     """A second answer could not show the secret of a new token."""
     there = node(None, OK)
     with pytest.raises(OutcomeUnknown):
-        Client(there.address).write("POST", "/v1/acl/bootstrap", {}, retry=False)
+        Client(there.address, fail_fast=True).request("POST", "/v1/acl/bootstrap", body={})
     assert len(there.requests) == 1
 
 
@@ -89,7 +87,7 @@ def test_a_read_without_an_answer_is_unreachable(node: Callable[..., ScriptedNod
     """After one more try; reading has no effect to be unsure about."""
     there = node(None, None)
     with pytest.raises(Unreachable) as caught:
-        Client(there.address).get("/v1/jobs")
+        Client(there.address, fail_fast=True).get("/v1/jobs")
     assert "is this the Raft port?" in str(caught.value.hint)
     assert len(there.requests) == 2
 
@@ -100,9 +98,9 @@ def test_silence_ends_at_the_deadline(node: Callable[..., ScriptedNode]) -> None
     with listener:
         address = f"127.0.0.1:{listener.getsockname()[1]}"
         with pytest.raises(OutcomeUnknown):
-            Client(address, timeout_s=0.05).write("PUT", "/v1/jobs/a", {})
+            Client(address, fail_fast=True).within(0.05).request("PUT", "/v1/jobs/a", body={})
         with pytest.raises(Unreachable):
-            Client(address, timeout_s=0.05).get("/v1/jobs")
+            Client(address, fail_fast=True).within(0.05).get("/v1/jobs")
 
 
 @pytest.mark.parametrize(
@@ -125,7 +123,7 @@ def test_a_problem_document_becomes_the_error_that_it_describes(
     """Class, message, hint and exit code are those of the node."""
     there = node(build_problem_response(409, reason=reason, detail="chunk 7 of 12", hint="do this"))
     with pytest.raises(kind) as caught:
-        Client(there.address).get("/v1/jobs/a")
+        Client(there.address, fail_fast=True).get("/v1/jobs/a")
     error = caught.value
     assert (error.reason, error.message, error.hint) == (reason, "chunk 7 of 12", "do this")
 
@@ -134,7 +132,7 @@ def test_a_reason_of_a_newer_node_keeps_its_exit_code(node: Callable[..., Script
     """An older command line passes on what it does not know."""
     there = node(build_problem_response(409, reason="paused", exit_code=9))
     with pytest.raises(HeroctlError) as caught:
-        Client(there.address).get("/v1/jobs")
+        Client(there.address, fail_fast=True).get("/v1/jobs")
     assert (caught.value.reason, caught.value.exit_code) == ("paused", 9)
 
 
@@ -146,7 +144,7 @@ def test_an_error_that_is_no_problem_document_is_an_error(
     head = f"HTTP/1.1 502 Bad Gateway\r\nContent-Length: {len(body)}\r\n\r\n"
     there = node(head.encode() + body)
     with pytest.raises(HeroctlError, match="502 Bad Gateway"):
-        Client(there.address).get("/v1/jobs")
+        Client(there.address, fail_fast=True).get("/v1/jobs")
 
 
 @pytest.mark.parametrize("script", [None, b"220 mail ready\r\n"])
@@ -156,21 +154,21 @@ def test_a_download_without_an_answer_is_unreachable(
     """The node ended while it made the snapshot, or something else listens there."""
     there = node(script)
     with pytest.raises(Unreachable, match=there.address):
-        Client(there.address).download("/v1/snapshot", None, io.BytesIO())
+        Client(there.address, fail_fast=True).download("/v1/snapshot", None, io.BytesIO())
 
 
 def test_a_download_that_breaks_off_is_damaged(node: Callable[..., ScriptedNode]) -> None:
     """However many bytes came."""
     there = node(b"HTTP/1.1 200 OK\r\nContent-Length: 1000\r\n\r\n" + b"x" * 500)
     with pytest.raises(Damaged, match="500 of 1000 bytes"):
-        Client(there.address).download("/v1/snapshot", None, io.BytesIO())
+        Client(there.address, fail_fast=True).download("/v1/snapshot", None, io.BytesIO())
 
 
 def test_a_download_without_a_digest_is_refused(node: Callable[..., ScriptedNode]) -> None:
     """Nothing proves that it is what the node verified."""
     there = node(b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nabc")
     with pytest.raises(Damaged, match="the node reported none"):
-        Client(there.address).download("/v1/snapshot", None, io.BytesIO())
+        Client(there.address, fail_fast=True).download("/v1/snapshot", None, io.BytesIO())
 
 
 def test_an_upload_without_an_answer_is_unknown_and_not_repeated(
@@ -179,7 +177,7 @@ def test_an_upload_without_an_answer_is_unknown_and_not_repeated(
     """A forced bootstrap may have begun."""
     there = node(None, OK)
     with pytest.raises(OutcomeUnknown):
-        Client(there.address).upload("/v1/restore", {}, io.BytesIO(b"x" * 100), 100)
+        Client(there.address, fail_fast=True).upload("/v1/restore", {}, io.BytesIO(b"x" * 100), 100)
     assert len(there.requests) == 1
 
 
@@ -193,16 +191,18 @@ def test_an_archive_that_cannot_be_read_is_no_fault_of_the_node(
         Path(broken).open("rb", buffering=0) as source,
         pytest.raises(FileFault, match=f"{broken}: input/output error"),
     ):
-        Client(there.address).upload("/v1/restore", {}, source, 100)
+        Client(there.address, fail_fast=True).upload("/v1/restore", {}, source, 100)
 
 
 def test_an_upload_waits_for_no_word_that_never_comes(monkeypatch: pytest.MonkeyPatch) -> None:
     """A proxy, say, takes the head and waits for the body: neither would ever go on."""
-    monkeypatch.setattr(client, "TRANSFER_TIMEOUT_S", 5.0)
-    monkeypatch.setattr(client, "CONTINUE_TIMEOUT_S", 0.01, raising=False)
+    monkeypatch.setattr(endpoints, "TRANSFER_TIMEOUT_S", 5.0)
+    monkeypatch.setattr(endpoints, "CONTINUE_TIMEOUT_S", 0.01)
     with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor(1) as pool:
         address = f"127.0.0.1:{listener.getsockname()[1]}"
-        answer = pool.submit(Client(address).upload, "/v1/restore", {}, io.BytesIO(b"x" * 9), 9)
+        answer = pool.submit(
+            Client(address, fail_fast=True).upload, "/v1/restore", {}, io.BytesIO(b"x" * 9), 9
+        )
         connection, _ = listener.accept()
         connection.settimeout(5)
         with connection, connection.makefile("rb") as came:
@@ -235,14 +235,14 @@ def test_a_node_that_hangs_is_told_without_lines_of_c(monkeypatch: pytest.Monkey
 def test_only_loopback_is_reached_without_tls() -> None:
     """A token must not cross a network in clear text."""
     with pytest.raises(UsageError, match="needs TLS"):
-        Client("192.0.2.1:7100", token="x")
+        Client("192.0.2.1:7100", token="x", fail_fast=True)
 
 
 def test_a_host_that_nobody_can_look_up_is_no_address() -> None:
     """Two dots, or a part that is too long."""
     for host in ("node..example", "n" * 64):
         with pytest.raises(UsageError, match="each part of a host name needs 1 to 63"):
-            Client(f"https://{host}:7100")
+            Client(f"https://{host}:7100", fail_fast=True)
 
 
 def test_paths_and_queries_are_quoted() -> None:
@@ -269,7 +269,7 @@ def test_every_reason_has_one_class() -> None:
 def test_a_token_that_no_header_can_hold_is_refused_and_not_repeated(token: str) -> None:
     """A token file with two lines: the error says what is wrong and never shows the token."""
     with pytest.raises(UsageError, match="not one line of ASCII") as caught:
-        Client("127.0.0.1:7100", token=token)
+        Client("127.0.0.1:7100", token=token, fail_fast=True)
     assert "heroctl_" not in str(caught.value)
 
 

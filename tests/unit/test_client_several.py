@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from heroctl_core.client.http_client import OVERLOAD_RETRIES, connect_to_first_reachable
+from heroctl_cli.cluster.connection import connect_to_first_reachable
 from heroctl_core.errors import (
     CommandRejected,
     HeroctlError,
@@ -16,6 +16,7 @@ from heroctl_core.errors import (
     ReadOnly,
     Unreachable,
 )
+from heroctl_core.limits import CLI_OVERLOAD_RETRIES
 from tests.harness.scripted_node import OK, ScriptedNode, build_problem_response
 
 READ_ONLY = build_problem_response(503, reason="read_only")
@@ -49,8 +50,10 @@ def test_a_frozen_node_is_left(frozen: str, node: Callable[..., ScriptedNode]) -
     one was answered."""
     there = node(OK, OK)
     with connect_to_first_reachable([frozen, there.address]) as client:
-        assert client.write("PUT", "/v1/jobs/web", {}, request_id="ab" * 16).body == {"revision": 1}
-        assert client.target == there.address
+        assert client.request("PUT", "/v1/jobs/web", body={}, request_id="ab" * 16).body == {
+            "revision": 1
+        }
+        assert client.address == there.address
     assert b"Idempotency-Key: " + b"ab" * 16 in there.requests[0]
     with connect_to_first_reachable([frozen, there.address]) as client:
         assert client.get("/v1/jobs").body == {"revision": 1}
@@ -59,10 +62,10 @@ def test_a_frozen_node_is_left(frozen: str, node: Callable[..., ScriptedNode]) -
 @pytest.mark.parametrize("answer", [READ_ONLY, NO_LEADER])
 def test_a_node_that_is_cut_off_is_left(answer: bytes, node: Callable[..., ScriptedNode]) -> None:
     """It certainly did nothing, so also a write whose answer must not get lost goes on."""
-    for retry in (True, False):
+    for method in ("POST", "PUT"):  # A PUT creates a token, so it is not safe to repeat.
         first, second = node(answer), node(OK)
         with connect_to_first_reachable([first.address, second.address]) as client:
-            assert client.write("POST", "/v1/acl/tokens/ci", retry=retry).body == {"revision": 1}
+            assert client.request(method, "/v1/acl/tokens/ci").body == {"revision": 1}
 
 
 def test_what_may_be_done_already_is_repeated_by_its_id_only(
@@ -75,20 +78,20 @@ def test_what_may_be_done_already_is_repeated_by_its_id_only(
         connect_to_first_reachable([frozen, second.address], timeout_s=0.1) as client,
         pytest.raises(OutcomeUnknown),
     ):
-        client.write("POST", "/v1/acl/tokens/ci", retry=False)
+        client.request("PUT", "/v1/acl/tokens/ci")
     assert second.requests == []
     with connect_to_first_reachable([frozen, second.address]) as client:
         with pytest.raises(OutcomeUnknown, match=f"{frozen} did not respond.*request id"):
-            client.write("PUT", "/v1/jobs/web", {})
+            client.request("PUT", "/v1/jobs/web", body={})
         assert len(second.requests) == 1
-        assert client.target == second.address
+        assert client.address == second.address
 
 
 def test_the_socket_of_a_node_is_another_caller(frozen: str) -> None:
     """Its request ids are not those of a token: the write would be done twice."""
     with connect_to_first_reachable([frozen, "unix:/none"]) as client:
         with pytest.raises(OutcomeUnknown, match="did not respond") as caught:
-            client.write("PUT", "/v1/jobs/web", {})
+            client.request("PUT", "/v1/jobs/web", body={})
         assert "unix:" not in str(caught.value)  # it was not even tried
 
 
@@ -103,7 +106,7 @@ def test_an_answer_is_an_answer(
     answer: bytes, error: type[HeroctlError], node: Callable[..., ScriptedNode]
 ) -> None:
     """A refusal is the cluster's, and who asks too often is not to ask the others."""
-    first, second = node(*[answer] * (OVERLOAD_RETRIES + 1)), node(OK)
+    first, second = node(*[answer] * (CLI_OVERLOAD_RETRIES + 1)), node(OK)
     with (
         connect_to_first_reachable([first.address, second.address]) as client,
         pytest.raises(error),

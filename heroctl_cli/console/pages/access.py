@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
+from heroctl_core import build_path
 from heroctl_core.catalogue.access_control.acl import ANONYMOUS
-from heroctl_core.client.http_client import build_path
 from heroctl_core.errors import CommandRejected
 
 from ...commands.acl import ACTIONS

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from heroctl_core import limits
-from heroctl_core.client.http_client import build_path
+from heroctl_core import build_path, limits
 
 from ...commands.audit import summarize_operations
 from ..cluster import ClusterApi

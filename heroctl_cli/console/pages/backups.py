@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from typing import Any, Final
 from urllib.parse import urlencode
 
+from heroctl_core import build_path
 from heroctl_core.base.formatting import format_count
-from heroctl_core.client.http_client import build_path
 from heroctl_core.errors import UsageError
 
 from .. import copies, recovery

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from heroctl_core.client.http_client import build_path
+from heroctl_core import build_path
 
 from ..cluster import ClusterApi
 from ..formatting import build_detail_url

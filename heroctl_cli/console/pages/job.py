@@ -10,8 +10,8 @@ from itertools import takewhile
 from typing import Any, Final
 from urllib.parse import urlencode
 
+from heroctl_core import build_path
 from heroctl_core.base.formatting import quote_last_argument
-from heroctl_core.client.http_client import build_path
 
 from ..cluster import ClusterApi
 from ..formatting import build_detail_url

@@ -6,8 +6,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from heroctl_core import build_path
 from heroctl_core.base.clock import rfc3339
-from heroctl_core.client.http_client import build_path
 
 from .. import charts, copies, facts, next_steps, recovery
 from ..cluster import ClusterApi

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from heroctl_core.client.http_client import build_path
+from heroctl_core import build_path
 
 from ..cluster import ClusterApi
 from ..formatting import build_detail_url

@@ -14,6 +14,8 @@ if TYPE_CHECKING:
     from ssl import SSLContext
 
 _READ_BYTES: Final = 65536
+_QUEUED_BYTES_MAX: Final = 4 * 1024 * 1024
+_DRAIN_POLL_S: Final = 0.005
 
 sleep = asyncio.sleep
 
@@ -33,9 +35,17 @@ class SocketStream:
     def __init__(self, reader: asyncio.StreamReader, transport: asyncio.Transport) -> None:
         self._reader, self._transport = reader, transport
 
-    async def send(self, data: bytes, _timeout_s: float) -> None:
-        """Queue `data`, which the event loop sends as fast as the node reads it."""
+    async def send(self, data: bytes, timeout_s: float) -> None:
+        """Queue `data`, and wait while so much is queued that an upload would fill the memory."""
         self._transport.write(data)
+        if self._is_backlogged():
+            async with asyncio.timeout(timeout_s):
+                while self._is_backlogged():
+                    await asyncio.sleep(_DRAIN_POLL_S)
+
+    def _is_backlogged(self) -> bool:
+        transport = self._transport
+        return not transport.is_closing() and transport.get_write_buffer_size() > _QUEUED_BYTES_MAX
 
     async def receive(self, timeout_s: float) -> bytes:
         """Return the next bytes, or empty bytes if the peer has closed the connection."""

@@ -2,34 +2,55 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from copy import copy
+from dataclasses import replace
+from importlib import import_module
 from pathlib import Path
-from typing import Any, Final, Self
+from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, cast
 
-from ...catalogue.values import check_type
 from ...errors import UsageError
-from ...locks.lock import FencedLock
-from ...values.rows import NodeStatus, Written
-from ..cache_source import CacheSourceFactory
+from ...limits import FAIL_FAST_TIMEOUT_S
+from ..blocking.calls import ClientTransport as BlockingTransport
 from ..credentials import ClientCredentials
 from ..dialing import NodeAddress
 from ..discovery import resolve_settings
-from ..documents import serialize_part
 from ..retry import REQUEST_TIMEOUT_S
-from ..wire import Answer, build_call
-from .acl import Acl
-from .activity import Locks, Metrics, Tasks
 from .calls import ClientTransport
 from .coordination import ClientCoordination
-from .extensions import Extensions
-from .kinds import Ingress, Jobs, Nodes, Secrets, Settings
-from .watching import Watch
+from .endpoints import EndpointMixin
+
+if TYPE_CHECKING:
+    from ...locks.lock import FencedLock
+    from ...values.rows import NodeStatus, Written
+    from .acl import Acl
+    from .activity import Locks, Metrics, Tasks
+    from .extensions import Extensions
+    from .kinds import Ingress, Jobs, Nodes, Secrets, Settings
+    from .watching import Watch
+
+S = TypeVar("S")
 
 _MAX_TIMEOUT_S: Final = 86_400
 
 
-class AsyncClient(ClientCoordination):
+class LazyService(Generic[S]):
+    """A service of a client that is imported on first use, so that short programs start quickly."""
+
+    def __init__(self, module: str, class_name: str) -> None:
+        self._module, self._class_name = module, class_name
+
+    def __set_name__(self, _: type, name: str) -> None:
+        self._name = name
+
+    def __get__(self, client: AsyncClient | None, _: type) -> S:
+        if client is None:
+            return cast("S", self)
+        service_class = getattr(import_module(f".{self._module}", __package__), self._class_name)
+        return cast("S", vars(client).setdefault(self._name, service_class(client)))
+
+
+class AsyncClient(EndpointMixin, ClientCoordination):
     """A client of a HeroCtl cluster with automatic failover. Use it as a context manager.
 
     A call takes at most 15 seconds. Within that time it moves to the next node if one does not
@@ -50,11 +71,27 @@ class AsyncClient(ClientCoordination):
         ca_file: The certificate of the CA that signed the nodes' certificates.
         cert_file: A client certificate, for a proxy that requires one.
         key_file: The private key of that certificate.
+        ca_setting: The name under which your users configure `ca_file`, for error messages.
+        fail_fast: Try each node only once, in the given order, as an interactive program should.
+            A call then takes at most 30 seconds.
+        overload_retries: With `fail_fast`, how often a request is repeated if the node is
+            overloaded.
 
     Raises:
         UsageError: An address is invalid, or there is none.
         ConfigError: The token file or the context cannot be read.
     """
+
+    jobs: LazyService[Jobs] = LazyService("kinds", "Jobs")
+    secrets: LazyService[Secrets] = LazyService("kinds", "Secrets")
+    settings: LazyService[Settings] = LazyService("kinds", "Settings")
+    ingress: LazyService[Ingress] = LazyService("kinds", "Ingress")
+    nodes: LazyService[Nodes] = LazyService("kinds", "Nodes")
+    metrics: LazyService[Metrics] = LazyService("activity", "Metrics")
+    locks: LazyService[Locks] = LazyService("activity", "Locks")
+    tasks: LazyService[Tasks] = LazyService("activity", "Tasks")
+    acl: LazyService[Acl] = LazyService("acl", "Acl")
+    extensions: LazyService[Extensions] = LazyService("extensions", "Extensions")
 
     def __init__(
         self,
@@ -65,30 +102,24 @@ class AsyncClient(ClientCoordination):
         ca_file: str | Path | None = None,
         cert_file: str | Path | None = None,
         key_file: str | Path | None = None,
+        ca_setting: str | None = None,
+        fail_fast: bool = False,
+        overload_retries: int = 0,
     ) -> None:
         settings = resolve_settings(addresses, token, token_file, (ca_file, cert_file, key_file))
         if not settings.addresses:
             raise UsageError("no node address was given", hint="pass one such as https://HOST:7100")
-        targets, credentials = (
-            list(map(NodeAddress, settings.addresses)),
-            ClientCredentials(settings),
+        if ca_setting is not None:
+            settings = replace(settings, tls=replace(settings.tls, named_in=ca_setting))
+        targets = list(map(NodeAddress, settings.addresses))
+        credentials = ClientCredentials(settings)
+        self._calls = ClientTransport(
+            targets, credentials, is_patient=not fail_fast, overload_retries=overload_retries
         )
-        self._calls = ClientTransport(targets, credentials)
-        self._cache_sources = CacheSourceFactory(targets, credentials)
-        self._create_services(REQUEST_TIMEOUT_S)
-
-    def _create_services(self, timeout_s: float) -> None:
-        self._timeout_s = timeout_s
-        self.jobs = Jobs(self.request, self._cache_sources)
-        self.secrets = Secrets(self.request, self._cache_sources)
-        self.settings = Settings(self.request, self._cache_sources)
-        self.ingress = Ingress(self.request, self._cache_sources)
-        self.nodes = Nodes(self.request, self._cache_sources)
-        self.metrics = Metrics(self.request)
-        self.acl = Acl(self.request, self._cache_sources)
-        self.locks = Locks(self.request, self._cache_sources)
-        self.tasks = Tasks(self.request, self._cache_sources)
-        self.extensions = Extensions(self.request, self._cache_sources)
+        # Local caches, locks and tasks run on threads, even under asyncio.
+        self._background_calls = BlockingTransport(targets, credentials)
+        self._timeout_s = FAIL_FAST_TIMEOUT_S if fail_fast else REQUEST_TIMEOUT_S
+        self._streaming = set()
 
     def within(self, seconds: float) -> Self:
         """Return a client with a different timeout that shares this client's connections.
@@ -102,45 +133,14 @@ class AsyncClient(ClientCoordination):
         if type(seconds) not in (int, float) or not 0 < seconds <= _MAX_TIMEOUT_S:
             raise UsageError(f"seconds is {seconds!r}, not a number above 0 up to {_MAX_TIMEOUT_S}")
         client = copy(self)
-        client._create_services(seconds)
+        client._timeout_s = seconds
+        for name, member in vars(AsyncClient).items():
+            if isinstance(member, LazyService):  # A service is bound to the client that created it.
+                vars(client).pop(name, None)
         # Share these, or `close` would miss the locks of the other client.
         for shared in ("lock", "elect", "task", "_end_coordination"):
             setattr(client, shared, getattr(self, shared))
         return client
-
-    async def request(
-        self,
-        method: str,
-        path: str,
-        *,
-        query: Mapping[str, object] | None = None,
-        body: object = None,
-        expect: int | None = None,
-        request_id: bytes | str | None = None,
-    ) -> Answer:
-        """Send any API request. docs/reference/api.md lists the routes.
-
-        Args:
-            method: "GET", "PUT", "POST" or "DELETE".
-            path: The percent-encoded path, such as "/v1/jobs/web".
-            query: The query parameters. Those that are None are omitted.
-            body: The value to send as JSON.
-            expect: The revision that the row must have, 0 if it must not exist, or None for any.
-            request_id: An idempotency key. Reuse it when you retry the write.
-
-        Returns:
-            The node's response.
-
-        Raises:
-            CommandRejected: The request was refused; `reason` says why.
-            NotApplied: The request had no effect. It is safe to retry.
-            OutcomeUnknown: The request may have been applied.
-            Unreachable: No node responded.
-        """
-        call = build_call(
-            method, path, query=query, body=body, expect=expect, request_id=request_id
-        )
-        return await self._calls.request(call, self._timeout_s)
 
     async def transaction(
         self,
@@ -168,6 +168,11 @@ class AsyncClient(ClientCoordination):
             Unreachable: No node responded.
             LockLost: This process knows that it has lost the lock `under`.
         """
+        from ...catalogue.values import check_type
+        from ...locks.lock import FencedLock
+        from ...values.rows import Written
+        from ..documents import serialize_part
+
         check_type("parts", parts, Iterable)
         if under is not None:
             check_type("under", under, FencedLock)
@@ -194,6 +199,8 @@ class AsyncClient(ClientCoordination):
             Unreachable: No node responded.
             WatchEnded: The changes after the cursor are no longer available.
         """
+        from .watching import Watch
+
         return await Watch(self._calls, prefix, since, self._timeout_s).begin()
 
     async def status(self) -> NodeStatus:
@@ -202,6 +209,8 @@ class AsyncClient(ClientCoordination):
         Raises:
             Unreachable: No node responded.
         """
+        from ...values.rows import NodeStatus
+
         body: dict[str, Any] = (await self.request("GET", "/v1/status")).body
         return NodeStatus(**{name: body[name] for name in NodeStatus.__slots__})
 
@@ -209,7 +218,7 @@ class AsyncClient(ClientCoordination):
         """Stop this client's elections, tasks and lock renewals, and disconnect. Idempotent."""
         await self._end_coordination()
         await self._calls.close()
-        self._cache_sources.calls.close()
+        self._background_calls.close()
 
     async def __aenter__(self) -> Self:
         return self

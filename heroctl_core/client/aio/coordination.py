@@ -13,7 +13,7 @@ from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 from ...errors import UsageError
-from ..cache_source import CacheSourceFactory
+from ..blocking.calls import ClientTransport
 from ..threads import start_in_thread
 
 if TYPE_CHECKING:
@@ -73,14 +73,14 @@ class AsyncElection:
 class ClientCoordination:
     """The `lock`, `elect` and `task` methods of the asyncio client."""
 
-    _cache_sources: CacheSourceFactory
+    _background_calls: ClientTransport
 
     @cached_property
     def _blocking(self) -> Threads:
         from ..blocking.coordination import ClientCoordination as Threads
 
         threads = Threads()
-        threads._cache_sources = self._cache_sources
+        threads._background_calls = self._background_calls
         return threads
 
     async def lock(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import builtins
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from typing import Any, ClassVar, Final, Generic, Literal
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Literal, TypeVar
 
 from ...base.quoting import quote
 from ...cache.async_cache import AsyncLocalCopy, open_cache
@@ -14,25 +14,42 @@ from ...errors import CommandRejected, UsageError
 from ...state.names import find_name_error
 from ...values.rows import Written
 from ...values.value import V
-from ..cache_source import CacheSourceFactory
-from ..documents import Part, parse_value
+from ..cache_source import HttpCacheSource
+from ..documents import Document, Part, parse_value
 from ..wire import Answer, build_path
+
+if TYPE_CHECKING:
+    from .client import AsyncClient
+
+T = TypeVar("T")
 
 _PAGE_ITEMS: Final = 1000  # The maximum size of a page.
 Consistency = Literal["linearizable", "stale"]
 SendRequest = Callable[..., Awaitable[Answer]]
 
 
-class RemoteCollection(Generic[V]):
+class RemoteService:
+    """The base class of a client's services."""
+
+    def __init__(self, client: AsyncClient) -> None:
+        self._client, self._request = client, client.request
+
+    async def _fetch_body(self, path: str, **query: object) -> Any:
+        return (await self._request("GET", path, query=query)).body
+
+    async def _follow(
+        self, noun: str, collection: str, parse: Callable[[Document], T]
+    ) -> AsyncLocalCopy[T]:
+        source = HttpCacheSource(self._client._background_calls, collection, parse)
+        return await open_cache(noun, source)
+
+
+class RemoteCollection(RemoteService, Generic[V]):
     """Read access to the resources of one type."""
 
     noun: ClassVar[str]  # For example "job", in documents and in messages.
     place: ClassVar[str]  # For example "jobs", as in /v1/jobs/web.
     value: type[V]
-
-    def __init__(self, request: SendRequest, copying: CacheSourceFactory) -> None:
-        self._request = request
-        self._cache_sources = copying
 
     async def get(self, name: str, *, consistency: Consistency = "linearizable") -> V:
         """Return the resource with the given name, or fail with `not_found`.
@@ -92,8 +109,8 @@ class RemoteCollection(Generic[V]):
             NotApplied: The cluster has no leader or no quorum.
             Unreachable: No node responded.
         """
-        source = self._cache_sources.create_source(self.place, partial(parse_value, self.value))
-        return await open_cache(self.noun, source)
+        collection = self.place.rpartition("/")[2]
+        return await self._follow(self.noun, collection, partial(parse_value, self.value))
 
     def expectation(self, name: str, revision: int) -> Part:
         """Build a precondition on a resource's revision.
@@ -118,9 +135,6 @@ class RemoteCollection(Generic[V]):
         ):  # No row can have such a name.
             raise CommandRejected("not_found", f"{self.noun} {name} does not exist")
         return parse_value(self.value, await self._fetch_body(self._build_path(name), **query))
-
-    async def _fetch_body(self, path: str, **query: object) -> Any:
-        return (await self._request("GET", path, query=query)).body
 
     def _build_path(self, name: str) -> str:
         return build_path(*self.place.split("/"), check_name(self.noun, name))
@@ -180,8 +194,9 @@ class RemoteResource(RemoteCollection[V]):
 
     async def _send(self, part: Part, request_id: bytes | str | None) -> Any:
         method, body = ("DELETE", None) if part.action == "delete" else ("PUT", part.document)
-        options = {"body": body, "expect": part.expect, "request_id": request_id}
-        return (await self._request(method, self._build_path(part.name), **options)).body
+        path = self._build_path(part.name)
+        response = self._request(method, path, body=body, expect=part.expect, request_id=request_id)
+        return (await response).body
 
 
 class RemoteVersionedResource(RemoteResource[V]):

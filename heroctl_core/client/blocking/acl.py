@@ -9,9 +9,9 @@ from typing import Any
 from ...base.quoting import as_text
 from ...values.permissions import Decision, Policy, Role, Rule, Token, TokenWritten
 from ...values.rows import Written
-from ..cache_source import CacheSourceFactory
 from ..documents import to_plain_json
-from .resources import Consistency, RemoteResource, SendRequest
+from .client import Client
+from .resources import Consistency, RemoteResource, RemoteService
 
 
 class Policies(RemoteResource[Policy]):
@@ -133,18 +133,18 @@ class Tokens(RemoteResource[Token]):
         return TokenWritten(body["revision"], body["accessor"], body.get("token"))
 
 
-class Acl:
+class Acl(RemoteService):
     """Access control: policies, roles, tokens and permission queries."""
 
-    def __init__(self, request: SendRequest, copying: CacheSourceFactory) -> None:
-        self._request = request
-        self.policies = Policies(request, copying)
+    def __init__(self, client: Client) -> None:
+        super().__init__(client)
+        self.policies = Policies(client)
         self.put_policy = self.policies.put
         self.get_policy = self.policies.get
         self.list_policies = self.policies.list
         self.delete_policy = self.policies.delete
-        self.roles = Roles(request, copying)
-        self.tokens = Tokens(request, copying)
+        self.roles = Roles(client)
+        self.tokens = Tokens(client)
         self.put_token = self.tokens.put
         self.get_token = self.tokens.get
         self.list_tokens = self.tokens.list

@@ -14,7 +14,13 @@ from ...values.rows import HeldLock, MetricSeries, Written
 from ...values.tasks import Task, TaskRun
 from ..documents import format_time_ms, parse_run_document, parse_series, to_plain_json
 from ..wire import build_path
-from .resources import Consistency, RemoteCollection, RemoteResource, SendRequest, build_label_query
+from .resources import (
+    Consistency,
+    RemoteCollection,
+    RemoteResource,
+    RemoteService,
+    build_label_query,
+)
 
 Batch = Iterable[tuple[str, Mapping[str, str] | None, Sequence[Sample]]]
 
@@ -114,11 +120,8 @@ class Tasks(RemoteResource[Task]):
         self._request("PUT", path, body={"paused": is_paused})
 
 
-class Metrics:
+class Metrics(RemoteService):
     """Seven days of metric history: append, query, list and delete time series."""
-
-    def __init__(self, request: SendRequest) -> None:
-        self._request = request
 
     def append(
         self,

@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Final
 from .. import local_socket
 from ..dialing import NodeAddress
 from ..forks import get_fork_count
-from ..threads import start_in_thread
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -84,6 +83,8 @@ def _connect_tcp(host: str, port: int, until_s: float) -> socket.socket:
     try:
         addresses = look_up(flags=socket.AI_NUMERICHOST)
     except socket.gaierror:  # It is a host name, and resolving it can block for half a minute.
+        from ..threads import start_in_thread  # It loads concurrent.futures and logging.
+
         try:
             addresses = start_in_thread(look_up).result(until_s - time.monotonic())
         except TimeoutError:

@@ -6,23 +6,22 @@ from functools import cached_property
 from typing import TYPE_CHECKING
 
 from ...catalogue.coordination import CoordinationMixin
-from ...locks.lock import Lock as Lock
-from ..cache_source import CacheSourceFactory
 
 if TYPE_CHECKING:
     from ..remote_locks import RemoteLocks, RemoteTasks
+    from .calls import ClientTransport
 
 
 class ClientCoordination(CoordinationMixin):
     """The `lock`, `elect` and `task` methods of `CoordinationMixin`, backed by HTTP."""
 
-    _cache_sources: CacheSourceFactory
+    _background_calls: ClientTransport
 
     @cached_property
     def _remote_locks(self) -> RemoteLocks:
         from ..remote_locks import RemoteLocks
 
-        return RemoteLocks(self._cache_sources.calls)
+        return RemoteLocks(self._background_calls)
 
     def _get_lock_service(self) -> RemoteLocks:
         return self._remote_locks
@@ -30,7 +29,7 @@ class ClientCoordination(CoordinationMixin):
     def _get_task_service(self) -> RemoteTasks:
         from ..remote_locks import RemoteTasks
 
-        return RemoteTasks(self._cache_sources.calls)
+        return RemoteTasks(self._background_calls)
 
     def _end_coordination(self) -> None:
         self._close_locks()

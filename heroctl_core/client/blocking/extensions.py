@@ -6,21 +6,21 @@ from __future__ import annotations
 import base64
 import builtins
 
-from ...cache.blocking_cache import LocalCopy, open_cache
+from ...cache.blocking_cache import LocalCopy
 from ...catalogue.values import invalid_input
 from ...values.rows import ExtensionRow, Written
-from ..cache_source import CacheSourceFactory
 from ..documents import parse_value
 from ..wire import build_path
-from .resources import Consistency, SendRequest, fetch_all_pages
+from .client import Client
+from .resources import Consistency, RemoteService, fetch_all_pages
 
 
-class ExtensionTable:
+class ExtensionTable(RemoteService):
     """The table of one extension."""
 
-    def __init__(self, name: str, request: SendRequest, copying: CacheSourceFactory) -> None:
+    def __init__(self, name: str, client: Client) -> None:
+        super().__init__(client)
         self._section, self._path = f"ext-{name}", build_path("extensions", name)
-        self._request, self._cache_sources = request, copying
 
     def call(self, payload: bytes, *, request_id: bytes | str | None = None) -> Written:
         """Replicate a payload, which the extension's `apply` function handles on every node.
@@ -102,20 +102,16 @@ class ExtensionTable:
             NotApplied: The cluster has no leader or no quorum.
             Unreachable: No node responded.
         """
-        source = self._cache_sources.create_source(
-            self._section, lambda document: parse_value(ExtensionRow, document).row
+        return self._follow(
+            self._section, self._section, lambda document: parse_value(ExtensionRow, document).row
         )
-        return open_cache(self._section, source)
 
 
-class Extensions:
+class Extensions(RemoteService):
     """The extension tables by name, as in `client.extensions["flags"]`.
 
     An unknown name is detected by the first request, which raises CommandRejected (`not_found`).
     """
 
-    def __init__(self, request: SendRequest, copying: CacheSourceFactory) -> None:
-        self._table_arguments = request, copying
-
     def __getitem__(self, name: str) -> ExtensionTable:
-        return ExtensionTable(name, *self._table_arguments)
+        return ExtensionTable(name, self._client)

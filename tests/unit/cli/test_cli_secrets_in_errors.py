@@ -15,7 +15,6 @@ from heroctl_cli.terminal import logs
 from heroctl_core import Client, ControlPlane, HeroctlError
 from heroctl_core.base.redaction import redact
 from heroctl_core.catalogue.access_control.tokens import derive_accessor, format_token
-from heroctl_core.client.http_client import Client as HttpClient
 from heroctl_core.config.model import Log
 from heroctl_core.crypto.keys import load_key_file
 from tests.harness.memory_node import ServedNode
@@ -172,10 +171,10 @@ def test_http_bodies(served: ServedNode) -> None:
         {"value": [SECRET]},
         {"value_base64": SECRET},
     ]
-    with HttpClient(f"unix:{served.socket}") as client:
+    with Client(f"unix:{served.socket}", fail_fast=True) as client:
         for body in bodies:
             with pytest.raises(HeroctlError) as caught:
-                client.write("PUT", "/v1/secrets/a", body)
+                client.request("PUT", "/v1/secrets/a", body=body)
             assert not reveals_secret(caught.value.message), body
 
 

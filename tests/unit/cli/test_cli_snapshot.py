@@ -15,8 +15,7 @@ from typing import Any
 import pytest
 
 from heroctl_cli.backups import saves
-from heroctl_core import limits
-from heroctl_core.client.http_client import Download
+from heroctl_core import Download, limits
 from heroctl_core.crypto.recipients import Recipient
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import Damaged

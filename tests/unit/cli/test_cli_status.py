@@ -37,7 +37,7 @@ def test_what_would_be_lost_now_is_said_everywhere(cli: Cli, served: ServedNode)
     lost = "if the site were lost now, you would lose 8 s"
     assert "you would lose everything: no destination has a backup" in cli("status").out
     assert lost not in cli("status").out + cli("backup", "status").out
-    assert "heroctl_backup_exposure" not in served.client().get_text("/metrics")
+    assert "heroctl_backup_exposure" not in served.client().get("/metrics").body
     near = DestinationLag("near", None, 42, NOW_MS, "the disk is full")
     exposures = near, DestinationLag("far", NOW_MS - 7_250, 40, NOW_MS)
     served.node.outlook = LagSummary(exposures, {"far"}, NOW_MS, leads=True, has_leader=True)
@@ -48,8 +48,8 @@ def test_what_would_be_lost_now_is_said_everywhere(cli: Cli, served: ServedNode)
     assert f"\n{lost}\n" in overview
     assert re.search(r"^far +\S+Z +40 +7\.2 s +yes$", overview, re.MULTILINE)
     assert served.client().get("/v1/status").body["exposure"]["text"] == lost
-    assert 'heroctl_backup_exposure_seconds{dest="far"} 7.25' in served.client().get_text(
-        "/metrics"
+    assert (
+        'heroctl_backup_exposure_seconds{dest="far"} 7.25' in served.client().get("/metrics").body
     )
 
 

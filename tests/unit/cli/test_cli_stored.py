@@ -8,6 +8,7 @@ import shutil
 import threading
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from hashlib import sha256
 from pathlib import Path
 from types import SimpleNamespace
@@ -21,6 +22,7 @@ from heroctl_cli.backups import running, stored_commands
 from heroctl_cli.main import heroctl
 from heroctl_cli.terminal import output
 from heroctl_cli.terminal.output import CliSettings
+from heroctl_core import build_path
 from heroctl_core.backup.continuous.lag import LagSummary
 from heroctl_core.backup.names import build_archive_name, build_segment_name, parse_archive_name
 from heroctl_core.backup.object_metadata import build_archive_record, build_metadata
@@ -38,9 +40,9 @@ from heroctl_core.catalogue.backup_records import (
 )
 from heroctl_core.catalogue.backups import HOLD, TEST_PREFIX
 from heroctl_core.client import retry
-from heroctl_core.client.http_client import TRANSFER_TIMEOUT_S, build_path
 from heroctl_core.config.model import Backup
 from heroctl_core.errors import ObjectMissing, StorageDenied, StorageUnavailable
+from heroctl_core.limits import TRANSFER_TIMEOUT_S
 from heroctl_core.snapshot.archive import outline
 from heroctl_core.snapshot.change_segment import SegmentHeader
 from heroctl_core.snapshot.manifest import Manifest
@@ -161,7 +163,7 @@ def test_prune_has_one_line_for_all_changes(cli: Cli, served: ServedNode, names:
         Exception, match="is no longer the base snapshot for the changes to keep"
     ) as caught:
         body = {"delete": [], "changes": names[1]}
-        served.client().write("POST", "/v1/backup/retention/far", body)
+        served.client().request("POST", "/v1/backup/retention/far", body=body)
     assert getattr(caught.value, "exit_code", None) == 14
 
 
@@ -211,7 +213,7 @@ def test_a_deletion_that_the_plan_does_not_name_is_refused(
     """Whoever confirmed an old plan does not delete what is kept by now."""
     client = served.client()
     with pytest.raises(Exception, match="far: retention keeps heroctl-") as caught:
-        client.write("POST", "/v1/backup/retention/far", {"delete": [names[6], names[0]]})
+        client.request("POST", "/v1/backup/retention/far", body={"delete": [names[6], names[0]]})
     assert getattr(caught.value, "exit_code", None) == 14
     assert at_far(served) == names
 
@@ -256,7 +258,7 @@ def test_rights_are_those_of_each_destination(served: ServedNode, names: list[st
     client = served.client(served.token(rule))
     assert len(client.get("/v1/backup/archives").body["items"]) == 7
     with pytest.raises(Exception, match="may not delete backup far"):
-        client.write("DELETE", f"/v1/backup/archives/{names[1]}")
+        client.request("DELETE", f"/v1/backup/archives/{names[1]}")
 
 
 def test_status_ends_with_10_when_3_2_1_does_not_hold(
@@ -397,12 +399,12 @@ def test_the_node_fetches_what_it_restores(served: ServedNode, tmp_path: Path) -
     name = build_archive_record(found).name
     node.far.put(name, path, build_metadata(found))
     where = f"/v1/backup/restore/{name}?dry_run=1"
-    told = served.client().write("POST", where, {}).body
+    told = served.client().request("POST", where, body={}).body
     assert told == {"sha256": sha256(path.read_bytes()).hexdigest(), "dry_run": True}
     assert [*node.spool_dir.iterdir()] == []
     node.far.delete(name)
     with pytest.raises(ObjectMissing, match="was not found at far"):
-        served.client().write("POST", where, {})
+        served.client().request("POST", where, body={})
 
 
 def test_old_node_restores_a_snapshot_only_without_continuous_backup(
@@ -439,9 +441,12 @@ def test_a_request_of_a_prune_has_the_node_open_one_backup_at_most() -> None:
     """Before a former version goes, what took its place is fetched and read: that takes long."""
     asked = []
 
-    def write(method: str, path: str, body: Any, *, timeout_s: float | None) -> Any:
+    def request(timeout_s: float, method: str, path: str, body: Any) -> Any:
         asked.append((body["delete"], timeout_s))
         return SimpleNamespace(body={"deleted": body["delete"], "skipped": {}, "warning": None})
+
+    def within(timeout_s: float) -> Any:
+        return SimpleNamespace(request=partial(request, timeout_s))
 
     newest_first = {"e": None, "d": "new d", "c": "new c", "b": None, "a": None}
     plan = [
@@ -449,10 +454,10 @@ def test_a_request_of_a_prune_has_the_node_open_one_backup_at_most() -> None:
     ]
     with click.Context(click.Command("prune"), obj=output.CliSettings()):
         done = stored_commands._prune_snapshots(
-            SimpleNamespace(write=write), "far", {"archives": plan}
+            SimpleNamespace(within=within), "far", {"archives": plan}
         )
-    long = TRANSFER_TIMEOUT_S
-    assert asked == [(["a", "b", "c"], long), (["d"], long), (["e"], None)]
+    long, short = TRANSFER_TIMEOUT_S, stored_commands.DESTINATIONS_TIMEOUT_S
+    assert asked == [(["a", "b", "c"], long), (["d"], long), (["e"], short)]
     assert done["deleted"] == [*"abcde"]
 
 

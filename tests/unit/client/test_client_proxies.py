@@ -11,12 +11,12 @@ from typing import Any
 
 import pytest
 
+from heroctl_cli.cluster.connection import connect_to_first_reachable
 from heroctl_core import AsyncClient, Client, CommandRejected, OutcomeUnknown, Unreachable
-from heroctl_core.client import http_client
-from heroctl_core.client.blocking import calls
+from heroctl_core.client.blocking import calls, endpoints
 from heroctl_core.client.dialing import NodeAddress
-from heroctl_core.client.http_client import connect_to_first_reachable
 from heroctl_core.errors import Overloaded, UsageError
+from heroctl_core.limits import CLI_OVERLOAD_RETRIES
 from heroctl_core.server.routes import ROUTES
 from tests.harness.memory_node import ServedNode, serve
 from tests.harness.scripted_node import OK, ScriptedNode, build_problem_response
@@ -74,21 +74,21 @@ def pauses(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     """Record the pauses of the blocking clients instead of waiting."""
     recorded: list[float] = []
     monkeypatch.setattr(calls, "sleep", recorded.append)
-    monkeypatch.setattr(http_client, "sleep", recorded.append, raising=False)
+    monkeypatch.setattr(endpoints, "sleep", recorded.append)
     return recorded
 
 
-def command_line(address: str) -> http_client.Client:
+def command_line(address: str) -> Client:
     """Return the command line's client, without an idle connection to block a scripted server."""
-    return http_client.Client(address, overload_retries=http_client.OVERLOAD_RETRIES)
+    return Client(address, fail_fast=True, overload_retries=CLI_OVERLOAD_RETRIES)
 
 
-def upload(client: http_client.Client) -> Any:
+def upload(client: Client) -> Any:
     """Upload a small archive and return the response body."""
     return client.upload("/v1/restore", {}, io.BytesIO(b"x"), 1).body
 
 
-COMMAND_LINE_READS: dict[str, Callable[[http_client.Client], object]] = {
+COMMAND_LINE_READS: dict[str, Callable[[Client], object]] = {
     "get": lambda client: client.get("/v1/jobs"),
     "watch": lambda client: next(client.stream_events("/v1/watch")),
     "download": lambda client: client.download("/v1/snapshot", None, io.BytesIO()),
@@ -109,7 +109,7 @@ def test_foreign_response_to_a_read_is_unreachable(
 def test_write_is_unknown_unless_the_proxy_refused_it(server: MakeServer, name: str) -> None:
     expected = OutcomeUnknown if name in AMBIGUOUS else Unreachable
     with pytest.raises(expected, match="is not from a HeroCtl node"):
-        command_line(server(FOREIGN[name]).address).write("DELETE", "/v1/jobs/web")
+        command_line(server(FOREIGN[name]).address).request("DELETE", "/v1/jobs/web")
     with pytest.raises(expected, match="is not from a HeroCtl node"):
         upload(command_line(server(FOREIGN[name]).address))
 
@@ -218,7 +218,7 @@ def test_429_beyond_the_deadline_is_raised_at_once(server: MakeServer, pauses: l
 def test_429_after_a_lost_write_is_unknown(server: MakeServer) -> None:
     proxy = server(None, response(429, extra="Retry-After: 3600\r\n"))
     with pytest.raises(OutcomeUnknown):
-        connect_to_first_reachable([proxy.address]).write("PUT", "/v1/jobs/web", {})
+        connect_to_first_reachable([proxy.address]).request("PUT", "/v1/jobs/web", body={})
 
 
 @pytest.mark.usefixtures("pauses")

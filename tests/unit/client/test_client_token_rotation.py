@@ -135,7 +135,7 @@ def test_close_releases_all_connection_pools(served: ServedNode) -> None:
         cp.jobs.put("web", {})
         with cp.lock("deploy"):
             pass
-    assert not (cp._calls._pools or cp._cache_sources.calls._pools)
+    assert not (cp._calls._pools or cp._background_calls._pools)
 
 
 def test_tls_context_survives_a_concurrent_reload() -> None:

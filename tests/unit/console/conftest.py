@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_cli.console import web
-from heroctl_core.client.http_client import Client
+from heroctl_core import Client
 from tests.harness.console_browser import ConsoleBrowser
 from tests.harness.memory_node import ServedNode, serve
 
@@ -25,7 +25,7 @@ def served(tmp_path: Path) -> Iterator[ServedNode]:
 @pytest.fixture
 def outside(served: ServedNode) -> Iterator[ConsoleBrowser]:
     """Yield a browser that has the login link but has not opened it."""
-    with web.serve_console(lambda: Client(f"unix:{served.socket}")) as link:
+    with web.serve_console(lambda: Client(f"unix:{served.socket}", fail_fast=True)) as link:
         yield ConsoleBrowser(link)
 
 

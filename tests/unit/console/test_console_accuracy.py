@@ -18,9 +18,9 @@ from heroctl_cli.console.pages import access, locks
 from heroctl_cli.console.pages import backups as backups_page
 from heroctl_cli.console.restoring import RestorePreviewCache
 from heroctl_cli.main import run
+from heroctl_core import Client
 from heroctl_core.alerts.rules import RULES, AlertProblem
 from heroctl_core.catalogue.backup_records import CopyState
-from heroctl_core.client.http_client import Client
 from heroctl_core.server.status import Status
 from tests.harness.backup_history import seed_backups, seed_restore_tests
 from tests.harness.console_browser import ConsoleBrowser
@@ -34,7 +34,7 @@ READ_SHOP = {"resource": "*", "name": "shop-*", "actions": ["read", "list"]}
 def open_console(served: ServedNode, *rules: dict[str, Any]) -> Iterator[ConsoleBrowser]:
     """Open the console with a token that has only these rules."""
     token = served.token(*rules)
-    with web.serve_console(lambda: Client(served.address, token=token)) as link:
+    with web.serve_console(lambda: Client(served.address, token=token, fail_fast=True)) as link:
         browser = ConsoleBrowser(link)
         browser.log_in()
         yield browser

@@ -8,8 +8,9 @@ from typing import cast
 import pytest
 
 from heroctl_cli.console.cluster import ClusterApi
-from heroctl_core.client.http_client import TRANSFER_TIMEOUT_S, Answer, Client
+from heroctl_core import Answer, Client
 from heroctl_core.errors import Overloaded
+from heroctl_core.limits import TRANSFER_TIMEOUT_S
 
 
 class BusyNode:
@@ -24,8 +25,11 @@ class BusyNode:
             raise Overloaded("too many requests")
         return Answer({"has_quorum": True, "age_s": None}, None, None, None, None)
 
-    def write(self, *_: object, timeout_s: float) -> Answer:
+    def within(self, timeout_s: float) -> BusyNode:
         self.asked.append(timeout_s)
+        return self
+
+    def request(self, *_: object, **__: object) -> Answer:
         return Answer({}, None, None, None, None)
 
 

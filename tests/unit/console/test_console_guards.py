@@ -123,7 +123,7 @@ def test_markup_and_bidi_controls_in_user_text_are_escaped(
 ) -> None:
     with served.client() as client:
         spec = {"image": f"shop/{BIDI_TEXT}"}
-        client.write("PUT", f"/v1/jobs/{quote(HOSTILE_NAME, safe='')}", {"spec": spec})
+        client.request("PUT", f"/v1/jobs/{quote(HOSTILE_NAME, safe='')}", body={"spec": spec})
     page = browser.get("/jobs")
     assert HOSTILE_NAME in page.text.replace("  ", " ")
     assert "<img" not in page.html

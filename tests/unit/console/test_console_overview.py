@@ -6,13 +6,13 @@ from dataclasses import replace
 from pathlib import Path
 
 from heroctl_cli.console import web
+from heroctl_core import Client
 from heroctl_core.alerts.acknowledgements import Acknowledgements
 from heroctl_core.alerts.alerts import Alerts
 from heroctl_core.alerts.facts import DAY_MS, AlertFacts, BackupFacts
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.catalogue.backup_records import CopyState, Verdict
-from heroctl_core.client.http_client import Client
 from tests.harness.backup_history import seed_backups, seed_metrics, seed_restore_tests
 from tests.harness.console_browser import ConsoleBrowser, ConsoleResponse
 from tests.harness.memory_node import CLUSTER, MemoryNode, ServedNode
@@ -128,7 +128,7 @@ def test_restricted_token_sees_a_reduced_overview(served: ServedNode) -> None:
     seed_backups(served.node)
     seed_restore_tests(served.node)
     token = served.token({"resource": "job", "name": "*", "actions": ["read"]})
-    with web.serve_console(lambda: Client(served.address, token=token)) as link:
+    with web.serve_console(lambda: Client(served.address, token=token, fail_fast=True)) as link:
         browser = ConsoleBrowser(link)
         browser.log_in()
         page = browser.get("/overview")

@@ -117,8 +117,8 @@ def test_two_lists_on_a_page_are_paginated_independently(
     ).result()
     run = {"cron": "30 2 * * *", "zone": "UTC", "late_s": None, "on_lost": "leave"}
     with served.client() as client:
-        client.write(
-            "POST", "/v1/task-claim/api", {**run, "runner": "batch:7", "fence": taken.revision}
+        client.request(
+            "POST", "/v1/task-claim/api", body={**run, "runner": "batch:7", "fence": taken.revision}
         )
     locks, _, tasks = browser.get("/locks?after=z&from=26").text.partition("Last run")
     assert ("batch:7" in locks, "at 02:30" in tasks) == (False, True)

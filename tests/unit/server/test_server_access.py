@@ -30,11 +30,11 @@ def test_token_is_limited_to_its_policies(served: ServedNode) -> None:
     client = served.client(
         served.token({"resource": "job", "name": "web*", "actions": ["read", "write"]})
     )
-    client.write("PUT", "/v1/jobs/web", WEB)
+    client.request("PUT", "/v1/jobs/web", body=WEB)
     assert client.get("/v1/jobs/web").body["spec"] == WEB["spec"]
     for method, path in (("PUT", "/v1/jobs/other"), ("DELETE", "/v1/jobs/web")):
         with pytest.raises(CommandRejected, match="may not") as caught:
-            client.write(method, path, WEB if method == "PUT" else None)
+            client.request(method, path, body=WEB if method == "PUT" else None)
         assert caught.value.exit_code == 5
     assert [job.name for job in served.node.jobs.list()] == ["web"]
 
@@ -56,13 +56,13 @@ def test_acl_write_permission_does_not_allow_privilege_escalation(served: Served
     ]
     for method, path, body in refused:
         with pytest.raises(CommandRejected, match="a permission that test lacks: ") as caught:
-            client.write(method, path, body)
+            client.request(method, path, body=body)
         assert (caught.value.reason, caught.value.exit_code) == ("denied", 5), path
         assert caught.value.hint is not None
-    client.write("PUT", "/v1/acl/policies/ci-jobs", {"rules": [jobs]})
-    created = client.write("PUT", "/v1/acl/tokens/ci-me", {"policies": ["ci-jobs"]}, retry=False)
-    served.client(created.body["token"]).write("PUT", "/v1/jobs/ci-web", {"spec": {}})
-    client.write("DELETE", "/v1/acl/tokens/ci-me")
+    client.request("PUT", "/v1/acl/policies/ci-jobs", body={"rules": [jobs]})
+    created = client.request("PUT", "/v1/acl/tokens/ci-me", body={"policies": ["ci-jobs"]})
+    served.client(created.body["token"]).request("PUT", "/v1/jobs/ci-web", body={"spec": {}})
+    client.request("DELETE", "/v1/acl/tokens/ci-me")
 
 
 def test_revoked_token_is_rejected_immediately(served: ServedNode) -> None:
@@ -76,12 +76,12 @@ def test_revoked_token_is_rejected_immediately(served: ServedNode) -> None:
 def test_anonymous_policy_applies_only_to_requests_without_a_token(served: ServedNode) -> None:
     assert raw(served, "GET", "/v1/jobs")[0] == 401
     rules = [{"resource": "job", "name": "*", "actions": ["read"]}]
-    served.client().write("PUT", "/v1/acl/policies/anonymous", {"rules": rules})
+    served.client().request("PUT", "/v1/acl/policies/anonymous", body={"rules": rules})
     assert raw(served, "GET", "/v1/jobs")[0] == 200
     assert raw(served, "DELETE", "/v1/jobs/web")[0] == 403
     assert raw(served, "GET", "/v1/jobs", Authorization="Bearer heroctl_a_b")[0] == 401
     assert raw(served, "GET", "/v1/jobs", Authorization="")[0] == 401
-    served.client().write("DELETE", "/v1/acl/policies/anonymous")
+    served.client().request("DELETE", "/v1/acl/policies/anonymous")
     assert raw(served, "GET", "/v1/jobs")[0] == 401
 
 
@@ -109,15 +109,15 @@ def test_expired_token_is_rejected(served: ServedNode) -> None:
 
 
 def test_acl_bootstrap_succeeds_only_once(served: ServedNode) -> None:
-    answer = served.client().write("POST", "/v1/acl/bootstrap", {}, retry=False)
+    answer = served.client().request("POST", "/v1/acl/bootstrap", body={})
     tcp = served.client(answer.body["token"])
-    tcp.write("PUT", "/v1/secrets/s", {"value": "x"})
+    tcp.request("PUT", "/v1/secrets/s", body={"value": "x"})
     assert tcp.get("/v1/secrets/s").body["value"] == "x"
     with pytest.raises(CommandRejected, match="made already") as caught:
-        served.client().write("POST", "/v1/acl/bootstrap", {}, retry=False)
+        served.client().request("POST", "/v1/acl/bootstrap", body={})
     assert caught.value.exit_code == 14
     with pytest.raises(CommandRejected) as caught:
-        served.client("heroctl_x_y").write("POST", "/v1/acl/bootstrap", {}, retry=False)
+        served.client("heroctl_x_y").request("POST", "/v1/acl/bootstrap", body={})
     assert caught.value.reason == "denied"
 
 
@@ -133,9 +133,9 @@ def test_unix_socket_is_restricted_to_its_owner(served: ServedNode) -> None:
 
 def test_wrong_token_is_ignored_over_the_unix_socket(served: ServedNode) -> None:
     """A wrong token in the environment must not lock the operator out."""
-    from heroctl_core.client.http_client import Client
+    from heroctl_core import Client
 
-    with Client(f"unix:{served.socket}", token="wrong") as client:
+    with Client(f"unix:{served.socket}", token="wrong", fail_fast=True) as client:
         assert client.get("/v1/jobs").body["items"] == []
 
 

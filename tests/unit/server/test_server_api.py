@@ -9,7 +9,8 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.client.http_client import build_path, new_request_id
+from heroctl_core import build_path
+from heroctl_core.client.wire import new_request_id
 from heroctl_core.errors import (
     CommandRejected,
     OutcomeUnknown,
@@ -51,19 +52,19 @@ def test_every_resource_kind_round_trips(
     served: ServedNode, path: str, document: dict[str, Any]
 ) -> None:
     client = served.client()
-    client.write("PUT", "/v1/jobs/web", WEB)
-    written = client.write("PUT", path, document)
+    client.request("PUT", "/v1/jobs/web", body=WEB)
+    written = client.request("PUT", path, body=document)
     result = client.get(path)
     assert {key: result.body[key] for key in document} == document
     assert result.body["meta"]["revision"] == written.body["revision"] == written.revision
-    again = client.write("PUT", path, result.body, expect=written.body["revision"])
+    again = client.request("PUT", path, body=result.body, expect=written.body["revision"])
     assert again.body["revision"] > written.body["revision"]
     (listed,) = client.get(path.rpartition("/")[0]).body["items"]
     assert listed["name"] == result.body["name"]
     if path == "/v1/jobs/web":
-        assert client.write("DELETE", path, expect=again.body["revision"])
+        assert client.request("DELETE", path, expect=again.body["revision"])
     else:
-        assert client.write("DELETE", path).body["revision"]
+        assert client.request("DELETE", path).body["revision"]
     with pytest.raises(CommandRejected, match="does not exist") as caught:
         client.get(path)
     assert (caught.value.reason, caught.value.exit_code) == ("not_found", 6)
@@ -91,17 +92,17 @@ def test_list_supports_backward_paging_and_filters(served: ServedNode) -> None:
 
 def test_secret_list_omits_values(served: ServedNode) -> None:
     """Listing and reading secrets are separate permissions."""
-    served.client().write("PUT", "/v1/secrets/db", {"value": "hunter2"})
+    served.client().request("PUT", "/v1/secrets/db", body={"value": "hunter2"})
     assert "hunter2" not in json.dumps(served.client().get("/v1/secrets").body)
 
 
 @pytest.mark.parametrize("name", ["team/web", "a b", "käse", "a+b", "100%", "a?b=c", "a#b"])
 def test_special_characters_in_names_survive_url_encoding(served: ServedNode, name: str) -> None:
     client = served.client()
-    client.write("PUT", build_path("jobs", name), WEB)
+    client.request("PUT", build_path("jobs", name), body=WEB)
     assert client.get(build_path("jobs", name)).body["name"] == name
     assert [job.name for job in served.node.jobs.list()] == [name]
-    client.write("DELETE", build_path("jobs", name))
+    client.request("DELETE", build_path("jobs", name))
 
 
 def test_lists_are_paginated_in_name_order(served: ServedNode) -> None:
@@ -141,11 +142,11 @@ def test_page_reports_the_total_only_for_unfiltered_ranges(served: ServedNode) -
 
 
 def test_concurrent_if_match_writes_have_exactly_one_winner(served: ServedNode) -> None:
-    seen = served.client().write("PUT", "/v1/jobs/web", WEB).body["revision"]
+    seen = served.client().request("PUT", "/v1/jobs/web", body=WEB).body["revision"]
 
     def write(_: int) -> str:
         try:
-            served.client().write("PUT", "/v1/jobs/web", WEB, expect=seen)
+            served.client().request("PUT", "/v1/jobs/web", body=WEB, expect=seen)
         except CommandRejected as error:
             return error.reason
         return "won"
@@ -166,42 +167,42 @@ def test_if_none_match_only_creates(served: ServedNode) -> None:
 
 
 def test_repeated_idempotency_key_returns_the_first_outcome(served: ServedNode) -> None:
-    client, name = served.client(), new_request_id()
-    first = client.write("PUT", "/v1/jobs/web", WEB, request_id=name)
-    second = client.write("PUT", "/v1/jobs/web", WEB, request_id=name)
+    client, name = served.client(), new_request_id().hex()
+    first = client.request("PUT", "/v1/jobs/web", body=WEB, request_id=name)
+    second = client.request("PUT", "/v1/jobs/web", body=WEB, request_id=name)
     assert first.body == second.body
     assert served.node.jobs.get("web").version == 1
 
 
 def test_idempotency_keys_are_scoped_to_the_caller(served: ServedNode) -> None:
     """Otherwise a caller who guessed a key could make another's write succeed without effect."""
-    name, everything = new_request_id(), served.token()
+    name, everything = new_request_id().hex(), served.token()
     served.node.acl.put_policy("own", [{"resource": "job", "name": "own", "actions": ["write"]}])
     narrow = served.node.acl.put_token("narrow", ["own"]).text
     for _ in range(2):
-        served.client(narrow).write("PUT", "/v1/jobs/own", WEB, request_id=name)
-        served.client(everything).write("PUT", "/v1/jobs/web", WEB, request_id=name)
-    served.client().write("PUT", "/v1/jobs/local", WEB, request_id=name)
+        served.client(narrow).request("PUT", "/v1/jobs/own", body=WEB, request_id=name)
+        served.client(everything).request("PUT", "/v1/jobs/web", body=WEB, request_id=name)
+    served.client().request("PUT", "/v1/jobs/local", body=WEB, request_id=name)
     assert [job.version for job in served.node.jobs.list()] == [1, 1, 1]
 
 
 def test_lost_outcome_raises_outcome_unknown_with_the_request_id(served: ServedNode) -> None:
     served.node.replicator.lose_outcomes()
-    name = new_request_id()
+    name = new_request_id().hex()
     with pytest.raises(OutcomeUnknown, match=name) as caught:
-        served.client().write("PUT", "/v1/jobs/web", WEB, request_id=name)
+        served.client().request("PUT", "/v1/jobs/web", body=WEB, request_id=name)
     assert caught.value.exit_code == 15
 
 
 def test_only_stale_reads_succeed_without_a_quorum(served: ServedNode) -> None:
     client = served.client()
-    client.write("PUT", "/v1/jobs/web", WEB)
+    client.request("PUT", "/v1/jobs/web", body=WEB)
     assert client.get("/v1/jobs/web").age_s is None
     served.node.replicator.go_read_only()
     for call in (
         lambda: client.get("/v1/jobs/web"),
         lambda: client.get("/v1/jobs"),
-        lambda: client.write("PUT", "/v1/jobs/web", WEB),
+        lambda: client.request("PUT", "/v1/jobs/web", body=WEB),
     ):
         with pytest.raises(ReadOnly) as caught:
             call()
@@ -239,7 +240,7 @@ def test_token_expiry_accepts_a_duration_or_a_timestamp(served: ServedNode) -> N
     client, now_ms = served.client(), served.node.acl.time_ms()
     end_ms = (now_ms // 1000 + 86_400) * 1000
     for expires in ("24h", end_ms, end_ms // 1000):
-        client.write("PUT", "/v1/acl/tokens/t", {"policies": [], "expires": expires})
+        client.request("PUT", "/v1/acl/tokens/t", body={"policies": [], "expires": expires})
         stored_ms = served.node.acl.get_token("t").expires_ms
         assert stored_ms is not None and abs(stored_ms - end_ms) < 60_000
 

@@ -24,8 +24,8 @@ def test_record_identifies_the_token_or_local_user_without_secrets(
     monkeypatch.setattr(credentials, "get_login_name", lambda: "local:1234")
     token = served.token(AUDITOR, WRITER)
     served.node.secrets.put("first", "makes the keyring too")
-    served.client(token).write("PUT", "/v1/jobs/web", {"spec": {"image": "shop"}})
-    served.client().write("PUT", "/v1/secrets/key", {"value": "hush"})
+    served.client(token).request("PUT", "/v1/jobs/web", body={"spec": {"image": "shop"}})
+    served.client().request("PUT", "/v1/secrets/key", body={"value": "hush"})
     response = served.client(token).get("/v1/audit", {"limit": 2}).body
     rows = [[r[k] for k in ("actor", "source", "what", "result")] for r in response["items"]]
     assert rows == [
@@ -44,8 +44,8 @@ def test_snapshots_and_membership_requests_are_audited(served: ServedNode) -> No
     client = served.client(served.token(rights))
     client.download("/v1/snapshot", None, io.BytesIO())
     with pytest.raises(CommandRejected, match="ghost is no member"):
-        client.write("DELETE", "/v1/cluster/members/ghost")
-    client.write("POST", "/v1/cluster/transfer-leader", {"to": "memory"}, retry=False)
+        client.request("DELETE", "/v1/cluster/members/ghost")
+    client.request("POST", "/v1/cluster/transfer-leader", body={"to": "memory"})
     served.node.replicator.go_read_only()
     client.download("/v1/snapshot", None, io.BytesIO())
     records = served.node.audit.list(rights=True, consistency="stale")[2:]

@@ -70,7 +70,7 @@ def test_tasks_that_cannot_be_scheduled_are_listed_with_their_problem(served: Se
         assert tasks[name].next_ms is None
         assert problem in str(tasks[name].problem)
         assert f'heroctl_task_last_success_timestamp_seconds{{task="{name}"}}' in metrics
-        client.write("DELETE", f"/v1/tasks/{name}")
+        client.request("DELETE", f"/v1/tasks/{name}")
 
 
 def test_a_valid_schedule_replaces_one_with_an_unknown_zone(served: ServedNode) -> None:
@@ -131,7 +131,7 @@ def test_undecryptable_secret_does_not_fail_the_batch(served: ServedNode) -> Non
     served.node.secrets.put("good", "value")
     store(served.node, c.PutSecret("bad", Keyring.create().seal("bad", b"value"), {}))
     operations = [{"action": "get", "kind": "secret", "name": name} for name in ("bad", "good")]
-    answer = served.client().write("POST", "/v1/read", {"operations": operations}).body
+    answer = served.client().request("POST", "/v1/read", body={"operations": operations}).body
     assert [item["name"] for item in answer["items"]] == ["good"]
     assert [(each["operation"], each["reason"]) for each in answer["refused"]] == [(1, "wrong_key")]
 
@@ -180,7 +180,7 @@ def test_a_batch_has_a_maximum_number_of_operations(
 ) -> None:
     def send(count: int) -> Any:
         operations = [{"action": action, "kind": "job", "name": "web"}] * count
-        return served.client().write("POST", f"/v1/{route}", {"operations": operations})
+        return served.client().request("POST", f"/v1/{route}", body={"operations": operations})
 
     monkeypatch.setattr(limits, "API_OPERATIONS", 3, raising=False)
     send(3)

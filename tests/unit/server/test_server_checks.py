@@ -28,7 +28,7 @@ PUTS: list[dict[str, Any]] = [
 def check(served: ServedNode, *operations: dict[str, Any], token: str | None = None) -> Any:
     """Return the number, reason and message of each operation that would be rejected."""
     body = {"operations": [{"action": "put", **item} for item in operations]}
-    result = served.client(token).write("POST", "/v1/check", body).body
+    result = served.client(token).request("POST", "/v1/check", body=body).body
     return [
         (problem["operation"], problem["reason"], problem["detail"]) for problem in result["items"]
     ]
@@ -129,4 +129,4 @@ def test_check_reports_missing_permissions(served: ServedNode) -> None:
 )
 def test_malformed_operation_is_rejected(served: ServedNode, operation: Any, message: str) -> None:
     with pytest.raises(HeroctlError, match=message):
-        served.client().write("POST", "/v1/check", {"operations": [operation]})
+        served.client().request("POST", "/v1/check", body={"operations": [operation]})

@@ -99,7 +99,7 @@ def test_status_still_reports_that_hidden_alerts_are_active(troubled: ServedNode
 def test_acknowledging_an_alert_does_not_reveal_its_text(troubled: ServedNode) -> None:
     token, _ = grant(troubled, "write operator alerts")
     alert = {"name": "task_failed", "subject": "payroll"}
-    answer = troubled.client(token).write("POST", "/v1/alerts/acknowledge", alert).body
+    answer = troubled.client(token).request("POST", "/v1/alerts/acknowledge", body=alert).body
     assert answer["acknowledged"]["by"] == "bot" and answer["subject"] == "payroll"
     assert "payroll error" not in json.dumps(answer)
 
@@ -211,9 +211,9 @@ def test_renewal_is_checked_against_the_lock_of_the_lease(
     assert caught.value.reason == "denied" and "payroll" not in caught.value.message
     client = served.client(token)
     with pytest.raises(CommandRejected, match="may not write the lock of"):
-        client.write("POST", "/v1/lock-renewals", {"leases": {LEASE.hex(): "shop"}})
+        client.request("POST", "/v1/lock-renewals", body={"leases": {LEASE.hex(): "shop"}})
     with pytest.raises(CommandRejected, match="no lock is held"):
-        client.write("DELETE", f"/v1/lock-leases/shop?lease={LEASE.hex()}")
+        client.request("DELETE", f"/v1/lock-leases/shop?lease={LEASE.hex()}")
     assert node.locks.get("payroll").holder == "holder"
 
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.client.http_client import new_request_id
+from heroctl_core.client.wire import new_request_id
 from heroctl_core.errors import CommandRejected, UsageError
 from heroctl_core.state.extensions import CallStamp, Changes, Extension, Refusal
 from heroctl_core.state.table_view import TableView
@@ -42,7 +42,7 @@ def expected_row(name: str, content: bytes) -> dict[str, str]:
 def test_extension_table_can_be_called_read_and_paginated(served: ServedNode) -> None:
     client = served.client()
     for payload in (b"dark=\xff\x00", b"b/beta=on", b"a=on"):
-        client.write("POST", FLAGS, call_body(payload))
+        client.request("POST", FLAGS, body=call_body(payload))
     assert client.get(FLAGS, {"key": "dark"}).body["items"] == [expected_row("dark", b"\xff\x00 1")]
     assert client.get(FLAGS, {"key": "other"}).body == {
         "kind": "ext-flags", "items": [], "next": None,
@@ -55,9 +55,9 @@ def test_extension_table_can_be_called_read_and_paginated(served: ServedNode) ->
 
 
 def test_repeated_call_is_applied_once(served: ServedNode) -> None:
-    client, once = served.client(), new_request_id()
+    client, once = served.client(), new_request_id().hex()
     answers = [
-        client.write("POST", FLAGS, call_body(b"dark=on"), request_id=once) for _ in range(2)
+        client.request("POST", FLAGS, body=call_body(b"dark=on"), request_id=once) for _ in range(2)
     ]
     assert [answer.body for answer in answers] == [{"revision": 1}] * 2
     assert served.node.extensions["flags"].get("dark") == b"on 1"
@@ -65,10 +65,10 @@ def test_repeated_call_is_applied_once(served: ServedNode) -> None:
 
 def test_extension_table_can_be_watched(served: ServedNode) -> None:
     client = served.client()
-    client.write("POST", FLAGS, call_body(b"dark=on"))
+    client.request("POST", FLAGS, body=call_body(b"dark=on"))
     stream = served.client().stream_events("/v1/watch", {"prefix": "ext-flags/", "rows": "1"})
     assert [next(stream).name for _ in range(3)] == ["rows", "put", "bookmark"]
-    client.write("POST", FLAGS, call_body(b"dark="))
+    client.request("POST", FLAGS, body=call_body(b"dark="))
     gone = next(event for event in stream if event.name != "bookmark")
     assert (gone.name, gone.body["value"]) == ("delete", expected_row("dark", b"on 1"))
 
@@ -87,7 +87,7 @@ def test_rejected_or_malformed_call_changes_nothing(
     served: ServedNode, body: dict[str, Any], reason: str, message: str
 ) -> None:
     with pytest.raises(CommandRejected, match=message) as caught:
-        served.client().write("POST", FLAGS, body)
+        served.client().request("POST", FLAGS, body=body)
     assert caught.value.reason == reason
     assert served.node.revision == 0
 
@@ -102,7 +102,7 @@ def test_extension_routes_enforce_permissions(served: ServedNode) -> None:
         reads.get("/v1/extensions/flat")
     for call in (
         lambda: reads.get("/v1/extensions/other"),
-        lambda: reads.write("POST", FLAGS, call_body(b"dark=on")),
+        lambda: reads.request("POST", FLAGS, body=call_body(b"dark=on")),
     ):
         with pytest.raises(CommandRejected) as caught:
             call()

@@ -145,5 +145,5 @@ def test_error_response_does_not_reveal_the_http_library(served: ServedNode) -> 
 def test_denied_secret_write_does_not_create_the_keyring(served: ServedNode) -> None:
     token = served.token({"resource": "job", "name": "*", "actions": ["*"]})
     with pytest.raises(CommandRejected, match="may not write secret db"):
-        served.client(token).write("PUT", "/v1/secrets/db", {"value": "x"})
+        served.client(token).request("PUT", "/v1/secrets/db", body={"value": "x"})
     assert served.node.replicator.machine.count("keyring") == 0

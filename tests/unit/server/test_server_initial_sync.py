@@ -10,9 +10,8 @@ from typing import Any
 
 import pytest
 
-from heroctl_core import limits
+from heroctl_core import ServerSentEvent, limits
 from heroctl_core.catalogue.watching.registry import Watches
-from heroctl_core.client.http_client import ServerSentEvent
 from heroctl_core.errors import (
     CommandRejected,
     EpochChanged,

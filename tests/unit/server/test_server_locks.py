@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.client.http_client import Client
+from heroctl_core import Client
 from heroctl_core.errors import CommandRejected, HeroctlError
 from tests.harness.memory_node import ServedNode
 
@@ -23,7 +23,7 @@ def client(served: ServedNode) -> Client:
 
 def test_lock_is_acquired_renewed_and_released(client: Client) -> None:
     """A waiter learns when it may try, and the lease id is never listed."""
-    fence = client.write("PUT", "/v1/locks/a%2Fb", TAKE).body["revision"]
+    fence = client.request("PUT", "/v1/locks/a%2Fb", body=TAKE).body["revision"]
     [listed] = client.get("/v1/locks").body["items"]
     assert (listed["holder"], listed["note"], listed["meta"]["revision"]) == (
         "web-1",
@@ -33,23 +33,28 @@ def test_lock_is_acquired_renewed_and_released(client: Client) -> None:
     assert LEASE not in str(listed) and client.get("/v1/locks/a%2Fb").body == listed
     waiter = {"waiter": OTHER, "lock": "a/b", "holder": "web-2", "waited_ms": 5}
     body = {"leases": {LEASE: "a/b", OTHER: "a/b"}, "waiting": [waiter]}
-    assert client.write("POST", "/v1/lock-renewals", body).body == {"alive": [LEASE], "may_try": []}
-    client.write("DELETE", f"/v1/lock-leases/a%2Fb?lease={LEASE}")
-    renewal = client.write("POST", "/v1/lock-renewals", body).body
+    assert client.request("POST", "/v1/lock-renewals", body=body).body == {
+        "alive": [LEASE],
+        "may_try": [],
+    }
+    client.request("DELETE", f"/v1/lock-leases/a%2Fb?lease={LEASE}")
+    renewal = client.request("POST", "/v1/lock-renewals", body=body).body
     assert renewal == {"alive": [], "may_try": [OTHER]}
 
 
 def test_transaction_can_require_a_fencing_token(client: Client) -> None:
-    fence = client.write("PUT", "/v1/locks/a", TAKE).body["revision"]
+    fence = client.request("PUT", "/v1/locks/a", body=TAKE).body["revision"]
     job = {"action": "put", "kind": "job", "name": "web", "spec": {}}
     held = {"action": "expect", "kind": "lock", "name": "a", "expect": fence}
-    client.write("POST", "/v1/transaction", {"operations": [job, held]})
-    client.write("DELETE", "/v1/locks/a?now=1")
+    client.request("POST", "/v1/transaction", body={"operations": [job, held]})
+    client.request("DELETE", "/v1/locks/a?now=1")
     with pytest.raises(CommandRejected, match="operation 2: lock a does not exist"):
-        client.write("POST", "/v1/transaction", {"operations": [job, held]})
+        client.request("POST", "/v1/transaction", body={"operations": [job, held]})
     for action in ("put", "delete"):
         with pytest.raises(CommandRejected, match="a lock supports only the action expect"):
-            client.write("POST", "/v1/transaction", {"operations": [{**held, "action": action}]})
+            client.request(
+                "POST", "/v1/transaction", body={"operations": [{**held, "action": action}]}
+            )
 
 
 @pytest.mark.parametrize(
@@ -86,4 +91,4 @@ def test_invalid_lock_or_task_request_is_rejected(
     client: Client, method: str, path: str, body: Any, message: str
 ) -> None:
     with pytest.raises(HeroctlError, match=message):
-        client.write(method, f"/v1/{path}", body)
+        client.request(method, f"/v1/{path}", body=body)

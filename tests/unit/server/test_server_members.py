@@ -46,21 +46,21 @@ def test_membership_changes_require_operator_permissions(served: ServedNode) -> 
         ("DELETE", "/v1/cluster/members/memory", None),
     ):
         with pytest.raises(CommandRejected, match="may not"):
-            client.write(method, path, body, retry=False)
+            client.request(method, path, body=body)
 
 
 def test_revocation_is_rejected_without_tls(served: ServedNode) -> None:
     path = "/v1/cluster/members/memory?revoke=1"
     with pytest.raises(UsageError, match="does not use TLS"):
-        served.client().write("DELETE", path, retry=False)
+        served.client().request("DELETE", path)
 
 
 def test_leadership_transfer_is_authorized_by_target_name(served: ServedNode) -> None:
     rule = {"resource": "operator", "name": "mem*", "actions": ["write"]}
     client = served.client(served.token(rule))
-    assert client.write("POST", TRANSFER, {"to": "memory"}, retry=False).body["name"] == "memory"
+    assert client.request("POST", TRANSFER, body={"to": "memory"}).body["name"] == "memory"
     with pytest.raises(CommandRejected, match="may not"):
-        client.write("POST", TRANSFER, {}, retry=False)
+        client.request("POST", TRANSFER, body={})
 
 
 @pytest.mark.parametrize(
@@ -80,7 +80,7 @@ def test_impossible_membership_request_reports_its_reason(
     served: ServedNode, method: str, path: str, body: object, reason: str
 ) -> None:
     with pytest.raises(HeroctlError) as caught:
-        served.client().write(method, path, body, retry=False)
+        served.client().request(method, path, body=body)
     assert caught.value.reason == reason
 
 
@@ -88,10 +88,10 @@ def test_token_cannot_make_a_node_join(served: ServedNode) -> None:
     """Only the local operator decides which cluster a machine belongs to."""
     client = served.client(served.token())
     with pytest.raises(CommandRejected, match="on the node's own machine"):
-        client.write("POST", "/v1/cluster/join", {"address": "127.0.0.1:7101"}, retry=False)
+        client.request("POST", "/v1/cluster/join", body={"address": "127.0.0.1:7101"})
 
 
 def test_last_voter_cannot_be_removed(served: ServedNode) -> None:
     with pytest.raises(RecoveryError) as caught:
-        served.client().write("DELETE", "/v1/cluster/members/memory", retry=False)
+        served.client().request("DELETE", "/v1/cluster/members/memory")
     assert caught.value.exit_code == 9

@@ -29,7 +29,7 @@ def test_metrics_are_written_and_queried(served: ServedNode) -> None:
         "series": "node_cpu_percent", "labels": {"node": "n1"},
         "start": start_ms, "step_s": 60, "values": [i / 2 for i in range(6000)],
     }  # fmt: skip
-    assert client.write("POST", "/v1/metrics", document).body["samples"] == 6000
+    assert client.request("POST", "/v1/metrics", body=document).body["samples"] == 6000
     (listed,) = client.get("/v1/metrics").body["items"]
     assert (listed["series"], listed["labels"], listed["meta"]["value"]) == (
         "node_cpu_percent", {"node": "n1"}, 2999.5,
@@ -39,7 +39,7 @@ def test_metrics_are_written_and_queried(served: ServedNode) -> None:
     assert series["samples"] == [[listed["meta"]["last"], 2999.5]]
     assert client.get("/v1/metrics/node_cpu_percent", {"label.node": "n2"}).body["items"] == []
     again = {**series, "samples": [[listed["meta"]["last"], 7.25]]}
-    client.write("POST", "/v1/metrics", again)
+    client.request("POST", "/v1/metrics", body=again)
     (series,) = client.get("/v1/metrics/node_cpu_percent", query).body["items"]
     assert series["samples"][0][1] == 7.25
 
@@ -49,7 +49,7 @@ def test_range_query_aggregates_by_step(served: ServedNode) -> None:
     client = served.client()
     start_ms = served.node.replicator.status().mode_since_ms // 3_600_000 * 3_600_000 - 7_200_000
     document = {"series": "s", "start": start_ms, "step_s": 60, "values": list(range(120))}
-    client.write("POST", "/v1/metrics", document)
+    client.request("POST", "/v1/metrics", body=document)
 
     def query_values(**query: object) -> list[float]:
         (series,) = client.get("/v1/metrics/s", query).body["items"]
@@ -70,9 +70,11 @@ def test_batch_of_series_is_written_atomically(served: ServedNode) -> None:
     client, now_ms = served.client(), served.node.replicator.status().mode_since_ms
     good = {"series": "a", "samples": [[now_ms, 1]]}
     batch = [good, {**good, "labels": {"node": "n1"}}, {**good, "series": "b"}]
-    assert client.write("POST", "/v1/metrics", batch).body == {"revision": 1, "samples": 3}
+    assert client.request("POST", "/v1/metrics", body=batch).body == {"revision": 1, "samples": 3}
     with pytest.raises(CommandRejected, match="c d"):
-        client.write("POST", "/v1/metrics", [{**good, "series": "new"}, {**good, "series": "c d"}])
+        client.request(
+            "POST", "/v1/metrics", body=[{**good, "series": "new"}, {**good, "series": "c d"}]
+        )
     assert [item.series for item in served.node.metrics.list()] == ["a", "a", "b"]
 
 
@@ -94,7 +96,7 @@ def test_invalid_metrics_error_names_the_field(
 ) -> None:
     document = {"series": "s", "start": "2026-01-01T00:00:00Z", "step_s": 1, "values": [1]}
     with pytest.raises(CommandRejected) as caught:
-        served.client().write("POST", "/v1/metrics", {**document, **change})
+        served.client().request("POST", "/v1/metrics", body={**document, **change})
     assert message in caught.value.message
 
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from test_server_api import DOCUMENTS, WEB, raw
 
-from heroctl_core.client.http_client import build_path
+from heroctl_core import build_path
 from heroctl_core.errors import CommandRejected, UsageError
 from heroctl_core.server.routes import ROUTES
 from tests.harness.memory_node import ServedNode
@@ -68,7 +68,7 @@ def test_idempotency_key_is_documented_only_where_it_is_honored(
     served.node.jobs.put("web", {"a": 1})
     served.node.jobs.put("web", {"a": 2})
     again = [
-        served.client().write("POST", "/v1/job-revert/web", {}, request_id="ab" * 16).body
+        served.client().request("POST", "/v1/job-revert/web", body={}, request_id="ab" * 16).body
         for _ in range(2)
     ]
     assert again[0] == again[1] and served.node.jobs.get("web").spec == {"a": 1}
@@ -79,7 +79,7 @@ def test_accepted_body_fields_match_the_document(served: ServedNode, route: Any)
     path = re.sub(r"\{.*\}", "x", route.path)
     body = {"surprise": 1}
     with pytest.raises(CommandRejected, match="unknown field surprise; allowed: ") as caught:
-        served.client().write(route.method, path, body)
+        served.client().request(route.method, path, body=body)
     allowed = set(caught.value.message.rpartition("allowed: ")[2].split(", "))
     assert allowed - {"kind", "meta", "name"} == set(route.body["properties"]) - {
         "kind",
@@ -135,7 +135,9 @@ def test_unsupported_if_match_is_rejected(served: ServedNode) -> None:
     """The caller relies on the condition, so it must not be ignored."""
     served.node.jobs.put("web", {})
     with pytest.raises(UsageError, match="If-Match"):
-        served.client().write("PUT", build_path("job-status", "web"), {"status": {}}, expect=1)
+        served.client().request(
+            "PUT", build_path("job-status", "web"), body={"status": {}}, expect=1
+        )
 
 
 def test_label_filter_works_as_documented(served: ServedNode, document: dict[str, Any]) -> None:
@@ -147,8 +149,8 @@ def test_label_filter_works_as_documented(served: ServedNode, document: dict[str
     for node in ("n1", "n2"):
         served.node.metrics.append("cpu", [(now_ms, 1.0)], labels={"node": node})
     with pytest.raises(UsageError, match=r"unknown query parameter 'label'; allowed: label\.KEY"):
-        client.write("DELETE", "/v1/metrics/cpu?label=node=n1")
-    client.write("DELETE", "/v1/metrics/cpu?label.node=n1")
+        client.request("DELETE", "/v1/metrics/cpu?label=node=n1")
+    client.request("DELETE", "/v1/metrics/cpu?label.node=n1")
     assert [item.labels for item in served.node.metrics.list()] == [{"node": "n2"}]
     parameters = document["paths"]["/v1/metrics/{name}"]["delete"]["parameters"]
     (schema,) = [item["schema"] for item in parameters if item["name"] == "label.KEY"]
@@ -183,7 +185,9 @@ def test_every_response_field_is_described(
         )
 
     assert (
-        find_undescribed_fields("put", route + "/{name}", client.write("PUT", path, body).body)
+        find_undescribed_fields(
+            "put", route + "/{name}", client.request("PUT", path, body=body).body
+        )
         == set()
     )
     assert find_undescribed_fields("get", route + "/{name}", client.get(path).body) == set()

@@ -26,14 +26,14 @@ def read(served: ServedNode, *rows: str, token: str | None = None) -> Any:
     """Read resources named like `job/web` and return the response body."""
     named = [row.split("/", 1) for row in rows]
     operations = [{"action": "get", "kind": kind, "name": name} for kind, name in named]
-    return served.client(token).write("POST", "/v1/read", {"operations": operations}).body
+    return served.client(token).request("POST", "/v1/read", body={"operations": operations}).body
 
 
 def test_batch_read_matches_individual_gets(served: ServedNode) -> None:
     """Missing resources are omitted."""
     client, rows, individually = served.client(), [], []
     for path, document in PUTS.items():
-        client.write("PUT", f"/v1/{path}", document)
+        client.request("PUT", f"/v1/{path}", body=document)
         individually.append(client.get(f"/v1/{path}").body)
         rows.append(f"{document['kind']}/{individually[-1]['name']}")
     result = read(served, "job/none", *rows, "token/none")
@@ -74,7 +74,9 @@ def test_new_permissions_apply_to_batches_on_a_lagging_node(
 
     monkeypatch.setattr(served.node.replicator, "read_barrier", catch_up)
     operations = [{"action": action, "kind": "job", "name": "web"}]
-    result = served.client(token).write("POST", f"/v1/{route}", {"operations": operations}).body
+    result = (
+        served.client(token).request("POST", f"/v1/{route}", body={"operations": operations}).body
+    )
     assert not result.get("refused") and len(result["items"]) == (route == "read")
 
 
@@ -92,4 +94,4 @@ def test_unknown_field_is_rejected(served: ServedNode) -> None:
     """A client that requests a version must not silently get the latest one."""
     operation = {"action": "get", "kind": "job", "name": "web", "version": 2}
     with pytest.raises(CommandRejected, match="job: unknown field version"):
-        served.client().write("POST", "/v1/read", {"operations": [operation]})
+        served.client().request("POST", "/v1/read", body={"operations": [operation]})

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from test_server_api import DOCUMENTS, WEB, raw
 
-from heroctl_core.client.http_client import Client, build_path
+from heroctl_core import Client, build_path
 from heroctl_core.errors import (
     CommandRejected,
     HeroctlError,
@@ -27,7 +27,7 @@ from tests.harness.memory_node import ServedNode
 @pytest.mark.parametrize("name", ["../x", "a/../b", "", ".", "x" * 254, "a\x00b", "/a"])
 def test_invalid_name_is_rejected(served: ServedNode, name: str) -> None:
     with pytest.raises(HeroctlError) as caught:
-        served.client().write("PUT", build_path("jobs", name), WEB)
+        served.client().request("PUT", build_path("jobs", name), body=WEB)
     assert caught.value.exit_code in (2, 6)
     assert served.node.jobs.list() == []
 
@@ -66,7 +66,7 @@ def test_invalid_document_is_rejected_with_the_reason(
     served: ServedNode, path: str, body: Any, message: str
 ) -> None:
     with pytest.raises(CommandRejected) as caught:
-        served.client().write("PUT", path, body)
+        served.client().request("PUT", path, body=body)
     assert message in caught.value.message, caught.value.message
     assert caught.value.exit_code == 2
     assert served.node.replicator.machine.revision == 0
@@ -78,18 +78,18 @@ def test_oversized_body_error_names_the_limit(served: ServedNode) -> None:
     with pytest.raises(
         CommandRejected, match=r"body has 10\d+ bytes, the limit is 200000"
     ) as caught:
-        client.write("PUT", "/v1/jobs/big", job)
+        client.request("PUT", "/v1/jobs/big", body=job)
     assert (caught.value.reason, caught.value.exit_code) == ("too_large", 2)
     assert served.node.jobs.list() == []
     tcp = served.client(served.token())
     with pytest.raises(CommandRejected, match="the limit is 200000"):
-        tcp.write("PUT", "/v1/jobs/big", job)
-    assert client.write("PUT", "/v1/jobs/small", WEB).revision
+        tcp.request("PUT", "/v1/jobs/big", body=job)
+    assert client.request("PUT", "/v1/jobs/small", body=WEB).revision
 
 
 def test_oversized_row_in_an_acceptable_body_is_rejected(served: ServedNode) -> None:
     with pytest.raises(CommandRejected, match="limit is 196608") as caught:
-        served.client().write("PUT", "/v1/jobs/big", {"spec": {"blob": "x" * 199_000}})
+        served.client().request("PUT", "/v1/jobs/big", body={"spec": {"blob": "x" * 199_000}})
     assert caught.value.reason == "too_large"
 
 
@@ -159,9 +159,9 @@ def test_overload_is_rejected_while_health_checks_succeed(served: ServedNode) ->
 
     def write(number: int) -> str:
         path, body = ("/v1/jobs/web", WEB) if number < 70 else ("/v1/acl/policies/p", {"rules": []})
-        with Client(f"unix:{served.socket}") as client:
+        with Client(f"unix:{served.socket}", fail_fast=True) as client:
             try:
-                client.write("PUT", path, body)
+                client.request("PUT", path, body=body)
             except (Overloaded, OutcomeUnknown, NodeFault) as error:
                 if error.reason == "overloaded":
                     turned_away.set()
@@ -187,7 +187,7 @@ def test_nonblocking_route_does_not_block_the_event_loop(served: ServedNode, rou
     body = documents.get(path.split("/")[2], {"status": {}}) if route.takes_body else None
     served.node.replicator.stall()
     with ThreadPoolExecutor(1) as pool:
-        pending = pool.submit(served.client().write, route.method, path, body)
+        pending = pool.submit(served.client().request, route.method, path, body=body)
         while not served.node.replicator._stalled:
             assert not pending.done()
         assert raw(served, "GET", "/livez")[0] == 200
@@ -199,7 +199,7 @@ def test_unknown_route_gets_a_problem_document(served: ServedNode) -> None:
     with pytest.raises(CommandRejected, match="no route GET /v1/nothing"):
         served.client().get("/v1/nothing")
     with pytest.raises(CommandRejected, match="no route DELETE /v1/status"):
-        served.client().write("DELETE", "/v1/status")
+        served.client().request("DELETE", "/v1/status")
     status, headers, _ = raw(served, "DELETE", "/v1/jobs")
     assert (status, headers["Allow"]) == (405, "GET, HEAD")
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from test_server_api import raw
 
-from heroctl_core.client.http_client import build_path
+from heroctl_core import build_path
 from heroctl_core.errors import CommandRejected
 from heroctl_core.state.lock_commands import TakeLock
 from heroctl_core.state.tasks import TASK_LOCK_PREFIX
@@ -34,22 +34,24 @@ def test_client_claims_finishes_pauses_and_deletes_a_task(served: ServedNode) ->
     client = served.client()
 
     def claim() -> dict[str, Any] | None:
-        run: dict[str, Any] | None = client.write("POST", "/v1/task-claim/a/b", CLAIM).body["run"]
+        run: dict[str, Any] | None = client.request("POST", "/v1/task-claim/a/b", body=CLAIM).body[
+            "run"
+        ]
         return run
 
     assert claim() is None
-    requested = client.write("POST", "/v1/task-run/a/b", {}, request_id="ab" * 16).body
+    requested = client.request("POST", "/v1/task-run/a/b", body={}, request_id="ab" * 16).body
     assert (requested["state"], requested["by"]) == ("requested", "local:0")
     run = claim()
     assert run is not None
-    again = client.write("POST", "/v1/task-run/a/b", {}, request_id="ab" * 16).body
+    again = client.request("POST", "/v1/task-run/a/b", body={}, request_id="ab" * 16).body
     assert again == {
         **requested,
         **{key: again[key] for key in ("state", "runner", "fence", "noted_at")},
     }
     assert again["state"] == "running"
     name = {key: run[key] for key in ("due_ms", "attempt", "fence")}
-    client.write("POST", "/v1/task-end/a/b", {**name, "state": "failed", "error": "code 3"})
+    client.request("POST", "/v1/task-end/a/b", body={**name, "state": "failed", "error": "code 3"})
     [task] = client.get("/v1/tasks").body["items"]
     assert task == client.get("/v1/tasks/a/b").body
     assert (task["name"], task["zone"], task["paused_by"]) == ("a/b", "Europe/Berlin", None)
@@ -59,12 +61,14 @@ def test_client_claims_finishes_pauses_and_deletes_a_task(served: ServedNode) ->
         "code 3",
         "batch:7",
     )
-    assert client.write("PUT", "/v1/task-pause/a/b", {"paused": True}).body == {"paused": True}
+    assert client.request("PUT", "/v1/task-pause/a/b", body={"paused": True}).body == {
+        "paused": True
+    }
     assert client.get("/v1/tasks/a/b").body["paused_by"] == "local:0"
-    client.write("PUT", "/v1/task-pause/a/b", {"paused": False})
+    client.request("PUT", "/v1/task-pause/a/b", body={"paused": False})
     assert client.get("/v1/tasks/a/b").body["paused_by"] is None
     served.node.locks.drop(TASK_LOCK_PREFIX + "a/b", now=True)
-    client.write("DELETE", "/v1/tasks/a/b")
+    client.request("DELETE", "/v1/tasks/a/b")
     assert client.get("/v1/tasks").body["items"] == []
 
 
@@ -84,7 +88,7 @@ def test_invalid_claim_error_names_the_field(
     served: ServedNode, change: dict[str, Any], message: str
 ) -> None:
     with pytest.raises(CommandRejected) as refusal:
-        served.client().write("POST", "/v1/task-claim/a", CLAIM | change)
+        served.client().request("POST", "/v1/task-claim/a", body=CLAIM | change)
     assert message in refusal.value.message
 
 
@@ -93,14 +97,16 @@ def test_invalid_run_result_is_rejected(served: ServedNode, change: dict[str, An
     """It would corrupt the record that scheduling relies on."""
     end = {"due_ms": 1, "attempt": 1, "fence": 1, "state": "done"}
     with pytest.raises(CommandRejected, match=r"end: |due_ms is text|error is a number"):
-        served.client().write("POST", "/v1/task-end/a", end | change)
+        served.client().request("POST", "/v1/task-end/a", body=end | change)
 
 
 def test_task_metrics_escape_the_task_name(served: ServedNode) -> None:
     served.node.submit(
         TakeLock(TASK_LOCK_PREFIX + 'say "hi"', b"m" * 16, "batch:7", 120_000)
     ).result()
-    served.client().write("POST", build_path("task-claim", 'say "hi"'), {**CLAIM, "fence": 2})
+    served.client().request(
+        "POST", build_path("task-claim", 'say "hi"'), body={**CLAIM, "fence": 2}
+    )
     text = raw(served, "GET", "/metrics")[2].decode()
     assert 'heroctl_task_last_success_timestamp_seconds{task="say \\"hi\\""} 0' in text
     assert 'heroctl_task_next_run_timestamp_seconds{task="say \\"hi\\""} ' in text

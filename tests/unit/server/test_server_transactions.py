@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.client.http_client import new_request_id
+from heroctl_core.client.wire import new_request_id
 from heroctl_core.errors import HeroctlError
 from tests.harness.memory_node import ServedNode
 
@@ -24,7 +24,7 @@ RELEASE: list[dict[str, Any]] = [
 
 def transact(served: ServedNode, operations: object, **more: Any) -> Any:
     client = served.client(more.pop("token", None))
-    return client.write("POST", "/v1/transaction", {"operations": operations}, **more).body
+    return client.request("POST", "/v1/transaction", body={"operations": operations}, **more).body
 
 
 def test_all_operations_share_one_revision(served: ServedNode) -> None:
@@ -40,7 +40,7 @@ def test_all_operations_share_one_revision(served: ServedNode) -> None:
 
 def test_retry_with_the_same_request_id_is_applied_once(served: ServedNode) -> None:
     served.node.jobs.put("old", {})
-    request_id = new_request_id()
+    request_id = new_request_id().hex()
     first = transact(served, RELEASE, request_id=request_id)
     assert transact(served, RELEASE, request_id=request_id) == first
 

@@ -19,7 +19,7 @@ from typing import TypeVar
 import pytest
 from test_server_api import raw
 
-from heroctl_core.client.http_client import Client
+from heroctl_core import Client
 from heroctl_core.errors import CommandRejected, Damaged, FileFault, RecoveryError, Unreachable
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.recovery.target import FILE_KEY_HEADER
@@ -150,10 +150,10 @@ def test_restore_is_exempt_from_the_client_timeout(
 
     monkeypatch.setattr(restores, "restore_online", delay(restores.restore_online))
     monkeypatch.setattr(served.node, "status", delay(served.node.status))
-    with ThreadPoolExecutor(1) as thread, Client(address, timeout_s=0.2) as client:
+    with ThreadPoolExecutor(1) as thread, Client(address, fail_fast=True).within(0.2) as client:
         restored = thread.submit(client.upload, "/v1/snapshot", {}, io.BytesIO(b"x"), 1)
         with pytest.raises(Unreachable, match="timed out"):
-            Client(address, timeout_s=0.2).get("/v1/status")
+            Client(address, fail_fast=True).within(0.2).get("/v1/status")
         is_over.set()
         assert restored.result().body["sha256"] == sha256(b"x").hexdigest()
 
@@ -190,10 +190,10 @@ def test_token_cannot_resolve_a_generation_conflict(served: ServedNode, what: st
     body = {"to": "node-2", "confirm_cluster": "memory"} if what == "yield" else {}
     tcp = served.client(served.token())
     with pytest.raises(CommandRejected) as denied:
-        tcp.write("POST", f"/v1/cluster/{what}", body, retry=False)
+        tcp.request("POST", f"/v1/cluster/{what}", body=body)
     assert denied.value.reason == "denied"
     with pytest.raises(RecoveryError) as refused:
-        served.client().write("POST", f"/v1/cluster/{what}", body, retry=False)
+        served.client().request("POST", f"/v1/cluster/{what}", body=body)
     assert refused.value.exit_code == 9
 
 

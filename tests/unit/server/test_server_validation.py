@@ -60,7 +60,7 @@ def test_wrong_type_anywhere_in_a_body_is_refused(seeded: ServedNode, route: Rou
         for wrong in (item for item in WRONG if accepted and type(item) not in accepted):
             body = replace_at(example, path, wrong)
             try:
-                answer = client.write(route.method, example_path(route), body).body
+                answer = client.request(route.method, example_path(route), body=body).body
             except CommandRejected as error:
                 reason, detail = error.reason, error.message
             else:  # These two routes report each operation separately.
@@ -91,7 +91,9 @@ def test_wrong_type_of_any_query_parameter_is_refused(seeded: ServedNode) -> Non
                         if route.method == "GET":
                             client.get(target)
                         else:
-                            client.write(route.method, target, {} if route.takes_body else None)
+                            client.request(
+                                route.method, target, body={} if route.takes_body else None
+                            )
     assert seeded.node.revision == revision
 
 
@@ -115,7 +117,7 @@ PLAN = {"cron": "0 3 * * *", "zone": "UTC", "on_lost": "leave", "runner": "r", "
 )
 def test_extreme_value_is_refused(seeded: ServedNode, path: str, body: Any, message: str) -> None:
     with pytest.raises(CommandRejected, match=message):
-        seeded.client().write("POST", f"/v1/{path}", body)
+        seeded.client().request("POST", f"/v1/{path}", body=body)
 
 
 @pytest.mark.parametrize(
@@ -139,5 +141,5 @@ def test_odd_header_is_no_server_error(
 def test_action_without_fields_refuses_a_body(seeded: ServedNode, name: str, body: Any) -> None:
     revision = seeded.node.revision
     with pytest.raises(CommandRejected, match="takes no fields") as refused:
-        seeded.client().write("POST", f"/v1/{name}", body, retry=False)
+        seeded.client().request("POST", f"/v1/{name}", body=body)
     assert SECRET not in str(refused.value) and seeded.node.revision == revision

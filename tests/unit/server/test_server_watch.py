@@ -15,9 +15,8 @@ from typing import Any
 
 import pytest
 
-from heroctl_core import limits
+from heroctl_core import Client, ServerSentEvent, limits
 from heroctl_core.catalogue.watching.watch import Change, Watch
-from heroctl_core.client.http_client import Client, ServerSentEvent
 from heroctl_core.errors import (
     CommandRejected,
     Compacted,
@@ -50,10 +49,10 @@ def open_stream(client: Client, **query: str) -> Iterator[ServerSentEvent]:
 def test_change_event_carries_the_document_and_a_cursor(served: ServedNode) -> None:
     client = served.client()
     stream = open_stream(served.client(), prefix="jobs/")
-    client.write("PUT", "/v1/jobs/web", {"spec": {"image": "web:2"}})
+    client.request("PUT", "/v1/jobs/web", body={"spec": {"image": "web:2"}})
     document = client.get("/v1/jobs/web").body
-    client.write("PUT", "/v1/secrets/db", {"value": "fake"})
-    client.write("DELETE", "/v1/jobs/web")
+    client.request("PUT", "/v1/secrets/db", body={"value": "fake"})
+    client.request("DELETE", "/v1/jobs/web")
     put, gone = next_changes(stream, 2)
     assert (put.name, put.body["kind"], put.body["name"]) == ("put", "job", "web")
     assert put.body["value"] == document
@@ -65,7 +64,7 @@ def test_watch_resumes_from_since_or_last_event_id(served: ServedNode) -> None:
     """A reconnecting browser repeats the original query, so the header takes precedence."""
     client = served.client()
     for name in ("a", "b", "c"):
-        client.write("PUT", f"/v1/jobs/{name}", {"spec": {}})
+        client.request("PUT", f"/v1/jobs/{name}", body={"spec": {}})
     again = served.client().stream_events("/v1/watch", {"prefix": "jobs/", "since": "1.1"})
     assert [e.body["name"] for e in next_changes(again, 2)] == ["b", "c"]
     connection = http.client.HTTPConnection(served.address, timeout=LONG_S)
@@ -111,7 +110,7 @@ def test_compacted_cursor_is_reported_with_a_hint(
 
 def test_watch_delivers_only_rows_that_the_token_may_see(served: ServedNode) -> None:
     with pytest.raises(CommandRejected) as caught:
-        next(Client(served.address).stream_events("/v1/watch", {"prefix": "jobs/"}))
+        next(Client(served.address, fail_fast=True).stream_events("/v1/watch", {"prefix": "jobs/"}))
     assert caught.value.reason == "denied"
     token = served.token({"resource": "job", "name": "web*", "actions": ["read"]})
     with pytest.raises(CommandRejected, match="may not list secret"):

@@ -1,0 +1,277 @@
+# Made by scripts/make_blocking.py of aio/endpoints.py
+"""The client's low-level calls, which reach any route: requests, transfers and event streams."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from time import monotonic
+from typing import Final, Self
+
+from ...base.files import wrap_os_errors
+from ...errors import Damaged, HeroctlError, OutcomeUnknown, RightsChanged, Unreachable
+from ...limits import MIB, TRANSFER_TIMEOUT_S
+from ..intermediaries import parse_media_type
+from ..response_parser import ResponseHead
+from ..wire import (
+    Answer,
+    ApiCall,
+    Download,
+    DownloadSink,
+    ForeignResponse,
+    ResponseLost,
+    ServerSentEvent,
+    UploadSource,
+    build_call,
+    format_repr_digest,
+    parse_error_response,
+    parse_response,
+)
+from .backend import sleep
+from .calls import ClientTransport, HttpConnection
+
+CONTINUE_TIMEOUT_S: Final = 5.0  # After this, the body is sent without a 100 Continue.
+
+
+class EndpointMixin:
+    """The calls of a client that take an API path. docs/reference/api.md lists the routes."""
+
+    _calls: ClientTransport
+    _timeout_s: float
+    _streaming: set[HttpConnection]  # The connections of active transfers and event streams.
+
+    @property
+    def address(self) -> str:
+        """The address of the node that receives the next request."""
+        return self._calls.nodes.order[0].text
+
+    def connect(self) -> Self:
+        """Connect now rather than on the first request, and return the client.
+
+        Raises:
+            Unreachable: No node responded.
+        """
+        self._calls.add_to_pool(self._calls.open_connection(self._timeout_s))
+        return self
+
+    def request(
+        self,
+        method: str,
+        path: str,
+        *,
+        query: Mapping[str, object] | None = None,
+        body: object = None,
+        expect: int | None = None,
+        request_id: bytes | str | None = None,
+    ) -> Answer:
+        """Send any API request. docs/reference/api.md lists the routes.
+
+        Args:
+            method: "GET", "PUT", "POST" or "DELETE".
+            path: The percent-encoded path, such as `build_path("jobs", name)`.
+            query: The query parameters. Those that are None are omitted.
+            body: The value to send as JSON.
+            expect: The revision that the row must have, 0 if it must not exist, or None for any.
+            request_id: An idempotency key. Reuse it when you retry the write.
+
+        Returns:
+            The node's response.
+
+        Raises:
+            CommandRejected: The request was refused; `reason` says why.
+            NotApplied: The request had no effect. It is safe to retry.
+            OutcomeUnknown: The request may have been applied.
+            Unreachable: No node responded.
+        """
+        call = build_call(
+            method, path, query=query, body=body, expect=expect, request_id=request_id
+        )
+        return self._calls.request(call, self._timeout_s)
+
+    def get(self, path: str, query: Mapping[str, object] | None = None) -> Answer:
+        """Send a GET request. This is short for `request("GET", path, query=query)`."""
+        return self.request("GET", path, query=query)
+
+    def download(
+        self,
+        path: str,
+        query: Mapping[str, object] | None,
+        sink: DownloadSink,
+        on_size: Callable[[int], None] = lambda _: None,
+    ) -> Download:
+        """Stream an archive into `sink`. The node may be silent for up to ten minutes.
+
+        Args:
+            path: The percent-encoded path, such as "/v1/snapshot".
+            query: The query parameters.
+            sink: A binary stream that receives the archive.
+            on_size: A function that is called with the size in bytes before the first one arrives.
+
+        Raises:
+            Damaged: The download is incomplete or does not match the node's digest.
+            Unreachable: No node responded.
+        """
+        import hashlib  # This loads OpenSSL, which would slow down every command.
+
+        digest, count, size = hashlib.sha256(), 0, ""
+        connection, head = self._begin_transfer(build_call("GET", path, query=query))
+        try:
+            assert head is not None
+            if head.status >= 300:
+                body = connection.read_body(monotonic() + self._timeout_s)
+                raise parse_error_response(head, body)
+            if parse_media_type(head).startswith(("text/", "application/json")):
+                raise ForeignResponse(head)
+            size = head.headers.get("content-length", "")
+            on_size(int(size or 0))
+            while chunk := connection.read_chunk(TRANSFER_TIMEOUT_S):
+                digest.update(chunk)
+                count += len(chunk)
+                sink.write(chunk)
+        except ResponseLost as error:
+            if size:
+                message = f"the download was interrupted after {count} of {size} bytes"
+                raise Damaged(message) from error
+            raise _convert_transfer_error(error, connection, is_upload=False) from error
+        finally:
+            self._end_stream(connection)
+        expected, actual = head.headers.get("repr-digest", ""), format_repr_digest(digest.digest())
+        if expected != actual:
+            raise Damaged(
+                f"the download has the digest {actual}, but the node reported {expected or 'none'}"
+            )
+        summary = json.loads(head.headers.get("x-heroctl-snapshot", "{}"))
+        return Download(count, digest.hexdigest(), summary)
+
+    def upload(
+        self,
+        path: str,
+        query: Mapping[str, object],
+        source: UploadSource,
+        size_bytes: int,
+        headers: Mapping[str, str] | None = None,
+    ) -> Answer:
+        """Send an archive as the body of a POST. The body is never sent twice.
+
+        The body waits for a 100 Continue (RFC 9110, 10.1.1), so a node that refuses the request
+        does not receive a large archive. The node may be silent for up to ten minutes.
+
+        Args:
+            path: The percent-encoded path, such as "/v1/snapshot".
+            query: The query parameters.
+            source: A binary stream with the archive.
+            size_bytes: The size of the archive.
+            headers: Additional request headers.
+
+        Raises:
+            OutcomeUnknown: The connection was lost, so the request may have been applied.
+            Unreachable: No node responded.
+        """
+        defaults = {"Content-Type": "application/octet-stream", "Expect": "100-continue"}
+        call = build_call("POST", path, query=query, headers={**defaults, **(headers or {})})
+        connection, early_response = self._begin_transfer(call, size_bytes)
+        try:
+            while early_response is None and (chunk := _read_chunk(source)):
+                connection.send_bytes(chunk, TRANSFER_TIMEOUT_S)
+            until_s = monotonic() + TRANSFER_TIMEOUT_S
+            head = connection.read_head(until_s)
+            return parse_response(head, connection.read_body(until_s))
+        except ResponseLost as error:
+            raise _convert_transfer_error(error, connection, is_upload=True) from error
+        finally:
+            self._end_stream(connection)
+
+    def stream_events(
+        self, path: str, query: Mapping[str, object] | None = None
+    ) -> Iterator[ServerSentEvent]:
+        """Yield the server-sent events of one node. Unlike `watch`, this does not fail over.
+
+        Args:
+            path: The percent-encoded path, such as "/v1/watch".
+            query: The query parameters. To resume, pass the last cursor as `since`.
+
+        Raises:
+            HeroctlError: The node ended the stream with this error.
+            Unreachable: The connection was lost.
+        """
+        self._select_ready_node()
+        call = build_call("GET", path, query=query)
+        stream = self._calls.open_event_stream(call, self._timeout_s)
+        self._streaming.add(stream.connection)
+        try:
+            while True:
+                for event in stream.read_events():  # noqa: UP028, RUF100
+                    yield event
+        except ResponseLost as error:
+            raise Unreachable(f"lost the connection to {stream.node.text}: {error}") from error
+        # If the token is no longer valid, a new stream would fail too, so report the cause.
+        except RightsChanged as error:
+            raise error.__cause__ or error from None
+        finally:
+            self._end_stream(stream.connection)
+
+    def abort_streams(self) -> None:
+        """Make every active `download`, `upload` and `stream_events` of this client fail."""
+        for connection in tuple(self._streaming):
+            connection.abort()
+
+    def _select_ready_node(self) -> None:
+        """Switch to a node that accepts writes, because a stream cannot fail over once started."""
+        if len(self._calls.nodes.order) > 1:
+            with suppress(HeroctlError):  # The real request will report the problem.
+                ready = replace(build_call("GET", "/readyz"), is_bound=False)
+                self._calls.request(ready, self._timeout_s)
+
+    def _begin_transfer(
+        self, call: ApiCall, upload_bytes: int | None = None
+    ) -> tuple[HttpConnection, ResponseHead | None]:
+        """Send the head of a transfer on its own connection, and repeat it after a 429.
+
+        Returns:
+            The connection, and the response head, or None if the upload's body may follow.
+        """
+        self._select_ready_node()
+        tries = self._calls.create_retry_state(call, self._timeout_s)
+        while True:
+            connection = self._calls.open_connection(self._timeout_s)
+            self._streaming.add(connection)
+            is_upload = upload_bytes is not None
+            try:
+                connection.send(call, TRANSFER_TIMEOUT_S, b"", upload_bytes)
+                if is_upload and connection.wait_for_continue(CONTINUE_TIMEOUT_S):
+                    return connection, None
+                head = connection.read_head(monotonic() + TRANSFER_TIMEOUT_S)
+                if head.status != 429:
+                    return connection, head
+                body = connection.read_body(monotonic() + self._timeout_s)
+            except BaseException as error:
+                self._end_stream(connection)
+                if isinstance(error, ResponseLost):
+                    raise _convert_transfer_error(error, connection, is_upload=is_upload) from error
+                raise
+            self._end_stream(connection)
+            refusal = parse_error_response(head, body)
+            sleep(tries.handle_error_response(connection.node, refusal, monotonic()))
+
+    def _end_stream(self, connection: HttpConnection) -> None:
+        self._streaming.discard(connection)
+        connection.close()
+
+
+def _convert_transfer_error(
+    error: ResponseLost, connection: HttpConnection, *, is_upload: bool
+) -> HeroctlError:
+    address = connection.node.text
+    if isinstance(error, ForeignResponse) and not (is_upload and error.may_have_reached_node):
+        return error.to_error(address)
+    if is_upload:
+        return OutcomeUnknown(f"lost the connection to {address}: {error}", hint=error.hint)
+    return Unreachable(f"the download from {address} was interrupted: {error}")
+
+
+def _read_chunk(source: UploadSource) -> bytes:
+    """Read the next chunk to upload, reporting a disk error as a file error, not a network one."""
+    with wrap_os_errors(getattr(source, "name", "the archive")):
+        return source.read(MIB)
