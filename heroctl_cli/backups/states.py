@@ -1,4 +1,4 @@
-"""The state that a command takes from the backups: a FILE, or what is stored of a moment."""
+"""Resolve FILE, --latest, --at or --before to the archive that a command works on."""
 
 from __future__ import annotations
 
@@ -30,21 +30,21 @@ F = TypeVar("F", bound=Callable[..., Any])
 _SECOND_MS: Final = 1000
 
 _OPTIONS: Final = (
-    click.option("--latest", is_flag=True, help="In the place of FILE: the newest that is stored."),
+    click.option("--latest", is_flag=True, help="Use the latest stored state instead of FILE."),
     click.option(
         "--at",
         metavar="TIME",
-        help="The state at that time of heroctl audit: 2027-01-01T14:05:00Z, or '10 minutes ago'.",
+        help="Use the state at this audit log time: 2027-01-01T14:05:00Z, or '10 minutes ago'.",
     ),
     click.option(
         "--before",
         "revision",
         type=click.IntRange(1),
         metavar="REVISION",
-        help="The same as it was right before that revision, which heroctl audit shows.",
+        help="Use the state just before this revision, as heroctl audit shows it.",
     ),
     click.option(
-        "--dest", metavar="NAME", help="Look for it at this destination only.",
+        "--dest", metavar="NAME", help="Read only from this destination.",
         shell_complete=stored_names.complete_destination_name,
     ),
     click.option(
@@ -56,7 +56,7 @@ _OPTIONS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Moment:
-    """What somebody said in the place of a FILE."""
+    """The options that select a stored state instead of a FILE."""
 
     latest: bool
     at: str | None
@@ -65,14 +65,14 @@ class Moment:
     timeline: str | None = None
 
     def __str__(self) -> str:
-        """As it was typed."""
+        """Return the option as it was typed."""
         if self.latest:
             return "--latest"
         return f"--at {self.at}" if self.before is None else f"--before {self.before}"
 
 
 def options(function: F) -> F:
-    """Adds --latest, --at, --before, --dest and --timeline, which the function gets as `moment`."""
+    """Add --latest, --at, --before, --dest and --timeline, passed together as `moment`."""
 
     @wraps(function)
     def call(
@@ -92,33 +92,40 @@ def options(function: F) -> F:
 
 
 def shifted(moment: Moment, file: str | None, other: str | None) -> tuple[str | None, str]:
-    """The FILE, and the argument behind it, which stands alone when a moment was named."""
+    """Return FILE and the argument after it, which stands alone if an option replaces FILE."""
     if other is None:
         file, other = None, file
     refuse_both(file, moment)
     if other is None:
-        raise UsageError("an argument is missing", hint="--help shows which")
+        raise UsageError("an argument is missing", hint="see --help")
     return file, other
 
 
 def refuse_both(file: str | None, moment: Moment) -> None:
-    """UsageError unless exactly one archive was named."""
+    """Raise UsageError unless exactly one archive or stored state was named."""
     named = [file is not None, moment.latest, moment.at is not None, moment.before is not None]
     if named.count(True) != 1:
         raise UsageError(
-            "which archive?", hint="give one of FILE, --latest, --at TIME and --before REVISION"
+            "specify exactly one archive",
+            hint="give one of FILE, --latest, --at TIME and --before REVISION",
         )
     if file is not None and moment.dest is not None:
         hint = f"or give {moment.dest}/OBJECT"
-        raise UsageError("--dest goes with --latest, --at and --before", hint=hint)
+        raise UsageError("--dest requires --latest, --at or --before", hint=hint)
     if file is not None and moment.timeline is not None:
-        raise UsageError("--timeline goes with --latest, --at and --before")
+        raise UsageError("--timeline requires --latest, --at or --before")
 
 
 @dataclass(frozen=True, slots=True)
 class Chosen:
-    """The chosen archive. `name` is for plans and reports. `file_keys` open an archive that a node
-    built for a caller who has no backup key."""
+    """The archive that a command works on.
+
+    Attributes:
+        name: The description for plans and reports.
+        path: The local file.
+        file_keys: The keys of an archive that a node built for a caller without a backup key.
+        stored_ends: Where the stored timelines end, if the selection has already listed them.
+    """
 
     name: str
     path: Path
@@ -139,7 +146,7 @@ def build_request(
     """Translate the options. `confirmed` is a cluster name or id, and `pinned` means that the
     operator gave the digest of a stored snapshot."""
     from heroctl_core.client.documents import format_time_ms
-    from heroctl_core.recovery.repository import RecoveryRequest  # loads half of the library
+    from heroctl_core.recovery.repository import RecoveryRequest  # This import is slow.
     from heroctl_core.recovery.target_time import is_relative, parse_target_time
 
     until_ms, now_ms = None, SystemClock().time_ms()
@@ -149,8 +156,8 @@ def build_request(
             output.print_notice(f"{moment.at} is {format_time_ms(until_ms)}")
     if until_ms is not None and until_ms > now_ms + _SECOND_MS:
         output.warn(
-            f"--at {rfc3339(until_ms)} is still to come, so this is the newest state; this "
-            f"machine's clock shows {rfc3339(now_ms)}, and a time without a zone is of its zone"
+            f"--at {rfc3339(until_ms)} is in the future, so this is the newest state; this "
+            f"machine's clock shows {rfc3339(now_ms)}, and a time without a zone is local time"
         )
     # Without a server.yaml the cluster's name is unknown here, so the node tells it from an id.
     is_name = confirmed is None or (here.config is not None and confirmed == here.cluster_name)

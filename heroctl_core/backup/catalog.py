@@ -242,7 +242,7 @@ def read_header(storage: BackupStorage, name: str) -> ManifestHeader:
         UnsupportedVersion: A newer release wrote it.
         StorageError: The destination refused the request or did not answer.
     """
-    damaged = Damaged(f"{name} at {storage.name} has other bytes than were stored there")
+    damaged = Damaged(f"{name} at {storage.name} differs from the snapshot that was stored there")
     try:
         header = peek_manifest(partial(storage.read_start, name), f"{storage.name}/{name}").header
     except UnsupportedVersion:

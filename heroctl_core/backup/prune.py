@@ -1,7 +1,7 @@
-"""Deletes what retention lets go at one destination, after each new verified backup.
+"""Apply the retention policy at one destination after each new verified backup.
 
-A plan comes from names alone. Before an object goes, its own metadata must say that it is ours.
-What could not be deleted is no failure of the backup, but it is said: see Pruned.
+Before an object is deleted, its own metadata must show that it belongs to this cluster. A failed
+deletion does not fail the backup; it is reported in a `Pruned` record.
 """
 
 from __future__ import annotations
@@ -51,9 +51,16 @@ log: Final = logging.getLogger("heroctl.backup")
 
 @dataclass(frozen=True, slots=True)
 class Deleted:
-    """What became of a plan. `skipped` says of each object why it is still there; `keeps_versions`:
-    what was deleted is hidden, and takes room until its versions go, too. `pieces` of continuous
-    backup are gone, and `pieces_left` wait for the next call."""
+    """The result of deleting objects at one destination.
+
+    Attributes:
+        names: The snapshots that were deleted.
+        skipped: The reason why each remaining snapshot was not deleted.
+        warning: Why the deletion stopped early, or None.
+        keeps_versions: Whether the bucket keeps deleted objects as versions that still use space.
+        pieces: The number of change segments that were deleted.
+        pieces_left: The number of change segments that remain for the next call.
+    """
 
     names: tuple[str, ...]
     skipped: Mapping[str, str]
@@ -63,7 +70,7 @@ class Deleted:
     pieces_left: int = 0
 
     def to_json(self) -> dict[str, Any]:
-        """As the API answers."""
+        """Serialize the result for the API."""
         return {
             "deleted": list(self.names),
             "skipped": dict(self.skipped),
@@ -74,7 +81,10 @@ class Deleted:
 
 
 class Retention:
-    """That of one destination. Any thread; `look` belongs to one."""
+    """Plan and perform deletions at one destination.
+
+    Only one thread may call `prune_due`. The other methods are thread-safe.
+    """
 
     def __init__(
         self,
@@ -89,9 +99,12 @@ class Retention:
         destinations: Sequence[str] = (),
         check_timelines: Callable[[str], TimelineCheck] = lambda _: TimelineCheck(),
     ) -> None:
-        """`keys` open backups. `changes` has the pieces of continuous backup; a node's own folder
-        has none. `destinations` names all that are configured. `check_timelines` is called with
-        the name of this destination before each plan."""
+        """Set up retention for `storage`.
+
+        `keys` decrypt backups. `changes` holds the change segments; a node's own directory has
+        none. `destinations` names all configured destinations. `check_timelines` is called with the
+        name of this destination before each plan.
+        """
         self._check_timelines = check_timelines
         self._recheck_ms: int | None = None
         self._destinations = destinations
@@ -99,46 +112,56 @@ class Retention:
         self._backups = backups
         self.storage = storage
         self._policy = policy
-        self._own = LOCAL_PREFIX + node
+        self._local_name = LOCAL_PREFIX + node
         self._keys = keys
         self._changes = changes
-        self._old_pieces = deque[str]()  # are still to be deleted
-        self._done: str | None = None  # the newest archive when it was last done
-        self._seen: int | None = None  # the fingerprint of the records at that time
+        self._expired_segments = deque[str]()  # Segments that are waiting to be deleted.
+        self._pruned_archive: str | None = None  # The newest archive at the last pass.
+        self._records_fingerprint: int | None = (
+            None  # The fingerprint of the backup records at the last pass.
+        )
 
     @property
     def name(self) -> str:
-        """Of the destination."""
+        """The name of the destination."""
         return self.storage.name
 
     def prune_due(self) -> None:
-        """Deletes what is old, once after each run whose archive is verified here. For an archive
-        in the folder of a node it is enough that the run's is verified anywhere: each node cleans
-        up its own, also one that leads no more. Costs nothing while the records are as before, and
-        no old pieces are left."""
+        """Delete expired backups, once after each run whose archive is verified here.
+
+        For a node's own directory, it is enough that the archive is verified anywhere, so a former
+        leader cleans up too. The call is cheap while the records are unchanged and no segments are
+        waiting to be deleted.
+        """
         if self._replicator.machine.is_paused or self._replicator.machine.is_rehearsal:
             return
-        if self._old_pieces and (warning := self._delete_pieces(self._old_pieces).warning):
-            self._old_pieces.clear()
+        if self._expired_segments and (
+            warning := self._delete_segment_batch(self._expired_segments).warning
+        ):
+            self._expired_segments.clear()
             self.note(Pruned(self._replicator.clock_ms(), 0, warning))
         if self._recheck_ms is not None and self._replicator.clock_ms() >= self._recheck_ms:
-            self._done = self._seen = self._recheck_ms = None
+            self._pruned_archive = self._records_fingerprint = self._recheck_ms = None
         records = self._replicator.machine.fingerprint(BACKUPS)
-        if records == self._seen:
+        if records == self._records_fingerprint:
             return
-        run = self._last_run()
-        archive = self._verified().get(run.archive or "") if run else None
-        if archive is not None and archive.name != self._done:
-            if self._own in (self.name, *archive.copies):  # else it is for the node that made it
-                self.note(self._pruned())
-            self._done = archive.name
-        self._seen = records
+        run = self._read_last_run()
+        archive = self._find_verified().get(run.archive or "") if run else None
+        if archive is not None and archive.name != self._pruned_archive:
+            # Otherwise the node that made the archive prunes.
+            if self._local_name in (self.name, *archive.copies):
+                self.note(self._run_pass())
+            self._pruned_archive = archive.name
+        self._records_fingerprint = records
 
-    def _now_ms(self) -> int:
-        """The earlier of the state's time and the clock's: either may be a year ahead, and what
-        looks old then is not. A clock that shows less than the last run's did is behind."""
+    def _read_safe_time_ms(self) -> int:
+        """Return the earlier of the state's time and the clock.
+
+        Either may be far ahead, which would make recent backups look old. A clock that is earlier
+        than the last run's start is behind, and is ignored.
+        """
         state_ms, clock_ms = self._replicator.time_ms(), self._replicator.clock_ms()
-        last = self._last_run()
+        last = self._read_last_run()
         is_behind = last is not None and is_future_dated(last.started_ms, clock_ms)
         return state_ms if is_behind else min(state_ms, clock_ms)
 
@@ -155,19 +178,19 @@ class Retention:
     def _make_plan(
         self, timelines: TimelineCheck, lost: Iterable[str] = (), *, manual: bool = False
     ) -> Plan:
-        hold = self._hold()
+        hold = self._read_hold()
         if (self._backups.record(CONFLICT) or {}).get("holds_retention"):
             timelines = replace(timelines, has_conflict=True)
         plan = plan_retention(
             [*(listed.name for listed in self.storage.list()), *lost],
             self._policy,
-            self._now_ms(),
+            self._read_safe_time_ms(),
             cluster_id=self._cluster_id,
-            verified=self._verified(),
-            last_run=self._last_run(),
+            verified=self._find_verified(),
+            last_run=self._read_last_run(),
             tests=self._backups.restore_tests(),
             readable=filter_readable(self._destinations, self._backups.archives()),
-            stored_elsewhere=self._stored_elsewhere(),
+            stored_elsewhere=self._find_stored_elsewhere(),
             hold=None if manual else hold,
             timelines=timelines,
             unreadable_records=self._find_unreadable_records(),  # Last: the lists above fill it.
@@ -176,12 +199,14 @@ class Retention:
         return replace(plan, ends_hold=manual and hold is not None and not plan.blocked)
 
     def _find_unreadable_records(self) -> list[str]:
-        sorts = (ARCHIVE_PREFIX, RUN_PREFIX, TEST_PREFIX)
-        return [name for name in self._backups.unreadable() if name.startswith(sorts)]
+        prefixes = (ARCHIVE_PREFIX, RUN_PREFIX, TEST_PREFIX)
+        return [name for name in self._backups.unreadable() if name.startswith(prefixes)]
 
-    def _stored_elsewhere(self) -> set[str]:
-        """Return the archives in a node's own directory that a destination also has. Keeping these
-        after a failed restore test would fill the disk that the Raft log needs."""
+    def _find_stored_elsewhere(self) -> set[str]:
+        """Return the archives in a node's own directory that a destination also has.
+
+        Keeping these after a failed restore test would fill the disk that the Raft log needs.
+        """
         if not self.name.startswith(LOCAL_PREFIX):
             return set()
         return {
@@ -191,7 +216,7 @@ class Retention:
             if name in self._destinations and copy.state is CopyState.OK
         }
 
-    def _hold(self) -> RetentionHold | None:
+    def _read_hold(self) -> RetentionHold | None:
         hold = self._backups.retention_hold()
         return None if hold is None or self.name in hold.ended_at else hold
 
@@ -204,35 +229,37 @@ class Retention:
         self._backups.change(HOLD, add_destination, replace(actor, operator=True))
 
     def plan_versions(self) -> Plan:
-        """The same for former versions, which take room and open with the keys of then."""
+        """Plan the deletion of former versions, which use space and open with old keys."""
         versions = {listed.name for listed in self.storage.list_versions()}
         present = {listed.name for listed in self.storage.list()}
         plan = self.plan(versions)
-        return self._with_pieces(plan_versions(plan, versions, present), are_former=True)
+        return self._add_segment_plan(plan_versions(plan, versions, present), are_former=True)
 
     def plan_all(self, *, manual: bool = False) -> Plan:
         """Return the result of `plan`, extended by the change segments."""
-        return self._with_pieces(self.plan(manual=manual))
+        return self._add_segment_plan(self.plan(manual=manual))
 
-    def _with_pieces(self, plan: Plan, *, are_former: bool = False) -> Plan:
-        is_on = self._policy.changes_days > 0
-        if self._changes is None or (plan.base is None and not is_on):
+    def _add_segment_plan(self, plan: Plan, *, are_former: bool = False) -> Plan:
+        is_continuous = self._policy.changes_days > 0
+        if self._changes is None or (plan.base is None and not is_continuous):
             return plan
         if plan.base is None:
             return replace(plan, pieces=SegmentPrunePlan((), plan.waits or ""))
-        since_ms = self._now_ms() - self._policy.changes_days * DAY_MS
+        since_ms = self._read_safe_time_ms() - self._policy.changes_days * DAY_MS
         first = segment_listing_marker(self._cluster_id)
         listed = self._changes.list_versions() if are_former else self._changes.list(first)
-        hold = None if plan.ends_hold else self._hold()
-        if hold is not None and not holds_segments(hold, self._now_ms()):
+        hold = None if plan.ends_hold else self._read_hold()
+        if hold is not None and not holds_segments(hold, self._read_safe_time_ms()):
             hold = None
         try:
-            pieces = plan_segment_deletion(listed, plan.base, since_ms, self._cluster_id, hold)
+            segment_plan = plan_segment_deletion(
+                listed, plan.base, since_ms, self._cluster_id, hold
+            )
         except StorageDenied:
-            if is_on:
+            if is_continuous:
                 raise
-            return plan  # nobody has asked for the right to list that folder
-        return replace(plan, pieces=pieces) if is_on or pieces.deletes else plan
+            return plan  # Without continuous backup, the credentials need not allow this listing.
+        return replace(plan, pieces=segment_plan) if is_continuous or segment_plan.deletes else plan
 
     def delete(
         self,
@@ -241,60 +268,70 @@ class Retention:
         *,
         instead: Mapping[str, str | None] = MappingProxyType({}),
     ) -> Deleted:
-        """Deletes these, as far as each one is the cluster's and may be deleted; those `instead` of
-        which another object is there, once that was read and opened. The rights of `actor` have
-        been checked."""
-        names, now_ms = tuple(names), self._now_ms()
-        by = replace(actor, operator=True)  # to write records, under the actor's name
-        gone: list[str] = []
+        """Delete the named snapshots, skipping those that are locked or of another cluster.
+
+        A snapshot with an entry in `instead` is deleted only after that replacement has been
+        downloaded and verified. The caller has checked the permissions of `actor`.
+        """
+        names, now_ms = tuple(names), self._read_safe_time_ms()
+        recorder = replace(actor, operator=True)  # Records are written under the actor's name.
+        deleted: list[str] = []
         skipped: dict[str, str] = {}
         for name in names:
             try:
-                other = instead.get(name)
-                reason = find_verification_error(self.storage, other, self._keys) if other else None
-                reason = reason or self._delete(name, by, now_ms)
+                replacement = instead.get(name)
+                reason = (
+                    find_verification_error(self.storage, replacement, self._keys)
+                    if replacement
+                    else None
+                )
+                reason = reason or self._delete_snapshot(name, recorder, now_ms)
             except StorageDenied as error:
-                left = f"may not be deleted with these credentials: {error}"
-                stay = format_count(len(names) - len(gone), "old backup")
-                return Deleted(tuple(gone), skipped, f"{stay} {left}")
+                problem = f"may not be deleted with these credentials: {error}"
+                remaining = format_count(len(names) - len(deleted), "old backup")
+                return Deleted(tuple(deleted), skipped, f"{remaining} {problem}")
             if reason is None:
-                gone.append(name)
+                deleted.append(name)
             else:
                 skipped[name] = reason
-        hidden = [name for name in gone if VERSION_SEPARATOR not in name]
+        hidden = [name for name in deleted if VERSION_SEPARATOR not in name]
         keeps_versions = bool(hidden) and self.storage.has_versions() is True
-        return Deleted(tuple(gone), skipped, keeps_versions=keeps_versions)
+        return Deleted(tuple(deleted), skipped, keeps_versions=keeps_versions)
 
     def delete_pieces(self, plan: Plan) -> Deleted:
-        """Deletes those that `plan` lets go, for some seconds."""
-        return self._delete_pieces(deque(plan.pieces.deletes if plan.pieces else ()))
+        """Delete the plan's change segments for a few seconds at most."""
+        return self._delete_segment_batch(deque(plan.pieces.deletes if plan.pieces else ()))
 
-    def _delete_pieces(self, names: deque[str]) -> Deleted:
-        """Takes out of `names` what is gone."""
-        there, warning = len(names), None
+    def _delete_segment_batch(self, names: deque[str]) -> Deleted:
+        """Delete change segments for a few seconds, removing each from `names`."""
+        initial_count, warning = len(names), None
         try:
             if self._changes is not None:
                 delete_within_time_limit(self._changes, names)
         except StorageDenied as error:
-            left = format_count(len(names), "old piece")
-            warning = f"{left} of changes may not be deleted with these credentials: {error}"
-        if len(names) < there:
-            log.info("%s: %d old pieces of changes deleted", self.name, there - len(names))
-        return Deleted((), {}, warning, pieces=there - len(names), pieces_left=len(names))
+            remaining = format_count(len(names), "old change segment")
+            warning = f"{remaining} may not be deleted with these credentials: {error}"
+        if len(names) < initial_count:
+            log.info("%s: %d old change segments deleted", self.name, initial_count - len(names))
+        return Deleted((), {}, warning, pieces=initial_count - len(names), pieces_left=len(names))
 
-    def _pruned(self) -> Pruned:
-        """What a look did. StorageUnavailable: the next look tries again."""
+    def _run_pass(self) -> Pruned:
+        """Run one retention pass and return its record.
+
+        Raises:
+            StorageUnavailable: The destination did not respond. The next call tries again.
+        """
         now_ms = self._replicator.clock_ms()
         timelines = self._check_timelines(self.name)
         self._recheck_ms = None if timelines.outage is None else now_ms + _RECHECK_MS
         try:
             self.reconcile_records(timelines)
-            self._forget_lost(timelines)
+            self._forget_expired_missing(timelines)
             plan = self._make_plan(timelines)
             if self._policy.changes_days:
-                plan = self._with_pieces(plan)
+                plan = self._add_segment_plan(plan)
         except StorageDenied as error:
-            if self._may_only_write:  # a choice: then the destination's own rules delete
+            if self._is_write_only:  # The bucket's lifecycle rules delete instead.
                 return Pruned(now_ms, 0)
             return Pruned(now_ms, 0, f"nothing is deleted: {error}")
         if plan.blocked or plan.doubt:
@@ -302,7 +339,7 @@ class Retention:
             return Pruned(now_ms, 0, f"nothing is deleted: {reason}")
         done = self.delete(plan.deletes)
         if plan.pieces and not done.warning:
-            self._old_pieces = deque(plan.pieces.deletes)
+            self._expired_segments = deque(plan.pieces.deletes)
         return Pruned(now_ms, len(done.names), done.warning or _describe_hold(plan))
 
     def reconcile_records(self, timelines: TimelineCheck | None = None) -> None:
@@ -312,74 +349,79 @@ class Retention:
         reconcile(self._backups, self.storage, self._cluster_id, now_ms, ignored=abandoned)
         for archive in self._backups.archives():
             if archive.name in abandoned and self.name in archive.copies:
-                self._forget(archive.name, LEADER)
+                self._forget_copy(archive.name, LEADER)
 
     def note(self, pruned: Pruned) -> None:
-        """Puts it on record, for alerts and `heroctl backup status`."""
+        """Record the result of a pass for alerts and `heroctl backup status`."""
         if pruned.warning:
             log.warning("retention at %s: %s", self.name, pruned.warning)
         elif pruned.deleted:
             log.info("retention at %s: %d old backups deleted", self.name, pruned.deleted)
         self._backups.change(RETENTION_PREFIX + self.name, lambda _: pruned)
 
-    def _delete(self, name: str, actor: Actor, now_ms: int) -> str | None:
-        """None when the object is gone, else why it is still there."""
+    def _delete_snapshot(self, name: str, actor: Actor, now_ms: int) -> str | None:
+        """Delete one snapshot. Return None if it is gone, or else the reason why not."""
         try:
             head = self.storage.head(name)
         except ObjectMissing:
             if VERSION_SEPARATOR not in name:
-                self._forget(name, actor)
+                self._forget_copy(name, actor)
             return None
         archive = identify_archive(self.storage, name, head)
         if archive is None or archive.cluster_id != self._cluster_id:
-            return "its metadata do not say that it is ours"
+            return "its metadata does not show that it belongs to this cluster"
         if (head.locked_until_ms or 0) > now_ms:
             return f"locked until {rfc3339(head.locked_until_ms or 0)}"
         if head.version and self.storage.can_read_locks(name) is False:
-            rights = "s3:GetObjectRetention and s3:GetObjectLegalHold"  # of S3, as versions are
-            raise StorageDenied(f"{self.name}: only who has {rights} sees whether it is locked")
+            permissions = "s3:GetObjectRetention and s3:GetObjectLegalHold"  # Only S3 has versions.
+            raise StorageDenied(f"{self.name}: checking for object locks requires {permissions}")
         self.storage.delete(name)
         if VERSION_SEPARATOR not in name:
-            self._forget(name, actor)
+            self._forget_copy(name, actor)
         return None
 
-    def _forget_lost(self, timelines: TimelineCheck) -> None:
-        """Takes copies off the record that are gone and would be deleted by now: rules of the
-        bucket may have come first, and nobody else would ever end the alert."""
+    def _forget_expired_missing(self, timelines: TimelineCheck) -> None:
+        """Remove the records of missing copies that have expired anyway.
+
+        The bucket's lifecycle rules may have deleted them first, and the alert would never end.
+        """
         copies = ((a.name, a.copies.get(self.name)) for a in self._backups.archives())
         lost = {name for name, copy in copies if copy and copy.state is CopyState.MISSING}
         for name in lost.intersection(self._make_plan(timelines, lost).deletes if lost else ()):
-            self._forget(name, LEADER)
+            self._forget_copy(name, LEADER)
 
-    def _forget(self, name: str, actor: Actor) -> None:
-        """Takes the copy off the record; the record goes with the last copy that is stored."""
+    def _forget_copy(self, name: str, actor: Actor) -> None:
+        """Remove the copy from its record. The record is deleted with its last copy."""
         self._backups.change_archive(
             name, lambda kept: remove_copy_from_record(kept, self.name), actor
         )
 
-    def _verified(self) -> dict[str, Archive]:
-        """The archives with a verified copy here, or for a node's folder anywhere, by name."""
+    def _find_verified(self) -> dict[str, Archive]:
+        """Return by name the archives with a verified copy here.
+
+        For a node's own directory, a verified copy anywhere counts.
+        """
         anywhere = self.name.startswith(LOCAL_PREFIX)
         return {
             archive.name: archive
             for archive in self._backups.archives()
-            for place, copy in archive.copies.items()
-            if copy.state is CopyState.OK and (anywhere or place == self.name)
+            for destination, copy in archive.copies.items()
+            if copy.state is CopyState.OK and (anywhere or destination == self.name)
         }
 
     def remembers(self, name: str) -> bool:
-        """Whether a copy was stored here, as far as the cluster knows; it may be lost."""
+        """Check whether the records list a copy here, even one that is now missing."""
         copies = (a.copies.get(self.name) for a in self._backups.archives() if a.name == name)
         return any(c and (is_copy_stored(c) or c.state is CopyState.MISSING) for c in copies)
 
     @property
-    def _may_only_write(self) -> bool:
-        """Whether the newest good copy here could be stored and not read."""
-        copies = (archive.copies.get(self.name) for archive in self._verified().values())
+    def _is_write_only(self) -> bool:
+        """Whether the newest good copy here was stored but could not be read back."""
+        copies = (archive.copies.get(self.name) for archive in self._find_verified().values())
         newest = next(copies, None)
         return newest is not None and newest.is_unread
 
-    def _last_run(self) -> Run | None:
+    def _read_last_run(self) -> Run | None:
         return next(iter(self._backups.runs()), None)
 
     @property
@@ -391,8 +433,7 @@ def _describe_hold(plan: Plan) -> str | None:
     if not plan.held:
         return None
     return (
-        f"keeping {format_count(len(plan.held), 'backup')} from before the restore "
-        "that the current "
-        "policy would delete; correct the retention settings in server.yaml, or review them with "
-        "heroctl snapshot prune"
+        f"keeping {format_count(len(plan.held), 'backup')} from before the restore that the "
+        "current policy would delete; correct the retention settings in server.yaml, or review "
+        "them with heroctl snapshot prune"
     )

@@ -1,8 +1,8 @@
-"""Which archives of one destination may be deleted, and why the others stay. Pure.
+"""Decide which snapshots at one destination may be deleted, and why the others stay. Pure.
 
-The way things went wrong for others: everything was old because backups had failed for weeks; a
-clock was a year off; a policy was mistaken or empty; another cluster used the same bucket; "newest"
-was found by name. So the rule of age never decides alone.
+Age alone never decides, because of these known failure modes: every backup is old after weeks of
+failed runs, a clock is off by a year, the policy is mistyped or empty, another cluster shares the
+bucket, or the newest name is not the newest state.
 """
 
 from __future__ import annotations
@@ -26,8 +26,11 @@ DAY_MS: Final = 86_400_000
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """One object, and what becomes of it. `instead`: the one that makes it needless, by its name;
-    whoever deletes it opens that first."""
+    """The decision about one object.
+
+    `instead` names the object that makes this one redundant. It must be verified before this one is
+    deleted.
+    """
 
     name: str
     delete: bool
@@ -37,15 +40,18 @@ class Verdict:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """The verdicts, the newest archive first and what is not ours last.
+    """The retention decisions for one destination.
 
-    `blocked`: why nothing is deleted although something is old enough. `doubt`: why somebody has to
-    say yes first. `error`: why the destination was not examined; then nobody knows what is there.
-    `base`: the snapshot with which the changes begin that are to be kept; None: all are, because
-    `waits`. `pieces`: what becomes of them.
-
-    `held` are the archives that only the hold after a restore keeps. `ends_hold` is set in a plan
-    that ignores such a hold, because confirming that plan ends it.
+    Attributes:
+        verdicts: One decision per object, newest snapshot first and foreign objects last.
+        blocked: Why nothing is deleted although some snapshots have expired.
+        doubt: Why an operator must confirm the deletions.
+        error: Why the destination could not be examined, so that its content is unknown.
+        base: The snapshot after which change segments are kept. None keeps all of them.
+        waits: Why `base` is None.
+        pieces: The plan for the change segments.
+        held: The snapshots that only the hold after a restore keeps.
+        ends_hold: Whether this plan ignores such a hold, so that confirming it ends the hold.
     """
 
     verdicts: tuple[Verdict, ...]
@@ -60,11 +66,11 @@ class Plan:
 
     @property
     def deletes(self) -> tuple[str, ...]:
-        """The names of what goes, the oldest first: what breaks off leaves the newer ones."""
+        """The names to delete, oldest first, so an interruption leaves the newer ones."""
         return tuple(v.name for v in reversed(self.verdicts) if v.delete)
 
     def to_json(self) -> dict[str, Any]:
-        """As the API and the command line show it."""
+        """Serialize the plan for the API and the command line."""
         return {
             "blocked": self.blocked,
             "doubt": self.doubt,
@@ -100,8 +106,8 @@ _SINGLE_TIMELINE: Final = TimelineCheck()
 
 
 @dataclass(frozen=True, slots=True)
-class _Ours:
-    """An archive of this cluster."""
+class _OwnSnapshot:
+    """A snapshot of this cluster."""
 
     name: str
     facts: ArchiveName
@@ -109,7 +115,7 @@ class _Ours:
 
     @property
     def time(self) -> tuple[int, int, int, str]:
-        """Its place in time; the name only parts what is equal."""
+        """The chronological sort key. The name only breaks ties."""
         return self.facts.created_ms, self.facts.generation, self.facts.revision, self.name
 
 
@@ -128,64 +134,72 @@ def plan_retention(
     timelines: TimelineCheck = _SINGLE_TIMELINE,
     unreadable_records: Collection[str] = (),
 ) -> Plan:
-    """What becomes of each object at one destination.
+    """Decide for each object at one destination whether to delete it.
 
-    `verified` are the names of archives whose copies were confirmed, `last_run` the newest run of
-    the cluster, `tests` its restore tests, the newest first. `now_ms` must not be ahead of the real
-    time because one machine's clock is. `hold` protects the backups from before a restore.
+    `verified` names the archives whose copies were confirmed. `last_run` is the cluster's newest
+    run, and `tests` are its restore tests, newest first. `now_ms` must not be ahead of real time,
+    even if one machine's clock is. `hold` protects the backups from before a restore.
 
     `readable` are the destinations that restore tests can read. A failed test does not protect the
     archives that are `stored_elsewhere`. Nothing is deleted while `timelines` may conflict, because
     it is unknown which one is production. Nor is anything deleted while there are
     `unreadable_records`: one may be a failed run or restore test.
 
-    Abandoned and damaged snapshots expire under the same policy, but never take the place of one
-    in the cluster's own history.
+    Abandoned and damaged snapshots expire under the same policy, but never take the place of one in
+    the cluster's own history.
     """
-    ours: list[_Ours] = []
+    own: list[_OwnSnapshot] = []
     others: list[Verdict] = []
     for name in names:
-        named = parse_archive_name(name)
-        if named is None:
-            others.append(Verdict(name, False, "no archive of HeroCtl"))
-        elif named.cluster_id != cluster_id[:12]:
-            others.append(Verdict(name, False, "of another cluster"))
+        parsed = parse_archive_name(name)
+        if parsed is None:
+            others.append(Verdict(name, False, "not a HeroCtl snapshot"))
+        elif parsed.cluster_id != cluster_id[:12]:
+            others.append(Verdict(name, False, "belongs to another cluster"))
         else:
-            ours.append(_Ours(name, named, name in verified))
-    ours.sort(key=lambda archive: archive.time, reverse=True)
-    present = [archive for archive in ours if not is_future_dated(archive.facts.created_ms, now_ms)]
-    kept = {archive.name: "dated in the future" for archive in ours[: len(ours) - len(present)]}
+            own.append(_OwnSnapshot(name, parsed, name in verified))
+    own.sort(key=lambda archive: archive.time, reverse=True)
+    present = [archive for archive in own if not is_future_dated(archive.facts.created_ms, now_ms)]
+    kept = {archive.name: "dated in the future" for archive in own[: len(own) - len(present)]}
     uncounted = timelines.abandoned | timelines.damaged.difference(verified)
-    history = [archive for archive in ours if archive.name not in uncounted]
+    history = [archive for archive in own if archive.name not in uncounted]
     present_history = [archive for archive in present if archive.name not in uncounted]
-    kept |= {name: why for name, why in _kept(present, policy, now_ms).items() if name in uncounted}
-    kept |= _kept(present_history, policy, now_ms)
-    needed_here = [archive for archive in ours if archive.name not in stored_elsewhere]
-    doubted = _doubted(needed_here, find_failures(tests, readable))
+    kept |= {
+        name: why
+        for name, why in _apply_policy(present, policy, now_ms).items()
+        if name in uncounted
+    }
+    kept |= _apply_policy(present_history, policy, now_ms)
+    needed_here = [archive for archive in own if archive.name not in stored_elsewhere]
+    doubted = _find_doubted(needed_here, find_failures(tests, readable))
     kept = doubted | kept
-    base = _base(present_history, doubted, now_ms - policy.changes_days * DAY_MS)
+    base = _choose_replay_base(present_history, doubted, now_ms - policy.changes_days * DAY_MS)
     if base and policy.changes_days:
         kept.setdefault(
             base, f"changes of {format_count(policy.changes_days, 'day')} begin with it"
         )
-    protected = (*_held(present, hold, now_ms), *_held(present_history, hold, now_ms))
+    protected = (*_find_held(present, hold, now_ms), *_find_held(present_history, hold, now_ms))
     held = {name: why for name, why in protected if name not in kept}
     kept |= held
     age = f"older than {format_count(policy.days, 'day')}"
-    verdicts = [Verdict(a.name, a.name not in kept, kept.get(a.name, age)) for a in ours]
-    going = [archive for archive in ours if archive.name not in kept]
-    wrong = _blocked(history, now_ms, verified, last_run) if history else "there is no backup"
+    verdicts = [Verdict(a.name, a.name not in kept, kept.get(a.name, age)) for a in own]
+    expired = [archive for archive in own if archive.name not in kept]
+    blocker = (
+        _find_blocker(history, now_ms, verified, last_run) if history else "there is no backup"
+    )
     if timelines.outage is not None:
-        wrong = f"the timelines could not be checked for a conflict: {timelines.outage}"
+        blocker = f"the timelines could not be checked for a conflict: {timelines.outage}"
     if timelines.has_conflict:
-        wrong = "timelines of this cluster conflict"
+        blocker = "timelines of this cluster conflict"
     if unreadable_records:
-        wrong = f"this node cannot decode backup record {min(unreadable_records)}"
-    unsure = None if wrong else _dates(history) or _share(present, going)
-    waits = wrong or unsure
+        blocker = f"this node cannot decode backup record {min(unreadable_records)}"
+    concern = (
+        None if blocker else _check_date_order(history) or _check_deletion_share(present, expired)
+    )
+    waits = blocker or concern
     if base is None and not waits:
         waits = f"no verified backup is older than {format_count(policy.changes_days, 'day')}"
-    blocked, doubt = (wrong, unsure) if going else (None, None)
+    blocked, doubt = (blocker, concern) if expired else (None, None)
     if blocked:
         verdicts = [replace(verdict, delete=False) for verdict in verdicts]
     base = None if waits else base
@@ -211,29 +225,35 @@ def policy_in_force(
 
 
 def plan_versions(plan: Plan, versions: Collection[str], present: Collection[str]) -> Plan:
-    """What becomes of former `versions`, which `plan` has judged as if they were there. `present`
-    are the objects that a listing shows."""
-    with_new_key = {says.content_id: name for name in present if (says := parse_archive_name(name))}
+    """Derive the plan for former `versions` from one that treated them as current.
 
-    def judged(verdict: Verdict) -> Verdict:
-        if strip_version(verdict.name) in present:  # a forged one may have taken its place
-            return replace(verdict, delete=False, reason="former version of one that is there")
+    `present` are the objects that a listing shows.
+    """
+    with_new_key = {
+        parsed.content_id: name for name in present if (parsed := parse_archive_name(name))
+    }
+
+    def decide_version(verdict: Verdict) -> Verdict:
+        if strip_version(verdict.name) in present:  # The current object may be a forgery.
+            return replace(verdict, delete=False, reason="former version of an existing snapshot")
         says = parse_archive_name(verdict.name)
         is_young = not (plan.blocked or verdict.delete)
         if is_young and says and says.content_id in with_new_key:
-            reason, instead = "it is there with another key", with_new_key[says.content_id]
+            reason, instead = "a copy under another key exists", with_new_key[says.content_id]
             return replace(verdict, delete=True, reason=reason, instead=instead)
         return verdict
 
-    return replace(plan, verdicts=tuple(judged(v) for v in plan.verdicts if v.name in versions))
+    return replace(
+        plan, verdicts=tuple(decide_version(v) for v in plan.verdicts if v.name in versions)
+    )
 
 
-def _kept(present: list[_Ours], policy: Policy, now_ms: int) -> dict[str, str]:
-    """The names of the archives that stay, and why; `present` has the newest first."""
+def _apply_policy(present: list[_OwnSnapshot], policy: Policy, now_ms: int) -> dict[str, str]:
+    """Return by name why the policy keeps each snapshot. `present` is newest first."""
     kept: dict[str, str] = {}
     verified = [archive for archive in present if archive.verified]
     if verified:
-        # While a clock was wrong the newest state may have got an old date.
+        # A wrong clock may have given the newest state an old date.
         for archive in (verified[0], max(verified, key=lambda a: a.facts.state)):
             kept[archive.name] = "the newest verified one"
     days = format_count(policy.days, "day")
@@ -243,13 +263,13 @@ def _kept(present: list[_Ours], policy: Policy, now_ms: int) -> dict[str, str]:
     least = sorted(present, key=lambda a: a.verified, reverse=True)[: policy.keep_at_least]
     for archive in least:
         kept.setdefault(archive.name, f"one of the {policy.keep_at_least} that always stay")
-    for name, reason in _periods(present, policy.keep):
+    for name, reason in _select_per_period(present, policy.keep):
         kept.setdefault(name, reason)
     return kept
 
 
-def _held(
-    present: list[_Ours], hold: RetentionHold | None, now_ms: int
+def _find_held(
+    present: list[_OwnSnapshot], hold: RetentionHold | None, now_ms: int
 ) -> Iterator[tuple[str, str]]:
     """Yield the name of each archive that `hold` protects, with the reason."""
     if hold is None:
@@ -259,7 +279,7 @@ def _held(
         for archive in older:
             yield archive.name, "from before the restore, and no policy was stored with it"
         return
-    kept = _kept(present, hold.policy, now_ms)
+    kept = _apply_policy(present, hold.policy, now_ms)
     # A restore drops the records of verified copies, so the base is chosen by date alone.
     since_ms = now_ms - hold.policy.changes_days * DAY_MS
     base = next((a for a in present if a.facts.created_ms <= since_ms), None)
@@ -270,24 +290,31 @@ def _held(
             yield archive.name, f"the policy from before the restore: {kept[archive.name]}"
 
 
-def _base(present: list[_Ours], doubted: Container[str], since_ms: int) -> str | None:
-    """The newest verified snapshot from before a time: what changed since then is applied to it.
-    While nobody knows whether it can be restored, the oldest of those in doubt."""
+def _choose_replay_base(
+    present: list[_OwnSnapshot], doubted: Container[str], since_ms: int
+) -> str | None:
+    """Return the newest verified snapshot before `since_ms`, from which replay starts.
+
+    If a failed restore test casts doubt on it, return the oldest doubted snapshot instead.
+    """
     base = next((a for a in present if a.verified and a.facts.created_ms <= since_ms), None)
     if base is not None and base.name in doubted:
         base = min((a for a in present if a.name in doubted), key=lambda a: a.facts.state)
     return None if base is None else base.name
 
 
-def _doubted(ours: list[_Ours], failures: Iterable[Failure]) -> dict[str, str]:
-    """Return the backups that failed restore tests protect: the last one that passed and all later
-    ones, since nobody knows whether those can be restored. If none passed, that is all of them."""
+def _find_doubted(snapshots: list[_OwnSnapshot], failures: Iterable[Failure]) -> dict[str, str]:
+    """Return the backups that failed restore tests protect.
+
+    These are the last one that passed and all later ones, which may not be restorable. If none
+    passed, all are protected.
+    """
     reason = "a restore test failed: kept until a restore test passes"
     passes = (failure.last_pass for failure in failures)
     proven = [parse_archive_name(test.archive or "") if test else None for test in passes]
     return {
         archive.name: reason
-        for archive in ours
+        for archive in snapshots
         for good in proven
         if good is None
         or archive.facts.created_ms >= good.created_ms
@@ -303,33 +330,35 @@ _PERIODS: Final[tuple[tuple[str, str], ...]] = (
 )
 
 
-def _periods(present: list[_Ours], keep: Keep) -> Iterator[tuple[str, str]]:
-    """The last archive of each of the newest days, weeks, months and years that have one; in UTC.
-    A verified one counts more than a later one."""
-    for rule, form in _PERIODS:
+def _select_per_period(present: list[_OwnSnapshot], keep: Keep) -> Iterator[tuple[str, str]]:
+    """Yield the last snapshot of each recent day, week, month and year that has one.
+
+    Periods are in UTC. A verified snapshot is preferred to a later, unverified one.
+    """
+    for rule, date_format in _PERIODS:
         count: int = getattr(keep, rule)
         if not count:
             continue
-        last: dict[str, _Ours] = {}
+        last: dict[str, _OwnSnapshot] = {}
         for archive in present:
             created = datetime.fromtimestamp(archive.facts.created_ms / 1000, tz=UTC)
-            period = created.strftime(form)
+            period = created.strftime(date_format)
             if period not in last or archive.verified > last[period].verified:
                 last[period] = archive
         for period in list(last)[:count]:
             yield last[period].name, f"{rule}: the last one of {period}"
 
 
-def _blocked(
-    ours: list[_Ours], now_ms: int, verified: Collection[str], last_run: Run | None
+def _find_blocker(
+    snapshots: list[_OwnSnapshot], now_ms: int, verified: Collection[str], last_run: Run | None
 ) -> str | None:
-    """Why nothing may be deleted now, whatever its age."""
-    newest_ms = max(ours, key=lambda archive: archive.facts.state).facts.created_ms
+    """Return why nothing may be deleted now, regardless of age, or None."""
+    newest_ms = max(snapshots, key=lambda archive: archive.facts.state).facts.created_ms
     if is_future_dated(newest_ms, now_ms):
         return f"a clock is wrong: the newest backup is dated {rfc3339(newest_ms)}"
     if last_run is not None and is_future_dated(last_run.started_ms, now_ms):
         return f"a clock is wrong: the last run began at {rfc3339(last_run.started_ms)}"
-    if not any(archive.verified for archive in ours):
+    if not any(archive.verified for archive in snapshots):
         return "no backup is verified here yet"
     if last_run is not None and last_run.archive not in verified:
         began = rfc3339(last_run.started_ms)
@@ -337,13 +366,16 @@ def _blocked(
     return None
 
 
-def _dates(ours: list[_Ours]) -> str | None:
-    """Why dates say nothing: older states have later ones than the newest. Either a clock was ahead
-    then, or it went back since; what is made afterwards shows which, once it is the larger part."""
-    made = sorted(ours, key=lambda a: (a.facts.state, a.facts.created_ms))
-    newest_ms = made[-1].facts.created_ms
-    later = [at for at, a in enumerate(made) if a.facts.created_ms > newest_ms + CLOCK_SKEW_MS]
-    if not later or len(made) - 1 - later[-1] > len(later):
+def _check_date_order(snapshots: list[_OwnSnapshot]) -> str | None:
+    """Return a reason for doubt if older states are dated later than the newest one.
+
+    Either a clock was ahead then, or it has gone back since. The doubt ends when the snapshots made
+    afterwards outnumber the misdated ones.
+    """
+    by_state = sorted(snapshots, key=lambda a: (a.facts.state, a.facts.created_ms))
+    newest_ms = by_state[-1].facts.created_ms
+    later = [at for at, a in enumerate(by_state) if a.facts.created_ms > newest_ms + CLOCK_SKEW_MS]
+    if not later or len(by_state) - 1 - later[-1] > len(later):
         return None
     return (
         f"a clock was wrong: the newest backup is dated {rfc3339(newest_ms)}, and {len(later)} "
@@ -351,13 +383,15 @@ def _dates(ours: list[_Ours]) -> str | None:
     )
 
 
-def _share(present: list[_Ours], going: list[_Ours]) -> str | None:
-    """Why these deletions are not what each day brings: more than half of all would go. Then the
-    policy was mistyped, or a leader's clock is ahead – which looks from here like a long pause, so
-    after one of those somebody has to say yes, too."""
-    if len(going) * 2 <= len(present):
+def _check_deletion_share(present: list[_OwnSnapshot], expired: list[_OwnSnapshot]) -> str | None:
+    """Return a reason for doubt if more than half of all snapshots would be deleted.
+
+    The policy may be mistyped, or the leader's clock may be ahead. A long pause looks the same, so
+    it also needs an operator's confirmation.
+    """
+    if len(expired) * 2 <= len(present):
         return None
     return (
-        f"{len(going)} of {len(present)} backups would go at once, as after a change of the policy "
-        "or of a clock"
+        f"{len(expired)} of {len(present)} backups would be deleted at once, as after a change "
+        "of the policy or of a clock"
     )

@@ -227,7 +227,7 @@ class SegmentStore:
                 except (NoKey, WrongKey, UnsupportedVersion) as error:
                     self.key_error = self.key_error or error
                 except (ArchiveError, ObjectMissing) as error:
-                    self._warn(f"{error}: another one is looked for")
+                    self._warn(f"{error}: trying another segment")
                 return None
 
             try:
@@ -246,7 +246,7 @@ class SegmentStore:
         size = sum(self._stored[name].size_bytes for name in order)
         with wrap_os_errors(folder):
             if size > disk_usage(folder).free // 2:
-                raise FileFault(f"{folder}: there is no ample room for {size} bytes of changes")
+                raise FileFault(f"{folder}: not enough free space for {size} bytes of changes")
             with ThreadPoolExecutor(PARALLEL_READS, "heroctl-pieces") as pool:
                 prefetcher = _Prefetcher(pool, order, self._stored, self._download)
                 for name in order:
@@ -269,7 +269,7 @@ class SegmentStore:
             if sha256(data).hexdigest().startswith(stored.segment.sha256):
                 return data
             errors.append(
-                Damaged(f"{name} at {storage.name} has other bytes than were stored there")
+                Damaged(f"{name} at {storage.name} differs from the segment that was stored there")
             )
         # A destination that did not answer may have an intact copy, so its error comes first.
         raise min(errors, key=lambda error: isinstance(error, Damaged | ObjectMissing))
@@ -277,7 +277,7 @@ class SegmentStore:
     def _open(self, name: str, data: bytes, keys: Sequence[BackupKey]) -> ChangeSegment:
         piece = decode_segment(data, keys, name)
         if build_segment_name(piece.head, self._stored[name].segment.sha256) != strip_version(name):
-            raise Damaged(f"{name} holds other changes than its name says")
+            raise Damaged(f"{name} does not contain the changes that its name describes")
         return piece
 
 

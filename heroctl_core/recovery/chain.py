@@ -1,7 +1,7 @@
-"""A state that goes forward piece by piece, up to where a restore wants it. Pure.
+"""Apply change segments to a state, one by one, up to a recovery target. Pure.
 
-Names say which pieces may come next, fingerprints which do. Revisions alone prove nothing: two
-clusters that were cloned from one go on with the same numbers.
+Names tell which segments may come next, and fingerprints confirm it. Revisions alone prove nothing,
+because two clones of one cluster continue with the same numbers.
 """
 
 from __future__ import annotations
@@ -16,32 +16,35 @@ from ..snapshot.change_segment import ChangeSegment, RevisionChanges
 from ..state.tables import Table
 from .facts import METRICS
 
-Rows = dict[tuple[str, str], bytes | None]  # by kind and key; None: there is none
+# Rows by kind and key. None means that the row does not exist.
+Rows = dict[tuple[str, str], bytes | None]
 Load = Callable[[str], ChangeSegment | None]
 
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """What a restore wants: the state below the revision `before`, of a time up to `until_ms`; the
-    newest one where neither is given."""
+    """A recovery target: the state below revision `before`, or up to time `until_ms`.
+
+    With neither, it is the latest state.
+    """
 
     before: int | None = None
     until_ms: int | None = None
 
     @property
     def is_a_moment(self) -> bool:
-        """Whether it is not simply the newest state."""
+        """Whether the target is a time or a revision, and not the latest state."""
         return self != Target()
 
     def has(self, revision: int, time_ms: int) -> bool:
-        """Whether a change of that revision and time is wanted."""
+        """Check whether a change with this revision and time lies within the target."""
         is_early = self.before is None or revision < self.before
         return is_early and (self.until_ms is None or time_ms <= self.until_ms)
 
 
 @dataclass(frozen=True, slots=True)
 class Moment:
-    """When a state was, and what else is said of it as a whole; see Piece."""
+    """The revision, times and metadata of a state, as a `ChangeSegment` records them."""
 
     revision: int
     time_ms: int
@@ -52,24 +55,30 @@ class Moment:
 
 @dataclass(frozen=True, slots=True)
 class Followed:
-    """How far pieces led: `pieces` fitted, `foreign` were of another history. Where changes are
-    stored that nothing leads to, `behind_hole` is the newest revision of these, else 0."""
+    """The result of applying segments.
+
+    Attributes:
+        pieces: The number of segments that were applied.
+        foreign: The number of segments that belong to another history.
+        behind_hole: The highest stored revision that a gap makes unreachable, or 0.
+        is_at_target: Whether the target was reached, so that no later change is wanted.
+    """
 
     pieces: int
     foreign: int
     behind_hole: int
-    is_at_target: bool = field(default=False, compare=False)  # no later change is wanted
+    is_at_target: bool = field(default=False, compare=False)
 
 
 @dataclass(slots=True)
 class State:
-    """The rows of a snapshot by kind, and what pieces make of them."""
+    """The tables of a snapshot by kind, as segments change them."""
 
     tables: dict[str, Table]
     now: Moment
 
     def move(self, rows: Rows, now: Moment) -> tuple[Rows, Moment]:
-        """Puts these rows in place; what takes it back by the same call."""
+        """Write `rows` and set the position. Return the arguments that undo this call."""
         before: Rows = {}
         for (kind, key), row in rows.items():
             table = self.tables.get(kind)
@@ -83,13 +92,13 @@ class State:
         was, self.now = self.now, now
         return before, was
 
-    def fits(self, piece: ChangeSegment) -> bool:
-        """Whether the rows are those that the state had at the end of a piece."""
-        wanted = {kind: number for kind, number in piece.fingerprints.items() if number}
+    def fits(self, segment: ChangeSegment) -> bool:
+        """Check whether the rows match the fingerprints at the end of a segment."""
+        wanted = {kind: number for kind, number in segment.fingerprints.items() if number}
         return self.fingerprints() == wanted
 
     def fingerprints(self) -> dict[str, int]:
-        """Those of all kinds with rows, but of what no piece has."""
+        """Return the fingerprints of non-empty tables, except metrics, which segments omit."""
         tables = self.tables.items()
         return {
             kind: table.fingerprint for kind, table in tables if table.count and kind != METRICS
@@ -97,22 +106,25 @@ class State:
 
 
 def follow(state: State, names: Mapping[str, SegmentName], load: Load, target: Target) -> Followed:
-    """Brings `state` as near to the target as pieces lead, each looked at once and in order.
+    """Advance `state` toward the target, visiting each segment once and in order.
 
-    `names` are those of the state's lineage and epoch. `load` gives None for a piece that nobody
-    can read. RecoveryError when two histories lead on: nobody here knows which one is right.
+    `names` are the segments of the state's lineage and epoch. `load` returns None for an unreadable
+    segment.
+
+    Raises:
+        RecoveryError: Two histories continue from one state, and either could be the right one.
     """
-    return _Walk(state, load, target).through(names)
+    return _SegmentWalk(state, load, target).through(names)
 
 
 def in_order(names: Mapping[str, SegmentName]) -> list[str]:
-    """Names in the order in which `follow` looks at them; it may leave some out."""
+    """Return the names in the order in which `follow` loads them. It may skip some."""
     return sorted(names, key=lambda name: (names[name].revision, -names[name].after, name))
 
 
 @dataclass(frozen=True, slots=True)
-class _Back:
-    """How to go back to the moment before a piece."""
+class _UndoRecord:
+    """The data that undoes one applied segment."""
 
     name: str
     rows: Rows
@@ -120,87 +132,88 @@ class _Back:
 
 
 @dataclass(slots=True)
-class _Walk:
+class _SegmentWalk:
     state: State
     load: Load
     target: Target
-    # The newest last, and only as far back as one of the pieces to come begins.
-    trail: list[_Back] = field(default_factory=list)
+    # The newest entry is last. It reaches back only to where the remaining segments start.
+    trail: list[_UndoRecord] = field(default_factory=list)
     is_there: bool = False
 
     def through(self, names: Mapping[str, SegmentName]) -> Followed:
         order = in_order(names)
-        taken, missed, others = 0, [0], set[int]()
+        applied, missed, foreign_ends = 0, [0], set[int]()
         self.is_there = self.state.now.revision + 1 == self.target.before
         for name, oldest in zip(
-            order, _oldest_to_come([names[each] for each in order]), strict=True
+            order, _list_lowest_starts([names[each] for each in order]), strict=True
         ):
             self.trail = [back for back in self.trail if back.moment.revision >= oldest]
-            says, now = names[name], self.state.now.revision
-            if self.is_there or says.revision <= now:
-                if self._since(says.after) and (piece := self.load(name)):
-                    self._refuse_other(name, piece)
-            elif says.after > now:
-                if says.after in others:
-                    others.add(says.revision)
+            parsed, now = names[name], self.state.now.revision
+            if self.is_there or parsed.revision <= now:
+                if self._list_undo_records(parsed.after) and (segment := self.load(name)):
+                    self._refuse_divergence(name, segment)
+            elif parsed.after > now:
+                if parsed.after in foreign_ends:
+                    foreign_ends.add(parsed.revision)
                 else:
-                    missed.append(says.revision)
-            elif (piece := self.load(name)) is None:
-                missed.append(says.revision)
-            elif self._take(name, piece):
-                taken += 1
+                    missed.append(parsed.revision)
+            elif (segment := self.load(name)) is None:
+                missed.append(parsed.revision)
+            elif self._apply_segment(name, segment):
+                applied += 1
             else:
-                self._refuse_other(name, piece)
-                others.add(says.revision)
+                self._refuse_divergence(name, segment)
+                foreign_ends.add(parsed.revision)
         behind = max(missed)
         is_reached = self.is_there or behind <= self.state.now.revision
-        return Followed(taken, len(others), 0 if is_reached else behind, self.is_there)
+        return Followed(applied, len(foreign_ends), 0 if is_reached else behind, self.is_there)
 
-    def _take(self, name: str, piece: ChangeSegment) -> bool:
-        """Goes on by a piece, of the last one only as far as is wanted; False, and nothing is
-        changed, when it does not fit."""
+    def _apply_segment(self, name: str, segment: ChangeSegment) -> bool:
+        """Apply a segment, stopping at the target.
+
+        Return False and change nothing if its fingerprints do not match.
+        """
         state, now = self.state, self.state.now
-        steps = [step for step in piece.steps if step.revision > now.revision]
-        back = state.move(_rows_of(steps), _end_of(piece))
-        if not state.fits(piece):
+        steps = [step for step in segment.steps if step.revision > now.revision]
+        back = state.move(_merge_changes(steps), _read_end_position(segment))
+        if not state.fits(segment):
             state.move(*back)
             return False
-        if not self.target.has(piece.head.revision, piece.time_ms):
+        if not self.target.has(segment.head.revision, segment.time_ms):
             state.move(*back)
             steps = [step for step in steps if self.target.has(step.revision, step.time_ms)]
-            back = state.move(_rows_of(steps), self._moment(piece, steps))
+            back = state.move(_merge_changes(steps), self._locate_target(segment, steps))
             self.is_there = True
         self.is_there |= self.state.now.revision + 1 == self.target.before
-        self.trail.append(_Back(name, *back))
+        self.trail.append(_UndoRecord(name, *back))
         return True
 
-    def _moment(self, piece: ChangeSegment, steps: Sequence[RevisionChanges]) -> Moment:
-        """That of the target, which is within a piece: these of its steps are wanted."""
-        now, end = self.state.now, _end_of(piece)
+    def _locate_target(self, segment: ChangeSegment, steps: Sequence[RevisionChanges]) -> Moment:
+        """Return the position of a target inside a segment, given the steps up to it."""
+        now, end = self.state.now, _read_end_position(segment)
         revision, time_ms = max([step[:2] for step in steps], default=(now.revision, now.time_ms))
-        if self.target.before is not None:  # those that changed no row have no step
-            revision = min(self.target.before - 1, piece.head.revision)
+        if self.target.before is not None:  # A revision that changed no row has no step.
+            revision = min(self.target.before - 1, segment.head.revision)
         real_ms = end.real_ms - (end.time_ms - time_ms)
         return replace(end, revision=revision, time_ms=time_ms, real_ms=real_ms)
 
-    def _since(self, revision: int) -> list[_Back]:
-        """The way back to the first moment that is not before `revision`, none when that is now."""
+    def _list_undo_records(self, revision: int) -> list[_UndoRecord]:
+        """Return the undo records back to the first position at or after `revision`."""
         return [back for back in self.trail if back.moment.revision >= revision]
 
-    def _refuse_other(self, name: str, piece: ChangeSegment) -> None:
-        """RecoveryError when a piece that does not lead on from here leads from an earlier moment
-        to another state than this one."""
-        state, way = self.state, self._since(piece.head.after)
-        if not way:
+    def _refuse_divergence(self, name: str, segment: ChangeSegment) -> None:
+        """Raise RecoveryError if a segment leads from an earlier position to another state."""
+        state, undo_records = self.state, self._list_undo_records(segment.head.after)
+        if not undo_records:
             return
-        here, prints = state.now, state.fingerprints()
-        again = [state.move(back.rows, back.moment) for back in reversed(way)]
+        here, fingerprints = state.now, state.fingerprints()
+        redo_records = [state.move(back.rows, back.moment) for back in reversed(undo_records)]
         start = state.now
-        steps = [step for step in piece.steps if step.revision > start.revision]
-        back = state.move(_rows_of(steps), _end_of(piece))
-        leads_on = state.fits(piece)
+        steps = [step for step in segment.steps if step.revision > start.revision]
+        back = state.move(_merge_changes(steps), _read_end_position(segment))
+        diverges = state.fits(segment)
         state.move(*back)
-        if leads_on:
+        if diverges:
             steps = [
                 step
                 for step in steps
@@ -210,30 +223,35 @@ class _Walk:
                     else step.revision <= here.revision
                 )
             ]
-            back = state.move(_rows_of(steps), here)
-            leads_on = state.fingerprints() != prints
+            back = state.move(_merge_changes(steps), here)
+            diverges = state.fingerprints() != fingerprints
             state.move(*back)
-        for redo in reversed(again):
+        for redo in reversed(redo_records):
             state.move(*redo)
-        if leads_on:
+        if diverges:
             raise RecoveryError(
-                f"two histories go on after revision {start.revision}: {way[0].name} and {name}",
-                hint="a copy of the cluster wrote one of them. Up to there: --before "
-                f"{start.revision + 1:d}; for more, take the file of the copy away",
+                f"two histories continue after revision {start.revision}: "
+                f"{undo_records[0].name} and {name}",
+                hint="a clone of the cluster wrote one of them. Restore their last common state "
+                f"with --before {start.revision + 1:d}, or move the clone's segment away",
             )
 
 
-def _end_of(piece: ChangeSegment) -> Moment:
+def _read_end_position(segment: ChangeSegment) -> Moment:
     return Moment(
-        piece.head.revision, piece.time_ms, piece.real_ms, piece.versions, piece.audit_head
+        segment.head.revision,
+        segment.time_ms,
+        segment.real_ms,
+        segment.versions,
+        segment.audit_head,
     )
 
 
-def _rows_of(steps: Iterable[RevisionChanges]) -> Rows:
-    """What these steps leave of each row that they change."""
+def _merge_changes(steps: Iterable[RevisionChanges]) -> Rows:
+    """Return the final value of each row that the steps change."""
     return {(kind, key): row for step in steps for kind, key, row in step.changes}
 
 
-def _oldest_to_come(order: Sequence[SegmentName]) -> list[int]:
-    """For each piece the lowest revision at which it or a later one begins."""
-    return list(accumulate((says.after for says in reversed(order)), min))[::-1]
+def _list_lowest_starts(order: Sequence[SegmentName]) -> list[int]:
+    """Return for each segment the lowest revision at which it or a later one starts."""
+    return list(accumulate((parsed.after for parsed in reversed(order)), min))[::-1]

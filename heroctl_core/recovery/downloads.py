@@ -87,10 +87,10 @@ class Downloader:
     def report_failure(self, storage: BackupStorage, error: ArchiveError | StorageError) -> None:
         """Warn about an unusable copy. A destination that refuses is reported only once."""
         if not isinstance(error, StorageError) or isinstance(error, ObjectMissing):
-            self._reporter.warn(f"{error}: the next copy is taken")
+            self._reporter.warn(f"{error}: trying the next copy")
         elif storage not in self.errors:
             self.errors[storage] = error
-            self._reporter.warn(f"{error}: the next destination is asked")
+            self._reporter.warn(f"{error}: trying the next destination")
 
     def _download_copy(self, storage: BackupStorage, name: str) -> Download:
         label = f"{storage.name}/{name}"
@@ -138,10 +138,10 @@ def suggest_former(
 ) -> ObjectMissing | Damaged:
     """Return `error` with a hint that passes the first of the `former` versions to `command`."""
     for name in former[1:_VERSIONS_NAMED]:
-        reporter.warn(f"a former version is there, too: {name}")
+        reporter.warn(f"another former version exists: {name}")
     if not former:
         return error
-    hint = f"a former version is there: {command}{shlex.quote(former[0])}"
+    hint = f"a former version exists: {command}{shlex.quote(former[0])}"
     return type(error)(error.message, hint=hint)
 
 

@@ -220,9 +220,8 @@ class BackupRepository:
             if replay.applied or replay.behind_gap:
                 path = stack.enter_context(temporary_directory(self._spool_dir)) / path.name
                 replay.write(path)
-                name += (
-                    f" and {format_count(replay.applied, 'piece')} up to revision {replay.revision}"
-                )
+                segments = format_count(replay.applied, "change segment")
+                name += f" and {segments} up to revision {replay.revision}"
                 _report_replay(replay, reporter)
             reached, timeline = (replay.revision, replay.time_ms), recovery.timeline.id
             del replay  # the rows would otherwise stay in memory during the whole restore
@@ -331,7 +330,7 @@ class _Recovery:
                 f"timeline {self.timeline.id} ends at revision {end.revision} of "
                 f"{rfc3339(end.state_ms)}; downloading {len(following)} change segments"
             )
-        with self._reporter.track("add what changed since") as progress:
+        with self._reporter.track("replay change segments") as progress:
             replay.run(progress)
         return replay
 
@@ -433,4 +432,4 @@ def _report_replay(replay: Replay, reporter: Reporter) -> None:
             f"changes are missing after revision {replay.revision}: those up to revision "
             f"{replay.behind_gap} are stored, and cannot be reached"
         )
-    reporter.note(f"with what changed until {rfc3339(replay.time_ms)}, revision {replay.revision}")
+    reporter.note(f"replayed changes until {rfc3339(replay.time_ms)}, revision {replay.revision}")

@@ -1,7 +1,4 @@
-"""Restore tests: the newest remote copy is fetched, restored somewhere else, and questioned.
-
-A backup that nobody has restored is a file.
-"""
+"""Run a restore test: download the newest remote copy, restore it elsewhere and check it."""
 
 from __future__ import annotations
 
@@ -70,8 +67,11 @@ def select_recorded_copy(archives: Iterable[Archive], destination: str) -> Archi
 def due_ms(
     schedule: Schedule, tests: Sequence[RestoreTest], archives: Iterable[Archive], now_ms: int
 ) -> int | None:
-    """The time for which a test is due now; None: it was done, or there was no backup then. One
-    that came to no verdict is due again after a while. `tests` has the newest first."""
+    """Return the scheduled time for which a restore test is due now, or None.
+
+    None means that the test has run, or that there was no backup at that time. A test without a
+    verdict is due again after a delay. `tests` is newest first.
+    """
     scheduled_ms, last = next(schedule.iter_due_backward(now_ms), None), next(iter(tests), None)
     if scheduled_ms is None:
         return None
@@ -84,7 +84,7 @@ def due_ms(
 
 
 class Drills:
-    """Does the restore tests of one node, one after the other. One thread."""
+    """Run the restore tests of one node, one at a time and from one thread."""
 
     def __init__(
         self,
@@ -99,9 +99,11 @@ class Drills:
         changes: Sequence[BackupStorage] = (),
         adds_changes: SegmentReplayer | None = None,
     ) -> None:
-        """`target` is None where no key opens the archives. `keep` makes a report of each test.
-        `changes`: where the destinations keep what came after a snapshot. Tests rotate through
-        `storages`, beginning with the first."""
+        """Set up the runner. Tests rotate through `storages`, starting with the first.
+
+        `target` is None if no key here decrypts the archives. `keep` stores a report of each test.
+        `changes` holds the destinations' change segments.
+        """
         self._replicator = replicator
         self._backups = backups
         self._storages: Mapping[str, BackupStorage] = {
@@ -119,10 +121,14 @@ class Drills:
     def run(
         self, started_ms: int, scheduled_ms: int | None = None, by: str | None = None
     ) -> RestoreTest:
-        """The test that begins now, with its verdict, which is on record when it returns. `by`: who
-        asked for it. NodeFault when a scheduled one was closed before its verdict, NotApplied or
-        OutcomeUnknown when one was before its record."""
-        begun = RestoreTest(
+        """Run one restore test, record its verdict and return it. `by` is the requester.
+
+        Raises:
+            NodeFault: The runner was closed before a scheduled test had a verdict.
+            NotApplied: It was closed before the verdict was recorded.
+            OutcomeUnknown: It was closed, and the verdict may or may not be recorded.
+        """
+        started = RestoreTest(
             started_ms=started_ms,
             ended_ms=0,
             verdict=Verdict.ERROR,
@@ -137,28 +143,28 @@ class Drills:
         newest = None if chosen is None else self._select_snapshot(archives, chosen)
         if newest is not None:
             archive, destination = newest
-            begun = replace(
-                begun, archive=archive.name, sha256=archive.sha256, destination=destination
+            started = replace(
+                started, archive=archive.name, sha256=archive.sha256, destination=destination
             )
         try:
-            done = self._tested(begun, newest)
+            result = self._test_copy(started, newest)
         except HeroctlError as error:
-            told = f"{error}; {error.hint}" if error.hint else str(error)
-            done = replace(begun, verdict=_verdict_of(error), error=told)
-        except Exception as error:  # a defect of ours says nothing about the backup
-            log.exception("the restore test broke off")
-            done = replace(begun, error=f"{type(error).__name__}: {error}")
-        if scheduled_ms and done.verdict is Verdict.ERROR and self._closing.is_set():
-            raise NodeFault("this node is stopping")  # who leads next begins it anew
-        done = replace(done, ended_ms=self._replicator.clock_ms())
-        level = logging.INFO if done.verdict is Verdict.PASSED else logging.ERROR
-        log.log(level, "restore test of %s: %s", done.archive, done.error or done.verdict)
+            message = f"{error}; {error.hint}" if error.hint else str(error)
+            result = replace(started, verdict=_classify_error(error), error=message)
+        except Exception as error:  # A bug in HeroCtl says nothing about the backup.
+            log.exception("the restore test failed unexpectedly")
+            result = replace(started, error=f"{type(error).__name__}: {error}")
+        if scheduled_ms and result.verdict is Verdict.ERROR and self._closing.is_set():
+            raise NodeFault("this node is stopping")  # The next leader starts the test again.
+        result = replace(result, ended_ms=self._replicator.clock_ms())
+        level = logging.INFO if result.verdict is Verdict.PASSED else logging.ERROR
+        log.log(level, "restore test of %s: %s", result.archive, result.error or result.verdict)
         try:
-            self._keep(done)
+            self._keep(result)
         except HeroctlError as error:
-            log.warning("there is no report of the restore test: %s", error)
-        self._record(done)
-        return done
+            log.warning("could not store the restore test report: %s", error)
+        self._record_verdict(result)
+        return result
 
     def _select_snapshot(
         self, archives: Sequence[Archive], destination: str
@@ -187,104 +193,110 @@ class Drills:
         selected = select_recorded_copy(candidates, destination)
         return None if selected is None else (selected, destination)
 
-    def _record(self, done: RestoreTest) -> None:
-        """Waits for a leader: the verdict may have taken an hour, and somebody may wait for it."""
+    def _record_verdict(self, result: RestoreTest) -> None:
+        """Record the verdict, waiting for a leader, because the test may have taken hours."""
         while True:
             try:
-                self._backups.change(TEST_PREFIX + done.name, lambda _: done)
+                self._backups.change(TEST_PREFIX + result.name, lambda _: result)
                 return
             except (NotApplied, OutcomeUnknown):
                 if self._closing.wait(_RECORD_RETRY_S):
                     raise
 
     def close(self) -> None:
-        """Ends the test that is under way, without a verdict. Any thread."""
+        """Abort the running test without a verdict. Thread-safe."""
         self._closing.set()
         for work in (self._target, self._adds_changes):
             if work is not None:
                 work.close()
 
-    def _go_on(self, _bytes: int) -> None:
+    def _raise_if_closing(self, _bytes: int) -> None:
         if self._closing.is_set():
             raise NodeFault("this node is stopping")
 
-    def _fetch(self, archive: Archive, name: str, path: Path) -> bool:
-        """Whether the copy at a destination is whole, and then in `path`. One that is not, or not
-        there, counts no more; the node that has the file stores a damaged one again."""
-        storage, found, now_ms = self._storages[name], "", self._replicator.clock_ms()
+    def _download_copy(self, archive: Archive, destination: str, path: Path) -> bool:
+        """Download a copy to `path` and return whether it is intact.
+
+        A missing or damaged copy is recorded as such. The node that has the file uploads a damaged
+        one again.
+        """
+        storage, digest, now_ms = self._storages[destination], "", self._replicator.clock_ms()
         try:
-            # First its size: what lies there instead may fill the disk that the node lives on.
+            # Check the size first, because a foreign object could fill the node's disk.
             if storage.head(archive.name).size_bytes == archive.size_bytes:
                 with wrap_os_errors(path), path.open("w+b") as file:
-                    storage.get(archive.name, file, self._go_on)
+                    storage.get(archive.name, file, self._raise_if_closing)
                     file.seek(0)
-                    found = file_digest(file, "sha256").hexdigest()
+                    digest = file_digest(file, "sha256").hexdigest()
         except ObjectMissing as error:
             copy = Copy(CopyState.MISSING, now_ms, error=format_error_for_record(error))
-            record_copy(self._backups, archive.name, name, copy)
+            record_copy(self._backups, archive.name, destination, copy)
             raise
-        if found != archive.sha256:
-            told = "damaged: a restore test found other bytes than were stored"
-            copy = Copy(CopyState.PENDING, now_ms, error=told)
-            record_copy(self._backups, archive.name, name, copy)
-        return found == archive.sha256
+        if digest != archive.sha256:
+            message = "damaged: a restore test found other bytes than were stored"
+            copy = Copy(CopyState.PENDING, now_ms, error=message)
+            record_copy(self._backups, archive.name, destination, copy)
+        return digest == archive.sha256
 
-    def _tested(self, begun: RestoreTest, newest: tuple[Archive, str] | None) -> RestoreTest:
+    def _test_copy(self, started: RestoreTest, newest: tuple[Archive, str] | None) -> RestoreTest:
         if newest is None or self._target is None:
-            told = "there is no remote copy; see heroctl backup status"
+            message = "there is no remote copy; see heroctl backup status"
             if newest is not None:
-                told = "no key here opens the backups; test them where their private key is"
-            return replace(begun, verdict=Verdict.CANNOT_TEST, error=told)
-        archive, name = newest
+                message = "no key here opens the backups; test them where the private key is kept"
+            return replace(started, verdict=Verdict.CANNOT_TEST, error=message)
+        archive, destination = newest
         started_s = self._clock.monotonic_s()
-        with TemporaryDirectory(dir=self._spool_dir, prefix="restore-test-") as folder:
-            path = Path(folder, archive.name)
-            if not self._fetch(archive, name, path):
-                return _judged(begun, (Check("copy", False, "not the bytes that were stored"),))
+        with TemporaryDirectory(dir=self._spool_dir, prefix="restore-test-") as directory:
+            path = Path(directory, archive.name)
+            if not self._download_copy(archive, destination, path):
+                return _apply_checks(
+                    started, (Check("copy", False, "not the bytes that were stored"),)
+                )
             if not matches_object_name(archive.name, path):
-                return _judged(begun, (Check("copy", False, "another archive under its name"),))
-            path, checks = self._with_changes(path, name)
+                return _apply_checks(
+                    started, (Check("copy", False, "another archive under its name"),)
+                )
+            path, checks = self._replay_changes(path, destination)
             fetched_s = self._clock.monotonic_s() - started_s
             tested = self._target.test_archive(path)
         seconds = {"download": fetched_s, **tested.seconds} if tested.seconds else {}
-        return _judged(replace(begun, seconds=seconds), (*checks, *tested.checks))
+        return _apply_checks(replace(started, seconds=seconds), (*checks, *tested.checks))
 
-    def _with_changes(self, path: Path, place: str) -> tuple[Path, tuple[Check, ...]]:
-        """The archive with all that changed since, as far as the same destination has it, and
-        whether nothing is missing there."""
-        if self._adds_changes is None or place not in self._changes:
+    def _replay_changes(self, path: Path, destination: str) -> tuple[Path, tuple[Check, ...]]:
+        """Replay the destination's segments onto the snapshot, and check for gaps."""
+        if self._adds_changes is None or destination not in self._changes:
             return path, ()
-        stored = SegmentStore([self._changes[place]], log.warning)
+        stored = SegmentStore([self._changes[destination]], log.warning)
         header = outline(path).manifest.header
         listed = stored.list_after(header.cluster_id, header.revision)
         if not (names := filter_following(listed, header)):
             return path, ()
         with wrap_os_errors(path.parent):
-            (folder := path.with_name("changes")).mkdir()
-        stored.copy(in_order(names), folder, self._go_on)
+            (directory := path.with_name("changes")).mkdir()
+        stored.copy(in_order(names), directory, self._raise_if_closing)
         newest = path.with_name("with-changes")
         try:
-            made = self._adds_changes.replay_segments(path, folder, newest)
+            origin = self._adds_changes.replay_segments(path, directory, newest)
         except RecoveryError as error:
             return path, (Check("changes", False, str(error)),)
-        if made is None:
+        if origin is None:
             return path, ()
-        pieces = format_count(made.pieces, "piece")
-        if made.behind_hole:
-            told = f"a hole after {pieces}: those up to revision {made.behind_hole} are of no use"
-            return newest, (Check("changes", False, told),)
-        return newest, (Check("changes", True, f"{pieces}, no hole"),)
+        segments = format_count(origin.pieces, "change segment")
+        if origin.behind_hole:
+            message = f"a gap after {segments} makes revision {origin.behind_hole} unreachable"
+            return newest, (Check("changes", False, message),)
+        return newest, (Check("changes", True, f"{segments}, no gaps"),)
 
 
-def _verdict_of(error: HeroctlError) -> Verdict:
-    """What an error on the way says about the backup."""
+def _classify_error(error: HeroctlError) -> Verdict:
+    """Return the verdict that an error during the test implies for the backup."""
     if isinstance(error, ObjectMissing):
         return Verdict.FAILED
     is_refused = isinstance(error, StorageDenied | WrongKey | ConfigError)
     return Verdict.CANNOT_TEST if is_refused else Verdict.ERROR
 
 
-def _judged(test: RestoreTest, checks: tuple[Check, ...]) -> RestoreTest:
+def _apply_checks(test: RestoreTest, checks: tuple[Check, ...]) -> RestoreTest:
     bad = [f"{check.name}: {check.told}" for check in checks if not check.passed]
     verdict = Verdict.FAILED if bad else Verdict.PASSED
     return replace(test, verdict=verdict, checks=checks, error="; ".join(bad) or None)

@@ -33,7 +33,7 @@ from ..errors import (
 )
 from .downloads import Download, Downloader, Reporter, suggest_former
 
-_LIST_HINT: Final = "look at all of them: heroctl snapshot list"
+_LIST_HINT: Final = "list all snapshots: heroctl snapshot list"
 
 
 class Selector:
@@ -164,7 +164,7 @@ class Selector:
         # A destination that did not answer may well have the snapshot.
         for refusal in (*self._downloader.errors.values(), *self._catalog.errors.values()):
             return refusal
-        error: Damaged | ObjectMissing = Damaged("no copy is whole", hint=_LIST_HINT)
+        error: Damaged | ObjectMissing = Damaged("no copy is intact", hint=_LIST_HINT)
         if not self._has_rejected:
             error = _explain_missing_snapshot(self._catalog, self._query)
         former = self._list_former(None)
@@ -204,7 +204,7 @@ def _suggest_correction(catalog: Catalog, query: Query) -> str:
     if catalog.other_clusters:
         names = ", ".join(sorted(catalog.other_clusters))
         return f"there are archives of {names}: is cluster.name in server.yaml right?"
-    return "nor of any other: are bucket, prefix and path of backup.storage right?"
+    return "no cluster has snapshots there: are bucket, prefix and path of backup.storage right?"
 
 
 def explain_conflict(cluster: str, conflict: TimelineConflict) -> UsageError | RecoveryError:

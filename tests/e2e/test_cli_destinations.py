@@ -103,7 +103,7 @@ def test_who_may_list_but_not_read_is_told_which_right_is_missing(
         words = ("--latest", "--dry-run", "--data-dir", tmp_path / "new")
         done = heroctl("snapshot", "restore", *words, HEROCTL_CONFIG=str(config))
     assert done.returncode == 5 and "allow s3:GetObject for this access key" in done.stderr
-    assert done.stderr.count("the next destination is asked") == 1
+    assert done.stderr.count("trying the next destination") == 1
 
 
 def test_the_newest_archive_needs_no_name(copies: Copies, tmp_path: Path) -> None:
@@ -150,7 +150,7 @@ def test_a_bucket_whose_backups_were_all_overwritten(copies: Copies, tmp_path: P
         assert done.returncode == 0 and "included: 1 jobs" in done.stdout, done.stderr
         storage.delete(copies.name)
         gone = heroctl("snapshot", "restore", "--latest", "--dry-run", **here)
-        assert gone.returncode == 6 and "a former version is there" in gone.stderr
+        assert gone.returncode == 6 and "a former version exists" in gone.stderr
 
 
 @pytest.mark.system

@@ -103,7 +103,7 @@ def test_objects_of_others_stay(shop: Shop, storage: BackupStorage, tmp_path: Pa
     plan = shop.retention(storage).plan()
     assert name in plan.deletes
     done = shop.retention(storage).delete(plan.deletes)
-    assert done.skipped == {name: "its metadata do not say that it is ours"}
+    assert done.skipped == {name: "its metadata does not show that it belongs to this cluster"}
     assert {theirs, name, "notes.txt"} <= names_at(storage)
 
 
@@ -308,8 +308,8 @@ def test_a_mistyped_policy_deletes_nothing_by_itself(shop: Shop) -> None:
     shop.retention(storage, days=3).prune_due()
     assert len(names_at(storage)) == 30
     assert shop.backups.pruned()["far"].warning == (
-        "nothing is deleted: 27 of 30 backups would go at once, as after a change of the policy or "
-        "of a clock; see heroctl snapshot prune"
+        "nothing is deleted: 27 of 30 backups would be deleted at once, as after a change of the "
+        "policy or of a clock; see heroctl snapshot prune"
     )
 
 

@@ -142,7 +142,7 @@ def test_a_key_that_cannot_delete_is_told_of_once(
         retention.prune_due()
     warning = shop.backups.pruned()["far"].warning
     assert warning == (
-        "10 old pieces of changes may not be deleted with these credentials: far: AccessDenied"
+        "10 old change segments may not be deleted with these credentials: far: AccessDenied"
     )
     assert len(tried) <= 8
 

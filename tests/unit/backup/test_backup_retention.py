@@ -98,7 +98,7 @@ def test_former_versions_go_by_the_rules_of_what_is_there() -> None:
     judged = plan([*present, *versions], verified=set(present))
     found = plan_versions(judged, versions, present)
     assert set(found.deletes) == {old, with_old_key}
-    assert reason(found, with_old_key) == "it is there with another key"
+    assert reason(found, with_old_key) == "a copy under another key exists"
     assert {verdict.name for verdict in found.verdicts} == set(versions)
     blocked = plan_versions(plan([*present, *versions], verified=()), versions, present)
     assert blocked.blocked and not blocked.deletes
@@ -126,8 +126,8 @@ def test_objects_of_others_are_never_touched() -> None:
     names = [*daily(32), theirs, "notes.txt", "heroctl-shop.tar.gz"]
     found = plan(names)
     assert found.deletes == plan(daily(32)).deletes
-    assert reason(found, theirs) == "of another cluster"
-    assert reason(found, "notes.txt") == "no archive of HeroCtl"
+    assert reason(found, theirs) == "belongs to another cluster"
+    assert reason(found, "notes.txt") == "not a HeroCtl snapshot"
 
 
 def test_backups_that_fail_for_weeks_leave_all_old_ones() -> None:
@@ -168,7 +168,7 @@ def test_a_mistyped_policy_needs_a_yes() -> None:
     found = plan(daily(30), Policy(3, 1))
     assert len(found.deletes) == 27
     assert found.doubt == (
-        "27 of 30 backups would go at once, as after a change of the policy or of a clock"
+        "27 of 30 backups would be deleted at once, as after a change of the policy or of a clock"
     )
 
 

@@ -52,7 +52,7 @@ def test_a_forgery_does_not_stand_before_the_newest_backup(
     monkeypatch.setattr(DirectoryStorage, "get", fetch)
     done = cli("snapshot", "restore", "--latest", "--dry-run")
     assert beside == [0, 0]
-    assert "SEAL does not match SHA256SUMS: the next copy is taken" in done.err
+    assert "SEAL does not match SHA256SUMS: trying the next copy" in done.err
     assert "the newest archive is far/" in done.err
 
 

@@ -77,7 +77,7 @@ def test_the_state_before_a_mistake_comes_back(
     told = json.loads(done.out)
     assert told["archive_revision"] == wanted
     assert told["made_of"]["behind_hole"] == 0
-    assert "pieces up to revision" in told["evidence"]["archive"]
+    assert "change segments up to revision" in told["evidence"]["archive"]
 
 
 def test_a_time_has_all_that_the_audit_log_shows_until_then(
@@ -97,9 +97,9 @@ def test_a_time_that_has_not_come_is_told(
     """Mostly it is one of another zone, and the newest state has the mistake in it."""
     done = cli("snapshot", "restore", "--at", "2999-01-01T00:00:00", "--dry-run")
     assert done.code == 0
-    assert "is still to come, so this is the newest state" in done.err
+    assert "is in the future, so this is the newest state" in done.err
     past = rfc3339(cluster.machine.time_ms)
-    assert "still to come" not in cli("snapshot", "restore", "--at", past, "--dry-run").err
+    assert "in the future" not in cli("snapshot", "restore", "--at", past, "--dry-run").err
 
 
 def test_a_digest_pins_the_snapshot_as_it_was_saved(
@@ -143,7 +143,7 @@ def test_exactly_one_archive_is_named(cli: Callable[..., Any], words: tuple[str,
     """A moment stands in the place of a file, not beside it."""
     done = cli("snapshot", *words)
     assert done.code == 2
-    assert "which archive?" in done.err or "--dest goes with" in done.err
+    assert "specify exactly one archive" in done.err or "--dest requires" in done.err
 
 
 def test_relative_time_selects_the_same_state_as_the_time_it_prints(

@@ -111,7 +111,7 @@ def test_what_is_not_its_own_leads_nowhere(place: Place) -> None:
     place.near.put_bytes(build_segment_name(more, sha256(data).hexdigest()), data)
     head = place.rebuild()
     assert head is not None and head.revision == last
-    assert "other changes than its name says" in place.told[-1]
+    assert "does not contain the changes that its name describes" in place.told[-1]
 
 
 def test_a_bad_snapshot_is_found_before_anything_is_added(tmp_path: Path) -> None:
