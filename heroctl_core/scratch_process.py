@@ -24,7 +24,7 @@ from .crypto.keys import BackupKey, generate_key_file, load_key_file
 from .errors import FileFault, HeroctlError, LogFault, LogFull, NotApplied
 from .node import offline
 from .node.restore_test_host import TEST_JOB
-from .recovery.chain import Target
+from .recovery.chain import RecoveryTarget
 from .recovery.checks import check_state, examine_archive
 from .recovery.facts import RestoreOptions
 from .recovery.replay import rebuild
@@ -89,7 +89,9 @@ def _handle_segment_replay(request: dict[str, Any], keys: Sequence[BackupKey]) -
     The result is empty if no new archive was built.
     """
     segments = SegmentStore([DirectoryStorage("copies", Path(request["pieces"]))])
-    rebuilt = rebuild(Path(request["archive"]), segments, keys, Target(), Path(request["file"]))
+    rebuilt = rebuild(
+        Path(request["archive"]), segments, keys, RecoveryTarget(), Path(request["file"])
+    )
     return asdict(rebuilt.made_of) if rebuilt and rebuilt.made_of else {}
 
 

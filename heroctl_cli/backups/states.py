@@ -55,7 +55,7 @@ _OPTIONS: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class Moment:
+class StateOptions:
     """The options that select a stored state instead of a FILE."""
 
     latest: bool
@@ -71,7 +71,7 @@ class Moment:
         return f"--at {self.at}" if self.before is None else f"--before {self.before}"
 
 
-def options(function: F) -> F:
+def add_state_options(function: F) -> F:
     """Add --latest, --at, --before, --dest and --timeline, passed together as `moment`."""
 
     @wraps(function)
@@ -84,24 +84,26 @@ def options(function: F) -> F:
         timeline: str | None,
         **more: Any,
     ) -> Any:
-        return function(*args, moment=Moment(latest, at, revision, dest, timeline), **more)
+        return function(*args, moment=StateOptions(latest, at, revision, dest, timeline), **more)
 
     for option in reversed(_OPTIONS):
         call = option(call)
     return call  # type: ignore[return-value]
 
 
-def shifted(moment: Moment, file: str | None, other: str | None) -> tuple[str | None, str]:
+def split_arguments(
+    moment: StateOptions, file: str | None, other: str | None
+) -> tuple[str | None, str]:
     """Return FILE and the argument after it, which stands alone if an option replaces FILE."""
     if other is None:
         file, other = None, file
-    refuse_both(file, moment)
+    require_one_source(file, moment)
     if other is None:
         raise UsageError("an argument is missing", hint="see --help")
     return file, other
 
 
-def refuse_both(file: str | None, moment: Moment) -> None:
+def require_one_source(file: str | None, moment: StateOptions) -> None:
     """Raise UsageError unless exactly one archive or stored state was named."""
     named = [file is not None, moment.latest, moment.at is not None, moment.before is not None]
     if named.count(True) != 1:
@@ -117,7 +119,7 @@ def refuse_both(file: str | None, moment: Moment) -> None:
 
 
 @dataclass(frozen=True, slots=True)
-class Chosen:
+class SelectedArchive:
     """The archive that a command works on.
 
     Attributes:
@@ -141,7 +143,11 @@ def resolve_reader(addr: str | None, key_files: tuple[Path, ...]) -> local.Local
 
 
 def build_request(
-    moment: Moment, here: local.LocalMachine, confirmed: str | None = None, *, pinned: bool = False
+    moment: StateOptions,
+    here: local.LocalMachine,
+    confirmed: str | None = None,
+    *,
+    pinned: bool = False,
 ) -> RecoveryRequest:
     """Translate the options. `confirmed` is a cluster name or id, and `pinned` means that the
     operator gave the digest of a stored snapshot."""
@@ -168,29 +174,29 @@ def build_request(
 
 
 @contextmanager
-def as_file(
+def provide_state_file(
     file: str | None,
-    moment: Moment,
+    moment: StateOptions,
     here: local.LocalMachine,
     addr: str | None,
     data_dir: Path | None = None,
-) -> Iterator[Chosen]:
+) -> Iterator[SelectedArchive]:
     """Provide FILE or the state of a moment, for a command that reads its content."""
-    refuse_both(file, moment)
+    require_one_source(file, moment)
     connect = partial(connection.connect, addr, data_dir=data_dir, timeout_s=TRANSFER_TIMEOUT_S)
     wanted = build_request(moment, here) if file is None else file
-    with choose(wanted, here, connect, with_key=True) as chosen:
+    with provide_archive(wanted, here, connect, with_key=True) as chosen:
         yield chosen
 
 
 @contextmanager
-def choose(
+def provide_archive(
     wanted: str | RecoveryRequest,
     here: local.LocalMachine,
     connect: running.Connect | None,
     *,
     with_key: bool = False,
-) -> Iterator[Chosen]:
+) -> Iterator[SelectedArchive]:
     """Provide a named archive, or build the requested state.
 
     With a server.yaml this machine reads the destinations. Without one the node does, which
@@ -198,7 +204,7 @@ def choose(
     """
     if isinstance(wanted, str):
         with archives.provide_archive_file(wanted) as path:
-            yield Chosen(archives.get_archive_name(wanted), path)
+            yield SelectedArchive(archives.get_archive_name(wanted), path)
     elif here.config is not None:
         from heroctl_core.recovery.repository import BackupRepository
 
@@ -215,14 +221,14 @@ def choose(
             configured = here.config.node.data_dir
             is_complete = here.data_dir == configured or not configured.exists()
             ends = state.stored_ends if is_complete else None
-            yield Chosen(state.name, state.path, stored_ends=ends)
+            yield SelectedArchive(state.name, state.path, stored_ends=ends)
     else:
         with TemporaryDirectory(prefix="heroctl-") as directory:
             path = Path(directory, "export")
             with connect_or_explain(connect) as client:
                 name, file_keys = running.download_state(client, wanted, path, with_key=with_key)
             with report_errors_as(name, path):
-                yield Chosen(name, path, file_keys)
+                yield SelectedArchive(name, path, file_keys)
 
 
 def connect_or_explain(connect: running.Connect | None) -> Client:

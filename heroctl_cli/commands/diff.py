@@ -32,7 +32,7 @@ _COUNT_ONLY_KIND: Final = "metrics"
 )
 @click.argument("before", type=stored_names.ArchiveParamType(), metavar="A", required=False)
 @click.argument("after", type=stored_names.ArchiveParamType(), metavar="B", required=False)
-@states.options
+@states.add_state_options
 @local.data_dir_option
 @local.key_file_option
 @local.unencrypted_option
@@ -42,7 +42,7 @@ def diff_snapshots(
     addr: str | None,
     before: str | None,
     after: str | None,
-    moment: states.Moment,
+    moment: states.StateOptions,
     data_dir: Path | None,
     key_files: tuple[Path, ...],
     *,
@@ -53,7 +53,7 @@ def diff_snapshots(
 
     machine = local.resolve_local_machine(data_dir, key_files)
     keys = machine.load_keys()
-    before, after = states.shifted(moment, before, after)
+    before, after = states.split_arguments(moment, before, after)
     with ExitStack() as stack:
 
         def open_side(name: str | None) -> DiffSide:
@@ -65,9 +65,11 @@ def diff_snapshots(
                 if file_key := summary.get("file_key"):
                     file_keys = FileKeys.from_file_key(b64decode(file_key))
             if name is None:
-                chosen = stack.enter_context(states.as_file(None, moment, machine, addr, data_dir))
+                chosen = stack.enter_context(
+                    states.provide_state_file(None, moment, machine, addr, data_dir)
+                )
             else:
-                chosen = states.Chosen(
+                chosen = states.SelectedArchive(
                     name, stack.enter_context(archives.provide_archive_file(name)), file_keys
                 )
             opened = open_archive(

@@ -20,7 +20,7 @@ from ..terminal import output, progress
 
 @click.command("export", help="Export a point in time from the backups to FILE.")
 @click.argument("file", type=click.Path(allow_dash=True))
-@states.options
+@states.add_state_options
 @click.option("--overwrite", is_flag=True, help="Replace an existing file.")
 @local.key_file_option
 @progress.add_progress_option
@@ -28,7 +28,7 @@ from ..terminal import output, progress
 def export_snapshot(
     addr: str | None,
     file: str,
-    moment: states.Moment,
+    moment: states.StateOptions,
     key_files: tuple[Path, ...],
     *,
     overwrite: bool,
@@ -50,7 +50,7 @@ def export_snapshot(
     connect = partial(connection.connect, addr, timeout_s=TRANSFER_TIMEOUT_S)
     with (
         AtomicFile(file, overwrite=overwrite) as target,
-        states.choose(request, machine, connect) as chosen,
+        states.provide_archive(request, machine, connect) as chosen,
     ):
         written = copy_archive(chosen.path, target)
     header = written.manifest.header

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
 @click.command("restore", help=f"Restore the cluster's state from a backup. {archives.FILE_HELP}")
 @click.argument("file", type=stored_names.ArchiveParamType(allow_dash=True), required=False)
-@states.options
+@states.add_state_options
 @click.option(
     "--force-bootstrap",
     is_flag=True,
@@ -88,7 +88,7 @@ if TYPE_CHECKING:
 def restore_snapshot(
     addr: str | None,
     file: str | None,
-    moment: states.Moment,
+    moment: states.StateOptions,
     confirm_cluster: str | None,
     expect_sha256: str | None,
     data_dir: Path | None,
@@ -117,7 +117,7 @@ def restore_snapshot(
             "to restore into that cluster while it is running, add --online"
         )
     machine = local.resolve_local_machine(data_dir, key_files)
-    states.refuse_both(file, moment)
+    states.require_one_source(file, moment)
     connect = partial(connection.connect, addr, data_dir=data_dir, timeout_s=TRANSFER_TIMEOUT_S)
     requested: str | RecoveryRequest
     if file is None:
@@ -172,7 +172,7 @@ def _select_source(
     requested: str | RecoveryRequest,
     machine: local.LocalMachine,
     connect: running.Connect | None,
-) -> states.Chosen | str:
+) -> states.SelectedArchive | str:
     """Return the archive to restore, or the name of a snapshot that the node fetches itself."""
     if (
         isinstance(requested, str)
@@ -181,7 +181,7 @@ def _select_source(
     ):
         return requested
     try:
-        return stack.enter_context(states.choose(requested, machine, connect))
+        return stack.enter_context(states.provide_archive(requested, machine, connect))
     except UsageError as error:
         if (
             not running.is_export_unsupported(error)
@@ -195,7 +195,7 @@ def _select_source(
 
 @suspend_gc()
 def _restore_offline(
-    source: states.Chosen,
+    source: states.SelectedArchive,
     machine: local.LocalMachine,
     options: RestoreOptions,
     *,

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 @click.argument("file", type=stored_names.ArchiveParamType(allow_dash=True), required=False)
 @click.argument("object_", metavar="KIND/NAME", required=False)
 @click.argument("more", metavar="[KIND/NAME]...", nargs=-1)
-@states.options
+@states.add_state_options
 @click.option(
     "--deleted",
     is_flag=True,
@@ -46,7 +46,7 @@ def restore_object(
     file: str | None,
     object_: str | None,
     more: tuple[str, ...],
-    moment: states.Moment,
+    moment: states.StateOptions,
     key_files: tuple[Path, ...],
     *,
     deleted: bool,
@@ -99,7 +99,7 @@ def restore_object(
 
 
 def _split_arguments(
-    moment: states.Moment, arguments: Iterable[str | None], *, deleted: bool
+    moment: states.StateOptions, arguments: Iterable[str | None], *, deleted: bool
 ) -> tuple[str | None, Sequence[str]]:
     """Split the arguments into FILE and object selectors.
 
@@ -114,14 +114,14 @@ def _split_arguments(
     else:
         has_file = len(positional) > (0 if deleted else 1)
     file = positional.pop(0) if has_file else None
-    states.refuse_both(file, moment)
+    states.require_one_source(file, moment)
     return file, list(dict.fromkeys(positional))
 
 
 def _load_selected_documents(
     addr: str | None,
     file: str | None,
-    moment: states.Moment,
+    moment: states.StateOptions,
     selectors: Sequence[ObjectSelector],
     key_files: tuple[Path, ...],
     *,
@@ -137,7 +137,7 @@ def _load_selected_documents(
     machine = local.resolve_local_machine(None, key_files)
     keys = machine.load_keys()
     with (
-        states.as_file(file, moment, machine, addr) as chosen,
+        states.provide_state_file(file, moment, machine, addr) as chosen,
         open_archive(
             chosen.path, keys, allow_unencrypted=unencrypted, file_keys=chosen.file_keys
         ) as archive,

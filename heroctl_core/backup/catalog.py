@@ -33,7 +33,7 @@ from ..snapshot.manifest import ManifestHeader
 from ..snapshot.reader import peek_manifest
 from .destination_contents import read_archive_record
 from .names import ArchiveName, SegmentName, build_archive_name, parse_archive_name
-from .segments import SegmentStore, Warn, timeline_of
+from .segments import SegmentStore, Warn, get_segment_timeline
 from .storage.base import PARALLEL_READS, BackupStorage
 from .storage.factory import open_segment_storage, open_storage
 from .storage.sources import local_backup_destination
@@ -139,7 +139,11 @@ class Catalog:
     def snapshot_points(self) -> list[Point]:
         """One point for each snapshot with a readable manifest."""
         snapshots = self.snapshots.values()
-        return [point_of(each.header, each.name) for each in snapshots if each.header is not None]
+        return [
+            build_snapshot_point(each.header, each.name)
+            for each in snapshots
+            if each.header is not None
+        ]
 
     @cached_property
     def points(self) -> list[Point]:
@@ -176,7 +180,7 @@ class Catalog:
         revisions = _find_known_revisions(cluster_id, timelines.values())
         tails: dict[str, list[tuple[str, SegmentName]]] = defaultdict(list)
         for name, segment in self.segments.list_tails(cluster_id, revisions).items():
-            tails[timeline_of(segment)].append((name, segment))
+            tails[get_segment_timeline(segment)].append((name, segment))
         for key, tail in tails.items():
             tail.sort(key=lambda item: item[1].revision, reverse=True)
             for name, segment in tail[:_TAIL_ATTEMPTS]:
@@ -220,7 +224,7 @@ def _find_known_revisions(cluster_id: str, timelines: Collection[Timeline]) -> d
     return revisions | {timeline.id: timeline.last.revision for timeline in timelines}
 
 
-def point_of(header: ManifestHeader, name: str) -> Point:
+def build_snapshot_point(header: ManifestHeader, name: str) -> Point:
     """Return the point that the snapshot called `name` represents."""
     return Point(
         header.cluster_id,

@@ -9,7 +9,7 @@ from itertools import pairwise
 from operator import attrgetter
 
 from .names import SegmentName
-from .segments import timeline_of
+from .segments import get_segment_timeline
 from .timelines import Point
 
 
@@ -58,7 +58,7 @@ def measure_coverage(
     for point in sorted(snapshots, key=attrgetter("revision", "state_ms")):
         epochs[point.timeline_id, point.epoch][0].append(point)
     for name, segment in segments.items():
-        epochs[timeline_of(segment), segment.epoch][1][name] = segment
+        epochs[get_segment_timeline(segment), segment.epoch][1][name] = segment
     spans, gaps = list[Span](), list[Gap]()
     for (timeline, _), (points, named) in sorted(epochs.items()):
         chains = _join_segments(named)

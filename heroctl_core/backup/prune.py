@@ -40,7 +40,14 @@ from .destination_contents import (
 )
 from .names import VERSION_SEPARATOR, segment_listing_marker
 from .restore_test_history import filter_readable
-from .retention import DAY_MS, Plan, TimelineCheck, holds_segments, plan_retention, plan_versions
+from .retention import (
+    DAY_MS,
+    RetentionPlan,
+    TimelineCheck,
+    holds_segments,
+    plan_retention,
+    plan_versions,
+)
 from .segment_retention import SegmentPrunePlan, delete_within_time_limit, plan_segment_deletion
 from .storage.base import BackupStorage
 
@@ -50,7 +57,7 @@ log: Final = logging.getLogger("heroctl.backup")
 
 
 @dataclass(frozen=True, slots=True)
-class Deleted:
+class DeletionResult:
     """The result of deleting objects at one destination.
 
     Attributes:
@@ -139,7 +146,7 @@ class Retention:
             warning := self._delete_segment_batch(self._expired_segments).warning
         ):
             self._expired_segments.clear()
-            self.note(Pruned(self._replicator.clock_ms(), 0, warning))
+            self.record_result(Pruned(self._replicator.clock_ms(), 0, warning))
         if self._recheck_ms is not None and self._replicator.clock_ms() >= self._recheck_ms:
             self._pruned_archive = self._records_fingerprint = self._recheck_ms = None
         records = self._replicator.machine.fingerprint(BACKUPS)
@@ -150,7 +157,7 @@ class Retention:
         if archive is not None and archive.name != self._pruned_archive:
             # Otherwise the node that made the archive prunes.
             if self._local_name in (self.name, *archive.copies):
-                self.note(self._run_pass())
+                self.record_result(self._run_pass())
             self._pruned_archive = archive.name
         self._records_fingerprint = records
 
@@ -165,7 +172,7 @@ class Retention:
         is_behind = last is not None and is_future_dated(last.started_ms, clock_ms)
         return state_ms if is_behind else min(state_ms, clock_ms)
 
-    def plan(self, lost: Iterable[str] = (), *, manual: bool = False) -> Plan:
+    def plan(self, lost: Iterable[str] = (), *, manual: bool = False) -> RetentionPlan:
         """Return what would be deleted now and why the rest stays, as if `lost` were there.
 
         A `manual` plan is for an operator to confirm, so it ignores the hold after a restore.
@@ -177,7 +184,7 @@ class Retention:
 
     def _make_plan(
         self, timelines: TimelineCheck, lost: Iterable[str] = (), *, manual: bool = False
-    ) -> Plan:
+    ) -> RetentionPlan:
         hold = self._read_hold()
         if (self._backups.record(CONFLICT) or {}).get("holds_retention"):
             timelines = replace(timelines, has_conflict=True)
@@ -228,18 +235,18 @@ class Retention:
 
         self._backups.change(HOLD, add_destination, replace(actor, operator=True))
 
-    def plan_versions(self) -> Plan:
+    def plan_versions(self) -> RetentionPlan:
         """Plan the deletion of former versions, which use space and open with old keys."""
         versions = {listed.name for listed in self.storage.list_versions()}
         present = {listed.name for listed in self.storage.list()}
         plan = self.plan(versions)
         return self._add_segment_plan(plan_versions(plan, versions, present), are_former=True)
 
-    def plan_all(self, *, manual: bool = False) -> Plan:
+    def plan_all(self, *, manual: bool = False) -> RetentionPlan:
         """Return the result of `plan`, extended by the change segments."""
         return self._add_segment_plan(self.plan(manual=manual))
 
-    def _add_segment_plan(self, plan: Plan, *, are_former: bool = False) -> Plan:
+    def _add_segment_plan(self, plan: RetentionPlan, *, are_former: bool = False) -> RetentionPlan:
         is_continuous = self._policy.changes_days > 0
         if self._changes is None or (plan.base is None and not is_continuous):
             return plan
@@ -267,7 +274,7 @@ class Retention:
         actor: Actor = LEADER,
         *,
         instead: Mapping[str, str | None] = MappingProxyType({}),
-    ) -> Deleted:
+    ) -> DeletionResult:
         """Delete the named snapshots, skipping those that are locked or of another cluster.
 
         A snapshot with an entry in `instead` is deleted only after that replacement has been
@@ -289,20 +296,20 @@ class Retention:
             except StorageDenied as error:
                 problem = f"may not be deleted with these credentials: {error}"
                 remaining = format_count(len(names) - len(deleted), "old backup")
-                return Deleted(tuple(deleted), skipped, f"{remaining} {problem}")
+                return DeletionResult(tuple(deleted), skipped, f"{remaining} {problem}")
             if reason is None:
                 deleted.append(name)
             else:
                 skipped[name] = reason
         hidden = [name for name in deleted if VERSION_SEPARATOR not in name]
         keeps_versions = bool(hidden) and self.storage.has_versions() is True
-        return Deleted(tuple(deleted), skipped, keeps_versions=keeps_versions)
+        return DeletionResult(tuple(deleted), skipped, keeps_versions=keeps_versions)
 
-    def delete_pieces(self, plan: Plan) -> Deleted:
+    def delete_segments(self, plan: RetentionPlan) -> DeletionResult:
         """Delete the plan's change segments for a few seconds at most."""
         return self._delete_segment_batch(deque(plan.pieces.deletes if plan.pieces else ()))
 
-    def _delete_segment_batch(self, names: deque[str]) -> Deleted:
+    def _delete_segment_batch(self, names: deque[str]) -> DeletionResult:
         """Delete change segments for a few seconds, removing each from `names`."""
         initial_count, warning = len(names), None
         try:
@@ -313,7 +320,9 @@ class Retention:
             warning = f"{remaining} may not be deleted with these credentials: {error}"
         if len(names) < initial_count:
             log.info("%s: %d old change segments deleted", self.name, initial_count - len(names))
-        return Deleted((), {}, warning, pieces=initial_count - len(names), pieces_left=len(names))
+        return DeletionResult(
+            (), {}, warning, pieces=initial_count - len(names), pieces_left=len(names)
+        )
 
     def _run_pass(self) -> Pruned:
         """Run one retention pass and return its record.
@@ -351,7 +360,7 @@ class Retention:
             if archive.name in abandoned and self.name in archive.copies:
                 self._forget_copy(archive.name, LEADER)
 
-    def note(self, pruned: Pruned) -> None:
+    def record_result(self, pruned: Pruned) -> None:
         """Record the result of a pass for alerts and `heroctl backup status`."""
         if pruned.warning:
             log.warning("retention at %s: %s", self.name, pruned.warning)
@@ -409,7 +418,7 @@ class Retention:
             if copy.state is CopyState.OK and (anywhere or destination == self.name)
         }
 
-    def remembers(self, name: str) -> bool:
+    def has_record_of(self, name: str) -> bool:
         """Check whether the records list a copy here, even one that is now missing."""
         copies = (a.copies.get(self.name) for a in self._backups.archives() if a.name == name)
         return any(c and (is_copy_stored(c) or c.state is CopyState.MISSING) for c in copies)
@@ -429,7 +438,7 @@ class Retention:
         return self._replicator.status().cluster_id
 
 
-def _describe_hold(plan: Plan) -> str | None:
+def _describe_hold(plan: RetentionPlan) -> str | None:
     if not plan.held:
         return None
     return (

@@ -25,7 +25,7 @@ DAY_MS: Final = 86_400_000
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class RetentionDecision:
     """The decision about one object.
 
     `instead` names the object that makes this one redundant. It must be verified before this one is
@@ -39,7 +39,7 @@ class Verdict:
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class RetentionPlan:
     """The retention decisions for one destination.
 
     Attributes:
@@ -54,7 +54,7 @@ class Plan:
         ends_hold: Whether this plan ignores such a hold, so that confirming it ends the hold.
     """
 
-    verdicts: tuple[Verdict, ...]
+    verdicts: tuple[RetentionDecision, ...]
     blocked: str | None = None
     doubt: str | None = None
     error: str | None = None
@@ -133,7 +133,7 @@ def plan_retention(
     hold: RetentionHold | None = None,
     timelines: TimelineCheck = _SINGLE_TIMELINE,
     unreadable_records: Collection[str] = (),
-) -> Plan:
+) -> RetentionPlan:
     """Decide for each object at one destination whether to delete it.
 
     `verified` names the archives whose copies were confirmed. `last_run` is the cluster's newest
@@ -149,13 +149,13 @@ def plan_retention(
     the cluster's own history.
     """
     own: list[_OwnSnapshot] = []
-    others: list[Verdict] = []
+    others: list[RetentionDecision] = []
     for name in names:
         parsed = parse_archive_name(name)
         if parsed is None:
-            others.append(Verdict(name, False, "not a HeroCtl snapshot"))
+            others.append(RetentionDecision(name, False, "not a HeroCtl snapshot"))
         elif parsed.cluster_id != cluster_id[:12]:
-            others.append(Verdict(name, False, "belongs to another cluster"))
+            others.append(RetentionDecision(name, False, "belongs to another cluster"))
         else:
             own.append(_OwnSnapshot(name, parsed, name in verified))
     own.sort(key=lambda archive: archive.time, reverse=True)
@@ -182,7 +182,7 @@ def plan_retention(
     held = {name: why for name, why in protected if name not in kept}
     kept |= held
     age = f"older than {format_count(policy.days, 'day')}"
-    verdicts = [Verdict(a.name, a.name not in kept, kept.get(a.name, age)) for a in own]
+    verdicts = [RetentionDecision(a.name, a.name not in kept, kept.get(a.name, age)) for a in own]
     expired = [archive for archive in own if archive.name not in kept]
     blocker = (
         _find_blocker(history, now_ms, verified, last_run) if history else "there is no backup"
@@ -203,7 +203,9 @@ def plan_retention(
     if blocked:
         verdicts = [replace(verdict, delete=False) for verdict in verdicts]
     base = None if waits else base
-    return Plan((*verdicts, *others), blocked, doubt, base=base, waits=waits, held=tuple(held))
+    return RetentionPlan(
+        (*verdicts, *others), blocked, doubt, base=base, waits=waits, held=tuple(held)
+    )
 
 
 def holds_segments(hold: RetentionHold, now_ms: int) -> bool:
@@ -211,7 +213,7 @@ def holds_segments(hold: RetentionHold, now_ms: int) -> bool:
     return hold.policy is None or now_ms - hold.policy.changes_days * DAY_MS < hold.restored_ms
 
 
-def policy_in_force(
+def get_policy_in_force(
     configured: Policy, hold: RetentionHold | None, destinations: Iterable[str]
 ) -> Policy | None:
     """Return the policy to store in a new snapshot, or None if a hold keeps older backups forever.
@@ -224,7 +226,9 @@ def policy_in_force(
     return None if hold.policy is None else configured.union(hold.policy)
 
 
-def plan_versions(plan: Plan, versions: Collection[str], present: Collection[str]) -> Plan:
+def plan_versions(
+    plan: RetentionPlan, versions: Collection[str], present: Collection[str]
+) -> RetentionPlan:
     """Derive the plan for former `versions` from one that treated them as current.
 
     `present` are the objects that a listing shows.
@@ -233,7 +237,7 @@ def plan_versions(plan: Plan, versions: Collection[str], present: Collection[str
         parsed.content_id: name for name in present if (parsed := parse_archive_name(name))
     }
 
-    def decide_version(verdict: Verdict) -> Verdict:
+    def decide_version(verdict: RetentionDecision) -> RetentionDecision:
         if strip_version(verdict.name) in present:  # The current object may be a forgery.
             return replace(verdict, delete=False, reason="former version of an existing snapshot")
         says = parse_archive_name(verdict.name)

@@ -51,7 +51,7 @@ Warn = Callable[[str], object]
 Segments = dict[str, SegmentName]
 
 
-def timeline_of(segment: SegmentName) -> str:
+def get_segment_timeline(segment: SegmentName) -> str:
     """Return the id of the timeline to which a segment belongs."""
     return format_timeline_id(segment.cluster_id, segment.generation, segment.restore_id)
 
@@ -117,7 +117,7 @@ class SegmentStore:
         )
 
         def is_tail(segment: SegmentName) -> bool:
-            return segment.revision > snapshot_revisions.get(timeline_of(segment), 0)
+            return segment.revision > snapshot_revisions.get(get_segment_timeline(segment), 0)
 
         for storage in list(self._storages):
             with self._skip_on_error(storage):
@@ -205,7 +205,7 @@ class SegmentStore:
         return read_key_ids(self._download(name), name)
 
     @contextmanager
-    def reader(
+    def open_reader(
         self,
         order: Sequence[str],
         keys: Sequence[BackupKey],

@@ -48,9 +48,9 @@ from .destination_contents import (
     merge_rewrapped_records,
 )
 from .names import VERSION_SEPARATOR
-from .prune import Deleted, Retention
+from .prune import DeletionResult, Retention
 from .rehearsal import refuse_in_rehearsal
-from .retention import Plan
+from .retention import RetentionPlan
 from .storage.sources import fetch_first_intact
 
 _RESPONSE_TIMEOUT_S: Final = 20.0  # A caller is waiting for the response.
@@ -212,7 +212,7 @@ class StoredBackups:
 
     def plans(
         self, place: str | None = None, *, versions: bool = False, actor: Actor = OPERATOR
-    ) -> dict[str, Plan]:
+    ) -> dict[str, RetentionPlan]:
         """Return what retention would delete now, without deleting anything.
 
         Args:
@@ -232,13 +232,13 @@ class StoredBackups:
             {e.name: partial(_build_manual_prune_plan, e, versions) for e in chosen}
         )
         return {
-            name: Plan((), error=_strip_destination_prefix(result, name))
+            name: RetentionPlan((), error=_strip_destination_prefix(result, name))
             if isinstance(result, HeroctlError)
             else result
             for name, result in results.items()
         }
 
-    def prune(self, place: str, names: Sequence[str], *, actor: Actor = OPERATOR) -> Deleted:
+    def prune(self, place: str, names: Sequence[str], *, actor: Actor = OPERATOR) -> DeletionResult:
         """Delete exactly the given snapshots from a destination's retention plan.
 
         This also ends the retention hold that follows a restore. Deleting object versions may block
@@ -270,7 +270,7 @@ class StoredBackups:
 
     def prune_segments(
         self, place: str, base: str, *, versions: bool = False, actor: Actor = OPERATOR
-    ) -> Deleted:
+    ) -> DeletionResult:
         """Delete expired change segments at a destination for a few seconds.
 
         Call it again to continue with the remaining segments.
@@ -300,20 +300,22 @@ class StoredBackups:
     def _run_and_record_prune(
         self,
         retention: Retention,
-        call: Callable[[], Deleted],
+        call: Callable[[], DeletionResult],
         timeout_s: float = _RESPONSE_TIMEOUT_S,
-    ) -> Deleted:
+    ) -> DeletionResult:
         # Use a separate thread, because blocking a server thread would delay shutdown.
         deleted = call_in_parallel({retention.name: call}, timeout_s)[retention.name]
         if isinstance(deleted, HeroctlError):
             raise deleted
         # Record the result, so that the alert about blocked retention ends.
-        retention.note(Pruned(self._replicator.clock_ms(), len(deleted.names), deleted.warning))
+        retention.record_result(
+            Pruned(self._replicator.clock_ms(), len(deleted.names), deleted.warning)
+        )
         return deleted
 
     def delete(
         self, name: str, place: str | None = None, *, newest: bool = False, actor: Actor = OPERATOR
-    ) -> dict[str, Deleted]:
+    ) -> dict[str, DeletionResult]:
         """Delete a snapshot at one destination, or at all that this node can reach.
 
         Args:
@@ -345,7 +347,7 @@ class StoredBackups:
         }
         for destination, result in call_in_parallel(calls).items():
             if isinstance(result, StorageError):
-                deleted[destination] = Deleted((), {name: str(result)})
+                deleted[destination] = DeletionResult((), {name: str(result)})
             elif isinstance(result, HeroctlError):
                 raise result
             elif result is not None:
@@ -355,12 +357,12 @@ class StoredBackups:
             raise ObjectMissing(f"there is no {name} at {places}", hint="see heroctl snapshot list")
         return deleted if place else deleted | self._report_copies_on_other_nodes(name)
 
-    def _report_copies_on_other_nodes(self, name: str) -> dict[str, Deleted]:
+    def _report_copies_on_other_nodes(self, name: str) -> dict[str, DeletionResult]:
         """Report a snapshot's copies in other nodes' backup directories as not deleted."""
         copies = next((a.copies for a in self._backups.archives() if a.name == name), {})
         reason = "it is in another node's backup directory: run this command on that node"
         return {
-            location: Deleted((), {name: reason})
+            location: DeletionResult((), {name: reason})
             for location in copies
             if location.startswith(LOCAL_PREFIX) and location not in self._retentions
         }
@@ -427,11 +429,11 @@ class StoredBackups:
         return [self._retentions[name] for name in names]
 
 
-def _build_manual_prune_plan(retention: Retention, of_versions: bool) -> Plan:
+def _build_manual_prune_plan(retention: Retention, of_versions: bool) -> RetentionPlan:
     return retention.plan_versions() if of_versions else retention.plan_all(manual=True)
 
 
-def _prune_snapshots(retention: Retention, names: Sequence[str], actor: Actor) -> Deleted:
+def _prune_snapshots(retention: Retention, names: Sequence[str], actor: Actor) -> DeletionResult:
     """Delete `names`, provided that the current retention plan still deletes all of them."""
     of_versions = any(VERSION_SEPARATOR in name for name in names)
     plan = retention.plan_versions() if of_versions else retention.plan(manual=True)
@@ -448,7 +450,7 @@ def _prune_snapshots(retention: Retention, names: Sequence[str], actor: Actor) -
     return retention.delete(names, actor, instead=instead)
 
 
-def _prune_segments(retention: Retention, base: str, *, versions: bool) -> Deleted:
+def _prune_segments(retention: Retention, base: str, *, versions: bool) -> DeletionResult:
     """Delete the segments that the snapshot `base` covers, if it is still the plan's base."""
     plan = _build_manual_prune_plan(retention, versions)
     if plan.base != base:
@@ -457,15 +459,15 @@ def _prune_segments(retention: Retention, base: str, *, versions: bool) -> Delet
             f"{retention.name}: {base} is no longer the base snapshot for the changes to keep",
             hint="review the current plan: heroctl snapshot prune",
         )
-    return retention.delete_pieces(plan)
+    return retention.delete_segments(plan)
 
 
-def _delete_snapshot(retention: Retention, name: str, actor: Actor) -> Deleted | None:
+def _delete_snapshot(retention: Retention, name: str, actor: Actor) -> DeletionResult | None:
     """Delete a snapshot at one destination. Return None if it is neither stored nor recorded."""
     try:
         retention.storage.head(name)
     except ObjectMissing:
-        if not retention.remembers(name):
+        if not retention.has_record_of(name):
             return None
     except StorageDenied:
         list_stored_archives(

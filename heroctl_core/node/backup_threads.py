@@ -32,7 +32,7 @@ from ..raft.datadir.directory import DataDirectory
 from ..raft.interface import Replicator
 from ..recovery.audit_report import build_test_report, store_report
 from ..recovery.online_target import StagingCluster
-from ..recovery.restore_test_runner import Drills
+from ..recovery.restore_test_runner import RestoreTestRunner
 from ..recovery.restore_tests import RestoreTests
 from ..recovery.target import RestoreTestTarget
 from .destinations import open_local_storage, open_retention, open_surveyor
@@ -145,13 +145,13 @@ def open_restore_tests(
     """Build the restore test service that `config` describes."""
     block = config.backup
 
-    def open_test_runner() -> Drills:
+    def open_test_runner() -> RestoreTestRunner:
         offsite_first = sorted(block.storage, key=lambda entry: not entry.offsite)
         storages = [open_storage(entry) for entry in offsite_first]
         keys = block.encryption_key_file
         target = _build_test_target(config, folder) if keys else None
         node = config.node.name
-        return Drills(
+        return RestoreTestRunner(
             replicator,
             backups,
             storages,

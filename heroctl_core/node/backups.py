@@ -160,12 +160,12 @@ class NodeBackups:
         block = self._config.backup
         if not block.enabled:
             return None
-        from ..backup.retention import policy_in_force
+        from ..backup.retention import get_policy_in_force
 
         destinations = [storage.name for storage in block.storage] or [
             LOCAL_PREFIX + self._config.node.name
         ]
-        return policy_in_force(
+        return get_policy_in_force(
             Policy.from_config(block), self._backups.retention_hold(), destinations
         )
 

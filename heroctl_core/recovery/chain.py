@@ -22,7 +22,7 @@ Load = Callable[[str], ChangeSegment | None]
 
 
 @dataclass(frozen=True, slots=True)
-class Target:
+class RecoveryTarget:
     """A recovery target: the state below revision `before`, or up to time `until_ms`.
 
     With neither, it is the latest state.
@@ -32,18 +32,18 @@ class Target:
     until_ms: int | None = None
 
     @property
-    def is_a_moment(self) -> bool:
+    def is_point_in_time(self) -> bool:
         """Whether the target is a time or a revision, and not the latest state."""
-        return self != Target()
+        return self != RecoveryTarget()
 
-    def has(self, revision: int, time_ms: int) -> bool:
+    def includes(self, revision: int, time_ms: int) -> bool:
         """Check whether a change with this revision and time lies within the target."""
         is_early = self.before is None or revision < self.before
         return is_early and (self.until_ms is None or time_ms <= self.until_ms)
 
 
 @dataclass(frozen=True, slots=True)
-class Moment:
+class StatePosition:
     """The revision, times and metadata of a state, as a `ChangeSegment` records them."""
 
     revision: int
@@ -54,7 +54,7 @@ class Moment:
 
 
 @dataclass(frozen=True, slots=True)
-class Followed:
+class ReplayOutcome:
     """The result of applying segments.
 
     Attributes:
@@ -71,13 +71,13 @@ class Followed:
 
 
 @dataclass(slots=True)
-class State:
+class ReplayState:
     """The tables of a snapshot by kind, as segments change them."""
 
     tables: dict[str, Table]
-    now: Moment
+    now: StatePosition
 
-    def move(self, rows: Rows, now: Moment) -> tuple[Rows, Moment]:
+    def apply_rows(self, rows: Rows, now: StatePosition) -> tuple[Rows, StatePosition]:
         """Write `rows` and set the position. Return the arguments that undo this call."""
         before: Rows = {}
         for (kind, key), row in rows.items():
@@ -92,7 +92,7 @@ class State:
         was, self.now = self.now, now
         return before, was
 
-    def fits(self, segment: ChangeSegment) -> bool:
+    def matches_end_of(self, segment: ChangeSegment) -> bool:
         """Check whether the rows match the fingerprints at the end of a segment."""
         wanted = {kind: number for kind, number in segment.fingerprints.items() if number}
         return self.fingerprints() == wanted
@@ -105,7 +105,9 @@ class State:
         }
 
 
-def follow(state: State, names: Mapping[str, SegmentName], load: Load, target: Target) -> Followed:
+def apply_segments(
+    state: ReplayState, names: Mapping[str, SegmentName], load: Load, target: RecoveryTarget
+) -> ReplayOutcome:
     """Advance `state` toward the target, visiting each segment once and in order.
 
     `names` are the segments of the state's lineage and epoch. `load` returns None for an unreadable
@@ -117,8 +119,8 @@ def follow(state: State, names: Mapping[str, SegmentName], load: Load, target: T
     return _SegmentWalk(state, load, target).through(names)
 
 
-def in_order(names: Mapping[str, SegmentName]) -> list[str]:
-    """Return the names in the order in which `follow` loads them. It may skip some."""
+def sort_for_replay(names: Mapping[str, SegmentName]) -> list[str]:
+    """Return the names in the order in which `apply_segments` loads or skips them."""
     return sorted(names, key=lambda name: (names[name].revision, -names[name].after, name))
 
 
@@ -128,20 +130,20 @@ class _UndoRecord:
 
     name: str
     rows: Rows
-    moment: Moment
+    moment: StatePosition
 
 
 @dataclass(slots=True)
 class _SegmentWalk:
-    state: State
+    state: ReplayState
     load: Load
-    target: Target
+    target: RecoveryTarget
     # The newest entry is last. It reaches back only to where the remaining segments start.
     trail: list[_UndoRecord] = field(default_factory=list)
     is_there: bool = False
 
-    def through(self, names: Mapping[str, SegmentName]) -> Followed:
-        order = in_order(names)
+    def through(self, names: Mapping[str, SegmentName]) -> ReplayOutcome:
+        order = sort_for_replay(names)
         applied, missed, foreign_ends = 0, [0], set[int]()
         self.is_there = self.state.now.revision + 1 == self.target.before
         for name, oldest in zip(
@@ -166,7 +168,7 @@ class _SegmentWalk:
                 foreign_ends.add(parsed.revision)
         behind = max(missed)
         is_reached = self.is_there or behind <= self.state.now.revision
-        return Followed(applied, len(foreign_ends), 0 if is_reached else behind, self.is_there)
+        return ReplayOutcome(applied, len(foreign_ends), 0 if is_reached else behind, self.is_there)
 
     def _apply_segment(self, name: str, segment: ChangeSegment) -> bool:
         """Apply a segment, stopping at the target.
@@ -175,20 +177,22 @@ class _SegmentWalk:
         """
         state, now = self.state, self.state.now
         steps = [step for step in segment.steps if step.revision > now.revision]
-        back = state.move(_merge_changes(steps), _read_end_position(segment))
-        if not state.fits(segment):
-            state.move(*back)
+        back = state.apply_rows(_merge_changes(steps), _read_end_position(segment))
+        if not state.matches_end_of(segment):
+            state.apply_rows(*back)
             return False
-        if not self.target.has(segment.head.revision, segment.time_ms):
-            state.move(*back)
-            steps = [step for step in steps if self.target.has(step.revision, step.time_ms)]
-            back = state.move(_merge_changes(steps), self._locate_target(segment, steps))
+        if not self.target.includes(segment.head.revision, segment.time_ms):
+            state.apply_rows(*back)
+            steps = [step for step in steps if self.target.includes(step.revision, step.time_ms)]
+            back = state.apply_rows(_merge_changes(steps), self._locate_target(segment, steps))
             self.is_there = True
         self.is_there |= self.state.now.revision + 1 == self.target.before
         self.trail.append(_UndoRecord(name, *back))
         return True
 
-    def _locate_target(self, segment: ChangeSegment, steps: Sequence[RevisionChanges]) -> Moment:
+    def _locate_target(
+        self, segment: ChangeSegment, steps: Sequence[RevisionChanges]
+    ) -> StatePosition:
         """Return the position of a target inside a segment, given the steps up to it."""
         now, end = self.state.now, _read_end_position(segment)
         revision, time_ms = max([step[:2] for step in steps], default=(now.revision, now.time_ms))
@@ -207,27 +211,27 @@ class _SegmentWalk:
         if not undo_records:
             return
         here, fingerprints = state.now, state.fingerprints()
-        redo_records = [state.move(back.rows, back.moment) for back in reversed(undo_records)]
+        redo_records = [state.apply_rows(back.rows, back.moment) for back in reversed(undo_records)]
         start = state.now
         steps = [step for step in segment.steps if step.revision > start.revision]
-        back = state.move(_merge_changes(steps), _read_end_position(segment))
-        diverges = state.fits(segment)
-        state.move(*back)
+        back = state.apply_rows(_merge_changes(steps), _read_end_position(segment))
+        diverges = state.matches_end_of(segment)
+        state.apply_rows(*back)
         if diverges:
             steps = [
                 step
                 for step in steps
                 if (
-                    self.target.has(step.revision, step.time_ms)
+                    self.target.includes(step.revision, step.time_ms)
                     if self.is_there
                     else step.revision <= here.revision
                 )
             ]
-            back = state.move(_merge_changes(steps), here)
+            back = state.apply_rows(_merge_changes(steps), here)
             diverges = state.fingerprints() != fingerprints
-            state.move(*back)
+            state.apply_rows(*back)
         for redo in reversed(redo_records):
-            state.move(*redo)
+            state.apply_rows(*redo)
         if diverges:
             raise RecoveryError(
                 f"two histories continue after revision {start.revision}: "
@@ -237,8 +241,8 @@ class _SegmentWalk:
             )
 
 
-def _read_end_position(segment: ChangeSegment) -> Moment:
-    return Moment(
+def _read_end_position(segment: ChangeSegment) -> StatePosition:
+    return StatePosition(
         segment.head.revision,
         segment.time_ms,
         segment.real_ms,

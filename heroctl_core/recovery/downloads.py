@@ -54,7 +54,7 @@ class Reporter:
 
 
 @dataclass(frozen=True, slots=True)
-class Download:
+class DownloadedSnapshot:
     """A downloaded snapshot. `label` is DESTINATION/NAME."""
 
     label: str
@@ -72,9 +72,9 @@ class Downloader:
         self._reporter = reporter
         self._stack = stack
         self._spool = spool
-        self._downloads: dict[str, Download] = {}
+        self._downloads: dict[str, DownloadedSnapshot] = {}
 
-    def download(self, snapshot: StoredSnapshot) -> Download | None:
+    def download(self, snapshot: StoredSnapshot) -> DownloadedSnapshot | None:
         """Return the first copy that is intact and authentic, or None if there is none."""
         for storage in snapshot.storages:
             if snapshot.name not in self._downloads and storage not in self.errors:
@@ -92,7 +92,7 @@ class Downloader:
             self.errors[storage] = error
             self._reporter.warn(f"{error}: trying the next destination")
 
-    def _download_copy(self, storage: BackupStorage, name: str) -> Download:
+    def _download_copy(self, storage: BackupStorage, name: str) -> DownloadedSnapshot:
         label = f"{storage.name}/{name}"
         with ExitStack() as copy:  # a rejected copy is deleted immediately, as there may be many
             path = copy.enter_context(_spool(storage, name, label, self._reporter, self._spool))
@@ -101,7 +101,7 @@ class Downloader:
             with suppress(NoKey, WrongKey, UnsupportedVersion):
                 open_archive(path, self._keys, allow_unencrypted=True).close()
             self._stack.push(copy.pop_all())
-        return Download(label, path)
+        return DownloadedSnapshot(label, path)
 
 
 @contextmanager

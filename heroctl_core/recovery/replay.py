@@ -21,7 +21,14 @@ from ..snapshot.manifest import DIGESTS, MadeOf, ManifestHeader
 from ..state.machine import View
 from ..state.secrets import KEYRING_KEY
 from ..state.tables import Table
-from .chain import Followed, Moment, State, Target, follow, in_order
+from .chain import (
+    RecoveryTarget,
+    ReplayOutcome,
+    ReplayState,
+    StatePosition,
+    apply_segments,
+    sort_for_replay,
+)
 
 CLOCK_OFFSET_MAX_MS: Final = 60_000  # up to this, audit log time counts as wall-clock time
 
@@ -33,7 +40,7 @@ def measure_clock_offset(state_ms: int, wall_ms: int) -> int:
 
 
 @dataclass(frozen=True, slots=True)
-class Source:
+class SegmentSource:
     """The segments that a replay may use.
 
     `current` are the listed segments of the snapshot's timeline and of later timelines that lack a
@@ -57,8 +64,8 @@ class Replay:
         self,
         snapshot: Path,
         header: ManifestHeader,
-        source: Source,
-        target: Target,
+        source: SegmentSource,
+        target: RecoveryTarget,
         *,
         by_wall_clock: bool = False,
     ) -> None:
@@ -72,10 +79,10 @@ class Replay:
         self._source = source
         self._target = target
         self._by_wall_clock = by_wall_clock
-        self._state: State | None = None
+        self._state: ReplayState | None = None
 
     @property
-    def state(self) -> State:
+    def state(self) -> ReplayState:
         """The rows so far. Raises ArchiveError for a damaged snapshot."""
         if self._state is None:
             self._state = load_state(self._snapshot, self._source.keys)
@@ -112,12 +119,14 @@ class Replay:
                 return
             self.behind_gap = 0
 
-    def _follow(self, segments: Segments, progress: ProgressCallback) -> Followed:
+    def _follow(self, segments: Segments, progress: ProgressCallback) -> ReplayOutcome:
         if not segments:
-            return Followed(0, 0, 0)
+            return ReplayOutcome(0, 0, 0)
         state, source = self.state, self._source
-        with source.store.reader(in_order(segments), source.keys, progress) as read:
-            followed = follow(state, segments, lambda name: self._retime(read(name)), self._target)
+        with source.store.open_reader(sort_for_replay(segments), source.keys, progress) as read:
+            followed = apply_segments(
+                state, segments, lambda name: self._retime(read(name)), self._target
+            )
         self.applied += followed.pieces
         self.is_at_target = followed.is_at_target
         return followed
@@ -173,9 +182,9 @@ class Replay:
         if not later or self._target.before is not None:
             return 0
         first_name = later[0][-1]
-        with source.store.reader([first_name], source.keys) as read:
+        with source.store.open_reader([first_name], source.keys) as read:
             first = read(first_name)
-        if first is None or not first.steps or self._target.has(*first.steps[0][:2]):
+        if first is None or not first.steps or self._target.includes(*first.steps[0][:2]):
             return later[-1][2]
         return 0
 
@@ -185,7 +194,7 @@ class Replay:
         if self.behind_gap and (error := self._source.store.key_error) is not None:
             error.hint = f"{error.hint}; the newest state that can be reached without it: {nearest}"
             raise error
-        if self.behind_gap and target.is_a_moment:
+        if self.behind_gap and target.is_point_in_time:
             raise RecoveryError(
                 f"changes are missing after revision {self.revision} of {rfc3339(self.time_ms)}, "
                 f"and those up to revision {self.behind_gap} need them",
@@ -222,7 +231,11 @@ class Replay:
 
 
 def rebuild(
-    snapshot: Path, store: SegmentStore, keys: Sequence[BackupKey], target: Target, file: Path
+    snapshot: Path,
+    store: SegmentStore,
+    keys: Sequence[BackupKey],
+    target: RecoveryTarget,
+    file: Path,
 ) -> ManifestHeader | None:
     """Replay every segment in `store` onto a given snapshot, up to `target`, into `file`.
 
@@ -232,13 +245,13 @@ def rebuild(
     with open_archive(snapshot, keys, allow_unencrypted=True) as archive:
         header, is_encrypted = archive.manifest.header, archive.manifest.encryption is not None
     segments = store.list_after(header.cluster_id, header.revision) if is_encrypted else {}
-    replay = Replay(snapshot, header, Source(store, segments, keys), target)
+    replay = Replay(snapshot, header, SegmentSource(store, segments, keys), target)
     replay.run()
     replay.refuse_unreached()
     return replay.write(file)
 
 
-def load_state(snapshot: Path, keys: Sequence[BackupKey]) -> State:
+def load_state(snapshot: Path, keys: Sequence[BackupKey]) -> ReplayState:
     """Load the rows of a snapshot and verify them in the same pass."""
     tables = {}
     with open_archive(snapshot, keys, allow_unencrypted=True) as archive:
@@ -250,4 +263,6 @@ def load_state(snapshot: Path, keys: Sequence[BackupKey]) -> State:
         archive.verify_fingerprints({kind: table.fingerprint for kind, table in tables.items()})
         head, audit_head = archive.manifest.header, archive.audit_head()
     versions = {kind: table.version for kind, table in tables.items() if table.version}
-    return State(tables, Moment(head.revision, head.time_ms, head.created_ms, versions, audit_head))
+    return ReplayState(
+        tables, StatePosition(head.revision, head.time_ms, head.created_ms, versions, audit_head)
+    )

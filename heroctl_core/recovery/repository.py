@@ -16,7 +16,7 @@ from typing import Final, Self
 from ..backup.catalog import Catalog, Location, filter_locations, open_locations
 from ..backup.names import SegmentName
 from ..backup.position import ClusterPosition
-from ..backup.segments import SegmentStore, filter_following, timeline_of
+from ..backup.segments import SegmentStore, filter_following, get_segment_timeline
 from ..backup.storage.sources import fetch_first_intact
 from ..backup.timelines import Point, Query, group_timelines, has_started
 from ..base.clock import rfc3339
@@ -27,10 +27,10 @@ from ..config.model import Config
 from ..crypto.keys import BackupKey, load_key_file
 from ..errors import NoKey, RecoveryError, UsageError, WrongKey
 from ..snapshot.archive import Outline, open_archive, outline
-from .chain import Target
-from .downloads import Download, Downloader, Reporter, copy_archive, temporary_directory
+from .chain import RecoveryTarget
+from .downloads import DownloadedSnapshot, Downloader, Reporter, copy_archive, temporary_directory
 from .facts import StoredEnds
-from .replay import Replay, Source, load_state, measure_clock_offset
+from .replay import Replay, SegmentSource, load_state, measure_clock_offset
 from .selection import Selector
 from .stored_ends import read_stored_ends
 from .timeline_report import TimelineReport, describe_timelines
@@ -208,8 +208,8 @@ class BackupRepository:
         """
         reporter = reporter or Reporter()
         catalog = self.open_catalog(request.destination, reporter)
-        target = Target(request.before, request.at_ms)
-        flush = target.is_a_moment and request.prefer_running
+        target = RecoveryTarget(request.before, request.at_ms)
+        flush = target.is_point_in_time and request.prefer_running
         position = None if self._locate is None else self._locate(flush)
         ends = read_stored_ends(catalog) if request.destination in (None, "all") else None
         with ExitStack() as stack:
@@ -316,12 +316,14 @@ class _Recovery:
                 self._check_end(replay, at_ms, is_continuous=is_continuous or replay.applied > 0)
         return replay
 
-    def _replay_from(self, base: Point, download: Download, *, by_wall: bool = False) -> Replay:
+    def _replay_from(
+        self, base: Point, download: DownloadedSnapshot, *, by_wall: bool = False
+    ) -> Replay:
         manifest, request = outline(download.path).manifest, self._request
-        source = Source(SegmentStore([]), {}, self._keys)
+        source = SegmentSource(SegmentStore([]), {}, self._keys)
         if manifest.encryption is not None and not request.snapshot_only:
             source = self._list_segments(base)
-        target = Target(request.before, request.at_ms)
+        target = RecoveryTarget(request.before, request.at_ms)
         replay = Replay(download.path, manifest.header, source, target, by_wall_clock=by_wall)
         following = filter_following(source.current, manifest.header)
         if self._query.is_latest and len(following) >= _LONG_REPLAY:
@@ -334,13 +336,13 @@ class _Recovery:
             replay.run(progress)
         return replay
 
-    def _list_segments(self, base: Point) -> Source:
+    def _list_segments(self, base: Point) -> SegmentSource:
         """List the segments between a snapshot and the target."""
         own, query, following = self.timeline.id, self._query, self._find_next_snapshot(base)
         end = query.before or (following.revision if following else None)
 
         def is_relevant(segment: SegmentName) -> bool:
-            is_own = timeline_of(segment) == own and (end is None or segment.after < end)
+            is_own = get_segment_timeline(segment) == own and (end is None or segment.after < end)
             return is_own or query.is_latest
 
         store = self._catalog.segments
@@ -353,10 +355,10 @@ class _Recovery:
         current = {
             name: segment
             for name, segment in listed.items()
-            if timeline_of(segment) == own
-            or (query.timeline is None and timeline_of(segment) not in rejected)
+            if get_segment_timeline(segment) == own
+            or (query.timeline is None and get_segment_timeline(segment) not in rejected)
         }
-        return Source(store, current, self._keys, is_relevant)
+        return SegmentSource(store, current, self._keys, is_relevant)
 
     def _find_next_snapshot(self, base: Point) -> Point | None:
         later = (point for point in self.timeline.snapshots if point.revision > base.revision)

@@ -40,7 +40,7 @@ from ..errors import (
 )
 from ..raft.interface import Replicator
 from ..snapshot.archive import outline
-from .chain import in_order
+from .chain import sort_for_replay
 from .target import RestoreTestTarget, SegmentReplayer
 
 _RECORD_RETRY_S: Final = 1.0
@@ -64,7 +64,7 @@ def select_recorded_copy(archives: Iterable[Archive], destination: str) -> Archi
     return max(stored, key=rank, default=None)
 
 
-def due_ms(
+def find_due_test_ms(
     schedule: Schedule, tests: Sequence[RestoreTest], archives: Iterable[Archive], now_ms: int
 ) -> int | None:
     """Return the scheduled time for which a restore test is due now, or None.
@@ -83,7 +83,7 @@ def due_ms(
     return scheduled_ms if oldest_ms < scheduled_ms else None
 
 
-class Drills:
+class RestoreTestRunner:
     """Run the restore tests of one node, one at a time and from one thread."""
 
     def __init__(
@@ -273,7 +273,7 @@ class Drills:
             return path, ()
         with wrap_os_errors(path.parent):
             (directory := path.with_name("changes")).mkdir()
-        stored.copy(in_order(names), directory, self._raise_if_closing)
+        stored.copy(sort_for_replay(names), directory, self._raise_if_closing)
         newest = path.with_name("with-changes")
         try:
             origin = self._adds_changes.replay_segments(path, directory, newest)

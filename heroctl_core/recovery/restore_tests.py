@@ -17,7 +17,7 @@ from ..catalogue.backups import TEST_PREFIX, Backups
 from ..config.model import Backup
 from ..errors import Busy, HeroctlError
 from ..raft.interface import Replicator
-from .restore_test_runner import Drills, due_ms
+from .restore_test_runner import RestoreTestRunner, find_due_test_ms
 
 _CLOSE_TIMEOUT_S: Final = 5.0
 _POLL_S: Final = 0.1
@@ -36,14 +36,14 @@ class RestoreTests:
         replicator: Replicator,
         backups: Backups,
         block: Backup,
-        open_drills: Callable[[], Drills],
+        open_drills: Callable[[], RestoreTestRunner],
     ) -> None:
         self._replicator = replicator
         self._backups = backups
         self._block = block
         self._open_runner = open_drills
         self._lock = threading.Lock()
-        self._runner: Drills | None = None
+        self._runner: RestoreTestRunner | None = None
         self._thread: threading.Thread | None = None
 
     def begin_due(self) -> None:
@@ -57,7 +57,7 @@ class RestoreTests:
         tests, archives = self._backups.restore_tests(), self._backups.archives()
         if block.test_restore.enabled:
             schedule = Schedule(block.test_restore.schedule, block.timezone)
-            scheduled_ms = due_ms(schedule, tests, archives, now_ms)
+            scheduled_ms = find_due_test_ms(schedule, tests, archives, now_ms)
         destinations = [storage.name for storage in block.storage]
         if scheduled_ms is None and is_repeat_due(destinations, archives, tests, now_ms):
             scheduled_ms = now_ms
@@ -133,7 +133,9 @@ class RestoreTests:
             self._thread.start()
 
 
-def _run_test(runner: Drills, started_ms: int, scheduled_ms: int | None, by: str | None) -> None:
+def _run_test(
+    runner: RestoreTestRunner, started_ms: int, scheduled_ms: int | None, by: str | None
+) -> None:
     try:
         runner.run(started_ms, scheduled_ms, by)
     except HeroctlError as error:  # The test is started again as long as it is due.

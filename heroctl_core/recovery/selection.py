@@ -31,7 +31,7 @@ from ..errors import (
     UnsupportedVersion,
     UsageError,
 )
-from .downloads import Download, Downloader, Reporter, suggest_former
+from .downloads import DownloadedSnapshot, Downloader, Reporter, suggest_former
 
 _LIST_HINT: Final = "list all snapshots: heroctl snapshot list"
 
@@ -59,7 +59,7 @@ class Selector:
         self._query = query
         self._has_rejected = False
 
-    def select(self) -> tuple[Timeline, Point, Download]:
+    def select(self) -> tuple[Timeline, Point, DownloadedSnapshot]:
         """Return the timeline, its newest snapshot up to the target, and that snapshot's file.
 
         A snapshot that fails authentication is discarded, and the selection is repeated.
@@ -84,7 +84,7 @@ class Selector:
                 self._report_skipped(base)
                 return timeline, base, download
 
-    def download(self, point: Point) -> Download | None:
+    def download(self, point: Point) -> DownloadedSnapshot | None:
         """Download the snapshot of a point. Discard it and return None if no copy is usable."""
         snapshot = self._catalog.snapshots.get(point.snapshot or "")
         if snapshot is None:

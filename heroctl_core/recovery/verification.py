@@ -8,7 +8,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, Final, Literal
 
-from ..backup.catalog import Catalog, Location, point_of
+from ..backup.catalog import Catalog, Location, build_snapshot_point
 from ..backup.coverage import measure_coverage
 from ..backup.segments import Segments, SegmentStore
 from ..backup.storage.base import BackupStorage
@@ -142,7 +142,7 @@ class _Verifier:
                     fetch(storage, name, head, path, progress)
                 with report_errors_as(name, path), open_archive(path, self._keys) as archive:
                     archive.verify()
-                    self._points.append(point_of(archive.manifest.header, name))
+                    self._points.append(build_snapshot_point(archive.manifest.header, name))
             except (ArchiveError, StorageError) as error:
                 self._record(name, error)
 

@@ -9,7 +9,7 @@ from heroctl_core.backup.segments import SegmentStore
 from heroctl_core.backup.storage.factory import open_segment_storage
 from heroctl_core.config import model
 from heroctl_core.crypto.keys import load_key_file
-from heroctl_core.recovery.chain import Target
+from heroctl_core.recovery.chain import RecoveryTarget
 from heroctl_core.recovery.content import read_content
 from heroctl_core.recovery.replay import rebuild
 from heroctl_core.snapshot.archive import open_archive
@@ -55,7 +55,7 @@ def test_nothing_is_lost_with_the_leader(tmp_path: Path) -> None:
         [snapshot] = near.glob("*.tar.gz")
         keys = [load_key_file(cluster.key_file)]
         pieces = SegmentStore([open_segment_storage(model.Storage("local", "near", path=near))])
-        head = rebuild(snapshot, pieces, keys, Target(), tmp_path / "made")
+        head = rebuild(snapshot, pieces, keys, RecoveryTarget(), tmp_path / "made")
         assert head is not None and head.made_of is not None and not head.made_of.behind_hole
         with open_archive(tmp_path / "made", keys) as archive:
             jobs = {name for name, _ in read_content(archive, keys).view.items("jobs")}

@@ -15,7 +15,7 @@ from heroctl_core.backup.storage.base import BackupStorage
 from heroctl_core.base.codec import pack_canonical, unpack
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.crypto.sealed import Keyring
-from heroctl_core.recovery.chain import Moment, State
+from heroctl_core.recovery.chain import ReplayState, StatePosition
 from heroctl_core.snapshot.change_segment import ChangeSegment, SegmentHeader, encode_segment
 from heroctl_core.snapshot.manifest import ManifestHeader
 from heroctl_core.state.acl_commands import PutPolicy
@@ -182,7 +182,7 @@ class ChangingCluster:
     def _unwrap_keyring(self, row: bytes | None) -> Keyring | None:
         return None if row is None else Keyring.unwrap(unpack(row)["wrapped"], [KEY])
 
-    def state(self) -> State:
+    def state(self) -> ReplayState:
         """Return the current state as a restore would load it from a snapshot."""
         view = self.machine.view()
         tables = {}
@@ -191,8 +191,8 @@ class ChangingCluster:
                 table = tables[kind] = Table(kind)
                 table.bulk_load(self._convert_to_archive_rows(kind, list(view.items(kind))))
                 table.version = view.versions.get(kind, 0)
-        now = Moment(view.revision, view.time_ms, view.time_ms + 7, view.versions, b"")
-        return State(tables, now)
+        now = StatePosition(view.revision, view.time_ms, view.time_ms + 7, view.versions, b"")
+        return ReplayState(tables, now)
 
     def save(self, file: Path) -> ManifestHeader:
         """Write a snapshot to `file` and return its manifest header."""

@@ -39,7 +39,7 @@ from heroctl_core.errors import CommandRejected, RecoveryError, UsageError
 from heroctl_core.node.doctor import Doctor
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.recovery.repository import BackupRepository
-from heroctl_core.recovery.restore_test_runner import Drills
+from heroctl_core.recovery.restore_test_runner import RestoreTestRunner
 from heroctl_core.recovery.restore_tests import RestoreTests
 from heroctl_core.recovery.target import RestoreTestResult
 from heroctl_core.server.http.api_server import ApiServer
@@ -171,7 +171,9 @@ class MemoryNode(CatalogueParts):
             self.replicator,
             self.backups,
             block,
-            lambda: Drills(self.replicator, self.backups, [], None, spool_dir, clock, CLUSTER),
+            lambda: RestoreTestRunner(
+                self.replicator, self.backups, [], None, spool_dir, clock, CLUSTER
+            ),
         )
         self.outlook: LagSummary | None = None  # The continuous backup lag that the status reports.
         self.far = MemoryStorage("far", clock)

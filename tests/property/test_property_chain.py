@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from heroctl_core.backup.names import parse_segment_name
 from heroctl_core.base.codec import unpack
 from heroctl_core.crypto.sealed import Keyring
-from heroctl_core.recovery.chain import State, Target, follow
+from heroctl_core.recovery.chain import RecoveryTarget, ReplayState, apply_segments
 from heroctl_core.snapshot.change_segment import decode_segment
 from heroctl_core.state.secrets import KEYRING_KEY, list_ciphertexts
 from tests.harness.changing_cluster import KEY, ChangingCluster
@@ -30,7 +30,7 @@ def compared(prints: dict[str, int]) -> dict[str, int]:
     return {kind: p for kind, p in prints.items() if kind not in ("backups", "keyring", "metrics")}
 
 
-def open_every_secret(state: State) -> None:
+def open_every_secret(state: ReplayState) -> None:
     row = state.tables["keyring"].get(KEYRING_KEY)
     assert row is not None
     keyring = Keyring.load(row)
@@ -60,11 +60,11 @@ def test_any_revision_can_be_reached(
         cluster.store_segment()
     wanted = data.draw(st.integers(state.now.revision, cluster.machine.revision))
     names = {name: says for name in cluster.files if (says := parse_segment_name(name))}
-    found = follow(
+    found = apply_segments(
         state,
         names,
         lambda name: decode_segment(cluster.files[name], [KEY]),
-        Target(before=wanted + 1),
+        RecoveryTarget(before=wanted + 1),
     )
     assert (found.foreign, found.behind_hole) == (0, 0)
     assert state.now.revision == wanted

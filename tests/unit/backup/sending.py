@@ -13,7 +13,7 @@ from heroctl_core.backup.continuous.sender import SegmentSender
 from heroctl_core.backup.continuous.spool import Spool
 from heroctl_core.backup.names import SegmentName, parse_archive_name, parse_segment_name
 from heroctl_core.backup.segments import SegmentStore
-from heroctl_core.recovery.chain import Target
+from heroctl_core.recovery.chain import RecoveryTarget
 from heroctl_core.recovery.content import read_content
 from heroctl_core.recovery.replay import rebuild
 from heroctl_core.snapshot.archive import open_archive
@@ -103,7 +103,7 @@ class Sending(BackedUp):
         snapshot, made = folder / "snapshot", folder / "made"
         snapshot.write_bytes(archives._objects[newest][0])
         made.unlink(missing_ok=True)
-        head = rebuild(snapshot, SegmentStore([self.changes[place]]), [KEY], Target(), made)
+        head = rebuild(snapshot, SegmentStore([self.changes[place]]), [KEY], RecoveryTarget(), made)
         assert head is None or head.made_of is None or not head.made_of.behind_hole
         with open_archive(made if head else snapshot, [KEY]) as archive:
             return compared(read_content(archive, [KEY]).view)  # opens every secret

@@ -9,7 +9,7 @@ import pytest
 from shop_backups import NOW_MS, OURS, Shop, names_at, outline_of
 
 from heroctl_core.backup.names import build_segment_name
-from heroctl_core.backup.retention import DAY_MS, policy_in_force
+from heroctl_core.backup.retention import DAY_MS, get_policy_in_force
 from heroctl_core.backup.stored_archives import StoredBackups
 from heroctl_core.catalogue.backup_records import RetentionHold
 from heroctl_core.catalogue.backups import HOLD
@@ -106,10 +106,10 @@ def test_older_segments_are_kept_for_the_stored_window(
 def test_new_snapshots_store_both_policies_until_the_hold_has_ended_everywhere() -> None:
     configured, hold = Policy(30, 2), RetentionHold(2, 100, 0, MONTHLY, ended_at=("near",))
     both = ["near", "far"]
-    assert policy_in_force(configured, hold, both) == Policy(30, 3, Keep(monthly=3))
-    assert policy_in_force(configured, replace(hold, policy=None), both) is None
-    assert policy_in_force(configured, hold, ["near"]) == configured
-    assert policy_in_force(configured, None, both) == configured
+    assert get_policy_in_force(configured, hold, both) == Policy(30, 3, Keep(monthly=3))
+    assert get_policy_in_force(configured, replace(hold, policy=None), both) is None
+    assert get_policy_in_force(configured, hold, ["near"]) == configured
+    assert get_policy_in_force(configured, None, both) == configured
 
 
 @pytest.mark.parametrize(

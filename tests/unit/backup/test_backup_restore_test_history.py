@@ -19,7 +19,7 @@ from heroctl_core.backup.restore_test_history import (
 from heroctl_core.catalogue.backup_records import Archive, Copy, CopyState, RestoreTest, Verdict
 from heroctl_core.catalogue.backups import TEST_PREFIX
 from heroctl_core.config.model import Backup, Storage
-from heroctl_core.recovery.restore_test_runner import Drills
+from heroctl_core.recovery.restore_test_runner import RestoreTestRunner
 from heroctl_core.recovery.restore_tests import RestoreTests
 from tests.harness.memory_storage import MemoryStorage
 
@@ -82,7 +82,7 @@ def test_leader_repeats_a_failed_test_without_a_schedule(tmp_path: Path) -> None
     shop.backups.change(TEST_PREFIX + "1", lambda _: make_test("far", Verdict.FAILED))
     shop.remember(outline_of(0), far=CopyState.OK)
     block = Backup(enabled=True, storage=(Storage("local", "far"),))
-    drills = cast(Drills, RecordingDrills())
+    drills = cast(RestoreTestRunner, RecordingDrills())
     tests = RestoreTests(shop.replicator, shop.backups, block, lambda: drills)
     tests.begin_due()
     shop.clock.advance(REPEAT_INTERVAL_MS / 1000)

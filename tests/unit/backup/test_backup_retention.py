@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from heroctl_core.backup.names import build_archive_name
-from heroctl_core.backup.retention import DAY_MS, Plan, plan_retention, plan_versions
+from heroctl_core.backup.retention import DAY_MS, RetentionPlan, plan_retention, plan_versions
 from heroctl_core.catalogue.backup_records import RestoreTest, Run, RunState, Verdict
 from heroctl_core.config.model import Keep
 from heroctl_core.config.retention_policy import Policy
@@ -35,13 +35,15 @@ def run(made: str | None, days_ago: float = 0) -> Run:
     return Run(began_ms, began_ms, "n1", "m1", state=state, archive=made)
 
 
-def plan(names: list[str], policy: Policy = MONTH, now_ms: int = NOW_MS, **known: object) -> Plan:
+def plan(
+    names: list[str], policy: Policy = MONTH, now_ms: int = NOW_MS, **known: object
+) -> RetentionPlan:
     """The plan when every copy is verified and the last run made the first of them."""
     facts = {"cluster_id": OURS, "verified": set(names), "last_run": run(names[0]), **known}
     return plan_retention(names, policy, now_ms, **facts)  # type: ignore[arg-type]
 
 
-def reason(found: Plan, name: str) -> str:
+def reason(found: RetentionPlan, name: str) -> str:
     """What a plan says about an object."""
     return next(verdict.reason for verdict in found.verdicts if verdict.name == name)
 

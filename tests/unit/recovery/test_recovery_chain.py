@@ -8,7 +8,7 @@ import pytest
 
 from heroctl_core.backup.names import SegmentName, parse_segment_name
 from heroctl_core.errors import ArchiveError, RecoveryError
-from heroctl_core.recovery.chain import Followed, State, Target, follow
+from heroctl_core.recovery.chain import RecoveryTarget, ReplayOutcome, ReplayState, apply_segments
 from heroctl_core.snapshot.change_segment import ChangeSegment, decode_segment
 from tests.harness.changing_cluster import KEY, ChangingCluster
 
@@ -17,7 +17,9 @@ def names_of(files: Mapping[str, bytes]) -> dict[str, SegmentName]:
     return {name: says for name in files if (says := parse_segment_name(name))}
 
 
-def followed(state: State, files: Mapping[str, bytes], target: Target | None = None) -> Followed:
+def followed(
+    state: ReplayState, files: Mapping[str, bytes], target: RecoveryTarget | None = None
+) -> ReplayOutcome:
     """As a restore does it; what cannot be read is missing."""
 
     def load(name: str) -> ChangeSegment | None:
@@ -26,7 +28,7 @@ def followed(state: State, files: Mapping[str, bytes], target: Target | None = N
         except ArchiveError:
             return None
 
-    return follow(state, names_of(files), load, target or Target())
+    return apply_segments(state, names_of(files), load, target or RecoveryTarget())
 
 
 @pytest.fixture
@@ -47,7 +49,7 @@ def stored(cluster: ChangingCluster, pieces: int) -> list[str]:
     return names
 
 
-def is_like(state: State, cluster: ChangingCluster) -> bool:
+def is_like(state: ReplayState, cluster: ChangingCluster) -> bool:
     return state.fingerprints() == cluster.state().fingerprints()
 
 
@@ -56,7 +58,7 @@ def test_all_pieces_lead_to_the_newest_state(cluster: ChangingCluster) -> None:
     cluster.apply_random_changes(5)
     state = cluster.state()
     stored(cluster, 10)
-    assert followed(state, cluster.files) == Followed(10, 0, 0)
+    assert followed(state, cluster.files) == ReplayOutcome(10, 0, 0)
     assert is_like(state, cluster)
     assert state.now.revision == cluster.machine.revision
     assert state.now.audit_head == cluster.machine.audit.head()
@@ -68,7 +70,7 @@ def test_a_missing_piece_is_a_hole(cluster: ChangingCluster) -> None:
     names = stored(cluster, 5)
     end = names_of(cluster.files)[names[1]].revision
     del cluster.files[names[2]]
-    assert followed(state, cluster.files) == Followed(2, 0, cluster.machine.revision)
+    assert followed(state, cluster.files) == ReplayOutcome(2, 0, cluster.machine.revision)
     assert state.now.revision == end
 
 
@@ -77,7 +79,7 @@ def test_a_torn_piece_is_like_a_missing_one(cluster: ChangingCluster) -> None:
     state = cluster.state()
     last = stored(cluster, 2)[-1]
     cluster.files[last] = cluster.files[last][:-1]
-    assert followed(state, cluster.files) == Followed(1, 0, cluster.machine.revision)
+    assert followed(state, cluster.files) == ReplayOutcome(1, 0, cluster.machine.revision)
 
 
 def test_a_piece_that_covers_more_fills_the_hole(cluster: ChangingCluster) -> None:
@@ -129,8 +131,12 @@ def test_pieces_of_a_copy_that_parted_before_the_snapshot_are_left_out(
     assert is_like(state, cluster)
 
 
-@pytest.mark.parametrize("target", [Target(), Target(before=10**9), Target(until_ms=10**15)])
-def test_two_histories_are_refused_and_named(cluster: ChangingCluster, target: Target) -> None:
+@pytest.mark.parametrize(
+    "target", [RecoveryTarget(), RecoveryTarget(before=10**9), RecoveryTarget(until_ms=10**15)]
+)
+def test_two_histories_are_refused_and_named(
+    cluster: ChangingCluster, target: RecoveryTarget
+) -> None:
     """Nobody here knows whether the original or its copy is meant."""
     state, clone = cluster.state(), cluster.copy(1)
     revision = state.now.revision
@@ -165,11 +171,11 @@ def test_a_target_from_before_the_copy_is_no_question(cluster: ChangingCluster) 
     stored(cluster, 3)
     stored(clone, 3)
     files = {**cluster.files, **clone.files}
-    assert followed(state, files, Target(before=wanted + 1)).behind_hole == 0
+    assert followed(state, files, RecoveryTarget(before=wanted + 1)).behind_hole == 0
     assert state.now.revision == wanted
     assert state.fingerprints() == prints
     with pytest.raises(RecoveryError, match="two histories"):
-        followed(state, files, Target(before=wanted + 8))
+        followed(state, files, RecoveryTarget(before=wanted + 8))
 
 
 def test_a_target_behind_a_hole_is_not_reached(cluster: ChangingCluster) -> None:
@@ -177,7 +183,7 @@ def test_a_target_behind_a_hole_is_not_reached(cluster: ChangingCluster) -> None
     state = cluster.state()
     names = stored(cluster, 5)
     del cluster.files[names[2]]
-    wanted = Target(before=cluster.machine.revision)
+    wanted = RecoveryTarget(before=cluster.machine.revision)
     assert followed(state, cluster.files, wanted).behind_hole == cluster.machine.revision
 
 
@@ -187,5 +193,5 @@ def test_a_target_before_a_hole_is_reached(cluster: ChangingCluster) -> None:
     names = stored(cluster, 5)
     del cluster.files[names[3]]
     end = names_of(cluster.files)[names[2]].revision
-    assert followed(state, cluster.files, Target(before=end + 1)).behind_hole == 0
+    assert followed(state, cluster.files, RecoveryTarget(before=end + 1)).behind_hole == 0
     assert state.now.revision == end

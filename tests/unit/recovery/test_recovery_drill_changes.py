@@ -14,7 +14,7 @@ from heroctl_core.catalogue.backup_records import Copy, CopyState, RestoreTest, 
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.node.scratch_node import ScratchReplayer
-from heroctl_core.recovery.restore_test_runner import Drills
+from heroctl_core.recovery.restore_test_runner import RestoreTestRunner
 from heroctl_core.recovery.target import RestoreTestResult
 from heroctl_core.scratch_process import restore_and_verify
 from heroctl_core.snapshot.archive import outline
@@ -87,7 +87,7 @@ def test_snapshot_of_another_timeline_is_not_tested(tmp_path: Path, *, has_own: 
     assert backups.archives()[0].name == foreign
     (tmp_path / "node").mkdir()
     target = HereAndNow(tmp_path / "node")
-    drills = Drills(replicator, backups, [far.snapshots], target, tmp_path, clock, "n1")
+    drills = RestoreTestRunner(replicator, backups, [far.snapshots], target, tmp_path, clock, "n1")
     done = drills.run(clock.time_ms())
     assert done.archive == own
     assert done.verdict is (Verdict.PASSED if has_own else Verdict.CANNOT_TEST), done.error
@@ -102,7 +102,7 @@ def test_highest_revision_is_tested_although_the_clock_went_back(tmp_path: Path)
         cluster.change(5)
         newest = far.save(cluster)
     reconcile(backups, far.snapshots, status.cluster_id, clock.time_ms())
-    drills = Drills(replicator, backups, [far.snapshots], None, tmp_path, clock, "n1")
+    drills = RestoreTestRunner(replicator, backups, [far.snapshots], None, tmp_path, clock, "n1")
     assert drills.run(clock.time_ms()).archive == newest
 
 
@@ -119,7 +119,7 @@ def drilled(
     backups.change_archive(kept.name, lambda _: kept)
     (spool := folder / "spool").mkdir()
     (folder / "node").mkdir()
-    drills = Drills(
+    drills = RestoreTestRunner(
         replicator,
         backups,
         [near],

@@ -25,7 +25,11 @@ from heroctl_core.catalogue.backup_records import (
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import HeroctlError, NodeFault, StorageUnavailable, WrongKey
-from heroctl_core.recovery.restore_test_runner import Drills, due_ms, select_recorded_copy
+from heroctl_core.recovery.restore_test_runner import (
+    RestoreTestRunner,
+    find_due_test_ms,
+    select_recorded_copy,
+)
 from heroctl_core.recovery.target import RestoreTestResult
 from heroctl_core.snapshot.archive import outline
 from heroctl_core.state.outcome import Outcome
@@ -51,9 +55,11 @@ def test_a_test_is_due_once_for_each_time() -> None:
     """Also when the leader changed, was away, or somebody has tested by hand since."""
     now_ms, backups = FOURTH + 5 * DAY_MS, [archive()]
     done = RestoreTest(FOURTH + DAY_MS, FOURTH + DAY_MS, Verdict.FAILED)
-    assert due_ms(MONTHLY, [], backups, now_ms) == FOURTH
-    assert due_ms(MONTHLY, [done], backups, now_ms) is None
-    assert due_ms(MONTHLY, [replace(done, started_ms=FOURTH - 1)], backups, now_ms) == FOURTH
+    assert find_due_test_ms(MONTHLY, [], backups, now_ms) == FOURTH
+    assert find_due_test_ms(MONTHLY, [done], backups, now_ms) is None
+    assert (
+        find_due_test_ms(MONTHLY, [replace(done, started_ms=FOURTH - 1)], backups, now_ms) == FOURTH
+    )
 
 
 def test_a_test_without_a_verdict_is_due_again() -> None:
@@ -65,21 +71,21 @@ def test_a_test_without_a_verdict_is_due_again() -> None:
         started_ms = tests[0].ended_ms + DAY_MS if tests else FOURTH
         tests.insert(0, RestoreTest(started_ms, started_ms + hour_ms, Verdict.ERROR))
         due_again_ms = tests[0].ended_ms + wait_ms
-        assert due_ms(MONTHLY, tests, backups, due_again_ms - 1) is None
-        assert due_ms(MONTHLY, tests, backups, due_again_ms) == FOURTH
+        assert find_due_test_ms(MONTHLY, tests, backups, due_again_ms - 1) is None
+        assert find_due_test_ms(MONTHLY, tests, backups, due_again_ms) == FOURTH
     tests = [
         replace(tests[0], started_ms=FOURTH + n, ended_ms=FOURTH + n) for n in range(99, 0, -1)
     ]
-    assert due_ms(MONTHLY, tests, backups, FOURTH + 99 + DAY_MS - 1) is None
-    assert due_ms(MONTHLY, tests, backups, FOURTH + 99 + DAY_MS) == FOURTH
+    assert find_due_test_ms(MONTHLY, tests, backups, FOURTH + 99 + DAY_MS - 1) is None
+    assert find_due_test_ms(MONTHLY, tests, backups, FOURTH + 99 + DAY_MS) == FOURTH
     told = replace(tests[0], started_ms=FOURTH + 100, verdict=Verdict.CANNOT_TEST)
-    assert due_ms(MONTHLY, [told, *tests], backups, FOURTH + 9 * DAY_MS) is None
+    assert find_due_test_ms(MONTHLY, [told, *tests], backups, FOURTH + 9 * DAY_MS) is None
 
 
 def test_a_test_that_a_clock_ended_in_the_future_is_not_waited_for() -> None:
     """The clock jumped while it ran, and was put right."""
     ended_ahead = RestoreTest(FOURTH, FOURTH + 365 * DAY_MS, Verdict.ERROR)
-    assert due_ms(MONTHLY, [ended_ahead], [archive()], FOURTH + DAY_MS) == FOURTH
+    assert find_due_test_ms(MONTHLY, [ended_ahead], [archive()], FOURTH + DAY_MS) == FOURTH
 
 
 def test_a_test_of_a_clock_that_was_ahead_holds_up_none() -> None:
@@ -88,11 +94,11 @@ def test_a_test_of_a_clock_that_was_ahead_holds_up_none() -> None:
     now_ms, backups = FOURTH + 5 * DAY_MS, [archive()]
     ahead = RestoreTest(now_ms + 365 * DAY_MS, now_ms + 365 * DAY_MS, Verdict.PASSED)
     since = RestoreTest(FOURTH - DAY_MS, FOURTH - DAY_MS, Verdict.PASSED)
-    assert due_ms(MONTHLY, [ahead], backups, now_ms) == FOURTH
+    assert find_due_test_ms(MONTHLY, [ahead], backups, now_ms) == FOURTH
     a_year_later = ahead.started_ms - DAY_MS
-    assert due_ms(MONTHLY, [since, ahead], backups, a_year_later) is not None
+    assert find_due_test_ms(MONTHLY, [since, ahead], backups, a_year_later) is not None
     just_now = replace(since, started_ms=now_ms + 60_000)
-    assert due_ms(MONTHLY, [just_now], backups, now_ms) is None
+    assert find_due_test_ms(MONTHLY, [just_now], backups, now_ms) is None
 
 
 def test_the_newest_copy_is_not_one_of_a_clock_that_was_ahead() -> None:
@@ -109,8 +115,8 @@ def test_the_newest_copy_is_not_one_of_a_clock_that_was_ahead() -> None:
 
 def test_nothing_is_due_for_a_time_before_the_first_backup() -> None:
     """A cluster that was made today has not missed the first of the month."""
-    assert due_ms(MONTHLY, [], [], FOURTH + DAY_MS) is None
-    assert due_ms(MONTHLY, [], [archive(FOURTH + 1)], FOURTH + DAY_MS) is None
+    assert find_due_test_ms(MONTHLY, [], [], FOURTH + DAY_MS) is None
+    assert find_due_test_ms(MONTHLY, [], [archive(FOURTH + 1)], FOURTH + DAY_MS) is None
 
 
 def test_the_newest_copy_that_is_there_is_taken() -> None:
@@ -177,7 +183,9 @@ def test_the_verdict(
         source.unlink()
     spool = tmp_path / "spool"
     spool.mkdir()
-    done = Drills(replicator, backups, [near], target, spool, clock, "n1").run(FOURTH, FOURTH)
+    done = RestoreTestRunner(replicator, backups, [near], target, spool, clock, "n1").run(
+        FOURTH, FOURTH
+    )
     assert done.verdict is verdict
     assert (done.error or "").startswith(told or "")
     assert backups.restore_tests() == [done]
@@ -203,7 +211,7 @@ def test_who_stops_a_scheduled_test_does_not_end_it_for_a_month(
     backups.change_archive(kept.name, lambda _: kept)
     (tmp_path / "source").write_bytes(CONTENT)
     near.put(kept.name, tmp_path / "source", {})
-    drills = Drills(replicator, backups, [near], Stopped(), tmp_path, clock, "n1")
+    drills = RestoreTestRunner(replicator, backups, [near], Stopped(), tmp_path, clock, "n1")
     with suppress(NodeFault):
         drills.run(FOURTH, scheduled_ms)
     assert len(backups.restore_tests()) == (0 if scheduled_ms else 1)
@@ -222,7 +230,7 @@ def test_a_verdict_is_on_record_although_there_was_no_leader(tmp_path: Path) -> 
     replicator = Electing(clock)
     backups = Catalogue(replicator, lambda: keyring).backups
     replicator.go_read_only()
-    done = Drills(replicator, backups, [], Target(), tmp_path, clock, "n1").run(FOURTH)
+    done = RestoreTestRunner(replicator, backups, [], Target(), tmp_path, clock, "n1").run(FOURTH)
     assert backups.restore_tests() == [done]
 
 
@@ -245,7 +253,7 @@ def test_a_bad_copy_does_not_count_any_more(
     if stored is not None:
         (tmp_path / "stored").write_bytes(stored)
         near.put(kept.name, tmp_path / "stored", {})
-    Drills(replicator, backups, [near], Target(), tmp_path, clock, "n1").run(FOURTH)
+    RestoreTestRunner(replicator, backups, [near], Target(), tmp_path, clock, "n1").run(FOURTH)
     copy = backups.archives()[0].copies["near"]
     assert copy.state is state
     assert (copy.error or "").startswith(told or "") and (copy.error is None) is (told is None)
@@ -262,7 +270,9 @@ def test_an_old_archive_under_a_newer_name_does_not_pass(tmp_path: Path) -> None
     backups = Catalogue(replicator, lambda: keyring).backups
     backups.change_archive(newer, lambda _: kept)
     near.put(newer, source, {})
-    done = Drills(replicator, backups, [near], Target(), tmp_path, clock, "n1").run(FOURTH)
+    done = RestoreTestRunner(replicator, backups, [near], Target(), tmp_path, clock, "n1").run(
+        FOURTH
+    )
     assert (done.verdict, done.error) == (Verdict.FAILED, "copy: another archive under its name")
 
 
@@ -275,7 +285,9 @@ def test_what_lies_in_the_place_of_a_copy_is_not_fetched(tmp_path: Path) -> None
     (tmp_path / "larger").write_bytes(CONTENT + b"!")
     near.put(kept.name, tmp_path / "larger", {})
     near.failures["get"] = StorageUnavailable("near: it was fetched")
-    done = Drills(replicator, backups, [near], Target(), tmp_path, clock, "n1").run(FOURTH)
+    done = RestoreTestRunner(replicator, backups, [near], Target(), tmp_path, clock, "n1").run(
+        FOURTH
+    )
     assert (done.verdict, done.error) == (
         Verdict.FAILED,
         "copy: not the bytes that were stored",

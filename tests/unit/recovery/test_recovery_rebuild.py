@@ -17,7 +17,7 @@ from heroctl_core.base.clock import rfc3339
 from heroctl_core.config import model
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import Damaged, ObjectMissing, RecoveryError, StorageUnavailable, WrongKey
-from heroctl_core.recovery.chain import Target
+from heroctl_core.recovery.chain import RecoveryTarget
 from heroctl_core.recovery.content import read_content
 from heroctl_core.recovery.replay import rebuild
 from heroctl_core.snapshot.archive import open_archive
@@ -48,11 +48,11 @@ class Place:
         (self.folder / name).mkdir()
         return open_segment_storage(model.Storage("local", name, path=self.folder / name))
 
-    def rebuild(self, target: Target | None = None) -> ManifestHeader | None:
+    def rebuild(self, target: RecoveryTarget | None = None) -> ManifestHeader | None:
         pieces = SegmentStore([self.near, self.far], self.told.append)
         file = self.folder / "made"
         file.unlink(missing_ok=True)
-        return rebuild(self.folder / "snapshot", pieces, [KEY], target or Target(), file)
+        return rebuild(self.folder / "snapshot", pieces, [KEY], target or RecoveryTarget(), file)
 
 
 @pytest.fixture
@@ -119,7 +119,7 @@ def test_a_bad_snapshot_is_found_before_anything_is_added(tmp_path: Path) -> Non
     bad = Path(__file__).parents[2] / "vectors" / "digests-other-row.Damaged.tar.gz"
     key = BackupKey(sha256(b"the public key of the test vectors").digest())
     with pytest.raises(Damaged, match="fingerprint"):
-        rebuild(bad, SegmentStore([]), [key], Target(before=10**6), tmp_path / "made")
+        rebuild(bad, SegmentStore([]), [key], RecoveryTarget(before=10**6), tmp_path / "made")
 
 
 def test_the_versions_of_extensions_are_those_of_the_changes(tmp_path: Path) -> None:
@@ -129,7 +129,10 @@ def test_the_versions_of_extensions_are_those_of_the_changes(tmp_path: Path) -> 
     cluster.apply_command(CallExtension("flags", 3, b"dark=on"))
     (storage := MemoryStorage()).put_bytes(name := cluster.store_segment(), cluster.files[name])
     made = tmp_path / "made"
-    assert rebuild(tmp_path / "snapshot", SegmentStore([storage]), [KEY], Target(), made) != saved
+    assert (
+        rebuild(tmp_path / "snapshot", SegmentStore([storage]), [KEY], RecoveryTarget(), made)
+        != saved
+    )
     with open_archive(made, [KEY]) as archive:
         assert read_content(archive, [KEY]).view.versions == {"ext-flags": 3}
 
@@ -147,11 +150,14 @@ def test_a_target_behind_a_hole_is_refused_with_the_nearest_state(place: Place) 
     """The way out that the hint names works."""
     place.near.delete(place.names[7])
     end_ms = place.cluster.machine.time_ms
-    for target in (Target(before=place.cluster.machine.revision), Target(until_ms=end_ms)):
+    for target in (
+        RecoveryTarget(before=place.cluster.machine.revision),
+        RecoveryTarget(until_ms=end_ms),
+    ):
         with pytest.raises(RecoveryError, match="changes are missing after revision") as refused:
             place.rebuild(target)
     before = int(str(refused.value.hint).split()[-1])
-    head = place.rebuild(Target(before=before))
+    head = place.rebuild(RecoveryTarget(before=before))
     assert head is not None
     assert f"revision {head.revision} of {rfc3339(head.time_ms)}" in refused.value.message
 
@@ -159,13 +165,13 @@ def test_a_target_behind_a_hole_is_refused_with_the_nearest_state(place: Place) 
 def test_a_revision_that_is_not_stored_yet_is_refused(place: Place) -> None:
     """Whoever mistypes the revision of a mistake must not get the mistake back."""
     with pytest.raises(RecoveryError, match="is not stored, the newest before it is"):
-        place.rebuild(Target(before=place.cluster.machine.revision + 2))
-    assert place.rebuild(Target(before=place.cluster.machine.revision + 1)) is not None
+        place.rebuild(RecoveryTarget(before=place.cluster.machine.revision + 2))
+    assert place.rebuild(RecoveryTarget(before=place.cluster.machine.revision + 1)) is not None
 
 
 def test_a_time_after_the_last_change_gives_the_newest_state(place: Place) -> None:
     """As it was then: nothing has changed since."""
-    head = place.rebuild(Target(until_ms=place.cluster.machine.time_ms + 10**6))
+    head = place.rebuild(RecoveryTarget(until_ms=place.cluster.machine.time_ms + 10**6))
     assert head is not None and head.revision == place.cluster.machine.revision
 
 
@@ -180,8 +186,8 @@ def test_changes_after_a_later_restore_need_their_own_snapshot(place: Place) -> 
     assert head is not None and head.made_of is not None
     assert head.made_of.behind_hole == place.cluster.machine.revision
     with pytest.raises(RecoveryError, match="changes are missing"):
-        place.rebuild(Target(until_ms=place.cluster.machine.time_ms))
-    head = place.rebuild(Target(until_ms=before_ms))
+        place.rebuild(RecoveryTarget(until_ms=place.cluster.machine.time_ms))
+    head = place.rebuild(RecoveryTarget(until_ms=before_ms))
     assert head is not None and head.made_of is not None
     assert head.made_of.behind_hole == 0
 
@@ -193,7 +199,7 @@ def test_a_key_that_is_missing_is_named(place: Place) -> None:
     place.near.put_bytes(name := place.cluster.store_segment(), place.cluster.files[name])
     with pytest.raises(WrongKey, match=other.key_id):
         place.rebuild()
-    assert place.rebuild(Target(before=place.cluster.machine.revision - 10)) is not None
+    assert place.rebuild(RecoveryTarget(before=place.cluster.machine.revision - 10)) is not None
 
 
 def test_a_destination_that_stops_to_answer_makes_no_hole(

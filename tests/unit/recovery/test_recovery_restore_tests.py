@@ -16,7 +16,7 @@ from heroctl_core.config.model import Backup, NamedCluster
 from heroctl_core.errors import OutcomeUnknown
 from heroctl_core.node import backup_threads
 from heroctl_core.recovery.online_target import StagingCluster
-from heroctl_core.recovery.restore_test_runner import Drills
+from heroctl_core.recovery.restore_test_runner import RestoreTestRunner
 from heroctl_core.recovery.restore_tests import RestoreTests
 from tests.harness.memory_node import MemoryNode
 from tests.harness.prepared_backups import KEY, build_small_state, write_prepared_backup
@@ -40,7 +40,9 @@ def test_a_test_that_has_not_begun_to_listen_is_ended(tmp_path: Path) -> None:
             self.asked.set()
 
     node, starting = MemoryNode(tmp_path), Starting()
-    tests = RestoreTests(node.replicator, node.backups, Backup(), lambda: cast(Drills, starting))
+    tests = RestoreTests(
+        node.replicator, node.backups, Backup(), lambda: cast(RestoreTestRunner, starting)
+    )
     tests.start()
     tests.close()
     assert starting.ended.is_set()
