@@ -99,8 +99,8 @@ def test_highest_revision_is_tested_although_the_clock_went_back(tmp_path: Path)
     backups, status = Catalogue(replicator, lambda: keyring).backups, replicator.status()
     cluster.cluster_id, cluster.lineage = status.cluster_id, ((1, replicator.restore_id),)
     for cluster.clock_offset_ms in (WEEK_MS, 0):
-        cluster.change(5)
-        newest = far.save(cluster)
+        cluster.apply_random_changes(5)
+        newest = far.store_snapshot(cluster)
     reconcile(backups, far.snapshots, status.cluster_id, clock.time_ms())
     drills = RestoreTestRunner(replicator, backups, [far.snapshots], None, tmp_path, clock, "n1")
     assert drills.run(clock.time_ms()).archive == newest

@@ -162,10 +162,10 @@ def test_leftover_segments_of_an_abandoned_timeline_are_no_gap(site: Site) -> No
     """Retention has deleted the snapshot of a rehearsal that production gave up."""
     copy = restore(site.cluster, 7, 10_000)
     site.put(copy)
-    site.far.send(copy)
+    site.far.store_segment(copy)
     assert site.list_problems() == [("far", "gap", get_timeline_id(copy))]
     site.cluster.replaces = {get_timeline_id(copy): copy.machine.revision}
-    site.far.save(site.cluster)
+    site.far.store_snapshot(site.cluster)
     assert site.list_problems() == []
 
 

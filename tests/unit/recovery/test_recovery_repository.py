@@ -164,13 +164,13 @@ def test_latest_state_is_refused_if_it_replaces_the_running_cluster(site: Site) 
 
 def test_unreachable_snapshot_is_skipped_only_if_segments_replace_it(site: Site) -> None:
     put(site.cluster, "a")
-    site.near.save(site.cluster)
+    site.near.store_snapshot(site.cluster)
     site.near.snapshots.failures["head"] = StorageUnavailable("near: no answer")
     with pytest.raises(StorageUnavailable, match="near: no answer") as refused:
         site.recover()
     assert "--dest far" in str(refused.value.hint)
     assert site.recover(destination="far") == set()
-    site.far.send(site.cluster)
+    site.far.store_segment(site.cluster)
     assert site.recover() == {"a"}
 
 
