@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from hashlib import sha256
@@ -19,6 +19,7 @@ from typing import Final
 
 from .. import limits
 from ..base.files import wrap_os_errors
+from ..base.thread_pool import DaemonThreadPool
 from ..crypto.keys import BackupKey
 from ..errors import (
     ArchiveError,
@@ -216,7 +217,7 @@ class SegmentStore:
         Names must be requested in `order`, but may be skipped. The function raises
         StorageUnavailable and StorageDenied.
         """
-        with ThreadPoolExecutor(PARALLEL_READS, "heroctl-pieces") as pool:
+        with DaemonThreadPool(PARALLEL_READS, "heroctl-pieces") as pool:
             prefetcher = _Prefetcher(pool, order, self._stored, self._download)
 
             def read(name: str) -> ChangeSegment | None:
@@ -247,7 +248,7 @@ class SegmentStore:
         with wrap_os_errors(folder):
             if size > disk_usage(folder).free // 2:
                 raise FileFault(f"{folder}: not enough free space for {size} bytes of changes")
-            with ThreadPoolExecutor(PARALLEL_READS, "heroctl-pieces") as pool:
+            with DaemonThreadPool(PARALLEL_READS, "heroctl-pieces") as pool:
                 prefetcher = _Prefetcher(pool, order, self._stored, self._download)
                 for name in order:
                     with suppress(ObjectMissing, Damaged):
@@ -286,7 +287,7 @@ class _Prefetcher:
 
     def __init__(
         self,
-        pool: ThreadPoolExecutor,
+        pool: DaemonThreadPool,
         order: Sequence[str],
         stored: Mapping[str, _Stored],
         download: Callable[[str], bytes],

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from typing import Any, Final, TypeVar
 
 from ..base.files import register_fork_cleanup
+from ..base.thread_pool import DaemonThreadPool
 from ..errors import UsageError
 from ..raft.interface import Renewal, Waiter
 from ..tasks.records import parse_task_run
@@ -33,7 +34,7 @@ class RemoteLocks:
 
     def reset_after_fork(self) -> None:
         """Create a new thread pool, because the parent's threads do not survive a fork."""
-        self._threads = ThreadPoolExecutor(_THREADS, thread_name_prefix="heroctl-locks")
+        self._threads = DaemonThreadPool(_THREADS, "heroctl-locks")
 
     def _send_write(self, method: str, path: str, body: object = None, **options: Any) -> Any:
         return self._calls.request(

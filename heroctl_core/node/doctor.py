@@ -7,7 +7,6 @@ whether an operator has confirmed a copy of its key.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from ..backup.destination_doctor import (
@@ -28,6 +27,7 @@ from ..backup.storage.factory import open_segment_storage, open_storage
 from ..backup.storage.s3_errors import S3RetryPolicy
 from ..base.clock import Clock, SystemClock, rfc3339
 from ..base.deprecation import warn_renamed
+from ..base.thread_pool import DaemonThreadPool
 from ..catalogue.access_control.authorization import Actor, check_permission
 from ..catalogue.backup_records import LOCAL_PREFIX
 from ..catalogue.backups import KEY_PREFIX, Backups
@@ -146,7 +146,7 @@ def _check_destinations(
     local_dir, destinations = config.node.data_dir / "backups", list(config.backup.storage)
     if local_dir.is_dir():
         destinations.insert(0, Storage("local", LOCAL_PREFIX + config.node.name, path=local_dir))
-    with ThreadPoolExecutor(len(destinations) or 1) as threads:
+    with DaemonThreadPool(len(destinations) or 1) as threads:
         return [
             finding
             for findings in threads.map(check_one_destination, destinations)

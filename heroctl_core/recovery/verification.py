@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, Final, Literal
@@ -15,6 +14,7 @@ from ..backup.storage.base import BackupStorage
 from ..backup.storage.sources import fetch
 from ..backup.timelines import Point
 from ..base.cancellation import iter_cancellable
+from ..base.thread_pool import DaemonThreadPool
 from ..crypto.keys import BackupKey
 from ..errors import (
     ArchiveError,
@@ -161,7 +161,7 @@ class _Verifier:
             return None
 
         names = list(listed)
-        with ThreadPoolExecutor(_THREADS, "heroctl-verify") as pool:
+        with DaemonThreadPool(_THREADS, "heroctl-verify") as pool:
             for start in range(0, len(names), _BATCH):
                 batch = list(iter_cancellable(names[start : start + _BATCH]))
                 for name, error in zip(batch, pool.map(check, batch), strict=True):

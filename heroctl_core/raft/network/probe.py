@@ -12,12 +12,12 @@ import secrets
 import socket
 import ssl
 from collections.abc import Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Any, Final
 
 from ... import limits
 from ...base import codec
+from ...base.thread_pool import DaemonThreadPool
 from ...errors import WrongKey
 from .authentication import NONCE_BYTES, Greeting, HandshakeResult, PeerHandshake
 from .channel import FRAME_HEAD, NO_TAG
@@ -51,7 +51,7 @@ def probe_addresses(addresses: Sequence[str], identity: ProbeIdentity) -> list[t
     """
     if not identity.proof_keys:
         return []
-    with ThreadPoolExecutor(_CONCURRENT_PROBES_MAX) as pool:
+    with DaemonThreadPool(_CONCURRENT_PROBES_MAX) as pool:
         hellos = pool.map(lambda address: _probe_address(address, identity), addresses)
         return [(a, h) for a, h in zip(addresses, hellos, strict=True) if h is not None]
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from typing import Final, TypeVar
 
+from ...base.thread_pool import DaemonThreadPool
 from ...errors import Overloaded
 
 T = TypeVar("T")
@@ -27,7 +27,7 @@ class BoundedThreadPool:
         self._create_executor(threads)
 
     def _create_executor(self, threads: int) -> None:
-        self._executor = ThreadPoolExecutor(threads, thread_name_prefix=self._name)
+        self._executor = DaemonThreadPool(threads, self._name)
         self._max_pending = _WAITING_PER_THREAD * threads
 
     def resize(self, threads: int) -> None:

@@ -1,0 +1,85 @@
+"""A thread pool that keeps working after the main thread has ended."""
+
+from __future__ import annotations
+
+import threading
+import weakref
+from collections.abc import Callable
+from concurrent.futures import Executor, Future
+from contextlib import suppress
+from functools import partial
+from queue import Empty, SimpleQueue
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+_Job = tuple[Future[Any], Callable[[], object]]
+
+
+class DaemonThreadPool(Executor):
+    """An executor with up to `size` daemon threads, which start on demand. Thread-safe.
+
+    The pool of the standard library refuses work as soon as the main thread ends, although other
+    threads and `atexit` handlers still need their locks and their node.
+    """
+
+    def __init__(self, size: int, name: str = "heroctl-pool") -> None:
+        self._size, self._name = size, name
+        self._jobs: SimpleQueue[_Job | None] = SimpleQueue()  # None tells the threads to exit.
+        self._idle = threading.Semaphore(0)
+        self._threads: list[threading.Thread] = []
+        self._lock = threading.Lock()
+        self._is_shut_down = False
+        weakref.finalize(self, self._jobs.put, None).atexit = False
+
+    def submit(self, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
+        """Schedule a call and return its future. Raise RuntimeError after `shutdown`."""
+        future: Future[T] = Future()
+        job = future, partial(function, *args, **kwargs)
+        with self._lock:
+            if self._is_shut_down:
+                raise RuntimeError("the thread pool has been shut down")
+            if not self._idle.acquire(blocking=False) and len(self._threads) < self._size:
+                self._try_start_thread()
+            if self._threads:
+                self._jobs.put(job)
+                return future
+        _run_job(*job)  # No thread could be started.
+        return future
+
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
+        """Refuse further work, and let the threads exit once the queue is empty."""
+        with self._lock, suppress(Empty):
+            self._is_shut_down = True
+            while cancel_futures:
+                if job := self._jobs.get_nowait():
+                    job[0].cancel()
+        self._jobs.put(None)
+        for thread in self._threads if wait else ():
+            thread.join()
+
+    def _try_start_thread(self) -> None:
+        name, arguments = f"{self._name}_{len(self._threads)}", (self._jobs, self._idle)
+        thread = threading.Thread(target=_run_jobs, args=arguments, name=name, daemon=True)
+        with suppress(RuntimeError):  # Python 3.12 starts no thread in an `atexit` handler.
+            thread.start()
+            self._threads.append(thread)
+
+
+def _run_jobs(jobs: SimpleQueue[_Job | None], idle: threading.Semaphore) -> None:
+    while job := jobs.get():
+        _run_job(*job)
+        del job  # An idle thread must not keep the result or the pool's owner alive.
+        if jobs.empty():
+            idle.release()
+    jobs.put(None)
+
+
+def _run_job(future: Future[Any], call: Callable[[], object]) -> None:
+    if future.set_running_or_notify_cancel():
+        try:
+            result = call()
+        except BaseException as error:  # noqa: BLE001 – the future passes it to the caller
+            future.set_exception(error)
+            del future  # Break the reference cycle through the traceback.
+        else:
+            future.set_result(result)
