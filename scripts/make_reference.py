@@ -24,8 +24,7 @@ from python_page import python_page
 from heroctl_cli.main import heroctl
 from heroctl_core.client.intermediaries import NODE_KEYS
 from heroctl_core.config.keys import KEYS, build_json_schema, resolve_block, walk_keys
-from heroctl_core.server.openapi import build_openapi_document
-from heroctl_core.server.route import Retry, Route, StreamRoute
+from heroctl_core.server.route import Retry, Route
 from heroctl_core.server.routes import ROUTES
 
 ROOT: Final = Path(__file__).resolve().parents[1]
@@ -72,11 +71,13 @@ Run scripts/make_reference.py instead. Each entry is a prefix, and `?` marks the
 
 '''
 API_HEAD: Final = f"""\
-# Requests of the API
+# HTTP API operations
 {MADE}
 
-How to call it, tokens and errors: [http.md](http.md). Every node serves the whole description,
-with all shapes, in OpenAPI 3.1 at `/v1/openapi.json`. A request with ○ needs no token.
+[http.md](http.md) explains requests, tokens and errors. Every node serves the full description,
+with all schemas, in OpenAPI 3.1 at `/v1/openapi.json`. A request marked ○ needs no token. Required
+body fields are bold. "Retry" says whether to repeat a request whose outcome is unknown; the key is
+its [`Idempotency-Key`](http.md#idempotent-retries).
 """
 
 COMMANDS_HEAD: Final = f"""\
@@ -189,22 +190,29 @@ def commands() -> str:
 
 
 def api() -> str:
-    """docs/reference/api.md."""
-    lines = [API_HEAD]
-    lines += ["| Request | What it does | Query | Headers |", "|---|---|---|---|"]
-    for path, methods in build_openapi_document(ROUTES)["paths"].items():
-        for method, operation in methods.items():
-            named = {place: _names(operation, place) for place in ("query", "header")}
-            request = f"`{method.upper()} {path}`" + (
-                "" if operation.get("security") != [] else " ○"
-            )
-            cells = (request, operation["summary"], named["query"], named["header"])
-            lines.append("".join(f"| {cell} " if cell else "| " for cell in cells) + "|")
+    """Render docs/reference/api.md."""
+    lines = [
+        API_HEAD,
+        "| Request | What it does | Query | Body | Headers | Retry |",
+        "|---" * 6 + "|",
+    ]
+    for route in ROUTES:
+        required = route.body.get("required", ())
+        fields = [
+            f"**`{name}`**" if name in required else f"`{name}`"
+            for name in route.body.get("properties", ())
+            if name in required or name not in ("kind", "name", "meta")
+        ]
+        cells = (
+            f"`{route.method} {route.template}`" + " ○" * route.is_public,
+            route.summary,
+            ", ".join(f"`{name}`" for name in route.query),
+            ", ".join(fields),
+            ", ".join(f"`{name}`" for name in route.headers),
+            route.retry.value,
+        )
+        lines.append("".join(f"| {cell} " if cell else "| " for cell in cells) + "|")
     return "\n".join(lines) + "\n"
-
-
-def _names(operation: Any, place: str) -> str:
-    return ", ".join(f"`{p['name']}`" for p in operation["parameters"] if p["in"] == place)
 
 
 def render_request_rules() -> str:
@@ -228,7 +236,6 @@ def render_request_rules() -> str:
         for route in ROUTES
         if route.response.get("type") == "object"
         and NODE_KEYS.isdisjoint(route.response.get("required", ()))
-        and not isinstance(route.handler, StreamRoute)
     ]
     return (
         REQUEST_RULES_HEAD

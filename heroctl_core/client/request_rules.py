@@ -23,14 +23,13 @@ NODE_BOUND_REQUESTS = (
 )  # fmt: skip
 # Any JSON object counts as a node's response here; see intermediaries.py.
 PATHS_WITHOUT_NODE_KEYS = (
-    "/v1/node-heartbeat/", "/v1/acl/can?", "/v1/keyring?", "/v1/keyring/rotate?",
-    "/v1/backup/restore/", "/v1/audit/authors?", "/v1/audit/chain?", "/v1/cluster/members/",
+    "/v1/node-heartbeat/", "/v1/acl/can?", "/v1/keyring?", "/v1/keyring/rotate?", "/v1/drill?",
+    "/v1/audit/authors?", "/v1/audit/chain?", "/v1/cluster/members/",
     "/v1/cluster/transfer-leader?", "/v1/cluster/sync-time?", "/v1/cluster/join?",
     "/v1/cluster/yield?", "/v1/alerts/test?", "/v1/alerts/acknowledge?", "/v1/lock-renewals?",
     "/v1/backup/schedule?", "/v1/backup/runs/", "/v1/backup/runs?", "/v1/backup/status?",
-    "/v1/backup/position?", "/v1/backup/flush?", "/v1/backup/timeline?", "/v1/backup/verify?",
-    "/v1/backup/archives?", "/v1/backup/archives/", "/v1/backup/retention?",
-    "/v1/backup/retention/", "/v1/backup/tests?", "/v1/backup/key-copies?", "/v1/task-run/",
-    "/v1/task-pause/", "/v1/task-claim/", "/v1/task-end/", "/livez?", "/readyz?",
+    "/v1/backup/timeline?", "/v1/backup/verify?", "/v1/backup/archives?", "/v1/backup/archives/",
+    "/v1/backup/retention?", "/v1/backup/retention/", "/v1/backup/tests?", "/v1/backup/key-copies?",
+    "/v1/task-run/", "/v1/task-pause/", "/v1/task-claim/", "/v1/task-end/", "/livez?", "/readyz?",
     "/v1/openapi.json?",
 )  # fmt: skip

@@ -13,31 +13,113 @@ from ..catalogue.backup_records import RestoreTest, to_json
 from ..recovery.audit_report import build_test_report
 from .declaration import IGNORED, operation
 from .node_interface import ApiNode
-from .query import (
-    DESTINATION,
-    flag,
-)
+from .query import DESTINATION, flag
 from .route import Retry
-from .schemas import (
-    TIME,
-    Json,
-    choice,
-    list_of,
-    map_of,
-)
+from .schemas import TIME, Json, Schema, any_of, choice, list_of, map_of
 
 _Destination = Annotated[str | None, DESTINATION]
-_RUN: Final = {"name state": str, "copies": Json}
-_POSITION: Final = {"timeline": str, "stored": Json, "behind": [str]}
-_DELETED: Final = {"deleted": [str], "skipped": dict[str, str]}
-_TEST: Final = {"name verdict": str, "started_at": TIME}
+_TIMES: Final = {"started_at": TIME, "scheduled_at ended_at": TIME | None}
+_COPY: Final = {"state": str, "error": str | None, "sent_bytes": int | None, "tried_at": TIME}
+_RUN: Final = {
+    "name state node member key_ids": str,
+    "archive error reason by stalled": str | None,
+    "by_hand accepts_older": bool,
+    "attempt": int,
+    "size_bytes": int | None,
+    "copies": map_of({**_COPY, "verified_at opened_at failing_at": TIME | None}),
+    **_TIMES,
+}
+_SCHEDULE: Final = {
+    "enabled": bool,
+    "schedule words": str,
+    "jitter_s": int,
+    "next_at": [TIME],
+    "next_test_at": TIME | None,
+    "keeps": dict[str, int],
+}
+_DESTINATION_LAG: Final = {
+    "lacks_s": float,
+    "stored_until": TIME | None,
+    "revision": int,
+    "offsite": bool,
+    "problem": str | None,
+}
+LAG: Final = {"text": str, "at_most": bool, "destinations": map_of(_DESTINATION_LAG)}
+_ARCHIVE: Final = {
+    "name": str,
+    "created_at": TIME,
+    "generation revision size_bytes": int,
+    "copies": dict[str, str],
+}
+_LATEST: Final = {"started_at": TIME, "archive error": str | None}
+_STATUS: Final = {
+    "holds": bool,
+    "lacks": [str],
+    "last_run": any_of({**_LATEST, "node state": str}, None),
+    "last_test": any_of({**_LATEST, "verdict": str}, None),
+    "next_run": TIME | None,
+    "retention": map_of({"time": TIME, "deleted": int, "warning": str | None}),
+    "destinations": map_of({"medium": str, "offsite": bool}),
+    "snapshots": [{**_ARCHIVE, "unread lacks": [str], "errors": dict[str, str]}],
+    "keys": [{"key_id": str, "copied_at by": str | None}],
+    "exposure": any_of(LAG, None),
+}
+_POSITION: Final = {
+    "cluster_id timeline": str,
+    "lineage": [[int | str]],
+    "epoch": int,
+    "restored_ms revision": int | None,
+    "stored": dict[str, int],
+    "behind": [str],
+}
+_RANGE: Final = {
+    "first_revision last_revision snapshots segments": int,
+    "first_at": TIME,
+    "last_at": TIME | None,
+    "keys": [[str]],
+}
+_GAP: Final = {"timeline text": str, "after": int | None, "until": int}
+_TIMELINES: Final = {
+    "timelines": [{"id state": str, "ranges": [_RANGE], "gaps": [_GAP]}],
+    "conflict": str | None,
+    "missing_keys": [[str]],
+    "warnings": [str],
+}
+_PROBLEMS: Final = {"problems": [{"kind text": str, "name": str | None}]}
+_CONTENTS: Final = {"name": str, "snapshots segments": int, "revision": int | None, **_PROBLEMS}
+_VERIFIED: Final = {"ok": bool, "destinations": [_CONTENTS]}
+_ARCHIVES: Final = {**list_of({**_ARCHIVE, "cluster": str}), "warnings": [str]}
+_PLAN: Final = {
+    "blocked doubt error": str | None,
+    "ends_hold": bool,
+    "archives": [{"name reason instead?": str, "delete": bool}],
+    "changes": any_of({"delete": int, "reason": str, "base": str | None}, None),
+}
+_DELETED: Final = {
+    "deleted": [str],
+    "skipped": dict[str, str],
+    "warning": str | None,
+    "keeps_versions": bool,
+    "changes": {"deleted left": int},
+}
+CHECK: Final = Schema({"name told": str, "passed": bool}, title="RestoreCheck")
+EVIDENCE: Final = {
+    "title verdict archive sha256 by where": str,
+    "started_at ended_at": TIME,
+    "counts": dict[str, int],
+    "checks": [CHECK],
+    "facts": dict[str, str],
+}
+_TEST: Final = {
+    "name verdict node": str,
+    "archive sha256 error by destination target": str | None,
+    "checks": [CHECK],
+    "seconds": dict[str, float],
+    "recovery_s": float | None,
+    "evidence": EVIDENCE,
+    **_TIMES,
+}
 _FINDING: Final = {"level": choice("ok", "warn", "fail"), "subject text action": str}
-_SCHEDULE: Final = {"words": str, "next_at": [TIME]}
-_STATUS: Final = {"holds": bool}
-_TIMELINES: Final = {"timelines": [Json]}
-_VERIFIED: Final = {"ok": bool, "destinations": [Json]}
-_ARCHIVES: Final = list_of(Json)
-_PLANS: Final = Json
 
 
 @operation("GET /v1/backup/schedule", returns=_SCHEDULE)
@@ -140,7 +222,7 @@ def delete_backup_archive(
     return {destination: deleted.to_json() for destination, deleted in result.items()}
 
 
-@operation("GET /v1/backup/retention", returns=_PLANS, is_bound=True)
+@operation("GET /v1/backup/retention", returns=map_of(_PLAN), is_bound=True)
 def get_backup_retention(
     node: ApiNode, actor: Actor, dest: _Destination, versions: _Versions
 ) -> Json:

@@ -16,25 +16,11 @@ from ..catalogue.access_control.authorization import Actor
 from ..catalogue.members import serialize_members
 from ..errors import UsageError
 from ..raft.interface import Mode
+from .backups import LAG
 from .declaration import IGNORED, operation
 from .node_interface import ApiNode
-from .query import (
-    AFTER,
-    CONSISTENCY,
-    Consistency,
-    Query,
-    flag,
-    integer,
-    page_limit,
-    read_query,
-)
-from .schemas import (
-    TIME,
-    Json,
-    Schema,
-    choice,
-    list_of,
-)
+from .query import AFTER, CONSISTENCY, Consistency, Query, flag, integer, page_limit, read_query
+from .schemas import TIME, Json, Schema, any_of, choice, list_of
 from .status import get_member_warnings
 from .wire import ApiCall
 
@@ -50,26 +36,41 @@ _MEMBER: Final = Schema(
     },
     title="Member",
 )
-_ALERT: Final = Json
-_STATUS: Final = Schema(
-    {
-        "cluster cluster_id node caller member_id version role fencing": str,
-        "mode": Mode,
-        "mode_since": TIME,
-        "has_quorum is_ready is_paused": bool,
-        "leader restore_id": str | None,
-        "term generation revision epoch": int,
-        "age_s": float | None,
-        "members": [_MEMBER],
-        "rows": Json,
-        "alerts": [_ALERT],
-        "warnings": [str],
-    },
-    title="Status",
-)
+_ALERT: Final = {
+    "name subject severity text action what cause advice": str,
+    "commands": [str],
+    "since": TIME | None,
+    "acknowledged": any_of({"by": str, "at": TIME}, None),
+}
+_RECOVERY_POINT: Final = {
+    "seconds": int | None,
+    "offsite at_most": bool,
+    "condition": str | None,
+    "text": str,
+}
+_STATUS: Final = {
+    "cluster cluster_id node caller member_id version role fencing": str,
+    "mode": Mode,
+    "mode_since": TIME,
+    "has_quorum is_ready is_paused is_rehearsal has_unit": bool,
+    "leader restore_id": str | None,
+    "term generation revision epoch first_index last_index commit_index applied_index": int,
+    "leader_changes failed_installs peers_cut_off": int,
+    "age_s": float | None,
+    "tick_age_s state_ahead_s": float,
+    "members": [_MEMBER],
+    "rows": dict[str, int],
+    "tls": any_of({"certificate_expires authority_expires": TIME}, None),
+    "recovery_point?": _RECOVERY_POINT,
+    "restore_tested_at?": TIME | None,
+    "exposure": any_of(LAG, None),
+    "alerts": [_ALERT],
+    "alert_channels warnings": [str],
+}
+STATUS: Final = Schema(_STATUS, title="Status")
 
 
-@operation("GET /v1/status", returns=_STATUS, is_bound=True)
+@operation("GET /v1/status", returns=STATUS, is_bound=True)
 def get_status(node: ApiNode, actor: Actor) -> Json:
     """Return the status of the cluster as this node sees it."""
     return node.status().to_json(actor)
@@ -117,7 +118,7 @@ def get_audit_chain(node: ApiNode, actor: Actor, consistency: Consistency) -> Js
     return {"chain": base64.b64encode(data).decode()}
 
 
-@operation("GET /v1/cluster/members", returns=list_of(_MEMBER))
+@operation("GET /v1/cluster/members", returns={**list_of(_MEMBER), "warnings": [str]})
 def list_cluster_members(node: ApiNode, actor: Actor, consistency: Consistency) -> Json:
     """List all members as the leader sees them, or as this node does in a stale read.
 
@@ -172,11 +173,7 @@ def _require_operator(actor: Actor) -> None:
 
 
 @operation(
-    "POST /v1/cluster/resume",
-    body="resume",
-    guard=_require_operator,
-    returns=_STATUS,
-    is_bound=True,
+    "POST /v1/cluster/resume", body="resume", guard=_require_operator, returns=STATUS, is_bound=True
 )
 def resume_cluster(node: ApiNode, actor: Actor, *, others_destroyed: bool = False) -> Json:
     """End a split-brain conflict or a pause, or declare the other nodes destroyed."""
@@ -196,7 +193,12 @@ def yield_generation(node: ApiNode, *, to: str, confirm_cluster: str) -> Json:
     return {"done": node.lifecycle.yield_to(to, confirm_cluster=confirm_cluster)}
 
 
-@operation("POST /v1/alerts/test", id="test_alerts", body=IGNORED, returns={"channels": [Json]})
+@operation(
+    "POST /v1/alerts/test",
+    id="test_alerts",
+    body=IGNORED,
+    returns={"channels": [{"name": str, "problem": str | None}]},
+)
 def send_test_alerts(node: ApiNode, actor: Actor) -> Json:
     """Send a test message to each of this node's alert channels and return the results."""
     problems = node.alerts.test(actor=actor)

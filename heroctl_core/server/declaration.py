@@ -31,7 +31,7 @@ from ..state.commands import Command
 from . import documents
 from .node_interface import ApiNode
 from .query import Query
-from .route import Retry, Route
+from .route import Retry, Route, StreamRoute
 from .schemas import NAME, WRITTEN, Json, Schema, choice, closed, to_json_schema
 from .wire import ApiCall, ApiReply
 
@@ -120,6 +120,16 @@ def operation(
         )
 
     return declare
+
+
+def declare_stream(
+    request: str, handler: StreamRoute, name: str, query: Json, returns: object = Any, **flags: bool
+) -> Route:
+    """Declare an operation that streams its request or response. `name` is the operation id."""
+    method, path = request.split()
+    retry = Retry.SAFE if method == "GET" else Retry.NEVER
+    response = to_json_schema(returns)
+    return Route(method, path, handler, name, handler.value, retry, query, {}, response, **flags)
 
 
 def _make_reader(

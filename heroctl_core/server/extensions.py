@@ -15,17 +15,10 @@ from ..values.rows import ExtensionRow
 from . import documents
 from .declaration import operation
 from .node_interface import ApiNode
-from .query import (
-    CONSISTENCY,
-    Query,
-)
+from .query import CONSISTENCY, Query
 from .resource_routes import PAGE_QUERY, encode_page, read_page_limit
 from .route import Retry
-from .schemas import (
-    NAME,
-    Schema,
-    page_of,
-)
+from .schemas import NAME, Schema, page_of
 from .wire import ApiCall, ApiReply, build_write_reply
 
 _BYTES: Final = Schema(str, contentEncoding="base64")

@@ -20,20 +20,10 @@ from ..state.names import has_hidden_characters
 from . import documents
 from .declaration import operation
 from .node_interface import ApiNode
-from .query import (
-    Query,
-    flag,
-)
+from .query import Query, flag
 from .resource_routes import declare_reads
 from .route import Retry
-from .schemas import (
-    META,
-    NAME,
-    Json,
-    Schema,
-    choice,
-    closed,
-)
+from .schemas import META, NAME, Json, Schema, choice, closed
 
 _ID_PATTERN: Final = re.compile(r"[0-9a-f]{32}")
 _GRACE_S: Final = 1.0

@@ -12,24 +12,11 @@ from ..catalogue.backup_records import filter_copies, list_active_locations
 from ..errors import CommandRejected, NodeFault, NotApplied, ReadOnly
 from ..raft.interface import Mode
 from . import metrics
-from .declaration import operation
-from .metrics import (
-    collect_backup_metrics,
-    collect_process_metrics,
-    collect_restore_test_metrics,
-    collect_task_metrics,
-)
+from .declaration import declare_stream, operation
 from .node_interface import ApiNode
-from .query import (
-    PREFIX,
-    SINCE,
-    flag,
-)
-from .route import Retry, Route, StreamRoute
-from .schemas import (
-    Json,
-    Schema,
-)
+from .query import PREFIX, SINCE, flag
+from .route import Route, StreamRoute
+from .schemas import Json, Schema
 from .status import STALLED_AFTER_S
 from .wire import ApiCall, ApiReply
 
@@ -43,16 +30,8 @@ _EVENTS: Final = Schema(
     "prefix, such as jobs/web.",
 )
 _ROWS: Final = flag("send all rows first, unless the watch can resume from `since`")
-WATCH: Final = Route(
-    "GET",
-    "/v1/watch",
-    StreamRoute.WATCH,
-    "watch",
-    "Stream changes as server-sent events, from a cursor or from now on.",
-    Retry.SAFE,
-    query={"prefix": PREFIX, "since": SINCE, "rows": _ROWS},
-    response=_EVENTS.json,
-)
+_WATCH_QUERY: Final = {"prefix": PREFIX, "since": SINCE, "rows": _ROWS}
+WATCH: Final = declare_stream("GET /v1/watch", StreamRoute.WATCH, "watch", _WATCH_QUERY, _EVENTS)
 
 
 @operation("GET /livez", returns={"status": str}, is_public=True, is_bound=True)
@@ -64,7 +43,7 @@ def get_livez(node: ApiNode) -> Json:
     return {"status": "ok"}
 
 
-@operation("GET /readyz", returns={"status": str}, is_public=True, is_bound=True)
+@operation("GET /readyz", returns={"status": str, "mode": Mode}, is_public=True, is_bound=True)
 def get_readyz(node: ApiNode) -> Json:
     """Check that this node accepts writes (readiness probe)."""
     node_status = node.status()
@@ -107,14 +86,14 @@ def _render_metrics(node: ApiNode, actor: Actor) -> ApiReply:
     )
     extra_metrics = metrics.run_collectors(
         {
-            "process": collect_process_metrics,
-            "backups": lambda: collect_backup_metrics(
+            "process": metrics.collect_process_metrics,
+            "backups": lambda: metrics.collect_backup_metrics(
                 filter_copies(node.backups.archives(), locations), node_status.destinations, now_ms
             ),
-            "restore_tests": lambda: collect_restore_test_metrics(
+            "restore_tests": lambda: metrics.collect_restore_test_metrics(
                 node.backups.restore_tests(), now_ms
             ),
-            "tasks": lambda: collect_task_metrics(node.tasks.list_local()),
+            "tasks": lambda: metrics.collect_task_metrics(node.tasks.list_local()),
         }
     )
     text = metrics.render_exposition(node_status, extra_metrics, actor)

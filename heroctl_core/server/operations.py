@@ -36,7 +36,7 @@ from .node_interface import ApiNode
 from .query import Consistency
 from .resources import KINDS
 from .route import Retry
-from .schemas import NAME, Json, Schema, any_of, choice, closed, get_fields
+from .schemas import NAME, PROBLEM, Json, Schema, any_of, choice, closed, get_fields
 from .validation import compile_schema
 from .wire import ApiCall, ApiReply
 
@@ -47,11 +47,11 @@ _TRANSACTION_KINDS: Final = ("job", "secret", "setting", "ingress", "node")
 
 def _describe_operation(kind: str, title: str, *actions: str) -> Schema:
     """Return the type of a batch operation: a document of this kind with an action."""
-    fields = get_fields(series.DOCUMENT.json if kind == "metrics" else KINDS[kind][1].body)
-    optional = {name.rstrip("?") + "?": field for name, field in fields.items()}
+    body = series.DOCUMENT.json if kind == "metrics" else KINDS[kind][1].body
     key = "series" if kind == "metrics" else "name"
     required = {"action": choice(*actions), "kind": choice(kind), key: NAME}
-    return Schema({**optional, **required, "expect?": int | None}, title=kind.title() + title)
+    fields = {**get_fields(body, optional=True), **required, "expect?": int | None}
+    return Schema(fields, title=kind.title() + title)
 
 
 _FENCE: Final = Schema(int, description="the fencing token of the lock")
@@ -65,7 +65,7 @@ _READ: Final = closed(
     {"action": choice("get"), "kind": choice(*KINDS), "name": NAME}, title="Named"
 )
 _REFUSAL: Final = Schema(
-    {"operation": int, "reason detail": str},
+    {"operation": int, **get_fields(PROBLEM.json)},
     title="Refusal",
     description="The error of one operation",
 )
@@ -74,6 +74,8 @@ _VALIDATORS: Final = {
     for schema in (*_WRITES, *_CHECKS)
     if (validator := compile_schema(schema.json)) is not None
 }
+_DOCUMENT: Final = any_of(*(document for _, _, document in KINDS.values()))
+_DOCUMENTS: Final = {"items": [_DOCUMENT], "refused": [_REFUSAL], "next": int | None}
 _Writes = list[Annotated[Json, any_of(*_WRITES)]]
 _Checks = list[Annotated[Json, any_of(*_CHECKS)]]
 _Reads = list[Annotated[Json, _READ]]
@@ -181,12 +183,7 @@ def _build_transaction_part(
     return part
 
 
-@operation(
-    "POST /v1/read",
-    id="read",
-    body="read",
-    returns={"items": [Json], "refused": [_REFUSAL], "next": int | None},
-)
+@operation("POST /v1/read", id="read", body="read", returns=_DOCUMENTS)
 def read_documents(
     node: ApiNode, actor: Actor, call: ApiCall, consistency: Consistency, *, operations: _Reads
 ) -> ApiReply:

@@ -16,21 +16,9 @@ from ..state.commands import Command
 from . import documents
 from .declaration import Document, operation
 from .node_interface import ApiNode
-from .query import (
-    AFTER,
-    CONSISTENCY,
-    PREFIX,
-    Consistency,
-    Query,
-    integer,
-    page_limit,
-)
+from .query import AFTER, CONSISTENCY, PREFIX, Consistency, Query, integer, page_limit
 from .route import Retry, Route
-from .schemas import (
-    Json,
-    Schema,
-    page_of,
-)
+from .schemas import Json, Schema, page_of
 from .wire import ApiCall, ApiReply, build_write_reply, encode
 
 PAGE_ITEMS: Final = 1000

@@ -15,14 +15,7 @@ from ..state.commands import Command
 from . import documents
 from .declaration import IGNORED, Document, Handler, operation
 from .node_interface import ApiNode
-from .query import (
-    CONSISTENCY,
-    LABELS,
-    SELECTOR,
-    Query,
-    flag,
-    read_query,
-)
+from .query import CONSISTENCY, LABELS, SELECTOR, Query, flag, read_query
 from .resource_routes import BEFORE, declare_delete, declare_reads, declare_versions
 from .route import Retry, Route
 from .schemas import (
@@ -42,8 +35,8 @@ from .schemas import (
 from .wire import ApiCall, ApiReply, build_write_reply
 
 ServiceGetter = Callable[[ApiNode], Resource[Any]]
-# The service and the PUT route of each kind. `_resource` fills this in.
-KINDS: Final[dict[str, tuple[ServiceGetter, Route]]] = {}
+# The service, the PUT route and the type of a document of each kind. `_resource` fills this in.
+KINDS: Final[dict[str, tuple[ServiceGetter, Route, Schema]]] = {}
 
 _Labels = dict[str, str] | None
 _FILTERS: Final = {
@@ -72,9 +65,9 @@ def _resource(
         put = operation(
             request, returns=returns, retry=retry, body=body, is_nonblocking=is_nonblocking
         )(function)
-        KINDS[kind] = get_service, put
         fields = {**get_fields(put.body), "kind": choice(kind), "name": NAME, "meta": META}
         document = Schema(fields, title=kind.title())
+        KINDS[kind] = get_service, put, document
         query = {"consistency": CONSISTENCY, **filters}
         list_all, get = declare_reads(kind, path, get_service, document, query)
         delete = declare_delete(kind, path, get_service, is_nonblocking=is_nonblocking)
@@ -264,7 +257,7 @@ def reset_acl(node: ApiNode, actor: Actor) -> ApiReply:
     return build_write_reply(node.acl.reset(actor=actor))
 
 
-_DECISION: Final = {"allowed": bool, "why": str}
+_DECISION: Final = {"allowed": bool, "why": str, "role policy": str | None, "rule": int | None}
 _WHO_QUERY: Final = {
     "action": Query("the action to check, such as write"),
     "resource": Query("the kind of resource to check, such as job"),

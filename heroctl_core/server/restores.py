@@ -13,20 +13,13 @@ from ..base.files import wrap_os_errors
 from ..catalogue.access_control.authorization import Actor
 from ..errors import NotApplied, UsageError
 from ..recovery.facts import RestoreOptions
-from .declaration import IGNORED, operation
+from ..recovery.plan_json import PlanJson, RestoreReportJson
+from .backups import CHECK, EVIDENCE
+from .declaration import IGNORED, declare_stream, operation
 from .node_interface import ApiNode
-from .query import (
-    DESTINATION,
-    Query,
-    flag,
-    integer,
-    read_query,
-)
-from .route import Retry, Route, StreamRoute
-from .schemas import (
-    Json,
-    Schema,
-)
+from .query import DESTINATION, Query, flag, integer, read_query
+from .route import StreamRoute
+from .schemas import Json, get_fields, to_json_schema
 from .wire import ApiCall, ApiReply, summarize_snapshot
 
 if TYPE_CHECKING:
@@ -50,10 +43,10 @@ _RESTORE_QUERY: Final = {
     "without": Query("sections to leave out of the restore, such as metrics,ext-notes"),
     "dry_run": flag("report what would happen without changing anything"),
     "plan": Query("the restore_id from a dry run on this node; only that plan is executed"),
-    "present_epoch": integer(
-        "the epoch from a dry run; the restore is refused if another one has happened since", 2**53
-    ),
 }
+_EPOCH: Final = "the epoch from a dry run; the restore is refused if another one has happened since"
+_ONLINE_QUERY: Final = {**_RESTORE_QUERY, "present_epoch": integer(_EPOCH, 2**53)}
+_STORED_QUERY: Final = {k: query for k, query in _ONLINE_QUERY.items() if k != "archive_name"}
 _EXPORT_QUERY: Final = {
     "at_ms": integer("the state at this audit log time, in milliseconds since 1970", _TIME_MAX_MS),
     "before_revision": integer("the state just before this revision", 10**18 - 1),
@@ -65,57 +58,29 @@ _EXPORT_QUERY: Final = {
     "with_key": _WITH_KEY,
 }
 _UPLOAD: Final = flag("also store the snapshot at all destinations; needs `write` on `backup`")
-_REPORT: Final = Schema(Json)
-_TEST_RESULT: Final = Schema(Json)
+_SAVE_QUERY: Final = {"unencrypted": _UNENCRYPTED, "upload": _UPLOAD, "with_key": _WITH_KEY}
+# A dry run returns only the plan.
+_REPORT: Final = {
+    **get_fields(to_json_schema(RestoreReportJson), optional=True),
+    **get_fields(to_json_schema(PlanJson)),
+    "evidence?": EVIDENCE,
+    "dry_run?": bool,
+}
+_TEST_RESULT: Final = {"checks": [CHECK], "seconds": dict[str, float]}
 
 TRANSFERS: Final = [
-    Route(
-        "GET",
-        "/v1/snapshot",
-        StreamRoute.SNAPSHOT,
-        "get_snapshot",
-        "Download a verified snapshot, with its digest.",
-        Retry.SAFE,
-        {"unencrypted": _UNENCRYPTED, "upload": _UPLOAD, "with_key": _WITH_KEY},
+    declare_stream("GET /v1/snapshot", StreamRoute.SNAPSHOT, "get_snapshot", _SAVE_QUERY),
+    declare_stream("GET /v1/backup/export", StreamRoute.EXPORT, "export_backup", _EXPORT_QUERY),
+    declare_stream(
+        "POST /v1/snapshot", StreamRoute.RESTORE_ONLINE, "restore_snapshot", _ONLINE_QUERY, _REPORT
     ),
-    Route(
-        "GET",
-        "/v1/backup/export",
-        StreamRoute.EXPORT,
-        "export_backup",
-        "Download the latest stored state, or that of a time or revision, as an archive.",
-        Retry.SAFE,
-        _EXPORT_QUERY,
-    ),
-    Route(
-        "POST",
-        "/v1/snapshot",
-        StreamRoute.RESTORE_ONLINE,
-        "restore_snapshot",
-        "Replace the state of the whole cluster with the archive in the body.",
-        Retry.NEVER,
-        _RESTORE_QUERY,
-        response=_REPORT.json,
-    ),
-    Route(
-        "POST",
-        "/v1/drill",
-        StreamRoute.DRILL,
-        "drill",
-        "Run a restore test of the archive in the body, on a cluster that may be wiped.",
-        Retry.NEVER,
-        response=_TEST_RESULT.json,
-        is_public=True,
-    ),
-    Route(
-        "POST",
-        "/v1/restore",
+    declare_stream("POST /v1/drill", StreamRoute.DRILL, "drill", {}, _TEST_RESULT, is_public=True),
+    declare_stream(
+        "POST /v1/restore",
         StreamRoute.RESTORE,
         "force_bootstrap",
-        "Bootstrap a new single-node cluster on this node from the archive in the body.",
-        Retry.NEVER,
-        {name: query for name, query in _RESTORE_QUERY.items() if name != "present_epoch"},
-        response=_REPORT.json,
+        _RESTORE_QUERY,
+        _REPORT,
         is_bound=True,
     ),
 ]
@@ -168,18 +133,13 @@ def parse_restore_options(
     actor: Actor, call: ApiCall, file_key: bytes | None = None
 ) -> RestoreOptions:
     """Build the restore options from the request's query parameters."""
-    query = read_query(_RESTORE_QUERY, call)
+    query = read_query(_ONLINE_QUERY, call)
     query["encrypted"] = not query.pop("unencrypted")
     query["without"] = tuple(filter(None, (query["without"] or "").split(",")))
     return RestoreOptions(**query, by=actor.name, file_key=file_key)
 
 
-@operation(
-    "POST /v1/backup/restore/{name}",
-    body=IGNORED,
-    query={name: query for name, query in _RESTORE_QUERY.items() if name != "archive_name"},
-    returns=_REPORT,
-)
+@operation("POST /v1/backup/restore/{name}", body=IGNORED, query=_STORED_QUERY, returns=_REPORT)
 def restore_backup(node: ApiNode, actor: Actor, name: str, call: ApiCall) -> Json:
     """Replace the running cluster's state with a stored backup, or preview it with `dry_run`.
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
-from enum import Enum, auto
+from enum import Enum
 from urllib.parse import unquote
 
 from ..catalogue.access_control.authorization import Actor
@@ -20,14 +20,14 @@ RouteHandler = Callable[[ApiNode, Actor, ApiCall], ApiReply | Command]
 
 
 class StreamRoute(Enum):
-    """The handlers of the streaming routes, which are implemented in http/."""
+    """The handlers of the streaming routes, which are in http/. Each value is a summary."""
 
-    WATCH = auto()
-    SNAPSHOT = auto()
-    EXPORT = auto()
-    RESTORE_ONLINE = auto()
-    DRILL = auto()
-    RESTORE = auto()
+    WATCH = "Stream changes as server-sent events, from a cursor or from now on."
+    SNAPSHOT = "Download a verified snapshot, with its digest."
+    EXPORT = "Download the latest stored state, or that of a time or revision, as an archive."
+    RESTORE_ONLINE = "Replace the state of the whole cluster with the archive in the body."
+    DRILL = "Run a restore test of the archive in the body, on a cluster that may be wiped."
+    RESTORE = "Bootstrap a new single-node cluster on this node from the archive in the body."
 
 
 class Retry(Enum):

@@ -3,7 +3,7 @@
 Wherever a declaration takes a type, it accepts these forms:
 
 - `str`, `int` (not negative), `float`, `bool`, `Any`, a `Literal`, an enum, `list[...]`,
-  `dict[str, ...]`, and unions of these.
+  `dict[str, ...]`, a total `TypedDict`, and unions of these.
 - A `Schema`. In a function's signature, write it as `Annotated[python_type, schema]`.
 - `[item]` for a list, and `{"name other optional?": type}` for an object. One key may name several
   fields of the same type, and `?` marks a field that may be absent.
@@ -14,7 +14,17 @@ from __future__ import annotations
 from collections.abc import Mapping
 from enum import EnumType
 from types import NoneType, UnionType
-from typing import Annotated, Any, Final, Literal, Union, get_args, get_origin
+from typing import (
+    Annotated,
+    Any,
+    Final,
+    Literal,
+    Union,
+    get_args,
+    get_origin,
+    get_type_hints,
+    is_typeddict,
+)
 
 from .. import limits
 
@@ -54,6 +64,8 @@ def to_json_schema(declared: Any) -> JsonSchema:
         properties = {name.rstrip("?"): to_json_schema(kind) for name, kind in fields.items()}
         required = [name for name in fields if not name.endswith("?")]
         return {"type": "object", "properties": properties, "required": required}
+    if is_typeddict(declared):
+        return to_json_schema(get_type_hints(declared, include_extras=True))
     origin, arguments = get_origin(declared), get_args(declared)
     if origin is Annotated:
         return to_json_schema(arguments[1])
@@ -99,10 +111,10 @@ def page_of(item: Schema) -> Schema:
     return Schema(fields, title=f"{item.json['title']}Page")
 
 
-def get_fields(schema: JsonSchema) -> Json:
+def get_fields(schema: JsonSchema, *, optional: bool = False) -> Json:
     """Return the fields of an object's JSON schema, in the form that declares an object."""
     return {
-        name + "?" * (name not in schema["required"]): Schema(**field)
+        name + "?" * (optional or name not in schema["required"]): Schema(**field)
         for name, field in schema["properties"].items()
     }
 
@@ -110,10 +122,11 @@ def get_fields(schema: JsonSchema) -> Json:
 NAME: Final = Schema(str, minLength=1, maxLength=limits.NAME_BYTES)
 INTEGER: Final = Schema(type="integer")
 TIME: Final = Schema(str, format="date-time")
-WRITTEN: Final = Schema({"revision": int}, title="Written")
+WRITTEN: Final = Schema({"revision": int, "warnings?": [str]}, title="Written")
 META: Final = Schema(
     {
-        "revision version? ttl_s?": int,
+        "revision version?": int,
+        "ttl_s?": float,
         "state? problem? by?": str,
         "status? changes?": Json,
         "created_at? modified_at? status_at? state_at? seen_at?": TIME,

@@ -9,28 +9,9 @@ from ..state.points import Sample
 from . import documents
 from .declaration import operation
 from .node_interface import ApiNode
-from .query import (
-    CONSISTENCY,
-    LABELS,
-    PREFIX,
-    SELECTOR,
-    SINCE,
-    Consistency,
-    Query,
-    integer,
-)
+from .query import CONSISTENCY, LABELS, PREFIX, SELECTOR, SINCE, Consistency, Query, integer
 from .route import Retry
-from .schemas import (
-    INTEGER,
-    NAME,
-    TIME,
-    Json,
-    Schema,
-    any_of,
-    choice,
-    closed,
-    page_of,
-)
+from .schemas import INTEGER, NAME, TIME, Json, Schema, any_of, choice, closed, page_of
 from .wire import ApiCall
 
 _SAMPLES_PER_WRITE: Final = 4000  # This many samples fit comfortably into one log entry.
@@ -49,8 +30,9 @@ _STEPS: Final = {
 DOCUMENT: Final = closed(
     {**_FIELDS, "samples?": _SAMPLES | None, **_STEPS}, title="MetricsDocument"
 )
-_SERIES: Final = {"kind": choice("metrics"), "series": NAME, "labels": dict[str, str], "meta": Json}
-_PAGE: Final = page_of(Schema({**_SERIES, "samples?": _SAMPLES}, title="Series"))
+_SERIES: Final = {"kind": choice("metrics"), "series": NAME, "labels": dict[str, str]}
+_META: Final = {"first last": TIME, "value": float, "min? max?": float | None}
+_PAGE: Final = page_of(Schema({**_SERIES, "meta": _META, "samples?": _SAMPLES}, title="Series"))
 _SAMPLES_QUERY: Final = {
     **LABELS,
     "selector": SELECTOR,

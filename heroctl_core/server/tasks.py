@@ -15,14 +15,7 @@ from .declaration import IGNORED, operation
 from .node_interface import ApiNode
 from .resource_routes import declare_delete, declare_reads
 from .route import Retry
-from .schemas import (
-    META,
-    NAME,
-    TIME,
-    Json,
-    Schema,
-    choice,
-)
+from .schemas import META, NAME, TIME, Json, Schema, any_of, choice, get_fields
 
 _DUE_MS_MAX: Final = 253_402_300_799_999  # The end of the year 9999.
 _RUN: Final = Schema(
@@ -48,6 +41,12 @@ _TASK: Final = Schema(
     },
     title="Task",
 )
+_CLAIMED: Final = {
+    "due_ms first_ms noted_ms fence attempt": int,
+    "ended_ms": int | None,
+    "state runner": str,
+    "by error": str | None,
+}
 
 READS: Final = declare_reads("task", "/v1/tasks", lambda node: node.tasks, _TASK)
 DELETE: Final = declare_delete("task", "/v1/tasks", lambda node: node.tasks, is_nonblocking=False)
@@ -55,10 +54,7 @@ DELETE: Final = declare_delete("task", "/v1/tasks", lambda node: node.tasks, is_
 
 # Clients do not repeat this request, because a node of release 0.5.0 ignores its key.
 @operation(
-    "POST /v1/task-run/{name:.+}",
-    retry=Retry.MANUAL,
-    body=IGNORED,
-    returns={"due_at": TIME, "state by": str},
+    "POST /v1/task-run/{name:.+}", retry=Retry.MANUAL, body=IGNORED, returns=get_fields(_RUN.json)
 )
 def run_task(node: ApiNode, actor: Actor, name: str, request_id: bytes | None) -> Json:
     """Request a manual run of a task, which starts as soon as a process can run it."""
@@ -72,7 +68,7 @@ def pause_task(node: ApiNode, actor: Actor, name: str, *, paused: bool) -> Json:
     return {"paused": paused}
 
 
-@operation("POST /v1/task-claim/{name:.+}", body="claim", returns={"run": Json | None})
+@operation("POST /v1/task-claim/{name:.+}", body="claim", returns={"run": any_of(_CLAIMED, None)})
 def claim_task(
     node: ApiNode,
     actor: Actor,
@@ -95,7 +91,7 @@ def claim_task(
     return {"run": None if claimed is None else serialize_run(claimed)}
 
 
-@operation("POST /v1/task-end/{name:.+}", body="end", returns=Json)
+@operation("POST /v1/task-end/{name:.+}", body="end", returns={})
 def end_task(
     node: ApiNode,
     actor: Actor,

@@ -19,7 +19,7 @@ from heroctl_core.server import openapi
 from heroctl_core.server.routes import ROUTES
 from heroctl_core.state.extensions import CallStamp, Changes, Extension
 from heroctl_core.state.table_view import TableView
-from tests.harness.memory_node import ServedNode, serve
+from tests.harness.memory_node import MemoryReport, ServedNode, serve
 
 DOCUMENT: Final[dict[str, Any]] = json.loads(json.dumps(openapi.build_openapi_document(ROUTES)))
 OPERATIONS: Final = {
@@ -64,6 +64,16 @@ def apply(_rows: TableView, payload: bytes, _stamp: CallStamp) -> Changes:
     return {"x": payload}
 
 
+def build_minimal_value(schema: dict[str, Any]) -> Any:
+    """Return a value that has the required fields of the schema, each as empty as possible."""
+    if schema.get("type") == "object":
+        return {
+            key: build_minimal_value(schema["properties"][key])
+            for key in schema.get("required", ())
+        }
+    return {"string": "", "integer": 0, "boolean": False, "array": []}.get(schema.get("type", ""))
+
+
 @pytest.fixture
 def served(tmp_path: Path) -> Iterator[ServedNode]:
     with serve(tmp_path, extensions=[Extension("x", apply)]) as node:
@@ -73,6 +83,9 @@ def served(tmp_path: Path) -> Iterator[ServedNode]:
 def test_generated_client_calls_every_operation(
     served: ServedNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # The in-memory node restores nothing, so its report lacks the fields of a real one.
+    report = build_minimal_value(DOCUMENT["components"]["schemas"]["RestoreSnapshotAnswer"])
+    monkeypatch.setattr(MemoryReport, "to_json", lambda _: report)
     source = tmp_path / "openapi.json"
     source.write_text(json.dumps(DOCUMENT))
     options = ConfigFile(
