@@ -5,7 +5,7 @@ The class of an error tells the caller what to do next:
     HeroctlError            base class; .hint suggests the next step to the operator
     ├─ ConfigError          fix the input
     ├─ UsageError           fix the command line
-    ├─ CommandRejected      do not retry; .reason is one of REJECT_REASONS
+    ├─ CommandRejected      do not retry: NotFound, Conflict (LockHeld), Denied, Invalid, TooLarge
     ├─ NotApplied           safe to retry: NoLeader, Overloaded, ReadOnly
     ├─ OutcomeUnknown       retry only with the same request id
     ├─ NodeFault            this node stopped itself: StateDefect, LogFault, LogFull, FileLost
@@ -24,7 +24,7 @@ is never assigned twice or reused.
 
 from __future__ import annotations
 
-from typing import ClassVar, Final
+from typing import Any, ClassVar, Final, Self
 
 from . import limits
 from .base.quoting import shorten
@@ -86,9 +86,21 @@ class UsageError(HeroctlError):
 
 
 class CommandRejected(HeroctlError):
-    """The command was rejected, as it would be on every node. Do not retry it unchanged."""
+    """The command was rejected, as it would be on every node. Do not retry it unchanged.
 
-    def __init__(self, reason: str, message: str, *, hint: str | None = None) -> None:
+    Like OSError, the constructor selects the subclass: `CommandRejected("not_found", message)` is
+    a NotFound. A subclass needs only the message, as in `NotFound(message)`.
+    """
+
+    def __new__(cls, reason: str = "", *_: object, **__: object) -> Self:
+        """Create an instance of the subclass for `reason`, if there is one."""
+        return super().__new__(_REJECTIONS.get(reason, cls) if cls is CommandRejected else cls)
+
+    def __init__(self, reason: str, message: str | None = None, *, hint: str | None = None) -> None:
+        if message is None:
+            if self.reason not in REJECT_REASONS:
+                raise TypeError(f"{type(self).__name__} needs a reason and a message")
+            reason, message = self.reason, reason
         # The message often quotes part of the input, which can be of any length.
         super().__init__(shorten(message, limits.REJECTION_CHARACTERS), hint=hint)
         self.reason = reason
@@ -97,6 +109,50 @@ class CommandRejected(HeroctlError):
     def __reduce__(self) -> tuple[type[CommandRejected], tuple[str, str], dict[str, object]]:
         """Include the reason when pickling; without it, the error would break a process pool."""
         return type(self), (self.reason, self.message), self.__dict__
+
+
+class NotFound(CommandRejected):
+    """The resource, version or route does not exist."""
+
+    reason = "not_found"
+    exit_code, http_status = REJECT_REASONS[reason]
+
+
+class Conflict(CommandRejected):
+    """Another write came first, the name is taken, or another row depends on this one."""
+
+    reason = "conflict"
+    exit_code, http_status = REJECT_REASONS[reason]
+
+
+class LockHeld(Conflict):
+    """The lock was not acquired in time, because another process holds it or is ahead in line."""
+
+
+class Denied(CommandRejected):
+    """The caller lacks permission, or its token is missing, invalid or expired."""
+
+    reason = "denied"
+    exit_code, http_status = REJECT_REASONS[reason]
+
+
+class Invalid(CommandRejected):
+    """An argument or a document is not valid. The message names the field."""
+
+    reason = "invalid"
+    exit_code, http_status = REJECT_REASONS[reason]
+
+
+class TooLarge(CommandRejected):
+    """A size or count exceeds its limit. The message names the limit."""
+
+    reason = "too_large"
+    exit_code, http_status = REJECT_REASONS[reason]
+
+
+_REJECTIONS: Final[dict[str, type[Any]]] = {
+    kind.reason: kind for kind in (NotFound, Conflict, Denied, Invalid, TooLarge)
+}
 
 
 class NotApplied(HeroctlError):

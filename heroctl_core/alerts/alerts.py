@@ -205,7 +205,8 @@ class Alerts:
             The alert with the new acknowledgement.
 
         Raises:
-            CommandRejected: Permission is denied, or the alert is not active on this node.
+            Denied: The caller lacks permission.
+            NotFound: The alert is not active on this node.
             NotApplied: The acknowledgement was not committed.
             OutcomeUnknown: The acknowledgement may or may not have been committed.
         """
@@ -255,7 +256,7 @@ class Alerts:
             The error of each channel by name, or None for a channel that worked.
 
         Raises:
-            CommandRejected: Permission is denied.
+            Denied: The caller lacks permission.
             RecoveryError: The cluster is a rehearsal.
         """
         check_permission(actor, "write", "operator", "alerts")

@@ -133,7 +133,7 @@ class Planned:
             The schedule, its next five run times and the retention settings.
 
         Raises:
-            CommandRejected: Permission is denied.
+            Denied: The caller lacks permission.
         """
         check_permission(actor, "read", "backup", "schedule")
         config, cluster_id = self._config, self._replicator.status().cluster_id
@@ -183,7 +183,7 @@ class Planned:
             The status of the requested run.
 
         Raises:
-            CommandRejected: Permission is denied.
+            Denied: The caller lacks permission.
             Busy: Another run is already requested or in progress.
             UsageError: Backups are disabled on this node.
             RecoveryError: The cluster is paused or is a rehearsal.
@@ -220,7 +220,7 @@ class Planned:
             actor: The caller, who needs `write` permission on `backup`.
 
         Raises:
-            CommandRejected: Permission is denied.
+            Denied: The caller lacks permission.
             UsageError: Backups are disabled on this node.
             RecoveryError: The cluster is a rehearsal.
         """
@@ -276,7 +276,7 @@ class Planned:
             The status of each run, newest first.
 
         Raises:
-            CommandRejected: Permission is denied.
+            Denied: The caller lacks permission.
         """
         check_permission(actor, "list", "backup", RUN_PREFIX)
         return self._list_runs()
@@ -310,7 +310,8 @@ class Planned:
             The status of the run's latest attempt.
 
         Raises:
-            CommandRejected: Permission is denied, or there is no such run.
+            Denied: The caller lacks permission.
+            NotFound: There is no such run.
         """
         check_type("name", name, str)
         check_permission(actor, "read", "backup", RUN_PREFIX + name)

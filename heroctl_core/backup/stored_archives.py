@@ -165,7 +165,8 @@ class StoredBackups:
             listed.
 
         Raises:
-            CommandRejected: Permission is denied, or the destination is not configured.
+            Denied: The caller lacks permission.
+            NotFound: The destination is not configured.
         """
         chosen = self._select_destinations(place, "list", actor)
         results = call_in_parallel(
@@ -197,7 +198,7 @@ class StoredBackups:
             An error message for each destination that could not be reconciled.
 
         Raises:
-            CommandRejected: Permission is denied.
+            Denied: The caller lacks permission.
         """
         calls = {
             retention.name: retention.reconcile_records
@@ -225,7 +226,8 @@ class StoredBackups:
             examined.
 
         Raises:
-            CommandRejected: Permission is denied, or the destination is not configured.
+            Denied: The caller lacks permission.
+            NotFound: The destination is not configured.
         """
         chosen = self._select_destinations(place, "list", actor)
         results = call_in_parallel(
@@ -253,8 +255,9 @@ class StoredBackups:
             The objects that were deleted and those that could not be.
 
         Raises:
-            CommandRejected: Permission is denied, the destination is not configured, or the current
-                plan keeps one of the objects.
+            Denied: The caller lacks permission.
+            NotFound: The destination is not configured.
+            Conflict: The current plan keeps one of the objects.
             RecoveryError: The cluster is a rehearsal.
             StorageError: The destination failed or did not respond.
         """
@@ -285,8 +288,9 @@ class StoredBackups:
             The result of the deletion.
 
         Raises:
-            CommandRejected: Permission is denied, the destination is not configured, or the current
-                plan has a different base.
+            Denied: The caller lacks permission.
+            NotFound: The destination is not configured.
+            Conflict: The current plan has a different base.
             RecoveryError: The cluster is a rehearsal.
             StorageError: The destination failed or did not respond.
         """
@@ -328,7 +332,8 @@ class StoredBackups:
             The result at each destination that had the snapshot.
 
         Raises:
-            CommandRejected: Permission is denied, or the destination is not configured.
+            Denied: The caller lacks permission.
+            NotFound: The destination is not configured.
             RecoveryError: It is the newest verified snapshot and `newest` is false, or the cluster
                 is a rehearsal.
             ObjectMissing: No selected destination has the snapshot.
@@ -385,7 +390,7 @@ class StoredBackups:
             results.
 
         Raises:
-            CommandRejected: Permission is denied.
+            Denied: The caller lacks permission.
         """
         check_permission(actor, "list", "backup", "*")
         members = self._replicator.status().members

@@ -31,7 +31,7 @@ def normalize_request_id(request_id: bytes | str) -> bytes:
     """Return the bytes of a `request_id` argument. Only text is converted and checked.
 
     Raises:
-        CommandRejected: The text is not a valid idempotency key.
+        Invalid: The text is not a valid idempotency key.
     """
     if not isinstance(request_id, str):
         return request_id

@@ -16,7 +16,7 @@ class LocalCopy(CachedRows[T]):
 
     A read takes less than a microsecond and keeps working when nodes fail; `age_s` then says how
     stale the rows may be. If the caller loses permission to see the rows, reads raise
-    CommandRejected (`denied`) until it is restored.
+    Denied until it is restored.
 
     The cache is thread-safe, and one that a Client created resumes automatically after a fork. End
     it with `close()` or a `with` block.

@@ -56,7 +56,8 @@ class CatalogueParts:
             with the same `request_id`.
 
         Raises:
-            CommandRejected: The actor lacks permission, or the command is malformed.
+            Denied: The actor lacks permission.
+            Invalid: The command is malformed.
             Overloaded: Too many writes are waiting.
         """
         return self._catalogue.submit(command, actor, request_id)

@@ -132,7 +132,7 @@ class Backups:
             request_id: An idempotency key. Reuse it when you retry the write.
 
         Raises:
-            CommandRejected: Another node has started or abandoned the run (`conflict`).
+            Conflict: Another node has started or abandoned the run.
         """
 
         def replace_if_unchanged(stored: Mapping[str, Any] | None) -> Run:

@@ -122,7 +122,7 @@ class Catalogue:
 
         Raises:
             LockLost: This process knows that it has lost the lock `under`.
-            CommandRejected: An expectation failed, or the lock has another holder (`conflict`).
+            Conflict: An expectation failed, or the lock has another holder.
         """
         if under is not None:
             check_type("under", under, FencedLock)

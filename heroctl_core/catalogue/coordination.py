@@ -71,8 +71,7 @@ class CoordinationMixin:
             The held lock. Use it in a `with` block to release it.
 
         Raises:
-            CommandRejected: The lock was still held after `wait_s` (`conflict`). The message names
-                the holder.
+            LockHeld: The lock was still held after `wait_s`. The message names the holder.
             NotApplied: The cluster still had no quorum after `wait_s`.
         """
         return self._lock_session.acquire(name, ttl_s=ttl_s, wait_s=wait_s, note=note)
@@ -93,7 +92,7 @@ class CoordinationMixin:
             The election. This process is a candidate until it or the control plane is closed.
 
         Raises:
-            CommandRejected: The name is not valid (`invalid`).
+            Invalid: The name is not valid.
             UsageError: `work` is not callable.
         """
         if not callable(work):
@@ -136,7 +135,7 @@ class CoordinationMixin:
             max_s: A run that takes longer than this counts as failed, and its `check()` raises.
 
         Raises:
-            CommandRejected: The name or the schedule is not valid (`invalid`).
+            Invalid: The name or the schedule is not valid.
             UsageError: `max_s` is not valid, the function is a coroutine function, or this process
                 has already registered the task.
         """

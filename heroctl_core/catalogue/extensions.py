@@ -81,7 +81,7 @@ class ExtensionTable:
             payload: The bytes to pass to `apply`.
 
         Raises:
-            CommandRejected: `apply` fails on the payload (`invalid`).
+            Invalid: `apply` fails on the payload.
             NotApplied: `apply` fails on the local rows, and there is no quorum to confirm that they
                 are current.
         """

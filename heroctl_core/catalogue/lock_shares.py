@@ -41,7 +41,7 @@ class LockShares:
         """Count the lock for the actor. The block must last until the command has an outcome.
 
         Raises:
-            CommandRejected: The actor would leave too few locks for others (`too_large`).
+            TooLarge: The actor would leave too few locks for others.
         """
         lease = command.lease
         if actor.operator or type(lease) is not bytes or lease in self._replicator.machine.leases:

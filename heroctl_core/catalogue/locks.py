@@ -79,7 +79,7 @@ class Locks(ReadOnlyResource[HeldLock]):
             The command. Nothing is written until it is submitted.
 
         Raises:
-            CommandRejected: An argument is not valid (`invalid`).
+            Invalid: An argument is not valid.
         """
         check_name("lock", name)
         return BreakLock(name, now)
@@ -133,7 +133,7 @@ class Leases:
             The command. Nothing is written until it is submitted.
 
         Raises:
-            CommandRejected: An argument is not valid (`invalid`).
+            Invalid: An argument is not valid.
         """
         check_new_name("lock", name)
         min_s, max_s = (ms / 1000 for ms in TTL_MS)
@@ -160,7 +160,7 @@ class Leases:
             The fencing token.
 
         Raises:
-            CommandRejected: Another process holds the lock (`conflict`).
+            Conflict: Another process holds the lock.
         """
         command = self.take_command(name, lease, holder, ttl_s, note)
         return self._writer.write(command, OPERATOR, request_id).revision
@@ -183,7 +183,7 @@ class Leases:
             A future for the leader's response.
 
         Raises:
-            CommandRejected: The actor may not, or may no longer, write one of the locks (`denied`).
+            Denied: The actor may not, or may no longer, write one of the locks.
         """
         check_actor(actor)
         if actor.operator:

@@ -57,8 +57,8 @@ class Members:
             actor: The caller whose permissions are checked.
 
         Raises:
-            CommandRejected: The actor lacks permission (`denied`), or there is no such member
-                (`not_found`).
+            Denied: The actor lacks permission.
+            NotFound: There is no such member.
             RecoveryError: The remaining reachable voters would not form a quorum.
             NotApplied: Nothing was changed.
             OutcomeUnknown: The member may have been removed. Check with `list`.
@@ -83,8 +83,8 @@ class Members:
             The new leader.
 
         Raises:
-            CommandRejected: The actor lacks permission (`denied`), or there is no such member
-                (`not_found`).
+            Denied: The actor lacks permission.
+            NotFound: There is no such member.
             RecoveryError: The member cannot become the leader.
             NotApplied: The member did not take over in time.
         """
@@ -106,7 +106,7 @@ class Members:
             By how many seconds the state's time was behind.
 
         Raises:
-            CommandRejected: The actor may not write `operator`.
+            Denied: The actor may not write `operator`.
             NotApplied: There is no leader, or it did not move the time.
             OutcomeUnknown: No answer came in time; it is safe to repeat the call.
         """

@@ -115,7 +115,7 @@ class Metrics:
             The command. Nothing is written until it is submitted.
 
         Raises:
-            CommandRejected: An argument is not valid (`invalid`).
+            Invalid: An argument is not valid.
         """
         entries: list[list[Any]] = []
         try:
@@ -164,7 +164,7 @@ class Metrics:
             The matching series that have samples in the range, sorted by labels.
 
         Raises:
-            CommandRejected: The result would have too many samples (`too_large`).
+            TooLarge: The result would have too many samples.
         """
         check_permission(actor, "read", "metrics", as_text(series))
         check_type("series", series, str)
@@ -238,7 +238,7 @@ class Metrics:
             The command. Nothing is written until it is submitted.
 
         Raises:
-            CommandRejected: An argument is not valid (`invalid`).
+            Invalid: An argument is not valid.
         """
         check_type("series", series, str)
         return DeleteMetrics(series, validate_text_map(f"labels of {series}", labels))
@@ -264,7 +264,7 @@ class Metrics:
             The revision of the write.
 
         Raises:
-            CommandRejected: No series matches (`not_found`).
+            NotFound: No series matches.
         """
         check_permission(actor, "delete", "metrics", as_text(series))
         return self._writer.write(self.delete_command(series, labels=labels), actor, request_id)
@@ -417,7 +417,7 @@ class SeriesShares:
         An actor that may write all series has no limit of its own.
 
         Raises:
-            CommandRejected: The actor would own more series than remain free (`too_large`).
+            TooLarge: The actor would own more series than remain free.
         """
         check_actor(actor)
         new_count = 0 if actor.may("write", "metrics", "*") else self._count_new_series(command)

@@ -33,9 +33,9 @@ By default the call waits at most {READ_TIMEOUT_S:g} s for a quorum to confirm t
 includes every write acknowledged before the call. With consistency="stale" it reads this node's
 local state immediately.
 
-It raises CommandRejected if the actor lacks permission (`denied`) or a requested row does not exist
-(`not_found`). It raises NotApplied, or its subclass NoLeader or ReadOnly, if no quorum responds:
-retry, or use a stale read."""
+It raises Denied if the actor lacks permission, and NotFound if a requested row does not exist; both
+are a CommandRejected. It raises NotApplied, or its subclass NoLeader or ReadOnly, if no quorum
+responds: retry, or use a stale read."""
 
 
 def append_to_docstring(text: str, function: F) -> F:

@@ -36,8 +36,7 @@ class Restores:
         """Start an online restore and return its name. The caller must call `end`.
 
         Raises:
-            CommandRejected: Another restore is in progress (`conflict`). The hint names its sender
-                and its timeout.
+            Conflict: Another restore is in progress. The hint names its sender and its timeout.
         """
         self.drop_abandoned()
         name = f"{description} {secrets.token_hex(4)} {self._replicator.status().member_id}"

@@ -162,8 +162,7 @@ class Tasks(Resource[Task]):
             The revision of the write.
 
         Raises:
-            CommandRejected: A process holds the task and would recreate it within a second
-                (`conflict`).
+            Conflict: A process holds the task and would recreate it within a second.
         """
         self._check_write("delete", name, expect, actor)
         if holder := self._find_holder(name):
@@ -265,7 +264,7 @@ class Tasks(Resource[Task]):
         """Update a task's record with `change`, retrying after concurrent writes.
 
         Raises:
-            CommandRejected: No process has ever registered the task (`not_found`).
+            NotFound: No process has ever registered the task.
         """
         self._check_write("write", name, None, actor)
         for attempt in range(1, _MAX_ATTEMPTS + 1):

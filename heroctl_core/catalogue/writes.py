@@ -39,11 +39,11 @@ _IDS_PER_BATCH: Final = 256
 WRITE_GUARANTEES: Final = f"""\
 The call returns once a quorum has the write on disk, and waits at most {WRITE_TIMEOUT_S:g} s.
 
-It raises CommandRejected if the write was refused; do not retry it unchanged. The `reason` is
-denied, invalid, conflict, not_found, too_large or request_expired. It raises NotApplied, or its
-subclass NoLeader, ReadOnly or Overloaded, if the write certainly had no effect; retry it. It raises
-OutcomeUnknown if the write may have been applied; retry it with the same `request_id`, and it takes
-effect only once.
+It raises CommandRejected if the write was refused; do not retry it unchanged. The subclass is
+Denied, Invalid, Conflict, NotFound or TooLarge, unless the `reason` is request_expired. It raises
+NotApplied, or its subclass NoLeader, ReadOnly or Overloaded, if the write certainly had no effect;
+retry it. It raises OutcomeUnknown if the write may have been applied; retry it with the same
+`request_id`, and it takes effect only once.
 A `request_id` is 16 bytes, or text of up to 255 ASCII characters such as `str(uuid.uuid4())`."""
 
 
@@ -174,7 +174,7 @@ class CommandWriter:
         record.
 
         Raises:
-            CommandRejected: The actor lacks permission.
+            Denied: The actor lacks permission.
         """
         with suppress(NotApplied, OutcomeUnknown):
             self.write(command, actor)

@@ -315,13 +315,13 @@ def parse_problem(document: Any) -> HeroctlError:
 
 
 def _index_error_classes() -> dict[str, type[HeroctlError]]:
-    """Return the error class for each reason, except CommandRejected, which has several."""
+    """Return the error class for each reason, except the reasons of CommandRejected."""
     classes: dict[str, type[HeroctlError]] = {}
     waiting: list[type[HeroctlError]] = [HeroctlError]
     while waiting:
         kind = waiting.pop()
         waiting += kind.__subclasses__()
-        if kind is not CommandRejected:
+        if not issubclass(kind, CommandRejected):
             classes.setdefault(kind.reason, kind)
     return classes
 

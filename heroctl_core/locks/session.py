@@ -21,6 +21,7 @@ from ..base.quoting import quote
 from ..errors import (
     CommandRejected,
     HeroctlError,
+    LockHeld,
     NotApplied,
     OutcomeUnknown,
     Unreachable,
@@ -127,6 +128,8 @@ class LockSession:
                     if is_permanent and not is_held:
                         raise
                     if left_s <= 0 or self._is_closed or not keep_waiting():
+                        if is_held:
+                            raise LockHeld(error.message, hint=error.hint) from None
                         raise
                     if not is_held and type(error) is not logged_type:
                         # Compare types, because the message may contain a changing duration.

@@ -208,7 +208,7 @@ class Doctor:
             One finding for each check.
 
         Raises:
-            CommandRejected: The caller lacks permission.
+            Denied: The caller lacks permission.
         """
         check_permission(actor, "write", "backup", "*")
         self._check_may_write()
@@ -261,7 +261,7 @@ class Doctor:
 
         Raises:
             WrongKey: New backups do not use this key.
-            CommandRejected: The caller lacks permission.
+            Denied: The caller lacks permission.
         """
         check_permission(actor, "write", "backup", "*")
         if key_id not in self._key_ids:

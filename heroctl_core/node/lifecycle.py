@@ -127,7 +127,7 @@ class Lifecycle:
         Raises:
             RecoveryError: The cluster has a quorum, or a preflight check refuses the restore.
             ArchiveError: The archive cannot be used.
-            CommandRejected: The plan named by `options.plan` is no longer valid (`conflict`).
+            Conflict: The plan named by `options.plan` is no longer valid.
             Busy: Another forced bootstrap is in progress. The first to finish would unfreeze the
                 node while the other still writes to its data directory.
         """
@@ -176,8 +176,8 @@ class Lifecycle:
             The restore report, or only the plan if `options.dry_run` is set.
 
         Raises:
-            CommandRejected: The caller lacks permission (`denied`), or another restore is in
-                progress or the confirmed plan is no longer valid (`conflict`).
+            Denied: The caller lacks permission.
+            Conflict: Another restore is in progress or the confirmed plan is no longer valid.
             RecoveryError: A preflight check refuses the restore.
             ArchiveError: The archive cannot be used.
             NotApplied: The restore failed and nothing was changed.
@@ -249,7 +249,7 @@ class Lifecycle:
             actor: The caller, who needs `restore` permission on `snapshot`.
 
         Raises:
-            CommandRejected: The caller lacks permission.
+            Denied: The caller lacks permission.
         """
         check_permission(actor, "restore", "snapshot", "*")
         target = self._create_online_target(actor)

@@ -75,7 +75,7 @@ class DrillHost:
             authorization: The value of the request's Authorization header.
 
         Raises:
-            CommandRejected: This cluster may not be wiped, or the token is wrong (`denied`).
+            Denied: This cluster may not be wiped, or the token is wrong.
             Busy: Another restore test is in progress.
         """
         config = self._config()

@@ -58,7 +58,7 @@ class Snapshots:
             case the archive may be missing writes.
 
         Raises:
-            CommandRejected: The caller lacks permission (`denied`).
+            Denied: The caller lacks permission.
             NoKey: The node has no backup key.
             FileFault: `target` cannot be written, or it exists and `overwrite` is not set.
             NotApplied: The `before_save` hook of an extension failed.
@@ -101,7 +101,7 @@ class Snapshots:
         Raises:
             RecoveryError: A preflight check refused the restore. The error says why and what to do.
             ArchiveError: The archive cannot be used.
-            CommandRejected: The caller lacks permission (`denied`).
+            Denied: The caller lacks permission.
             NotApplied: The restore failed and nothing was changed.
             OutcomeUnknown: It is not known whether the restore was committed.
         """

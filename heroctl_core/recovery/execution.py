@@ -71,8 +71,7 @@ class PreparedRestore:
 
         Raises:
             RecoveryError: The plan has refusals.
-            CommandRejected: A running cluster would lose more than the confirmed plan says
-                (`conflict`).
+            Conflict: A running cluster would lose more than the confirmed plan says.
         """
         plan, target = self.plan, self.target
         if plan.refusals:

@@ -94,7 +94,7 @@ def prepare_restore(
 
     Raises:
         ArchiveError: The archive cannot be used. This includes NoKey and WrongKey.
-        CommandRejected: The confirmed plan is no longer valid (`conflict`).
+        Conflict: The confirmed plan is no longer valid.
     """
     stored = target.read_state()
     facts, content = _exclude_sections(*source(stored), options.without)

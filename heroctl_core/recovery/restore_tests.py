@@ -80,7 +80,7 @@ class RestoreTests:
 
         Raises:
             Busy: A restore test is already running on this node.
-            CommandRejected: The caller lacks permission (`denied`).
+            Denied: The caller lacks permission.
         """
         check_permission(actor, "write", "backup", TEST_PREFIX)
         now_ms = self._replicator.clock_ms()
@@ -99,7 +99,7 @@ class RestoreTests:
             The tests, newest first.
 
         Raises:
-            CommandRejected: The caller lacks permission (`denied`).
+            Denied: The caller lacks permission.
         """
         check_permission(actor, "list", "backup", TEST_PREFIX)
         return self._backups.restore_tests()

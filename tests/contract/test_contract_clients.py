@@ -14,12 +14,13 @@ from heroctl_cli.cluster.local_cluster import find_free_ports
 from heroctl_core import (
     AsyncClient,
     Client,
-    CommandRejected,
     ControlPlane,
     Extension,
+    LockHeld,
     LockLost,
     Refusal,
     UsageError,
+    errors,
     new_request_id,
 )
 from tests.harness.blocking_adapter import BlockingAdapter
@@ -70,8 +71,8 @@ def cp(request: pytest.FixtureRequest, planes: dict[str, Any]) -> Iterator[Any]:
 
 @contextmanager
 def expect_rejection(reason: str) -> Iterator[None]:
-    """Assert that the block raises CommandRejected with this reason."""
-    with pytest.raises(CommandRejected) as caught:
+    """Assert that the block raises the subclass of CommandRejected for this reason."""
+    with pytest.raises(getattr(errors, reason.title().replace("_", ""))) as caught:
         yield
     assert caught.value.reason == reason, caught.value
 
@@ -256,7 +257,7 @@ def test_lock_is_exclusive_and_fences_transactions(cp: Any) -> None:
         lock.check()
         held = cp.locks.get("deploy")
         assert (held.revision, held.note, held.waiting) == (lock.fence, "release 2", ())
-        with expect_rejection("conflict"):
+        with pytest.raises(LockHeld, match="is held by"):
             cp.lock("deploy", wait_s=0)
         cp.transaction([cp.jobs.put_command("web", {})], under=lock)
     assert not lock.is_held

@@ -114,7 +114,9 @@ def test_silence_ends_at_the_deadline(node: Callable[..., ScriptedNode]) -> None
         ("wrong_key", errors.WrongKey),
         ("damaged", errors.Damaged),
         ("busy", errors.Busy),
-        ("not_found", errors.CommandRejected),
+        ("not_found", errors.NotFound),
+        ("conflict", errors.Conflict),
+        ("request_expired", errors.CommandRejected),
     ],
 )
 def test_a_problem_document_becomes_the_error_that_it_describes(
@@ -259,7 +261,7 @@ def test_every_reason_has_one_class() -> None:
     while waiting:
         kind = waiting.pop()
         waiting += kind.__subclasses__()
-        if kind is not CommandRejected:
+        if not issubclass(kind, CommandRejected):
             assert kind.reason not in seen, (kind, seen.get(kind.reason))
             seen[kind.reason] = kind
     assert not set(errors.REJECT_REASONS) & set(seen)

@@ -66,7 +66,7 @@ class ContinuousBackup:
             changes.
 
         Raises:
-            CommandRejected: Permission is denied.
+            Denied: The caller lacks permission.
             UsageError: Continuous backup is off.
             RecoveryError: The cluster is a rehearsal.
             NotApplied: The cluster has no quorum.
@@ -90,7 +90,7 @@ class ContinuousBackup:
             The cluster's history and the highest revision that each destination has.
 
         Raises:
-            CommandRejected: Permission is denied.
+            Denied: The caller lacks permission.
             ReadOnly: This node has not joined a cluster.
         """
         check_permission(actor, "list", "backup", "*")

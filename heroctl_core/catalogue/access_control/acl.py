@@ -80,8 +80,8 @@ class Acl:
             The new token, including its text.
 
         Raises:
-            CommandRejected: The cluster was already bootstrapped or has another administrator
-                (`conflict`), or the actor is not the operator (`denied`).
+            Conflict: The cluster was already bootstrapped or has another administrator.
+            Denied: The actor is not the operator.
             NotApplied: Nothing was written. It is safe to retry.
             OutcomeUnknown: The token may exist. Use `reset` to get a new one.
         """
@@ -109,7 +109,7 @@ class Acl:
             The new token, including its text.
 
         Raises:
-            CommandRejected: The actor is not the operator (`denied`).
+            Denied: The actor is not the operator.
             NotApplied: Nothing was written. It is safe to retry.
             OutcomeUnknown: The reset may have happened. It is safe to retry.
         """
@@ -129,7 +129,7 @@ class Acl:
             source: The caller's address, for the audit log.
 
         Raises:
-            CommandRejected: The token is invalid or has expired (`denied`).
+            Denied: The token is invalid or has expired.
             NotApplied: The node could not catch up, because there is no leader or no quorum.
         """
         try:
@@ -155,8 +155,8 @@ class Acl:
             source: The caller's address, for the audit log.
 
         Raises:
-            CommandRejected: The token is invalid or has expired (`denied`). This is authoritative
-                only after `catch_up`. The message never says which part of the text was wrong.
+            Denied: The token is invalid or has expired. This is authoritative only after
+                `catch_up`. The message never says which part of the text was wrong.
         """
         if not isinstance(text, str):  # Keep the value out of the message.
             raise UsageError(f"text of the token is of type {type(text).__name__}, not str")

@@ -150,7 +150,7 @@ class Actor:
             name: The name of the resource.
 
         Raises:
-            CommandRejected: The actor lacks permission (`denied`).
+            Denied: The actor lacks permission.
         """
         if not self.may(action, resource, name):
             raise self.build_denial(f"{action} {resource} {name}")
@@ -173,7 +173,7 @@ class Actor:
             what: The start of the error message, such as "all tokens can be revoked".
 
         Raises:
-            CommandRejected: The actor is not the operator (`denied`).
+            Denied: The actor is not the operator.
         """
         if not self.operator:
             raise CommandRejected(

@@ -78,8 +78,7 @@ def check_escalation(actor: Actor, command: Command, find: FindAclRow) -> Comman
     """Check a command for privilege escalation, and pin it to the inspected row revision.
 
     Raises:
-        CommandRejected: The command grants, changes or revokes a permission that the actor lacks
-            (`denied`).
+        Denied: The command grants, changes or revokes a permission that the actor lacks.
     """
     if actor.operator:
         return command

@@ -65,7 +65,7 @@ class Policies(AclResource[Policy]):
             The command. Nothing is written until it is submitted.
 
         Raises:
-            CommandRejected: An argument is not valid (`invalid`).
+            Invalid: An argument is not valid.
         """
         check_new_name("policy", name)
         check_expect(expect)
@@ -126,7 +126,7 @@ class Roles(AclResource[Role]):
             The command. Nothing is written until it is submitted.
 
         Raises:
-            CommandRejected: An argument is not valid (`invalid`).
+            Invalid: An argument is not valid.
         """
         check_new_name("role", name)
         check_expect(expect)

@@ -87,7 +87,7 @@ class Tokens(AclResource[Token]):
             only after the command has been applied.
 
         Raises:
-            CommandRejected: An argument is not valid (`invalid`).
+            Invalid: An argument is not valid.
         """
         check_name("token", name)
         check_expect(expect)
@@ -121,8 +121,8 @@ class Tokens(AclResource[Token]):
             The revision and the accessor and, only for a new token, its text.
 
         Raises:
-            CommandRejected: The token was written concurrently, or an earlier attempt created it
-                and its text is lost (`conflict`).
+            Conflict: The token was written concurrently, or an earlier attempt created it and its
+                text is lost.
         """
         self._check_write("write", name, expect, actor)
         old = self._reader.find("acl", TOKEN_PREFIX + derive_accessor(name), "linearizable")
@@ -174,8 +174,7 @@ class Tokens(AclResource[Token]):
             The new token, including its text.
 
         Raises:
-            CommandRejected: `revoke` is false and another call came first, even a concurrent one
-                (`conflict`).
+            Conflict: `revoke` is false and another call came first, even a concurrent one.
         """
         accessor = derive_accessor(BOOTSTRAP)
         secret_hash, text = self._generate_secret(accessor)

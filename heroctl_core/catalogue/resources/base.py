@@ -64,7 +64,7 @@ class ReadOnlyResource(Generic[V]):
             actor: The caller whose permissions are checked.
 
         Raises:
-            CommandRejected: It does not exist (`not_found`).
+            NotFound: It does not exist.
         """
         resource = self.build_value(name, self._read_row(name, consistency, actor))
         return self._add_live_fields([resource], consistency)[0]
@@ -171,7 +171,7 @@ class ReadOnlyResource(Generic[V]):
             revision: The revision that it must have, or 0 if it must not exist.
 
         Raises:
-            CommandRejected: An argument is not valid (`invalid`).
+            Invalid: An argument is not valid.
         """
         check_name(self.noun, name)
         check_expect(revision)
@@ -246,8 +246,8 @@ class Resource(ReadOnlyResource[V]):
             The revision of the write.
 
         Raises:
-            CommandRejected: It does not exist (`not_found`), or it is in use or not at revision
-                `expect` (`conflict`).
+            NotFound: It does not exist.
+            Conflict: It is in use or not at revision `expect`.
         """
         self._check_write("delete", name, expect, actor)
         with self._use_name_in_errors(name):
@@ -264,7 +264,7 @@ class Resource(ReadOnlyResource[V]):
             The command. Nothing is written until it is submitted.
 
         Raises:
-            CommandRejected: An argument is not valid (`invalid`).
+            Invalid: An argument is not valid.
         """
         check_name(self.noun, name)
         check_expect(expect)

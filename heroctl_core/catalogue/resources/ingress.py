@@ -44,7 +44,7 @@ class Ingress(Resource[IngressRoute]):
             The command. Nothing is written until it is submitted.
 
         Raises:
-            CommandRejected: An argument is not valid (`invalid`).
+            Invalid: An argument is not valid.
         """
         check_new_name("ingress", name)
         check_expect(expect)

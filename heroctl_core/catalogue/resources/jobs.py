@@ -63,7 +63,7 @@ class Jobs(Versioned[Job]):
             The command. Nothing is written until it is submitted.
 
         Raises:
-            CommandRejected: An argument is not valid (`invalid`).
+            Invalid: An argument is not valid.
         """
         check_new_name("job", name)
         check_expect(expect)
@@ -110,7 +110,7 @@ class Jobs(Versioned[Job]):
             The command. Nothing is written until it is submitted.
 
         Raises:
-            CommandRejected: An argument is not valid (`invalid`).
+            Invalid: An argument is not valid.
         """
         check_name("job", name)
         return PutJobStatus(name, encode_json_map(f"status of job {name}", status))

@@ -62,7 +62,7 @@ class Nodes(Resource[Node]):
             The command. Nothing is written until it is submitted.
 
         Raises:
-            CommandRejected: An argument is not valid (`invalid`).
+            Invalid: An argument is not valid.
         """
         check_new_name("node", name)
         check_expect(expect)
@@ -118,7 +118,7 @@ class Nodes(Resource[Node]):
             actor: The caller whose permissions are checked.
 
         Raises:
-            CommandRejected: The machine has not been registered with `put` (`not_found`).
+            NotFound: The machine has not been registered with `put`.
             NotApplied: No leader received the heartbeat. The next one makes up for it.
         """
         self._check_write("status", name, None, actor)

@@ -59,7 +59,9 @@ class Secrets(Versioned[Secret]):
             actor: The caller who will submit the command.
 
         Raises:
-            CommandRejected: The actor lacks permission, or an argument is invalid or too large.
+            Denied: The actor lacks permission.
+            Invalid: An argument is not valid.
+            TooLarge: The value is too large.
         """
         # Check the permission first, because the first secret creates the keyring.
         check_permission(actor, "write", "secret", as_text(name))
@@ -126,7 +128,7 @@ class Secrets(Versioned[Secret]):
             actor: The caller whose permissions are checked.
 
         Raises:
-            CommandRejected: The secret or the version does not exist (`not_found`).
+            NotFound: The secret or the version does not exist.
         """
         fields = self._read_version(name, version, consistency, actor)
         return replace(

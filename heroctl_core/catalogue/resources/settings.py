@@ -38,7 +38,7 @@ class Settings(Versioned[Setting]):
             The command. Nothing is written until it is submitted.
 
         Raises:
-            CommandRejected: An argument is not valid (`invalid`).
+            Invalid: An argument is not valid.
         """
         check_new_name("setting", name)
         check_expect(expect)

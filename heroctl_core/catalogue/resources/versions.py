@@ -43,7 +43,7 @@ class Versioned(Resource[V]):
             actor: The caller whose permissions are checked.
 
         Raises:
-            CommandRejected: The resource or the version does not exist (`not_found`).
+            NotFound: The resource or the version does not exist.
         """
         return self.build_value(name, self._read_version(name, version, consistency, actor))
 
@@ -75,7 +75,7 @@ class Versioned(Resource[V]):
             The command. Nothing is written until it is submitted.
 
         Raises:
-            CommandRejected: An argument is not valid (`invalid`).
+            Invalid: An argument is not valid.
         """
         check_name(self.noun, name)
         check_expect(expect)
@@ -108,8 +108,8 @@ class Versioned(Resource[V]):
             The revision of the write.
 
         Raises:
-            CommandRejected: The resource was written concurrently (`conflict`). This keeps two
-                simultaneous reverts from going back two versions.
+            Conflict: The resource was written concurrently. This keeps two simultaneous reverts
+                from going back two versions.
         """
         self._check_write("write", name, expect, actor)
         if expect is None:

@@ -106,7 +106,7 @@ class Watches:
             The watch. Close it when you are done.
 
         Raises:
-            CommandRejected: The actor may see nothing under the prefix (`denied`).
+            Denied: The actor may see nothing under the prefix.
             Compacted: The changes after the cursor are no longer available.
             EpochChanged: The state was restored after the cursor was issued.
             NotApplied: The node could not catch up to the cursor, or it has too many watches.

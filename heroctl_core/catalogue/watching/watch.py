@@ -81,7 +81,7 @@ class Watch:
         Raises:
             WatchEnded: The watch has ended and no changes are left.
             NodeFault: The node has stopped and no changes are left.
-            CommandRejected: The actor's token has expired (`denied`). Nothing more is delivered.
+            Denied: The actor's token has expired. Nothing more is delivered.
         """
         self._ready.clear()
         # Count first: a change that arrives after the check may have been written after the expiry.

@@ -38,7 +38,8 @@ class Policies(RemoteResource[Policy]):
             The revision of the write.
 
         Raises:
-            CommandRejected: The write was refused; `reason` says why.
+            CommandRejected: The write was refused, as Conflict, Denied, Invalid, NotFound or
+                TooLarge.
             NotApplied: The write had no effect. It is safe to retry.
             OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
             Unreachable: No node responded.
@@ -75,7 +76,8 @@ class Roles(RemoteResource[Role]):
             The revision of the write.
 
         Raises:
-            CommandRejected: The write was refused; `reason` says why.
+            CommandRejected: The write was refused, as Conflict, Denied, Invalid, NotFound or
+                TooLarge.
             NotApplied: The write had no effect. It is safe to retry.
             OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
             Unreachable: No node responded.
@@ -118,7 +120,7 @@ class Tokens(RemoteResource[Token]):
             The revision and the accessor and, only for a new token, its text.
 
         Raises:
-            CommandRejected: The request was refused; `reason` says why.
+            CommandRejected: The request was refused, as Denied, Invalid or NotFound.
             NotApplied: The request had no effect. It is safe to retry.
             OutcomeUnknown: The request may have been applied.
             Unreachable: No node responded.
@@ -171,7 +173,7 @@ class Acl(RemoteService):
             The decision, with the rule that determined it.
 
         Raises:
-            CommandRejected: The request was refused; `reason` says why.
+            CommandRejected: The request was refused, as Denied, Invalid or NotFound.
             NotApplied: The cluster has no leader or no quorum.
             Unreachable: No node responded.
         """

@@ -46,7 +46,8 @@ class Locks(RemoteCollection[HeldLock]):
             The revision of the write.
 
         Raises:
-            CommandRejected: The write was refused; `reason` says why.
+            CommandRejected: The write was refused, as Conflict, Denied, Invalid, NotFound or
+                TooLarge.
             NotApplied: The write had no effect. It is safe to retry.
             OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
             Unreachable: No node responded.
@@ -77,7 +78,7 @@ class Tasks(RemoteResource[Task]):
             The requested run, or the manual run that was already waiting.
 
         Raises:
-            CommandRejected: The request was refused; `reason` says why.
+            CommandRejected: The request was refused, as Denied, Invalid or NotFound.
             NotApplied: The request had no effect. It is safe to retry.
             OutcomeUnknown: The request may have been applied.
             Unreachable: No node responded.
@@ -93,7 +94,7 @@ class Tasks(RemoteResource[Task]):
             name: The name of the task.
 
         Raises:
-            CommandRejected: The request was refused; `reason` says why.
+            CommandRejected: The request was refused, as Denied, Invalid or NotFound.
             NotApplied: The request had no effect. It is safe to retry.
             OutcomeUnknown: The request may have been applied.
             Unreachable: No node responded.
@@ -107,7 +108,7 @@ class Tasks(RemoteResource[Task]):
             name: The name of the task.
 
         Raises:
-            CommandRejected: The request was refused; `reason` says why.
+            CommandRejected: The request was refused, as Denied, Invalid or NotFound.
             NotApplied: The request had no effect. It is safe to retry.
             OutcomeUnknown: The request may have been applied.
             Unreachable: No node responded.
@@ -142,7 +143,8 @@ class Metrics(RemoteService):
             The revision of the write.
 
         Raises:
-            CommandRejected: The write was refused; `reason` says why.
+            CommandRejected: The write was refused, as Conflict, Denied, Invalid, NotFound or
+                TooLarge.
             NotApplied: The write had no effect. It is safe to retry.
             OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
             Unreachable: No node responded.
@@ -160,7 +162,8 @@ class Metrics(RemoteService):
             The revision of the write.
 
         Raises:
-            CommandRejected: The write was refused; `reason` says why.
+            CommandRejected: The write was refused, as Conflict, Denied, Invalid, NotFound or
+                TooLarge.
             NotApplied: The write had no effect. It is safe to retry.
             OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
             Unreachable: No node responded.
@@ -209,7 +212,7 @@ class Metrics(RemoteService):
             The matching series that have samples in the range, sorted by labels.
 
         Raises:
-            CommandRejected: The request was refused; `reason` says why.
+            CommandRejected: The request was refused, as Denied, Invalid or NotFound.
             NotApplied: The cluster has no leader or no quorum.
             Unreachable: No node responded.
         """
@@ -237,7 +240,7 @@ class Metrics(RemoteService):
             consistency: "linearizable", or "stale" to read the node's local state.
 
         Raises:
-            CommandRejected: The request was refused; `reason` says why.
+            CommandRejected: The request was refused, as Denied, Invalid or NotFound.
             NotApplied: The cluster has no leader or no quorum.
             Unreachable: No node responded.
         """
@@ -261,7 +264,8 @@ class Metrics(RemoteService):
             The revision of the write.
 
         Raises:
-            CommandRejected: The write was refused; `reason` says why.
+            CommandRejected: The write was refused, as Conflict, Denied, Invalid, NotFound or
+                TooLarge.
             NotApplied: The write had no effect. It is safe to retry.
             OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
             Unreachable: No node responded.

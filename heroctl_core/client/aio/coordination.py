@@ -100,7 +100,7 @@ class ClientCoordination:
             The held lock. Use it in an `async with` block to release it.
 
         Raises:
-            CommandRejected: The lock was still held after `wait_s` (`conflict`).
+            LockHeld: The lock was still held after `wait_s`.
             NotApplied: The cluster still had no quorum after `wait_s`.
         """
         session, is_wanted = self._blocking._lock_session, threading.Event()
@@ -149,7 +149,7 @@ class ClientCoordination:
             **how: The options of `ControlPlane.task`: `zone`, `late_s`, `on_lost` and `max_s`.
 
         Raises:
-            CommandRejected: The name or the schedule is not valid (`invalid`).
+            Invalid: The name or the schedule is not valid.
             UsageError: The decorated function is not a coroutine function.
         """
         loop = asyncio.get_running_loop()

@@ -79,7 +79,7 @@ class EndpointMixin:
             The node's response.
 
         Raises:
-            CommandRejected: The request was refused; `reason` says why.
+            CommandRejected: The request was refused, as Denied, Invalid or NotFound.
             NotApplied: The request had no effect. It is safe to retry.
             OutcomeUnknown: The request may have been applied.
             Unreachable: No node responded.

@@ -41,7 +41,8 @@ class Jobs(RemoteVersionedResource[Job]):
             The revision of the write.
 
         Raises:
-            CommandRejected: The write was refused; `reason` says why.
+            CommandRejected: The write was refused, as Conflict, Denied, Invalid, NotFound or
+                TooLarge.
             NotApplied: The write had no effect. It is safe to retry.
             OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
             Unreachable: No node responded.
@@ -70,7 +71,7 @@ class Jobs(RemoteVersionedResource[Job]):
             A part for `transaction`. Nothing is sent yet.
 
         Raises:
-            CommandRejected: An argument is not valid (`invalid`).
+            Invalid: An argument is not valid.
         """
         document = {
             "spec": to_plain_json(f"spec of job {as_text(name)}", spec),
@@ -94,7 +95,8 @@ class Jobs(RemoteVersionedResource[Job]):
             The revision of the write.
 
         Raises:
-            CommandRejected: The write was refused; `reason` says why.
+            CommandRejected: The write was refused, as Conflict, Denied, Invalid, NotFound or
+                TooLarge.
             NotApplied: The write had no effect. It is safe to retry.
             OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
             Unreachable: No node responded.
@@ -132,7 +134,8 @@ class Secrets(RemoteVersionedResource[Secret]):
             The revision of the write.
 
         Raises:
-            CommandRejected: The write was refused; `reason` says why.
+            CommandRejected: The write was refused, as Conflict, Denied, Invalid, NotFound or
+                TooLarge.
             NotApplied: The write had no effect. It is safe to retry.
             OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
             Unreachable: No node responded.
@@ -161,7 +164,7 @@ class Secrets(RemoteVersionedResource[Secret]):
             A part for `transaction`. Nothing is sent yet.
 
         Raises:
-            CommandRejected: An argument is not valid (`invalid`).
+            Invalid: An argument is not valid.
         """
         try:
             data = value.encode() if isinstance(value, str) else bytes(memoryview(value))
@@ -200,7 +203,8 @@ class Settings(RemoteVersionedResource[Setting]):
             The revision of the write.
 
         Raises:
-            CommandRejected: The write was refused; `reason` says why.
+            CommandRejected: The write was refused, as Conflict, Denied, Invalid, NotFound or
+                TooLarge.
             NotApplied: The write had no effect. It is safe to retry.
             OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
             Unreachable: No node responded.
@@ -219,7 +223,7 @@ class Settings(RemoteVersionedResource[Setting]):
             A part for `transaction`. Nothing is sent yet.
 
         Raises:
-            CommandRejected: An argument is not valid (`invalid`).
+            Invalid: An argument is not valid.
         """
         return self._build_put(
             name, {"value": to_plain_json(f"value of setting {as_text(name)}", value)}, expect
@@ -259,7 +263,8 @@ class Ingress(RemoteResource[IngressRoute]):
             The revision of the write.
 
         Raises:
-            CommandRejected: The write was refused; `reason` says why.
+            CommandRejected: The write was refused, as Conflict, Denied, Invalid, NotFound or
+                TooLarge.
             NotApplied: The write had no effect. It is safe to retry.
             OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
             Unreachable: No node responded.
@@ -295,7 +300,7 @@ class Ingress(RemoteResource[IngressRoute]):
             A part for `transaction`. Nothing is sent yet.
 
         Raises:
-            CommandRejected: An argument is not valid (`invalid`).
+            Invalid: An argument is not valid.
         """
         spec = {"host": host, "job": job, "port": port, "path": path, "tls": tls}
         return self._build_put(name, to_plain_json(f"ingress {as_text(name)}", spec), expect)
@@ -330,7 +335,8 @@ class Nodes(RemoteResource[Node]):
             The revision of the write.
 
         Raises:
-            CommandRejected: The write was refused; `reason` says why.
+            CommandRejected: The write was refused, as Conflict, Denied, Invalid, NotFound or
+                TooLarge.
             NotApplied: The write had no effect. It is safe to retry.
             OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
             Unreachable: No node responded.
@@ -362,7 +368,7 @@ class Nodes(RemoteResource[Node]):
             A part for `transaction`. Nothing is sent yet.
 
         Raises:
-            CommandRejected: An argument is not valid (`invalid`).
+            Invalid: An argument is not valid.
         """
         document = {
             "address": address,
@@ -380,7 +386,7 @@ class Nodes(RemoteResource[Node]):
                 seconds.
 
         Raises:
-            CommandRejected: The request was refused; `reason` says why.
+            CommandRejected: The request was refused, as Denied, Invalid or NotFound.
             NotApplied: The request had no effect. It is safe to retry.
             OutcomeUnknown: The request may have been applied.
             Unreachable: No node responded.

@@ -163,7 +163,8 @@ class Client(EndpointMixin, ClientCoordination):
             The revision of the write.
 
         Raises:
-            CommandRejected: The write was refused; `reason` says why.
+            CommandRejected: The write was refused, as Conflict, Denied, Invalid, NotFound or
+                TooLarge.
             NotApplied: The write had no effect. It is safe to retry.
             OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
             Unreachable: No node responded.
@@ -195,7 +196,7 @@ class Client(EndpointMixin, ClientCoordination):
             The watch. Iterate over it, and close it when you are done.
 
         Raises:
-            CommandRejected: The request was refused; `reason` says why.
+            CommandRejected: The request was refused, as Denied, Invalid or NotFound.
             NotApplied: The cluster has no leader or no quorum.
             Unreachable: No node responded.
             WatchEnded: The changes after the cursor are no longer available.

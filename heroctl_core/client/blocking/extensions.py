@@ -36,7 +36,8 @@ class ExtensionTable(RemoteService):
             The revision of the write.
 
         Raises:
-            CommandRejected: The write was refused; `reason` says why.
+            CommandRejected: The write was refused, as Conflict, Denied, Invalid, NotFound or
+                TooLarge.
             NotApplied: The write had no effect. It is safe to retry.
             OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
             Unreachable: No node responded.
@@ -58,7 +59,7 @@ class ExtensionTable(RemoteService):
             The row, or None if it does not exist.
 
         Raises:
-            CommandRejected: The request was refused; `reason` says why.
+            CommandRejected: The request was refused, as Denied, Invalid or NotFound.
             NotApplied: The cluster has no leader or no quorum.
             Unreachable: No node responded.
         """
@@ -83,7 +84,7 @@ class ExtensionTable(RemoteService):
             consistency: "linearizable", or "stale" to read the node's local state.
 
         Raises:
-            CommandRejected: The request was refused; `reason` says why.
+            CommandRejected: The request was refused, as Denied, Invalid or NotFound.
             NotApplied: The cluster has no leader or no quorum.
             Unreachable: No node responded.
         """
@@ -98,7 +99,7 @@ class ExtensionTable(RemoteService):
             The cache. Close it when you are done.
 
         Raises:
-            CommandRejected: The request was refused; `reason` says why.
+            CommandRejected: The request was refused, as Denied, Invalid or NotFound.
             NotApplied: The cluster has no leader or no quorum.
             Unreachable: No node responded.
         """
@@ -110,7 +111,7 @@ class ExtensionTable(RemoteService):
 class Extensions(RemoteService):
     """The extension tables by name, as in `client.extensions["flags"]`.
 
-    An unknown name is detected by the first request, which raises CommandRejected (`not_found`).
+    An unknown name is detected by the first request, which raises NotFound.
     """
 
     def __getitem__(self, name: str) -> ExtensionTable:

@@ -42,7 +42,8 @@ class Jobs(RemoteVersionedResource[Job]):
             The revision of the write.
 
         Raises:
-            CommandRejected: The write was refused; `reason` says why.
+            CommandRejected: The write was refused, as Conflict, Denied, Invalid, NotFound or
+                TooLarge.
             NotApplied: The write had no effect. It is safe to retry.
             OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
             Unreachable: No node responded.
@@ -69,7 +70,7 @@ class Jobs(RemoteVersionedResource[Job]):
             A part for `transaction`. Nothing is sent yet.
 
         Raises:
-            CommandRejected: An argument is not valid (`invalid`).
+            Invalid: An argument is not valid.
         """
         document = {
             "spec": to_plain_json(f"spec of job {as_text(name)}", spec),
@@ -93,7 +94,8 @@ class Jobs(RemoteVersionedResource[Job]):
             The revision of the write.
 
         Raises:
-            CommandRejected: The write was refused; `reason` says why.
+            CommandRejected: The write was refused, as Conflict, Denied, Invalid, NotFound or
+                TooLarge.
             NotApplied: The write had no effect. It is safe to retry.
             OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
             Unreachable: No node responded.
@@ -131,7 +133,8 @@ class Secrets(RemoteVersionedResource[Secret]):
             The revision of the write.
 
         Raises:
-            CommandRejected: The write was refused; `reason` says why.
+            CommandRejected: The write was refused, as Conflict, Denied, Invalid, NotFound or
+                TooLarge.
             NotApplied: The write had no effect. It is safe to retry.
             OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
             Unreachable: No node responded.
@@ -160,7 +163,7 @@ class Secrets(RemoteVersionedResource[Secret]):
             A part for `transaction`. Nothing is sent yet.
 
         Raises:
-            CommandRejected: An argument is not valid (`invalid`).
+            Invalid: An argument is not valid.
         """
         try:
             data = value.encode() if isinstance(value, str) else bytes(memoryview(value))
@@ -199,7 +202,8 @@ class Settings(RemoteVersionedResource[Setting]):
             The revision of the write.
 
         Raises:
-            CommandRejected: The write was refused; `reason` says why.
+            CommandRejected: The write was refused, as Conflict, Denied, Invalid, NotFound or
+                TooLarge.
             NotApplied: The write had no effect. It is safe to retry.
             OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
             Unreachable: No node responded.
@@ -218,7 +222,7 @@ class Settings(RemoteVersionedResource[Setting]):
             A part for `transaction`. Nothing is sent yet.
 
         Raises:
-            CommandRejected: An argument is not valid (`invalid`).
+            Invalid: An argument is not valid.
         """
         return self._build_put(
             name, {"value": to_plain_json(f"value of setting {as_text(name)}", value)}, expect
@@ -258,7 +262,8 @@ class Ingress(RemoteResource[IngressRoute]):
             The revision of the write.
 
         Raises:
-            CommandRejected: The write was refused; `reason` says why.
+            CommandRejected: The write was refused, as Conflict, Denied, Invalid, NotFound or
+                TooLarge.
             NotApplied: The write had no effect. It is safe to retry.
             OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
             Unreachable: No node responded.
@@ -294,7 +299,7 @@ class Ingress(RemoteResource[IngressRoute]):
             A part for `transaction`. Nothing is sent yet.
 
         Raises:
-            CommandRejected: An argument is not valid (`invalid`).
+            Invalid: An argument is not valid.
         """
         spec = {"host": host, "job": job, "port": port, "path": path, "tls": tls}
         return self._build_put(name, to_plain_json(f"ingress {as_text(name)}", spec), expect)
@@ -329,7 +334,8 @@ class Nodes(RemoteResource[Node]):
             The revision of the write.
 
         Raises:
-            CommandRejected: The write was refused; `reason` says why.
+            CommandRejected: The write was refused, as Conflict, Denied, Invalid, NotFound or
+                TooLarge.
             NotApplied: The write had no effect. It is safe to retry.
             OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
             Unreachable: No node responded.
@@ -361,7 +367,7 @@ class Nodes(RemoteResource[Node]):
             A part for `transaction`. Nothing is sent yet.
 
         Raises:
-            CommandRejected: An argument is not valid (`invalid`).
+            Invalid: An argument is not valid.
         """
         document = {
             "address": address,
@@ -379,7 +385,7 @@ class Nodes(RemoteResource[Node]):
                 seconds.
 
         Raises:
-            CommandRejected: The request was refused; `reason` says why.
+            CommandRejected: The request was refused, as Denied, Invalid or NotFound.
             NotApplied: The request had no effect. It is safe to retry.
             OutcomeUnknown: The request may have been applied.
             Unreachable: No node responded.

@@ -58,7 +58,7 @@ class RemoteCollection(RemoteService, Generic[V]):
             consistency: "linearizable", or "stale" to read the node's local state.
 
         Raises:
-            CommandRejected: The request was refused; `reason` says why.
+            CommandRejected: The request was refused, as Denied, Invalid or NotFound.
             NotApplied: The cluster has no leader or no quorum.
             Unreachable: No node responded.
         """
@@ -86,7 +86,7 @@ class RemoteCollection(RemoteService, Generic[V]):
             consistency: "linearizable", or "stale" to read the node's local state.
 
         Raises:
-            CommandRejected: The request was refused; `reason` says why.
+            CommandRejected: The request was refused, as Denied, Invalid or NotFound.
             NotApplied: The cluster has no leader or no quorum.
             Unreachable: No node responded.
         """
@@ -104,7 +104,7 @@ class RemoteCollection(RemoteService, Generic[V]):
             The cache, a mapping by name. It stays open until you call its own `close()`.
 
         Raises:
-            CommandRejected: The request was refused; `reason` says why.
+            CommandRejected: The request was refused, as Denied, Invalid or NotFound.
             NotApplied: The cluster has no leader or no quorum.
             Unreachable: No node responded.
         """
@@ -122,7 +122,7 @@ class RemoteCollection(RemoteService, Generic[V]):
             A part for `transaction`. Nothing is sent yet.
 
         Raises:
-            CommandRejected: An argument is not valid (`invalid`).
+            Invalid: An argument is not valid.
         """
         check_name(self.noun, name)
         check_expect(revision)
@@ -159,7 +159,8 @@ class RemoteResource(RemoteCollection[V]):
             The revision of the write.
 
         Raises:
-            CommandRejected: The write was refused; `reason` says why.
+            CommandRejected: The write was refused, as Conflict, Denied, Invalid, NotFound or
+                TooLarge.
             NotApplied: The write had no effect. It is safe to retry.
             OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
             Unreachable: No node responded.
@@ -177,7 +178,7 @@ class RemoteResource(RemoteCollection[V]):
             A part for `transaction`. Nothing is sent yet.
 
         Raises:
-            CommandRejected: An argument is not valid (`invalid`).
+            Invalid: An argument is not valid.
         """
         check_name(self.noun, name)
         check_expect(expect)
@@ -212,7 +213,7 @@ class RemoteVersionedResource(RemoteResource[V]):
             consistency: "linearizable", or "stale" to read the node's local state.
 
         Raises:
-            CommandRejected: The request was refused; `reason` says why.
+            CommandRejected: The request was refused, as Denied, Invalid or NotFound.
             NotApplied: The cluster has no leader or no quorum.
             Unreachable: No node responded.
         """
@@ -226,7 +227,7 @@ class RemoteVersionedResource(RemoteResource[V]):
             consistency: "linearizable", or "stale" to read the node's local state.
 
         Raises:
-            CommandRejected: The request was refused; `reason` says why.
+            CommandRejected: The request was refused, as Denied, Invalid or NotFound.
             NotApplied: The cluster has no leader or no quorum.
             Unreachable: No node responded.
         """
@@ -257,7 +258,8 @@ class RemoteVersionedResource(RemoteResource[V]):
             The revision of the write.
 
         Raises:
-            CommandRejected: The write was refused; `reason` says why.
+            CommandRejected: The write was refused, as Conflict, Denied, Invalid, NotFound or
+                TooLarge.
             NotApplied: The write had no effect. It is safe to retry.
             OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
             Unreachable: No node responded.
