@@ -269,6 +269,10 @@ class RestoreTestRunner:
         stored = SegmentStore([self._changes[destination]], log.warning)
         header = outline(path).manifest.header
         listed = stored.list_after(header.cluster_id, header.revision)
+        for failure in stored.errors:
+            # Without continuous backup, the credentials need not allow this listing.
+            if not isinstance(failure, StorageDenied):
+                raise failure
         if not (names := filter_following(listed, header)):
             return path, ()
         with wrap_os_errors(path.parent):

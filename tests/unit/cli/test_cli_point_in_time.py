@@ -80,7 +80,7 @@ def test_token_alone_reaches_the_exact_revision(cli: Cli, by_token: Production) 
     assert json.loads(latest.out)["archive_revision"] < mistake, "--latest must not flush"
 
     differences = cli("snapshot", "diff", "--before", mistake, "live")
-    assert differences.code == 0 and "removed secrets db" in differences.out, differences.err
+    assert differences.code == 0 and "removed secret db" in differences.out, differences.err
 
     done = cli("snapshot", "restore-object", "--before", mistake, "secret/db")
     assert done.code == 0, done.err

@@ -13,6 +13,7 @@ from heroctl_core.backup.object_metadata import build_archive_record, build_meta
 from heroctl_core.catalogue.backup_records import Copy, CopyState, RestoreTest, Verdict
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.crypto.sealed import Keyring
+from heroctl_core.errors import StorageUnavailable
 from heroctl_core.node.scratch_node import ScratchReplayer
 from heroctl_core.recovery.restore_test_runner import RestoreTestRunner
 from heroctl_core.recovery.target import RestoreTestResult
@@ -104,6 +105,17 @@ def test_highest_revision_is_tested_although_the_clock_went_back(tmp_path: Path)
     reconcile(backups, far.snapshots, status.cluster_id, clock.time_ms())
     drills = RestoreTestRunner(replicator, backups, [far.snapshots], None, tmp_path, clock, "n1")
     assert drills.run(clock.time_ms()).archive == newest
+
+
+def test_unlisted_segments_give_no_verdict(tmp_path: Path) -> None:
+    """A pass would claim that changes are restorable which the test has never seen."""
+    cluster, near, changes = ChangingCluster(), MemoryStorage("near"), MemoryStorage("near")
+    cluster.apply_random_changes(60)
+    cluster.save(file := tmp_path / "snapshot")
+    near.put(build_archive_record(found := outline(file)).name, file, build_metadata(found))
+    changes.failures["list"] = StorageUnavailable("near: no answer")
+    result, _ = drilled(tmp_path, near, changes, tmp_path / "key")
+    assert (result.verdict, result.error) == (Verdict.ERROR, "near: no answer")
 
 
 def drilled(
