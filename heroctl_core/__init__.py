@@ -55,7 +55,7 @@ if TYPE_CHECKING:
     from .catalogue.writes import new_request_id
     from .client.aio.client import AsyncClient
     from .client.blocking.client import Client
-    from .client.documents import Part
+    from .client.documents import Part, RemoteRestoreReport
     from .client.wire import Answer, Download, ServerSentEvent, build_path, parse_problem
     from .cluster import Cluster
     from .config.model import Config
@@ -110,7 +110,7 @@ if TYPE_CHECKING:
     from .recovery.audit_report import Evidence
     from .recovery.facts import ArchiveFacts, Loss, RestoreOptions, RestoreRefusal
     from .recovery.plan import RestorePlan
-    from .recovery.plan_json import RestoreReport, RestoreReportJson
+    from .recovery.plan_json import PlanJson, RestoreReport, RestoreReportJson
     from .recovery.repository import BackupRepository, RecoveredState, RecoveryRequest
     from .recovery.restore_tests import RestoreTests
     from .recovery.timeline_report import TimelineReport
@@ -186,7 +186,7 @@ _MODULE_BY_NAME: Final = {
         "catalogue.writes": "new_request_id",
         "client.aio.client": "AsyncClient",
         "client.blocking.client": "Client",
-        "client.documents": "Part",
+        "client.documents": "Part RemoteRestoreReport",
         "client.wire": "Answer Download ServerSentEvent build_path parse_problem",
         "cluster": "Cluster",
         "config.model": "Config RetentionPeriods",
@@ -214,7 +214,7 @@ _MODULE_BY_NAME: Final = {
         "recovery.audit_report": "Evidence",
         "recovery.facts": "ArchiveFacts Loss RestoreOptions RestoreRefusal",
         "recovery.plan": "RestorePlan",
-        "recovery.plan_json": "RestoreReport RestoreReportJson",
+        "recovery.plan_json": "PlanJson RestoreReport RestoreReportJson",
         "recovery.restore_tests": "RestoreTests",
         "server.status": "Status TlsStatus",
         "snapshot.archive": "Outline outline",
@@ -270,9 +270,11 @@ __all__ = [
     "ManifestHeader", "Member", "Members", "MetricSeries", "Metrics", "Mode", "NoKey", "NoLeader",
     "Node", "NodeFault", "NodeStatus", "Nodes", "NonBlockingLogHandler", "NotAnArchive",
     "NotApplied", "NotFound", "Outcome", "OutcomeUnknown", "Outline", "Overloaded", "Part",
+    "PlanJson",
     "Planned",
     "Policies", "Policy", "PrunedArchive", "RaftStatus", "ReadOnly", "RecoveredState",
-    "RecoveryError", "RecoveryRequest", "Refusal", "Rejected", "RestoreOptions", "RestorePlan",
+    "RecoveryError", "RecoveryRequest", "Refusal", "Rejected", "RemoteRestoreReport",
+    "RestoreOptions", "RestorePlan",
     "RestoreRefusal", "RestoreReport", "RestoreReportJson", "RestoreTest", "RestoreTestVerdict",
     "RestoreTests", "RetentionHold", "RetentionPeriods", "RetentionPolicy",
     "RightsChanged", "Role", "Roles", "Rotation", "RotationProgress", "Rule",

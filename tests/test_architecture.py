@@ -18,13 +18,31 @@ ROOT = Path(__file__).resolve().parents[1]
 # Modules directly in heroctl_core/ belong to the base layer, except for those in TOP.
 LAYERS = (
     *("base", "state", "values", "crypto", "config", "snapshot", "raft", "locks", "tasks"),
-    *("cache", "catalogue", "client", "backup", "alerts", "recovery", "server", "node", "top"),
+    *("cache", "catalogue", "backup", "alerts", "client", "recovery", "server", "node", "top"),
     "heroctl_cli",
 )
 TOP = {"heroctl_core", "cluster", "control_plane", "scratch_process"}
 # These layers use the engine only through its interface, so that it can be replaced in tests.
 ENGINE_INTERFACE_LAYERS = {"catalogue", "backup", "alerts", "server"}
 ENGINE_INTERFACE = {"raft.interface", "raft.members.membership"}
+
+# The CLI modules that work without a running node, on archives, data directories, key files or
+# server.yaml, or that run a node. Only they may import the internals of the core.
+OFFLINE_CLI = (
+    *("backups.archives", "backups.reporter", "backups.restores", "backups.running"),
+    *("backups.saves", "backups.states", "backups.stored_commands", "cluster.local*"),
+    *("commands.acl", "commands.audit", "commands.backup", "commands.cluster", "commands.config"),
+    *("commands.dev", "commands.diff", "commands.export", "commands.key", "commands.restore*"),
+    *("commands.rewrap", "commands.server", "commands.snapshot", "commands.tls"),
+    *("commands.version", "terminal.logs"),
+)
+# These run a lock session of their own around a child process.
+LOCK_RUNNER_CLI = ("commands.lock", "commands.task", "terminal.under_lock")
+# The rest of the CLI imports the public names, and these helpers, which never contact a node.
+CLI_HELPERS = (
+    *("base", "base.*", "errors", "interpreter", "limits", "client.discovery", "backup.names"),
+    *("config.documents", "config.yaml_*", "catalogue.resources.selectors"),
+)
 
 # The modules that may import each library, at module level or inside a function.
 ADAPTERS: dict[str, tuple[str, ...]] = {
@@ -132,7 +150,7 @@ def find_violations(
     violations: list[str] = []
     for item in iter_imports(module, source, known, is_package=is_package):
         messages = (
-            _check_layer_import(layer, item.target)
+            _check_layer_import(module, layer, item.target)
             if item.is_internal
             else _check_library_import(module, layer, item.target)
         )
@@ -142,7 +160,7 @@ def find_violations(
     return violations
 
 
-def _check_layer_import(layer: str, target: str) -> Iterator[str]:
+def _check_layer_import(module: str, layer: str, target: str) -> Iterator[str]:
     other = get_layer(target)
     if LAYERS.index(other) > LAYERS.index(layer):
         yield f"imports {target}: {layer} is below {other}"
@@ -152,8 +170,18 @@ def _check_layer_import(layer: str, target: str) -> Iterator[str]:
         and target not in {"raft", *ENGINE_INTERFACE}
     ):
         yield f"imports {target}: {layer} must use the engine through raft.interface"
-    elif layer == "heroctl_cli" and other in ("state", "raft"):
+    elif layer == "heroctl_cli" and other != layer and not _may_cli_import(module, target):
         yield f"imports {target}: the CLI must use the public API and the client"
+
+
+def _may_cli_import(module: str, target: str) -> bool:
+    if _matches(module.removeprefix("heroctl_cli."), OFFLINE_CLI + LOCK_RUNNER_CLI):
+        return get_layer(target) not in ("state", "raft")
+    return target == "heroctl_core" or _matches(target, CLI_HELPERS)
+
+
+def _matches(name: str, patterns: tuple[str, ...]) -> bool:
+    return any(fnmatchcase(name, pattern) for pattern in patterns)
 
 
 def _check_library_import(module: str, layer: str, target: str) -> Iterator[str]:
@@ -166,7 +194,7 @@ def _check_library_import(module: str, layer: str, target: str) -> Iterator[str]
         return
     if top not in ADAPTERS:
         yield f"imports {top}, a library without an adapter: add its module to ADAPTERS"
-    elif not any(fnmatchcase(module, pattern) for pattern in ADAPTERS[top]):
+    elif not _matches(module, ADAPTERS[top]):
         yield f"imports {top}, whose adapter is {' '.join(ADAPTERS[top])}"
 
 
@@ -238,6 +266,9 @@ KNOWN = {
         ("control_plane", "def f():\n    import boto3", "whose adapter is backup.storage.s3"),
         ("base.codec", "from pickle import loads", "formats are forbidden"),
         ("raft.pysyncobj_adapter", "import pysyncobj.pickle", "formats are forbidden"),
+        ("heroctl_cli.commands.job", "from heroctl_core.client.wire import ApiCall", "public API"),
+        ("heroctl_cli.console.page", "from heroctl_core.catalogue.audit import x", "public API"),
+        ("heroctl_cli.commands.server", "from heroctl_core.state.rules import x", "public API"),
         ("client.wire", "import requests", "without an adapter"),
         (
             "heroctl_cli.main",
@@ -260,6 +291,8 @@ def test_forbidden_import_is_reported(module: str, line: str, message: str) -> N
         ("raft.pysyncobj_adapter", "from pysyncobj import SyncObj\nfrom .interface import Mode"),
         ("catalogue.resources.jobs", "from ...raft.interface import Mode"),
         ("control_plane", "from .raft.pysyncobj_adapter import Engine"),
+        ("heroctl_cli.commands.job", "from heroctl_core import Client"),
+        ("heroctl_cli.commands.restore", "from heroctl_core.node.offline import open_restore"),
         ("heroctl_cli.main", "import click\nfrom heroctl_core.errors import UsageError"),
     ],
 )

@@ -131,6 +131,11 @@ def release(cp: Cluster) -> int:
         written = cp.transaction([part, cp.secrets.expectation("db", 3)], under=lock)
         jobs.wait(revision=written.revision)
         assert_type([change.name for change in watch], list[str])
+    assert_type(cp.snapshot.save("now.tar.gz"), Snapshot)
+    assert_type(cp.snapshot.restore("now.tar.gz", confirm_cluster="shop").finished, bool)
+    assert_type(cp.jobs.page(before="web")[0].name + cp.members.list()[0].name, str)
+    assert_type(cp.backups.runs()[0].name + cp.audit.list()[0].actor, str)
+    assert_type([cp.alerts.list()[0].text, *cp.status().warnings], list[str])
     cp.extensions["flags"].call(b"on", request_id=bytes(16))
     return written.revision if cp.status().has_quorum else jobs["web"].revision
 

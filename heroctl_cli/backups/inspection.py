@@ -19,7 +19,7 @@ from . import states
 from .stored_commands import dest_option
 
 if TYPE_CHECKING:
-    from heroctl_core.recovery.repository import BackupRepository
+    from heroctl_core import BackupRepository
 
 _VERIFY_TIMEOUT_S: Final = 24 * 3600.0  # The node sends nothing until it has read every object.
 _MAX_PROBLEMS_SHOWN: Final = 20  # This limit applies per destination.
@@ -83,7 +83,7 @@ def _open_repository(addr: str | None, key_files: tuple[Path, ...]) -> BackupRep
                 hint="omit it, or set HEROCTL_CONFIG to a server.yaml and give no cluster address",
             )
         return None
-    from heroctl_core.recovery.repository import BackupRepository  # This import is slow.
+    from heroctl_core import BackupRepository  # This import is slow.
 
     return BackupRepository.open(
         machine.config, keys=machine.load_keys(), data_dir=machine.data_dir

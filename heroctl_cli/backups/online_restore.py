@@ -14,8 +14,7 @@ from ..terminal import output, progress
 from . import restores
 
 if TYPE_CHECKING:
-    from heroctl_core.recovery.facts import RestoreOptions
-    from heroctl_core.recovery.plan_json import PlanJson
+    from heroctl_core import PlanJson, RestoreOptions
 
 # Sends a restore request with the given query and returns the node's response.
 RestoreRequester = Callable[[Mapping[str, object]], "PlanJson"]

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from heroctl_core import Client, build_path
-from heroctl_core.client.wire import parse_problem
+from heroctl_core import Client, build_path, parse_problem
 from heroctl_core.errors import CommandRejected, HeroctlError
 
 from ..documents.reading import get_resource_path

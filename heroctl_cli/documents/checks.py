@@ -11,9 +11,8 @@ import json
 from collections.abc import Callable, Iterator, Sequence, Set
 from typing import Any, Final
 
-from heroctl_core import Client, build_path, limits
+from heroctl_core import Client, build_path, limits, parse_problem
 from heroctl_core.base.formatting import format_count
-from heroctl_core.client.wire import parse_problem
 from heroctl_core.errors import CommandRejected, HeroctlError
 
 from ..cluster.rows import ProgressCallback, RowKey, ignore_progress

@@ -10,6 +10,7 @@ notification may be sent twice if the leader changes within two minutes of it.
 
 from __future__ import annotations
 
+import builtins
 import logging
 import math
 import threading
@@ -31,7 +32,7 @@ from .facts import AlertFacts
 from .message import QUIET_MS, AlertMessage, Event, NotificationChannel, to_single_line
 from .notifier import Delivery, Evaluation, Notifier
 from .rules import evaluate_rules
-from .visibility import redact_alert
+from .visibility import redact_alert, visible_alerts
 
 STARTUP_GRACE_S: Final = 60.0  # A starting node that has no contact by then will not catch up soon.
 LEADERLESS_S: Final = 60.0  # This is longer than any election.
@@ -153,7 +154,11 @@ class Alerts:
         """The delivery status of each channel, by channel name."""
         return {notifier.channel.name: notifier.delivery for notifier in self._notifiers}
 
-    def list_warnings(self) -> list[str]:
+    def list(self, *, actor: Actor = OPERATOR) -> builtins.list[Alert]:
+        """Return the active alerts that `actor` may see, with their acknowledgements."""
+        return [*visible_alerts(self.current, actor)]
+
+    def list_warnings(self) -> builtins.list[str]:
         """List the alerting threads that are failing, which means that alerts may be missing.
 
         Returns:

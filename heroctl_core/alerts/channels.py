@@ -27,7 +27,7 @@ from email.policy import default
 from email.utils import format_datetime
 from typing import Any, Final
 
-from ..client.dialing import describe_error
+from ..base.formatting import describe_error
 from ..config.model import split_address
 from ..errors import ChannelError
 from .message import CHANNEL_TIMEOUT_S, AlertMessage

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shlex
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
@@ -88,3 +89,11 @@ def shell_quote(word: str | os.PathLike[str]) -> str:
 def quote_last_argument(name: str) -> str:
     """Quote `name` as the last argument of a heroctl command, after -- if it begins with a dash."""
     return ("-- " if name.startswith("-") else "") + shell_quote(name)
+
+
+def describe_error(error: BaseException) -> str:
+    """Return a short, lower-case description of a connection error."""
+    bare = "timed out" if isinstance(error, TimeoutError) else type(error).__name__
+    text = getattr(error, "strerror", None) or str(error) or bare
+    text = re.sub(r"^_ssl\.c:\d+: ", "", text)  # Drop the source location of a handshake timeout.
+    return text if text[:2].isupper() else text[:1].lower() + text[1:]  # Keep acronyms such as EOF.

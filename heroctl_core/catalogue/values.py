@@ -144,3 +144,16 @@ def check_expect(expect: object) -> None:
     """Raise CommandRejected unless `expect` is None or a valid revision number."""
     if expect is not None and (type(expect) is not int or not 0 <= expect < 1 << 63):
         raise invalid_input(f"expect is {quote(expect)}, not a revision")
+
+
+def validate_confirm_cluster(name: object) -> str:
+    """Return `name`, or raise UsageError if it is not a non-empty string.
+
+    A restore plan would treat a missing name as a confirmation that has not been requested yet.
+    """
+    if not isinstance(name, str) or not name:
+        raise UsageError(
+            f"confirm_cluster is {name!r}, not the name of a cluster",
+            hint="pass the name of the cluster to overwrite, as in cp.config.cluster.name",
+        )
+    return name

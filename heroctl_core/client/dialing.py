@@ -7,13 +7,13 @@ library.
 from __future__ import annotations
 
 import os
-import re
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from ..base.addresses import API_PORT, ApiUrl, check_loopback, parse_api_url, split_address
 from ..base.clock import EXPIRED, NOT_YET_VALID, add_clock_hint, strip_clock_advice
+from ..base.formatting import describe_error
 from ..errors import CommandRejected, ConfigError, HeroctlError, Unreachable, UsageError
 
 if TYPE_CHECKING:
@@ -181,14 +181,6 @@ def _build_missing_socket_hint(path: Path) -> str | None:
     if path.exists() or (process := describe_lock_holder(path.parent)) is None:
         return None
     return f"{process} runs the node without a socket; use ControlPlane.open(..., socket=True)"
-
-
-def describe_error(error: BaseException) -> str:
-    """Return a short, lower-case description of a connection error."""
-    bare = "timed out" if isinstance(error, TimeoutError) else type(error).__name__
-    text = getattr(error, "strerror", None) or str(error) or bare
-    text = re.sub(r"^_ssl\.c:\d+: ", "", text)  # Drop the source location of a handshake timeout.
-    return text if text[:2].isupper() else text[:1].lower() + text[1:]  # Keep acronyms such as EOF.
 
 
 def _supply_empty_password() -> str:

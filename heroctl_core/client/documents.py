@@ -6,6 +6,7 @@ import base64
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 from typing import Any, Final
 
 from ..base.codec import NotCanonical, canonicalize
@@ -26,7 +27,7 @@ from ..values.rows import (
     Setting,
 )
 from ..values.tasks import Task, TaskRun
-from ..values.value import V, build_row_value
+from ..values.value import T, V, build_dataclass, build_row_value
 
 Document = Mapping[str, Any]
 
@@ -48,6 +49,28 @@ class Part:
     name: str
     document: Document = field(default_factory=dict, repr=False)
     expect: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class RemoteRestoreReport:
+    """The result of a restore through a client: the parts of a `RestoreReport` that a node sends.
+
+    Attributes:
+        receipt: The record of the restore, with its generation, revision and restore id.
+        safety_copy: The path on the node of the safety copy of the previous state, if any.
+        no_safety_copy: Why the safety copy is missing or incomplete.
+        finished: Whether this run only completed an interrupted restore.
+    """
+
+    receipt: Mapping[str, Any]
+    safety_copy: Path | None
+    no_safety_copy: str | None
+    finished: bool
+    _document: Document = field(repr=False)
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the whole report, as `RestoreReport.to_json` does."""
+        return dict(self._document)
 
 
 def serialize_part(part: object) -> dict[str, Any]:
@@ -73,6 +96,12 @@ def parse_value(kind: type[V], document: Document) -> V:
     if kind in _FIELD_CONVERTERS:
         row |= _FIELD_CONVERTERS[kind](row)
     return build_row_value(kind, row)
+
+
+def parse_record(kind: type[T], document: Document, **fields: object) -> T:
+    """Build a dataclass from the keys of `document` that it has, and from further `fields`."""
+    values = {key: tuple(v) if isinstance(v, list) else v for key, v in document.items()}
+    return build_dataclass(kind, values | fields)
 
 
 def parse_time_ms(text: str | None) -> int | None:

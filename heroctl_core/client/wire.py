@@ -302,7 +302,11 @@ def check_base_path(call: ApiCall, base_path: str, head: ResponseHead, body: byt
 
 
 def parse_problem(document: Any) -> HeroctlError:
-    """Convert a decoded problem document to an error. Raise KeyError or TypeError if invalid."""
+    """Convert a decoded problem document, as in the results of /v1/read, to an error.
+
+    Raises:
+        KeyError, TypeError: `document` is not a problem document.
+    """
     reason, detail = str(document["reason"]), str(document["detail"])
     hint = document.get("hint")
     if reason in REJECT_REASONS:

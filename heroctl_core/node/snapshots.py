@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, BinaryIO
 from ..backup.save import Snapshot
 from ..backup.save import SnapshotSaver as Saving
 from ..catalogue.access_control.authorization import OPERATOR, Actor, check_permission
+from ..catalogue.values import validate_confirm_cluster
 from ..config.model import Config
 from ..crypto.keys import load_key_file
-from ..errors import UsageError
 from .lifecycle import DryRunResult, Lifecycle
 from .opening import parse_path_argument, resolve_config
 
@@ -109,7 +109,7 @@ class Snapshots:
 
         check_permission(actor, "restore", "snapshot", "*")
         options = RestoreOptions(
-            confirm_cluster=_validate_confirm_cluster(confirm_cluster),
+            confirm_cluster=validate_confirm_cluster(confirm_cluster),
             expect_sha256=expect_sha256,
             encrypted=encrypted,
             revoke_tokens=revoke_tokens,
@@ -181,7 +181,7 @@ def restore(
     local = _describe_stopped_node(resolved_config, alone=config is None)
     options = RestoreOptions(
         force_bootstrap=force_bootstrap,
-        confirm_cluster=_validate_confirm_cluster(confirm_cluster),
+        confirm_cluster=validate_confirm_cluster(confirm_cluster),
         expect_sha256=expect_sha256,
         encrypted=encrypted,
         revoke_tokens=revoke_tokens,
@@ -198,19 +198,6 @@ def restore(
         probe=lambda addresses: probe_peers(addresses, name, keys, resolved_config, clock),
     ) as opened:
         return opened.execute()
-
-
-def _validate_confirm_cluster(name: object) -> str:
-    """Return `name`, or raise UsageError if it is not a non-empty string.
-
-    A restore plan would treat a missing name as a confirmation that has not been requested yet.
-    """
-    if not isinstance(name, str) or not name:
-        raise UsageError(
-            f"confirm_cluster is {name!r}, not the name of a cluster",
-            hint="pass the name of the cluster to overwrite, as in cp.config.cluster.name",
-        )
-    return name
 
 
 def _describe_stopped_node(config: Config, *, alone: bool) -> LocalSettings:

@@ -10,6 +10,7 @@ from typing import Annotated, Any, Final
 from ..base.clock import rfc3339
 from ..catalogue.access_control.authorization import Actor
 from ..catalogue.backup_records import RestoreTest, to_json
+from ..catalogue.backups import RUN_PREFIX, TEST_PREFIX
 from ..recovery.audit_report import build_test_report
 from .declaration import IGNORED, operation
 from .node_interface import ApiNode
@@ -162,6 +163,30 @@ def get_backup_status(node: ApiNode, actor: Actor) -> Json:
     body["keys"] = [*node.doctor.keys()]
     lag = node.status().outlook
     return body | {"exposure": None if lag is None else lag.to_json()}
+
+
+_HISTORY: Final = {
+    "runs archives restore_tests": [Json],
+    "pruned": Json,
+    "retention_hold": Schema(Json) | None,
+    "tested_ms": int,
+}
+
+
+@operation("GET /v1/backup/history", returns=_HISTORY)
+def get_backup_history(node: ApiNode, actor: Actor) -> Json:
+    """Return the backup records as they are stored, with times in Unix milliseconds."""
+    for name in ("*", RUN_PREFIX, TEST_PREFIX):
+        actor.check("list", "backup", name)
+    backups = node.backups
+    return {
+        "runs": [*map(to_json, backups.runs())],
+        "archives": [*map(to_json, backups.archives())],
+        "restore_tests": [*map(to_json, backups.restore_tests())],
+        "pruned": to_json(backups.pruned()),
+        "retention_hold": to_json(backups.retention_hold()),
+        "tested_ms": backups.tested_ms(),
+    }
 
 
 @operation("GET /v1/backup/position", returns=_POSITION, is_bound=True)

@@ -158,6 +158,16 @@ class Status:
         age_s = self.raft.last_contact_s
         return age_s if math.isfinite(age_s) else None
 
+    @property
+    def version(self) -> str:
+        """The release that this node runs."""
+        return __version__
+
+    @property
+    def warnings(self) -> list[str]:
+        """All warnings that `heroctl status` shows."""
+        return list(self.to_json()["warnings"])
+
     def _find_member(self, member_id: str | None) -> Member | None:
         return next((m for m in self.raft.members if m.member_id == member_id), None)
 

@@ -317,6 +317,10 @@ class NodeStatus:
         revision: The revision of the node's local state.
         age_s: The maximum staleness of that state in seconds, or None if it was never up to date.
         warnings: Problems that need an operator's attention.
+        generation: The generation of the cluster.
+        epoch: The epoch of the state, which each restore increases.
+        is_paused: Whether backups, alerts and expiry are suspended since a restore.
+        rows: The number of rows in each table that the caller may see.
     """
 
     cluster: str
@@ -329,3 +333,7 @@ class NodeStatus:
     revision: int
     age_s: float | None
     warnings: list[str]
+    generation: int = 0
+    epoch: int = 0
+    is_paused: bool = False
+    rows: dict[str, int] = field(default_factory=dict)

@@ -3,9 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
+import io
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from dataclasses import replace
+from operator import attrgetter
+from pathlib import Path
 from typing import Any, Final
 
 import pytest
@@ -18,11 +23,19 @@ from heroctl_core import (
     Extension,
     LockHeld,
     LockLost,
+    NodeStatus,
     Refusal,
     UsageError,
     errors,
+    generate_key_file,
     new_request_id,
+    outline,
 )
+from heroctl_core.alerts.alert import Alert, Severity
+from heroctl_core.catalogue import backup_records as records
+from heroctl_core.catalogue.audit import verify_chain
+from heroctl_core.client.aio import resources as async_resources
+from heroctl_core.client.blocking import resources as blocking_resources
 from tests.harness.blocking_adapter import BlockingAdapter
 
 KINDS: Final = ("alone", "member", "client", "async client")
@@ -39,14 +52,15 @@ def planes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]]
     """Yield one control plane of each kind. The clients connect to the member."""
     directory = tmp_path_factory.mktemp("planes")
     address, raft = (f"127.0.0.1:{port}" for port in find_free_ports(2))
-    config = directory / "node.yaml"
+    config, key_file = directory / "node.yaml", directory / "backup.key"
+    generate_key_file(key_file)
     config.write_text(
         f"node: {{data_dir: {directory}/member}}\nraft: {{listen: '{raft}'}}\n"
-        f"api: {{listen: '{address}'}}\n"
+        f"api: {{listen: '{address}'}}\nbackup: {{encryption_key_file: {key_file}}}\n"
     )
     flags = [Extension("flags", apply_flag)]
     with ExitStack() as stack:
-        alone = ControlPlane.open(data_dir=directory / "alone", extensions=flags)
+        alone = ControlPlane.open(data_dir=directory / "alone", key_file=key_file, extensions=flags)
         member = ControlPlane.open(config, bootstrap=True, extensions=flags)
         stack.enter_context(alone)
         stack.enter_context(member)
@@ -275,3 +289,201 @@ def test_extension_table_is_called_and_read(cp: Any) -> None:
     assert [(item.name, item.row) for item in flags.list()] == [("dark", b"on")]
     with expect_rejection("invalid"):
         flags.call(b"nonsense")
+
+
+@pytest.fixture
+def node(cp: Any, planes: dict[str, Any]) -> ControlPlane:
+    """Return the node behind `cp`."""
+    return cp if isinstance(cp, ControlPlane) else planes["member"]
+
+
+SERVICES: Final = (
+    *("jobs", "secrets", "settings", "ingress", "nodes", "metrics", "locks", "tasks", "acl"),
+    *("acl.policies", "acl.roles", "acl.tokens", "members", "audit", "alerts", "rotation"),
+    *("snapshot", "backups", "continuous_backup", "restore_tests"),
+)
+# These methods work on a node's own memory or threads, or build commands for its `submit`.
+NODE_ONLY: Final = {
+    "": "open reload serve submit view",
+    "acl": "anonymous authenticate bootstrap catch_up recognise reset time_ms warnings who",
+    "acl.policies": "put_command",
+    "acl.roles": "put_command",
+    "acl.tokens": "expire put_command put_first",
+    "alerts": "close evaluate list_warnings look start",
+    "backups": "acknowledgements change change_archive put_run record records run_created_at "
+    "unreadable",
+    "continuous_backup": "locate",
+    "jobs": "revert_command status_command",
+    "locks": "drop_command",
+    "metrics": "append_command delete_command expire",
+    "nodes": "ages",
+    "restore_tests": "ask begin_due close look",
+    "rotation": "advance look",
+    "secrets": "revert_command",
+    "settings": "revert_command",
+    "tasks": "claim here list_local note_end record_end",
+}
+ROW_DECODERS: Final = "build_value decode_row get_row_name may_see name_of of_bytes of_row"
+
+
+def list_parameters(method: Any) -> list[tuple[object, ...]]:
+    """Return the name, kind and default of each parameter that a client can offer."""
+    parameters = inspect.signature(method).parameters.values()
+    return [(p.name, p.kind, p.default) for p in parameters if p.name not in ("actor", "fits")]
+
+
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")
+@pytest.mark.parametrize("client_class", [Client, AsyncClient])
+@pytest.mark.parametrize("path", ["", *SERVICES])
+def test_clients_have_every_call_of_a_node(
+    planes: dict[str, Any], client_class: Any, path: str
+) -> None:
+    """A new method of a node needs the same signature in the clients, or an entry in NODE_ONLY."""
+    roots = planes["member"], client_class("unix:unused.sock")
+    ours, theirs = map(attrgetter(path), roots) if path else roots
+    excluded = {*NODE_ONLY.get(path, "").split(), *ROW_DECODERS.split()}
+    names = [name for name in dir(ours) if not name.startswith("_") and name not in excluded]
+    methods = [name for name in names if inspect.isroutine(getattr(ours, name))]
+    assert methods
+    assert [name for name in methods if not hasattr(theirs, name)] == []
+    for name in methods:
+        if (client_class, name) != (AsyncClient, "task"):  # It forwards its keyword arguments.
+            assert list_parameters(getattr(theirs, name)) == list_parameters(getattr(ours, name))
+
+
+def test_page_goes_backward_from_a_name(cp: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The result is the same when it takes several responses, and when those are cut short."""
+    for name in "abcdefg":
+        cp.jobs.put(name, {"padding": "x" * 1000})
+
+    def check_pages() -> None:
+        for options, expected in (
+            ({"before": "g", "limit": 5}, "bcdef"),
+            ({"before": "g"}, "abcdef"),
+            ({"before": "f", "after": "b", "limit": 9}, "cde"),
+            ({"before": "a"}, ""),
+            ({"after": "d", "limit": 2}, "ef"),
+        ):
+            assert "".join(job.name for job in cp.jobs.page(**options)) == expected
+
+    check_pages()
+    for module in (async_resources, blocking_resources):
+        monkeypatch.setattr(module, "_PAGE_ITEMS", 3)
+    monkeypatch.setattr("heroctl_core.server.resource_routes.PAGE_BYTES", 1500)
+    check_pages()
+
+
+def test_metric_series_are_listed_in_pages(cp: Any) -> None:
+    """`after` and `limit` work as for other resources."""
+    for name in ("paged_a", "paged_b", "paged_c"):
+        cp.metrics.append(name, [(int(time.time() * 1000), 1.0)])
+    page = cp.metrics.list("paged", after="paged_a", limit=1)
+    assert [series.series for series in page] == ["paged_b"]
+
+
+def test_both_kinds_of_status_have_the_same_facts(cp: Any, node: ControlPlane) -> None:
+    """Every field of a client's status is also an attribute of a node's."""
+    cp.jobs.put("web", {})
+    status, expected = cp.status(), node.status()
+    for name in {*NodeStatus.__slots__} - {"age_s", "revision", "rows"}:
+        assert getattr(status, name) == getattr(expected, name), name
+    assert (status.generation, status.rows["jobs"]) == (1, 1)
+
+
+def test_members_are_listed_and_administered(cp: Any, node: ControlPlane) -> None:
+    """The only member is the leader, so it keeps the leadership."""
+    [member], [expected] = cp.members.list(), node.members.list()
+    for name in ("member_id", "name", "address", "voter", "connected", "leads", "version"):
+        assert getattr(member, name) == getattr(expected, name)
+    assert cp.members.transfer_leader(member.name).member_id == member.member_id
+    assert 0 <= cp.members.sync_time() < 60
+    with expect_rejection("not_found"):
+        cp.members.remove("nobody")
+
+
+def test_audit_log_is_searched_and_verified(cp: Any, node: ControlPlane) -> None:
+    """A client gets the node's records, with times in whole seconds."""
+    revision = cp.jobs.put("audited", {}).revision
+    [record] = cp.audit.list(contains="audited", limit=1)
+    [expected] = node.audit.list(contains="audited", limit=1)
+    assert record.revision == revision
+    assert replace(record, time_ms=expected.time_ms) == expected
+    assert record.time_ms // 1000 == expected.time_ms // 1000
+    assert [first.number for first in cp.audit.list(after=0, limit=2)] == [1, 2]
+    assert cp.audit.list(after=record.number - 1, limit=1) == [record]
+    assert cp.audit.authors([revision]) == {revision: record.actor}
+    assert verify_chain(cp.audit.chain()) >= record.number
+
+
+def test_alerts_are_listed_and_acknowledged(
+    cp: Any, node: ControlPlane, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The acknowledgement appears in the list."""
+    name = f"test_{new_request_id().hex()}"
+    alert = Alert(name, "disk", Severity.WARNING, "full: no space", "run: df", cause="no space")
+    alert = replace(alert, commands=("df",))
+    monkeypatch.setattr("heroctl_core.alerts.alerts.evaluate_rules", lambda *_: (alert,))
+    node.alerts.evaluate()
+    [listed] = cp.alerts.list()
+    assert replace(listed, since_ms=None) == alert
+    assert abs(listed.since_ms - time.time() * 1000) < 60_000
+    assert cp.alerts.acknowledge(name, "disk").acknowledged.alert == name
+    node.alerts.evaluate()
+    assert cp.alerts.list()[0].acknowledged.subject == "disk"
+    with expect_rejection("not_found"):
+        cp.alerts.acknowledge(name)
+    assert cp.alerts.test() == {}
+
+
+def test_backup_history_has_the_records_of_the_node(cp: Any, node: ControlPlane) -> None:
+    """The records are equal to the millisecond."""
+    run = records.Run(1001, 1002, "n", "m", state=records.RunState.DONE, ended_ms=1003)
+    copies = {"far": records.Copy(records.CopyState.OK, 1004)}
+    archive = records.Archive("a", "c", 1, 7, 1005, 10, "00", copies=copies)
+    checks = (records.Check("rows", True, "equal"),)
+    test = records.RestoreTest(1006, 1007, records.Verdict.PASSED, checks=checks)
+    stored = {f"run/{run.name}": run, "archive/a": archive, f"test/{test.name}": test}
+    for name, record in {**stored, "retention/far": records.Pruned(1008, 2)}.items():
+        node.backups.change(name, lambda _, record=record: record)
+    assert (cp.backups.runs(), cp.backups.archives()) == ([run], [archive])
+    assert cp.backups.restore_tests() == cp.restore_tests.list() == [test]
+    assert cp.backups.pruned() == {"far": records.Pruned(1008, 2)}
+    assert (cp.backups.tested_ms(), cp.backups.retention_hold()) == (1007, None)
+    assert cp.continuous_backup.position() == node.continuous_backup.position()
+    with pytest.raises(UsageError, match="continuous backup is off"):
+        cp.continuous_backup.flush()
+
+
+def test_backup_history_needs_permission(planes: dict[str, Any]) -> None:
+    """A token for jobs sees no backups."""
+    acl = planes["member"].acl
+    acl.put_policy("jobs", [{"resource": "job", "name": "*", "actions": ["*"]}])
+    token = acl.put_token("jobs", ["jobs"]).text
+    with Client(planes["client"].address, token=token) as client, expect_rejection("denied"):
+        client.backups.runs()
+
+
+def test_snapshot_is_saved_and_restored(cp: Any, node: ControlPlane, tmp_path: Path) -> None:
+    """An existing file is kept, and a restore needs the name of the cluster."""
+    cp.jobs.put("kept", {})
+    saved = cp.snapshot.save(file := tmp_path / "now.tar.gz")
+    assert (saved.sha256, saved.counts["jobs"], saved.stale) == (outline(file).sha256, 1, False)
+    with pytest.raises(UsageError, match="exists"):
+        cp.snapshot.save(file)
+    assert cp.snapshot.save(stream := io.BytesIO()).size_bytes == len(stream.getvalue())
+    cp.jobs.put("lost", {})
+    with pytest.raises(UsageError, match="confirm_cluster is None"):
+        cp.snapshot.restore(file, confirm_cluster=None)
+    report = cp.snapshot.restore(file, confirm_cluster=node.status().cluster)
+    assert [job.name for job in cp.jobs.list()] == ["kept"]
+    assert report.safety_copy.exists()
+    assert report.to_json()["receipt"] == report.receipt
+    assert report.to_json()["archive_sha256"] == saved.sha256
+
+
+def test_key_rotation_reports_its_progress(cp: Any) -> None:
+    """The old key stays for some seconds, so the rotation is not done yet."""
+    cp.secrets.put("db", b"fake")
+    assert cp.rotation.begin().secrets == 1
+    progress = cp.rotation.progress()
+    assert (progress.secrets, progress.is_done) == (1, False)

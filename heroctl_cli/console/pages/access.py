@@ -8,7 +8,6 @@ from datetime import datetime
 from typing import Any
 
 from heroctl_core import build_path
-from heroctl_core.catalogue.access_control.acl import ANONYMOUS
 from heroctl_core.errors import CommandRejected
 
 from ...commands.acl import ACTIONS
@@ -108,7 +107,7 @@ def map_policy_holders(
 ) -> dict[str, tuple[str, ...]]:
     """Map each policy to the tokens that hold it, directly or through a role."""
     policies_by_role = {role["name"]: role["policies"] for role in roles}
-    by_policy: dict[str, tuple[str, ...]] = {ANONYMOUS: ("every caller without a token",)}
+    by_policy: dict[str, tuple[str, ...]] = {"anonymous": ("every caller without a token",)}
     for token in tokens:
         names = {*token["policies"]}.union(
             *(policies_by_role.get(role, ()) for role in token["roles"])

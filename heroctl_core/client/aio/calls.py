@@ -10,9 +10,10 @@ from contextlib import suppress
 from time import monotonic
 from typing import Final, TypeVar
 
+from ...base.formatting import describe_error
 from ...errors import HeroctlError, RightsChanged, Unreachable
 from ..credentials import ClientCredentials
-from ..dialing import NodeAddress, describe_error, is_permanent_failure
+from ..dialing import NodeAddress, is_permanent_failure
 from ..intermediaries import parse_media_type
 from ..response_parser import MalformedResponse, ResponseHead, ResponseParser
 from ..retry import NodeSelector, RetryState

@@ -25,6 +25,8 @@ if TYPE_CHECKING:
     from ...values.rows import NodeStatus, Written
     from .acl import Acl
     from .activity import Locks, Metrics, Tasks
+    from .administration import Alerts, AuditLog, Members, Rotation
+    from .backups import Backups, ContinuousBackup, RestoreTests, Snapshots
     from .extensions import Extensions
     from .kinds import Ingress, Jobs, Nodes, Secrets, Settings
     from .watching import Watch
@@ -92,6 +94,14 @@ class AsyncClient(EndpointMixin, ClientCoordination):
     tasks: LazyService[Tasks] = LazyService("activity", "Tasks")
     acl: LazyService[Acl] = LazyService("acl", "Acl")
     extensions: LazyService[Extensions] = LazyService("extensions", "Extensions")
+    members: LazyService[Members] = LazyService("administration", "Members")
+    audit: LazyService[AuditLog] = LazyService("administration", "AuditLog")
+    alerts: LazyService[Alerts] = LazyService("administration", "Alerts")
+    rotation: LazyService[Rotation] = LazyService("administration", "Rotation")
+    snapshot: LazyService[Snapshots] = LazyService("backups", "Snapshots")
+    backups: LazyService[Backups] = LazyService("backups", "Backups")
+    continuous_backup: LazyService[ContinuousBackup] = LazyService("backups", "ContinuousBackup")
+    restore_tests: LazyService[RestoreTests] = LazyService("backups", "RestoreTests")
 
     def __init__(
         self,
@@ -211,9 +221,9 @@ class AsyncClient(EndpointMixin, ClientCoordination):
             Unreachable: No node responded.
         """
         from ...values.rows import NodeStatus
+        from ...values.value import build_dataclass
 
-        body: dict[str, Any] = (await self.request("GET", "/v1/status")).body
-        return NodeStatus(**{name: body[name] for name in NodeStatus.__slots__})
+        return build_dataclass(NodeStatus, (await self.get("/v1/status")).body)
 
     async def close(self) -> None:
         """Stop this client's elections, tasks and lock renewals, and disconnect. Idempotent."""

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from ...base.quoting import quote
+from ...catalogue.reads import check_page
 from ...catalogue.values import check_name, check_type, invalid_input, validate_text_map
 from ...state.points import Sample
 from ...values.rows import HeldLock, MetricSeries, Written
@@ -232,12 +233,19 @@ class Metrics(RemoteService):
         )
 
     def list(
-        self, prefix: str = "", *, consistency: Consistency = "linearizable"
+        self,
+        prefix: str = "",
+        *,
+        limit: int | None = None,
+        after: str | None = None,
+        consistency: Consistency = "linearizable",
     ) -> builtins.list[MetricSeries]:
         """Return the series that the caller may see, without samples, sorted by name and labels.
 
         Args:
             prefix: Return only names that start with this prefix.
+            limit: The maximum number of results, or None for all.
+            after: Return only names that sort after this one.
             consistency: "linearizable", or "stale" to read the node's local state.
 
         Raises:
@@ -245,7 +253,9 @@ class Metrics(RemoteService):
             NotApplied: The cluster has no leader or no quorum.
             Unreachable: No node responded.
         """
-        return self._fetch_series("/v1/metrics", prefix=prefix, consistency=consistency)
+        check_page(prefix, after, limit)
+        series = self._fetch_series("/v1/metrics", prefix=prefix, consistency=consistency)
+        return [item for item in series if after is None or item.series > after][:limit]
 
     def delete(
         self,

@@ -38,6 +38,9 @@ class RemoteService:
     def _fetch_body(self, path: str, **query: object) -> Any:
         return (self._request("GET", path, query=query)).body
 
+    def _post(self, path: str, **body: object) -> Any:
+        return (self._request("POST", path, body=body)).body
+
     def _follow(self, noun: str, collection: str, parse: Callable[[Document], T]) -> LocalCopy[T]:
         source = HttpCacheSource(self._client._background_calls, collection, parse)
         return open_cache(noun, source)
@@ -90,8 +93,21 @@ class RemoteCollection(RemoteService, Generic[V]):
             NotApplied: The cluster has no leader or no quorum.
             Unreachable: No node responded.
         """
+        return self.page(prefix, labels=labels, limit=limit, after=after, consistency=consistency)
+
+    def page(
+        self,
+        prefix: str = "",
+        *,
+        labels: Mapping[str, str] | str | None = None,
+        limit: int | None = None,
+        after: str | None = None,
+        before: str | None = None,
+        consistency: Consistency = "linearizable",
+    ) -> builtins.list[V]:
+        """Return resources as `list` does, or with `before` the last ones before that name."""
         query = {"prefix": prefix or None, "consistency": consistency, **build_label_query(labels)}
-        documents = fetch_all_pages(self._request, f"/v1/{self.place}", after, limit, query)
+        documents = fetch_all_pages(self._request, f"/v1/{self.place}", after, limit, query, before)
         return [parse_value(self.value, document) for document in documents]
 
     def follow(self) -> LocalCopy[V]:
@@ -277,11 +293,26 @@ def fetch_all_pages(
     after: str | None,
     limit: int | None,
     query: Mapping[str, object],
+    before: str | None = None,
 ) -> list[dict[str, Any]]:
-    """Fetch the documents of a list page by page, up to `limit`."""
+    """Fetch the first `limit` documents of a list page by page, or the last `before` a name."""
     if limit is not None and (type(limit) is not int or limit < 1):
         raise UsageError(f"limit is {quote(limit)}, not a positive integer")
     documents: list[dict[str, Any]] = []
+    while before is not None:
+        count = _PAGE_ITEMS if limit is None else min(limit - len(documents), _PAGE_ITEMS)
+        # A response that reaches its size limit lacks its last items, so ask for the remainder.
+        window: list[dict[str, Any]] = []
+        while len(window) < count:
+            start = window[-1]["name"] if window else after
+            bounds = {"after": start, "before": before, "limit": count}
+            if not (items := (request("GET", path, query={**query, **bounds})).body["items"]):
+                return window + documents
+            window += items
+        documents[:0] = window[-count:]
+        if len(documents) == limit:
+            return documents
+        before = documents[0]["name"]
     while True:
         page_limit = None if limit is None else min(limit - len(documents), _PAGE_ITEMS)
         page = (request("GET", path, query={**query, "after": after, "limit": page_limit})).body

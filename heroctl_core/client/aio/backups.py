@@ -1,0 +1,132 @@
+"""The client's services for snapshots, the backup history, continuous backup and restore tests."""
+
+from __future__ import annotations
+
+import builtins
+from collections.abc import Sequence
+from contextlib import nullcontext
+from pathlib import Path
+from time import monotonic
+from typing import Any, BinaryIO
+
+from ...backup.position import ClusterPosition
+from ...backup.save import Snapshot
+from ...base.files import AtomicFile, wrap_os_errors
+from ...catalogue import backup_records as records
+from ...catalogue.backup_records import Archive, Pruned, RestoreTest, RetentionHold, Run
+from ...catalogue.values import check_type, validate_confirm_cluster
+from ...errors import UsageError
+from ..documents import RemoteRestoreReport, parse_record
+from .resources import RemoteService
+
+
+class Snapshots(RemoteService):
+    """Snapshots in files on this machine. The arguments are those of `ControlPlane.snapshot`."""
+
+    async def save(
+        self, target: Path | str | BinaryIO, *, encrypted: bool = True, overwrite: bool = False
+    ) -> Snapshot:
+        """Download a verified archive of one node's state.
+
+        A path is created only if the download is complete. A stream may have received a part of the
+        archive when this raises.
+        """
+        if not (isinstance(target, str | Path) or hasattr(target, "write")):
+            raise UsageError(f"target is {target!r}, neither a path nor a file")
+        started_s, query = monotonic(), {"unencrypted": not encrypted or None}
+        with (
+            AtomicFile(target, overwrite=overwrite)
+            if isinstance(target, str | Path)
+            else nullcontext(target)
+        ) as sink:
+            received = await self._client.download("/v1/snapshot", query, sink)
+        return parse_record(Snapshot, received.summary, duration_s=monotonic() - started_s)
+
+    async def restore(
+        self,
+        source: Path | str,
+        *,
+        confirm_cluster: str,
+        expect_sha256: str | None = None,
+        encrypted: bool = True,
+        revoke_tokens: bool = False,
+        paused: bool = False,
+        without: Sequence[str] = (),
+        force_bootstrap: bool = False,
+    ) -> RemoteRestoreReport:
+        """Upload an archive, and replace the state of the running cluster with it.
+
+        The node decrypts the archive with its own keys. `force_bootstrap` needs the unix socket.
+        """
+        check_type("source", source, str | Path)
+        query = {
+            "archive_name": str(source),
+            "confirm_cluster": validate_confirm_cluster(confirm_cluster),
+            "expect_sha256": expect_sha256,
+            "unencrypted": not encrypted,
+            "revoke_tokens": revoke_tokens,
+            "paused": paused,
+            "without": ",".join(without) or None,
+        }
+        route = "/v1/restore" if force_bootstrap else "/v1/snapshot"
+        with wrap_os_errors(source), Path(source).open("rb") as file:
+            body = (await self._client.upload(route, query, file, Path(source).stat().st_size)).body
+        safety_copy = body["safety_copy"] and Path(body["safety_copy"])
+        return parse_record(RemoteRestoreReport, body, safety_copy=safety_copy, _document=body)
+
+
+class Backups(RemoteService):
+    """The backup history in one node's local state, as in `ControlPlane.backups`."""
+
+    async def runs(self) -> list[Run]:
+        """Return all backup runs, newest first."""
+        return [*map(records.parse_run, await self._fetch_history("runs"))]
+
+    async def archives(self) -> list[Archive]:
+        """Return the archives with their copies, newest first."""
+        return [*map(records.parse_archive, await self._fetch_history("archives"))]
+
+    async def pruned(self) -> dict[str, Pruned]:
+        """Return the result of the latest retention pass, by destination."""
+        results = (await self._fetch_history("pruned")).items()
+        return {destination: records.parse_pruned(result) for destination, result in results}
+
+    async def retention_hold(self) -> RetentionHold | None:
+        """Return the hold on backups from before a restore, or None if there is none."""
+        hold = await self._fetch_history("retention_hold")
+        return None if hold is None else records.parse_hold(hold)
+
+    async def restore_tests(self) -> list[RestoreTest]:
+        """Return the finished restore tests, newest first."""
+        return [*map(records.parse_restore_test, await self._fetch_history("restore_tests"))]
+
+    async def tested_ms(self) -> int:
+        """Return when a restore test last passed, in Unix milliseconds, or 0 if none has."""
+        return int(await self._fetch_history("tested_ms"))
+
+    async def _fetch_history(self, key: str) -> Any:
+        return (await self._fetch_body("/v1/backup/history"))[key]
+
+
+class ContinuousBackup(RemoteService):
+    """Continuous backup. The methods are those of `ControlPlane.continuous_backup`."""
+
+    async def flush(self) -> ClusterPosition:
+        """Store all changes made so far, without waiting for the next interval."""
+        return ClusterPosition.from_json(await self._post("/v1/backup/flush"))
+
+    async def position(self) -> ClusterPosition:
+        """Return the cluster's position without flushing."""
+        return ClusterPosition.from_json(await self._fetch_body("/v1/backup/position"))
+
+
+class RestoreTests(RemoteService):
+    """Restore tests. The methods are those of `ControlPlane.restore_tests`."""
+
+    async def start(self) -> str:
+        """Start a restore test, and return its name without waiting for it."""
+        return str((await self._post("/v1/backup/tests"))["name"])
+
+    async def list(self) -> builtins.list[RestoreTest]:
+        """List the finished restore tests, newest first."""
+        return await self._client.backups.restore_tests()
