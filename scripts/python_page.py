@@ -1,4 +1,4 @@
-"""The page on the Python API, made from the docstrings of the library."""
+"""Generate the Python API reference from the docstrings of the library."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import inspect
 import re
 import sys
 import textwrap
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import is_dataclass
 from enum import EnumType
 from functools import cached_property
@@ -19,7 +19,39 @@ import heroctl_core
 from heroctl_core import errors
 from heroctl_core.catalogue import reads, writes
 
-# Classes that a program finds as parts of a control plane.
+# The names that most programs need, and what each is for.
+ESSENTIAL: Final = {
+    "Client": "Connect to a cluster from another process",
+    "AsyncClient": "The same client for asyncio",
+    "ControlPlane": "Run a node inside your own process",
+    "Cluster": "Annotate code that accepts a `Client` or a `ControlPlane`",
+    "Job": "A job definition, as `cp.jobs.get` returns it",
+    "Secret": "A secret and its metadata",
+    "Setting": "A configuration value",
+    "Written": "The result of a write, with its revision",
+    "Change": "One event of `cp.watch`",
+    "Lock": "A distributed lock from `cp.lock`",
+    "HeroctlError": "The base class of all errors",
+    "CommandRejected": "The request was refused; do not retry it unchanged",
+    "NotApplied": "The request had no effect; it is safe to retry",
+    "OutcomeUnknown": "A write may have been applied; retry it with the same `request_id`",
+}
+# The prefixes of the modules whose names belong to each topic. The longest match wins.
+TOPICS: Final = {
+    "Clients": "client cluster",
+    "Resources and transactions": "values catalogue state",
+    "Watches and local caches": "catalogue.watching cache",
+    "Locks and scheduled tasks": "locks tasks values.tasks catalogue.locks catalogue.tasks",
+    "Access control and audit": "catalogue.access_control catalogue.audit values.permissions",
+    "Snapshots and backups": "backup snapshot crypto node.snapshots node.doctor catalogue.backup "
+    "config.retention_policy",
+    "Restores and restore tests": "recovery node.restore_test_host",
+    "Status, members and alerts": "server raft alerts catalogue.members catalogue.rotation",
+    "Embedding and extensions": "control_plane config node base interpreter version "
+    "state.extensions state.table_view catalogue.extensions",
+    "Errors": "errors",
+}
+# Classes that a program reaches as attributes of a control plane.
 PARTS: Final = {
     "ControlPlane": "cp",
     "ExtensionTable": 'cp.extensions["NAME"]',
@@ -27,36 +59,43 @@ PARTS: Final = {
     "Roles": "cp.acl.roles",
     "Tokens": "cp.acl.tokens",
 }
-ROWS: Final = """\
-Jobs, secrets, ingress routes, nodes, policies, roles and tokens have these calls. `V` is the type
-of such a row, as `Job`.
+_RESOURCES: Final = """\
+Jobs, secrets, settings, ingress routes, nodes, locks, tasks, policies, roles and tokens share these
+methods. `V` is the type of the resource, such as `Job`. Locks have no `delete`.
 """
-# Classes whose calls several parts have: they are told once.
+_COMMON_METHODS: Final = ("Methods of every resource", _RESOURCES)
+# Base classes whose methods several services have. They are documented once.
 SHARED: Final = {
-    "Resource": ("Every kind of row", ROWS),
-    "Versioned": ("Versions of jobs and secrets", "Both keep their last versions.\n"),
+    "ReadOnlyResource": _COMMON_METHODS,
+    "Resource": _COMMON_METHODS,
+    "Versioned": ("Versions", "Jobs, secrets and settings keep their most recent versions.\n"),
 }
-# Arguments that the head describes.
+# Arguments that the introduction describes.
 COMMON: Final = {"actor", "consistency", "request_id"}
-# Public, and of use only to the server and to a node's own work.
+# Their standard descriptions are omitted. A specific one, such as a required permission, stays.
+_COMMON_TEXTS: Final = ("The caller whose permissions", '"linearizable", or', "An idempotency key")
+# Public names that only the server and a node's own threads use.
 INTERNAL: Final = {
     *("ages", "api_tls", "change", "change_archive", "expire", "forget", "go_on", "has_room"),
-    *("is_operators", "push", "put_first", "put_run", "record", "records", "release", "start"),
+    *("is_operators", "push", "put_first", "put_run", "record", "records"),
+    *("View.release", "TableView.release"),
     *("add_missed", "confirm_renewal", "is_unfiltered", "schedule_notification"),
-    *("tell", "to_json", "wants", "Watch.begin", "Watch.end"),
+    *("tell", "to_json", "wants", "Watch.begin", "Watch.end", "ControlPlane.alerts.start"),
     *(f"ControlPlane.{part}.close" for part in ("alerts", "restore_tests", "watches")),
 }
-HEAD: Final = f"""\
-What `heroctl_core` exports, and what a control plane, here `cp`, carries. `help(cp.jobs.put)` says
-the same. Examples that run: [embedding.md](../how-to/embedding.md). What later releases keep:
-[stability.md](stability.md).
-
+INTRODUCTION: Final = """\
+Import every name from `heroctl_core`. On this page, `cp` is a `ControlPlane`; a `Client` has
+[the same calls](../how-to/clients.md#one-interface). See also the
+[embedding guide](../how-to/embedding.md) and the [stability policy](stability.md).
+"""
+CONVENTIONS: Final = f"""\
+## Common arguments
 | Argument | Meaning |
 |---|---|
-| `actor` | who asks, as `cp.acl.authenticate` tells; by default `OPERATOR`, who may do everything |
-| `expect` | the revision that the row must have; 0: it must not exist |
-| `request_id` | the same for a write and its retries; `new_request_id` makes one |
-| `consistency` | `"linearizable"`, or `"stale"` for this node's copy |
+| `actor` | The caller, from `cp.acl.authenticate`. The default, `OPERATOR`, may do everything |
+| `expect` | The revision that the row must have, or 0 if it must not exist |
+| `request_id` | An idempotency key, shared by a write and its retries. See `new_request_id` |
+| `consistency` | `"linearizable"`, or `"stale"` to read the node's local state |
 
 ## Calls that write
 {writes.WRITE_GUARANTEES}
@@ -64,48 +103,76 @@ the same. Examples that run: [embedding.md](../how-to/embedding.md). What later 
 ## Calls that read
 {reads.READ_GUARANTEES}
 """
-TYPES: Final = """\
-## Types
-What the API shows as well has `to_json()`. `Command`, `Consistency`, `Outcome` and `Sample` are
-names for annotations.
-"""
 ERRORS: Final = """\
 ## Errors
-Each says what you may do now, and its `hint` names the way out. The indented ones are kinds of the
-one above.
+The class of an error says whether a retry is safe, and its `hint` suggests the next step. Indented
+errors are subclasses of the one above.
 """
 MARKS: Final = {
     writes.WRITE_GUARANTEES: "[Writes](#calls-that-write). ",
     reads.READ_GUARANTEES: "[Reads](#calls-that-read). ",
 }
+_SECTION: Final = re.compile(r"^(Args|Attributes|Returns|Yields|Raises):\n((?: +.*\n?)+)", re.M)
 
 
 def python_page() -> str:
-    """All of it but the title."""
-    found = [name for name in names() if not name.path.startswith("heroctl_core.")]
-    owners = {name.path.rpartition(".")[0] for name in found}
+    """Return the page without its title."""
+    sections = collect_sections()
+    lines = [INTRODUCTION, *list_names(sections), CONVENTIONS]
+    lines += ["## Functions", *sections.pop(""), "\n## ControlPlane", *sections.pop("cp")]
+    services = sorted(title for title in sections if title.startswith("cp."))
+    for title in (*dict(SHARED.values()), *services):
+        lines += [f"\n## {title}", *sections.pop(title)]
+    for topic in TOPICS:
+        if types := sorted(name for name in sections if get_topic(name) == topic):
+            lines.append(f"\n## {topic}")
+        for name in types:
+            lines += [f"\n### {name}", *sections[name]]
+    return "\n".join([*lines, "", ERRORS, *error_list(errors.HeroctlError)])
+
+
+def collect_sections() -> dict[str, list[str]]:
+    """Return the paragraphs of each class or service by its title. Functions have the title ""."""
+    public = [name for name in names() if not name.path.startswith("heroctl_core.")]
+    owners = {name.path.rpartition(".")[0] for name in public}
     sections = {title: [text] for title, text in SHARED.values()}
-    for name in found:
+    sections["Cluster"] = [doc(heroctl_core.Cluster)]
+    for name in public:
         is_owner = name.path in owners
-        title = _title(name.path if is_owner else name.path.rpartition(".")[0], name.value)
+        title = _get_title(name.path if is_owner else name.path.rpartition(".")[0], name.value)
         text = about(name.value) if is_owner else entry(name)
         lines = sections.setdefault(title, [])
         if text and text not in lines and not (is_owner and lines):
             lines.append(text)
-    functions, control_plane = sections.pop(""), sections.pop("cp")
-    parts = sorted(title for title in sections if title.startswith("cp."))
-    types = sorted(sections.keys() - {*parts, *(title for title, _ in SHARED.values())})
-    shown = [HEAD, "## Functions", *functions, "\n## ControlPlane", *control_plane]
-    for title in (*(title for title, _ in SHARED.values()), *parts):
-        shown += [f"\n## {title}", *sections[title]]
-    shown.append(f"\n{TYPES}")
-    for title in types:
-        shown += [f"### {title}", *sections[title], ""]
-    return "\n".join([*shown, ERRORS, *error_list(errors.HeroctlError)])
+    return sections
 
 
-def _title(owner: str, value: object) -> str:
-    """The section in which a class or part has its members."""
+def list_names(sections: Collection[str]) -> Iterator[str]:
+    """Yield the table of the essential names, and then all other names by topic."""
+
+    def link(name: str) -> str:
+        anchor = "errors" if get_topic(name) == "Errors" else name.lower()
+        has_section = name in sections or name == "ControlPlane" or anchor == "errors"
+        return f"[`{name}`](#{anchor})" if has_section else f"`{name}`"
+
+    yield "## Essential names\n| Name | Purpose |\n|---|---|"
+    yield from (f"| {link(name)} | {purpose} |" for name, purpose in ESSENTIAL.items())
+    yield "\n## Other names by topic"
+    for topic in TOPICS:
+        others = (n for n in heroctl_core.__all__ if n not in ESSENTIAL and get_topic(n) == topic)
+        yield f"- **{topic}:** {', '.join(map(link, others))}"
+    yield ""
+
+
+def get_topic(name: str) -> str:
+    """Return the topic of an exported name. Raise ValueError if its module has none."""
+    module = heroctl_core._MODULE_BY_NAME[name]
+    prefixes = ((prefix, topic) for topic, text in TOPICS.items() for prefix in text.split())
+    return max((len(prefix), topic) for prefix, topic in prefixes if module.startswith(prefix))[1]
+
+
+def _get_title(owner: str, value: object) -> str:
+    """Return the title of the section that lists a member of `owner`."""
     title = PARTS.get(owner, re.sub("^ControlPlane", "cp", owner))
     if title.startswith("cp.") and inspect.isfunction(value):
         return SHARED.get(value.__qualname__.partition(".")[0], (title, ""))[0]
@@ -113,16 +180,16 @@ def _title(owner: str, value: object) -> str:
 
 
 def about(value: Any) -> str:
-    """What stands at the head of a section: a docstring, and the fields or members."""
-    if inspect.isfunction(value):  # a constructor, which the fields tell
+    """Return the start of a section: a docstring, and the fields or members."""
+    if inspect.isfunction(value):  # The fields describe a constructor.
         return ""
-    is_told = inspect.isclass(value) or isinstance(value, property | cached_property)
-    of: Any = value if is_told else type(value)
+    has_docstring = inspect.isclass(value) or isinstance(value, property | cached_property)
+    of: Any = value if has_docstring else type(value)
     return f"{doc(of)}\n{fields(of) if is_dataclass(of) or isinstance(of, EnumType) else ''}"
 
 
 def fields(of: Any) -> str:
-    """The fields of a dataclass or the members of an enumeration, with their comments."""
+    """Return the source of a dataclass's fields or an enumeration's members."""
     source = textwrap.dedent(inspect.getsource(of))
     (definition,) = ast.parse(source).body
     assert isinstance(definition, ast.ClassDef)
@@ -134,13 +201,15 @@ def fields(of: Any) -> str:
 
 
 def entry(name: Name) -> str:
-    """One call or property; nothing for what a program has no use for."""
+    """Describe a method or property, or return "" if it is internal or deprecated."""
     value, last = name.value, name.path.rpartition(".")[2]
     if {last, name.path} & INTERNAL:
         return ""
     function = getattr(value, "fget", getattr(value, "func", value))
-    # Some calls are there under a second name.
+    # A function under a second name is an alias.
     if not inspect.isfunction(function) or function.__name__ != last:
+        return ""
+    if "warn_renamed" in function.__code__.co_names:
         return ""
     taken = "" if function is not value else f"({', '.join(arguments(function))})"
     returned = exported(function.__annotations__.get("return", "None"), function)
@@ -148,7 +217,7 @@ def entry(name: Name) -> str:
 
 
 def arguments(function: Any) -> Iterator[str]:
-    """Each with its type and default, but for those that mean the same everywhere."""
+    """Yield each parameter with its type and default, except the common ones."""
     has_star = False
     for parameter in inspect.signature(function).parameters.values():
         is_required = parameter.default is parameter.empty
@@ -157,12 +226,13 @@ def arguments(function: Any) -> Iterator[str]:
         if parameter.kind is parameter.KEYWORD_ONLY and not has_star:
             has_star = True
             yield "*"
-        text = exported(f"{parameter.name}: {parameter.annotation}", function)
+        stars = {"VAR_POSITIONAL": "*", "VAR_KEYWORD": "**"}.get(parameter.kind.name, "")
+        text = exported(f"{stars}{parameter.name}: {parameter.annotation}", function)
         yield text if is_required else f"{text} = {parameter.default!r}"
 
 
 def exported(annotation: str, used_by: Any) -> str:
-    """The annotation, by the names that `heroctl_core` gives to its classes."""
+    """Rewrite an annotation to use the names that `heroctl_core` exports."""
     module = vars(sys.modules[used_by.__module__])
     for name, there in heroctl_core._ORIGINAL_NAMES.items():
         if module.get(there) is getattr(heroctl_core, name):
@@ -171,17 +241,31 @@ def exported(annotation: str, used_by: Any) -> str:
 
 
 def doc(value: Any) -> str:
-    """The docstring, with a link for the promise that many calls share."""
+    """Return the docstring as Markdown, with a link instead of the shared guarantees."""
     text = inspect.getdoc(value) or ""
-    for promise, mark in MARKS.items():
-        if text.endswith(promise):
-            return mark + text.removesuffix(promise).rstrip()
-    return text
+    for guarantees, mark in MARKS.items():
+        if text.endswith(guarantees):
+            text = mark + text.removesuffix(guarantees).rstrip()
+    return re.sub(r"\n{3,}", "\n\n", _SECTION.sub(_render_section, text)).rstrip()
+
+
+def _render_section(match: re.Match[str]) -> str:
+    """Render a Google-style section, such as `Args:`, as a Markdown list."""
+    title, body = match[1], textwrap.dedent(match[2])
+    if title in ("Returns", "Yields"):
+        return f"{title}:\n\n- {' '.join(body.split())}\n"
+    items = []
+    for item in re.split(r"\n(?=\S)", body.strip()):
+        name, _, text = " ".join(item.split()).partition(": ")
+        if title != "Args" or name not in COMMON or not text.startswith(_COMMON_TEXTS):
+            items.append(f"- `{name}`: {text}\n" if text else f"- {name}\n")
+    return f"{'Arguments' if title == 'Args' else title}:\n\n{''.join(items)}" if items else ""
 
 
 def error_list(error: type[errors.HeroctlError], depth: int = 0) -> Iterator[str]:
-    """An error that is exported, and below it its kinds."""
+    """Yield a list item for an exported error, and nested ones for its subclasses."""
     if error.__name__ in heroctl_core.__all__:
-        yield f"{'  ' * depth}- `{error.__name__}` – {doc(error).replace(chr(10), ' ')}"
+        text = textwrap.indent(doc(error), "  " * (depth + 1)).lstrip()
+        yield f"{'  ' * depth}- `{error.__name__}` – {text}"
         for kind in error.__subclasses__():
             yield from error_list(kind, depth + 1)

@@ -28,8 +28,8 @@ PATHS_WITHOUT_NODE_KEYS = (
     "/v1/cluster/transfer-leader?", "/v1/cluster/sync-time?", "/v1/cluster/join?",
     "/v1/cluster/yield?", "/v1/alerts/test?", "/v1/alerts/acknowledge?", "/v1/lock-renewals?",
     "/v1/backup/schedule?", "/v1/backup/runs/", "/v1/backup/runs?", "/v1/backup/status?",
-    "/v1/backup/timeline?", "/v1/backup/verify?", "/v1/backup/archives?", "/v1/backup/archives/",
-    "/v1/backup/retention?", "/v1/backup/retention/", "/v1/backup/tests?", "/v1/backup/key-copies?",
-    "/v1/task-run/", "/v1/task-pause/", "/v1/task-claim/", "/v1/task-end/", "/livez?", "/readyz?",
-    "/v1/openapi.json?",
+    "/v1/backup/history?", "/v1/backup/timeline?", "/v1/backup/verify?", "/v1/backup/archives?",
+    "/v1/backup/archives/", "/v1/backup/retention?", "/v1/backup/retention/", "/v1/backup/tests?",
+    "/v1/backup/key-copies?", "/v1/task-run/", "/v1/task-pause/", "/v1/task-claim/",
+    "/v1/task-end/", "/livez?", "/readyz?", "/v1/openapi.json?",
 )  # fmt: skip

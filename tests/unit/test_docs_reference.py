@@ -10,6 +10,7 @@ from pathlib import Path
 import jsonschema_rs
 import pytest
 
+import heroctl_core
 from heroctl_core.config.documents import read_documents
 from heroctl_core.config.keys import KEYS, build_json_schema, walk_keys
 from heroctl_core.config.load import LoadedConfig, load_with_origins
@@ -86,3 +87,20 @@ def test_reference_gives_a_sentence_and_a_default_for_every_key() -> None:
         is_block = any(other.startswith(f"{key}.") for other in KEYS)
         assert is_block or defaults[key].strip(), key
     assert defaults["backup.enabled"] == " `false` "
+
+
+def test_python_reference_starts_with_the_essential_names() -> None:
+    """Every exported name is in the index, and the essential ones come first."""
+    index = (ROOT / "docs/reference/python.md").read_text().partition("## Common arguments")[0]
+    essential, _, others = index.partition("## Other names by topic")
+    assert "[`Client`](#client)" in essential
+    assert "`RaftStatus`" in others
+    assert [name for name in heroctl_core.__all__ if f"`{name}`" not in index] == []
+
+
+def test_python_reference_has_lists_and_no_deprecated_aliases() -> None:
+    """Indented docstring sections would run together as one Markdown paragraph."""
+    page = (ROOT / "docs/reference/python.md").read_text()
+    assert "  Arguments:\n\n  - `path`: The file to create.\n" in page
+    assert not re.findall(r"(?m)^ *(?:Args|Attributes|Returns|Raises):\n +\S.*", page)
+    assert not re.findall(r"`(?:look|name_of|tell)\(|[Dd]eprecated", page)
