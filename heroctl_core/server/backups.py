@@ -5,11 +5,11 @@ The node's services check the permissions.
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, get_type_hints
 
 from ..base.clock import rfc3339
 from ..catalogue.access_control.authorization import Actor
-from ..catalogue.backup_records import RestoreTest, to_json
+from ..catalogue.backup_records import Archive, Pruned, RestoreTest, RetentionHold, Run, to_json
 from ..catalogue.backups import RUN_PREFIX, TEST_PREFIX
 from ..recovery.audit_report import build_test_report
 from .declaration import IGNORED, operation
@@ -165,10 +165,18 @@ def get_backup_status(node: ApiNode, actor: Actor) -> Json:
     return body | {"exposure": None if lag is None else lag.to_json()}
 
 
+def _describe_record(kind: type) -> Json:
+    """Declare the fields of a stored record. Only those of simple types get a specific schema."""
+    simple = (int, str, bool, int | None, str | None)
+    return {name: hint if hint in simple else Any for name, hint in get_type_hints(kind).items()}
+
+
 _HISTORY: Final = {
-    "runs archives restore_tests": [Json],
-    "pruned": Json,
-    "retention_hold": Schema(Json) | None,
+    "runs": [_describe_record(Run)],
+    "archives": [_describe_record(Archive)],
+    "restore_tests": [_describe_record(RestoreTest)],
+    "pruned": map_of(_describe_record(Pruned)),
+    "retention_hold": Schema(_describe_record(RetentionHold)) | None,
     "tested_ms": int,
 }
 

@@ -103,4 +103,4 @@ def test_python_reference_has_lists_and_no_deprecated_aliases() -> None:
     page = (ROOT / "docs/reference/python.md").read_text()
     assert "  Arguments:\n\n  - `path`: The file to create.\n" in page
     assert not re.findall(r"(?m)^ *(?:Args|Attributes|Returns|Raises):\n +\S.*", page)
-    assert not re.findall(r"`(?:look|name_of|tell)\(|[Dd]eprecated", page)
+    assert not re.findall(r"`(?:look|of_row|tell)\(|[Dd]eprecated", page)

@@ -98,7 +98,7 @@ class EndpointMixin:
         path: str,
         query: Mapping[str, object] | None,
         sink: DownloadSink,
-        on_size: Callable[[int], None] = lambda _: None,
+        on_size: Callable[[int], None] | None = None,
     ) -> Download:
         """Stream an archive into `sink`. The node may be silent for up to ten minutes.
 
@@ -124,7 +124,8 @@ class EndpointMixin:
             if parse_media_type(head).startswith(("text/", "application/json")):
                 raise ForeignResponse(head)
             size = head.headers.get("content-length", "")
-            on_size(int(size or 0))
+            if on_size is not None:
+                on_size(int(size or 0))
             while chunk := await connection.read_chunk(TRANSFER_TIMEOUT_S):
                 digest.update(chunk)
                 count += len(chunk)

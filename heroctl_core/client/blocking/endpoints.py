@@ -99,7 +99,7 @@ class EndpointMixin:
         path: str,
         query: Mapping[str, object] | None,
         sink: DownloadSink,
-        on_size: Callable[[int], None] = lambda _: None,
+        on_size: Callable[[int], None] | None = None,
     ) -> Download:
         """Stream an archive into `sink`. The node may be silent for up to ten minutes.
 
@@ -125,7 +125,8 @@ class EndpointMixin:
             if parse_media_type(head).startswith(("text/", "application/json")):
                 raise ForeignResponse(head)
             size = head.headers.get("content-length", "")
-            on_size(int(size or 0))
+            if on_size is not None:
+                on_size(int(size or 0))
             while chunk := connection.read_chunk(TRANSFER_TIMEOUT_S):
                 digest.update(chunk)
                 count += len(chunk)
