@@ -15,7 +15,7 @@ import sys
 import textwrap
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import click
 from public_surface import lost, surface
@@ -23,7 +23,9 @@ from python_page import python_page
 
 from heroctl_cli.main import heroctl
 from heroctl_core.client.intermediaries import NODE_KEYS
-from heroctl_core.config.keys import KEYS, build_json_schema, resolve_block, walk_keys
+from heroctl_core.config.keys import KEYS
+from heroctl_core.config.options import REQUIRED, Key
+from heroctl_core.config.values import to_json_tree
 from heroctl_core.server.route import Retry, Route
 from heroctl_core.server.routes import ROUTES
 
@@ -47,6 +49,20 @@ SAMPLE_HEAD: Final = """\
 # contains a secret, run: chmod o= FILE
 """
 
+
+def list_restart_keys() -> str:
+    """Name the blocks and keys that a reload does not apply, with any exceptions in them."""
+    names = [
+        f"`{name}`" + (f" (except {', '.join(inner)})" if inner else "")
+        for name, key in KEYS.items()
+        if key.option.reloads is False or ("." not in name and not key.option.reloads)
+        for inner in [
+            [f"`{n}`" for n, k in KEYS.items() if n.startswith(f"{name}.") and k.option.reloads]
+        ]
+    ]
+    return f"{', '.join(names[:-1])} and\n{names[-1]}"
+
+
 CONFIGURATION_HEAD: Final = f"""\
 # server.yaml
 {MADE}
@@ -58,8 +74,7 @@ comes from, and `heroctl config schema` prints a JSON Schema for editors. `${{NA
 is replaced by that environment variable, also for numbers and booleans.
 
 `systemctl reload heroctl-server` applies most changes to a running server. These need a restart:
-`cluster`, `node`, `raft`, `api`, `secrets`, `backup.encryption_key_file` and
-`backup.encryption_recipients`. So does adding or removing `tls` as a whole. The server logs each
+{list_restart_keys()}. So does adding or removing `tls` as a whole. The server logs each
 changed key, and whether it needs a restart.
 """
 
@@ -88,32 +103,32 @@ What `--help` says of every command. [Exit codes](errors.md#exit-codes) have a t
 """
 
 
-def value_of(key: str, node: Any) -> str:
-    """The default or an example, as YAML."""
-    if KEYS[key].example:
-        return KEYS[key].example
-    default = node.get("default")
+def format_sample_value(key: Key) -> str:
+    """Return the example of a key, or else its default, as YAML."""
+    if key.option.example:
+        return key.option.example
+    default = to_json_tree(key.make_default())
     plain = isinstance(default, str) and re.fullmatch(r"[\w/][\w./:-]*", default)
     return str(default) if plain else json.dumps(default)
 
 
 def sample() -> str:
-    """examples/deploy/server.yaml."""
-    schema = build_json_schema()
+    """Render examples/deploy/server.yaml."""
     lines = [SAMPLE_HEAD]
-    for key, node in walk_keys(schema, schema["$defs"]):
+    for key, declared in KEYS.items():
         *outer, name = key.split(".")
-        is_block = resolve_block(node, schema["$defs"]) is not None
         depth = len(outer) + sum(block in NAMED for block in outer)
         item = outer and outer[-1] in LISTS
         first = item and name == "type"
         indent = "  " * depth + ("- " if first else "  " if item else "")
-        text = f"{indent}{name}:" + ("" if is_block else f" {value_of(key, node)}")
+        text = f"{indent}{name}:" + (
+            "" if declared.is_block else f" {format_sample_value(declared)}"
+        )
         mark = "" if key in SAID else "#"
         if not outer:
             lines.append("")
         comment = f"##{' ' * len(indent)} "
-        description = KEYS[key].description.replace("`", "")
+        description = declared.option.description.replace("`", "")
         lines += textwrap.wrap(
             description, WIDTH, initial_indent=comment, subsequent_indent=comment
         )
@@ -123,45 +138,41 @@ def sample() -> str:
     return "\n".join(lines).replace("\n\n\n", "\n\n") + "\n"
 
 
-def allowed(node: Any) -> str:
-    """What a value may be, in a few words; nothing where an example says it."""
-    node = next((n for n in node.get("anyOf", []) if n.get("type") != "null"), node)
-    if "enum" in node:
-        return ", ".join(f"`{word}`" for word in node["enum"])
-    if "minimum" in node:
-        return f"{node['minimum']} to {node['maximum']}"
-    return "`true`, `false`" if node.get("type") == "boolean" else ""
+def describe_allowed(key: Key) -> str:
+    """Return the choices or the range of a key, if it has them."""
+    if key.option.choices:
+        return ", ".join(f"`{word}`" for word in key.option.choices)
+    if key.type is int and key.option.bounds:
+        return "{} to {}".format(*key.option.bounds)
+    return "`true`, `false`" if key.type is bool else ""
 
 
 def configuration() -> str:
-    """docs/reference/configuration.md."""
-    schema = build_json_schema()
+    """Render docs/reference/configuration.md."""
     lines = [CONFIGURATION_HEAD]
-    for name, node in schema["properties"].items():
-        lines += [f"## {name}", KEYS[name].description, ""]
+    for block in (name for name in KEYS if "." not in name):
+        lines += [f"## {block}", KEYS[block].option.description, ""]
         lines += ["| Key | Default | Example | Allowed | Meaning |", "|---|---|---|---|---|"]
-        _, *inner = walk_keys({"properties": {name: node}}, schema["$defs"])
-        lines += [row(key, node, schema["$defs"]) for key, node in inner]
+        lines += [row(name, key) for name, key in KEYS.items() if name.startswith(f"{block}.")]
         lines.append("")
     return "\n".join(lines)
 
 
-def describe_default(node: Any) -> str:
+def describe_default(key: Key) -> str:
     """Return the default of a key that is not a block, for the reference table."""
-    if "default" not in node:
+    if key.default is REQUIRED:
         return "required"
-    default = node["default"]
+    default = to_json_tree(key.make_default())
     if default in (None, "", [], {}):
         return "not set"
     return f"`{default if isinstance(default, str) else json.dumps(default)}`"
 
 
-def row(key: str, node: Any, definitions: dict[str, Any]) -> str:
+def row(name: str, key: Key) -> str:
     """Return the row of the configuration reference for one key."""
-    entry, is_block = KEYS[key], resolve_block(node, definitions) is not None
-    default = entry.default or ("" if is_block else describe_default(node))
-    example = f"`{entry.example}`" if entry.example else ""
-    cells = (f"`{key}`", default, example, allowed(node), entry.meaning)
+    default = key.option.computed or ("" if key.is_block else describe_default(key))
+    example = f"`{key.option.example}`" if key.option.example else ""
+    cells = (f"`{name}`", default, example, describe_allowed(key), key.option.doc)
     return "".join(f"| {cell} " if cell else "| " for cell in cells) + "|"
 
 

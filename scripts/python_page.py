@@ -197,7 +197,18 @@ def fields(of: Any) -> str:
     written = [part for part in written if not ast.unparse(part).startswith("_")]
     written = [part for part in written if "DeprecatedAlias(" not in ast.unparse(part)]
     lines = source.splitlines()[written[0].lineno - 1 : written[-1].end_lineno]
+    if of.__module__ == "heroctl_core.config.model":
+        lines = [format_option(part) for part in written]
     return f"\n```python\n{exported(textwrap.dedent(chr(10).join(lines)), of)}\n```\n"
+
+
+def format_option(part: Any) -> str:
+    """Show a field that `option` declares as a plain dataclass field with its default."""
+    default = ast.unparse(part.value.args[0])
+    if isinstance(part.value.args[0], ast.Name) and not default.isupper():
+        default = f"field(default_factory={default})"
+    declaration = f"{part.target.id}: {ast.unparse(part.annotation)}"
+    return declaration if default == "REQUIRED" else f"{declaration} = {default}"
 
 
 def entry(name: Name) -> str:

@@ -55,8 +55,6 @@ ADAPTERS: dict[str, tuple[str, ...]] = {
     "httptools": ("client.response_parser", "server.http.request"),
     "jinja2": ("heroctl_cli.console.rendering",),
     "msgpack": ("base.codec",),
-    "pydantic": ("config.schema", "config.load", "config.explain"),
-    "pydantic_core": ("config.explain",),
     "pysyncobj": ("raft.pysyncobj_adapter",),
     "yaml": ("config.yaml_text",),
     "zstandard": ("snapshot.sections",),

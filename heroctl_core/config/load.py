@@ -1,8 +1,4 @@
-"""Load and validate server.yaml, reporting all errors with file, line, column and key.
-
-This module, schema.py and explain.py are the pydantic adapter. They do not know how the values are
-used.
-"""
+"""Load and validate server.yaml, reporting all errors with file, line, column and key."""
 
 from __future__ import annotations
 
@@ -10,11 +6,9 @@ import os
 import re
 import socket
 from collections.abc import Container, Iterator, Mapping
-from dataclasses import dataclass, fields, is_dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, Final, get_args, get_type_hints
-
-from pydantic import ValidationError
+from typing import Any, Final
 
 from ..base.addresses import is_loopback
 from ..base.formatting import shell_quote
@@ -24,18 +18,13 @@ from ..base.schedule import Schedule
 from ..base.secret_files import is_secret_file_exposed
 from ..base.text import check_name
 from ..errors import ConfigError
-from . import explain, model, schema, values
+from . import model, values
 from .documents import read_documents, read_text_file
+from .options import list_keys
 from .secret_paths import SECRET_KEYS, is_secret_path
+from .validation import Validator
 from .yaml_hints import describe_non_mapping
-from .yaml_text import (
-    ParsedDocument,
-    Value,
-    format_key_path,
-    format_problem,
-    parse_bool_or_int,
-    walk_scalars,
-)
+from .yaml_text import ParsedDocument, Value, format_key_path, format_problem, walk_scalars
 
 _VARIABLE: Final = re.compile(r"\$\{([^}]*)\}")
 _DAY_MS: Final = 24 * 3600 * 1000
@@ -76,8 +65,8 @@ def load_with_origins(path: str | os.PathLike[str]) -> LoadedConfig:
     document = _parse_single_document(text, name)
     substituted = _substitute_variables(document)
     _check_inline_secrets(document, substituted, name, mode)
-    block = _validate_document(document, substituted, name)
-    config = _build_config(block, document, name)
+    blocks = _validate_document(document, substituted, name)
+    config = _build_config(blocks, document, name)
     origins = {
         format_key_path(
             path
@@ -86,8 +75,8 @@ def load_with_origins(path: str | os.PathLike[str]) -> LoadedConfig:
         if path
     }
     warnings = [
-        *_check_advertised_port(block, config),
-        *_check_api_listen(block, config),
+        *_check_advertised_port(blocks["raft"], config),
+        *_check_api_listen(document, config),
         *_collect_warnings(config),
     ]
     return LoadedConfig(config, tuple(warnings), origins)
@@ -100,7 +89,7 @@ def _parse_single_document(text: str, name: str) -> ParsedDocument:
         raise ConfigError(f"{name}:{line}:1: found a second document; allowed: one")
     document = documents[0] if documents else ParsedDocument(value={})
     if not isinstance(document.value, dict):
-        allowed = ", ".join(explain.list_allowed_keys(schema.Config))
+        allowed = ", ".join(list_keys(model.Config))
         description = describe_non_mapping(document.value)
         raise ConfigError(f"{name}:1:1: must be a mapping of {allowed}; {description}")
     return document
@@ -163,48 +152,21 @@ def _check_inline_secrets(
 
 def _validate_document(
     document: ParsedDocument, substituted: Mapping[KeyPath, str], name: str
-) -> schema.Config:
-    """Validate a document against the schema, raising ConfigError that lists every error."""
+) -> dict[str, Any]:
+    """Return the blocks of a document by name, or raise ConfigError that lists every error."""
     # A key without a value counts as omitted, so a block's contents can be commented out.
     tree = {k: v for k, v in document.value.items() if v is not None}  # type: ignore[union-attr]
-    problems = list(document.problems)
-    block = None
-    try:
-        block = schema.Config.model_validate(tree)
-    except ValidationError as error:
-        if _coerce_substituted_values(error, document, substituted):
-            return _validate_document(document, substituted, name)
-        reported_paths = {path for _, path, _ in problems}
-        for place, path, message in explain.explain_errors(error, document, schema.Config):
-            source = (
-                f" (from environment variable {substituted[path]})" if path in substituted else ""
-            )
-            if path not in reported_paths:
-                problems.append((place, path, message + source))
+    validator = Validator(document, substituted)
+    blocks = validator.read_keys(model.Config, tree, ())
+    reported_paths = {path for _, path, _ in document.problems}
+    problems = document.problems + [p for p in validator.problems if p[1] not in reported_paths]
     problems += _find_exposed_files(document)
     reported_paths = {path for _, path, _ in problems}
     problems += [p for p in _find_non_loopback_addresses(document) if p[1] not in reported_paths]
-    if problems or block is None:
+    if problems:
         lines = [format_problem(name, *problem) for problem in sorted(problems, key=lambda p: p[0])]
         raise ConfigError("\n".join(lines))
-    return block
-
-
-def _coerce_substituted_values(
-    error: ValidationError, document: ParsedDocument, substituted: Container[KeyPath]
-) -> bool:
-    """Convert substituted strings to integers or booleans where the schema requires them.
-
-    Return whether any value was converted.
-    """
-    is_changed = False
-    for path, text in explain.find_mistyped_strings(error, document):
-        if path in substituted:
-            value = parse_bool_or_int(text.strip())
-            if value is not None:
-                _set_at_path(document.value, path, value)
-                is_changed = True
-    return is_changed
+    return blocks
 
 
 def _find_non_loopback_addresses(
@@ -240,34 +202,36 @@ def _find_exposed_files(document: ParsedDocument) -> list[tuple[tuple[int, int],
     return problems
 
 
-def _build_config(block: schema.Config, document: ParsedDocument, name: str) -> model.Config:
-    """Build the frozen configuration, raising ConfigError if its values conflict."""
-    node_name = (
-        block.node.name if "name" in block.node.model_fields_set else _get_default_node_name()
-    )
-    peers = dict(block.raft.peers)
+def _build_config(blocks: dict[str, Any], document: ParsedDocument, name: str) -> model.Config:
+    """Fill in the computed defaults, raising ConfigError if the values conflict."""
+    node, raft, backup = blocks["node"], blocks["raft"], blocks["backup"]
+    node_name = node.name if _is_written(document, "node", "name") else _get_default_node_name()
+    peers = dict(raft.peers)
     # Every node may use the same list, which then includes the node itself.
     listed_address = peers.pop(node_name, None)
-    advertise = block.raft.advertise or listed_address
+    advertise = raft.advertise or listed_address
     try:
         if listed_address is not None and listed_address != advertise:
             raise ConfigError(
                 f"raft.peers: {node_name} is at {listed_address}, but raft.advertise is {advertise}"
             )
-        raft = block.raft.model_copy(update={"peers": peers, "advertise": advertise})
-        node = block.node.model_copy(update={"name": node_name})
-        destinations = [
-            s if s.name else s.model_copy(update={"name": f"{s.type}-{i}"})
-            for i, s in enumerate(block.backup.storage, 1)
-        ]
-        backup = block.backup.model_copy(update={"storage": destinations})
-        update = {"raft": raft, "node": node, "backup": backup}
-        config: model.Config = _freeze_block(model.Config, block.model_copy(update=update))
-        return config
+        storage = tuple(
+            replace(s, name=s.name or f"{s.type}-{i}") for i, s in enumerate(backup.storage, 1)
+        )
+        completed = {
+            "node": replace(node, name=node_name),
+            "raft": replace(raft, peers=peers, advertise=advertise),
+            "backup": replace(backup, storage=storage),
+        }
+        return model.Config(**blocks | completed)
     except (ConfigError, ValueError) as error:
         key = tuple(str(error).split(":", 1)[0].split("."))
         line, column = document.locate(key)
         raise ConfigError(f"{name}:{line}:{column}: {error}") from error
+
+
+def _is_written(document: ParsedDocument, *path: str) -> bool:
+    return path in dict(walk_scalars(document.value))
 
 
 def _get_default_node_name() -> str:
@@ -277,26 +241,7 @@ def _get_default_node_name() -> str:
         return model.Node().name
 
 
-def _freeze_block(kind: type[Any], block: Any) -> Any:
-    """Convert a pydantic block recursively to the frozen dataclass `kind`."""
-    hints = get_type_hints(kind)
-    return kind(
-        **{f.name: _freeze_value(hints[f.name], getattr(block, f.name)) for f in fields(kind)}
-    )
-
-
-def _freeze_value(hint: Any, value: Any) -> Any:
-    inner = next((a for a in get_args(hint) if is_dataclass(a)), hint)
-    if is_dataclass(inner) and isinstance(value, schema.Block):
-        return _freeze_block(inner, value)  # type: ignore[arg-type]
-    if isinstance(value, list):
-        return tuple(_freeze_value(inner, item) for item in value)
-    if isinstance(value, dict):
-        return {key: _freeze_value(inner, item) for key, item in value.items()}
-    return value
-
-
-def _check_advertised_port(block: schema.Config, config: model.Config) -> Iterator[str]:
+def _check_advertised_port(written: model.Raft, config: model.Config) -> Iterator[str]:
     """Warn if this node's entry in raft.peers has a different port from raft.listen.
 
     Setting raft.advertise declares that the port is mapped and suppresses the warning.
@@ -304,7 +249,7 @@ def _check_advertised_port(block: schema.Config, config: model.Config) -> Iterat
     listen_port, advertised_port = (
         a.rpartition(":")[2] for a in (config.raft.listen, config.raft.advertised)
     )
-    if block.raft.advertise is None and listen_port != advertised_port:
+    if written.advertise is None and listen_port != advertised_port:
         yield (
             f"raft.listen has port {listen_port}, but peers use this node's entry in raft.peers, "
             f"{config.raft.advertised}: correct one of them, or set raft.advertise if the port is "
@@ -312,9 +257,9 @@ def _check_advertised_port(block: schema.Config, config: model.Config) -> Iterat
         )
 
 
-def _check_api_listen(block: schema.Config, config: model.Config) -> Iterator[str]:
+def _check_api_listen(document: ParsedDocument, config: model.Config) -> Iterator[str]:
     """Warn if other machines can reach the Raft port while the API has its loopback default."""
-    if "listen" not in block.api.model_fields_set and not is_loopback(config.raft.advertised):
+    if not _is_written(document, "api", "listen") and not is_loopback(config.raft.advertised):
         host = config.raft.advertised.rpartition(":")[0]
         yield (
             "api.listen is not set, so clients on other machines cannot connect: set it to "

@@ -1,14 +1,14 @@
-"""The validated contents of server.yaml, as frozen dataclasses.
+"""The keys of server.yaml, declared as the fields of frozen dataclasses.
 
-This module must not depend on YAML, files or the environment. An embedded node builds these values
-directly and imports none of the libraries that config/load.py needs. config/keys.py describes each
-field.
+Validation, the JSON Schema, the sample file, the reference and reloading all follow from these
+declarations. This module must not depend on YAML, files or the environment, because an embedded
+node builds these values directly.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
@@ -18,6 +18,15 @@ from ..base.addresses import check_loopback as check_loopback
 from ..base.addresses import split_address as split_address
 from ..base.text import check_name
 from ..errors import ConfigError
+from .checks import (
+    check_address,
+    check_api_address,
+    check_cron,
+    check_time_zone,
+    normalize_recipient,
+)
+from .options import REQUIRED, option
+from .s3_providers import check_bucket
 
 RAFT_PORT: Final = 7101
 DEFAULT_CONFIG_FILE: Final = Path("/etc/heroctl/server.yaml")
@@ -44,26 +53,68 @@ class Secret:
 class Cluster:
     """The `cluster:` block: the cluster name and the number of nodes that bootstrap it."""
 
-    name: str = "heroctl"
-    bootstrap_expect: int | None = None  # None means this node and all its peers.
+    name: str = option(
+        "heroctl",
+        "The name of the cluster. Operators type it to confirm a restore.",
+        check=check_name,
+    )
+    bootstrap_expect: int | None = option(
+        None,
+        "The number of nodes that must reach each other at first start before they form a cluster.",
+        example="3",
+        computed="this node and all of `raft.peers`",
+        bounds=(1, 9),
+    )
 
 
 @dataclass(frozen=True, slots=True)
 class Node:
     """The `node:` block: this node's name and data directory."""
 
-    name: str = "node-1"
-    data_dir: Path = DEFAULT_DATA_DIR
+    name: str = option(
+        "node-1",
+        "The name of this node, unique in the cluster.",
+        example="n1",
+        computed="the short host name",
+        check=check_name,
+    )
+    data_dir: Path = option(
+        DEFAULT_DATA_DIR,
+        "The directory for the Raft log, Raft snapshots, local backups and safety copies. It must "
+        "be on a local disk.",
+    )
 
 
 @dataclass(frozen=True, slots=True)
 class Raft:
     """The `raft:` block. `peers` maps the name of each other node to its address."""
 
-    listen: str = f"127.0.0.1:{RAFT_PORT}"
-    advertise: str | None = None  # None means the same as `listen`.
-    peers: Mapping[str, str] = field(default_factory=dict)
-    election_timeout_ms: int = 1000
+    listen: str = option(
+        f"127.0.0.1:{RAFT_PORT}",
+        "The HOST:PORT on which this node listens for its peers. Without `tls`, it must be a "
+        "loopback address.",
+        check=check_address,
+    )
+    advertise: str | None = option(
+        None,
+        "The HOST:PORT that peers use to reach this node.",
+        example="10.0.0.1:7101",
+        computed="this node's entry in `raft.peers`, otherwise `raft.listen`",
+        check=check_address,
+    )
+    peers: Mapping[str, str] = option(
+        dict,
+        "The Raft address of each node, by node name. It may include this node, so that every "
+        "node can use the same list.",
+        example="{n1: 10.0.0.1:7101, n2: 10.0.0.2:7101, n3: 10.0.0.3:7101}",
+        check=check_address,
+    )
+    election_timeout_ms: int = option(
+        1000,
+        "The time in milliseconds without contact from the leader after which a new one is "
+        "elected.",
+        bounds=ELECTION_TIMEOUT_MS,
+    )
 
     @property
     def advertised(self) -> str:
@@ -75,25 +126,54 @@ class Raft:
 class Api:
     """The `api:` block: client listeners. `Config.socket_path` gives the default socket."""
 
-    listen: str = f"127.0.0.1:{API_PORT}"
-    socket: Path | None = None
-    metrics_require_token: bool = False
+    listen: str = option(
+        f"127.0.0.1:{API_PORT}",
+        "The HOST:PORT on which this node serves clients. Without `tls`, it must be a loopback "
+        "address.",
+        check=check_address,
+    )
+    socket: Path | None = option(
+        None,
+        "The path of the Unix socket, which root and the server's user can use without a token.",
+        example="/run/heroctl/heroctl.sock",
+        computed="`heroctl.sock` in `/run/heroctl` if that directory exists and `node.data_dir` "
+        "has its default, otherwise in `node.data_dir`",
+    )
+    metrics_require_token: bool = option(
+        False,
+        "If true, `/metrics` requires a token and shows only the series that the token may see.",
+    )
 
 
 @dataclass(frozen=True, slots=True)
 class Tls:
     """The `tls:` block: certificate files for peers and clients. Set all three or none."""
 
-    ca_file: Path | None = None
-    cert_file: Path | None = None
-    key_file: Path | None = None
+    ca_file: Path | None = option(
+        None, "The file with one or more trusted CA certificates.", example="/etc/heroctl/ca.crt"
+    )
+    cert_file: Path | None = option(
+        None,
+        "This node's certificate, as created by `heroctl tls issue`. It must name this node.",
+        example="/etc/heroctl/n1.crt",
+    )
+    key_file: Path | None = option(
+        None,
+        "The private key of `tls.cert_file`. The file must have mode 600.",
+        example="/etc/heroctl/n1.key",
+    )
 
 
 @dataclass(frozen=True, slots=True)
 class Secrets:
     """The `secrets:` block: the key that wraps the keyring, or None for the first backup key."""
 
-    key_file: Path | None = None
+    key_file: Path | None = option(
+        None,
+        "The file with the key that protects stored secrets. Every node needs the same key.",
+        example="/etc/heroctl/secrets.key",
+        computed="the first `backup.encryption_key_file`",
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,58 +183,209 @@ class Limits:
     Limits on the replicated state (limits.py) are the same everywhere and cannot be configured.
     """
 
-    api_body_bytes: int = limits.API_BODY_BYTES
-    api_threads: int = 16
-    api_connections: int = limits.API_CONNECTIONS
-    api_requests_per_s: int = limits.API_REQUESTS_PER_S
-    api_strangers_per_s: int = limits.API_UNAUTHENTICATED_PER_S
-    # A catalog node is marked as lost after this long without a heartbeat.
-    node_silence_s: int = 60
+    api_body_bytes: int = option(
+        limits.API_BODY_BYTES,
+        "The maximum size of a JSON request body, in bytes.",
+        bounds=(65_536, 16_777_216),
+    )
+    api_threads: int = option(
+        16, "The number of threads that handle API requests concurrently.", bounds=(2, 256)
+    )
+    api_connections: int = option(
+        limits.API_CONNECTIONS,
+        "The maximum number of client connections. At the limit, an idle connection is closed; if "
+        "none is idle, the new connection is rejected.",
+        bounds=(16, 100_000),
+    )
+    api_requests_per_s: int = option(
+        limits.API_REQUESTS_PER_S,
+        "The rate limit for each token, in requests per second.",
+        bounds=(1, 1_000_000),
+    )
+    api_strangers_per_s: int = option(
+        limits.API_UNAUTHENTICATED_PER_S,
+        "The rate limit for requests without a valid token, in requests per second for each "
+        "client address.",
+        bounds=(1, 1_000_000),
+    )
+    node_silence_s: int = option(
+        60,
+        "The time in seconds without a heartbeat after which a machine in the node catalog is "
+        "marked as lost. The leader's value applies.",
+        bounds=(1, 86_400),
+    )
 
 
 @dataclass(frozen=True, slots=True)
 class Log:
     """The `log:` block: the level and format of the server log."""
 
-    level: str = "info"  # debug | info | warning | error
-    format: str = "text"  # text | json
+    level: str = option(
+        "info", "The lowest severity that is logged.", choices=("debug", "info", "warning", "error")
+    )
+    format: str = option(
+        "text", "The format of log lines: plain text or JSON.", choices=("text", "json")
+    )
 
 
 @dataclass(frozen=True, slots=True)
 class Storage:
     """One entry of `backup.storage:`, a backup destination."""
 
-    type: str  # s3 | local
-    name: str
-    bucket: str | None = None
-    region: str | None = None
-    prefix: str = ""
-    access_key_id: str | None = None
-    access_key_id_file: Path | None = None
-    secret_access_key: Secret | None = None
-    secret_access_key_file: Path | None = None
-    endpoint_url: str | None = None
-    ca_file: Path | None = None
-    addressing_style: str = "auto"  # auto | path | virtual
-    provider: str | None = None  # aws | r2 | b2 | wasabi | minio
-    proxy_url: str | None = None
-    timeout_s: int = 120  # This is an idle timeout. Buffers along the way can take long to drain.
-    connections: int | None = None  # Connections per upload. None uses the provider's default.
-    server_side_encryption: str | None = None  # AES256 | aws:kms
-    kms_key_id: str | None = None
-    path: Path | None = None  # The directory of a local destination.
-    offsite: bool = False
-    medium: str | None = None
+    type: str = option(
+        REQUIRED,
+        "The type of destination: `s3` for an S3-compatible bucket, `local` for a directory.",
+        example="s3",
+        choices=("s3", "local"),
+    )
+    name: str = option(
+        REQUIRED,
+        "The name of the destination in commands, status output and alerts.",
+        example="near",
+        computed="its type and position, such as `s3-1`",
+        check=check_name,
+    )
+    bucket: str | None = option(
+        None,
+        "The name of the bucket. Required for `s3`.",
+        example="heroctl-backups",
+        bounds=(3, 63),
+        check=check_bucket,
+    )
+    region: str | None = option(
+        None,
+        "The region of the S3 bucket.",
+        example="us-east-2",
+        pattern=("^[A-Za-z0-9-]{1,63}$", "letters, digits and '-', as in us-east-2"),
+    )
+    prefix: str = option(
+        "", "The prefix of every object key in the bucket.", example="cluster-prod/"
+    )
+    access_key_id: str | None = option(
+        None,
+        "The S3 access key ID.",
+        example="AKIAEXAMPLE",
+        computed="the credentials that the AWS tools would find",
+    )
+    access_key_id_file: Path | None = option(
+        None,
+        "A file with the access key ID, as an alternative to `access_key_id`.",
+        example="/etc/heroctl/s3.id",
+    )
+    secret_access_key: Secret | None = option(
+        None,
+        "The S3 secret access key. If it is written here, other users must have no access to "
+        "server.yaml.",
+        example="example-only",
+    )
+    secret_access_key_file: Path | None = option(
+        None,
+        "A file with the secret access key, as an alternative to `secret_access_key`.",
+        example="/etc/heroctl/s3.secret",
+    )
+    endpoint_url: str | None = option(
+        None,
+        "The URL of the S3 service. Required for the providers `r2` and `minio`.",
+        example="https://s3.example.org",
+        computed="derived from `provider` and `region`",
+        pattern=(
+            r"^https?://[^/?#\s]+[^?#\s]*$",
+            "https:// or http://, then a host, as in https://minio.example.org:9000",
+        ),
+    )
+    ca_file: Path | None = option(
+        None,
+        "The file with the CA certificates that verify the S3 endpoint.",
+        example="/etc/ssl/certs/ca-certificates.crt",
+    )
+    addressing_style: str = option(
+        "auto",
+        "Selects whether requests name the bucket in the URL path or in the host name (`virtual`).",
+        choices=("auto", "path", "virtual"),
+    )
+    provider: str | None = option(
+        None,
+        "The S3 provider, which sets the defaults for endpoint, region and connections.",
+        example="aws",
+        computed="`aws`, or `minio` if `endpoint_url` is set",
+        choices=("aws", "r2", "b2", "wasabi", "minio"),
+    )
+    proxy_url: str | None = option(
+        None,
+        "The URL of the proxy for S3 requests.",
+        example="http://proxy.example.org:3128",
+        computed="the environment variable `HTTPS_PROXY`",
+        pattern=(
+            "^https?://[^@/]+$",
+            "https:// or http://, a host and a port, without a user and a path",
+        ),
+    )
+    timeout_s: int = option(
+        120,
+        "The time in seconds without any data transferred after which an S3 request fails.",
+        bounds=(1, 3_600),
+    )
+    connections: int | None = option(
+        None,
+        "The number of parts of one S3 upload that are sent concurrently.",
+        example="4",
+        computed="4, or 2 for `r2`",
+        bounds=(1, 16),
+    )
+    server_side_encryption: str | None = option(
+        None,
+        "The server-side encryption to request, for a bucket that requires it.",
+        example="aws:kms",
+        choices=("AES256", "aws:kms"),
+    )
+    kms_key_id: str | None = option(
+        None, "The KMS key to use with `server_side_encryption: aws:kms`.", example="alias/backups"
+    )
+    path: Path | None = option(
+        None,
+        "The directory in which backups are stored. Required for `local`.",
+        example="/srv/backups",
+    )
+    offsite: bool = option(
+        False,
+        "Set this to true if the destination survives the loss of the cluster's data center, for "
+        "example because it is at another provider.",
+        example="true",
+    )
+    medium: str | None = option(
+        None,
+        "The storage medium, such as `tape`. It is used to check the 3-2-1 backup rule.",
+        example="object store",
+        computed="`object store` for `s3`, `disk` for `local`",
+    )
 
 
 @dataclass(frozen=True, slots=True)
 class RestoreTest:
     """The `backup.test_restore:` block: scheduled restore tests."""
 
-    enabled: bool = False
-    schedule: str = "0 4 1 * *"
-    target: str | None = None  # A name under `clusters:`, or None for a local scratch node.
-    max_age_days: int | None = None  # None means two intervals of the schedule.
+    enabled: bool = option(
+        False,
+        "If true, the leader runs restore tests on schedule. See `heroctl backup test`.",
+        example="true",
+    )
+    schedule: str = option(
+        "0 4 1 * *", "The restore test schedule, as a cron expression.", check=check_cron
+    )
+    target: str | None = option(
+        None,
+        "The name of the cluster under `clusters` to restore into. Each test wipes that cluster.",
+        example="staging-cluster",
+        computed="a temporary node on the same machine",
+        check=check_name,
+    )
+    max_age_days: int | None = option(
+        None,
+        "The time in days without a passed test after which `restore_test_overdue` fires.",
+        example="35",
+        computed="two intervals of `backup.test_restore.schedule`",
+        bounds=(1, 3_650),
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -168,70 +399,202 @@ class Keep:
         yearly: The number of years for which the last snapshot of each is kept.
     """
 
-    daily: int = 0
-    weekly: int = 0
-    monthly: int = 0
-    yearly: int = 0
+    daily: int = option(
+        0,
+        "The number of days for which to keep the last snapshot of each.",
+        example="7",
+        bounds=(0, 10_000),
+    )
+    weekly: int = option(
+        0,
+        "The number of weeks for which to keep the last snapshot of each.",
+        example="4",
+        bounds=(0, 10_000),
+    )
+    monthly: int = option(
+        0,
+        "The number of months for which to keep the last snapshot of each.",
+        example="12",
+        bounds=(0, 10_000),
+    )
+    yearly: int = option(
+        0,
+        "The number of years for which to keep the last snapshot of each.",
+        example="3",
+        bounds=(0, 10_000),
+    )
 
 
 @dataclass(frozen=True, slots=True)
 class Continuous:
     """The `backup.continuous:` block: uploading changes between snapshots."""
 
-    every_s: int = 60  # The longest that a change waits before it is uploaded.
-    keep_days: int = 7  # The point-in-time recovery window.
+    every_s: int = option(
+        60,
+        "The maximum time in seconds that a change waits before it is uploaded.",
+        bounds=(1, 3_600),
+    )
+    keep_days: int = option(7, "The point-in-time recovery window, in days.", bounds=(1, 365))
 
 
 @dataclass(frozen=True, slots=True)
 class Backup:
     """The `backup:` block: schedule, destinations, encryption keys and retention."""
 
-    enabled: bool = False
-    schedule: str = "0 3 * * *"
-    timezone: str = "UTC"
-    jitter_s: int = 0
-    retention_days: int = 30
-    keep_at_least: int = 3
-    keep: Keep = field(default_factory=Keep)
-    max_age_hours: int | None = None  # None means two intervals of the schedule.
-    storage: tuple[Storage, ...] = ()
-    encryption_key_file: tuple[Path, ...] = ()  # The first key encrypts; all keys decrypt.
-    encryption_recipients: tuple[str, ...] = ()  # Public keys whose owners can also decrypt.
-    test_restore: RestoreTest = field(default_factory=RestoreTest)
-    continuous: Continuous | None = None  # None turns continuous backup off.
+    enabled: bool = option(
+        False, "If true, the leader takes snapshots on `backup.schedule`.", example="true"
+    )
+    schedule: str = option(
+        "0 3 * * *",
+        "The snapshot schedule, as a cron expression: minute, hour, day of month, month, weekday.",
+        check=check_cron,
+    )
+    timezone: str = option(
+        "UTC",
+        "The IANA time zone of the snapshot and restore test schedules.",
+        check=check_time_zone,
+    )
+    jitter_s: int = option(
+        0,
+        "The maximum delay of a scheduled snapshot, in seconds. Each cluster gets its own delay.",
+        bounds=(0, 86_400),
+        name="jitter",
+    )
+    retention_days: int = option(
+        30,
+        "The number of days to keep snapshots. Older ones are deleted unless another rule keeps "
+        "them.",
+        bounds=(1, 36_500),
+    )
+    keep_at_least: int = option(
+        3, "The minimum number of snapshots to keep, regardless of age.", bounds=(1, 10_000)
+    )
+    keep: Keep = option(
+        Keep, "Snapshots to keep in addition to those within `backup.retention_days`."
+    )
+    max_age_hours: int | None = option(
+        None,
+        "The time in hours without a verified snapshot after which `backup_overdue` fires.",
+        example="26",
+        computed="two intervals of `backup.schedule`",
+        bounds=(1, 87_600),
+    )
+    storage: tuple[Storage, ...] = option(
+        (), "The backup destination, or a list of destinations.", accepts_single=True
+    )
+    encryption_key_file: tuple[Path, ...] = option(
+        (),
+        "The file with the backup key, or a list of files. The first key encrypts new backups; "
+        "all keys can decrypt.",
+        example="/etc/heroctl/backup.key",
+        accepts_single=True,
+        reloads=False,
+    )
+    encryption_recipients: tuple[str, ...] = option(
+        (),
+        "Public keys, as printed by `heroctl key recipient`, whose owners can also decrypt "
+        "backups.",
+        max_items=16,
+        check=normalize_recipient,
+        reloads=False,
+    )
+    test_restore: RestoreTest = option(
+        RestoreTest,
+        "Restore tests, which restore a snapshot outside this cluster and verify the result.",
+    )
+    continuous: Continuous | None = option(
+        None,
+        "Continuous backup, which uploads changes between snapshots for point-in-time recovery.",
+        computed="off",
+    )
 
 
 @dataclass(frozen=True, slots=True)
 class AlertChannel:
     """One entry of `alerts:`, a channel that receives alert notifications."""
 
-    type: str  # webhook | slack | smtp | apprise
-    name: str
-    url: Secret | None = None
-    url_file: Path | None = None
-    signing_key_file: Path | None = None
-    server: str | None = None
-    sender: str | None = None
-    to: tuple[str, ...] = ()
-    user: str | None = None
-    password_file: Path | None = None
+    type: str = option(
+        REQUIRED,
+        "The type of the channel.",
+        example="webhook",
+        choices=("webhook", "slack", "smtp", "apprise"),
+    )
+    name: str = option(
+        REQUIRED,
+        "The name of the channel in status output and metrics.",
+        example="chat",
+        check=check_name,
+    )
+    url: Secret | None = option(
+        None,
+        "The URL that receives the alerts. Every type except `smtp` requires it or `url_file`.",
+        example="https://hooks.example.org/T000",
+    )
+    url_file: Path | None = option(
+        None, "A file with the URL, as an alternative to `url`.", example="/etc/heroctl/hook.url"
+    )
+    signing_key_file: Path | None = option(
+        None,
+        "A file with the key that signs the requests of a `webhook`.",
+        example="/etc/heroctl/hook.key",
+    )
+    server: str | None = option(
+        None,
+        "The HOST:PORT of the mail server. Port 465 uses implicit TLS. Required for `smtp`.",
+        example="mail.example.org:587",
+        check=check_address,
+    )
+    sender: str | None = option(
+        None, "The sender's email address. Required for `smtp`.", example="heroctl@example.org"
+    )
+    to: tuple[str, ...] = option(
+        (), "The recipients' email addresses. Required for `smtp`.", example="[ops@example.org]"
+    )
+    user: str | None = option(
+        None, "The SMTP user name. It requires `password_file`.", example="heroctl"
+    )
+    password_file: Path | None = option(
+        None, "A file with the SMTP password.", example="/etc/heroctl/mail.password"
+    )
 
 
 @dataclass(frozen=True, slots=True)
 class NamedCluster:
     """One entry of `clusters:`, a cluster that restore tests can restore into."""
 
-    addr: str  # https://HOST:PORT, or HOST:PORT for a loopback address.
-    token_file: Path | None = None
-    ca_file: Path | None = None  # None means `tls.ca_file`.
+    addr: str = option(
+        REQUIRED,
+        "The API address of the cluster. It must use https unless it is a loopback address.",
+        example="https://10.1.0.1:7100",
+        check=check_api_address,
+    )
+    token_file: Path | None = option(
+        None,
+        "A file with the same token as that cluster's `drill.token_file`.",
+        example="/etc/heroctl/staging.token",
+    )
+    ca_file: Path | None = option(
+        None,
+        "The file with the CA certificates that verify that cluster.",
+        example="/etc/heroctl/staging-ca.crt",
+        computed="`tls.ca_file`",
+    )
 
 
 @dataclass(frozen=True, slots=True)
 class Drill:
     """The `drill:` block: whether other clusters may run restore tests on this cluster."""
 
-    may_be_wiped: bool = False
-    token_file: Path | None = None
+    may_be_wiped: bool = option(
+        False,
+        "If true, other clusters may run restore tests here. Each test erases this cluster's "
+        "state.",
+    )
+    token_file: Path | None = option(
+        None,
+        "A file with the token that other clusters must present to run a restore test here.",
+        example="/etc/heroctl/drill.token",
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -256,18 +619,28 @@ class Config:
         ConfigError: A name or address is invalid, or two values conflict.
     """
 
-    cluster: Cluster = field(default_factory=Cluster)
-    node: Node = field(default_factory=Node)
-    raft: Raft = field(default_factory=Raft)
-    api: Api = field(default_factory=Api)
-    tls: Tls = field(default_factory=Tls)
-    secrets: Secrets = field(default_factory=Secrets)
-    limits: Limits = field(default_factory=Limits)
-    log: Log = field(default_factory=Log)
-    backup: Backup = field(default_factory=Backup)
-    alerts: tuple[AlertChannel, ...] = ()
-    clusters: Mapping[str, NamedCluster] = field(default_factory=dict)
-    drill: Drill = field(default_factory=Drill)
+    cluster: Cluster = option(Cluster, "Cluster-wide settings. Use the same values on every node.")
+    node: Node = option(Node, "Settings of this node.")
+    raft: Raft = option(Raft, "Communication between the nodes.")
+    api: Api = option(Api, "The HTTP API for clients.")
+    tls: Tls = option(Tls, "TLS for peers and clients. Set all three files or none.", reloads=True)
+    secrets: Secrets = option(Secrets, "Encryption of stored secrets.")
+    limits: Limits = option(
+        Limits, "Limits of this node. They may differ between nodes.", reloads=True
+    )
+    log: Log = option(Log, "The server log, which is written to stderr.", reloads=True)
+    backup: Backup = option(
+        Backup, "Backups of the cluster state. Use the same values on every node.", reloads=True
+    )
+    alerts: tuple[AlertChannel, ...] = option(
+        (), "The channels that receive alerts. Use the same list on every node.", reloads=True
+    )
+    clusters: Mapping[str, NamedCluster] = option(
+        dict, "Other clusters that restore tests can restore into, by name.", reloads=True
+    )
+    drill: Drill = option(
+        Drill, "Use of this cluster as the target of other clusters' restore tests.", reloads=True
+    )
 
     def __post_init__(self) -> None:
         try:

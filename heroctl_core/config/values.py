@@ -7,15 +7,15 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, fields, is_dataclass, replace
+from dataclasses import dataclass, fields, is_dataclass
 from hashlib import sha256
 from typing import Any, Final
 
 from ..base.json_text import HIDDEN
 from ..base.redaction import redact
 from .model import Config, Secret
+from .options import get_key_name, list_keys
 
-_KEYS_WITHOUT_UNIT: Final = {"jitter_s": "jitter"}
 _UNSET_CONTINUOUS: Final = ("continuous", None)
 
 
@@ -39,7 +39,7 @@ def flatten_config(value: object, key: str = "") -> Iterator[tuple[str, object]]
     """
     if is_dataclass(value) and not isinstance(value, Secret):
         for field in fields(value):
-            name = f"{key}.{_KEYS_WITHOUT_UNIT.get(field.name, field.name)}"
+            name = f"{key}.{get_key_name(field)}"
             yield from flatten_config(getattr(value, field.name), name.removeprefix("."))
     elif isinstance(value, Mapping) and value:
         for name, item in value.items():
@@ -54,10 +54,7 @@ def flatten_config(value: object, key: str = "") -> Iterator[tuple[str, object]]
 def to_json_tree(value: object) -> Any:
     """Convert a block to nested JSON values, with defaults included and secrets hidden."""
     if is_dataclass(value) and not isinstance(value, Secret):
-        names = (field.name for field in fields(value))
-        return {
-            _KEYS_WITHOUT_UNIT.get(name, name): to_json_tree(getattr(value, name)) for name in names
-        }
+        return {get_key_name(f): to_json_tree(getattr(value, f.name)) for f in fields(value)}
     if isinstance(value, tuple):
         return [to_json_tree(item) for item in value]
     if isinstance(value, Mapping):
@@ -79,25 +76,26 @@ def to_json_value(value: object) -> bool | int | str | list[object] | dict[str, 
 def merge_reloadable(running: Config, file: Config) -> Config:
     """Return `running` updated with the settings from `file` that need no restart.
 
-    These are logging, limits, alert channels, backups except for their keys, restore test clusters,
-    and TLS files. TLS itself cannot be turned on or off.
+    TLS files can be replaced, but TLS itself cannot be turned on or off.
     """
-    tls = file.tls if running.has_tls and file.has_tls else running.tls
-    backup = replace(
-        file.backup,
-        encryption_key_file=running.backup.encryption_key_file,
-        encryption_recipients=running.backup.encryption_recipients,
-    )
-    return replace(
-        running,
-        log=file.log,
-        limits=file.limits,
-        alerts=file.alerts,
-        clusters=file.clusters,
-        drill=file.drill,
-        tls=tls,
-        backup=backup,
-    )
+    merged = _merge_keys(running, file, is_reloadable=False)
+    if running.has_tls != file.has_tls:
+        merged["tls"] = running.tls
+    return Config(**merged)
+
+
+def _merge_keys(running: Any, file: Any, *, is_reloadable: bool) -> dict[str, Any]:
+    """Return the attributes of a block. `is_reloadable` applies to keys that do not declare it."""
+    block: type = type(running)
+    merged = {}
+    for key in list_keys(block).values():
+        reloads = is_reloadable if key.option.reloads is None else key.option.reloads
+        old, new = getattr(running, key.attribute), getattr(file, key.attribute)
+        if key.is_block and type(old) is type(new) is key.type:
+            merged[key.attribute] = key.type(**_merge_keys(old, new, is_reloadable=reloads))
+        else:
+            merged[key.attribute] = new if reloads else old
+    return merged
 
 
 def compute_config_digest(block: object) -> str:

@@ -76,7 +76,7 @@ def resolve_config(
     if isinstance(config, Config):
         return config, config.api.listen != Api().listen
     if config is not None:
-        from ..config.load import load_with_origins  # Import YAML and pydantic only for a file.
+        from ..config.load import load_with_origins  # Import YAML only for a file.
 
         loaded = load_with_origins(parse_path_argument("config", config))
         for warning in loaded.warnings:

@@ -32,7 +32,6 @@ TESTS = {
     "msgpack": ["unit/test_codec.py", "vectors/test_vectors_dump.py"],
     "cryptography": ["unit/crypto"],
     "PyYAML": ["unit/config/test_config_yaml_mistakes.py", "unit/config/test_config_yaml_plain.py"],
-    "pydantic": ["unit/config/test_config_load.py", "unit/config/test_config_refused.py"],
     "httptools": ["unit/server/test_server_http.py", "unit/client/test_client_wire.py"],
     "click": [
         f"unit/cli/test_cli_{name}.py"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import textwrap
-from dataclasses import fields, replace
+from dataclasses import fields
 from pathlib import Path
 from typing import Any
 
@@ -90,19 +90,26 @@ def test_cures_name_only_private_names_that_the_engine_uses() -> None:
 
 
 def test_reference_lists_exactly_the_keys_that_need_a_restart() -> None:
-    """Every block is a new object in the changed file, so identity shows what a reload took."""
-    tls = model.Tls(Path("/ca.crt"), Path("/node.crt"), Path("/node.key"))
-    running = model.Config(tls=tls)
-    backup: Any = {field.name: object() for field in fields(model.Backup)}
-    backup["storage"] = (model.Storage("local", "near", path=Path("/backups")),)
-    alerts = (model.AlertChannel("webhook", "chat"),)
-    file = model.Config(tls=replace(tls), backup=model.Backup(**backup), alerts=alerts)
-    result = merge_reloadable(running, file)
+    def build_config(number: int) -> model.Config:
+        """Return a configuration in which every block depends on `number`."""
+        path, name = Path(f"/{number}"), f"n{number}"
+        backup: Any = {field.name: (number,) for field in fields(model.Backup)}
+        backup["storage"] = (model.Storage("local", name, path=path),)
+        return model.Config(
+            model.Cluster(name), model.Node(name), model.Raft(election_timeout_ms=100 + number),
+            model.Api(socket=path), model.Tls(path, path, path), model.Secrets(path),
+            model.Limits(number), model.Log(name), model.Backup(**backup),
+            (model.AlertChannel("webhook", name),), {name: model.NamedCluster(name)},
+            model.Drill(token_file=path),
+        )  # fmt: skip
+
+    file = build_config(2)
+    result = merge_reloadable(build_config(1), file)
     ignored = [
         f"{prefix}{field.name}"
         for prefix, taken, wanted in (("", result, file), ("backup.", result.backup, file.backup))
         for field in fields(wanted)
-        if field.name != "backup" and getattr(taken, field.name) is not getattr(wanted, field.name)
+        if field.name != "backup" and getattr(taken, field.name) != getattr(wanted, field.name)
     ]
     sentence = re.search(
         r"(?s)These need a restart:(.*?)\.\s", read_page("reference/configuration.md")

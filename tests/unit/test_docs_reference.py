@@ -12,7 +12,7 @@ import pytest
 
 import heroctl_core
 from heroctl_core.config.documents import read_documents
-from heroctl_core.config.keys import KEYS, build_json_schema, walk_keys
+from heroctl_core.config.keys import KEYS, build_json_schema
 from heroctl_core.config.load import LoadedConfig, load_with_origins
 from heroctl_core.config.model import Config
 
@@ -26,12 +26,6 @@ def test_the_reference_is_what_the_code_says() -> None:
     done = subprocess.run([sys.executable, script, "--check"], capture_output=True, text=True,
                           check=False, cwd=ROOT)  # fmt: skip
     assert done.returncode == 0, done.stderr
-
-
-def test_there_are_words_for_the_keys_that_exist() -> None:
-    """A key that goes takes its words along; one without words fails before this."""
-    schema = build_json_schema()
-    assert [key for key, _ in walk_keys(schema, schema["$defs"])] == list(KEYS)
 
 
 def load(tmp_path: Path, text: str) -> LoadedConfig:
@@ -83,7 +77,7 @@ def test_reference_gives_a_sentence_and_a_default_for_every_key() -> None:
     page = (ROOT / "docs" / "reference" / "configuration.md").read_text(encoding="utf-8")
     defaults = dict(re.findall(r"^\| `(\S+)` \|([^|]*)\|", page, flags=re.MULTILINE))
     for key, entry in KEYS.items():
-        assert re.fullmatch(r"[A-Z].+\.", entry.meaning), key
+        assert re.fullmatch(r"[A-Z].+\.", entry.option.doc), key
         is_block = any(other.startswith(f"{key}.") for other in KEYS)
         assert is_block or defaults[key].strip(), key
     assert defaults["backup.enabled"] == " `false` "

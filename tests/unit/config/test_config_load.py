@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core.config import load, model, schema, values
+from heroctl_core.config import load, model, values
 from heroctl_core.errors import ConfigError
 
 GUIDE = """\
@@ -232,14 +232,6 @@ def test_continuous_backup_is_off_until_its_block_stands_there(tmp_path: Path) -
     assert "backup.continuous.every_s: is 0; allowed: 1 or more" in line
 
 
-def test_the_blocks_and_the_values_have_the_same_keys() -> None:
-    """A key that only one side knows would be lost without a word."""
-    for name, block in vars(schema).items():
-        if isinstance(block, type) and issubclass(block, schema.Block) and name != "Block":
-            value = getattr(model, name)
-            assert list(block.model_fields) == list(value.__dataclass_fields__), name
-
-
 def test_the_defaults_of_blocks_and_values_are_equal(tmp_path: Path) -> None:
     """An embedded node and a server with an empty file behave alike."""
     config = load.load(write(tmp_path, "node: {name: node-1}"))
@@ -255,11 +247,11 @@ def test_the_socket_is_where_the_command_line_looks(tmp_path: Path) -> None:
 
 
 def test_the_model_alone_loads_no_library() -> None:
-    """An embedded node must not pay for YAML and pydantic."""
+    """An embedded node must not pay for YAML and croniter."""
     import subprocess
     import sys
 
-    code = "import sys, heroctl_core.config.model; print({'yaml', 'pydantic'} & set(sys.modules))"
+    code = "import sys, heroctl_core.config.model; print({'yaml', 'croniter'} & set(sys.modules))"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True,
                           env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)})  # fmt: skip
     assert done.stdout.strip() == "set()"

@@ -1,0 +1,50 @@
+"""Checks of single configuration values. Each returns the value or raises ValueError.
+
+Libraries are imported on first use, because building a `Config` in code runs none of these checks.
+"""
+
+from __future__ import annotations
+
+from ..base.addresses import check_loopback, parse_api_url, split_address
+
+
+def check_address(text: str) -> str:
+    """Return `text` if it is a HOST:PORT."""
+    split_address(text)
+    return text
+
+
+def check_api_address(text: str) -> str:
+    """Validate an API address as clients do, but reject Unix sockets, which carry no token."""
+    url = parse_api_url(text)
+    try:
+        if not text.startswith("https://"):
+            check_loopback(url.address)
+    except ValueError as error:
+        raise ValueError(f"{error}, or https://{url.authority}{url.base_path}") from error
+    return text
+
+
+def check_cron(line: str) -> str:
+    """Return `line` if it is a cron expression."""
+    from ..base.schedule import find_cron_error
+
+    if problem := find_cron_error(line):
+        raise ValueError(f"{line!r} {problem}")
+    return line
+
+
+def check_time_zone(name: str) -> str:
+    """Return `name` if it is an IANA time zone."""
+    from ..base.schedule import find_timezone_error
+
+    if problem := find_timezone_error(name):
+        raise ValueError(f"{name!r} {problem}")
+    return name
+
+
+def normalize_recipient(text: str) -> str:
+    """Return the canonical form of a recipient's public key."""
+    from ..crypto.recipients import Recipient
+
+    return str(Recipient.parse(text))

@@ -1,0 +1,138 @@
+"""Check a parsed server.yaml against the declared keys, and build its blocks."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any
+
+from ..base.json_text import Path as KeyPath
+from ..base.json_text import TextPosition
+from ..base.redaction import is_plain_word
+from ..base.text import check_name
+from . import explain
+from .combinations import COMBINATION_CHECKS
+from .model import Secret
+from .options import REQUIRED, Key, Option, list_keys
+from .yaml_text import ParsedDocument, parse_bool_or_int
+
+
+class Validator:
+    """Read the values of one document, and collect every error in `problems`.
+
+    Types are strict: a quoted number is not a number. The exception is a value that comes from the
+    environment; `substituted` maps its path to the variable names. What a method returns has no
+    meaning if it added a problem.
+    """
+
+    def __init__(self, document: ParsedDocument, substituted: Mapping[KeyPath, str]) -> None:
+        self.problems: list[tuple[TextPosition, KeyPath, str]] = []
+        self._document = document
+        self._substituted = substituted
+
+    def read_keys(self, block: type, tree: Mapping[str, Any], path: KeyPath) -> dict[str, Any]:
+        """Return the constructor arguments of `block` for the mapping at `path`."""
+        keys, arguments = list_keys(block), {}
+        for name, key in keys.items():
+            if name in tree:
+                arguments[key.attribute] = self._read_value(key, tree[name], (*path, name))
+            elif key.default is REQUIRED:
+                self._report((*path, name), "is missing")
+            else:
+                arguments[key.attribute] = key.make_default()
+        for name in (name for name in tree if name not in keys):
+            # A name that is not a plain word may be part of a secret, so it is not shown.
+            shown_path = (*path, name) if is_plain_word(name) else path
+            place = self._document.keys.get((*path, name))
+            self._report(shown_path, explain.describe_unknown_key(name, block), place)
+        return arguments
+
+    def _read_value(self, key: Key, value: Any, path: KeyPath) -> object:
+        if value is None and key.default is None:
+            return None
+        if key.container is None:
+            return self._read_item(key, value, path)
+        if key.option.accepts_single and not isinstance(value, list):
+            return (self._read_item(key, value, path),)
+        if not self._check_type(list if key.container is tuple else dict, value, path):
+            return None
+        if isinstance(value, dict):
+            for name in value:
+                self._run_check(check_name, name, (*path, name))
+            return {name: self._read_item(key, item, (*path, name)) for name, item in value.items()}
+        if (limit := key.option.max_items) and len(value) > limit:
+            self._report(path, f"has {len(value)} items; allowed: {limit} or fewer")
+            return None
+        return tuple(self._read_item(key, item, (*path, i)) for i, item in enumerate(value))
+
+    def _read_item(self, key: Key, value: Any, path: KeyPath) -> object:
+        if key.is_block:
+            return self._read_block(key.type, value, path)
+        if key.type in (int, bool) and path in self._substituted:
+            parsed = parse_bool_or_int(value.strip())
+            value = value if parsed is None else parsed
+        # For a key with choices, listing them says more than naming the type.
+        if not key.option.choices and not self._check_type(key.type, value, path):
+            return None
+        if allowed := _find_violated_rule(key.option, value):
+            self._report(path, f"is {explain.describe_value(path, value)}; allowed: {allowed}")
+            return None
+        if key.option.check:
+            value = self._run_check(key.option.check, value, path)
+        if key.type is Path:
+            return self._run_check(_parse_absolute_path, value, path)
+        return Secret(value) if key.type is Secret else value
+
+    def _read_block(self, block: type, value: Any, path: KeyPath) -> object:
+        problem_count = len(self.problems)
+        if not self._check_type(dict, value, path):
+            return None
+        arguments = self.read_keys(block, value, path)
+        if len(self.problems) > problem_count:
+            return None
+        result = block(**arguments)
+        if block in COMBINATION_CHECKS:
+            self._run_check(COMBINATION_CHECKS[block], result, path)
+        return result
+
+    def _check_type(self, expected: type, value: object, path: KeyPath) -> bool:
+        """Report a value that is not written as an `expected`, and return whether it is."""
+        written_type = str if expected in (Path, Secret) else expected
+        if type(value) is not written_type:
+            spelling = self._document.number_spellings.get(path)
+            self._report(path, explain.describe_wrong_type(path, value, expected, spelling))
+        return type(value) is written_type
+
+    def _run_check(self, check: Callable[[Any], object], value: object, path: KeyPath) -> object:
+        try:
+            return check(value)
+        except ValueError as error:
+            self._report(path, explain.describe_failed_check(path, value, error))
+            return value
+
+    def _report(self, path: KeyPath, message: str, place: TextPosition | None = None) -> None:
+        if path in self._substituted:
+            message += f" (from environment variable {self._substituted[path]})"
+        self.problems.append((place or self._document.locate(path), path, message))
+
+
+def _find_violated_rule(option: Option, value: Any) -> str | None:
+    """Describe what is allowed if `value` is outside the choices, bounds or pattern."""
+    if option.choices and value not in option.choices:
+        return " or ".join(", ".join(map(repr, option.choices)).rsplit(", ", 1))
+    if option.pattern and not re.fullmatch(option.pattern[0], value):
+        return option.pattern[1]
+    if option.bounds:
+        low, high = option.bounds
+        if isinstance(value, str):
+            return None if low <= len(value) <= high else f"{low} to {high} characters"
+        if not low <= value <= high:
+            return f"{low} or more" if value < low else f"{high} or less"
+    return None
+
+
+def _parse_absolute_path(text: str) -> Path:
+    if not text.startswith("/"):
+        raise ValueError(f"{text!r} is not an absolute path; it must start with /")
+    return Path(text)
