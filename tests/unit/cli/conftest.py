@@ -1,4 +1,4 @@
-"""The command line in this process, against a served node without disk."""
+"""Fixtures that run the CLI in process against an in-memory node."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.harness.memory_node import ServedNode, serve
 
 @dataclass(frozen=True)
 class Done:
-    """A command line that was run."""
+    """The exit code and output of a command."""
 
     code: int
     out: str
@@ -32,7 +32,7 @@ Cli = Callable[..., Done]
 
 @pytest.fixture(autouse=True)
 def no_environment(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    """What the developer's shell says must not reach a test."""
+    """Keep the developer's HEROCTL_* variables out of the tests."""
     for name in [name for name in os.environ if name.startswith("HEROCTL_")]:
         monkeypatch.delenv(name)
     monkeypatch.setenv("HEROCTL_DATA_DIR", str(tmp_path / "no-node-here"))
@@ -40,7 +40,7 @@ def no_environment(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
 
 @pytest.fixture
 def cli(capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Cli:
-    """Runs `heroctl WORDS...`; `stdin` is what it reads, without a terminal."""
+    """Return a function that runs `heroctl ARGS...` with `stdin` as its non-terminal input."""
 
     def call(*words: object, stdin: str | bytes = "") -> Done:
         content = stdin.encode() if isinstance(stdin, str) else stdin
@@ -55,7 +55,7 @@ def cli(capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> C
 
 @pytest.fixture
 def served(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ServedNode]:
-    """A served node that the command line finds by its socket."""
+    """Serve a node that the CLI finds through its socket."""
     folder = tmp_path / "node"
     folder.mkdir()
     with serve(folder) as node:
@@ -65,22 +65,22 @@ def served(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ServedNo
 
 @pytest.fixture
 def late(monkeypatch: pytest.MonkeyPatch) -> Callable[[Callable[[], object]], None]:
-    """Lets somebody else do something between the check of a command and its first write."""
+    """Return a function that schedules an action between a command's validation and first write."""
     check = checks.validate_steps
 
-    def use(their: Callable[[], object]) -> None:
-        def check_and_be_late(*given: Any) -> None:
+    def use(action: Callable[[], object]) -> None:
+        def check_then_interfere(*given: Any) -> None:
             check(*given)
-            their()
+            action()
 
-        monkeypatch.setattr(checks, "validate_steps", check_and_be_late)
+        monkeypatch.setattr(checks, "validate_steps", check_then_interfere)
 
     return use
 
 
 @pytest.fixture
 def write(tmp_path: Path) -> Callable[[str, Any], Path]:
-    """Writes a file below the test's folder."""
+    """Return a function that writes a file under the test's directory."""
 
     def file(name: str, text: str) -> Path:
         path = tmp_path / name
@@ -93,7 +93,7 @@ def write(tmp_path: Path) -> Callable[[str, Any], Path]:
 
 @pytest.fixture
 def key_file(tmp_path: Path) -> Path:
-    """The key of the served node's archives."""
+    """Write the served node's backup key to a file."""
     path = tmp_path / "backup.key"
     path.write_bytes(b64encode(bytes(range(32))) + b"\n")
     path.chmod(0o600)

@@ -1,4 +1,4 @@
-"""`heroctl acl role`, and what is said when everybody may write."""
+"""Tests for `heroctl acl` commands and their warnings."""
 
 from __future__ import annotations
 
@@ -9,8 +9,7 @@ from heroctl_core.catalogue.access_control.authorization import Rule
 from tests.harness.memory_node import ServedNode
 
 
-def test_a_role_is_written_shown_and_deleted(served: ServedNode, cli: Any) -> None:
-    """As every other kind; not while a token uses it."""
+def test_role_can_be_put_read_and_deleted_unless_in_use(served: ServedNode, cli: Any) -> None:
     served.node.acl.put_policy("look", [Rule("job", "*", ("read",))])
     done = cli("acl", "role", "put", "-f", "-", stdin="{name: team, policies: [look]}")
     assert done.code == 0, done.err
@@ -24,8 +23,8 @@ def test_a_role_is_written_shown_and_deleted(served: ServedNode, cli: Any) -> No
     assert cli("acl", "role", "delete", "team", "--yes").code == 0
 
 
-def test_deleting_the_only_token_is_worth_a_warning(served: ServedNode, cli: Any) -> None:
-    """Before the question, as nobody comes in over TCP after it; not while there is another."""
+def test_deleting_the_last_token_warns_before_confirmation(served: ServedNode, cli: Any) -> None:
+    """Without a token, no client can connect over TCP."""
     first = cli("acl", "bootstrap")
     assert first.code == 0, first.err
     document = "{name: bot, policies: [operator]}"
@@ -37,9 +36,8 @@ def test_deleting_the_only_token_is_worth_a_warning(served: ServedNode, cli: Any
     assert cli("acl", "bootstrap").code == 0
 
 
-def test_a_rule_that_would_deny_nothing_is_refused(served: ServedNode, cli: Any) -> None:
-    """With a no-break space behind its pattern: without quotes by the command line, which knows the
-    place, and in JSON by the node."""
+def test_rule_with_no_break_space_in_pattern_is_rejected(served: ServedNode, cli: Any) -> None:
+    """The rule would deny nothing. The CLI rejects it in unquoted YAML, and the node in JSON."""
     rule = "{resource: secret, name: pay-*\xa0, actions: [read], effect: deny}"
     done = cli("acl", "policy", "put", "-f", "-", stdin=f"name: a\nrules:\n  - {rule}")
     assert done.code == 2
@@ -50,8 +48,7 @@ def test_a_rule_that_would_deny_nothing_is_refused(served: ServedNode, cli: Any)
     assert served.node.acl.list_policies() == []
 
 
-def test_everybody_may_write_is_worth_a_warning(served: ServedNode, cli: Any) -> None:
-    """When it is written, and in each status after that."""
+def test_anonymous_write_access_warns_on_put_and_in_status(served: ServedNode, cli: Any) -> None:
     policy = {
         "name": "anonymous",
         "rules": [{"resource": "job", "name": "*", "actions": ["write"]}],

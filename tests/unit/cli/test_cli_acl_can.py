@@ -1,4 +1,4 @@
-"""`heroctl acl can`: the decision and the rule behind it, before somebody is surprised by it."""
+"""Tests for `heroctl acl can`, which reports a decision and the rule behind it."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.harness.memory_node import ServedNode
 
 
 @pytest.fixture(autouse=True)
-def rights(served: ServedNode) -> None:
+def permissions(served: ServedNode) -> None:
     acl = served.node.acl
     acl.put_policy("read-all", [Rule("node", "*", ("read",)), Rule("*", "*", ("read", "list"))])
     acl.put_policy("deploy", [Rule("job", "*", ("write",)), Rule("job", "db*", ("*",), "deny")])
@@ -32,16 +32,15 @@ def rights(served: ServedNode) -> None:
         (("old", "read", "job/web"), 5, "no: the token has expired\n"),
     ],
 )
-def test_the_rule_that_decides_is_named(
+def test_deciding_rule_is_named(
     served: ServedNode, cli: Any, words: tuple[str, ...], code: int, said: str
 ) -> None:
-    """A deny before every allow; the code is that of a call that is denied."""
+    """Deny overrides allow, and the exit code is that of a denied request."""
     done = cli("acl", "can", *words)
     assert (done.code, done.out) == (code, said)
 
 
-def test_json_has_the_parts(served: ServedNode, cli: Any) -> None:
-    """For a program."""
+def test_json_output_has_the_decision_fields(served: ServedNode, cli: Any) -> None:
     assert json.loads(cli("acl", "can", "ci", "read", "job/db", "-o", "json").out) == {
         "allowed": False,
         "role": None,
@@ -64,10 +63,9 @@ def test_json_has_the_parts(served: ServedNode, cli: Any) -> None:
         (("ci", "read", "job"), 2, "'job' is not in the form KIND/NAME, for example job/web"),
     ],
 )
-def test_what_cannot_be_asked_says_so(
+def test_invalid_query_reports_the_allowed_values(
     served: ServedNode, cli: Any, words: tuple[str, ...], code: int, said: str
 ) -> None:
-    """With the words that are allowed."""
     done = cli("acl", "can", *words)
     assert (done.code, done.out) == (code, "")
     assert said in done.err
@@ -77,10 +75,9 @@ def test_what_cannot_be_asked_says_so(
     "words",
     [("can", "TEXT", "read", "job/web"), ("token", "get", "TEXT"), ("token", "edit", "TEXT")],
 )
-def test_the_text_of_a_token_is_never_repeated(
+def test_token_secret_given_as_a_name_is_never_echoed(
     served: ServedNode, cli: Any, words: tuple[str, ...]
 ) -> None:
-    """Who gives it for the name hears how to find that, also with JSON."""
     text = str(served.node.acl.put_token("late", ["deploy"]).text)
     accessor, secret = text.split("_", 2)[1:]
     for form in ("table", "json"):
@@ -91,16 +88,15 @@ def test_the_text_of_a_token_is_never_repeated(
         )
 
 
-def test_only_who_may_read_the_token_may_ask(served: ServedNode) -> None:
-    """The answer tells policies and rules."""
+def test_query_requires_permission_to_read_the_token(served: ServedNode) -> None:
+    """The response reveals policies and rules."""
     client = served.client(served.token({"resource": "job", "name": "*", "actions": ["*"]}))
     query = {"token": "ci", "action": "read", "resource": "job", "name": "web"}
     with pytest.raises(Exception, match="may not read acl ci"):
         client.get("/v1/acl/can", query)
 
 
-def test_the_decision_is_the_one_that_counts(served: ServedNode) -> None:
-    """`may` and `decide` are one."""
+def test_reported_decision_matches_the_enforced_one(served: ServedNode) -> None:
     acl = served.node.acl
     assert acl.can("ci", "write", "job", "web") == Decision(allowed=True, policy="deploy", rule=1)
     text = acl.put_token("new", ["deploy"]).text

@@ -1,4 +1,4 @@
-"""heroctl alert test, and the alerts in heroctl status."""
+"""Tests for `heroctl alert` and for the alerts in `heroctl status`."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ Cli = Callable[..., Any]
 
 
 class Channel:
-    """Takes everything, or nothing."""
+    """A channel that either accepts or fails every notification."""
 
     def __init__(self, name: str, problem: str | None = None) -> None:
         self.name = name
@@ -31,8 +31,8 @@ class Channel:
             raise ChannelError(self._problem)
 
 
-def use(served: ServedNode, folder: Path, *channels: Channel) -> Alerts:
-    """Lets the node tell its alerts over these."""
+def use_channels(served: ServedNode, folder: Path, *channels: Channel) -> Alerts:
+    """Make the node send its alerts to `channels`."""
     facts = AlertFacts(now_ms=1, since_ms=1, node="memory", diverged="n2 had another state")
     replicator = served.node.replicator
     served.node.alerts = Alerts(
@@ -43,14 +43,15 @@ def use(served: ServedNode, folder: Path, *channels: Channel) -> Alerts:
     return served.node.alerts
 
 
-def test_a_test_says_which_channels_work(cli: Cli, served: ServedNode, tmp_path: Path) -> None:
-    """The way of an alert is tried before it is needed. Exit 1 when one fails."""
+def test_alert_test_reports_each_channel_and_exits_1_on_failure(
+    cli: Cli, served: ServedNode, tmp_path: Path
+) -> None:
     done = cli("alert", "test")
     assert done.code == 2 and "no alert channel is configured" in done.err
-    use(served, tmp_path, Channel("chat"))
+    use_channels(served, tmp_path, Channel("chat"))
     done = cli("alert", "test")
     assert (done.code, done.out) == (0, "CHANNEL  RESULT\nchat     ok\n")
-    use(served, tmp_path, Channel("chat"), Channel("mail", "no such user"))
+    use_channels(served, tmp_path, Channel("chat"), Channel("mail", "no such user"))
     done = cli("alert", "test", "-o", "json")
     assert (
         done.code == 1 and json.loads(done.err)["message"] == "1 of 2 alert channels failed: mail"
@@ -58,10 +59,11 @@ def test_a_test_says_which_channels_work(cli: Cli, served: ServedNode, tmp_path:
     assert json.loads(done.out)[1] == {"name": "mail", "problem": "no such user"}
 
 
-def test_the_status_shows_what_is_wrong(cli: Cli, served: ServedNode, tmp_path: Path) -> None:
-    """With what to do, below the members; nothing when nothing is."""
+def test_status_shows_active_alerts_with_next_steps(
+    cli: Cli, served: ServedNode, tmp_path: Path
+) -> None:
     assert "what to do" not in cli("status").out
-    use(served, tmp_path).evaluate()
+    use_channels(served, tmp_path).evaluate()
     shown = cli("status").out
     assert shown.splitlines()[-2:] == [
         "critical: n2 had another state (state_differs)",
@@ -70,10 +72,11 @@ def test_the_status_shows_what_is_wrong(cli: Cli, served: ServedNode, tmp_path: 
     assert json.loads(cli("status", "-o", "json").out)["alerts"][0]["name"] == "state_differs"
 
 
-def test_somebody_is_on_it(cli: Cli, served: ServedNode, tmp_path: Path) -> None:
-    """Everybody sees who it is, and what is wrong in parts."""
+def test_acknowledged_alert_shows_who_acknowledged_it(
+    cli: Cli, served: ServedNode, tmp_path: Path
+) -> None:
     assert cli("alert", "list").err == "this node reports no active alerts\n"
-    use(served, tmp_path).evaluate()
+    use_channels(served, tmp_path).evaluate()
     assert "  acknowledged by " in cli("alert", "acknowledge", "state_differs").out
     [found] = json.loads(cli("alert", "list", "-o", "json").out)
     assert found["acknowledged"]["by"].startswith("local:")
@@ -85,8 +88,7 @@ def test_somebody_is_on_it(cli: Cli, served: ServedNode, tmp_path: Path) -> None
     )
 
 
-def test_what_to_do_can_be_typed(cli: Cli) -> None:
-    """Every command that an alert names exists."""
+def test_commands_suggested_by_alerts_exist(cli: Cli) -> None:
     told = " ".join(command for rule in RULES for command in rule.commands)
     for words in re.findall(r"heroctl ([a-z]+(?: [a-z][a-z-]*)?)(?: (--[a-z]+))?", told):
         command, option = words

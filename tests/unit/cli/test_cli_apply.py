@@ -1,4 +1,4 @@
-"""`heroctl apply`: the plan, one write, and nothing the second time."""
+"""Tests for `heroctl apply`: planning, batched writes and idempotence."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.harness.memory_node import ServedNode
 
 EXAMPLES = Path(__file__).resolve().parents[3] / "examples" / "catalogue"
 JOB = "kind: job\nname: {}\nspec: {{image: web:1, replicas: 3}}\n"
-# Each field once as people write it, not as the cluster keeps it.
+# Each field appears once in a form that differs from the stored one.
 ODD = """\
 {kind: policy, name: ops, rules: [{resource: job, name: "*", actions: [write, read, read]}]}
 ---
@@ -44,27 +44,26 @@ ODD = """\
 
 
 def changes(done: Any) -> list[tuple[str, str]]:
-    """Action and name of every change in a JSON result."""
+    """Return the action and name of every change in a JSON result."""
     assert done.code == 0, done.err
     return [(change["action"], change["name"]) for change in json.loads(done.out)["changes"]]
 
 
-def test_the_examples_are_applied_and_counted(cli: Callable[..., Any], served: ServedNode) -> None:
-    """A whole folder in one go; all that one transaction can hold has one revision."""
+def test_example_directory_is_applied_and_counted(
+    cli: Callable[..., Any], served: ServedNode
+) -> None:
+    """Resources that fit in one transaction share a revision."""
     done = cli("apply", "-f", EXAMPLES)
     assert done.code == 0, done.err
     assert done.out.splitlines()[-1] == (
         "created: 4 nodes, 6 policies, 5 tokens, 47 jobs, 23 secrets, 9 ingress routes"
     )
     assert len([line for line in done.out.splitlines() if line.startswith("token ")]) == 5
-    assert done.err == "10 files read\n"  # so many new rows are only counted
+    assert done.err == "10 files read\n"  # New resources are only counted when there are many.
     assert len({job.revision for job in served.node.jobs.list()}) == 1
 
 
-def test_the_documents_that_help_shows_can_be_put(
-    cli: Callable[..., Any], served: ServedNode
-) -> None:
-    """As they stand there, whenever they are copied."""
+def test_example_documents_in_help_can_be_put(cli: Callable[..., Any], served: ServedNode) -> None:
     groups = {"policy": ["acl", "policy"], "role": ["acl", "role"], "token": ["acl", "token"]}
     for kind in reading.KINDS:
         words = groups.get(kind, [kind])
@@ -74,10 +73,9 @@ def test_the_documents_that_help_shows_can_be_put(
 
 
 @pytest.mark.parametrize(("source", "read"), [(EXAMPLES, "10 files read\n"), ("-", "")])
-def test_the_second_time_nothing_is_written(
+def test_second_apply_writes_nothing(
     cli: Callable[..., Any], served: ServedNode, source: object, read: str
 ) -> None:
-    """Whatever form the documents are in, defaults and times included."""
     cli("apply", "-f", source, stdin=ODD)
     before = served.node.replicator.machine.revision
     again = cli("apply", "-f", source, stdin=ODD)
@@ -86,10 +84,9 @@ def test_the_second_time_nothing_is_written(
     assert served.node.replicator.machine.revision == before > 0
 
 
-def test_what_stdin_cannot_say_is_told(
+def test_invalid_or_oversized_stdin_is_a_usage_error(
     cli: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """No text, as in a file, and more than the memory may hold: both ended with a traceback."""
     monkeypatch.setattr(limits, "TEXT_BYTES", 100)
     for stdin, told in (
         (b"a: \xff", "stdin:1:4: contains a byte that is not valid UTF-8"),
@@ -99,10 +96,9 @@ def test_what_stdin_cannot_say_is_told(
         assert done.code == 2 and "stdin" in done.err and told in done.err
 
 
-def test_the_plan_shows_what_differs_and_dry_run_stops_there(
+def test_dry_run_shows_changed_fields_and_hides_secrets(
     cli: Callable[..., Any], served: ServedNode
 ) -> None:
-    """Field by field, both values; a secret's never."""
     text = JOB.format("web") + "---\nkind: secret\nname: s\nvalue: hunter2\n"
     text += "---\nkind: setting\nname: x\nvalue: [web:1]\n"
     cli("apply", "-f", "-", stdin=text)
@@ -123,10 +119,9 @@ def test_the_plan_shows_what_differs_and_dry_run_stops_there(
 
 
 @pytest.mark.parametrize("mode", ["--dry-run", "--yes"])
-def test_what_the_cluster_would_refuse_is_told_before_the_plan(
+def test_all_validation_errors_are_reported_before_the_plan(
     cli: Callable[..., Any], served: ServedNode, mode: str
 ) -> None:
-    """All of it, with file, document and field, by the cluster's own rules; nothing is written."""
     text = """\
 {kind: policy, name: fine, rules: []}
 ---
@@ -152,10 +147,10 @@ def test_what_the_cluster_would_refuse_is_told_before_the_plan(
     assert served.node.replicator.machine.revision == 0
 
 
-def test_a_set_too_large_for_one_request_is_checked_in_parts(
+def test_set_larger_than_one_request_is_validated_in_batches(
     cli: Callable[..., Any], served: ServedNode
 ) -> None:
-    """Its documents name each other across them, and the last one is as wrong as the first."""
+    """References between batches resolve, and an error in the last batch is found."""
     jobs = [{"kind": "job", "name": f"j{n}", "spec": {"x": "x" * 50_000}} for n in range(45)]
     route = {"kind": "ingress", "port": 80}
     routes = [{**route, "name": f"r{n}", "host": f"{n}.example", "job": f"j{n}"} for n in range(45)]
@@ -166,10 +161,9 @@ def test_a_set_too_large_for_one_request_is_checked_in_parts(
     assert done.out == "created: 45 jobs, 45 ingress routes\n", done.err
 
 
-def test_a_refusal_in_the_middle_says_what_is_not_written(
+def test_conflict_in_a_later_transaction_reports_what_was_not_written(
     cli: Callable[..., Any], served: ServedNode, late: Callable[..., None]
 ) -> None:
-    """A large set goes in several transactions: those before stay."""
     most = limits.TRANSACTION_OPERATIONS
     late(lambda: served.node.jobs.put("j999", {"of": "somebody else"}))
     many = "---\n".join(JOB.format(f"j{n:03}") for n in range(1000))
@@ -182,10 +176,10 @@ def test_a_refusal_in_the_middle_says_what_is_not_written(
     ]
 
 
-def test_ctrl_c_in_the_middle_says_that_more_may_be_written(
+def test_interrupt_reports_that_more_may_have_been_written(
     cli: Callable[..., Any], served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The transaction that was under way is done, though nobody hears its answer."""
+    """The transaction in flight commits although its response is never read."""
     written = applying._commit_transaction
 
     def interrupted(*arguments: Any) -> None:
@@ -201,10 +195,10 @@ def test_ctrl_c_in_the_middle_says_that_more_may_be_written(
     )
 
 
-def test_a_node_that_cannot_check_is_told_at_once(
+def test_node_without_validation_route_causes_a_warning(
     cli: Callable[..., Any], served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """While a cluster is upgraded: a warning, and the write says what is wrong."""
+    """During a rolling upgrade, the write itself reports the error."""
     monkeypatch.setattr(checks, "build_path", lambda *_: "/v1/of-tomorrow")
     text = JOB.format("web") + "---\nkind: ingress\nname: i\nhost: a.b\njob: none\nport: 1\n"
     done = cli("apply", "-f", "-", stdin=text)
@@ -213,10 +207,9 @@ def test_a_node_that_cannot_check_is_told_at_once(
     assert "operation" not in done.err and served.node.jobs.list() == []
 
 
-def test_what_one_write_cannot_hold_goes_in_several(
+def test_large_set_is_split_into_several_transactions(
     cli: Callable[..., Any], served: ServedNode
 ) -> None:
-    """More rows than a transaction has room for, and rows that are too large together."""
     many = "---\n".join(JOB.format(f"j{n}") for n in range(limits.TRANSACTION_OPERATIONS + 1))
     assert cli("apply", "-f", "-", stdin=many).code == 0
     assert len(served.node.jobs.list()) == limits.TRANSACTION_OPERATIONS + 1
@@ -229,8 +222,7 @@ def test_what_one_write_cannot_hold_goes_in_several(
     assert len({served.node.jobs.get(f"big{n}").revision for n in range(3)}) == 3
 
 
-def test_programs_hear_how_far_it_is(cli: Callable[..., Any], served: ServedNode) -> None:
-    """Each part of the work begins at once and ends with all rows."""
+def test_json_progress_reports_every_phase(cli: Callable[..., Any], served: ServedNode) -> None:
     many = "---\n".join(JOB.format(f"j{n}") for n in range(3))
     done = cli("apply", "--progress", "json", "-f", "-", stdin=many)
     lines = [json.loads(line) for line in done.err.splitlines() if line.startswith("{")]
@@ -241,10 +233,9 @@ def test_programs_hear_how_far_it_is(cli: Callable[..., Any], served: ServedNode
 
 
 @pytest.mark.parametrize("size", [2, 1000])
-def test_rows_are_compared_whatever_the_node_takes(
+def test_comparison_works_with_small_pages_and_older_nodes(
     cli: Callable[..., Any], served: ServedNode, monkeypatch: pytest.MonkeyPatch, size: int
 ) -> None:
-    """One that answers in small parts, and one of an older release that has no answer at all."""
     text = "---\n".join(JOB.format(f"j{n}") for n in range(5))
     assert cli("apply", "-f", "-", stdin=text).code == 0
     monkeypatch.setattr(resource_routes, "PAGE_BYTES", size)
@@ -253,10 +244,9 @@ def test_rows_are_compared_whatever_the_node_takes(
     assert cli("apply", "-f", "-", stdin=text).out == "unchanged: 5 jobs\n"
 
 
-def test_a_row_in_two_files_is_refused(
+def test_resource_defined_in_two_files_is_rejected(
     cli: Callable[..., Any], served: ServedNode, write: Callable[..., Path]
 ) -> None:
-    """Whichever came last would win."""
     write("d/a.yaml", JOB.format("web"))
     folder = write("d/b.yaml", JOB.format("web")).parent
     done = cli("apply", "-f", folder)
@@ -266,10 +256,10 @@ def test_a_row_in_two_files_is_refused(
     )
 
 
-def test_a_secret_that_may_only_be_written_is_written(
+def test_write_only_secret_is_always_written(
     cli: Callable[..., Any], served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Who may not read it cannot know whether it is the same; the plan says so."""
+    """A caller who cannot read the secret cannot tell whether it changed."""
     token = served.token({"resource": "secret", "name": "*", "actions": ["write"]})
     monkeypatch.setenv("HEROCTL_TOKEN", token)
     for _ in range(2):
@@ -278,10 +268,9 @@ def test_a_secret_that_may_only_be_written_is_written(
         assert done.out == "changed: 1 secret\n" and "no read permission" in done.err
 
 
-def test_apply_looks_at_everything_before_it_writes_anything(
+def test_errors_in_all_files_are_reported_before_any_write(
     cli: Callable[..., Any], served: ServedNode, write: Callable[..., Path]
 ) -> None:
-    """All mistakes of all files at once, and nothing was written."""
     write("d/a.yaml", "name: web\nspec: {}\n")
     write("d/b.yml", "kind: jbo\nname: x\n---\nkind: job\nname: ''\n---\n- 5\n")
     write("d/deep/c.json", '{"kind": "secret", "name": "s", "value": NaN}')
@@ -299,10 +288,10 @@ def test_apply_looks_at_everything_before_it_writes_anything(
     assert served.node.replicator.machine.revision == 0
 
 
-def test_several_files_and_folders_are_one_set(
+def test_multiple_sources_form_one_set_without_hidden_files(
     cli: Callable[..., Any], served: ServedNode, write: Callable[..., Path]
 ) -> None:
-    """Each -f counts. What is hidden is not meant: .git, and what a Kubernetes mount links to."""
+    """Hidden paths include .git and the link targets of a Kubernetes mount."""
     write("d/.git/x.yaml", JOB.format("git"))
     write("d/..data/a.yaml", JOB.format("a"))
     write("d/.b.yaml", JOB.format("b"))
@@ -327,10 +316,9 @@ def test_several_files_and_folders_are_one_set(
         "{kind: node, name: n, address: 5, resources: x}",
     ],
 )
-def test_what_a_field_may_be_is_said_by_the_node(
+def test_invalid_field_type_is_rejected_when_the_resource_exists(
     cli: Callable[..., Any], served: ServedNode, text: str
 ) -> None:
-    """Also where there is a row to compare with: the plan takes no offence."""
     served.node.acl.put_policy("p", [])
     served.node.acl.put_token("t", ["p"])
     served.node.secrets.put("s", b"\xff")
@@ -340,10 +328,9 @@ def test_what_a_field_may_be_is_said_by_the_node(
     assert (done.code, done.out) == (2, "") and "error: stdin:1: " in done.err, done.err
 
 
-def test_put_refuses_a_row_that_is_there_twice(
+def test_put_rejects_duplicate_resources_except_metric_samples(
     cli: Callable[..., Any], served: ServedNode, write: Callable[..., Path]
 ) -> None:
-    """In two files or in one, as apply does; samples of a series may come in several documents."""
     first, second = write("a.yaml", JOB.format("web")), write("b.yaml", JOB.format("web"))
     done = cli("job", "put", "-f", first, "-f", second)
     assert done.code == 2 and f"{second}:1: job web is also defined in {first}:1" in done.err

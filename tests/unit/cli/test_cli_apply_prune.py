@@ -1,4 +1,4 @@
-"""`heroctl apply --prune`: what left a set is deleted, and nothing of another one."""
+"""Tests for `heroctl apply --prune`, which deletes resources that were removed from a set."""
 
 from __future__ import annotations
 
@@ -16,18 +16,16 @@ from heroctl_core.errors import CommandRejected
 from tests.harness.memory_node import ServedNode
 
 
-def test_prune_takes_a_name_and_no_selector(cli: Callable[..., Any], served: ServedNode) -> None:
-    """As --prune of other tools would: nothing is written, and the hint shows what to type."""
+def test_prune_rejects_a_selector_as_set_name(cli: Callable[..., Any], served: ServedNode) -> None:
     refused = cli("apply", "--prune", "team=shop", "-f", "-", stdin=JOB.format("web"))
     assert refused.code == 2
     assert "not the selector team=shop" in refused.err and "--prune shop" in refused.err
     assert not served.node.jobs.list()
 
 
-def test_prune_deletes_what_left_the_folder_and_nothing_else(
+def test_prune_deletes_only_unmodified_resources_of_its_set(
     cli: Callable[..., Any], served: ServedNode
 ) -> None:
-    """Only what the same set wrote, only when nobody has written it since, only with --yes."""
     route = "---\nkind: ingress\nname: r\nhost: a.example\njob: gone\nport: 80\n"
     full = "---\n".join(map(JOB.format, ("stays", "gone", "edited"))) + route
     served.node.jobs.put("of-somebody-else", {})
@@ -51,11 +49,10 @@ def test_prune_deletes_what_left_the_folder_and_nothing_else(
     assert cli("apply", "--prune", "shop", "-f", "-", stdin=less).err == ""
 
 
-def test_another_folder_does_not_delete_a_whole_set(
+def test_unrelated_documents_cannot_prune_a_whole_set(
     cli: Callable[..., Any], served: ServedNode
 ) -> None:
-    """Two folders with one name, or the wrong folder: --yes is not enough. A single row may get a
-    new name."""
+    """This guards against a wrong directory, even with --yes. A single resource may be renamed."""
     shop = JOB.format("shop-web") + "---\n" + JOB.format("shop-db")
     assert cli("apply", "--prune", "prod", "--yes", "-f", "-", stdin=shop).code == 0
     other = cli("apply", "--prune", "prod", "--yes", "-f", "-", stdin=JOB.format("pay"))
@@ -70,10 +67,9 @@ def test_another_folder_does_not_delete_a_whole_set(
     assert [job.name for job in served.node.jobs.list()] == ["store-db"]
 
 
-def test_a_row_that_moves_to_another_set_is_that_sets(
+def test_resource_moved_to_another_set_is_adopted(
     cli: Callable[..., Any], served: ServedNode
 ) -> None:
-    """Also when its document is the same: the set that has it now writes it once."""
     both = JOB.format("a") + "---\n" + JOB.format("moved")
     cli("apply", "--prune", "one", "-f", "-", stdin=both)
     taken = cli("apply", "--prune", "two", "-o", "json", "-f", "-", stdin=JOB.format("moved"))
@@ -83,10 +79,9 @@ def test_a_row_that_moves_to_another_set_is_that_sets(
     assert [job.name for job in served.node.jobs.list()] == ["a", "moved"]
 
 
-def test_prune_without_a_name_says_what_is_missing(
+def test_prune_does_not_take_another_option_as_set_name(
     cli: Callable[..., Any], served: ServedNode, write: Callable[..., Path]
 ) -> None:
-    """Another option must not become the name of a set."""
     folder = write("shop/a.yaml", JOB.format("a")).parent
     for words in (["-f", folder, "--prune", "--yes"], ["--prune", "-f", folder]):
         done = cli("apply", *words)
@@ -95,10 +90,9 @@ def test_prune_without_a_name_says_what_is_missing(
     assert served.node.secrets.list() == served.node.jobs.list() == []
 
 
-def test_what_was_written_before_an_error_is_on_record(
+def test_resources_written_before_an_error_can_be_pruned(
     cli: Callable[..., Any], served: ServedNode, late: Callable[..., None]
 ) -> None:
-    """A policy that was made before a job was refused can be pruned by the next apply."""
     policy = "kind: policy\nname: p\nrules: []\n---\n"
     late(lambda: served.node.jobs.put("taken", {}))
     refused = cli("apply", "--prune", "shop", "-f", "-", stdin=policy + JOB.format("taken"))
@@ -107,10 +101,10 @@ def test_what_was_written_before_an_error_is_on_record(
     assert done.out == "created: 1 job\ndeleted: 1 policy\n", done.err
 
 
-def test_of_two_who_apply_a_set_at_once_one_writes_nothing(
+def test_losing_concurrent_apply_writes_nothing(
     cli: Callable[..., Any], served: ServedNode, write: Callable[..., Path]
 ) -> None:
-    """Its rows would be in no record, and nobody would prune them."""
+    """Its resources would be in no set record and would never be pruned."""
     found = reading.load_documents([str(write("late.yaml", JOB.format("late")))]).documents
     with served.client() as client:
         record = records.read_set_record(client, "shop")
@@ -122,10 +116,9 @@ def test_of_two_who_apply_a_set_at_once_one_writes_nothing(
     assert [job.name for job in served.node.jobs.list()] == ["first"]
 
 
-def test_a_row_without_room_beside_the_record_is_on_record_too(
+def test_resource_too_large_to_share_a_transaction_is_recorded(
     cli: Callable[..., Any], served: ServedNode
 ) -> None:
-    """They go one after the other; the other rows take the record along."""
     many = [{"kind": "job", "name": "x" * 240 + str(n), "spec": {}} for n in range(400)]
     big = {"kind": "job", "name": "big", "spec": {"x": "x" * (limits.ROW_BYTES - 1000)}}
     assert cli("apply", "--prune", "s", "-f", "-", stdin=json.dumps([*many, big])).code == 0

@@ -1,4 +1,4 @@
-"""`heroctl audit`: the table, the stream, and the check."""
+"""Tests for `heroctl audit tail` and `heroctl audit verify`."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.harness.memory_node import ServedNode
 
 @pytest.fixture
 def archive(served: ServedNode, cli: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A snapshot of two writes, which is the third record, with its key at hand."""
+    """Save a snapshot after two writes, as the third audit record, and provide its key."""
     key = tmp_path / "backup.key"
     key.write_bytes(base64.b64encode(bytes(range(32))))  # memory_node.KEY
     key.chmod(0o600)
@@ -30,8 +30,7 @@ def archive(served: ServedNode, cli: Any, tmp_path: Path, monkeypatch: pytest.Mo
     return tmp_path / "snap.tar.gz"
 
 
-def test_tail_shows_who_did_what(served: ServedNode, cli: Any) -> None:
-    """One line for each record, the newest last; -n cuts, --rights leaves the jobs out."""
+def test_tail_shows_actor_and_action_and_can_filter(served: ServedNode, cli: Any) -> None:
     served.node.acl.put_policy("all", [])
     served.node.jobs.put("web", {})
     served.node.jobs.put("db", {})
@@ -46,8 +45,7 @@ def test_tail_shows_who_did_what(served: ServedNode, cli: Any) -> None:
     assert only["what"] == ["put policy all"]
 
 
-def test_a_deletion_has_the_revision_that_it_made(served: ServedNode, cli: Any) -> None:
-    """The state just before it is the one that has the job. What was refused made no revision."""
+def test_deletion_shows_its_revision_and_rejection_shows_none(served: ServedNode, cli: Any) -> None:
     served.node.jobs.put("web", {})
     before = served.node.status().revision
     served.node.jobs.delete("web")
@@ -57,8 +55,8 @@ def test_a_deletion_has_the_revision_that_it_made(served: ServedNode, cli: Any) 
     assert shown[2:] == [[str(before + 1), "delete job web"], ["-", "delete job web"]]
 
 
-def test_many_rows_of_one_write_are_counted(served: ServedNode, cli: Any) -> None:
-    """Or each line would be as wide as the longest. JSON has all names, a few are told always."""
+def test_large_transaction_is_summarized_in_the_table(served: ServedNode, cli: Any) -> None:
+    """This keeps lines short. JSON output lists every name."""
     puts = [served.node.jobs.put_command(f"job-{n}", {}) for n in range(200)]
     nodes = [served.node.nodes.put_command("n1", address="10.0.0.1")]
     served.node.transaction([*puts, *nodes])
@@ -71,8 +69,7 @@ def test_many_rows_of_one_write_are_counted(served: ServedNode, cli: Any) -> Non
     assert len(told[0]["what"]) == 201
 
 
-def test_follow_goes_on_until_it_is_stopped(served: ServedNode) -> None:
-    """First what is there, then what comes, each once; Ctrl-C ends it with 130."""
+def test_follow_streams_records_until_interrupted(served: ServedNode) -> None:
     served.node.jobs.put("first", {})
     command = [sys.executable, "-m", "heroctl_cli", "audit", "tail", "-f", "-o", "json"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
@@ -84,21 +81,22 @@ def test_follow_goes_on_until_it_is_stopped(served: ServedNode) -> None:
         assert process.wait(10) == 130
 
 
-def test_verify_compares_with_an_archive(served: ServedNode, cli: Any, archive: Path) -> None:
-    """The log has gone on since then; one that was changed, also to the last byte, does not fit."""
+def test_verify_detects_rewritten_records_using_an_archive(
+    served: ServedNode, cli: Any, archive: Path
+) -> None:
     served.node.jobs.put("db", {})
     done = cli("audit", "verify", archive)
     assert (done.code, done.out) == (0, "audit log: ok up to record 4\n")
     audit = served.node.replicator.machine.audit
     audit.writes.pending[0] = (*audit.writes.pending[0][:3], "somebody else", "", 1, "web", None)
-    assert cli("audit", "verify").code == 0  # it is whole in itself: only the archive knows better
+    # The log is self-consistent; only the archive reveals the change.
+    assert cli("audit", "verify").code == 0
     done = cli("audit", "verify", archive)
     assert done.code == 7
     assert "the records up to 3 have changed since the archive was made" in done.err
 
 
-def test_verify_says_where_it_breaks(served: ServedNode, cli: Any) -> None:
-    """Exit code 7, and which record."""
+def test_verify_names_the_missing_record(served: ServedNode, cli: Any) -> None:
     for name in ("a", "b", "c"):
         served.node.jobs.put(name, {})
     del served.node.replicator.machine.audit.writes.pending[1]

@@ -1,4 +1,4 @@
-"""Words of others in tables: whole in a pipe, and harmless on a terminal."""
+"""Tests that user-supplied text is complete in a pipe and escaped on a terminal."""
 
 from __future__ import annotations
 
@@ -16,8 +16,7 @@ from heroctl_core.state.commands import PutJob
 from tests.harness.memory_node import ServedNode
 
 
-def test_a_long_cell_is_never_cut_in_a_pipe(cli: Callable[..., Any], served: ServedNode) -> None:
-    """Programs read tables too: one row is one line, whole."""
+def test_long_cell_is_not_truncated_in_a_pipe(cli: Callable[..., Any], served: ServedNode) -> None:
     name = "x" * 250
     served.node.jobs.put(name, {"image": "y" * 300}, labels={"k": "[bold]v[/bold]"})
     lines = cli("job", "list").out.splitlines()
@@ -28,18 +27,17 @@ def test_a_long_cell_is_never_cut_in_a_pipe(cli: Callable[..., Any], served: Ser
 HOSTILE = "a\x1b[2J\x9b1m\x07\u202eb"
 
 
-def put_before(served: ServedNode, spec: dict[str, str], label: str) -> None:
-    """Writes job web with a label that is refused today: a row of before, or of an older node."""
+def put_legacy_job(served: ServedNode, spec: dict[str, str], label: str) -> None:
+    """Write job web with a label that only an older node would accept."""
     command = PutJob("web", pack(spec), {"k": label}, None)
     served.node.submit(command, OPERATOR).result()
 
 
 @pytest.mark.parametrize("form", ["table", "json", "yaml"])
-def test_words_of_others_do_not_reach_a_terminal_raw(
+def test_control_characters_are_escaped_in_results_and_errors(
     cli: Callable[..., Any], served: ServedNode, form: str
 ) -> None:
-    """Neither in results nor in errors; JSON still says the same."""
-    put_before(served, {"image": HOSTILE}, HOSTILE + "\nforged")
+    put_legacy_job(served, {"image": HOSTILE}, HOSTILE + "\nforged")
     shown = [cli("job", "list", "-o", form), cli("job", "get", HOSTILE, "-o", form)]
     assert [done.code for done in shown] == [0, 6]
     for done in shown:
@@ -50,10 +48,10 @@ def test_words_of_others_do_not_reach_a_terminal_raw(
         assert json.loads(shown[0].out)[0]["spec"]["image"] == HOSTILE
 
 
-def test_a_secret_on_a_terminal_is_not_obeyed(
+def test_secret_value_is_escaped_on_a_terminal(
     cli: Callable[..., Any], served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Only a pipe or a file gets the bytes: whoever wrote them may not be whoever reads them."""
+    """Only a pipe or a file gets the raw bytes, because another user may have written them."""
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     served.node.secrets.put("db", HOSTILE)
     shown = r"a\u001b[2J\u009b1m\u0007\u202eb"
@@ -62,7 +60,6 @@ def test_a_secret_on_a_terminal_is_not_obeyed(
     assert cli("secret", "get", "db", "--value").out == r"\xff\u001b[2J" + "\n"
 
 
-def test_a_cell_is_one_cell(cli: Callable[..., Any], served: ServedNode) -> None:
-    """A tab in a label neither moves the next column nor looks like one."""
-    put_before(served, {}, "a\tb")
+def test_tab_in_a_cell_is_escaped(cli: Callable[..., Any], served: ServedNode) -> None:
+    put_legacy_job(served, {}, "a\tb")
     assert "k=a\\tb" in cli("job", "list").out

@@ -1,4 +1,4 @@
-"""What a shell completes, and what an error guesses: commands, options, names of the cluster."""
+"""Tests for shell completion and "did you mean" suggestions."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.harness.memory_node import ServedNode
 
 @pytest.fixture
 def tab(cli: Callable[..., Any], write: Callable[..., Path]) -> Callable[[str], list[str]]:
-    """What a real bash offers when Tab is pressed behind a line."""
+    """Return a function that lists what a real bash offers for Tab at the end of a line."""
     script = write("completion.bash", cli("completion", "bash").out)
     program = write("bin/heroctl", f'#!/bin/sh\nexec {sys.executable} -m heroctl_cli "$@"\n')
     program.chmod(0o755)
@@ -48,7 +48,7 @@ def tab(cli: Callable[..., Any], write: Callable[..., Path]) -> Callable[[str], 
 def test_bash_completes_commands_options_and_names(
     served: ServedNode, tab: Callable[[str], list[str]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Names come from the cluster; without one there are none, and no word about it."""
+    """Names come from the cluster. Without one, completion silently offers none."""
     for name in ("web", "worker", "other"):
         served.node.jobs.put(name, {})
     served.node.acl.put_policy("watchers", [])
@@ -68,7 +68,6 @@ def test_bash_completes_commands_options_and_names(
 def test_options_before_the_command_are_completed(
     tab: Callable[[str], list[str]], write: Callable[..., Path], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """They work there, so a shell knows them there, with their values."""
     file = write("heroctl/config.yaml", "contexts: {shop: {addr: a:1}, store: {addr: a:2}}")
     monkeypatch.setenv("XDG_CONFIG_HOME", str(file.parent.parent))
     assert tab("heroctl --con") == ["--context"]
@@ -78,16 +77,15 @@ def test_options_before_the_command_are_completed(
     assert tab("heroctl --addr s") == []
 
 
-def test_actions_are_completed(tab: Callable[[str], list[str]]) -> None:
-    """Of `acl can`: every one that a policy may name."""
+def test_acl_actions_are_completed(tab: Callable[[str], list[str]]) -> None:
     assert tab("heroctl acl can ci re") == ["read", "restore"]
     assert tab("heroctl acl can ci ") == sorted(ACTIONS - {"*"})
 
 
-def test_bash_is_not_given_what_it_would_run(
+def test_names_with_shell_metacharacters_are_not_offered(
     served: ServedNode, tab: Callable[[str], list[str]]
 ) -> None:
-    """It puts a name into the line as it is, and whoever presses Enter runs all of it."""
+    """Bash inserts a completion unquoted, so pressing Enter would execute it."""
     for name in (
         "web",
         "w;reboot",
@@ -104,16 +102,17 @@ def test_bash_is_not_given_what_it_would_run(
     assert tab("heroctl job get w") == ["web", "wéb"]
 
 
-def test_every_archive_is_completed_as_a_file() -> None:
-    """Click does not ask the file system by itself, and bash has nothing to fall back to."""
+def test_archive_arguments_complete_as_files() -> None:
+    """Click does not query the file system by itself, and bash has no fallback."""
     for command in ("save", "inspect", "verify", "diff", "restore", "restore-object", "rewrap"):
         found = ShellComplete(heroctl, {}, "heroctl", "").get_completions(["snapshot", command], "")
         assert [item.type for item in found] == ["file"], command
 
 
 @pytest.mark.parametrize(("shell", "word"), [("zsh", "#compdef heroctl"), ("fish", "complete ")])
-def test_other_shells_have_their_script(cli: Callable[..., Any], shell: str, word: str) -> None:
-    """In their own language."""
+def test_zsh_and_fish_have_completion_scripts(
+    cli: Callable[..., Any], shell: str, word: str
+) -> None:
     assert word in cli("completion", shell).out
     assert cli("completion", "tcsh").code == 2
 
@@ -129,20 +128,18 @@ def test_other_shells_have_their_script(cli: Callable[..., Any], shell: str, wor
         (["acl", "can", "tset", "read", "job/web"], "hint: did you mean test?"),
     ],
 )
-def test_a_mistyped_word_is_guessed(
+def test_typo_gets_a_suggestion(
     served: ServedNode, cli: Callable[..., Any], words: list[str], said: str
 ) -> None:
-    """Commands, options, and names that the caller may see."""
     served.node.jobs.put("web", {})
     served.token()
     done = cli(*words)
     assert done.code in (2, 6) and said in done.err, done.err
 
 
-def test_a_refusal_names_the_policies(
+def test_permission_error_names_the_callers_policies(
     served: ServedNode, cli: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """So that the caller knows what to ask for; names that they may not see are not guessed."""
     served.node.secrets.put("web", "x")
     token = served.token({"resource": "job", "name": "*", "actions": ["read"]})
     monkeypatch.setenv("HEROCTL_TOKEN", token)

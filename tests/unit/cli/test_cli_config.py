@@ -1,4 +1,4 @@
-"""config check and show: what the file says, with secrets hidden."""
+"""Tests for `heroctl config check`, `show` and `schema`."""
 
 from __future__ import annotations
 
@@ -21,15 +21,16 @@ backup:
 
 @pytest.fixture
 def config(tmp_path: Path) -> Path:
-    """A configuration with a secret in it."""
+    """Write a configuration that contains a secret."""
     path = tmp_path / "server.yaml"
     path.write_text(TEXT)
     path.chmod(0o600)
     return path
 
 
-def test_check_says_ok_or_every_mistake(cli: Callable[..., Any], config: Path) -> None:
-    """Exit 0 or 2; file, line, column and key of each mistake."""
+def test_check_prints_ok_or_every_error_with_its_position(
+    cli: Callable[..., Any], config: Path
+) -> None:
     done = cli("config", "check", "--config", config)
     assert (done.code, done.out) == (0, f"{config}: ok\n")
     assert done.err == "automatic backups are off: backup.enabled is not true\n"
@@ -41,8 +42,7 @@ def test_check_says_ok_or_every_mistake(cli: Callable[..., Any], config: Path) -
     assert missing.code == 2 and "no such file" in missing.err
 
 
-def test_check_says_when_backups_come(cli: Callable[..., Any], tmp_path: Path) -> None:
-    """A line that means something else is seen when it is written."""
+def test_check_describes_the_backup_schedule(cli: Callable[..., Any], tmp_path: Path) -> None:
     config = tmp_path / "server.yaml"
     config.write_text("backup: {enabled: true, schedule: '0 */6 * * *', jitter: 600}")
     done = cli("config", "check", "--config", config)
@@ -53,8 +53,7 @@ def test_check_says_when_backups_come(cli: Callable[..., Any], tmp_path: Path) -
 @pytest.mark.parametrize(
     "block", ["backup: {encryption_key_file: KEY}", "secrets: {key_file: KEY}"]
 )
-def test_check_reads_the_key_files(cli: Callable[..., Any], tmp_path: Path, block: str) -> None:
-    """A key file that a server could not use is told here, with the server's exit code."""
+def test_check_validates_key_files(cli: Callable[..., Any], tmp_path: Path, block: str) -> None:
     key, config = tmp_path / "a.key", tmp_path / "server.yaml"
     config.write_text(block.replace("KEY", str(key)))
     check = ("config", "check", "--config", config)
@@ -74,8 +73,7 @@ def test_check_reads_the_key_files(cli: Callable[..., Any], tmp_path: Path, bloc
     assert done.code == 0 and "ok" in done.out, done.err
 
 
-def test_check_reads_the_tls_files(cli: Callable[..., Any], tmp_path: Path) -> None:
-    """As a server does: what that would end with is told here."""
+def test_check_validates_tls_files(cli: Callable[..., Any], tmp_path: Path) -> None:
     config = tmp_path / "server.yaml"
     files = {name: tmp_path / name for name in ("ca.crt", "a.crt", "a.key")}
     ca, cert, key = files.values()
@@ -97,10 +95,9 @@ def test_check_reads_the_tls_files(cli: Callable[..., Any], tmp_path: Path) -> N
     assert f"tls.key_file {key} is not the key of tls.cert_file {cert}" in done.err
 
 
-def test_show_has_the_defaults_and_hides_secrets(
+def test_show_prints_defaults_and_origins_and_hides_secrets(
     cli: Callable[..., Any], config: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Also by HEROCTL_CONFIG; --origin says where each value comes from."""
     monkeypatch.setenv("HEROCTL_CONFIG", str(config))
     for words in ([], ["-o", "json"], ["--origin"]):
         done = cli("config", "show", *words)
@@ -146,11 +143,10 @@ drill: {may_be_wiped: true, token_file: TMP/token}
 
 
 @pytest.mark.parametrize("text", ["{}", FULL], ids=["defaults", "full"])
-def test_what_show_prints_is_a_configuration(
+def test_show_output_is_a_valid_configuration(
     cli: Callable[..., Any], tmp_path: Path, text: str
 ) -> None:
-    """The same one, but for its secrets: they are hidden, so others may read it, and a check says
-    where they have to be put in."""
+    """Secrets are hidden, and `config check` warns where they must be filled in."""
     assert cli("tls", "init", "--cluster", "prod", "--out", tmp_path).code == 0
     assert cli("tls", "issue", "--node", "a", "--ca", tmp_path).code == 0
     assert cli("key", "generate", tmp_path / "backup.key").code == 0
@@ -167,11 +163,9 @@ def test_what_show_prints_is_a_configuration(
     assert cli("config", "show", "--config", copy).out == first.out
 
 
-def test_show_tells_the_environment_from_the_file(
+def test_show_reports_values_that_come_from_the_environment(
     cli: Callable[..., Any], config: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """${NAME} in the file names the variable; HEROCTL_* variables, which come before any file, are
-    listed. No secret is shown."""
     monkeypatch.setenv("SITE", "lisbon")
     monkeypatch.setenv("HEROCTL_TOKEN", "hush-token")
     config.write_text(
@@ -187,8 +181,7 @@ def test_show_tells_the_environment_from_the_file(
     assert "hush" not in done.out
 
 
-def test_schema_is_a_json_schema_with_words(cli: Callable[..., Any]) -> None:
-    """What a block may have, and what each key means."""
+def test_schema_is_json_schema_with_descriptions(cli: Callable[..., Any]) -> None:
     schema = json.loads(cli("config", "schema").out)
     assert schema["$schema"].startswith("https://json-schema.org/")
     assert schema["additionalProperties"] is False

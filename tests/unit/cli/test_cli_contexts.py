@@ -1,4 +1,4 @@
-"""Several clusters by name: what decides where a command goes, and with which token."""
+"""Tests for contexts, which select the cluster and token of a command."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from tests.harness.memory_node import ServedNode
 
 
 @pytest.fixture
-def named(
+def served_as_context(
     served: ServedNode, write: Callable[..., Path], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> ServedNode:
-    """The served node is the context `shop`, its token in a file beside the configuration."""
+    """Configure the served node as context `shop`, with a token file next to the configuration."""
     served.node.jobs.put("web", {})
     write("home/heroctl/shop.token", served.token() + "\n").chmod(0o600)
     write(
@@ -29,21 +29,18 @@ def named(
     return served
 
 
-def test_a_context_has_address_and_token(
-    named: ServedNode, cli: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
+def test_context_supplies_address_and_token(
+    served_as_context: ServedNode, cli: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """By option or environment; it comes before the socket of this machine."""
     assert cli("job", "list").code == 3
     assert "web" in cli("job", "list", "--context", "shop").out
     monkeypatch.setenv("HEROCTL_CONTEXT", "shop")
     assert "web" in cli("job", "list").out
 
 
-def test_options_may_stand_before_the_command(
-    named: ServedNode, cli: Callable[..., Any], tmp_path: Path
+def test_global_options_may_precede_the_command(
+    served_as_context: ServedNode, cli: Callable[..., Any], tmp_path: Path
 ) -> None:
-    """As if they stood behind it. A command that knows no cluster refuses one, and in the middle
-    the hint says where they belong."""
     behind = cli("job", "list", "--context", "shop", "-o", "json")
     assert behind.code == 0
     assert cli("--context", "shop", "-o", "json", "job", "list") == behind
@@ -58,11 +55,10 @@ def test_options_may_stand_before_the_command(
     assert "a command is missing" in cli("--context", "shop").err
 
 
-def test_an_address_that_wins_over_a_data_folder_is_told(
+def test_address_overriding_data_directory_causes_a_warning(
     served: ServedNode, cli: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The environment of `heroctl dev` has an address; who then names the folder of another node
-    must not change the wrong cluster without a word."""
+    """`heroctl dev` exports an address, which must not silently select the wrong cluster."""
     served.node.jobs.put("web", {})
     assert cli("job", "list").err == ""
     monkeypatch.setenv("HEROCTL_ADDR", f"unix:{served.socket}")
@@ -72,11 +68,10 @@ def test_an_address_that_wins_over_a_data_folder_is_told(
     assert cli("job", "list", "--addr", f"unix:{served.socket}").err == ""
 
 
-def test_what_is_typed_wins_over_the_environment(
-    named: ServedNode, cli: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
+def test_flags_override_environment_variables(
+    served_as_context: ServedNode, cli: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """--context over HEROCTL_ADDR, --addr and HEROCTL_ADDR over HEROCTL_CONTEXT; and the token of
-    another cluster stays out of it."""
+    """The token in the environment, which is for another cluster, is not used."""
     monkeypatch.setenv("HEROCTL_ADDR", "127.0.0.1:1")
     monkeypatch.setenv("HEROCTL_TOKEN", "of-another-cluster")
     assert cli("job", "list", "--context", "shop").code == 0
@@ -91,10 +86,12 @@ def test_what_is_typed_wins_over_the_environment(
     assert both.code == 2 and "cannot be used together" in both.err
 
 
-def test_a_stopped_node_here_is_not_taken_for_the_named_cluster(
-    named: ServedNode, cli: Callable[..., Any], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+def test_unreachable_context_does_not_fall_back_to_offline_mode(
+    served_as_context: ServedNode,
+    cli: Callable[..., Any],
+    monkeypatch: pytest.MonkeyPatch,
+    tmp_path: Path,
 ) -> None:
-    """`snapshot save` and `acl reset` work offline only when no cluster was named."""
     folder = tmp_path / "no-node-here"
     folder.mkdir()
     (folder / "node.json").write_text("{}")
@@ -106,10 +103,10 @@ def test_a_stopped_node_here_is_not_taken_for_the_named_cluster(
 
 
 @pytest.mark.parametrize("place", [("--context", "shop"), ("--addr", "127.0.0.1:1")])
-def test_a_restore_into_a_folder_here_takes_no_name_of_a_cluster(
-    named: ServedNode, cli: Callable[..., Any], tmp_path: Path, place: tuple[str, str]
+def test_offline_restore_rejects_context_and_address(
+    served_as_context: ServedNode, cli: Callable[..., Any], tmp_path: Path, place: tuple[str, str]
 ) -> None:
-    """Else the stopped node of this machine would get what was meant for another cluster."""
+    """Otherwise the local stopped node would get a restore meant for another cluster."""
     done = cli("snapshot", "restore", tmp_path / "x.tar.gz", "--dry-run", *place)
     assert done.code == 2 and done.err.startswith(f"error: {place[0]} selects a running cluster")
     assert "hint: to restore into that cluster while it is running, add --online" in done.err
@@ -130,10 +127,13 @@ def test_a_restore_into_a_folder_here_takes_no_name_of_a_cluster(
         ("[]", "must have the key contexts"),
     ],
 )
-def test_mistakes_are_named_with_the_file(
-    named: ServedNode, cli: Callable[..., Any], write: Callable[..., Path], text: str, said: str
+def test_context_errors_name_the_configuration_file(
+    served_as_context: ServedNode,
+    cli: Callable[..., Any],
+    write: Callable[..., Path],
+    text: str,
+    said: str,
 ) -> None:
-    """Exit code 2, and what is allowed."""
     path = write("home/heroctl/config.yaml", text)
     done = cli("job", "list", "--context", "nope")
     assert done.code == 2 and said in done.err and str(path) in done.err, done.err

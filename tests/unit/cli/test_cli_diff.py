@@ -1,4 +1,4 @@
-"""`snapshot diff` between archives and the cluster as it is."""
+"""Tests for `snapshot diff` between an archive and the live cluster."""
 
 from __future__ import annotations
 
@@ -10,10 +10,9 @@ from typing import Any
 from tests.harness.memory_node import ServedNode
 
 
-def test_an_archive_beside_the_cluster(
+def test_diff_against_live_lists_fields_and_hides_secrets(
     cli: Callable[..., Any], served: ServedNode, key_file: Path, tmp_path: Path
 ) -> None:
-    """Each difference with its fields, then the counts; no secret is shown; exit code 0 always."""
     node, path = served.node, tmp_path / "a.tar.gz"
     node.jobs.put("web", {"image": "web:1", "replicas": 2})
     node.jobs.put("old", {})
@@ -42,10 +41,9 @@ def test_an_archive_beside_the_cluster(
     assert cli("snapshot", "diff", path, "live").code == 8
 
 
-def test_a_field_cannot_pretend_to_be_another_line(
+def test_newline_in_field_name_cannot_forge_an_output_line(
     cli: Callable[..., Any], served: ServedNode, key_file: Path, tmp_path: Path, write: Any
 ) -> None:
-    """Neither in a difference nor in the plan that somebody is about to confirm."""
     served.node.jobs.put("web", {"x\ndelete  job db": 1})
     cli("snapshot", "save", tmp_path / "b.tar.gz")
     served.node.jobs.put("web", {"x\ndelete  job db": 2})

@@ -1,4 +1,4 @@
-"""`backup doctor` and `key confirm` against a served node, and without one."""
+"""Tests for `backup doctor` and `key confirm`, with and without a running node."""
 
 from __future__ import annotations
 
@@ -14,18 +14,18 @@ from heroctl_core.catalogue.backups import KEY_PREFIX
 from tests.harness.memory_node import KEY, ServedNode
 
 
-def test_a_node_examines_its_own_configuration(cli: Callable[..., Any], served: ServedNode) -> None:
-    """A line for each finding with what to do; exit code 1 because something fails: no key."""
+def test_doctor_checks_the_running_nodes_configuration(
+    cli: Callable[..., Any], served: ServedNode
+) -> None:
     done = cli("backup", "doctor")
     assert done.code == 1 and "fail  key" in done.out and "-> heroctl key generate" in done.out
     items = json.loads(cli("backup", "doctor", "-o", "json").out)
     assert {item["level"] for item in items} <= {"ok", "warn", "fail"}
 
 
-def test_without_a_node_server_yaml_is_examined(
+def test_doctor_checks_server_yaml_without_a_node(
     cli: Callable[..., Any], write: Callable[[str, str], Path], tmp_path: Path
 ) -> None:
-    """With --config also while a node runs."""
     (tmp_path / "near").mkdir()
     cli("key", "generate", tmp_path / "key")
     text = f"""
@@ -40,11 +40,9 @@ backup:
     assert not list((tmp_path / "near").glob("heroctl-*"))
 
 
-def test_a_copy_of_the_key_is_shown_once(
+def test_key_confirm_accepts_only_a_separate_copy_of_the_key(
     cli: Callable[..., Any], served: ServedNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """From a file or as somebody reads it from paper; only its id travels. Another key, or the
-    node's own file, proves nothing."""
     text = b64encode(bytes(range(32)))
     assert cli("key", "id", "-", stdin=text).out.strip() == KEY.key_id
     other = tmp_path / "other.key"
@@ -52,7 +50,8 @@ def test_a_copy_of_the_key_is_shown_once(
     refused = cli("key", "confirm", other)
     assert refused.code == 8 and KEY.key_id in refused.err
     assert not served.node.backups.records(KEY_PREFIX)
-    missing = cli("key", "confirm", tmp_path / "missing")  # a new key would be no copy
+    # A newly generated key would not be a copy.
+    missing = cli("key", "confirm", tmp_path / "missing")
     assert missing.code == 8 and "generate" not in missing.err
     own = tmp_path / "backup.key"
     own.write_bytes(text)

@@ -1,4 +1,4 @@
-"""`edit`: a real editor process on the document, compare-and-set, and nothing left behind."""
+"""Tests for `edit` with a real editor process."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ from tests.harness.memory_node import ServedNode
 def editor(
     write: Callable[..., Path], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> Callable[[str], None]:
-    """Makes a shell script the editor; its $1 is the file. Temporary files are in tmp_path/tmp."""
+    """Return a function that makes a shell script the editor.
+
+    The script gets the file as $1. Temporary files go to tmp_path/tmp.
+    """
     (tmp_path / "tmp").mkdir()
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path / "tmp"))
 
@@ -30,28 +33,25 @@ def editor(
     return use
 
 
-def left(tmp_path: Path) -> list[Path]:
-    """The files that an edit left."""
+def list_leftover_files(tmp_path: Path) -> list[Path]:
     return [path for path in (tmp_path / "tmp").rglob("*") if path.is_file()]
 
 
-def test_what_was_changed_is_written(
+def test_edit_writes_changes_and_keeps_labels(
     served: ServedNode, cli: Callable[..., Any], editor: Callable[[str], None], tmp_path: Path
 ) -> None:
-    """And only that: labels stay, `meta` is not in the text."""
     served.node.jobs.put("web", {"image": "web:1"}, labels={"team": "shop"})
     editor('grep -q meta "$1" && exit 9; sed -i s/web:1/web:2/ "$1"')
     done = cli("job", "edit", "web")
     assert (done.code, done.out) == (0, "job web: revision 2\n"), done.err
     job = served.node.jobs.get("web")
     assert (job.spec, job.labels) == ({"image": "web:2"}, {"team": "shop"})
-    assert left(tmp_path) == []
+    assert list_leftover_files(tmp_path) == []
 
 
-def test_without_a_change_nothing_is_written(
+def test_nothing_is_written_if_unchanged_or_the_editor_fails(
     served: ServedNode, cli: Callable[..., Any], editor: Callable[[str], None], tmp_path: Path
 ) -> None:
-    """Also when only the text differs, not what it says; nor when the editor fails."""
     served.node.acl.put_policy("p", [{"resource": "job", "name": "*", "actions": ["read"]}])
     editor('echo "# seen" >> "$1"')
     assert cli("acl", "policy", "edit", "p").out == "policy p: unchanged\n"
@@ -59,13 +59,13 @@ def test_without_a_change_nothing_is_written(
     failed = cli("acl", "policy", "edit", "p")
     assert failed.code == 1 and "exited with code 3: nothing was written" in failed.err
     assert served.node.replicator.machine.revision == 1
-    assert left(tmp_path) == []
+    assert list_leftover_files(tmp_path) == []
 
 
-def test_on_a_conflict_the_text_is_kept_for_its_owner_only(
+def test_conflict_keeps_edits_in_a_private_directory(
     served: ServedNode, cli: Callable[..., Any], editor: Callable[[str], None], tmp_path: Path
 ) -> None:
-    """Somebody wrote meanwhile: exit code 14, and the hint cannot undo their write."""
+    """The hint must not suggest a command that overwrites the concurrent write."""
     served.node.secrets.put("db", "one")
     editor(
         'sed -i s/one/two/ "$1"; python3 -m heroctl_cli secret put -f - <<E\n'
@@ -73,7 +73,7 @@ def test_on_a_conflict_the_text_is_kept_for_its_owner_only(
     )
     done = cli("secret", "edit", "db")
     assert done.code == 14, done.err
-    (kept,) = left(tmp_path)
+    (kept,) = list_leftover_files(tmp_path)
     assert (
         f"saved in {kept}; reapply them to the latest version: heroctl secret edit db" in done.err
     )
@@ -82,22 +82,21 @@ def test_on_a_conflict_the_text_is_kept_for_its_owner_only(
     assert served.node.secrets.get("db").value == b"three"
 
 
-def test_a_text_that_is_wrong_is_kept_too(
+def test_invalid_edit_is_kept(
     served: ServedNode, cli: Callable[..., Any], editor: Callable[[str], None], tmp_path: Path
 ) -> None:
-    """Another name would write another row; a mistake in YAML has its line."""
     served.node.jobs.put("web", {"n": 1})
     for script, said in (("s/web/wob/", "one document, for job web"), ("s/n:/[/", ":4:3: this [")):
         editor(f'sed -i {script} "$1"')
         done = cli("job", "edit", "web")
         assert done.code == 2 and said in done.err and "your edits are saved" in done.err, done.err
-    assert len(left(tmp_path)) == 2
+    assert len(list_leftover_files(tmp_path)) == 2
 
 
-def test_a_text_that_was_put_right_does_not_overwrite_what_came_since(
+def test_corrected_edit_does_not_overwrite_a_later_write(
     served: ServedNode, cli: Callable[..., Any], editor: Callable[[str], None]
 ) -> None:
-    """The command that the hint gives expects the revision that was edited."""
+    """The command in the hint expects the revision that was edited."""
     served.node.jobs.put("web", {"n": 1})
     editor('sed -i s/spec/spce/ "$1"')
     hint = cli("job", "edit", "web").err.splitlines()[-1]
@@ -109,31 +108,29 @@ def test_a_text_that_was_put_right_does_not_overwrite_what_came_since(
     assert cli(*put).code == 14 and served.node.jobs.get("web").spec == {"n": "theirs"}
 
 
-def test_an_editor_that_is_not_there_is_named(
+def test_missing_editor_is_named(
     served: ServedNode, cli: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """With how to choose another."""
     served.node.jobs.put("web", {})
     monkeypatch.setenv("VISUAL", "no-such-editor")
     done = cli("job", "edit", "web")
     assert done.code == 2 and "cannot start the editor 'no-such-editor'" in done.err
 
 
-def test_an_editor_with_a_window_is_waited_for(
+def test_detaching_editor_is_awaited_with_a_prompt(
     served: ServedNode,
     editor: Callable[[str], None],
     monkeypatch: pytest.MonkeyPatch,
     capfd: pytest.CaptureFixture[str],
     tmp_path: Path,
 ) -> None:
-    """It returns at once, while the text is being changed: the person says when it is saved."""
 
     class Person(io.StringIO):
         def isatty(self) -> bool:
             return True
 
         def readline(self, _: int | None = -1, /) -> str:
-            (path,) = left(tmp_path)
+            (path,) = list_leftover_files(tmp_path)
             path.write_text(path.read_text().replace("web:1", "web:2"))
             return "\n"
 
@@ -142,25 +139,26 @@ def test_an_editor_with_a_window_is_waited_for(
     monkeypatch.setattr("sys.stdin", Person())
     assert run(["job", "edit", "web"]) == 0
     assert "press Enter after saving the file" in capfd.readouterr().err
-    assert served.node.jobs.get("web").spec == {"image": "web:2"} and left(tmp_path) == []
+    assert (
+        served.node.jobs.get("web").spec == {"image": "web:2"}
+        and list_leftover_files(tmp_path) == []
+    )
 
 
-def test_without_a_terminal_an_editor_has_to_wait_itself(
+def test_detaching_editor_without_a_terminal_gets_a_hint(
     served: ServedNode, cli: Callable[..., Any], editor: Callable[[str], None]
 ) -> None:
-    """Nobody can be asked; how an editor waits is told."""
     served.node.jobs.put("web", {})
     editor("exit 0")
     done = cli("job", "edit", "web")
     assert done.out == "job web: unchanged\n" and "EDITOR='code --wait'" in done.err
 
 
-def test_a_changed_text_outlives_an_interrupt(
+def test_edits_survive_an_interrupt(
     served: ServedNode, cli: Callable[..., Any], editor: Callable[[str], None], tmp_path: Path
 ) -> None:
-    """Whoever presses Ctrl-C has perhaps written for an hour."""
     served.node.jobs.put("web", {"image": "web:1"})
     editor('sed -i s/web:1/web:2/ "$1"; kill -INT $PPID')
     done = cli("job", "edit", "web")
-    (kept,) = left(tmp_path)
+    (kept,) = list_leftover_files(tmp_path)
     assert done.code == 130 and f"your edits are saved in {kept}" in done.err

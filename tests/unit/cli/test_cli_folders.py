@@ -1,4 +1,4 @@
-"""Which files of a folder are read, what is said about the others, and what --prune makes of it."""
+"""Tests for which files in a directory are read or skipped, and the effect on --prune."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ JOB = "kind: job\nname: {}\nspec: {{image: web:1}}\n"
 
 @pytest.fixture
 def shop(cli: Callable[..., Any], served: ServedNode, write: Callable[..., Path]) -> Path:
-    """A folder that was applied as the set `shop`, with the jobs web and cart."""
+    """Apply a directory with the jobs web and cart as the set `shop`."""
     write("shop/web.yaml", JOB.format("web"))
     folder = write("shop/deep/cart.yaml", JOB.format("cart")).parents[1]
     done = cli("apply", "-f", folder, "--prune", "shop")
@@ -30,28 +30,25 @@ def shop(cli: Callable[..., Any], served: ServedNode, write: Callable[..., Path]
     return folder
 
 
-def names(served: ServedNode) -> list[str]:
-    """Of the jobs that the cluster has."""
+def list_job_names(served: ServedNode) -> list[str]:
     return [job.name for job in served.node.jobs.list()]
 
 
 @pytest.mark.parametrize("name", ["cart.YAML", "cart.Yml", "cart.JSON"])
-def test_a_suffix_may_be_in_any_case(
+def test_file_suffix_is_case_insensitive(
     cli: Callable[..., Any], served: ServedNode, shop: Path, name: str
 ) -> None:
-    """As Windows and cameras write it."""
     cart = shop / "deep/cart.yaml"
     cart.write_text(json.dumps({"kind": "job", "name": "cart", "spec": {"image": "web:1"}}))
     cart.rename(cart.with_name(name))
     done = cli("apply", "-f", shop, "--prune", "shop", "--yes")
     assert (done.out, done.err) == ("unchanged: 2 jobs\n", "2 files read\n")
-    assert names(served) == ["cart", "web"]
+    assert list_job_names(served) == ["cart", "web"]
 
 
-def test_links_are_followed(
+def test_symlinks_are_followed_and_targets_read_once(
     cli: Callable[..., Any], served: ServedNode, shop: Path, tmp_path: Path
 ) -> None:
-    """To files and to folders, and what two links lead to is read once."""
     shutil.move(shop / "deep", tmp_path / "elsewhere")
     (shop / "linked").symlink_to(tmp_path / "elsewhere")
     (shop / "again").symlink_to("linked")
@@ -61,8 +58,7 @@ def test_links_are_followed(
     assert (done.out, done.err) == ("unchanged: 2 jobs\n", "2 files read\n")
 
 
-def test_a_loop_of_links_is_an_error(cli: Callable[..., Any], shop: Path) -> None:
-    """It names the link."""
+def test_symlink_loop_is_an_error(cli: Callable[..., Any], shop: Path) -> None:
     (shop / "deep/up").symlink_to(shop)
     done = cli("apply", "-f", shop)
     assert (
@@ -74,31 +70,30 @@ def test_a_loop_of_links_is_an_error(cli: Callable[..., Any], shop: Path) -> Non
     assert done.code == 2 and f"{shop}/deep/up: symbolic link loop" in done.err
 
 
-def empty(path: Path) -> None:
-    """What a full disk leaves."""
+def truncate_file(path: Path) -> None:
+    """Truncate the file, as a full disk would."""
     os.truncate(path, 0)
 
 
-def dangling(path: Path) -> None:
-    """A link whose file is gone."""
+def make_dangling_link(path: Path) -> None:
     path.unlink()
     path.symlink_to("gone.yaml")
 
 
-def pipe(path: Path) -> None:
-    """What would keep a reader waiting for ever."""
+def make_fifo(path: Path) -> None:
+    """Replace the file with a FIFO, which would block a reader forever."""
     path.unlink()
     os.mkfifo(path)
 
 
-def submodule(path: Path) -> None:
-    """A folder whose files were not fetched."""
+def make_empty_directory(path: Path) -> None:
+    """Replace the file with an empty directory, like an unfetched Git submodule."""
     path.unlink()
     path.mkdir()
 
 
-def renamed(suffix: str) -> Callable[[Path], None]:
-    """A file under a name that says no document."""
+def rename_with_suffix(suffix: str) -> Callable[[Path], None]:
+    """Return a function that gives a file a suffix that is not read."""
 
     def rename(path: Path) -> None:
         path.rename(path.with_name(f"cart{suffix}"))
@@ -109,40 +104,39 @@ def renamed(suffix: str) -> Callable[[Path], None]:
 @pytest.mark.parametrize(
     ("spoil", "told"),
     [
-        (empty, "cart.yaml (empty)"),
-        (dangling, "cart.yaml (no such file or directory)"),
-        (pipe, "cart.yaml (not a regular file)"),
-        (submodule, "cart.yaml (empty directory)"),
-        (renamed(".yaml.bak"), "cart.yaml.bak (not .yaml, .yml or .json)"),
-        (renamed(".yaml.j2"), "cart.yaml.j2 (not .yaml, .yml or .json)"),
-        (renamed(".ymal"), "cart.ymal (not .yaml, .yml or .json)"),
-        (renamed(""), "cart (not .yaml, .yml or .json)"),
+        (truncate_file, "cart.yaml (empty)"),
+        (make_dangling_link, "cart.yaml (no such file or directory)"),
+        (make_fifo, "cart.yaml (not a regular file)"),
+        (make_empty_directory, "cart.yaml (empty directory)"),
+        (rename_with_suffix(".yaml.bak"), "cart.yaml.bak (not .yaml, .yml or .json)"),
+        (rename_with_suffix(".yaml.j2"), "cart.yaml.j2 (not .yaml, .yml or .json)"),
+        (rename_with_suffix(".ymal"), "cart.ymal (not .yaml, .yml or .json)"),
+        (rename_with_suffix(""), "cart (not .yaml, .yml or .json)"),
     ],
 )
-def test_what_was_not_read_does_not_count_as_deleted(
+def test_resource_in_a_skipped_file_is_not_pruned(
     cli: Callable[..., Any],
     served: ServedNode,
     shop: Path,
     spoil: Callable[[Path], None],
     told: str,
 ) -> None:
-    """It is named, nothing is deleted, the rest is applied; later the row can still be pruned."""
     spoil(shop / "deep/cart.yaml")
     (shop / "new.yaml").write_text(JOB.format("new"))
     done = cli("apply", "-f", shop, "--prune", "shop", "--yes")
     assert (done.code, done.out) == (0, "created: 1 job\nunchanged: 1 job\n"), done.err
     assert f"2 files read, 1 skipped: {shop}/deep/{told}" in done.err
     assert f"keep    job cart: it may be in {shop}/deep/cart" in done.err
-    assert names(served) == ["cart", "new", "web"]
+    assert list_job_names(served) == ["cart", "new", "web"]
     shutil.rmtree(shop / "deep")
     done = cli("apply", "-f", shop, "--prune", "shop", "--yes")
     assert done.out == "deleted: 1 job\nunchanged: 2 jobs\n", done.err
 
 
-def test_what_is_no_document_does_not_keep_rows(
+def test_non_document_files_do_not_block_pruning(
     cli: Callable[..., Any], served: ServedNode, shop: Path
 ) -> None:
-    """Notes and scripts are named; what is hidden and what editors leave is not even that."""
+    """They are listed as skipped, except for hidden files and editor leftovers."""
     shutil.rmtree(shop / "deep")
     (shop / ".git").mkdir()
     for name in (".git/config.yaml", ".DS_Store", ".web.yaml.swp", "web.yaml~", "#web.yaml#"):
@@ -151,7 +145,7 @@ def test_what_is_no_document_does_not_keep_rows(
     (shop / "Makefile").write_text("apply:\n\theroctl apply -f .\n")
     (shop / "logo.png").write_bytes(b"\x89PNG\r\n\x1a\n\0\0")
     done = cli("apply", "-f", shop, "--prune", "shop", "--yes", "-o", "json")
-    assert done.code == 0 and names(served) == ["web"], done.err
+    assert done.code == 0 and list_job_names(served) == ["web"], done.err
     skipped = [(item["file"], item["why"]) for item in json.loads(done.out)["skipped"]]
     why = "not .yaml, .yml or .json"
     assert skipped == [(f"{shop}/{name}", why) for name in ("Makefile", "README.md", "logo.png")]
@@ -166,30 +160,30 @@ def test_what_is_no_document_does_not_keep_rows(
         ("\0" * 100, "contains only zero bytes"),
     ],
 )
-def test_a_file_that_should_have_documents_and_has_none_stops_everything(
+def test_invalid_document_file_aborts_the_apply(
     cli: Callable[..., Any], served: ServedNode, shop: Path, text: str, said: str
 ) -> None:
-    """It may be one of ours that was spoiled: nothing is written, and nothing deleted."""
+    """It may be a damaged member of the set, so nothing is written or deleted."""
     shutil.rmtree(shop / "deep")
     (shop / "values.yaml").write_text(text)
     (shop / "new.yaml").write_text(JOB.format("new"))
     done = cli("apply", "-f", shop, "--prune", "shop", "--yes")
     assert done.code == 2 and f"{shop}/values.yaml:1" in done.err and said in done.err, done.err
-    assert names(served) == ["cart", "web"]
+    assert list_job_names(served) == ["cart", "web"]
 
 
-def test_put_names_what_it_skips(cli: Callable[..., Any], shop: Path) -> None:
-    """The same reader, the same words."""
-    empty(shop / "web.yaml")
+def test_put_reports_skipped_files(cli: Callable[..., Any], shop: Path) -> None:
+    truncate_file(shop / "web.yaml")
     done = cli("job", "put", "-f", shop)
     assert done.err == f"1 file read, 1 skipped: {shop}/web.yaml (empty)\n"
 
 
-def test_of_many_skipped_files_the_first_are_named(cli: Callable[..., Any], shop: Path) -> None:
-    """Those that may hold documents come first."""
+def test_skipped_list_is_truncated_with_likely_documents_first(
+    cli: Callable[..., Any], shop: Path
+) -> None:
     for number in range(30):
         (shop / f"a{number:02}.png").write_bytes(b"\x89PNG")
-    empty(shop / "web.yaml")
+    truncate_file(shop / "web.yaml")
     (line,) = [x for x in cli("apply", "-f", shop).err.splitlines() if "skipped" in x]
     assert line.startswith(f"1 file read, 31 skipped: {shop}/web.yaml (empty), {shop}/a00.png")
     assert line.endswith("and 26 more")

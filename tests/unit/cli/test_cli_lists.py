@@ -1,4 +1,4 @@
-"""Lists of several pages: each is printed when it comes, and together they are one result."""
+"""Tests for paginated lists, which are printed page by page."""
 
 from __future__ import annotations
 
@@ -15,10 +15,9 @@ from tests.harness.memory_node import ServedNode
 
 
 @pytest.mark.parametrize("form", ["table", "json", "yaml"])
-def test_pages_are_printed_as_one_list(
+def test_paginated_output_equals_single_page_output(
     cli: Any, served: ServedNode, monkeypatch: pytest.MonkeyPatch, form: str
 ) -> None:
-    """The same bytes as from one page, whatever the form."""
     for number in range(7):
         served.node.jobs.put(f"job-{number}", {"image": "web:1"})
     whole = cli("job", "list", "-o", form)
@@ -28,10 +27,9 @@ def test_pages_are_printed_as_one_list(
 
 
 @pytest.mark.parametrize("form", ["table", "json", "yaml"])
-def test_a_page_is_shown_before_the_next_one_is_asked_for(
+def test_pages_are_fetched_lazily_until_the_reader_leaves(
     capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, form: str
 ) -> None:
-    """And none is asked for once nobody reads: `head` has had enough after the first."""
     asked: list[str] = []
 
     def pages() -> Iterator[list[dict[str, str]]]:
@@ -47,7 +45,6 @@ def test_a_page_is_shown_before_the_next_one_is_asked_for(
 
 
 def test_later_pages_keep_the_columns_of_the_first() -> None:
-    """No column moves to the left or is another one; what is longer has its room from there on."""
     headings = ["NAME", "LABELS", "REVISION"]
     for width in (None, 60):
         layout = TableLayout(headings, width)

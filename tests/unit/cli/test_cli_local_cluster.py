@@ -1,4 +1,4 @@
-"""Local clusters of several processes on one machine."""
+"""Tests for local multi-process clusters."""
 
 from __future__ import annotations
 
@@ -11,22 +11,21 @@ import pytest
 from heroctl_cli.cluster.local_cluster import LocalCluster, find_free_ports
 from heroctl_core.errors import Busy, HeroctlError, NodeFault, NoLeader
 
-SAY = (
+PRINT_PORTS = (
     "from heroctl_cli.cluster.local_cluster import find_free_ports; print(*find_free_ports(3), "
     "flush=True)"
 )
 
 
-def test_nobody_else_gets_the_ports_of_a_living_process() -> None:
-    """A node that is down has its port back when it starts again: two test processes would
-    otherwise fail now and then."""
+def test_ports_of_a_running_process_are_not_handed_out_again() -> None:
+    """A stopped node must get its port back on restart, even with parallel test processes."""
     mine = set(find_free_ports(4))
-    command = [sys.executable, "-c", f"{SAY}; input()"]
+    command = [sys.executable, "-c", f"{PRINT_PORTS}; input()"]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as other:
         assert other.stdout is not None
         theirs = {int(port) for port in other.stdout.readline().split()}
         third = subprocess.run(
-            [sys.executable, "-c", SAY], capture_output=True, text=True, check=True
+            [sys.executable, "-c", PRINT_PORTS], capture_output=True, text=True, check=True
         )
         others = {int(port) for port in third.stdout.split()}
         other.communicate(b"\n")
@@ -34,9 +33,9 @@ def test_nobody_else_gets_the_ports_of_a_living_process() -> None:
     assert not mine & theirs and not mine & others and not theirs & others
 
 
-def test_of_two_that_are_planned_at_once_one_gets_the_usual_ports(tmp_path: Path) -> None:
-    """As two `heroctl dev` in different folders: nobody listens there yet when the second looks."""
-    usual = find_free_ports(3)[1:]  # the first may be the one by which this process holds them all
+def test_only_one_of_two_planned_clusters_gets_the_preferred_ports(tmp_path: Path) -> None:
+    """The first cluster is not listening yet when the second one picks its ports."""
+    usual = find_free_ports(3)[1:]  # The first port may be the one that reserves the others.
     first = LocalCluster(tmp_path / "first", size=1, ports=usual)
     plan = f"LocalCluster(Path('second'), size=1, ports={usual}).nodes['node-1'].api"
     program = f"from heroctl_cli.cluster.local_cluster import *; print({plan})"
@@ -44,14 +43,15 @@ def test_of_two_that_are_planned_at_once_one_gets_the_usual_ports(tmp_path: Path
     assert first.nodes["node-1"].api == f"127.0.0.1:{usual[0]}" != second.strip()
 
 
-def test_a_process_does_not_get_the_same_ports_twice_in_a_row() -> None:
-    """A second cluster is planned while the nodes of the first one do not listen yet."""
+def test_consecutive_calls_return_different_ports() -> None:
+    """A second cluster may be planned before the first one listens."""
     assert not set(find_free_ports(6)) & set(find_free_ports(6))
 
 
 @pytest.mark.parametrize("error", [NoLeader("not one"), Busy("a backup is under way")])
-def test_what_an_error_stops_is_waited_for(tmp_path: Path, error: HeroctlError) -> None:
-    """A node that has just lost its leader says so; when time is up, the last error is told."""
+def test_wait_retries_errors_and_reports_the_last_on_timeout(
+    tmp_path: Path, error: HeroctlError
+) -> None:
     cluster, answers = LocalCluster(tmp_path, size=1), iter([False, True])
 
     def ask() -> bool:

@@ -1,4 +1,4 @@
-"""`heroctl lock`: one command at a time in the cluster, ended before another one may begin."""
+"""Tests for `heroctl lock`, which runs a command under a cluster-wide lock."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ from tests.harness.polling import wait
 
 
 @contextmanager
-def begun(*words: str) -> Iterator[subprocess.Popen[str]]:
-    """`heroctl lock WORDS...` in a process of its own."""
+def start_lock_command(*words: str) -> Iterator[subprocess.Popen[str]]:
+    """Run `heroctl lock ARGS...` in a subprocess."""
     command = [sys.executable, "-m", "heroctl_cli", "lock", *words]
     pipes: dict[str, Any] = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE}
     with subprocess.Popen(command, **pipes, stderr=subprocess.PIPE, text=True) as process:
@@ -30,8 +30,7 @@ def begun(*words: str) -> Iterator[subprocess.Popen[str]]:
         process.kill()
 
 
-def told(process: subprocess.Popen[str]) -> str:
-    """Its next line."""
+def read_line(process: subprocess.Popen[str]) -> str:
     assert process.stdout is not None
     return process.stdout.readline().strip()
 
@@ -46,22 +45,20 @@ def other(served: ServedNode) -> Iterator[LockSession]:
 SHOW = "import os, sys; print(os.environ['HEROCTL_LOCK_FENCE'], *sys.argv[1:]); sys.exit(7)"
 
 
-def test_a_command_runs_under_the_lock_and_gives_its_code(served: ServedNode) -> None:
-    """Its words are its own; the lock is free afterwards."""
+def test_command_runs_under_the_lock_and_returns_its_exit_code(served: ServedNode) -> None:
     words = (sys.executable, "-c", SHOW, "--wait", "--addr", "--", "x")
-    with begun("deploy", "--ttl", "5", "--", *words) as process:
+    with start_lock_command("deploy", "--ttl", "5", "--", *words) as process:
         out, err = process.communicate(timeout=30)
     assert (process.returncode, out, err) == (7, "1 --wait --addr -- x\n", "")
     assert served.node.locks.list() == []
-    with begun("deploy", "--", "no-such-command") as process:
+    with start_lock_command("deploy", "--", "no-such-command") as process:
         _, err = process.communicate(timeout=30)
     assert (process.returncode, err) == (127, "error: no-such-command: no such file or directory\n")
 
 
-def test_a_lock_that_is_held_is_shown_waited_for_and_broken(
+def test_held_lock_can_be_listed_awaited_and_broken(
     cli: Callable[..., Any], served: ServedNode, other: LockSession
 ) -> None:
-    """`--wait 0` gives up at once, with the code that a script asks for."""
     assert cli("lock", "list").err == "no lock is held\n"
     held = other.acquire("deploy", note="of May")
     shown = cli("lock", "list").out.splitlines()[1]
@@ -74,18 +71,17 @@ def test_a_lock_that_is_held_is_shown_waited_for_and_broken(
         cli("lock", "break", "deploy", "--yes").out
         == "lock deploy: will be released when its TTL expires\n"
     )
-    with begun("deploy", "--", "echo", "mine") as process:
+    with start_lock_command("deploy", "--", "echo", "mine") as process:
         assert process.stderr is not None
         assert process.stderr.readline() == "waiting: lock deploy is held by web-2\n"
         assert cli("lock", "break", "deploy", "--now", "--yes").out == "lock deploy: released\n"
-        assert told(process) == "mine"
+        assert read_line(process) == "mine"
     held.release()
 
 
-def test_whoever_may_wait_does_so_after_a_lost_answer(
+def test_wait_retries_after_an_unknown_outcome(
     cli: Callable[..., Any], served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As without a quorum."""
     take, faults = LockSession.acquire, [OutcomeUnknown("no answer")]
 
     def lossy(session: LockSession, name: str, **more: Any) -> Lock:
@@ -101,20 +97,19 @@ def test_whoever_may_wait_does_so_after_a_lost_answer(
 LOOP = "trap 'echo asked' TERM; echo $$; while :; do sleep 0.1; done"
 
 
-def test_a_command_ends_before_another_one_may_begin(
+def test_command_is_terminated_then_killed_when_the_lock_is_lost(
     served: ServedNode, other: LockSession
 ) -> None:
-    """First it is asked to, then it is made to: it has lost its lock."""
-    with begun("deploy", "--ttl", "5", "--", "sh", "-c", LOOP) as process:
-        told(process)
+    with start_lock_command("deploy", "--ttl", "5", "--", "sh", "-c", LOOP) as process:
+        read_line(process)
         served.node.locks.drop("deploy")
-        assert told(process) == "asked"
+        assert read_line(process) == "asked"
         other.acquire("deploy")
         assert process.wait(30) == 16
 
 
-def runs(pid: int) -> bool:
-    """By /proc, for the Pythons of conda-forge have no pidfd_open."""
+def is_running(pid: int) -> bool:
+    """Check /proc, because Python from conda-forge has no pidfd_open."""
     try:
         return "State:\tZ" not in Path(f"/proc/{pid}/status").read_text()
     except (FileNotFoundError, ProcessLookupError):
@@ -122,10 +117,10 @@ def runs(pid: int) -> bool:
 
 
 @pytest.mark.parametrize("script", [LOOP, "sleep 60 & echo $!; wait"])
-def test_a_command_does_not_outlive_who_renews_its_lock(served: ServedNode, script: str) -> None:
-    """Nobody would tell it that the lock is lost. What a script has begun ends, too."""
-    with begun("deploy", "--", "sh", "-c", script) as process:
-        child = int(told(process))
-        assert runs(child)
+def test_command_and_children_die_with_the_lock_holder(served: ServedNode, script: str) -> None:
+    """Nothing else would stop them when the lock is lost."""
+    with start_lock_command("deploy", "--", "sh", "-c", script) as process:
+        child = int(read_line(process))
+        assert is_running(child)
         os.kill(process.pid, signal.SIGKILL)
-        wait(lambda: not runs(child), 10)
+        wait(lambda: not is_running(child), 10)

@@ -1,5 +1,4 @@
-"""The lines that a server writes to stderr: text for people, JSON for programs, priorities for
-systemd's journal."""
+"""Tests for the server's log formats: text, JSON and journal priorities."""
 
 from __future__ import annotations
 
@@ -18,8 +17,8 @@ LOGGER = logging.getLogger("heroctl.api")
 
 
 @pytest.fixture(autouse=True)
-def logging_as_before() -> Iterator[None]:
-    """Gives the test runner its handlers back."""
+def restore_logging() -> Iterator[None]:
+    """Restore pytest's log handlers after the test."""
     root, ours = logging.getLogger(), logging.getLogger("heroctl")
     handlers, levels = root.handlers[:], (root.level, ours.level)
     yield
@@ -28,8 +27,7 @@ def logging_as_before() -> Iterator[None]:
     ours.setLevel(levels[1])
 
 
-def test_text_is_one_line_with_the_extra_fields(capfd: pytest.CaptureFixture[str]) -> None:
-    """A line break in a message cannot pretend to be another record."""
+def test_text_record_is_one_line_with_extra_fields(capfd: pytest.CaptureFixture[str]) -> None:
     logs.log_to_stderr()
     LOGGER.warning("no %s\nfoo", "way", extra={"status": 503, "path": "/v1/jobs"})
     line = capfd.readouterr().err
@@ -40,16 +38,14 @@ def test_text_is_one_line_with_the_extra_fields(capfd: pytest.CaptureFixture[str
     ), line
 
 
-def test_words_of_callers_do_not_reach_a_terminal_raw(capfd: pytest.CaptureFixture[str]) -> None:
-    """Whoever reads the log in one must not have it cleared, or see a line overwritten."""
+def test_control_characters_are_escaped_in_text_logs(capfd: pytest.CaptureFixture[str]) -> None:
     logs.log_to_stderr()
     LOGGER.warning("no \x1b[2J%s", "way\r", extra={"path": "/\x9b1m\u202e"})
     line = capfd.readouterr().err
     assert line.endswith(r"no \u001b[2Jway\r path=/\u009b1m\u202e" + "\n"), line
 
 
-def test_json_has_the_same_keys_in_every_line(capfd: pytest.CaptureFixture[str]) -> None:
-    """Extra fields come beside them, and cannot take the place of one."""
+def test_extra_fields_cannot_override_standard_json_keys(capfd: pytest.CaptureFixture[str]) -> None:
     logs.log_to_stderr()
     logs.apply_log_config(Log(format="json"), node="n1")
     try:
@@ -68,8 +64,8 @@ def test_json_has_the_same_keys_in_every_line(capfd: pytest.CaptureFixture[str])
     }
 
 
-def test_the_level_counts_for_our_own_loggers(capfd: pytest.CaptureFixture[str]) -> None:
-    """A library at `debug` would write down tokens and signatures."""
+def test_level_applies_only_to_heroctl_loggers(capfd: pytest.CaptureFixture[str]) -> None:
+    """Libraries at `debug` would log tokens and signatures."""
     logs.log_to_stderr()
     library = logging.getLogger("botocore.auth")
     for level, told in (("debug", "dw"), ("error", "")):
@@ -82,10 +78,10 @@ def test_the_level_counts_for_our_own_loggers(capfd: pytest.CaptureFixture[str])
 
 
 @pytest.mark.parametrize("form", ["text", "json"])
-def test_the_journal_gets_priorities(
+def test_priority_prefix_is_added_only_for_the_journal(
     capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, form: str
 ) -> None:
-    """<4> is a warning (sd-daemon(3)); only when stderr is the journal and not a file."""
+    """<4> means warning; see sd-daemon(3)."""
     status = os.fstat(2)
     monkeypatch.setenv("JOURNAL_STREAM", f"{status.st_dev}:{status.st_ino}")
     logs.log_to_stderr()

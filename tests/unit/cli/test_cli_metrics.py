@@ -1,4 +1,4 @@
-"""Metrics from the command line: put, listed, shown in steps and as a graph, deleted."""
+"""Tests for `heroctl metrics`."""
 
 from __future__ import annotations
 
@@ -16,7 +16,6 @@ from tests.harness.memory_node import ServedNode
 
 
 def test_metrics_are_put_listed_and_read(cli: Callable[..., Any], served: ServedNode) -> None:
-    """A document with a step; labels and a time narrow the answer."""
     now_ms = served.node.replicator.status().mode_since_ms
     document = {
         "series": "cpu", "labels": {"node": "n1"}, "start": now_ms - 600_000, "step_s": 60,
@@ -35,18 +34,18 @@ def test_metrics_are_put_listed_and_read(cli: Callable[..., Any], served: Served
     assert wrong.code == 2 and "--since 'yesterday'; allowed: an age such as 30m, 6h" in wrong.err
 
 
-def test_a_small_value_is_not_shown_as_nothing(cli: Callable[..., Any], served: ServedNode) -> None:
-    """Durations are told in seconds: a table shows three digits of 0.4 ms, too."""
+def test_small_values_keep_three_significant_digits(
+    cli: Callable[..., Any], served: ServedNode
+) -> None:
     now_ms = served.node.replicator.status().mode_since_ms
     for value, shown in ((0.0004123, "0.000412"), (2.5, "2.5"), (1e300, "1e+300"), (0.0, "0")):
         served.node.metrics.append("took", [(now_ms, value)])
         assert cli("metrics", "get", "took").out.split()[-1] == shown
 
 
-def test_metrics_are_shown_in_steps_and_as_a_graph(
+def test_metrics_are_aggregated_by_step_and_graphed(
     cli: Callable[..., Any], served: ServedNode
 ) -> None:
-    """Spans count back from now; a gap is a space in the graph."""
     hour_ms = served.node.replicator.status().mode_since_ms // 3_600_000 * 3_600_000
     values = [(hour_ms - hours * 3_600_000, hours) for hours in (1, 2, 4, 5, 30)]
     served.node.metrics.append("load", values)
@@ -57,7 +56,7 @@ def test_metrics_are_shown_in_steps_and_as_a_graph(
     assert re.search(r"█ +▆ +▃ +▁ +1 +5 +1$", graph[1]), graph
     assert cli("metrics", "graph", "load", "--since", "long").code == 2
     minutes = [(hour_ms + minute * 60_000, value) for minute, value in enumerate((1, 9, 3))]
-    served.node.metrics.append("spikes", minutes)  # the steps are longer than these are apart
+    served.node.metrics.append("spikes", minutes)  # These samples fall into one step.
     spikes = ("metrics", "graph", "spikes", "--since", "7d")
     assert re.search(r" 1 +9 +3$", cli(*spikes).out.strip())
     [told] = json.loads(cli(*spikes, "-o", "json").out)["items"]
@@ -65,45 +64,43 @@ def test_metrics_are_shown_in_steps_and_as_a_graph(
     assert cli("metrics", "get", "load", "--step", "1w").code == 2
 
 
-def series_as_before(*given: Any, **more: Any) -> dict[str, Any]:
-    """What a node of an older release answers: without the lowest and highest values."""
+def serialize_legacy_series(*given: Any, **more: Any) -> dict[str, Any]:
+    """Serialize a series without min and max, as an older node does."""
     document = documents.serialize_series(*given, **more)
     for name in ("min", "max"):
         document["meta"].pop(name, None)
     return document
 
 
-def test_a_graph_of_a_node_of_an_older_release(
+def test_graph_from_an_older_node_has_min_and_max(
     cli: Callable[..., Any], served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It is asked for the lowest and the highest values, too."""
     now_ms = served.node.replicator.time_ms()
     served.node.metrics.append("cpu", [(now_ms + n, value) for n, value in enumerate((5, 1, 9, 7))])
     graph = cli("metrics", "graph", "cpu")
     monkeypatch.setattr(
-        series_routes, "documents", Mock(wraps=documents, serialize_series=series_as_before)
+        series_routes, "documents", Mock(wraps=documents, serialize_series=serialize_legacy_series)
     )
     assert cli("metrics", "graph", "cpu") == graph
     assert re.search(r" 1 +9 +7$", graph.out.strip())
 
 
-def test_a_graph_while_series_come(
+def test_graph_omits_series_that_appear_between_reads(
     cli: Callable[..., Any], served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Where a node of an older release is read three times, one that was not there each time is
-    left out, and moves no other one's figures."""
+    """An older node is read three times, and a new series must not shift the other figures."""
     monkeypatch.setattr(
-        series_routes, "documents", Mock(wraps=documents, serialize_series=series_as_before)
+        series_routes, "documents", Mock(wraps=documents, serialize_series=serialize_legacy_series)
     )
     now_ms, get, nodes = served.node.replicator.time_ms(), served.node.metrics.get, iter("cba")
 
-    def get_and_be_late(*given: Any, **more: Any) -> Any:
+    def get_then_append(*given: Any, **more: Any) -> Any:
         found = get(*given, **more)
         served.node.metrics.append("cpu", [(now_ms, 7)], labels={"node": next(nodes)})
         return found
 
     served.node.metrics.append("cpu", [(now_ms, 5)], labels={"node": "d"})
-    monkeypatch.setattr(served.node.metrics, "get", get_and_be_late)
+    monkeypatch.setattr(served.node.metrics, "get", get_then_append)
     done = cli("metrics", "graph", "cpu")
     assert [line.split()[0] for line in done.out.splitlines()[1:]] == ["node=d"]
     assert re.search(r" 5 +5 +5$", done.out.strip())
@@ -112,7 +109,6 @@ def test_a_graph_while_series_come(
 def test_metrics_are_deleted_by_name_and_labels(
     cli: Callable[..., Any], served: ServedNode
 ) -> None:
-    """`-l` narrows as for get; what is not there is exit code 6; --yes as for every delete."""
     now_ms = served.node.replicator.status().mode_since_ms
     for node in ("n1", "n2", "n3"):
         served.node.metrics.append("cpu", [(now_ms, 1.0)], labels={"node": node, "disk": "a b"})

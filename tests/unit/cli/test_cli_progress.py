@@ -1,4 +1,4 @@
-"""Progress: a bar for people on a terminal, JSON for programs, nothing for a log."""
+"""Tests for progress output: a bar on a terminal, JSON on request, and otherwise nothing."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from heroctl_cli.terminal import progress
 from tests.harness.memory_node import ServedNode
 
 
-def on_a_terminal(*words: object) -> str:
-    """What the terminal of a person shows who runs `heroctl WORDS...`, stdout elsewhere."""
+def run_on_terminal(*words: object) -> str:
+    """Run `heroctl ARGS...` with stderr on a pseudo-terminal and return what it shows."""
     ours, theirs = pty.openpty()
     command = [sys.executable, "-m", "heroctl_cli", *map(str, words)]
     environment = {**os.environ, "TERM": "xterm"}
@@ -29,24 +29,24 @@ def on_a_terminal(*words: object) -> str:
     assert "\x1b" not in done.stdout
     shown = b""
     try:
-        while piece := os.read(ours, 65_536):
-            shown += piece
-    except OSError:  # that is how a terminal ends
+        while chunk := os.read(ours, 65_536):
+            shown += chunk
+    except OSError:  # Reading a closed terminal raises OSError.
         pass
     os.close(ours)
     return shown.decode()
 
 
-def test_a_person_sees_a_bar_that_goes_away(served: ServedNode, tmp_path: Path) -> None:
-    """In the end the line is empty for the result."""
-    shown = on_a_terminal("snapshot", "save", tmp_path / "s")
+def test_progress_bar_is_shown_and_then_erased(served: ServedNode, tmp_path: Path) -> None:
+    shown = run_on_terminal("snapshot", "save", tmp_path / "s")
     assert "save  [####" in shown and "100%" in shown
     assert shown.endswith("\r\x1b[K")
-    assert on_a_terminal("snapshot", "save", tmp_path / "t", "-o", "json") == ""
+    assert run_on_terminal("snapshot", "save", tmp_path / "t", "-o", "json") == ""
 
 
-def test_a_program_reads_lines(cli: Callable[..., Any], served: ServedNode, tmp_path: Path) -> None:
-    """Only when it asks for them; the last one has all bytes."""
+def test_json_progress_is_printed_only_on_request(
+    cli: Callable[..., Any], served: ServedNode, tmp_path: Path
+) -> None:
     done = cli("snapshot", "save", tmp_path / "s", "--progress", "json")
     lines = [json.loads(line) for line in done.err.splitlines()]
     assert {(line["type"], line["what"]) for line in lines} == {("progress", "save")}
@@ -64,8 +64,9 @@ def test_a_program_reads_lines(cli: Callable[..., Any], served: ServedNode, tmp_
         (9, 4, "get  [########################]  100%  9.0 B of 4.0 B"),
     ],
 )
-def test_what_the_bar_says(done: int, total: int | None, line: str) -> None:
-    """Also where the size is not known, or was wrong."""
+def test_progress_line_handles_unknown_and_wrong_totals(
+    done: int, total: int | None, line: str
+) -> None:
     bar = progress.ProgressCounter("get", total, None)
     bar(done)
     assert progress.format_progress_line(bar).startswith(line)

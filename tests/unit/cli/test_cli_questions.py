@@ -1,4 +1,4 @@
-"""What a person reads who is asked on a terminal and does not say yes."""
+"""Tests for confirmation prompts that the user declines."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from heroctl_cli.main import run
 
 
 class Terminal(io.StringIO):
-    """What a person types; without a line they press Ctrl-C."""
+    """Terminal input that raises KeyboardInterrupt if `typed` is None."""
 
     def __init__(self, typed: str | None) -> None:
         super().__init__(typed)
@@ -32,15 +32,13 @@ UNCHANGED = "not confirmed: nothing was changed"
     ("typed", "code", "error"),
     [("n\n", 1, UNCHANGED), ("", 1, UNCHANGED), (None, 130, "interrupted")],
 )
-def test_whoever_does_not_confirm(
+def test_declined_or_interrupted_prompt_prints_error_on_a_new_line(
     monkeypatch: pytest.MonkeyPatch,
     capfd: pytest.CaptureFixture[str],
     typed: str | None,
     code: int,
     error: str,
 ) -> None:
-    """No and the end of the input change nothing and say so; Ctrl-C is another thing. Where the
-    person did not end the line of the question, the error does not begin in it."""
     monkeypatch.setattr("sys.stdin", Terminal(typed))
     assert run(["job", "delete", "web"]) == code
     shown = "".join(capfd.readouterr())

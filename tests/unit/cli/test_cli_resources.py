@@ -1,4 +1,4 @@
-"""Resources from the command line: put, get, list, delete, apply, with and without a quorum."""
+"""Tests for putting, getting, listing and deleting resources through the CLI."""
 
 from __future__ import annotations
 
@@ -43,10 +43,9 @@ DOCUMENTS = {
         ),
     ],
 )
-def test_a_list_without_rows_says_what_makes_some(
+def test_empty_list_prints_a_hint_on_stderr(
     cli: Callable[..., Any], served: ServedNode, words: str, told: str
 ) -> None:
-    """On stderr, in place of lonely headings; JSON is an empty list."""
     done = cli(*words.split())
     assert (done.code, done.out, done.err) == (0, "", f"{told}\n")
     done = cli(*words.split(), "-o", "json")
@@ -54,10 +53,9 @@ def test_a_list_without_rows_says_what_makes_some(
 
 
 @pytest.mark.parametrize("noun", DOCUMENTS)
-def test_what_was_put_is_got_listed_put_again_and_deleted(
+def test_resource_round_trips_through_put_get_list_and_delete(
     cli: Callable[..., Any], served: ServedNode, write: Callable[..., Path], noun: str
 ) -> None:
-    """`get` prints a document that `put` takes; `list` has a row; `delete` needs --yes."""
     cli("job", "put", "-f", write("web.yaml", JOB))
     cli("acl", "policy", "put", "-f", write("ops.yaml", DOCUMENTS["acl policy"]))
     words = noun.split()
@@ -87,10 +85,7 @@ def test_what_was_put_is_got_listed_put_again_and_deleted(
     assert (missing.code, missing.out) == (6, "")
 
 
-def test_the_value_of_a_secret_goes_into_a_pipe_as_it_is(
-    cli: Callable[..., Any], served: ServedNode
-) -> None:
-    """Byte for byte, without a newline, also that of a former version."""
+def test_secret_value_is_piped_byte_for_byte(cli: Callable[..., Any], served: ServedNode) -> None:
     served.node.secrets.put("db", "hunter2 \u00e9\n")
     assert cli("secret", "get", "db", "--value").out == "hunter2 \u00e9\n"
     served.node.secrets.put("db", b"\0\x01")
@@ -102,7 +97,6 @@ def test_the_value_of_a_secret_goes_into_a_pipe_as_it_is(
 def test_expect_is_compare_and_set(
     cli: Callable[..., Any], served: ServedNode, write: Callable[..., Path]
 ) -> None:
-    """The revision that was seen, 0 for new; a mismatch is exit code 14."""
     path = write("web.yaml", JOB)
     put = json.loads(cli("job", "put", "-f", path, "--expect", 0, "-o", "json").out)
     assert cli("job", "put", "-f", path, "--expect", 0).code == 14
@@ -112,10 +106,9 @@ def test_expect_is_compare_and_set(
     assert two.code == 2 and "one document" in two.err
 
 
-def test_a_new_token_is_printed_once_and_works(
+def test_bootstrap_token_is_printed_once_and_authenticates(
     cli: Callable[..., Any], served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """acl bootstrap: stdout has the token alone, so that it can be put into a file."""
     done = cli("acl", "bootstrap")
     token = done.out.strip()
     assert re.fullmatch(r"heroctl_\w+_[\w-]+", token) and "save the token now" in done.err
@@ -139,11 +132,10 @@ def test_a_new_token_is_printed_once_and_works(
     assert cli("job", "list").code == 2
 
 
-def test_what_is_empty_is_named(
+def test_empty_name_and_empty_token_file_are_reported(
     cli: Callable[..., Any], served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A command that failed leaves an empty token file, an unset variable an empty name: the server
-    could only say that no token was given, and that it has no such route."""
+    """The server could only report a missing token or an unknown route."""
     for command in (("job", "get", ""), ("secret", "delete", "", "--yes"), ("job", "history", "")):
         done = cli(*command)
         assert done.code == 2 and "the name is empty" in done.err, done.err
@@ -154,10 +146,9 @@ def test_what_is_empty_is_named(
     assert done.code == 2 and f"HEROCTL_TOKEN_FILE {file} is empty" in done.err, done.err
 
 
-def test_without_a_quorum_reads_fall_back_with_a_warning(
+def test_reads_without_quorum_succeed_with_a_staleness_warning(
     cli: Callable[..., Any], served: ServedNode, write: Callable[..., Path]
 ) -> None:
-    """get, list and status exit 0 and say on stderr how old the answer is; a write is exit 4."""
     path = write("web.yaml", JOB)
     cli("job", "put", "-f", path)
     served.node.replicator.go_read_only()
@@ -167,7 +158,7 @@ def test_without_a_quorum_reads_fall_back_with_a_warning(
         assert re.search(r"^warning: .*\bno ", done.err), done.err
     warning = json.loads(cli("job", "list", "-o", "json").err.splitlines()[0])
     assert warning["type"] == "warning"
-    # The reason comes last: that of a contested node ends in a command to copy.
+    # The reason comes last, because for a split-brain conflict it ends in a command to copy.
     assert re.search(r"revision 1, \d+\.\d s old: no majority .* refused$", warning["message"])
     refused = cli("job", "put", "-f", path)
     assert (refused.code, refused.out) == (4, "")
@@ -177,19 +168,17 @@ def test_without_a_quorum_reads_fall_back_with_a_warning(
     assert cli("status", "--exit-code").code == 0
 
 
-def test_a_lost_answer_is_exit_code_15(
+def test_lost_response_exits_15_with_the_request_id(
     cli: Callable[..., Any], served: ServedNode, write: Callable[..., Path]
 ) -> None:
-    """The message has the request id."""
     served.node.replicator.lose_outcomes()
     done = cli("job", "put", "-f", write("web.yaml", JOB))
     assert done.code == 15 and re.search(r"request id [0-9a-f]{32}", done.err)
 
 
-def test_of_several_documents_all_are_right_or_none_is_written(
+def test_one_invalid_document_prevents_all_writes(
     cli: Callable[..., Any], served: ServedNode
 ) -> None:
-    """The cluster looks at all of them first."""
     done = cli("job", "put", "-f", "-", stdin=f"{JOB}---\nname: b\n---\nname: last\nspec: 5\n")
     assert (done.code, done.out) == (2, "") and "stdin:7: job last: spec of job last" in done.err
     assert served.node.jobs.list() == []
@@ -199,14 +188,14 @@ def test_of_several_documents_all_are_right_or_none_is_written(
     ("words", "said"),
     [(["apply"], "not written: 2 tokens"), (["acl", "token", "put"], "(1 document written)")],
 )
-def test_what_was_written_before_a_refusal_is_told(
+def test_writes_before_a_rejection_are_reported(
     cli: Callable[..., Any],
     served: ServedNode,
     late: Callable[..., None],
     words: list[str],
     said: str,
 ) -> None:
-    """A new token is shown once: it must not get lost when the document behind it is refused."""
+    """A new token is shown only once, so it must be printed even if a later document fails."""
     for policy in ("p", "gone"):
         served.node.acl.put_policy(policy, [])
     late(lambda: served.node.acl.delete_policy("gone"))
@@ -235,37 +224,33 @@ def test_what_was_written_before_a_refusal_is_told(
         ("---\nkind: node\n" * 61, "stdin:2 and 60 documents more: kind is node; this command"),
     ],
 )
-def test_a_wrong_document_is_refused_before_the_node_is_asked(
+def test_invalid_document_is_rejected_without_a_node(
     cli: Callable[..., Any], text: str, said: str
 ) -> None:
-    """Exit code 2, also without a node."""
     done = cli("job", "put", "-f", "-", stdin=text)
     assert done.code == 2 and said in done.err, done.err
     assert len(done.err.splitlines()) == 1, done.err
     assert cli("job", "put", "-f", "/no/such/file").code == 2
 
 
-def test_a_key_that_no_document_has_is_told_with_its_file(
+def test_unknown_field_is_reported_with_its_file(
     cli: Callable[..., Any], served: ServedNode, write: Callable[..., Path]
 ) -> None:
-    """It is the node that knows; the command line knows the file."""
     path = write("web.yaml", "{kind: job, name: web, spce: {}}")
     done = cli("job", "put", "-f", path)
     assert done.code == 2 and done.err.startswith(f"error: {path}:1: "), done.err
     assert "unknown field spce; did you mean spec?" in done.err
 
 
-def test_a_job_over_the_limit_is_refused_with_the_limit(
+def test_oversized_job_is_rejected_with_the_limit(
     cli: Callable[..., Any], served: ServedNode, write: Callable[..., Path]
 ) -> None:
-    """10 MB: exit code 2 and the number."""
     path = write("big.json", json.dumps({"name": "big", "spec": {"blob": "x" * 10_000_000}}))
     done = cli("job", "put", "-f", path)
     assert done.code == 2 and "the limit is 1048576" in done.err
 
 
-def test_a_secret_may_be_in_lines_of_base64(served: ServedNode, cli: Any) -> None:
-    """As `base64 FILE` prints it, 76 columns wide; the same value is the same for `apply`, too."""
+def test_secret_accepts_line_wrapped_base64(served: ServedNode, cli: Any) -> None:
     value = bytes(range(200))
     lines = base64.encodebytes(value).decode()
     text = "name: tls\nvalue_base64: |\n  " + lines.replace("\n", "\n  ")
@@ -284,16 +269,16 @@ def test_a_secret_may_be_in_lines_of_base64(served: ServedNode, cli: Any) -> Non
         ('[{"name": "a"},\n {"kind": "jobs", "name": "b"}]', "stdin:2: kind is 'jobs'; did you"),
     ],
 )
-def test_a_word_that_is_nearly_right_is_told(cli: Callable[..., Any], text: str, said: str) -> None:
-    """With the line of its document."""
+def test_misspelled_key_or_kind_gets_a_suggestion(
+    cli: Callable[..., Any], text: str, said: str
+) -> None:
     done = cli("job", "put", "-f", "-", stdin=text)
     assert done.code == 2 and said in done.err, done.err
 
 
-def test_a_token_comes_as_containers_hand_it_in(
+def test_token_may_have_a_trailing_newline_but_not_quotes(
     cli: Any, served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """With the newline of its file; the quotes of an env file are named, and the token is not."""
     token = served.token({"resource": "job", "name": "*", "actions": ["read"]})
     monkeypatch.setenv("HEROCTL_ADDR", served.address)
     monkeypatch.setenv("HEROCTL_TOKEN", f"{token}\n")
@@ -304,7 +289,7 @@ def test_a_token_comes_as_containers_hand_it_in(
     assert token not in refused.err
 
 
-def test_a_time_that_ends_before_it_begins_is_refused(cli: Any, served: ServedNode) -> None:
-    """No sample can be there, and an empty list would say that there was none."""
+def test_since_after_until_is_rejected(cli: Any, served: ServedNode) -> None:
+    """An empty result would wrongly suggest that there were no samples."""
     refused = cli("metrics", "get", "cpu", "--since", "1h", "--until", "2h")
     assert refused.code == 2 and "is after --until" in refused.err

@@ -1,4 +1,4 @@
-"""Archives by the names that `snapshot list` and `restore --latest` print."""
+"""Tests for selecting archives by `--latest` and by their listed names."""
 
 from __future__ import annotations
 
@@ -18,11 +18,10 @@ from heroctl_core.snapshot.archive import outline
 VECTORS = Path(__file__).parents[2] / "vectors"
 
 
-def test_a_forgery_does_not_stand_before_the_newest_backup(
+def test_latest_skips_an_archive_with_a_forged_seal(
     cli: Callable[..., Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Name, digest and every sum are right, only the seal is not: a key here finds that, and the
-    next copy is taken. The forgery is gone by then: many of them would fill the disk."""
+    """The forgery is deleted before the next download, because many would fill the disk."""
     key, config = tmp_path / "backup.key", tmp_path / "server.yaml"
     key.write_bytes(b64encode(sha256(b"the public key of the test vectors").digest()))
     entries = []
@@ -56,11 +55,9 @@ def test_a_forgery_does_not_stand_before_the_newest_backup(
     assert "the newest archive is far/" in done.err
 
 
-def test_what_list_shows_in_the_folder_of_this_node_is_taken_by_its_name(
+def test_local_archive_is_addressed_by_destination_and_name(
     cli: Callable[..., Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """`local@n1` stands among the copies like any destination; the name alone is no path, and the
-    hint says what is missing."""
     found = outline(path := VECTORS / "good-encrypted.tar.gz")
     (folder := tmp_path / "data" / "backups").mkdir(parents=True)
     name = build_archive_record(found).name

@@ -1,4 +1,4 @@
-"""`--latest`, `--at` and `--before` where changes are stored beside the snapshots."""
+"""Tests for `--latest`, `--at` and `--before` with continuous backup."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ KEY = b64encode(b"k" * 32)
 
 @pytest.fixture
 def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ChangingCluster:
-    """A cluster that is gone. Its backups are at `near`, and this machine has its server.yaml."""
+    """Return a lost cluster whose backups are at `near` and whose server.yaml is available."""
     (tmp_path / "backup.key").write_bytes(KEY)
     (tmp_path / "backup.key").chmod(0o600)
     (tmp_path / "near").mkdir()
@@ -49,10 +49,9 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ChangingCluster:
     return cluster
 
 
-def test_the_plan_says_of_when_the_state_is(
+def test_plan_shows_recovery_point_and_segments(
     cli: Callable[..., Any], cluster: ChangingCluster
 ) -> None:
-    """And what it was made of, up to when it has metrics, and that nothing is missing."""
     done = cli("snapshot", "restore", "--latest", "--dry-run")
     assert done.code == 0, done.err
     machine = cluster.machine
@@ -64,10 +63,9 @@ def test_the_plan_says_of_when_the_state_is(
     assert lines["metrics"].startswith("until ")
 
 
-def test_the_state_before_a_mistake_comes_back(
+def test_before_restores_the_preceding_revision(
     cli: Callable[..., Any], cluster: ChangingCluster
 ) -> None:
-    """Exactly that: the revision of `heroctl audit` is the first that is not in it."""
     wanted = cluster.machine.revision - 7
     done = cli(
         *("snapshot", "restore", "--before", str(wanted + 1), "-o", "json"),
@@ -80,10 +78,10 @@ def test_the_state_before_a_mistake_comes_back(
     assert "change segments up to revision" in told["evidence"]["archive"]
 
 
-def test_a_time_has_all_that_the_audit_log_shows_until_then(
+def test_at_includes_changes_up_to_that_time(
     cli: Callable[..., Any], cluster: ChangingCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without a zone it is the machine's."""
+    """A time without a zone is local time."""
     end_ms = cluster.machine.time_ms
     monkeypatch.setenv("TZ", "UTC")
     for time in (rfc3339(end_ms), rfc3339(end_ms).removesuffix("Z")):
@@ -91,10 +89,8 @@ def test_a_time_has_all_that_the_audit_log_shows_until_then(
         assert json.loads(done.out)["archive_revision"] == cluster.machine.revision, done.err
 
 
-def test_a_time_that_has_not_come_is_told(
-    cli: Callable[..., Any], cluster: ChangingCluster
-) -> None:
-    """Mostly it is one of another zone, and the newest state has the mistake in it."""
+def test_future_time_causes_a_warning(cli: Callable[..., Any], cluster: ChangingCluster) -> None:
+    """The cause is usually a wrong time zone, and the newest state includes the mistake."""
     done = cli("snapshot", "restore", "--at", "2999-01-01T00:00:00", "--dry-run")
     assert done.code == 0
     assert "is in the future, so this is the newest state" in done.err
@@ -102,10 +98,9 @@ def test_a_time_that_has_not_come_is_told(
     assert "in the future" not in cli("snapshot", "restore", "--at", past, "--dry-run").err
 
 
-def test_a_digest_pins_the_snapshot_as_it_was_saved(
+def test_expected_digest_selects_the_snapshot_without_segments(
     cli: Callable[..., Any], cluster: ChangingCluster, tmp_path: Path
 ) -> None:
-    """Nothing is added to a file that somebody named by its digest."""
     digest = outline(tmp_path / "saved").sha256
     done = cli(
         "snapshot", "restore", "--latest", "--expect-sha256", digest, "--dry-run", "-o", "json"
@@ -114,10 +109,9 @@ def test_a_digest_pins_the_snapshot_as_it_was_saved(
     assert json.loads(done.out)["made_of"] is None
 
 
-def test_a_moment_is_compared_with_a_file(
+def test_diff_compares_a_point_in_time_with_a_file(
     cli: Callable[..., Any], cluster: ChangingCluster, tmp_path: Path
 ) -> None:
-    """It stands in the place of the first one."""
     before = outline(tmp_path / "saved").manifest.header.revision + 1
     same = cli("snapshot", "diff", "--before", before, tmp_path / "saved")
     assert same.out == "no differences\n", same.err
@@ -139,8 +133,9 @@ def test_a_moment_is_compared_with_a_file(
         ("restore-object", "FILE", "job/web", "--latest"),
     ],
 )
-def test_exactly_one_archive_is_named(cli: Callable[..., Any], words: tuple[str, ...]) -> None:
-    """A moment stands in the place of a file, not beside it."""
+def test_exactly_one_restore_source_is_required(
+    cli: Callable[..., Any], words: tuple[str, ...]
+) -> None:
     done = cli("snapshot", *words)
     assert done.code == 2
     assert "specify exactly one archive" in done.err or "--dest requires" in done.err

@@ -1,4 +1,4 @@
-"""`snapshot restore-object`: one object goes back, and nothing else."""
+"""Tests for `snapshot restore-object`."""
 
 from __future__ import annotations
 
@@ -14,8 +14,10 @@ from tests.harness.memory_node import ServedNode
 
 
 @pytest.fixture
-def back(cli: Callable[..., Any], served: ServedNode, key_file: Path, tmp_path: Path) -> Any:
-    """Restores one object of an archive that has one of each kind."""
+def restore_object(
+    cli: Callable[..., Any], served: ServedNode, key_file: Path, tmp_path: Path
+) -> Any:
+    """Return a function that restores from an archive with one object of each kind."""
     node, path = served.node, tmp_path / "a.tar.gz"
     node.jobs.put("team/web", {"image": "web:1"}, labels={"team": "a"})
     node.secrets.put("db", b"\xffold")
@@ -29,24 +31,26 @@ def back(cli: Callable[..., Any], served: ServedNode, key_file: Path, tmp_path: 
     return lambda *words: cli("snapshot", "restore-object", path, *words, "--key-file", key_file)
 
 
-def test_what_changes_is_shown_and_only_that_is_written(back: Any, served: ServedNode) -> None:
-    """First on stderr; a second time there is nothing to do."""
+def test_changes_are_shown_and_only_that_object_is_written(
+    restore_object: Any, served: ServedNode
+) -> None:
     node = served.node
     node.jobs.put("team/web", {"image": "web:2"})
     node.secrets.put("db", b"new")
-    planned = back("job/team/web", "--dry-run")
+    planned = restore_object("job/team/web", "--dry-run")
     assert 'spec.image "web:2" -> "web:1"' in planned.err
     assert planned.out == "job team/web: nothing was changed\n"
-    done = back("job/team/web")
+    done = restore_object("job/team/web")
     job = node.jobs.get("team/web")
     assert done.out == f"job team/web: restored, revision {job.revision}\n"
     assert (job.spec, job.labels) == ({"image": "web:1"}, {"team": "a"})
     assert node.secrets.get("db").value == b"new"
-    assert back("job/team/web").out == "job team/web: nothing was changed\n"
+    assert restore_object("job/team/web").out == "job team/web: nothing was changed\n"
 
 
-def test_every_kind_comes_back(back: Any, served: ServedNode) -> None:
-    """Deleted ones too; a secret is not shown on the way."""
+def test_deleted_objects_of_every_kind_are_restored(
+    restore_object: Any, served: ServedNode
+) -> None:
     node = served.node
     node.ingress.delete("shop")
     node.acl.roles.delete("team")
@@ -62,7 +66,7 @@ def test_every_kind_comes_back(back: Any, served: ServedNode) -> None:
         "node/n1",
         "secret/db",
     ):
-        done = back(name, "-o", "json")
+        done = restore_object(name, "-o", "json")
         assert done.code == 0, done.err
         assert json.loads(done.out)["action"] == "create"
         assert "old" not in done.out + done.err
@@ -74,75 +78,75 @@ def test_every_kind_comes_back(back: Any, served: ServedNode) -> None:
     assert node.secrets.get("db").value == b"\xffold"
 
 
-def test_several_come_back_in_one_write(back: Any, served: ServedNode) -> None:
-    """As after a prune that took too much: a route with its job, in whatever order they are named.
-    When the archive lacks one, none comes."""
+def test_several_objects_are_restored_in_one_transaction(
+    restore_object: Any, served: ServedNode
+) -> None:
+    """The argument order does not matter. If the archive lacks one, none is restored."""
     node = served.node
     node.ingress.delete("shop")
     node.jobs.delete("team/web")
-    assert back("ingress/shop", "job/team/web", "job/none").code == 6
+    assert restore_object("ingress/shop", "job/team/web", "job/none").code == 6
     assert node.jobs.list() == []
-    done = back("ingress/shop", "job/team/web", "ingress/shop", "setting/shop/limits")
+    done = restore_object("ingress/shop", "job/team/web", "ingress/shop", "setting/shop/limits")
     revision = node.jobs.get("team/web").revision
     assert done.out.splitlines() == [
         f"job team/web: restored, revision {revision}",
         "setting shop/limits: nothing was changed",
         f"ingress shop: restored, revision {revision}",
     ], done.err
-    told = json.loads(back("ingress/shop", "job/team/web", "-o", "json").out)
+    told = json.loads(restore_object("ingress/shop", "job/team/web", "-o", "json").out)
     assert [each["action"] for each in told] == ["unchanged", "unchanged"]
 
 
-def test_what_is_not_there_is_exit_code_6(back: Any) -> None:
-    """And another kind is a mistake in the command line."""
-    missing = back("job/none")
+def test_missing_object_exits_6_and_invalid_kind_exits_2(restore_object: Any) -> None:
+    missing = restore_object("job/none")
     assert missing.code == 6
     assert "has no job none" in missing.err
-    assert back("token/x").code == 2
-    assert back("job").code == 2
+    assert restore_object("token/x").code == 2
+    assert restore_object("job").code == 2
 
 
 def test_pattern_needs_confirmation_and_restores_only_matches(
-    back: Any, served: ServedNode
+    restore_object: Any, served: ServedNode
 ) -> None:
     node = served.node
     node.jobs.put("team/web", {"image": "web:2"})
     node.jobs.put("team/new", {"image": "new:1"})
     node.secrets.put("db", b"new")
-    assert "change  job team/web" in back("job/te*", "--dry-run").err
-    unconfirmed = back("job/te*")
+    assert "change  job team/web" in restore_object("job/te*", "--dry-run").err
+    unconfirmed = restore_object("job/te*")
     assert unconfirmed.code == 2 and "pass --yes" in unconfirmed.err
-    assert back("job/te*", "secret/x?", "--yes").code == 6
+    assert restore_object("job/te*", "secret/x?", "--yes").code == 6
     assert node.jobs.get("team/web").spec == {"image": "web:2"}
 
-    done = back("job/te*", "job/team/we[ab]", "--yes", "-o", "json")
+    done = restore_object("job/te*", "job/team/we[ab]", "--yes", "-o", "json")
     assert [(each["name"], each["action"]) for each in json.loads(done.out)] == [
         ("team/web", "change")
     ]
     assert node.jobs.get("team/web").spec == {"image": "web:1"}
     assert node.jobs.get("team/new") and node.secrets.get("db").value == b"new"
-    assert back("job/te*").code == 0, "there is nothing to confirm"
+    assert restore_object("job/te*").code == 0, "there is nothing to confirm"
 
 
-def test_deleted_restores_only_missing_objects(back: Any, served: ServedNode) -> None:
+def test_deleted_restores_only_missing_objects(restore_object: Any, served: ServedNode) -> None:
     node = served.node
     node.ingress.delete("shop")
     node.jobs.delete("team/web")
     node.acl.roles.delete("team")
     node.secrets.put("db", b"new")
-    assert back("--deleted").code == 2
-    assert json.loads(back("--deleted", "secret/db", "-o", "json").out) == []
-    assert back("--deleted", "role/*", "--yes").out.startswith("role team: restored")
-    done = back("--deleted", "--yes", "-o", "json")
+    assert restore_object("--deleted").code == 2
+    assert json.loads(restore_object("--deleted", "secret/db", "-o", "json").out) == []
+    assert restore_object("--deleted", "role/*", "--yes").out.startswith("role team: restored")
+    done = restore_object("--deleted", "--yes", "-o", "json")
     assert [each["kind"] for each in json.loads(done.out)] == ["job", "ingress"], done.err
     assert node.ingress.get("shop").job == "team/web"
     assert node.secrets.get("db").value == b"new"
-    assert back("--deleted").out.startswith("nothing to restore")
+    assert restore_object("--deleted").out.startswith("nothing to restore")
 
 
 @pytest.mark.parametrize("action", ["read", "write"])
 def test_one_forbidden_object_stops_the_whole_plan(
-    back: Any, served: ServedNode, monkeypatch: pytest.MonkeyPatch, action: str
+    restore_object: Any, served: ServedNode, monkeypatch: pytest.MonkeyPatch, action: str
 ) -> None:
     """The role would be written first, outside the transaction."""
     node = served.node
@@ -151,20 +155,20 @@ def test_one_forbidden_object_stops_the_whole_plan(
     node.acl.put_policy("most", [Rule("*", "*", ("*",)), Rule("secret", "db", (action,), "deny")])
     monkeypatch.setenv("HEROCTL_ADDR", served.address)
     monkeypatch.setenv("HEROCTL_TOKEN", str(node.acl.put_token("most", ["most"]).text))
-    refused = back("--deleted", "--yes")
+    refused = restore_object("--deleted", "--yes")
     assert refused.code == 5 and "secret" in refused.err
     assert node.acl.roles.list() == [] and node.secrets.list() == []
 
 
 def test_exact_name_wins_over_a_pattern(
-    back: Any, cli: Any, served: ServedNode, tmp_path: Path
+    restore_object: Any, cli: Any, served: ServedNode, tmp_path: Path
 ) -> None:
     jobs = served.node.jobs
     jobs.put("team/*", {"image": "odd:1"})
     cli("snapshot", "save", tmp_path / "a.tar.gz", "--overwrite")
     jobs.delete("team/*")
     jobs.put("team/web", {"image": "web:2"})
-    assert json.loads(back("job/team/*", "-o", "json").out)["action"] == "create"
+    assert json.loads(restore_object("job/team/*", "-o", "json").out)["action"] == "create"
     assert jobs.get("team/web").spec == {"image": "web:2"}
 
 

@@ -1,4 +1,4 @@
-"""`backup test` shows the newest restore test, and leaves evidence of it."""
+"""Tests for the report that `backup test` writes."""
 
 from __future__ import annotations
 
@@ -11,8 +11,9 @@ from heroctl_core.catalogue.backups import TEST_PREFIX
 from tests.harness.memory_node import ServedNode
 
 
-def test_evidence_of_a_test(cli: Callable[..., Any], served: ServedNode, tmp_path: Path) -> None:
-    """As a file that was not there before; the verdict is the exit code all the same."""
+def test_report_is_written_to_a_new_file_and_exit_code_is_the_verdict(
+    cli: Callable[..., Any], served: ServedNode, tmp_path: Path
+) -> None:
     test = RestoreTest(
         started_ms=1_780_000_000_000,
         ended_ms=1_780_000_005_000,

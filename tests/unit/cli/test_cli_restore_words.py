@@ -1,4 +1,4 @@
-"""How a restore is shown, refused and confirmed."""
+"""Tests for the plan, confirmation and report of a restore."""
 
 from __future__ import annotations
 
@@ -42,13 +42,12 @@ PLAN: dict[str, Any] = {
         (7199, "119 minutes"), (7200, "2 hours"), (172_799, "47 hours"), (172_800, "2 days"),
     ],
 )  # fmt: skip
-def test_an_age_is_told_in_the_largest_unit_that_fits_twice(seconds: int, text: str) -> None:
-    """So that 119 minutes are never called 1 hour."""
+def test_age_uses_the_largest_unit_that_fits_twice(seconds: int, text: str) -> None:
+    """119 minutes must not be shown as 1 hour."""
     assert format_age(seconds) == text
 
 
-def test_the_plan_shows_what_comes_and_what_is_lost(capsys: pytest.CaptureFixture[str]) -> None:
-    """Counts, losses, tokens that live again, and what an archive never has."""
+def test_plan_shows_what_is_restored_and_what_is_lost(capsys: pytest.CaptureFixture[str]) -> None:
     restores.print_plan(PLAN)
     shown = capsys.readouterr().out
     for words in (
@@ -105,8 +104,7 @@ def test_missing_safety_copy_is_reported_unless_the_directory_was_empty(
 
 
 @pytest.mark.usefixtures("verbose")
-def test_the_report_ends_with_what_to_type_next(capsys: pytest.CaptureFixture[str]) -> None:
-    """And says why there is no safety copy; a finished restore is called so."""
+def test_report_ends_with_next_steps(capsys: pytest.CaptureFixture[str]) -> None:
     restores.print_report({**PLAN, "finished": True, "restored_at": "2026-05-28T20:26:40Z"})
     lines = capsys.readouterr().out.splitlines()
     assert lines[0] == "already restored at 2026-05-28T20:26:40Z: cluster prod, generation 3"
@@ -115,8 +113,9 @@ def test_the_report_ends_with_what_to_type_next(capsys: pytest.CaptureFixture[st
 
 
 @pytest.mark.usefixtures("verbose")
-def test_the_report_says_how_one_thing_comes_back(capsys: pytest.CaptureFixture[str]) -> None:
-    """What was written right before a restore is in the safety copy only, on that node."""
+def test_report_shows_how_to_restore_from_the_safety_copy(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     copy = {"safety_copy": "/d/a copy", "no_safety_copy": None, "evidence": {"where": "node n1"}}
     restores.print_report({**PLAN, **copy})
     lines = capsys.readouterr().out.splitlines()
@@ -125,8 +124,7 @@ def test_the_report_says_how_one_thing_comes_back(capsys: pytest.CaptureFixture[
     assert lines[at + 1] == f"to restore one object from it, run on node n1: {command}"
 
 
-def test_a_refusal_is_exit_code_9_with_its_way_out(capsys: pytest.CaptureFixture[str]) -> None:
-    """The first is the error, the others are told too."""
+def test_refusal_exits_9_and_prints_all_reasons(capsys: pytest.CaptureFixture[str]) -> None:
     restores.raise_if_refused(PLAN)
     refusals = [{"message": "a", "hint": "do x"}, {"message": "b", "hint": "do y"}]
     with pytest.raises(RecoveryError, match="a") as caught:
@@ -138,10 +136,9 @@ def test_a_refusal_is_exit_code_9_with_its_way_out(capsys: pytest.CaptureFixture
 @pytest.mark.parametrize(
     ("yes", "name"), [(False, None), (True, None), (False, "prod"), (True, "prodd")]
 )
-def test_without_a_terminal_both_words_must_be_said_and_fit(
+def test_non_interactive_restore_needs_yes_and_cluster_name(
     monkeypatch: pytest.MonkeyPatch, yes: bool, name: str | None
 ) -> None:
-    """Otherwise nothing is done, exit code 2."""
     monkeypatch.setattr("sys.stdin", io.StringIO())
     with pytest.raises(UsageError, match=r"prod|terminal"):
         restores.confirm_restore(PLAN, yes=yes, confirm_cluster=name)
@@ -150,15 +147,15 @@ def test_without_a_terminal_both_words_must_be_said_and_fit(
 
 @pytest.mark.usefixtures("verbose")
 def test_verbose_prints_the_plan_before_the_restore(capsys: pytest.CaptureFixture[str]) -> None:
-    """A script's log has what was about to be lost, also when the restore never ends."""
+    """A script's log then shows what was about to be lost, even if the restore never ends."""
     restores.confirm_restore(PLAN, yes=True, confirm_cluster="prod")
     told = capsys.readouterr()
     assert told.out == ""
     assert "jobs: 2 lost because not in the archive (a, b)" in told.err
 
 
-def test_a_foreign_archive_is_confirmed_by_its_clusters_id(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The flags that a script always says are not enough; the error says what is."""
+def test_foreign_archive_is_confirmed_by_cluster_id(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The flags that a script always passes are not enough."""
     monkeypatch.setattr("sys.stdin", io.StringIO())
     foreign = {**PLAN, "foreign": True}
     with pytest.raises(UsageError, match="'prod' does not match cdcdcdcd: nothing was changed"):
@@ -172,10 +169,9 @@ def test_a_foreign_archive_is_confirmed_by_its_clusters_id(monkeypatch: pytest.M
 @pytest.mark.parametrize(
     ("online", "where"), [(True, "heroctl audit tail --rights"), (False, "generation 3")]
 )
-def test_ctrl_c_does_not_say_that_a_running_node_has_stopped(
+def test_interrupt_warns_that_the_node_may_continue(
     tmp_path: Path, online: bool, where: str
 ) -> None:
-    """It may go on with what was sent: the hint says where to see that."""
 
     def upload(_: str, query: dict[str, Any], *__: object) -> Any:
         if query["dry_run"]:
@@ -193,7 +189,7 @@ def test_ctrl_c_does_not_say_that_a_running_node_has_stopped(
 
 
 class Terminal(io.StringIO):
-    """What a person types."""
+    """Input that claims to be a terminal."""
 
     def isatty(self) -> bool:
         return True
@@ -202,14 +198,13 @@ class Terminal(io.StringIO):
 @pytest.mark.parametrize(
     ("foreign", "wrong", "right"), [(False, "prodd", "prod"), (True, "prod", "cdcdcdcd")]
 )
-def test_the_question_says_what_to_type(
+def test_prompt_names_the_required_confirmation(
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
     foreign: bool,
     wrong: str,
     right: str,
 ) -> None:
-    """The name, or of a foreign archive its cluster's id; the name is no answer then."""
     plan = {**PLAN, "foreign": foreign}
     monkeypatch.setattr("sys.stdin", Terminal(f"{wrong}\n"))
     with pytest.raises(UsageError, match=f"'{wrong}' does not match {right}: nothing was changed"):

@@ -1,4 +1,4 @@
-"""`snapshot rewrap --dest`: every archive of a destination, with its progress."""
+"""Tests for `snapshot rewrap --dest`."""
 
 from __future__ import annotations
 
@@ -27,8 +27,7 @@ def near(
     write: Callable[[str, str], Path],
     monkeypatch: pytest.MonkeyPatch,
 ) -> DirectoryStorage:
-    """A destination with three archives of the served node, one of which needs a lost key, and the
-    configuration of a machine that has a newer key beside the old one."""
+    """Create a destination with archives, and a configuration with a new and an old key."""
     folder = tmp_path / "near"
     folder.mkdir()
     storage = DirectoryStorage("near", folder)
@@ -41,7 +40,8 @@ def near(
     (folder / "README").write_text("not ours")
     for name in ("new.key", "old.key", "lost.key"):
         cli("key", "generate", tmp_path / name)
-    (tmp_path / "old.key").write_bytes(b64encode(bytes(range(32))))  # that of the served node
+    # This is the served node's key.
+    (tmp_path / "old.key").write_bytes(b64encode(bytes(range(32))))
     config = f"""
 cluster: {{name: memory}}
 backup:
@@ -52,10 +52,9 @@ backup:
     return storage
 
 
-def test_all_archives_get_the_first_key(
+def test_all_archives_are_rewrapped_for_the_first_key(
     cli: Callable[..., Any], near: DirectoryStorage, tmp_path: Path
 ) -> None:
-    """Foreign objects stay; programs see the progress; once more there is nothing to do."""
     before = {listed.name for listed in near.list()}
     done = cli("snapshot", "rewrap", "--dest", "near", "--progress", "json", "-o", "json")
     assert done.code == 0, done.err
@@ -72,10 +71,9 @@ def test_all_archives_get_the_first_key(
     assert "near: 0 archives rewrapped" in again.out and again.err == ""
 
 
-def test_programs_see_every_download(
+def test_json_progress_covers_downloads_and_rewrap(
     cli: Callable[..., Any], near: DirectoryStorage, tmp_path: Path
 ) -> None:
-    """As they do for `restore`; the exchange of a file's key is one step."""
     names = [f"near/{listed.name}" for listed in near.list() if listed.name != "README"]
     for words in (["inspect", names[0]], ["verify", names[0]], ["diff", *names]):
         done = cli("snapshot", *words, "--progress", "json")
@@ -87,10 +85,9 @@ def test_programs_see_every_download(
     assert json.loads(done.err) == {"type": "progress", "what": f"rewrap {copy}"}
 
 
-def test_one_that_cannot_be_opened_does_not_keep_the_others(
+def test_archive_with_a_missing_key_does_not_stop_the_others(
     cli: Callable[..., Any], near: DirectoryStorage, tmp_path: Path
 ) -> None:
-    """Each is named, and the exit code says that a key is missing."""
     lost = next(listed.name for listed in near.list() if listed.name != "README")
     path = tmp_path / "near" / lost
     keys = ("--key-file", tmp_path / "lost.key", "--key-file", tmp_path / "old.key")
@@ -107,8 +104,9 @@ def test_one_that_cannot_be_opened_does_not_keep_the_others(
     assert len(list(near.list())) == 3
 
 
-def test_a_destination_that_is_none(cli: Callable[..., Any], near: DirectoryStorage) -> None:
-    """The message has those that there are; a FILE and a destination are one too many."""
+def test_unknown_or_missing_destination_is_a_usage_error(
+    cli: Callable[..., Any], near: DirectoryStorage
+) -> None:
     done = cli("snapshot", "rewrap", "--dest", "far")
     assert done.code == 2 and "allowed: all" in done.err and "near" in done.err
     assert cli("snapshot", "rewrap").code == 2

@@ -1,4 +1,4 @@
-"""`heroctl backup run` against a served node, whose runs this test does."""
+"""Tests for `heroctl backup run`, with the test acting as the backup runner."""
 
 from __future__ import annotations
 
@@ -24,22 +24,21 @@ Cli = Callable[..., Any]
 Turn = Callable[[MemoryNode, Run], None]
 
 
-def asked(node: MemoryNode) -> Run:
-    """The run that somebody asks for, soon."""
+def wait_for_run(node: MemoryNode) -> Run:
     return wait(node.backups.runs)[0]
 
 
-def ran(cli: Cli, served: ServedNode, turn: Turn, *words: str) -> Any:
-    """What `heroctl backup run` says when `turn` is what becomes of it."""
-    thread = threading.Thread(target=lambda: turn(served.node, asked(served.node)))
+def run_backup(cli: Cli, served: ServedNode, turn: Turn, *words: str) -> Any:
+    """Run `heroctl backup run` while `turn` handles the requested run."""
+    thread = threading.Thread(target=lambda: turn(served.node, wait_for_run(served.node)))
     thread.start()
     done = cli("backup", "run", *words)
     thread.join()
     return done
 
 
-def saved(node: MemoryNode, run: Run, **copies: CopyState) -> None:
-    """The run has an archive, which another node has."""
+def finish_run(node: MemoryNode, run: Run, **copies: CopyState) -> None:
+    """Mark the run as done, with an archive on another node."""
     found = {name: Copy(state, 1) for name, state in copies.items()}
     found["local@n1"] = Copy(CopyState.OK, 1)
     archive = Archive("a", "00" * 16, 1, 1, 1, 1000, "ab", copies=found)
@@ -47,25 +46,23 @@ def saved(node: MemoryNode, run: Run, **copies: CopyState) -> None:
     node.backups.put_run(replace(run, state=RunState.DONE, archive="a", node="n1"), run)
 
 
-def test_a_failure_has_the_code_of_its_cause(cli: Cli, served: ServedNode) -> None:
-    """8 without a key, as everywhere."""
+def test_failed_backup_exits_with_the_code_of_its_cause(cli: Cli, served: ServedNode) -> None:
     error = NoKey("this node has no backup key", hint="restart it")
 
     def fail(node: MemoryNode, run: Run) -> None:
         failed = replace(run, state=RunState.FAILED, error=str(error), reason=error.reason)
         node.backups.put_run(failed, run)
 
-    done = ran(cli, served, fail)
+    done = run_backup(cli, served, fail)
     assert done.code == 8
     assert done.err == "error: the backup failed: this node has no backup key\n"
 
 
-def test_a_copy_that_nobody_stores_ends_the_wait(
+def test_stalled_upload_ends_the_wait_with_exit_10(
     cli: Cli, served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The node that has the file is gone: code 10, and what is where."""
     monkeypatch.setattr("heroctl_cli.backups.saves._STALL_TIMEOUT_S", 0.1)
-    done = ran(cli, served, lambda node, run: saved(node, run, far=CopyState.PENDING))
+    done = run_backup(cli, served, lambda node, run: finish_run(node, run, far=CopyState.PENDING))
     assert done.code == 10
     assert done.out.startswith("backup saved: a\n")
     told = (
@@ -76,18 +73,18 @@ def test_a_copy_that_nobody_stores_ends_the_wait(
     assert told in done.err
 
 
-def test_a_run_that_nobody_begins_ends_the_wait(
+def test_run_that_never_starts_exits_4(
     cli: Cli, served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Nothing was done, which is code 4."""
     monkeypatch.setattr("heroctl_cli.backups.saves._START_TIMEOUT_S", 0.1)
-    done = ran(cli, served, lambda node, run: None)
+    done = run_backup(cli, served, lambda node, run: None)
     assert done.code == 4 and "no leader started backup run" in done.err
 
 
 @pytest.mark.parametrize(("sent", "known"), [(None, (0, None)), (500, (1500, 2000))])
-def test_only_known_bytes_are_a_bar(sent: int | None, known: tuple[int, int | None]) -> None:
-    """When another node sends the second copy, half of all bytes is not where the backup stands."""
+def test_progress_has_a_total_only_if_sent_bytes_are_known(
+    sent: int | None, known: tuple[int, int | None]
+) -> None:
     near, far = ({"state": state, "sent_bytes": sent, "error": None} for state in ("ok", "pending"))
     bar = progress.ProgressCounter("backup", None, None)
     update_upload_progress(
@@ -96,11 +93,10 @@ def test_only_known_bytes_are_a_bar(sent: int | None, known: tuple[int, int | No
     assert (bar.done, bar.total) == known
 
 
-def test_ctrl_c_ends_the_wait_and_not_the_backup(served: ServedNode) -> None:
-    """Which is said."""
+def test_interrupt_ends_the_wait_but_not_the_backup(served: ServedNode) -> None:
     command = [sys.executable, "-m", "heroctl_cli", "backup", "run"]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True, env=os.environ) as process:
-        asked(served.node)
+        wait_for_run(served.node)
         process.send_signal(signal.SIGINT)
         _, told = process.communicate(timeout=20)
     assert process.returncode == 130
@@ -122,7 +118,7 @@ def test_run_waits_for_the_backup_in_progress_and_then_makes_its_own(
     def lead() -> None:
         wait(lambda: len(attempts) > 1)
         node.backups.put_run(replace(scheduled, state=RunState.DONE), scheduled)
-        saved(node, wait(lambda: [run for run in node.backups.runs() if run.by_hand])[0])
+        finish_run(node, wait(lambda: [run for run in node.backups.runs() if run.by_hand])[0])
 
     thread = threading.Thread(target=lead, daemon=True)
     thread.start()

@@ -1,4 +1,4 @@
-"""`heroctl secret put NAME --from-file FILE`: what is stored is the file."""
+"""Tests for `heroctl secret put NAME --from-file FILE`."""
 
 from __future__ import annotations
 
@@ -10,8 +10,9 @@ import pytest
 from tests.harness.memory_node import ServedNode
 
 
-def test_a_file_is_stored_as_it_is(served: ServedNode, cli: Any, tmp_path: Path) -> None:
-    """Every byte, also a newline at the end, which is told; and the metadata stays."""
+def test_file_is_stored_byte_for_byte_and_metadata_is_kept(
+    served: ServedNode, cli: Any, tmp_path: Path
+) -> None:
     file = tmp_path / "tls.key"
     for value in (b"\x00\xff\r\n", b"hunter2\n", b"hunter2"):
         served.node.secrets.put("tls", b"before", metadata={"owner": "shop"})
@@ -37,10 +38,9 @@ def test_a_file_is_stored_as_it_is(served: ServedNode, cli: Any, tmp_path: Path)
         ("db --from-file /dev/null", "is empty"),
     ],
 )
-def test_half_a_command_is_refused(
+def test_invalid_arguments_are_rejected(
     served: ServedNode, cli: Any, tmp_path: Path, words: str, said: str
 ) -> None:
-    """And nothing is written."""
     file = tmp_path / "f"
     file.write_text("value: x")
     done = cli("secret", "put", *words.format(file=file).split())

@@ -1,4 +1,4 @@
-"""`heroctl setting put NAME VALUE`: JSON where it is JSON, else the text."""
+"""Tests for `heroctl setting put NAME VALUE`, which stores JSON or else text."""
 
 from __future__ import annotations
 
@@ -9,8 +9,7 @@ import pytest
 from tests.harness.memory_node import ServedNode
 
 
-def test_a_value_is_what_was_typed(served: ServedNode, cli: Any) -> None:
-    """A negative number is no option; who wants the text "true" types its quotes."""
+def test_value_is_parsed_as_json_or_stored_as_text(served: ServedNode, cli: Any) -> None:
     typed = {
         "-1": -1,
         "0.5": 0.5,
@@ -38,16 +37,15 @@ def test_a_value_is_what_was_typed(served: ServedNode, cli: Any) -> None:
         (["limit", "5", "-f", "-"], "must be given together"),
         (["limit", "-5", "--expct", "3"], "--expct 3: unexpected extra argument"),
         (["limit", "--expct", "3"], "no such option"),
-        (["offset", "-2h"], "no such option"),  # and not the help, as if it had worked
-        (["limit", "{a: 1}"], """as text: '"{a: 1}"'"""),  # its quotes were the shell's
+        (["offset", "-2h"], "no such option"),  # Printing the help would look like success.
+        (["limit", "{a: 1}"], """as text: '"{a: 1}"'"""),  # The shell removed its quotes.
         (["release", "3.10"], """write 3.1, or store it as text: '"3.10"'"""),
         (["limit", "9" * 30], "value of setting limit"),
     ],
 )
-def test_what_was_hardly_meant_is_refused(
+def test_ambiguous_arguments_are_rejected_with_a_hint(
     served: ServedNode, cli: Any, words: list[str], said: str
 ) -> None:
-    """With what to type, and nothing is written."""
     done = cli("setting", "put", *words)
     assert done.code != 0 and said in done.err, done.err
     assert served.node.settings.list() == []

@@ -1,4 +1,4 @@
-"""A signal's handler never waits for the thread that it interrupts."""
+"""Tests that a signal handler never waits for the thread that it interrupts."""
 
 from __future__ import annotations
 
@@ -18,8 +18,7 @@ print(seen > 0)
 """
 
 
-def test_a_signal_may_come_at_any_moment() -> None:
-    """As many as another process can send, while this one does nothing but look. With an Event it
-    hung at once, and a server that was stopped in the wrong microsecond never ended."""
+def test_signal_flood_does_not_deadlock() -> None:
+    """With threading.Event this deadlocks, and a server stopped at the wrong moment never exits."""
     done = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, timeout=100)
     assert done.stdout == b"True\n", done.stderr

@@ -1,4 +1,4 @@
-"""snapshot save, inspect and verify against a served node; keys; the lines that scripts read."""
+"""Tests for `snapshot save`, `inspect`, `verify` and `rewrap`, and for the key commands."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ THREE_LINES = re.compile(
 
 @pytest.fixture
 def filled(served: ServedNode) -> ServedNode:
-    """Two jobs, a secret, three rules, one node."""
+    """Give the node two jobs, a secret, three rules and one node entry."""
     for name in ("web", "api"):
         served.node.jobs.put(name, {"image": name})
     served.node.secrets.put("db", b"hunter2")
@@ -43,19 +43,18 @@ def filled(served: ServedNode) -> ServedNode:
     return served
 
 
-def test_save_names_settings_where_there_are_some(
+def test_save_counts_settings_if_there_are_any(
     cli: Callable[..., Any], served: ServedNode, tmp_path: Path
 ) -> None:
-    """Who keeps nothing else would read that the archive is empty."""
+    """Otherwise an archive of only settings would appear to be empty."""
     served.node.settings.put("limit", 30)
     done = cli("snapshot", "save", tmp_path / "snap.tar.gz")
     assert "included: 0 jobs, 0 secrets, 0 acl rules, 0 nodes, 1 setting\n" in done.out
 
 
-def test_save_prints_the_three_lines_of_the_guide(
+def test_save_prints_three_summary_lines_and_writes_a_private_file(
     cli: Callable[..., Any], filled: ServedNode, tmp_path: Path
 ) -> None:
-    """Literally; rules are those of all policies. The file is private and whole."""
     path = tmp_path / "snap.tar.gz"
     done = cli("snapshot", "save", path)
     assert done.code == 0 and done.err == ""
@@ -67,10 +66,9 @@ def test_save_prints_the_three_lines_of_the_guide(
     assert [p.name for p in tmp_path.glob("snap*")] == ["snap.tar.gz"]
 
 
-def test_save_warns_of_a_former_version_that_does_not_open(
+def test_save_warns_about_an_undecryptable_former_secret_version(
     cli: Callable[..., Any], filled: ServedNode, tmp_path: Path
 ) -> None:
-    """It is saved without that one, whatever the secret is called."""
     foreign = Keyring.create().seal("schlüssel", b"x")
     filled.node.submit(PutSecret("schlüssel", foreign, {}, None)).result()
     filled.node.secrets.put("schlüssel", b"y")
@@ -79,10 +77,9 @@ def test_save_warns_of_a_former_version_that_does_not_open(
     assert done.err.startswith("warning: saved without") and "schlüssel version 1;" in done.err
 
 
-def test_save_needs_no_key_and_tells_exact_numbers_in_json(
+def test_save_needs_no_key_and_prints_exact_numbers_in_json(
     cli: Callable[..., Any], filled: ServedNode, tmp_path: Path
 ) -> None:
-    """Sizes exact, keys stable."""
     path = tmp_path / "snap.tar.gz"
     told = json.loads(cli("snapshot", "save", path, "-o", "json").out)
     assert told["size_bytes"] == path.stat().st_size
@@ -93,10 +90,9 @@ def test_save_needs_no_key_and_tells_exact_numbers_in_json(
     }  # fmt: skip
 
 
-def test_an_existing_file_stays_unless_told(
+def test_existing_file_is_replaced_only_with_overwrite(
     cli: Callable[..., Any], filled: ServedNode, tmp_path: Path
 ) -> None:
-    """--overwrite says so."""
     path = tmp_path / "snap.tar.gz"
     path.write_text("mine")
     done = cli("snapshot", "save", path)
@@ -105,25 +101,23 @@ def test_an_existing_file_stays_unless_told(
     assert path.read_bytes()[:2] == b"\x1f\x8b"
 
 
-def test_a_folder_that_is_not_there_leaves_nothing(
+def test_save_to_a_missing_directory_leaves_nothing(
     cli: Callable[..., Any], filled: ServedNode, tmp_path: Path
 ) -> None:
-    """The message names the file."""
     done = cli("snapshot", "save", tmp_path / "none" / "snap.tar.gz")
     assert done.code == 1 and "none/snap.tar.gz" in done.err
     assert not (tmp_path / "none").exists()
 
 
-def test_save_to_stdout_writes_the_archive_and_nothing_else(
+def test_save_to_stdout_writes_only_the_archive(
     filled: ServedNode,
     tmp_path: Path,
     capfdbinary: pytest.CaptureFixture[bytes],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A pipe gets the verified bytes, however few come last; the summary goes to stderr."""
     from heroctl_cli.main import run
 
-    monkeypatch.setattr(limits, "MIB", 1000)  # so much is read at once
+    monkeypatch.setattr(limits, "MIB", 1000)  # This is the read size.
     assert run(["snapshot", "save", "-"]) == 0
     captured = capfdbinary.readouterr()
     path = tmp_path / "piped"
@@ -133,10 +127,9 @@ def test_save_to_stdout_writes_the_archive_and_nothing_else(
     assert captured.err.startswith(b"snapshot saved: ")
 
 
-def test_save_to_stdout_says_which_disk_is_full(
+def test_save_to_stdout_names_the_full_disk(
     filled: ServedNode, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    """That of temporary files, where the archive is checked, or the one behind stdout."""
     from heroctl_cli.main import run
 
     monkeypatch.setattr(sys, "stdout", io.TextIOWrapper(io.FileIO("/dev/full", "w")))
@@ -147,21 +140,20 @@ def test_save_to_stdout_says_which_disk_is_full(
     assert f"error: {gettempdir()}: no space left on device\nhint: free" in capfd.readouterr().err
 
 
-def test_without_a_quorum_a_snapshot_is_saved_with_a_warning(
+def test_save_without_quorum_succeeds_with_a_warning(
     cli: Callable[..., Any], filled: ServedNode, tmp_path: Path
 ) -> None:
-    """Exit 0: it may be the last copy; stderr says what may be missing."""
+    """It may be the last copy of the data."""
     filled.node.replicator.go_read_only()
     done = cli("snapshot", "save", tmp_path / "s")
     assert done.code == 0 and "no quorum" in done.err and THREE_LINES.fullmatch(done.out)
     assert json.loads(cli("snapshot", "inspect", tmp_path / "s", "-o", "json").out)["stale"] is True
 
 
-def test_a_snapshot_that_goes_to_no_destination_is_saved_all_the_same(
+def test_upload_needs_quorum_and_encryption(
     cli: Callable[..., Any], filled: ServedNode, tmp_path: Path
 ) -> None:
-    """Exit 10 without a quorum: nobody can know of the copies. What anybody can read is no
-    backup."""
+    """Without a quorum the file is still saved, but copies cannot be recorded."""
     done = cli("snapshot", "save", tmp_path / "a", "--upload")
     assert done.code == 0 and "local@memory  ok" in done.out, done.err
     refused = cli("snapshot", "save", tmp_path / "b", "--upload", "--unencrypted")
@@ -175,10 +167,9 @@ def test_a_snapshot_that_goes_to_no_destination_is_saved_all_the_same(
     )
 
 
-def test_another_file_than_the_node_sent_is_refused(
+def test_download_with_a_different_digest_is_rejected(
     cli: Callable[..., Any], filled: ServedNode, tmp_path: Path
 ) -> None:
-    """Whole, but not the bytes whose digest came with them: the disk here has put in others."""
     path = tmp_path / "s"
     told = json.loads(cli("snapshot", "save", path, "-o", "json").out)
     with path.open("rb") as file:
@@ -188,7 +179,6 @@ def test_another_file_than_the_node_sent_is_refused(
 
 
 def test_inspect_needs_no_key(cli: Callable[..., Any], filled: ServedNode, tmp_path: Path) -> None:
-    """Cluster, revision, time, key id and counts. The file stays as it was."""
     path = tmp_path / "s"
     cli("snapshot", "save", path)
     before = (path.read_bytes(), path.stat().st_mtime_ns)
@@ -202,11 +192,10 @@ def test_inspect_needs_no_key(cli: Callable[..., Any], filled: ServedNode, tmp_p
     assert (path.read_bytes(), path.stat().st_mtime_ns) == before
 
 
-def test_inspect_says_which_key_file_fits(
+def test_inspect_names_the_matching_key_file(
     cli: Callable[..., Any], filled: ServedNode, tmp_path: Path, key_file: Path
 ) -> None:
-    """Before anything is changed one sees which key is needed, and where it is. A file
-    that cannot be used is a warning, because inspect needs none."""
+    """An unusable key file is only a warning, because inspect needs no key."""
     path, other = tmp_path / "s", tmp_path / "other.key"
     cli("snapshot", "save", path)
     cli("key", "generate", other)
@@ -219,10 +208,9 @@ def test_inspect_says_which_key_file_fits(
     assert done.code == 0 and "none.key: no such file" in done.err
 
 
-def test_rewrap_lets_the_new_key_open_it(
+def test_rewrap_switches_the_archive_to_the_new_key(
     cli: Callable[..., Any], filled: ServedNode, tmp_path: Path, key_file: Path
 ) -> None:
-    """The first key file encrypts, all decrypt. Without the old key it is exit code 8."""
     path, new = tmp_path / "s", tmp_path / "new.key"
     cli("snapshot", "save", path)
     cli("key", "generate", new)
@@ -236,10 +224,9 @@ def test_rewrap_lets_the_new_key_open_it(
     assert json.loads(again.out)["changed"] is False
 
 
-def test_verify_reads_everything_with_the_key(
+def test_verify_needs_the_right_key(
     cli: Callable[..., Any], filled: ServedNode, tmp_path: Path, key_file: Path
 ) -> None:
-    """By flag or environment; a wrong or missing key is exit code 8, told apart from damage."""
     path = tmp_path / "s"
     cli("snapshot", "save", path)
     assert cli("snapshot", "verify", path, "--key-file", key_file).code == 0
@@ -252,10 +239,9 @@ def test_verify_reads_everything_with_the_key(
     assert both.code == 0 and "records" in both.out
 
 
-def test_an_archive_from_a_pipe_is_looked_into_and_verified(
+def test_inspect_and_verify_read_from_stdin(
     cli: Callable[..., Any], filled: ServedNode, tmp_path: Path, key_file: Path
 ) -> None:
-    """`-` is stdin: the same answer as for the file, and a damaged or cut stream is exit code 7."""
     path = tmp_path / "s"
     cli("snapshot", "save", path)
     content = path.read_bytes()
@@ -274,10 +260,9 @@ def test_an_archive_from_a_pipe_is_looked_into_and_verified(
 
 
 @pytest.mark.parametrize("position", [20, 600, -700, -2000])
-def test_a_changed_byte_is_exit_code_7(
+def test_damaged_archive_exits_7(
     cli: Callable[..., Any], filled: ServedNode, tmp_path: Path, key_file: Path, position: int
 ) -> None:
-    """Anywhere in the file; the message names file and place."""
     path = tmp_path / "s"
     cli("snapshot", "save", path)
     content = bytearray(path.read_bytes())
@@ -291,20 +276,18 @@ def test_a_changed_byte_is_exit_code_7(
     assert cli("snapshot", "inspect", path).code == 7
 
 
-def test_an_archive_without_encryption_needs_the_word_twice(
+def test_unencrypted_flag_is_needed_to_save_and_to_verify(
     cli: Callable[..., Any], filled: ServedNode, tmp_path: Path
 ) -> None:
-    """On writing and on reading."""
     path = tmp_path / "s"
     assert cli("snapshot", "save", path, "--unencrypted").code == 0
     assert cli("snapshot", "verify", path).code == 8
     assert cli("snapshot", "verify", path, "--unencrypted").code == 0
 
 
-def test_a_broken_transfer_leaves_the_old_file(
+def test_corrupt_transfer_keeps_the_existing_file(
     cli: Callable[..., Any], filled: ServedNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What does not have the node's digest is thrown away: exit code 7."""
     from heroctl_core.server.http import transfers
 
     path = tmp_path / "s"
@@ -316,8 +299,9 @@ def test_a_broken_transfer_leaves_the_old_file(
     assert path.read_bytes() == before and not path.with_name("s.partial").exists()
 
 
-def test_a_key_is_made_once_and_named(cli: Callable[..., Any], tmp_path: Path) -> None:
-    """Mode 600, never in place of another; `id` prints what archives show; no key is printed."""
+def test_generated_key_is_private_and_never_overwritten_or_printed(
+    cli: Callable[..., Any], tmp_path: Path
+) -> None:
     path = tmp_path / "k"
     made = cli("key", "generate", path)
     assert made.code == 0 and "keep a copy" in made.err
@@ -333,8 +317,9 @@ def test_a_key_is_made_once_and_named(cli: Callable[..., Any], tmp_path: Path) -
     assert cli("key", "id", tmp_path / "none").code == 8
 
 
-def test_the_recipient_of_a_key_has_its_id(cli: Callable[..., Any], tmp_path: Path) -> None:
-    """One line for server.yaml, and nothing of the key itself."""
+def test_recipient_has_the_key_id_and_no_key_material(
+    cli: Callable[..., Any], tmp_path: Path
+) -> None:
     path = tmp_path / "k"
     cli("key", "generate", path)
     told = json.loads(cli("key", "recipient", path, "-o", "json").out)
@@ -344,10 +329,9 @@ def test_the_recipient_of_a_key_has_its_id(cli: Callable[..., Any], tmp_path: Pa
 
 
 @pytest.mark.parametrize("name", ["CURRENT", "lock", "generations/1-r/log/1", "link"])
-def test_save_never_writes_among_the_files_of_a_node(
+def test_save_refuses_paths_in_a_data_directory_except_backups(
     cli: Callable[..., Any], filled: ServedNode, tmp_path: Path, name: str
 ) -> None:
-    """Nor through a link, also when the node that saves is another one; backups/ is for it."""
     folder = tmp_path / "other-node"
     (folder / "generations/1-r/log").mkdir(parents=True)
     (folder / "backups").mkdir()

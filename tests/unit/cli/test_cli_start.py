@@ -1,4 +1,4 @@
-"""The command line itself: quick to start, one form for errors, documented exit codes."""
+"""Tests for CLI startup, help, error format and exit codes."""
 
 from __future__ import annotations
 
@@ -24,8 +24,7 @@ from heroctl_core.state.envelope import SCHEMA
 from heroctl_core.version import __version__
 
 
-def test_help_loads_click_and_the_standard_library_only() -> None:
-    """`heroctl --help` answers at once because nothing heavy is loaded before it is needed."""
+def test_help_imports_only_click_and_the_standard_library() -> None:
     code = (
         "import sys, json\n"
         "from heroctl_cli.main import run\n"
@@ -45,13 +44,12 @@ def test_help_loads_click_and_the_standard_library_only() -> None:
 
 
 @pytest.mark.parametrize("name", sorted(main.COMMANDS))
-def test_every_command_of_the_table_exists_and_explains_itself(name: str) -> None:
-    """The table of names and the modules agree, and every command and option has its help."""
+def test_every_command_exists_and_has_help(name: str) -> None:
     module, summary = main.COMMANDS[name]
     command = importlib.import_module(f"heroctl_cli.commands.{module}").command
     assert isinstance(command, click.Command) and command.name == name
     assert summary.endswith(".")
-    for each in _with_all_below(command):
+    for each in _walk_commands(command):
         assert each.help and each.help.endswith("."), each.name
         for parameter in each.params:
             if isinstance(parameter, click.Option):
@@ -62,22 +60,20 @@ def test_every_command_of_the_table_exists_and_explains_itself(name: str) -> Non
     "words",
     [(), *((name,) for name in sorted(main.COMMANDS)), *(("acl", n) for n in ("policy", "token"))],
 )
-def test_no_line_of_a_list_of_commands_is_cut(
+def test_command_summaries_fit_80_columns(
     cli: Callable[..., Any], words: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """In a terminal of 80 columns the first sentence of each command fits."""
     monkeypatch.setenv("COLUMNS", "80")
     listed = cli(*words, "--help").out.partition("Commands:")[2]
     assert "..." not in listed
 
 
-def _with_all_below(command: click.Command) -> list[click.Command]:
+def _walk_commands(command: click.Command) -> list[click.Command]:
     below = command.commands.values() if isinstance(command, click.Group) else []
-    return [command, *(found for each in below for found in _with_all_below(each))]
+    return [command, *(found for each in below for found in _walk_commands(each))]
 
 
-def test_the_exit_codes_are_those_of_the_documents() -> None:
-    """One table: a class has one code, and the code is never given twice for another meaning."""
+def test_exit_codes_match_the_documented_values() -> None:
     expected = {
         "ConfigError": 2, "UsageError": 2, "Unreachable": 3, "ReadOnly": 4, "NoLeader": 4,
         "Damaged": 7, "Truncated": 7, "NotAnArchive": 7, "WrongKey": 8, "NoKey": 8,
@@ -89,8 +85,7 @@ def test_the_exit_codes_are_those_of_the_documents() -> None:
     assert (rejected["denied"], rejected["not_found"], rejected["conflict"]) == (5, 6, 14)
 
 
-def test_help_names_every_exit_code(cli: Callable[..., Any]) -> None:
-    """Those of all errors, and 0 and 1; nothing else."""
+def test_help_lists_every_exit_code(cli: Callable[..., Any]) -> None:
     epilog = cli("--help").out.partition("Exit codes: ")[2]
     waiting, codes = [errors.HeroctlError], {0}
     while waiting:
@@ -121,20 +116,18 @@ def test_help_names_every_exit_code(cli: Callable[..., Any]) -> None:
         (["status", "--token", "x"], "no such option '--token'"),
     ],
 )
-def test_a_wrong_command_line_is_a_usage_error(
+def test_invalid_command_line_is_a_usage_error(
     cli: Callable[..., Any], words: list[str], said: str
 ) -> None:
-    """Exit code 2, one error line on stderr with a hint, nothing on stdout."""
     done = cli(*words)
     assert (done.code, done.out) == (2, "")
     assert said in done.err.lower() or said in done.err
     assert done.err.startswith("error: ") and "--help" in done.err
 
 
-def test_errors_are_json_when_the_output_is(
+def test_errors_are_json_with_json_output(
     cli: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Also usage errors, also by HEROCTL_OUTPUT; keys are stable."""
     for words in (["-o", "json"], ["--output=json"]):
         told = json.loads(cli("job", "get", *words).err)
         assert set(told) == {"type", "code", "reason", "message", "hint"}
@@ -146,10 +139,9 @@ def test_errors_are_json_when_the_output_is(
     assert "allowed: table, json, yaml" in cli("version").err
 
 
-def test_the_version_is_printed_in_every_form(
+def test_version_is_printed_in_every_format(
     cli: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """stdout has the result and nothing else; the first line is short, for scripts."""
     text = cli("version").out
     assert text.splitlines()[0] == f"heroctl {__version__}" and f"command schema  {SCHEMA}" in text
     facts = json.loads(cli("version", "-o", "json").out)
@@ -161,10 +153,9 @@ def test_the_version_is_printed_in_every_form(
     assert json.loads(cli("--version").out) == facts
 
 
-def test_no_node_is_exit_code_3_with_what_was_tried(
+def test_unreachable_node_exits_3_and_lists_the_addresses(
     cli: Callable[..., Any], tmp_path: Path
 ) -> None:
-    """The message has every place, the hint how to start or name one."""
     done = cli("job", "list")
     assert (done.code, done.out) == (3, "")
     assert f"unix:{tmp_path}/no-node-here/heroctl.sock" in done.err and "--addr" in done.err
@@ -172,10 +163,10 @@ def test_no_node_is_exit_code_3_with_what_was_tried(
     assert done.code == 3 and "127.0.0.1:1" in done.err and "localhost:1" in done.err
 
 
-def test_a_service_that_opened_no_socket_is_named_with_the_way_to_open_one(
+def test_embedded_node_without_a_socket_gets_a_specific_hint(
     cli: Callable[..., Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its node runs, so "start it" would lead nowhere."""
+    """The node is running, so advice to start it would not help."""
     monkeypatch.setenv("HEROCTL_DATA_DIR", str(tmp_path))
     with lock_dir(tmp_path):
         done = cli("status")
@@ -185,28 +176,26 @@ def test_a_service_that_opened_no_socket_is_named_with_the_way_to_open_one(
 
 
 @pytest.mark.parametrize("addr", ["10.0.0.1:7100", "example.org:7100", "127.0.0.1", "x"])
-def test_an_address_that_is_none_or_not_safe_is_refused(cli: Callable[..., Any], addr: str) -> None:
+def test_invalid_or_insecure_address_is_rejected(cli: Callable[..., Any], addr: str) -> None:
     """A token must not cross a network without TLS."""
     done = cli("job", "list", "--addr", addr)
     assert done.code == 2 and ("needs TLS" in done.err or "is not a valid address" in done.err)
 
 
-def test_a_reader_that_goes_away_is_no_error(tmp_path: Path) -> None:
-    """`heroctl config show | head -1`, also under pipefail."""
+def test_closed_pipe_is_not_an_error(tmp_path: Path) -> None:
     config = tmp_path / "server.yaml"
     config.write_text("# the defaults\n")
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
     words = [sys.executable, "-m", "heroctl_cli", "config", "show", "--config", str(config)]
     first, second = os.pipe()
-    os.close(first)  # nobody reads
+    os.close(first)  # The pipe has no reader.
     with os.fdopen(second, "wb") as out:
         done = subprocess.run(words, stdout=out, stderr=subprocess.PIPE, check=False,
                               env=environment)  # fmt: skip
     assert (done.stderr, done.returncode) == (b"", 0)
 
 
-def test_a_closed_stdout_is_told_before_anything_is_done(tmp_path: Path) -> None:
-    """`heroctl key generate FILE >&-`: one line, and no file."""
+def test_closed_stdout_is_reported_before_any_action(tmp_path: Path) -> None:
     key = tmp_path / "key"
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
     line = f"exec {sys.executable} -m heroctl_cli key generate {key} >&-"
@@ -224,6 +213,5 @@ def test_a_closed_stdout_is_told_before_anything_is_done(tmp_path: Path) -> None
         (999_950_000, "1.0 GB"), (4_249_000_000_000, "4249.0 GB"),
     ],
 )  # fmt: skip
-def test_sizes_are_decimal_with_one_decimal(count: int, text: str) -> None:
-    """As in 4.2 MB; never 1000.0 of a smaller unit."""
+def test_sizes_use_decimal_units_with_one_decimal_place(count: int, text: str) -> None:
     assert format_size(count) == text

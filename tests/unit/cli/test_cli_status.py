@@ -1,4 +1,4 @@
-"""heroctl status: what an operator reads first."""
+"""Tests for `heroctl status`."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ Cli = Callable[..., Any]
 NOW_MS = 1_790_000_000_000
 
 
-def test_the_cause_comes_before_what_follows_from_it(
+def test_cause_is_printed_before_its_effect(
     cli: Cli, served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A full disk takes a node out of the quorum; who reads only the first line makes room."""
+    """A full disk takes a node out of the quorum, so the disk warning comes first."""
     replicator = served.node.replicator
     replicator.go_read_only()
     full = replace(replicator.status(), warnings=("no space left for the log",))
@@ -31,9 +31,7 @@ def test_the_cause_comes_before_what_follows_from_it(
     assert effect.startswith("warning: no quorum: mode is READ_ONLY")
 
 
-def test_what_would_be_lost_now_is_said_everywhere(cli: Cli, served: ServedNode) -> None:
-    """In the status, the overview of backups, the API and the metrics. Without continuous backup
-    it is what the newest snapshot lacks."""
+def test_recovery_point_appears_in_status_api_and_metrics(cli: Cli, served: ServedNode) -> None:
     lost = "if the site were lost now, you would lose 8 s"
     assert "you would lose everything: no destination has a backup" in cli("status").out
     assert lost not in cli("status").out + cli("backup", "status").out

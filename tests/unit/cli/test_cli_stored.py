@@ -1,4 +1,4 @@
-"""snapshot list, prune and delete, and backup status, against a served node with a destination."""
+"""Tests for `snapshot list`, `prune` and `delete`, and for `backup status`."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ DAY_MS = 86_400_000
 
 @pytest.fixture
 def names(served: ServedNode, tmp_path: Path) -> list[str]:
-    """Verified backups of today and of 9, 18, ... 54 days ago, and a run that made the first."""
+    """Store verified backups aged 0, 9, ... 54 days and the newest one's run; return their names."""
     node, path = served.node, tmp_path / "snap"
     node.snapshot.save(path)
     real, made = outline(path), []
@@ -73,16 +73,16 @@ def names(served: ServedNode, tmp_path: Path) -> list[str]:
     return made
 
 
-def at_far(served: ServedNode) -> list[str]:
-    """The names of the objects there, the newest first."""
+def list_far_objects(served: ServedNode) -> list[str]:
+    """Return the object names at destination `far`, newest first."""
     return [listed.name for listed in served.node.far.list()][::-1]
 
 
 @pytest.mark.parametrize("words", ["list", "prune --yes", "delete {0} --newest --yes --dest far"])
-def test_destinations_may_take_their_time(
+def test_slow_destination_does_not_cause_failover(
     cli: Cli, served: ServedNode, names: list[str], monkeypatch: pytest.MonkeyPatch, words: str
 ) -> None:
-    """The next node would only ask them again, or find done what it is told to do."""
+    """The next node would only query it again, or find the work already done."""
     far, late = type(served.node.far), threading.Event()
     for name in ("list", "head"):
         call = getattr(far, name)
@@ -95,7 +95,6 @@ def test_destinations_may_take_their_time(
 def test_list_shows_each_backup_once_with_its_copies(
     cli: Cli, served: ServedNode, names: list[str], tmp_path: Path
 ) -> None:
-    """The newest first, and only this cluster's; one that somebody deleted there is missing."""
     served.node.far.delete(names[1])
     other = parse_archive_name(names[0])
     assert other is not None
@@ -114,7 +113,6 @@ def test_list_shows_each_backup_once_with_its_copies(
 def test_prune_without_yes_shows_the_plan_and_changes_nothing(
     cli: Cli, served: ServedNode, names: list[str]
 ) -> None:
-    """Each archive with what becomes of it and why."""
     done = cli("snapshot", "prune")
     assert done.code == 0
     assert done.err == "3 objects would be deleted; pass --yes to delete\n"
@@ -128,11 +126,12 @@ def test_prune_without_yes_shows_the_plan_and_changes_nothing(
         ["delete", "older than 30 days"],
         ["delete", "older than 30 days"],
     ]
-    assert at_far(served) == names
+    assert list_far_objects(served) == names
 
 
-def test_prune_deletes_what_it_prints(cli: Cli, served: ServedNode, names: list[str]) -> None:
-    """The oldest first, and nothing when it is run again. What retention complained of is over."""
+def test_prune_deletes_oldest_first_and_clears_the_warning(
+    cli: Cli, served: ServedNode, names: list[str]
+) -> None:
     complaint = Pruned(0, 0, "nothing is deleted: see heroctl snapshot prune")
     served.node.backups.change("retention/far", lambda _: complaint)
     assert "warning: retention at far: nothing is deleted" in cli("backup", "status").err
@@ -141,13 +140,14 @@ def test_prune_deletes_what_it_prints(cli: Cli, served: ServedNode, names: list[
     assert done.out == "far: 3 backups deleted\n"
     told = [line.split()[2].rstrip(":") for line in done.err.splitlines()]
     assert told == names[:3:-1]
-    assert at_far(served) == names[:4]
+    assert list_far_objects(served) == names[:4]
     assert cli("snapshot", "prune", "--yes").out == "far: 0 backups deleted\n"
     assert "warning" not in cli("backup", "status").err
 
 
-def test_prune_has_one_line_for_all_changes(cli: Cli, served: ServedNode, names: list[str]) -> None:
-    """There may be tens of thousands of pieces. Those that are in the newest backup go."""
+def test_prune_summarizes_change_segments_in_one_line(
+    cli: Cli, served: ServedNode, names: list[str]
+) -> None:
     changes = served.node.changes
     for number, revision in enumerate([1, 1, 1, 1, 1, 2, 3]):
         head = SegmentHeader("00" * 16, ((1, "ab" * 8),), 1, revision - 1, revision)
@@ -167,11 +167,9 @@ def test_prune_has_one_line_for_all_changes(cli: Cli, served: ServedNode, names:
     assert getattr(caught.value, "exit_code", None) == 14
 
 
-def test_prune_tells_what_has_to_stay(
+def test_locked_object_is_kept_and_reported(
     cli: Cli, served: ServedNode, names: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """An object that the store has locked is for a later look; who wants one gone by name is told
-    by the exit code."""
     far, until_ms = served.node.far, 4_102_444_800_000
     head = far.head
     monkeypatch.setattr(far, "head", lambda name: replace(head(name), locked_until_ms=until_ms))
@@ -179,13 +177,12 @@ def test_prune_tells_what_has_to_stay(
     assert done.code == 0 and f"far: {names[-1]} was kept: locked until 2100-01-01" in done.out
     done = cli("snapshot", "delete", names[-1], "--dest", "far", "--yes")
     assert done.code == 10 and "was kept: locked until" in done.out
-    assert at_far(served) == names
+    assert list_far_objects(served) == names
 
 
-def test_a_destination_that_does_not_answer_is_no_empty_one(
+def test_unreachable_destination_is_not_reported_as_empty(
     cli: Cli, served: ServedNode, names: list[str]
 ) -> None:
-    """What is on record is listed; nobody says that there is nothing, and the code is 10."""
     served.node.far.failures["list"] = StorageUnavailable("far: no answer")
     for words in (("prune",), ("prune", "--yes")):
         done = cli("snapshot", *words)
@@ -196,30 +193,27 @@ def test_a_destination_that_does_not_answer_is_no_empty_one(
     assert listed.err == "warning: could not query far: no answer\n"
 
 
-def test_prune_without_the_right_to_delete_says_so(
+def test_prune_without_delete_permission_exits_5(
     cli: Cli, served: ServedNode, names: list[str]
 ) -> None:
-    """A warning of its own, and the exit code of a refusal."""
     served.node.far.failures["delete"] = StorageDenied("far: AccessDenied")
     done = cli("snapshot", "prune", "--yes")
     assert done.code == 5
     assert "warning: 3 old backups may not be deleted with these credentials: far: Acc" in done.err
-    assert at_far(served) == names
+    assert list_far_objects(served) == names
 
 
-def test_a_deletion_that_the_plan_does_not_name_is_refused(
-    served: ServedNode, names: list[str]
-) -> None:
-    """Whoever confirmed an old plan does not delete what is kept by now."""
+def test_stale_plan_cannot_delete_a_retained_backup(served: ServedNode, names: list[str]) -> None:
     client = served.client()
     with pytest.raises(Exception, match="far: retention keeps heroctl-") as caught:
         client.request("POST", "/v1/backup/retention/far", body={"delete": [names[6], names[0]]})
     assert getattr(caught.value, "exit_code", None) == 14
-    assert at_far(served) == names
+    assert list_far_objects(served) == names
 
 
-def test_delete_takes_one_backup(cli: Cli, served: ServedNode, names: list[str]) -> None:
-    """Never the newest verified one without a word more, and nothing without --yes."""
+def test_delete_needs_yes_and_protects_the_newest_backup(
+    cli: Cli, served: ServedNode, names: list[str]
+) -> None:
     assert cli("snapshot", "delete", names[1]).code == 2
     assert cli("snapshot", "delete", names[1], "--yes").out.splitlines() == [
         "far: 1 backup deleted",
@@ -234,15 +228,15 @@ def test_delete_takes_one_backup(cli: Cli, served: ServedNode, names: list[str])
     refused = cli("snapshot", "delete", names[0], "--yes")
     assert refused.code == 9
     assert "is the newest verified backup" in refused.err
-    assert at_far(served) == [names[0], *names[3:]]
+    assert list_far_objects(served) == [names[0], *names[3:]]
     assert cli("snapshot", "delete", names[0], "--yes", "--newest", "--dest", "far").code == 0
     assert cli("snapshot", "delete", names[0], "--yes", "--newest").code == 6
 
 
-def test_a_copy_that_stays_says_the_true_cause(
+def test_failed_delete_reports_the_underlying_cause(
     cli: Cli, served: ServedNode, names: list[str]
 ) -> None:
-    """A store refuses to look at an object without a word; a listing says what is wrong."""
+    """A denied HEAD request has no details, so the cause comes from a listing."""
     far = served.node.far
     far.failures["head"] = StorageDenied("far: 403, the right s3:GetObject may be missing")
     assert "s3:GetObject" in cli("snapshot", "delete", names[1], "--yes").out
@@ -252,8 +246,7 @@ def test_a_copy_that_stays_says_the_true_cause(
     assert f"far: {names[1]} was kept: the secret access key does not fit" in done.out
 
 
-def test_rights_are_those_of_each_destination(served: ServedNode, names: list[str]) -> None:
-    """Who may look may not delete."""
+def test_list_permission_does_not_allow_delete(served: ServedNode, names: list[str]) -> None:
     rule = {"resource": "backup", "name": "far", "actions": ["list"]}
     client = served.client(served.token(rule))
     assert len(client.get("/v1/backup/archives").body["items"]) == 7
@@ -261,10 +254,9 @@ def test_rights_are_those_of_each_destination(served: ServedNode, names: list[st
         client.request("DELETE", f"/v1/backup/archives/{names[1]}")
 
 
-def test_status_ends_with_10_when_3_2_1_does_not_hold(
+def test_status_exits_10_when_3_2_1_does_not_hold(
     cli: Cli, served: ServedNode, names: list[str]
 ) -> None:
-    """It says what is missing for the newest snapshot, and the last run."""
     done = cli("backup", "status")
     assert done.code == 10
     assert done.out.splitlines()[0].split() == [
@@ -281,10 +273,7 @@ def test_status_ends_with_10_when_3_2_1_does_not_hold(
     assert told["snapshots"][0]["copies"] == dict.fromkeys(["near", "far", "local@memory"], "ok")
 
 
-def test_status_says_what_the_last_restore_test_found(
-    cli: Cli, served: ServedNode, names: list[str]
-) -> None:
-    """Copies that are all there may still be of no use."""
+def test_status_shows_the_last_restore_test(cli: Cli, served: ServedNode, names: list[str]) -> None:
     assert "restore test" not in cli("backup", "status").out
     test = RestoreTest(0, 1, Verdict.FAILED, names[0], error="acl: nobody may manage the cluster")
     served.node.backups.change(TEST_PREFIX + test.name, lambda _: test)
@@ -292,10 +281,9 @@ def test_status_says_what_the_last_restore_test_found(
     assert told in cli("backup", "status").out
 
 
-def test_status_says_that_nothing_is_made_any_more(
+def test_status_warns_when_automatic_backups_are_off(
     cli: Cli, served: ServedNode, names: list[str]
 ) -> None:
-    """Though the newest snapshot has all its copies."""
     add_copy(served, "near")
     node, off = served.node, Backup()
     planned = Planned(node.replicator, node.backups, off, node="memory", local=lambda: node.far)
@@ -305,10 +293,9 @@ def test_status_says_that_nothing_is_made_any_more(
     assert done.err == "warning: automatic backups are off: backup.enabled is false on this node\n"
 
 
-def test_a_copy_on_a_node_that_is_gone_does_not_count(
+def test_copy_on_a_removed_node_does_not_count(
     cli: Cli, served: ServedNode, names: list[str]
 ) -> None:
-    """Nor one under a name that its node no longer has."""
     add_copy(served, "local@gone")
     done = cli("backup", "status")
     assert done.code == 10
@@ -316,17 +303,15 @@ def test_a_copy_on_a_node_that_is_gone_does_not_count(
 
 
 def add_copy(served: ServedNode, place: str) -> None:
-    """Puts a good copy of the newest archive on record."""
+    """Record a verified copy of the newest archive."""
     archive = served.node.backups.archives()[0]
     more = {**archive.copies, place: archive.copies["far"]}
     served.node.backups.change_archive(archive.name, lambda _: replace(archive, copies=more))
 
 
-def test_list_works_on_a_machine_without_any_node(
+def test_list_works_from_server_yaml_without_a_node(
     cli: Cli, names: list[str], served: ServedNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """With server.yaml alone, and the folder of the node that does not run. A destination that does
-    not answer may have more."""
     own, config = tmp_path / "data/backups", tmp_path / "server.yaml"
     near = tmp_path / "near"
     for folder, name in ((own, names[0]), (near, names[0]), (near, names[1])):
@@ -353,35 +338,35 @@ def test_list_works_on_a_machine_without_any_node(
     assert done.err.endswith("\nno backups at the destinations that responded\n")
 
 
-def test_everybody_tells_the_same_next_run(cli: Cli, served: ServedNode) -> None:
-    """The schedule, the status and the doctor."""
+def test_schedule_status_and_doctor_agree_on_the_next_run(cli: Cli, served: ServedNode) -> None:
     _, following, *_ = cli("backup", "schedule").out.splitlines()
     assert f"next run: {following}\n" in cli("backup", "status").out
     assert f"next at {following}\n" in cli("backup", "doctor").out
 
 
 def tab(*words: str) -> list[str]:
-    """What a shell offers for the last of some words."""
+    """Return the shell completions for the last word."""
     *before, begin = words
     shell = ShellComplete(heroctl, {"obj": CliSettings()}, "heroctl", "")
     return [item.value for item in shell.get_completions(before, begin)]
 
 
-def test_a_shell_completes_backups(served: ServedNode, names: list[str]) -> None:
-    """By what the cluster remembers, the newest first; and a FILE that is at a destination."""
+def test_shell_completes_backup_names_and_destinations(
+    served: ServedNode, names: list[str]
+) -> None:
 
     assert tab("snapshot", "delete", "") == names
     assert tab("snapshot", "delete", "x") == []
     for command in ("list", "prune", "delete", "restore", "rewrap"):
         assert tab("snapshot", command, "--dest", "") == ["all", "near", "far"], command
     assert tab("snapshot", "verify", "far/heroctl") == [f"far/{name}" for name in names]
-    assert tab("snapshot", "verify", "near/heroctl") == ["near/heroctl"]  # a file: the shell looks
+    # The shell completes files itself.
+    assert tab("snapshot", "verify", "near/heroctl") == ["near/heroctl"]
 
 
-def test_a_shell_completes_destinations_without_a_node(
+def test_shell_completes_destinations_without_a_node(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Those of server.yaml: whoever restores has a node that is stopped."""
     config = tmp_path / "server.yaml"
     config.write_text("backup: {storage: [{type: local, name: usb, path: /mnt}]}\n")
     monkeypatch.setenv("HEROCTL_CONFIG", str(config))
@@ -390,9 +375,8 @@ def test_a_shell_completes_destinations_without_a_node(
     assert tab("snapshot", "restore", "--latest", "--dest", "") == ["all"]
 
 
-def test_the_node_fetches_what_it_restores(served: ServedNode, tmp_path: Path) -> None:
-    """Whoever asks has neither the archive nor the keys. Nothing is left in the spool, and what
-    nobody has is named."""
+def test_node_fetches_the_archive_for_a_restore(served: ServedNode, tmp_path: Path) -> None:
+    """The client needs neither the archive nor the keys, and the spool is cleaned up."""
     node, path = served.node, tmp_path / "snap"
     node.snapshot.save(path)
     found = outline(path)
@@ -437,8 +421,8 @@ def test_old_node_restores_a_snapshot_only_without_continuous_backup(
     assert not asked
 
 
-def test_a_request_of_a_prune_has_the_node_open_one_backup_at_most() -> None:
-    """Before a former version goes, what took its place is fetched and read: that takes long."""
+def test_each_prune_request_opens_at_most_one_backup() -> None:
+    """Deleting a superseded archive first downloads and reads its replacement, which is slow."""
     asked = []
 
     def request(timeout_s: float, method: str, path: str, body: Any) -> Any:

@@ -1,4 +1,4 @@
-"""The command line where its streams are closed, are left by their reader, or are no UTF-8."""
+"""Tests for closed standard streams, closed pipes and locales other than UTF-8."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ HEROCTL = f"{sys.executable} -m heroctl_cli"
 
 
 def shell(line: str, **environment: str) -> subprocess.CompletedProcess[str]:
-    """Runs a line of bash in which every part of a pipe has to end well."""
+    """Run a bash command line with pipefail."""
     found = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path), **environment}
     words = ["bash", "-o", "pipefail", "-c", line.replace("heroctl ", f"{HEROCTL} ")]
     return subprocess.run(words, capture_output=True, text=True, check=False, env=found)
@@ -27,7 +27,7 @@ def shell(line: str, **environment: str) -> subprocess.CompletedProcess[str]:
 
 @pytest.fixture
 def jobs(served: ServedNode, cli: Any, write: Any) -> None:
-    """Enough of them to fill a pipe, one with a name in Japanese."""
+    """Create four jobs, one with a Japanese name."""
     text = "\n---\n".join(f"name: {name}\nspec: {{}}" for name in ("店", *map(str, range(3))))
     assert cli("job", "put", "-f", write("jobs.yaml", text.replace("name: ", "name: j"))).code == 0
 
@@ -42,16 +42,16 @@ def jobs(served: ServedNode, cli: Any, write: Any) -> None:
         ("snapshot restore {folder}/none --yes", 2, "none: no such file"),
     ],
 )
-def test_a_closed_stdin_is_an_empty_one(
+def test_closed_stdin_is_treated_as_empty(
     jobs: None, tmp_path: Path, command: str, code: int, error: str
 ) -> None:
-    """As some service managers start programs."""
+    """Some service managers start programs this way."""
     done = shell(f"heroctl {command.format(folder=tmp_path)} <&-")
     assert (done.returncode, done.stdout) == (code, "") and error in done.stderr
 
 
-def test_a_closed_stderr_takes_nothing_from_the_result(jobs: None, tmp_path: Path) -> None:
-    """Nor does a file of ours get its number, and with it every warning."""
+def test_closed_stderr_does_not_corrupt_the_output_file(jobs: None, tmp_path: Path) -> None:
+    """A file that reused descriptor 2 would receive every warning."""
     copy = tmp_path / "snap.tar.gz"
     done = shell(
         f"heroctl snapshot save --unencrypted {copy} 2>&-; heroctl snapshot inspect {copy}"
@@ -60,14 +60,12 @@ def test_a_closed_stderr_takes_nothing_from_the_result(jobs: None, tmp_path: Pat
 
 
 @pytest.mark.parametrize("command", ["--help", "job list", "job get j1", "config schema"])
-def test_a_reader_that_has_enough_is_no_error(jobs: None, command: str) -> None:
-    """`heroctl job list | head -1`, also under pipefail."""
+def test_reader_exiting_early_is_not_an_error(jobs: None, command: str) -> None:
     done = shell(f"heroctl {command} | true")
     assert (done.returncode, done.stderr) == (0, "")
 
 
-def test_a_watch_ends_with_its_reader(jobs: None, cli: Any, write: Any) -> None:
-    """`heroctl job watch | head -1` shows the next change and is done."""
+def test_watch_ends_when_its_reader_exits(jobs: None, cli: Any, write: Any) -> None:
     document = write("next.yaml", "name: next\nspec: {}\n")
     with futures.ThreadPoolExecutor() as pool:
         watch = pool.submit(shell, "heroctl job watch | head -1")
@@ -77,22 +75,19 @@ def test_a_watch_ends_with_its_reader(jobs: None, cli: Any, write: Any) -> None:
     assert watch.result().returncode == 0 and "job next" in watch.result().stdout
 
 
-def test_the_exit_code_counts_also_without_a_reader(jobs: None) -> None:
-    """A failure is not hidden by `| head -1`, and an archive that nobody took is one."""
+def test_failure_exit_code_survives_a_closed_pipe(jobs: None) -> None:
     assert shell("heroctl job get none | true").returncode == 6
     done = shell("heroctl snapshot save --unencrypted - | true")
     assert (done.returncode, done.stderr) == (1, "error: <stdout>: broken pipe\n")
 
 
 @pytest.mark.parametrize("form", ["table", "json", "yaml"])
-def test_a_pipe_gets_utf_8(jobs: None, form: str) -> None:
-    """Whatever the locale says: another heroctl reads it."""
+def test_pipe_gets_utf8_in_any_locale(jobs: None, form: str) -> None:
     done = shell(f"heroctl job list -o {form}", PYTHONIOENCODING="latin-1", PYTHONUTF8="0")
     assert done.returncode == 0 and "j店" in done.stdout
 
 
-def test_a_terminal_without_a_character_shows_its_number(jobs: None) -> None:
-    """In a Latin-1 locale."""
+def test_terminal_escapes_characters_it_cannot_encode(jobs: None) -> None:
     ours, theirs = pty.openpty()
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
     done = subprocess.run(

@@ -1,4 +1,4 @@
-"""Tables: a row is a line; on a narrow terminal the widest cells are cut, names never."""
+"""Tests for table layout on wide and narrow terminals."""
 
 from __future__ import annotations
 
@@ -13,8 +13,7 @@ ROWS = [
 ]
 
 
-def test_nothing_is_cut_where_there_is_room() -> None:
-    """In a pipe, or on a wide terminal; columns stand below their headings."""
+def test_nothing_is_truncated_when_there_is_room() -> None:
     first, second, _ = output.format_table(ROWS, None)
     assert second.split() == ROWS[1]
     assert [first.index(word) for word in ROWS[0]] == [second.index(word) for word in ROWS[1]]
@@ -22,8 +21,8 @@ def test_nothing_is_cut_where_there_is_room() -> None:
 
 
 @pytest.mark.parametrize("width", [44, 60, 79, 80])
-def test_a_row_fits_the_terminal(width: int) -> None:
-    """The longest cells give way first. Of an image the end stays, of labels the begin."""
+def test_longest_cells_are_truncated_to_fit(width: int) -> None:
+    """An image keeps its end, and labels keep their start."""
     lines = output.format_table(ROWS, width)
     assert max(map(len, lines)) <= width and len(lines) == len(ROWS)
     name, image, labels, revision = lines[1].split()
@@ -32,8 +31,7 @@ def test_a_row_fits_the_terminal(width: int) -> None:
     assert labels == "team=shop,tier=front,care=day" or (width == 44 and labels == "team=shop,tie…")
 
 
-def test_times_and_numbers_stay_whole() -> None:
-    """However short the texts beside them are: of a time that is cut nothing is left."""
+def test_times_and_numbers_are_never_truncated() -> None:
     rows = [
         ["VERSION", "WRITTEN", "IMAGE", "SIZE", "LABELS"],
         ["3", "2026-12-17T20:14:16Z", "shop/web:2.13", "104.2 MB", "team=shop,a=b"],
@@ -47,8 +45,7 @@ def test_times_and_numbers_stay_whole() -> None:
     assert "2026-12-17T20:14:16Z" in output.format_table(rows, 10)[1]
 
 
-def test_columns_without_values_give_way_first() -> None:
-    """Where there is no room: nothing that is told is cut for the sake of what is not there."""
+def test_empty_columns_are_dropped_first() -> None:
     rows = [
         ["NAME", "LABELS", "REVISION"],
         ["shop-front-web", "-", "17"],
@@ -60,12 +57,10 @@ def test_columns_without_values_give_way_first() -> None:
     assert output.format_table([["NAME", "LABELS"], ["-", "-"]], 5)[1] == "-"
 
 
-def test_a_terminal_that_is_too_narrow_gets_long_lines() -> None:
-    """Rather than nothing."""
+def test_very_narrow_terminal_gets_overlong_lines() -> None:
     assert output.format_table(ROWS, 1)[1].startswith("shop-web  …")
 
 
-def test_wide_characters_count_twice() -> None:
-    """As terminals show them; an accent of its own takes no room."""
+def test_wide_characters_take_two_columns_and_accents_none() -> None:
     lines = output.format_table([["A", "B"], ["東京", "x"], ["e\u0301e", "y"]], None)
     assert lines == ["A     B", "東京  x", "e\u0301e    y"]

@@ -1,4 +1,4 @@
-"""heroctl task, with a process that has one."""
+"""Tests for `heroctl task`."""
 
 from __future__ import annotations
 
@@ -31,8 +31,8 @@ Begin = Callable[[Work], Election]
 
 
 @pytest.fixture
-def begin(served: ServedNode) -> Iterator[Begin]:
-    """Has a process begin to have the task `invoices`, until the test is over."""
+def start_task(served: ServedNode) -> Iterator[Begin]:
+    """Return a function that serves the task `invoices` until the test ends."""
     with ExitStack() as until_end:
 
         def call(work: Work) -> Election:
@@ -47,15 +47,15 @@ def begin(served: ServedNode) -> Iterator[Begin]:
         yield call
 
 
-def known(served: ServedNode) -> None:
-    """Returns when the task is there."""
+def wait_for_task(served: ServedNode) -> None:
     with served.node.watches.open("tasks/") as watch:
         if not served.node.tasks.list():
             next(iter(watch))
 
 
-def test_a_run_by_hand_and_what_is_told_of_it(cli: Cli, served: ServedNode, begin: Begin) -> None:
-    """The command ends with the run, and its exit code says how that went."""
+def test_manual_run_appears_in_exit_code_list_and_history(
+    cli: Cli, served: ServedNode, start_task: Begin
+) -> None:
     assert "no tasks yet" in cli("task", "list").err
     failures = iter([None, ValueError("no such customer")])
 
@@ -63,8 +63,8 @@ def test_a_run_by_hand_and_what_is_told_of_it(cli: Cli, served: ServedNode, begi
         if (error := next(failures)) is not None:
             raise error
 
-    begin(work)
-    known(served)
+    start_task(work)
+    wait_for_task(served)
     done = cli("task", "run", "invoices")
     assert (done.code, done.out) == (0, "task invoices: done\n")
     failed = cli("task", "run", "invoices")
@@ -79,9 +79,9 @@ def test_a_run_by_hand_and_what_is_told_of_it(cli: Cli, served: ServedNode, begi
     assert "  done  " in first
 
 
-def test_a_pause_has_its_way_back(cli: Cli, served: ServedNode, begin: Begin) -> None:
-    begin(lambda _: None)
-    known(served)
+def test_paused_task_can_be_resumed(cli: Cli, served: ServedNode, start_task: Begin) -> None:
+    start_task(lambda _: None)
+    wait_for_task(served)
     paused = cli("task", "pause", "invoices")
     assert (paused.code, "heroctl task resume" in paused.out) == (0, True)
     assert "paused by local:0" in cli("task", "list").out
@@ -90,12 +90,11 @@ def test_a_pause_has_its_way_back(cli: Cli, served: ServedNode, begin: Begin) ->
     assert told["paused_by"] is None
 
 
-def test_a_task_is_forgotten_once_nobody_has_it(
-    cli: Cli, served: ServedNode, begin: Begin, monkeypatch: pytest.MonkeyPatch
+def test_task_can_be_deleted_only_when_no_process_serves_it(
+    cli: Cli, served: ServedNode, start_task: Begin, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Until then it would come back; after that nobody runs it."""
-    election = begin(lambda _: None)
-    known(served)
+    election = start_task(lambda _: None)
+    wait_for_task(served)
     refused = cli("task", "delete", "invoices", "--yes")
     assert refused.code == 14 and "held by batch, pid 7" in refused.err
     election.close()
@@ -106,13 +105,12 @@ def test_a_task_is_forgotten_once_nobody_has_it(
     assert cli("task", "history", "invoices").code == 6
 
 
-def test_a_run_that_was_broken_off_goes_on(
-    cli: Cli, served: ServedNode, begin: Begin, monkeypatch: pytest.MonkeyPatch
+def test_interrupt_leaves_the_run_going(
+    cli: Cli, served: ServedNode, start_task: Begin, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Ctrl-C ends the command alone, and says where to look."""
     may_end = threading.Event()
-    begin(lambda _: may_end.wait())
-    known(served)
+    start_task(lambda _: may_end.wait())
+    wait_for_task(served)
 
     def interrupt(_: float) -> None:
         raise KeyboardInterrupt
@@ -125,12 +123,12 @@ def test_a_run_that_was_broken_off_goes_on(
     assert stopped.code == 130 and "heroctl task history invoices" in stopped.err
 
 
-def test_a_run_is_asked_for_once(
-    cli: Cli, served: ServedNode, begin: Begin, monkeypatch: pytest.MonkeyPatch
+def test_run_request_is_not_retried_after_a_lost_response(
+    cli: Cli, served: ServedNode, start_task: Begin, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Asked for again after a lost answer, it could be done twice."""
-    begin(lambda _: None)
-    known(served)
+    """A retry could run the task twice."""
+    start_task(lambda _: None)
+    wait_for_task(served)
     answer_of, asked = calls.parse_response, []
 
     def lose(head: ResponseHead, data: bytes, target: str) -> Answer:
@@ -144,15 +142,16 @@ def test_a_run_is_asked_for_once(
     assert unknown.code == 15 and "heroctl task history invoices shows" in unknown.err
 
 
-SAY = 'echo "$HEROCTL_TASK_DUE $HEROCTL_LOCK_FENCE"; exit 3'
+PRINT_ENVIRONMENT = 'echo "$HEROCTL_TASK_DUE $HEROCTL_LOCK_FENCE"; exit 3'
 
 
-def test_a_command_is_run_by_whoever_serves_the_task(cli: Cli, served: ServedNode) -> None:
-    """With the time for which it runs; its exit code is on record."""
+def test_serve_runs_the_command_with_due_time_and_fencing_token(
+    cli: Cli, served: ServedNode
+) -> None:
     words = ("task", "serve", "mails", "0 3 * * *", "--zone", "Europe/Berlin", "--", "sh", "-c")
-    command = [sys.executable, "-m", "heroctl_cli", *words, SAY]
+    command = [sys.executable, "-m", "heroctl_cli", *words, PRINT_ENVIRONMENT]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
-        known(served)
+        wait_for_task(served)
         done = cli("task", "run", "mails")
         assert done.code == 1 and "sh exited with code 3" in done.err
         process.send_signal(signal.SIGTERM)
@@ -164,10 +163,9 @@ def test_a_command_is_run_by_whoever_serves_the_task(cli: Cli, served: ServedNod
     assert served.node.locks.list() == []
 
 
-def test_what_cannot_be_served_is_told_at_once(
+def test_serve_reports_bad_schedule_and_permissions_immediately(
     cli: Cli, served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Before anything waits for the night: a mistake, and each right that is missing."""
     wrong = cli("task", "serve", "mails", "0 3 * *", "true")
     assert wrong.code == 2 and "has 4 fields" in wrong.err
     words = ("task", "serve", "mails", "0 3 * * *", "--addr", f"http://{served.address}", "true")

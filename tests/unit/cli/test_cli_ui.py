@@ -12,10 +12,10 @@ from heroctl_cli.commands import ui
 LINK = "http://127.0.0.1:7480/?key=secret"
 
 
-def test_the_link_is_in_no_list_of_processes(
+def test_link_is_passed_in_a_private_temporary_file(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """The browser gets the name of a file that only its user reads, and that does not stay."""
+    """The link contains a key and must not appear in the process list."""
     opened: list[str] = []
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("DISPLAY", ":0")
@@ -28,10 +28,9 @@ def test_the_link_is_in_no_list_of_processes(
     assert not list(tmp_path.iterdir())
 
 
-def test_a_home_that_takes_no_file_leaves_the_link(
+def test_unwritable_home_warns_instead_of_opening_a_browser(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """It is on the terminal, and the console runs."""
     monkeypatch.setenv("HOME", str(tmp_path / "none"))
     monkeypatch.setenv("DISPLAY", ":0")
     monkeypatch.setattr(webbrowser, "open", lambda _: pytest.fail("opened"))
@@ -39,10 +38,10 @@ def test_a_home_that_takes_no_file_leaves_the_link(
         assert "could not open a browser" in capsys.readouterr().err
 
 
-def test_without_a_screen_no_browser_is_opened(
+def test_no_browser_is_opened_without_a_display(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """One in the terminal would take the command's place."""
+    """A text browser would take over the terminal."""
     monkeypatch.setenv("HOME", str(tmp_path))
     for name in ("DISPLAY", "WAYLAND_DISPLAY"):
         monkeypatch.delenv(name, raising=False)

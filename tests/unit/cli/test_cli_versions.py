@@ -1,4 +1,4 @@
-"""Former versions, status and labels from the command line, and the change of the data key."""
+"""Tests for version history, job status, selectors and key rotation in the CLI."""
 
 from __future__ import annotations
 
@@ -15,8 +15,7 @@ from heroctl_core.errors import CommandRejected, UsageError
 from tests.harness.memory_node import ServedNode
 
 
-def test_a_job_goes_back(cli: Any, served: ServedNode) -> None:
-    """`history` has a row for each version, `get --version` its document, `revert` writes it."""
+def test_job_can_be_reverted_to_a_former_version(cli: Any, served: ServedNode) -> None:
     for number in (1, 2, 3):
         served.node.jobs.put("web", {"image": f"web:{number}", "replicas": number})
     table = cli("job", "history", "web").out.splitlines()
@@ -40,9 +39,7 @@ def test_a_job_goes_back(cli: Any, served: ServedNode) -> None:
     assert cli("job", "revert", "web", "--expect", 4).code == 14
 
 
-def test_who_changed_what(cli: Any, served: ServedNode) -> None:
-    """Of each version who wrote it, and the fields that differ from the one before, with both
-    values: the first one has nothing to differ from."""
+def test_history_shows_authors_and_changed_fields(cli: Any, served: ServedNode) -> None:
     served.node.jobs.put("web", {"image": "web:1", "env": {"A": "1"}}, actor=operator("ana"))
     served.node.jobs.put("other", {}, actor=operator("eve"))
     served.node.jobs.put("web", {"image": "web:2", "env": {}}, actor=operator("ben"))
@@ -56,8 +53,7 @@ def test_who_changed_what(cli: Any, served: ServedNode) -> None:
     assert cli("job", "history", "web").out.splitlines()[1].endswith("spec.env.A,spec.image")
 
 
-def test_who_wrote_a_version_is_for_who_may_read_the_audit_log(served: ServedNode) -> None:
-    """Others see the versions. Older than the log is nobody's."""
+def test_authors_require_permission_to_read_the_audit_log(served: ServedNode) -> None:
     served.node.jobs.put("web", {"image": "web:1"}, actor=operator("ana"))
     may_read = served.token({"resource": "job", "name": "*", "actions": ["read"]})
     client = served.client(may_read)
@@ -73,12 +69,11 @@ def test_who_wrote_a_version_is_for_who_may_read_the_audit_log(served: ServedNod
 
 
 def operator(name: str) -> Actor:
-    """Somebody who may do everything."""
+    """Return an actor with all permissions."""
     return Actor(name, operator=True)
 
 
-def test_a_former_value_is_shown_only_when_it_is_asked_for(cli: Any, served: ServedNode) -> None:
-    """The history of a secret says when and what for, never what."""
+def test_secret_history_never_shows_values(cli: Any, served: ServedNode) -> None:
     for value in ("hunter1", "hunter2"):
         served.node.secrets.put("db", value, metadata={"for": "shop"})
     for words in (["history", "db"], ["history", "db", "-o", "json"], ["list"]):
@@ -88,8 +83,7 @@ def test_a_former_value_is_shown_only_when_it_is_asked_for(cli: Any, served: Ser
     assert "value: hunter1" in cli("secret", "get", "db").out
 
 
-def test_a_status_is_written_beside_the_job(cli: Any, served: ServedNode) -> None:
-    """From a file or stdin: one map; `list` and `get` show it."""
+def test_job_status_is_written_and_shown(cli: Any, served: ServedNode) -> None:
     served.node.jobs.put("web", {})
     assert cli("job", "status", "web", "-f", "-", stdin="running: 3\n").out == (
         "job web: status written\n"
@@ -105,8 +99,7 @@ def test_a_status_is_written_beside_the_job(cli: Any, served: ServedNode) -> Non
         )
 
 
-def test_a_selector_narrows_a_list(cli: Any, served: ServedNode) -> None:
-    """For kinds that have labels; a selector that is none is refused."""
+def test_selector_filters_a_list(cli: Any, served: ServedNode) -> None:
     for number in range(4):
         labels = {"team": "ab"[number % 2], "n": str(number)}
         served.node.jobs.put(f"j{number}", {}, labels=labels)
@@ -129,10 +122,9 @@ def test_a_selector_narrows_a_list(cli: Any, served: ServedNode) -> None:
     assert cli("secret", "list", "--selector", "team=b").code == 2
 
 
-def test_the_data_key_is_changed(
+def test_key_rotate_reports_progress_and_finishes(
     cli: Any, served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The command tells how far it is, and ends when the old key is gone."""
     monkeypatch.setattr(rotation, "_IN_FLIGHT_WRITE_MS", 0)
     for number in range(3):
         served.node.secrets.put(f"s{number}", "x")

@@ -1,4 +1,4 @@
-"""`heroctl job watch` and its siblings: each change as it comes, in the chosen form."""
+"""Tests for `heroctl job watch` and the other watch commands."""
 
 from __future__ import annotations
 
@@ -17,18 +17,19 @@ from tests.harness.memory_node import ServedNode
 
 
 @pytest.fixture(autouse=True)
-def ends(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Every watch ends, with a word, when it has given what is there already, and is not opened
-    again."""
+def finite_watches(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make every watch end with an error after its backlog, without reconnecting."""
     monkeypatch.setattr(resource, "RECONNECT_TIMEOUT_S", 0.0)
-    end_with(served, monkeypatch)
+    end_watches_with(served, monkeypatch)
     served.node.jobs.put("web", {"image": "web:1"})
     served.node.jobs.put("worker", {})
     served.node.jobs.delete("web")
 
 
-def end_with(served: ServedNode, monkeypatch: pytest.MonkeyPatch, *errors: HeroctlError) -> None:
-    """Lets the next watches end with these errors, and those behind them because the node stops."""
+def end_watches_with(
+    served: ServedNode, monkeypatch: pytest.MonkeyPatch, *errors: HeroctlError
+) -> None:
+    """End the next watches with `errors`, and later ones because the node is stopping."""
     waiting = list(errors)
 
     def ended(*args: Any, **given: Any) -> Watch:
@@ -40,20 +41,19 @@ def end_with(served: ServedNode, monkeypatch: pytest.MonkeyPatch, *errors: Heroc
     monkeypatch.setattr(served.node.watches, "open", ended)
 
 
-def test_other_rights_are_nothing_to_warn_of(
+def test_watch_resumes_silently_after_a_permission_change(
     served: ServedNode, cli: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each write of a policy ends the watch of every token; it goes on by itself, and only the end
-    of the node is told."""
     changed = [RightsChanged("policies or tokens were written") for _ in range(3)]
-    end_with(served, monkeypatch, *changed)
+    end_watches_with(served, monkeypatch, *changed)
     done = cli("job", "watch", "--since", "1.0")
     assert len(done.out.splitlines()) == 3
     assert "policies" not in done.err and done.err.startswith("warning: this node is stopping")
 
 
-def test_changes_are_shown_a_line_each(served: ServedNode, cli: Any) -> None:
-    """On stdout; the end with its reason and how to go on, on stderr."""
+def test_each_change_is_one_line_and_the_end_has_a_resume_hint(
+    served: ServedNode, cli: Any
+) -> None:
     done = cli("job", "watch", "--since", "1.0")
     assert done.out.splitlines() == [
         "put job web: revision 1",
@@ -65,14 +65,12 @@ def test_changes_are_shown_a_line_each(served: ServedNode, cli: Any) -> None:
     assert "hint: resume with --since 1.3" in done.err
 
 
-def test_a_prefix_narrows(served: ServedNode, cli: Any) -> None:
-    """Of names, within the kind of the command."""
+def test_prefix_filters_by_name(served: ServedNode, cli: Any) -> None:
     assert cli("job", "watch", "wo", "--since", "1.0").out == "put job worker: revision 2\n"
     assert cli("node", "watch", "--since", "1.0").out == ""
 
 
-def test_json_is_a_line_for_each_change(served: ServedNode, cli: Any) -> None:
-    """So that a program reads them as they come; YAML is a document for each."""
+def test_json_has_one_line_and_yaml_one_document_per_change(served: ServedNode, cli: Any) -> None:
     lines = cli("job", "watch", "--since", "1.1", "-o", "json").out.splitlines()
     assert [(c["action"], c["name"], c["cursor"]) for c in map(json.loads, lines)] == [
         ("put", "worker", "1.2"),
@@ -85,21 +83,18 @@ def test_json_is_a_line_for_each_change(served: ServedNode, cli: Any) -> None:
 
 @pytest.mark.parametrize("kind", ["job", "secret", "ingress", "node"])
 def test_every_kind_can_be_watched(served: ServedNode, cli: Any, kind: str) -> None:
-    """By its own command."""
     assert cli(kind, "watch", "--help").code == 0
     assert "this node is stopping" in cli(kind, "watch").err
 
 
 @pytest.mark.parametrize("kind", ["policy", "token"])
-def test_rights_can_be_watched(served: ServedNode, cli: Any, kind: str) -> None:
-    """They are under `acl`."""
+def test_policies_and_tokens_can_be_watched(served: ServedNode, cli: Any, kind: str) -> None:
     assert "this node is stopping" in cli("acl", kind, "watch").err
 
 
-def test_a_cursor_that_is_forgotten_or_wrong_ends_with_its_code(
+def test_expired_cursor_exits_14_and_invalid_cursor_exits_2(
     served: ServedNode, cli: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """14 and the way out; 2 for what is no cursor."""
     monkeypatch.setattr(limits, "WATCH_EVENTS", 10)
     monkeypatch.setattr(events, "_CHUNK_EVENTS", 5)
     for number in range(40):
