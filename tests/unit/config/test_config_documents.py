@@ -1,4 +1,4 @@
-"""YAML and JSON texts become plain values; what YAML would twist is refused."""
+"""Tests for parsing YAML and JSON into plain values and rejecting ambiguous YAML."""
 
 from __future__ import annotations
 
@@ -21,23 +21,21 @@ JSON = st.recursive(
 )
 
 
-def test_documents_and_lists_are_read_alike() -> None:
-    """One document, a list, or several documents: always the same stream of values."""
+def test_documents_and_lists_yield_the_same_values() -> None:
     assert list(parse_values("a: 1", name="f")) == [{"a": 1}]
     assert list(parse_values("- a: 1\n- b: 2", name="f")) == [{"a": 1}, {"b": 2}]
     assert list(parse_values("a: 1\n---\n---\n- b: 2", name="f")) == [{"a": 1}, {"b": 2}]
 
 
 @given(st.dictionaries(st.text(), JSON, max_size=4))
-def test_json_is_read_as_it_is(value: dict[str, object]) -> None:
-    """Whatever json writes comes back, escapes included."""
+def test_json_round_trips(value: dict[str, object]) -> None:
     text = json.dumps(value).replace("/", "\\/")
     read = list(parse_values(text, name="f"))
     assert read == [value]
 
 
-def test_a_document_has_nothing_that_turns_the_direction_of_reading() -> None:
-    """It is shown on terminals, and has words of others; what people can read stays as it is."""
+def test_dump_escapes_bidirectional_control_characters() -> None:
+    """The output is shown on terminals and contains user-supplied text."""
     turned, plain = {"image": "web:\u202e1.2\u2066", "owner": "J\u00f6rg"}, {"owner": "J\u00f6rg"}
     assert "\u202e" not in dump(turned) and "\u2066" not in dump(turned)
     assert list(parse_values(dump(turned), name="f")) == [turned]
@@ -55,16 +53,14 @@ def test_a_document_has_nothing_that_turns_the_direction_of_reading() -> None:
         ("value: geheim\xa0", r"value: contains U\+00A0"),
     ],
 )
-def test_what_nobody_means_is_refused_without_quotes(text: str, told: str) -> None:
-    """A deny rule for `pay-*` and a no-break space would deny nothing. The place and the character
-    are named, and a secret is not."""
+def test_unquoted_lookalike_characters_are_rejected(text: str, told: str) -> None:
+    """A deny rule for `pay-*` plus a no-break space would deny nothing. Secrets are not quoted."""
     with pytest.raises(ConfigError, match=told) as caught:
         list(parse_values(text, name="f"))
     assert "geheim" not in str(caught.value)
 
 
-def test_what_is_in_quotes_or_seen_is_taken_as_typed() -> None:
-    """A secret may end with any character, and a sentence with a quotation."""
+def test_quoted_or_visible_special_characters_are_accepted() -> None:
     for value in ("geheim\xa0", "\u201cpay\u201d", "\u2013v"):
         assert list(parse_values(f'value: "{value}"', name="f")) == [{"value": value}]
         assert list(parse_values(f"value: |-\n  {value}", name="f")) == [{"value": value}]
@@ -77,13 +73,11 @@ def test_what_is_in_quotes_or_seen_is_taken_as_typed() -> None:
 
 
 @pytest.mark.parametrize(("text", "shown"), [("é 東 😀", "é 東 😀"), ("\ud83d", r'"\uD83D"')])
-def test_every_character_is_shown(text: str, shown: str) -> None:
-    """As people wrote it; half of one, which an error may quote, as an escape."""
+def test_dump_keeps_unicode_and_escapes_lone_surrogates(text: str, shown: str) -> None:
     assert dump({"said": text, "more": 1}) == f"said: {shown}\nmore: 1\n"
 
 
-def test_lines_are_shown_as_lines() -> None:
-    """A certificate or a script is read and edited as it is, not in quotes with empty lines."""
+def test_multiline_text_is_dumped_as_a_block() -> None:
     value = {"value": "-----BEGIN-----\nMIIB\n-----END-----\n", "metadata": {"b": "1\n 2"}}
     text = dump(value)
     assert "value: |\n  -----BEGIN-----\n  MIIB\n  -----END-----\n" in text
@@ -91,15 +85,13 @@ def test_lines_are_shown_as_lines() -> None:
 
 
 @given(st.dictionaries(st.text(), JSON | st.lists(st.text(" \n\t#:-a\u0085")), max_size=4))
-def test_a_dumped_document_is_read_as_it_was(value: dict[str, object]) -> None:
-    """Whatever people put into it; what is no YAML character is escaped."""
+def test_dumped_document_round_trips(value: dict[str, object]) -> None:
     read = list(parse_values(dump(value), name="f"))
     assert read == [value]
 
 
-def test_a_bare_time_is_taken_where_a_time_is_meant() -> None:
-    """`expires: 2027-01-01T00:00:00Z` needs no quotes. Anywhere else YAML would make a date of what
-    may be a version or a name."""
+def test_unquoted_time_is_accepted_only_in_time_fields() -> None:
+    """Elsewhere YAML would turn a version or a name into a date."""
     time = "2027-01-01T00:00:00Z"
     text = f"[{{expires: {time}}}, {{start: {time}}}, {{samples: [[{time}, 1]]}}]"
     assert list(parse_values(text, name="f")) == [
@@ -123,8 +115,7 @@ def test_a_bare_time_is_taken_where_a_time_is_meant() -> None:
         ("a: 2027-01-01", 'YAML reads it as a date: quote this, as in "2027-01-01"'),
     ],
 )
-def test_what_is_to_be_quoted_is_shown_unless_it_is_secret(text: str, told: str) -> None:
-    """As one sentence."""
+def test_quoting_hint_shows_the_value_unless_it_is_secret(text: str, told: str) -> None:
     with pytest.raises(ConfigError) as caught:
         list(parse_values(text, name="f"))
     assert str(caught.value).endswith(told)
@@ -133,14 +124,13 @@ def test_what_is_to_be_quoted_is_shown_unless_it_is_secret(text: str, told: str)
 @pytest.mark.parametrize(
     "scalar", ["1:30", "1_", "1__0", "017", "0x1F", "0b1", ".inf", ".nan", "on", "Off", "="]
 )
-def test_what_yaml_would_twist_is_refused(scalar: str) -> None:
-    """A port written 1:30 must not become 90."""
+def test_ambiguous_yaml_scalar_is_rejected(scalar: str) -> None:
+    """A port mapping written as 1:30 must not become 90."""
     with pytest.raises(ConfigError, match=r"f:1:4: a: "):
         list(parse_values(f"a: {scalar}", name="f"))
 
 
-def test_every_problem_of_every_document_is_told() -> None:
-    """One run shows all."""
+def test_errors_in_all_documents_are_reported() -> None:
     with pytest.raises(ConfigError) as caught:
         list(parse_values("a: NO\n---\n- b: 017\n- {1: x}", name="f"))
     assert [line.split(": ")[0] for line in str(caught.value).split("\n")] == [
@@ -148,17 +138,16 @@ def test_every_problem_of_every_document_is_told() -> None:
     ]  # fmt: skip
 
 
-def test_a_deep_text_is_refused_without_a_crash() -> None:
-    """A hostile file costs an error message, not the interpreter's stack."""
-    for depth in (40, 700):  # JSON's reader takes 700, and we looked at them with two calls each
+def test_deep_nesting_is_rejected_without_a_crash() -> None:
+    # The JSON parser accepts depth 700, which a recursive check cannot handle.
+    for depth in (40, 700):
         with pytest.raises(ConfigError, match="nested deeper"):
             list(parse_values("[" * depth + "]" * depth, name="f"))
     with pytest.raises(ConfigError):
         list(parse_values("[" * 100_000, name="f"))
 
 
-def test_what_is_no_text_is_refused() -> None:
-    """A binary file that was given by mistake is an error that names it."""
+def test_control_character_is_rejected() -> None:
     with pytest.raises(ConfigError, match=r"^f:1:4: U\+0000 \(control character\): remove it"):
         list(parse_values("a: \0", name="f"))
 
@@ -166,7 +155,8 @@ def test_what_is_no_text_is_refused() -> None:
 @pytest.mark.parametrize(
     ("text", "wrong"),
     [
-        ("a: " + "9" * 5000, r"f:1:4: a: 9{100} is ambiguous"),  # more digits than int() takes
+        # This has more digits than int() accepts.
+        ("a: " + "9" * 5000, r"f:1:4: a: 9{100} is ambiguous"),
         ('{"a": ' + "9" * 5000 + "}", r"f:1:7: the number has too many digits: quote this"),
         (r'a: "\ud800"', r"f:1:4: .*lone surrogate"),
         (r'{"\ud800": 1}', r"f:1:2: .*a lone surrogate"),
@@ -174,20 +164,18 @@ def test_what_is_no_text_is_refused() -> None:
         ("!!set {a, b}", r"f:1:1: has the tag set"),
     ],
 )
-def test_what_nobody_can_keep_is_refused_with_its_place(text: str, wrong: str) -> None:
-    """Each was a traceback once, or lost its tag without a word."""
+def test_unstorable_value_is_rejected_with_its_position(text: str, wrong: str) -> None:
     with pytest.raises(ConfigError, match=wrong):
         list(parse_values(text, name="f"))
 
 
-def test_a_duplicate_key_in_json_is_refused_with_its_place() -> None:
-    """JSON's own reader would keep the last one."""
+def test_duplicate_json_key_is_rejected_with_its_position() -> None:
+    """The standard JSON parser would keep the last one."""
     with pytest.raises(ConfigError, match=r"f:2:2: a: duplicate key, first in line 1"):
         list(parse_values('{"a": 1,\n "a": 2}', name="f"))
 
 
-def test_a_file_without_text_is_told_in_the_systems_words(tmp_path: Path) -> None:
-    """Missing, a folder, or bytes that are no text: one line, without Python's own words."""
+def test_unreadable_file_gets_a_one_line_error(tmp_path: Path) -> None:
     (tmp_path / "binary").write_bytes(b"a: \xff")
     for name, words in (
         ("missing", "no such file or directory"),
@@ -213,15 +201,15 @@ def test_a_file_without_text_is_told_in_the_systems_words(tmp_path: Path) -> Non
         ("value: 1.10", "f:1:8: value: the value would become another number: quote this"),
     ],
 )
-def test_a_number_that_would_be_written_otherwise_is_refused(text: str, told: str) -> None:
-    """It is perhaps a release or a date, and 3.10 is another release than 3.1."""
+def test_number_that_would_change_its_spelling_is_rejected(text: str, told: str) -> None:
+    """It may be a version or a date, and version 3.10 is not version 3.1."""
     with pytest.raises(ConfigError) as caught:
         list(parse_values(text, name="f"))
     assert told in str(caught.value)
 
 
-def test_numbers_that_are_measured_may_be_written_as_programs_do() -> None:
-    """`printf %.2f` writes 0.50; and what we print ourselves is always read."""
+def test_metric_values_and_dumped_numbers_are_accepted() -> None:
+    """`printf %.2f` writes 0.50, for example."""
     text = "series: load\nstep_s: 60.0\nvalues: [0.50, 1.00, +2]\n"
     assert list(parse_values(text, name="f")) == [
         {"series": "load", "step_s": 60.0, "values": [0.5, 1.0, 2]}
@@ -230,8 +218,8 @@ def test_numbers_that_are_measured_may_be_written_as_programs_do() -> None:
         assert list(parse_values(dump({"a": number}), name="f")) == [{"a": number}]
 
 
-def test_json_keeps_its_types_whatever_stands_around_it() -> None:
-    """`1e3` is a number there, and a text in YAML; a comment or --- before it changes nothing."""
+def test_json_keeps_its_types_after_a_comment_or_separator() -> None:
+    """`1e3` is a number in JSON but text in YAML."""
     for text in ('{"a": 1e3}', '# x\n{"a": 1e3}', '---\n{"a": 1e3}', '\ufeff{\n\t"a": 1e3}'):
         assert list(parse_values(decode(text.encode()), name="f")) == [{"a": 1000.0}]
     for wrong in ('{"a": 1e3,}', '{"a": 1e3, // x\n"b": 1}', '{"a": 1e3} b: 1'):
@@ -239,8 +227,7 @@ def test_json_keeps_its_types_whatever_stands_around_it() -> None:
             list(parse_values(wrong, name="f"))
 
 
-def test_documents_of_both_kinds_may_follow_each_other() -> None:
-    """As `get -o json` prints them twice, as `jq -c` does, and as `cat` puts files together."""
+def test_json_and_yaml_documents_can_be_concatenated() -> None:
     one, two = '{\n  "a": "---"\n}\n', "b: |\n  x\n"
     read = [{"a": "---"}, {"b": "x\n"}]
     assert list(parse_values(one + one, name="f")) == [read[0]] * 2

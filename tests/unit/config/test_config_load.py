@@ -1,4 +1,4 @@
-"""server.yaml becomes a Config, or one error that lists every mistake with its place."""
+"""Tests for loading server.yaml into a Config and for its validation errors."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def write(folder: Path, text: str, mode: int = 0o600) -> Path:
 
 
 def mistakes(folder: Path, text: str, mode: int = 0o600) -> list[str]:
-    """The lines of the error, without the folder's name."""
+    """Return the lines of the validation error, without the file name."""
     path = write(folder, text, mode)
     with pytest.raises(ConfigError) as caught:
         load.load(path)
@@ -48,8 +48,7 @@ def mistakes(folder: Path, text: str, mode: int = 0o600) -> list[str]:
     return [line.removeprefix(f"{folder}/server.yaml:") for line in lines]
 
 
-def test_a_whole_backup_block_loads_as_it_is_printed(tmp_path: Path) -> None:
-    """Keys, nesting and values are what users have in their files."""
+def test_documented_backup_block_loads(tmp_path: Path) -> None:
     backup = load.load(write(tmp_path, GUIDE)).backup
     assert (backup.enabled, backup.schedule, backup.retention_days) == (True, "0 3 * * *", 30)
     (storage,) = backup.storage
@@ -64,8 +63,7 @@ def test_a_whole_backup_block_loads_as_it_is_printed(tmp_path: Path) -> None:
     )
 
 
-def test_a_file_of_comments_gives_the_defaults(tmp_path: Path) -> None:
-    """Nothing is required; ports, folder and timeouts are the documented ones."""
+def test_file_with_only_comments_gives_the_defaults(tmp_path: Path) -> None:
     config = load.load(write(tmp_path, "# nothing yet\n"))
     assert config.raft == model.Raft()
     assert (config.api.listen, config.raft.listen) == ("127.0.0.1:7100", "127.0.0.1:7101")
@@ -74,14 +72,13 @@ def test_a_file_of_comments_gives_the_defaults(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "\n \n"])
-def test_a_file_without_a_word_is_refused(tmp_path: Path, text: str) -> None:
-    """Something has cut it off: the node must not start as the first of another cluster."""
+def test_empty_file_is_rejected(tmp_path: Path, text: str) -> None:
+    """The file was probably truncated, and the node must not bootstrap another cluster."""
     with pytest.raises(ConfigError, match="is empty"):
         load.load(write(tmp_path, text))
 
 
-def test_every_mistake_is_listed_in_the_order_of_the_file(tmp_path: Path) -> None:
-    """One run of `config check` shows all that has to be mended."""
+def test_all_errors_are_listed_in_file_order(tmp_path: Path) -> None:
     lines = mistakes(
         tmp_path,
         "cluster: {name: prod, bootstrap_exepct: 3}\n"
@@ -148,16 +145,14 @@ def test_every_mistake_is_listed_in_the_order_of_the_file(tmp_path: Path) -> Non
         ("- a", "1:1", "must be a mapping of cluster, node"),
     ],
 )
-def test_a_mistake_names_its_place_and_what_is_allowed(
+def test_error_has_position_and_allowed_values(
     tmp_path: Path, text: str, place: str, said: str
 ) -> None:
-    """file:line:column, the key, what is wrong, and the way out."""
     line = mistakes(tmp_path, text)[0]
     assert line.startswith(f"{place}: ") and said in line, line
 
 
-def test_the_same_list_of_peers_serves_every_node(tmp_path: Path) -> None:
-    """The own entry becomes the advertised address and is no peer."""
+def test_own_peer_entry_becomes_the_advertised_address(tmp_path: Path) -> None:
     peers = "raft: {listen: '127.0.0.1:2', peers: {a: '127.0.0.1:1', b: '127.0.0.1:2'}}"
     config = load.load(write(tmp_path, f"node: {{name: b}}\n{peers}"))
     assert config.raft.advertised == "127.0.0.1:2"
@@ -165,8 +160,9 @@ def test_the_same_list_of_peers_serves_every_node(tmp_path: Path) -> None:
     assert config.expected_voters == 2
 
 
-def test_the_environment_is_put_in(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """${NAME} stands for the variable, also inside a text; a missing one is a mistake."""
+def test_environment_variables_are_substituted(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("HERO_TEST", "left")
     monkeypatch.delenv("HERO_NONE", raising=False)
     config = load.load(write(tmp_path, "cluster: {name: 'x-${HERO_TEST}'}"))
@@ -186,10 +182,9 @@ def test_the_environment_is_put_in(tmp_path: Path, monkeypatch: pytest.MonkeyPat
         ("backup: {{storage: {{type: s3, bucket: '123', region: {}}}}}", "true", "true"),
     ],
 )
-def test_a_variable_is_read_as_its_key_needs_it(
+def test_variable_is_converted_to_the_type_of_its_key(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text: str, value: str, read: object
 ) -> None:
-    """A number or true where one is wanted, and a text stays as it is."""
     monkeypatch.setenv("HERO_TEST", value)
     loaded = load.load_with_origins(write(tmp_path, text.format("'${HERO_TEST}'")))
     (key,) = [k for k, origin in loaded.origins.items() if origin.startswith("environment")]
@@ -197,10 +192,9 @@ def test_a_variable_is_read_as_its_key_needs_it(
     assert found[key.replace("storage.", "storage[0].")] == read
 
 
-def test_a_variable_that_does_not_fit_is_named(
+def test_invalid_variable_is_named_in_the_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The mistake is in the environment, not in the file."""
     for value, said in (
         ("[", "is '['; allowed: a whole number, without quotes"),
         ("0", "is 0; allowed: 1 or more"),
@@ -210,15 +204,13 @@ def test_a_variable_that_does_not_fit_is_named(
         assert line == f"2:19: backup.retention_days: {said} (from environment variable HERO_TEST)"
 
 
-def test_a_missing_file_says_how_to_name_one(tmp_path: Path) -> None:
-    """The hint names the flag and the variable."""
+def test_missing_file_hints_at_the_config_flag(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="no such file") as caught:
         load.load(tmp_path / "none.yaml")
     assert caught.value.hint is not None and "--config" in caught.value.hint
 
 
-def test_continuous_backup_is_off_until_its_block_stands_there(tmp_path: Path) -> None:
-    """An empty one means the defaults; without backups it is a warning, too often a mistake."""
+def test_continuous_backup_is_enabled_by_its_block(tmp_path: Path) -> None:
 
     def loaded(block: str) -> load.LoadedConfig:
         return load.load_with_origins(write(tmp_path, f"backup: {{{block}}}"))
@@ -232,21 +224,19 @@ def test_continuous_backup_is_off_until_its_block_stands_there(tmp_path: Path) -
     assert "backup.continuous.every_s: is 0; allowed: 1 or more" in line
 
 
-def test_the_defaults_of_blocks_and_values_are_equal(tmp_path: Path) -> None:
-    """An embedded node and a server with an empty file behave alike."""
+def test_minimal_file_equals_the_model_defaults(tmp_path: Path) -> None:
     config = load.load(write(tmp_path, "node: {name: node-1}"))
     assert config == model.Config()
 
 
-def test_the_socket_is_where_the_command_line_looks(tmp_path: Path) -> None:
-    """As configured, else in the data folder."""
+def test_socket_defaults_to_the_data_directory(tmp_path: Path) -> None:
     text = f"node: {{data_dir: {tmp_path}}}"
     assert load.load(write(tmp_path, text)).socket_path() == tmp_path / "heroctl.sock"
     text += f"\napi: {{socket: {tmp_path}/x.sock}}"
     assert load.load(write(tmp_path, text)).socket_path() == tmp_path / "x.sock"
 
 
-def test_the_model_alone_loads_no_library() -> None:
+def test_model_imports_no_third_party_library() -> None:
     """An embedded node must not pay for YAML and croniter."""
     import subprocess
     import sys

@@ -1,4 +1,4 @@
-"""Values of server.yaml that are well written and could not work: refused, or told as a warning."""
+"""Tests for well-formed server.yaml values that are rejected or cause a warning."""
 
 from __future__ import annotations
 
@@ -15,8 +15,7 @@ from heroctl_core.errors import ConfigError
 @pytest.mark.parametrize(
     "address", ["0.0.0.0:7500", "10.0.0.1:7500", "[::]:7500", "example.org:7500"]
 )
-def test_a_listener_beyond_loopback_is_refused(tmp_path: Path, key: str, address: str) -> None:
-    """Without TLS nobody else may reach a listener; the message says that."""
+def test_non_loopback_listener_requires_tls(tmp_path: Path, key: str, address: str) -> None:
     (line,) = mistakes(tmp_path, f"{key}: {{listen: '{address}'}}")
     assert f"{key}.listen" in line and "needs TLS" in line
     with pytest.raises(ConfigError, match="needs TLS"):
@@ -27,7 +26,6 @@ def test_a_listener_beyond_loopback_is_refused(tmp_path: Path, key: str, address
     "address", ["127.0.0.1:7500", "[::1]:7500", "localhost:7500", "127.9.9.9:1"]
 )
 def test_loopback_listeners_are_allowed(tmp_path: Path, address: str) -> None:
-    """All of 127/8, ::1 and localhost."""
     assert load.load(write(tmp_path, f"raft: {{listen: '{address}'}}")).raft.listen == address
 
 
@@ -46,9 +44,9 @@ def test_loopback_listeners_are_allowed(tmp_path: Path, address: str) -> None:
         ("unix:/run/heroctl.sock", "is not a valid address; allowed: HOST:PORT"),
     ],
 )
-def test_the_address_of_another_cluster(tmp_path: Path, address: str, said: str | None) -> None:
-    """As a client takes it: over TLS, or on this machine. A wrong one is told here, and not by the
-    restore test of next month."""
+def test_cluster_address_must_use_tls_or_loopback(
+    tmp_path: Path, address: str, said: str | None
+) -> None:
     text = f"clusters: {{staging: {{addr: '{address}'}}}}"
     if said is None:
         assert load.load(write(tmp_path, text)).clusters["staging"].addr == address
@@ -70,8 +68,7 @@ def test_the_address_of_another_cluster(tmp_path: Path, address: str, said: str 
         ("node: {name: a}\nraft: {advertise: '127.0.0.1:9', peers: {a: '127.0.0.1:8'}}", "a is at"),
     ],
 )
-def test_values_that_do_not_go_together_are_refused(tmp_path: Path, text: str, said: str) -> None:
-    """Each value alone is fine; the combination can never work."""
+def test_inconsistent_values_are_rejected(tmp_path: Path, text: str, said: str) -> None:
     (line,) = mistakes(tmp_path, text)
     assert said in line, line
 
@@ -96,9 +93,8 @@ def test_missing_api_listen_on_several_machines_is_a_warning(
     assert any("api.listen is not set" in line for line in loaded.warnings) is is_expected
 
 
-def test_a_port_that_the_others_do_not_try_is_told(tmp_path: Path) -> None:
-    """The own entry in raft.peers was forgotten when raft.listen was changed. Who maps the port
-    says so with raft.advertise."""
+def test_listen_port_that_differs_from_own_peer_entry_warns(tmp_path: Path) -> None:
+    """Setting raft.advertise shows that the port mapping is deliberate."""
     text = (
         "node: {name: b}\nraft: {listen: '127.0.0.1:3', peers: {a: '127.0.0.1:1', b: '127.0.0.1:2'}"
     )
@@ -108,8 +104,7 @@ def test_a_port_that_the_others_do_not_try_is_told(tmp_path: Path) -> None:
     assert not any("raft.listen" in warning for warning in mapped.warnings)
 
 
-def test_what_cannot_work_as_expected_is_a_warning(tmp_path: Path) -> None:
-    """`config check` prints it; the server starts."""
+def test_backups_without_key_or_storage_cause_warnings(tmp_path: Path) -> None:
     loaded = load.load_with_origins(write(tmp_path, "backup: {enabled: true}"))
     assert [w.split(" without ")[1].split(":")[0] for w in loaded.warnings] == [
         "backup.encryption_key_file", "backup.storage",
@@ -127,21 +122,18 @@ def test_what_cannot_work_as_expected_is_a_warning(tmp_path: Path) -> None:
         ("30 2 1 * *", 30, True),
     ],
 )
-def test_a_retention_that_outlives_no_second_snapshot(
+def test_retention_shorter_than_two_intervals_warns(
     tmp_path: Path, schedule: str, days: int, *, told: bool
 ) -> None:
-    """Shorter than two intervals, it would leave nothing to choose from; the warning
-    says what keeps some all the same."""
     text = f"backup: {{enabled: true, schedule: {schedule}, retention_days: {days}}}"
     warnings = load.load_with_origins(write(tmp_path, text)).warnings
     assert any("only backup.keep_at_least (3) keeps them" in line for line in warnings) is told
 
 
 @pytest.mark.parametrize("milliseconds", [99, 60_001])
-def test_an_election_timeout_that_cannot_work_is_refused(
+def test_model_rejects_election_timeout_out_of_range(
     milliseconds: int,
 ) -> None:
-    """A service that embeds a node builds the same values and gets the same refusal."""
     assert model.Config(raft=model.Raft(election_timeout_ms=100)).raft.election_timeout_ms == 100
     with pytest.raises(ConfigError, match=f"is {milliseconds}; allowed: 100 to 60000"):
         model.Config(raft=model.Raft(election_timeout_ms=milliseconds))
@@ -156,10 +148,9 @@ def test_an_election_timeout_that_cannot_work_is_refused(
         ("type: apprise, url: nonsense", "as in ntfy://TOPIC"),
     ],
 )
-def test_a_channel_that_could_reach_nobody_is_refused(
+def test_invalid_channel_url_is_rejected_without_echoing_it(
     tmp_path: Path, channel: str, told: str
 ) -> None:
-    """Not when the first alert is due. The address may be a secret, so it is not repeated."""
     (line,) = mistakes(tmp_path, f"alerts: [{{name: chat, {channel}}}]")
     assert told in line and "nonsense" not in line and "s3cret" not in line
 
@@ -185,10 +176,7 @@ def test_a_channel_that_could_reach_nobody_is_refused(
         ("type: s3, bucket: abc, region: 'us-east-2 '", "allowed: letters, digits and '-'"),
     ],
 )
-def test_a_destination_that_could_not_work_is_refused(
-    tmp_path: Path, storage: str, told: str
-) -> None:
-    """What is missing or without effect is named before the first backup, not after the fire."""
+def test_invalid_destination_is_rejected(tmp_path: Path, storage: str, told: str) -> None:
     (line,) = mistakes(tmp_path, f"backup: {{storage: {{{storage}}}}}")
     assert told in line
 
@@ -204,8 +192,10 @@ def test_a_destination_that_could_not_work_is_refused(
         ),
     ],
 )
-def test_two_destinations_are_two_copies(tmp_path: Path, second: str, told: str) -> None:
-    """Otherwise one would hide that the other one fails."""
+def test_duplicate_destination_name_or_location_is_rejected(
+    tmp_path: Path, second: str, told: str
+) -> None:
+    """Otherwise one destination would hide the failure of the other."""
     first = "{type: local, name: near, path: /mnt/a}"
     (line,) = mistakes(tmp_path, f"backup:\n  storage: [{first}, {second}]")
     assert line.startswith("2:") and told in line

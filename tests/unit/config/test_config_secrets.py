@@ -1,4 +1,4 @@
-"""Secrets and key files in server.yaml: who may read them, and that no mistake shows one."""
+"""Tests for the permissions and redaction of secrets and key files in server.yaml."""
 
 from __future__ import annotations
 
@@ -13,10 +13,9 @@ from heroctl_core.crypto.keys import BackupKey
 S3 = "backup: {{storage: {{type: s3, bucket: abc, access_key_id: AKIA, secret_access_key: {} }}}}"
 
 
-def test_an_inline_secret_in_a_file_that_others_read_is_refused(
+def test_inline_secret_in_a_world_readable_file_is_rejected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It is fine in a private file, and from the environment in any file."""
     monkeypatch.setenv("HERO_TEST", "s3cret")
     (line,) = mistakes(tmp_path, S3.format("hush-hush"), mode=0o604)
     assert "others can read this file" in line and "hush-hush" not in line
@@ -25,29 +24,25 @@ def test_an_inline_secret_in_a_file_that_others_read_is_refused(
 
 
 @pytest.mark.parametrize("value", ["0777", "12345678", "NO", "[hunter2]"])
-def test_a_secret_never_shows_in_a_mistake(tmp_path: Path, value: str) -> None:
-    """Also when it is the secret itself that is wrong."""
+def test_secret_never_appears_in_an_error(tmp_path: Path, value: str) -> None:
     lines = mistakes(tmp_path, S3.format(value))
     assert not any(value in line or "hunter2" in line for line in lines), lines
 
 
-def test_a_password_in_an_address_never_shows_in_a_mistake(tmp_path: Path) -> None:
-    """A proxy's address may have none, and the log of the service may be read by more people."""
+def test_url_password_never_appears_in_an_error(tmp_path: Path) -> None:
     storage = "{type: s3, bucket: abc, proxy_url: 'http://me:hush-hush@proxy:3128'}"
     (line,) = mistakes(tmp_path, f"backup: {{storage: {storage}}}")
     assert "proxy_url: is 'http://(hidden)@proxy:3128'" in line
 
 
-def test_a_secret_never_shows_in_a_repr(tmp_path: Path) -> None:
-    """A configuration may be logged."""
+def test_secret_never_appears_in_repr(tmp_path: Path) -> None:
     config = load.load(write(tmp_path, S3.format("hush-hush")))
     assert "hush-hush" not in repr(config)
     assert config.backup.storage[0].secret_access_key == model.Secret("hush-hush")
 
 
 @pytest.mark.parametrize("mode", [0o640, 0o604])
-def test_a_key_file_that_others_read_is_refused(tmp_path: Path, mode: int) -> None:
-    """The line of the key is named, and the way out."""
+def test_key_file_readable_by_others_is_rejected(tmp_path: Path, mode: int) -> None:
     key = tmp_path / "backup.key"
     key.write_text("x")
     key.chmod(mode)
@@ -57,10 +52,10 @@ def test_a_key_file_that_others_read_is_refused(tmp_path: Path, mode: int) -> No
     assert load.load(tmp_path / "server.yaml").backup.encryption_key_file == (key,)
 
 
-def test_a_key_file_among_the_credentials_of_systemd_is_accepted(
+def test_key_file_is_accepted_with_systemd_credentials(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """systemd gives such a file its own mode."""
+    """systemd sets the mode of credential files itself."""
     credentials = tmp_path / "credentials"
     credentials.mkdir()
     for folder in (tmp_path, credentials):
@@ -71,9 +66,8 @@ def test_a_key_file_among_the_credentials_of_systemd_is_accepted(
     assert load.load(write(tmp_path, text)).backup.encryption_key_file
 
 
-def test_recipients_are_checked_when_they_are_read(tmp_path: Path) -> None:
-    """A typing error would make backups that nobody can open; and with recipients only, the node
-    needs another key for its stored secrets."""
+def test_recipients_are_validated_on_load(tmp_path: Path) -> None:
+    """A typo would make backups unreadable. With only recipients, secrets need their own key."""
     recipient = str(BackupKey(bytes(32)).recipient)
     key = "secrets: {key_file: /etc/heroctl/secrets.key}\n"
     text = f"{key}backup:\n  encryption_recipients: [{recipient}]"

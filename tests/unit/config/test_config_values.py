@@ -1,4 +1,4 @@
-"""What differs between two configurations, and what of it a running server can take."""
+"""Tests for comparing configurations and for which changes are reloadable."""
 
 from __future__ import annotations
 
@@ -31,13 +31,12 @@ CERTIFICATES = Tls(Path("/a/ca.crt"), Path("/a/n.crt"), Path("/a/n.key"))
 
 
 def storage(secret: str) -> Config:
-    """A configuration with one storage."""
+    """Return a configuration with one destination."""
     entry = Storage(type="s3", name="near", bucket="abc", secret_access_key=Secret(secret))
     return Config(backup=Backup(storage=(entry,), jitter_s=5))
 
 
-def test_logs_and_limits_are_taken_and_addresses_are_not() -> None:
-    """Each key on its own, in the order of the keys."""
+def test_log_and_limits_are_reloadable_but_addresses_are_not() -> None:
     file = Config(
         raft=Raft(listen="127.0.0.1:7301"), limits=Limits(api_threads=4), log=Log(level="debug")
     )
@@ -53,8 +52,7 @@ def test_logs_and_limits_are_taken_and_addresses_are_not() -> None:
     )
 
 
-def test_backups_are_taken_but_not_their_keys() -> None:
-    """Keys are read at the start; digests of blocks tell whether two nodes have the same."""
+def test_backup_settings_are_reloadable_but_keys_are_not() -> None:
     file = Config(backup=Backup(enabled=True, encryption_key_file=(Path("/a/new.key"),)))
     assert [(c.key, c.is_reloadable) for c in diff_configs(Config(), file)] == [
         ("backup.enabled", True),
@@ -70,9 +68,8 @@ def test_backups_are_taken_but_not_their_keys() -> None:
     )
 
 
-def test_continuous_backup_is_taken() -> None:
-    """Switched on and off while the server runs; where it is off the digest is that of 0.2.0, so
-    that an upgrade brings no warning of nodes that differ."""
+def test_continuous_backup_is_reloadable() -> None:
+    """When it is off, the digest equals that of 0.2.0, so an upgrade causes no mismatch warning."""
     file = Config(backup=Backup(continuous=Continuous(every_s=10)))
     assert diff_configs(Config(), file) == [
         ConfigChange("backup.continuous.every_s", "not set", "10", is_reloadable=True),
@@ -83,8 +80,7 @@ def test_continuous_backup_is_taken() -> None:
     )
 
 
-def test_the_clusters_of_restore_tests_are_taken() -> None:
-    """On both sides: nobody restarts production for them."""
+def test_restore_test_clusters_are_reloadable() -> None:
     file = Config(clusters={"staging": NamedCluster("127.0.0.1:7100")}, drill=Drill(True))
     assert {c.key: c.is_reloadable for c in diff_configs(Config(), file)} == {
         "clusters.staging.addr": True,
@@ -92,8 +88,7 @@ def test_the_clusters_of_restore_tests_are_taken() -> None:
     }
 
 
-def test_other_certificates_are_taken_but_not_the_first_ones() -> None:
-    """A node that talks without TLS cannot begin with it while it runs, nor stop."""
+def test_certificates_are_reloadable_but_toggling_tls_is_not() -> None:
     renewed = replace(CERTIFICATES, cert_file=Path("/a/new.crt"))
     before, after = Config(tls=CERTIFICATES), Config(tls=renewed)
     assert diff_configs(before, after) == [
@@ -104,8 +99,7 @@ def test_other_certificates_are_taken_but_not_the_first_ones() -> None:
         assert len(diff_configs(*pair)) == 3
 
 
-def test_a_secret_that_changed_is_told_but_not_shown() -> None:
-    """Equal secrets are no change, and no form of a value has the text."""
+def test_changed_secret_is_reported_but_hidden() -> None:
     assert diff_configs(storage("hush"), storage("hush")) == []
     changed = diff_configs(storage("hush"), storage("other"))
     assert [c.key for c in changed] == ["backup.storage[0].secret_access_key"]
@@ -113,6 +107,5 @@ def test_a_secret_that_changed_is_told_but_not_shown() -> None:
     assert "hush" not in repr((changed, told)) and "(hidden)" in told
 
 
-def test_keys_are_those_of_the_file() -> None:
-    """The field jitter_s is the key jitter."""
+def test_flattened_keys_use_the_names_in_the_file() -> None:
     assert dict(flatten_config(storage("x")))["backup.jitter"] == 5

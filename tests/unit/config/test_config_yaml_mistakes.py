@@ -1,4 +1,4 @@
-"""Mistakes in YAML are told in words that say what to do, whichever parser noticed them."""
+"""Tests that YAML syntax errors say how to fix them, with either parser."""
 
 from __future__ import annotations
 
@@ -63,10 +63,9 @@ TEXTS = {
 
 @pytest.mark.parametrize("parser", dict.fromkeys((yaml.SafeLoader, yaml_text._PARSER)))
 @pytest.mark.parametrize("text", TEXTS)
-def test_a_mistake_says_what_to_do(
+def test_syntax_error_has_position_and_advice(
     monkeypatch: pytest.MonkeyPatch, text: str, parser: object
 ) -> None:
-    """With line and column, by PyYAML's own parser and by that of libyaml, where it is there."""
     monkeypatch.setattr(yaml_text, "_PARSER", parser)
     with pytest.raises(ConfigError) as caught:
         list(parse_values(text + "\n", name="f"))
@@ -74,8 +73,8 @@ def test_a_mistake_says_what_to_do(
     assert str(caught.value).startswith(f"f:{place}") and said in str(caught.value)
 
 
-def test_a_block_that_is_there_twice_is_no_other_document() -> None:
-    """What is pasted into a server.yaml that has such a block: there is one document only."""
+def test_duplicate_block_does_not_suggest_a_document_separator() -> None:
+    """server.yaml has only one document."""
     with pytest.raises(ConfigError) as caught:
         list(parse_values("backup: {a: 1}\nbackup: {b: 1}\n", name="f"))
     assert str(caught.value) == "f:2:1: backup: duplicate key, first in line 1"
