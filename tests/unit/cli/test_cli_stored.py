@@ -54,7 +54,7 @@ DAY_MS = 86_400_000
 
 @pytest.fixture
 def names(served: ServedNode, tmp_path: Path) -> list[str]:
-    """Store verified backups aged 0, 9, ... 54 days and the newest one's run; return their names."""
+    """Store verified backups aged 0, 9, ... 54 days and one run; return their names."""
     node, path = served.node, tmp_path / "snap"
     node.snapshot.save(path)
     real, made = outline(path), []
