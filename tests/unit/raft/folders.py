@@ -1,4 +1,4 @@
-"""A data folder, opened as a node opens it."""
+"""Helpers that open a data directory as a node does."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A process that fills a log and says on stdout what is durable; run by test_raft_log_kill.py."""
+"""A process that fills a log and prints what is durable, for test_raft_log_kill.py."""
 
 from __future__ import annotations
 

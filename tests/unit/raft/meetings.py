@@ -1,4 +1,4 @@
-"""Nodes that meet: what each says, and what one of them knows then."""
+"""Builders for hellos and rule inputs in tests of the generation rules."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ G3 = (*G2, (3, "third"))
 
 
 def hello(member_id: str, lineage: tuple[tuple[int, str], ...] = (), **fields: object) -> Hello:
-    """What a node of a cluster with `lineage` says, or of an empty folder."""
+    """Return the hello of a node with `lineage`, which is empty for an empty data directory."""
     said = Hello(
         cluster_name="prod",
         cluster_id=CLUSTER if lineage else "",
@@ -37,7 +37,7 @@ def hello(member_id: str, lineage: tuple[tuple[int, str], ...] = (), **fields: o
 
 
 def situation(mine: Hello, *others: Hello, age_s: float = 0.0, **fields: object) -> RuleInputs:
-    """`mine` has met `others`; their relations are what the handshake says."""
+    """Return the rule inputs of `mine` after handshakes with `others`."""
     met = [PeerObservation(h, classify_peer(mine, h).relation, age_s) for h in others]
     seen = RuleInputs(
         local=mine,

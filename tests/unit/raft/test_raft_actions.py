@@ -1,4 +1,4 @@
-"""What a node says of itself, and what it takes from others: GenerationActions on a real folder."""
+"""Tests for GenerationActions on a real data directory."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ HEADER = Header(
 
 
 class NoNode:
-    """A host before its node is opened."""
+    """A host whose node is not open yet."""
 
     node: RaftNode | None = None
 
@@ -45,7 +45,7 @@ class NoNode:
 
 @pytest.fixture
 def generations(tmp_path: Path) -> Iterator[GenerationActions]:
-    """A node that joined the restored generation."""
+    """Return the actions of a node that joined the restored generation."""
     folder = DataDirectory.open(tmp_path / "node", node_name="n4", cluster_name="prod")
     folder.adopt_generation(HEADER.to_value())
     settings = RaftSettings("n4", "prod", "key", listen="n4:1")
@@ -53,56 +53,55 @@ def generations(tmp_path: Path) -> Iterator[GenerationActions]:
     folder.close()
 
 
-def meet(generations: GenerationActions, **fields: object) -> None:
-    """Another node of the same generation says hello."""
+def receive_hello(generations: GenerationActions, **fields: object) -> None:
+    """Deliver a hello from another node of the same generation."""
     mine = generations.build_hello()
     fields = {"member_id": "f" * 32, "boot_nonce": "other", "name": "n5", **fields}
-    said = replace(mine, **fields)  # type: ignore[arg-type]
-    generations.handle_hello(None, said, classify_peer(mine, said), 0.0)
+    peer_hello = replace(mine, **fields)  # type: ignore[arg-type]
+    generations.handle_hello(None, peer_hello, classify_peer(mine, peer_hello), 0.0)
 
 
 @pytest.mark.parametrize("suspended", [False, True])
-def test_what_one_node_knows_to_be_confirmed_is_so_for_all(
+def test_confirmation_is_persisted_and_passed_on(
     generations: GenerationActions, suspended: bool
 ) -> None:
-    """It is noted durably, and said to the next one; so an operator says it once. One that stands
-    aside may be the only one that knows."""
+    """An operator confirms only once, and a suspended node may be the only one that knows."""
     assert not generations.confirmed and not generations.build_hello().confirmed
-    meet(generations, confirmed=False)
+    receive_hello(generations, confirmed=False)
     assert not generations.confirmed
-    meet(generations, confirmed=True, suspended=suspended)
+    receive_hello(generations, confirmed=True, suspended=suspended)
     assert generations.confirmed and generations.build_hello().confirmed
     assert generations.directory.read_marker("confirmed") is not None
 
 
-def test_a_node_of_another_generation_confirms_nothing(generations: GenerationActions) -> None:
-    """Its parent may well be confirmed itself."""
-    meet(generations, confirmed=True, lineage=((1, "first"),))
-    meet(generations, confirmed=True, lineage=((1, "first"), (2, "twin")))
+def test_confirmation_of_another_generation_is_ignored(generations: GenerationActions) -> None:
+    receive_hello(generations, confirmed=True, lineage=((1, "first"),))
+    receive_hello(generations, confirmed=True, lineage=((1, "first"), (2, "twin")))
     assert not generations.confirmed
 
 
-def test_a_contested_node_says_so(generations: GenerationActions) -> None:
-    """Or the others of its generation would go on without it."""
+def test_contested_node_reports_it_in_its_hello(generations: GenerationActions) -> None:
+    """Otherwise the rest of its generation would continue without it."""
     assert not generations.build_hello().contested
     generations.contested = "a rival"
     assert generations.build_hello().contested
     assert generations.warnings[0] == "CONTESTED: a rival"
 
 
-def test_whoever_counts_the_left_is_told(generations: GenerationActions) -> None:
-    """A mark that another node shows counts for our parent's voters."""
+def test_departures_reported_by_peers_confirm_the_generation(
+    generations: GenerationActions,
+) -> None:
     for number in ("2", "3"):
-        meet(generations, left=((number * 32, "another restore"),))
+        receive_hello(generations, left=((number * 32, "another restore"),))
     assert not generations.confirmed
-    meet(generations, left=(("2" * 32, "second"),))
+    receive_hello(generations, left=(("2" * 32, "second"),))
     assert generations.confirmed
 
 
-def test_a_node_that_takes_part_again_has_a_moment_to_hear_its_leader(
+def test_resumed_node_gets_a_grace_period_to_hear_its_leader(
     generations: GenerationActions,
 ) -> None:
-    """Else it would stand aside once more at the first sight of a newer generation."""
+    """Otherwise it would suspend itself again as soon as it sees a newer generation."""
 
     class Opening(NoNode):
         def reopen(self) -> None:
@@ -118,8 +117,7 @@ def test_a_node_that_takes_part_again_has_a_moment_to_hear_its_leader(
     assert again.collect_rule_inputs(7.0).since_quorum_s == 0.0
 
 
-def test_an_empty_node_with_another_key_stops(tmp_path: Path) -> None:
-    """When a cluster that it asked says so, and none that it can join is there."""
+def test_empty_node_with_wrong_key_stops_unless_it_can_join(tmp_path: Path) -> None:
     folder = DataDirectory.open(tmp_path / "empty", node_name="n4", cluster_name="prod")
     settings = RaftSettings("n4", "prod", "key", listen="n4:1", peers={"n1": "n1:1"})
     empty = GenerationActions(NoNode(), folder, settings, "n4:1")
@@ -127,13 +125,12 @@ def test_an_empty_node_with_another_key_stops(tmp_path: Path) -> None:
     empty.handle_key_mismatch(replace(theirs, has_cluster=False))
     with pytest.raises(WrongKey, match="uses the secrets key other, but this node has key"):
         empty.handle_key_mismatch(theirs)
-    meet(empty, cluster_id="c" * 32, lineage=((1, "first"),))
+    receive_hello(empty, cluster_id="c" * 32, lineage=((1, "first"),))
     empty.handle_key_mismatch(theirs)
     folder.close()
 
 
-def test_a_node_without_space_for_its_log_does_nothing(generations: GenerationActions) -> None:
-    """It is closed then, and would vote as soon as it is asked."""
+def test_node_closed_by_a_full_disk_takes_no_step(generations: GenerationActions) -> None:
     assert generations.directory.header is not None and generations.host.node is None
     folder, settings = generations.directory, generations.settings
     closed = GenerationActions(
@@ -143,8 +140,7 @@ def test_a_node_without_space_for_its_log_does_nothing(generations: GenerationAc
     assert not closed.is_startup_check_complete
 
 
-def test_a_step_that_cannot_be_done_is_no_silence(tmp_path: Path) -> None:
-    """An empty folder has no node that could vote: the rules have told something impossible."""
+def test_impossible_step_raises_an_assertion_error(tmp_path: Path) -> None:
     folder = DataDirectory.open(tmp_path / "empty", node_name="n4", cluster_name="prod")
     settings = RaftSettings("n4", "prod", "key")
     wrong = GenerationActions(
@@ -155,19 +151,16 @@ def test_a_step_that_cannot_be_done_is_no_silence(tmp_path: Path) -> None:
     folder.close()
 
 
-def test_a_member_with_another_key_goes_on(generations: GenerationActions) -> None:
-    """It has data, and others to talk to: the same greeting stops only an empty node."""
+def test_member_ignores_a_peer_with_another_key(generations: GenerationActions) -> None:
     before = generations.build_hello()
     generations.handle_key_mismatch(Greeting("prod", "n1", "other", bytes(32), has_cluster=True))
     assert generations.build_hello() == before
     assert generations.contested is None
 
 
-def test_whoever_came_in_by_a_revoked_certificate_is_hung_up_on(
+def test_peer_with_revoked_certificate_is_disconnected_once(
     generations: GenerationActions,
 ) -> None:
-    """A second process of the removed machine, that waited for its name. Once: the next certificate
-    counts."""
     bench, dropped = RaftBench(), []
 
     class Serving(NoNode):
@@ -177,7 +170,7 @@ def test_whoever_came_in_by_a_revoked_certificate_is_hung_up_on(
             dropped.append(member_id)
 
     generations.host = Serving()
-    meet(generations, name="node-d")
+    receive_hello(generations, name="node-d")
     generations.refresh_peer_state(0.0)
     assert dropped == []
     bench.nodes["a"].admin_requests.submit(AdminOperation.REMOVE, CERTIFICATE_PREFIX + "node-d")
@@ -188,15 +181,14 @@ def test_whoever_came_in_by_a_revoked_certificate_is_hung_up_on(
     assert dropped == ["f" * 32]
 
 
-def test_a_node_that_nobody_can_reach_is_fenced_from_nobody(generations: GenerationActions) -> None:
-    """An embedded one without a listener."""
+def test_node_without_a_listener_is_always_confirmed(generations: GenerationActions) -> None:
     settings = replace(generations.settings, listen=None)
     assert GenerationActions(NoNode(), generations.directory, settings, "").confirmed
 
 
 @pytest.mark.parametrize("why", ["join", "left"])
-def test_an_empty_folder_that_knows_of_data_founds_nothing(tmp_path: Path, why: str) -> None:
-    """Also where one node is enough: its service may always be started with --bootstrap."""
+def test_empty_node_that_joined_or_left_does_not_bootstrap(tmp_path: Path, why: str) -> None:
+    """This includes single-node clusters, whose service may always pass --bootstrap."""
     folder = DataDirectory.open(tmp_path / "node", node_name="n4", cluster_name="prod")
     settings = RaftSettings("n4", "prod", "key", listen="n4:1", expect=1)
     assert GenerationActions(NoNode(), folder, settings, "n4:1").bootstraps_alone

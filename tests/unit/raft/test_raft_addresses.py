@@ -1,4 +1,4 @@
-"""Looking names up beside the engine's thread."""
+"""Tests for name resolution outside the engine thread."""
 
 from __future__ import annotations
 
@@ -12,8 +12,7 @@ from heroctl_core.raft.network.addresses import Resolver, Target
 DEADLINE_S = 10.0
 
 
-def test_sixteen_names_are_looked_up_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A name server that never answers costs no more threads; the others have their turn later."""
+def test_at_most_sixteen_lookups_run_concurrently(monkeypatch: pytest.MonkeyPatch) -> None:
     answers, asked, answered = threading.Event(), list[str](), threading.Semaphore(0)
 
     def resolve(address: str) -> list[Target]:

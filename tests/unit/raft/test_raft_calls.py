@@ -1,4 +1,4 @@
-"""What other threads want to have run on the engine's thread; and what a fork is told."""
+"""Tests for the engine's call queue and for cleanup after a fork."""
 
 from __future__ import annotations
 
@@ -11,8 +11,7 @@ from heroctl_core.errors import NodeFault
 from heroctl_core.raft.calls import EngineCallQueue
 
 
-def test_a_call_gets_what_its_function_gives_or_raises() -> None:
-    """In order, and only when the engine comes to it."""
+def test_call_returns_or_raises_when_the_engine_runs_it() -> None:
     woken: list[None] = []
     calls = EngineCallQueue(lambda: woken.append(None))
     given, raised = calls.submit(lambda: 7), calls.submit(lambda: 1 // 0)
@@ -22,8 +21,7 @@ def test_a_call_gets_what_its_function_gives_or_raises() -> None:
     assert isinstance(raised.exception(0), ZeroDivisionError)
 
 
-def test_a_call_that_was_given_up_is_not_run() -> None:
-    """Whoever waited was told that nothing was changed."""
+def test_cancelled_call_is_not_run() -> None:
     calls, ran = EngineCallQueue(lambda: None), list[int]()
     given_up = calls.submit(lambda: ran.append(1))
     assert given_up.cancel()
@@ -31,8 +29,7 @@ def test_a_call_that_was_given_up_is_not_run() -> None:
     assert ran == []
 
 
-def test_every_call_ends_with_the_engine() -> None:
-    """Also one that comes later: nothing runs any more."""
+def test_pending_and_later_calls_fail_after_close() -> None:
     calls = EngineCallQueue(lambda: None)
     waits = calls.submit(lambda: 7)
     calls.close(lambda: NodeFault("stopped"))
@@ -42,20 +39,19 @@ def test_every_call_ends_with_the_engine() -> None:
             call.result(0)
 
 
-def test_every_engine_is_told_of_a_fork() -> None:
-    """In the child, before anything else runs there; the parent goes on."""
+def test_fork_cleanup_runs_only_in_the_child() -> None:
 
-    told: list[int] = []
+    reset_pids: list[int] = []
 
     class Engine:
         def reset_after_fork(self) -> None:
-            told.append(os.getpid())
+            reset_pids.append(os.getpid())
 
     engine = Engine()
     files.register_fork_cleanup(engine)
     child = os.fork()
     if child == 0:
-        os._exit(7 if told == [os.getpid()] else 1)
+        os._exit(7 if reset_pids == [os.getpid()] else 1)
     _, status = os.waitpid(child, 0)
     assert os.waitstatus_to_exitcode(status) == 7
-    assert told == []
+    assert reset_pids == []

@@ -1,4 +1,4 @@
-"""Removing members through any node, and what the leader tells of them."""
+"""Tests for admin requests: removing and listing members through any node."""
 
 from __future__ import annotations
 
@@ -22,17 +22,16 @@ from tests.harness.raft_bench import RaftBench
 
 
 def remove(bench: RaftBench, through: str, member: str) -> HeroctlError | None:
-    """Removes a member; what went wrong, or None."""
-    asked = bench.nodes[through].admin_requests.submit(AdminOperation.REMOVE, member)
+    """Remove a member and return the error, if any."""
+    request = bench.nodes[through].admin_requests.submit(AdminOperation.REMOVE, member)
     bench.run(0.3)
-    error = asked.exception(0)
+    error = request.exception(0)
     assert error is None or isinstance(error, HeroctlError)
     return error
 
 
 @pytest.mark.parametrize("through", ["a", "b"])
-def test_a_member_is_removed_by_name_or_id(through: str) -> None:
-    """One change: it is committed when the caller is told, and its index is kept."""
+def test_member_is_removed_by_name_or_id(through: str) -> None:
     bench = RaftBench()
     leader = bench.start_cluster("abcd")
     assert remove(bench, through, "node-d") is None
@@ -42,8 +41,7 @@ def test_a_member_is_removed_by_name_or_id(through: str) -> None:
     assert leader.configuration.voters == {"a", "b"}
 
 
-def test_the_leader_hands_over_before_it_is_removed() -> None:
-    """The next leader removes it; the caller waits through both, also at the old leader."""
+def test_leader_transfers_leadership_before_its_removal() -> None:
     bench = RaftBench()
     bench.start_cluster()
     assert remove(bench, "a", "node-a") is None
@@ -52,8 +50,7 @@ def test_the_leader_hands_over_before_it_is_removed() -> None:
     assert leader.configuration.members.keys() == set("bc")
 
 
-def test_what_would_leave_no_quorum_is_refused() -> None:
-    """Of a, b and the dead c: b is needed, c is not; the error names who is missing."""
+def test_removal_that_would_lose_quorum_is_refused() -> None:
     bench = RaftBench()
     leader = bench.start_cluster()
     bench.stop("c")
@@ -68,44 +65,41 @@ def test_what_would_leave_no_quorum_is_refused() -> None:
     assert "is the last voter" in str(error)
 
 
-def test_a_voter_that_is_connected_but_silent_does_not_count() -> None:
-    """Its process hangs: nobody may rely on its vote."""
+def test_connected_but_silent_voter_does_not_count_for_quorum() -> None:
     bench = RaftBench()
     leader = bench.start_cluster()
     bench.run(1.1, cut="c")
     assert "c" in leader.connected
-    asked = leader.admin_requests.submit(AdminOperation.REMOVE, "b")
+    request = leader.admin_requests.submit(AdminOperation.REMOVE, "b")
     bench.run(0.1, cut="c")
-    assert "no response from node-c" in str(asked.exception(0))
+    assert "no response from node-c" in str(request.exception(0))
 
 
 def test_members_are_removed_one_at_a_time() -> None:
-    """The second change waits until the first is committed, and so do both callers (row 1)."""
     bench = RaftBench()
     leader = bench.start_cluster("abcde")
-    asked = [leader.admin_requests.submit(AdminOperation.REMOVE, member) for member in "de"]
+    request = [leader.admin_requests.submit(AdminOperation.REMOVE, member) for member in "de"]
     bench.run(0.1, cut="bcde")
     assert len(leader.configuration.members) == 4
-    assert not any(each.done() for each in asked)
+    assert not any(each.done() for each in request)
     bench.run(0.3)
     assert leader.configuration.members.keys() == set("abc")
-    assert [each.result(0) for each in asked] == [(), ()]
+    assert [each.result(0) for each in request] == [(), ()]
 
 
-def test_more_orders_than_may_wait_are_refused_at_once() -> None:
-    """Without a leader they would pile up."""
+def test_admin_requests_beyond_the_limit_fail_immediately() -> None:
     bench = RaftBench()
     bench.start_cluster()
     node = bench.nodes["b"]
     node.elections.on_leader_disconnected()
-    asked = [node.admin_requests.submit(AdminOperation.MEMBERS, "") for _ in range(65)]
+    request = [node.admin_requests.submit(AdminOperation.MEMBERS, "") for _ in range(65)]
     bench.run_iteration("b")
-    assert [each.done() for each in asked] == [False] * 64 + [True]
-    assert isinstance(asked[-1].exception(0), Overloaded)
+    assert [each.done() for each in request] == [False] * 64 + [True]
+    assert isinstance(request[-1].exception(0), Overloaded)
 
 
-def test_an_order_is_repeated_for_the_same_member() -> None:
-    """A name may be another node's when the next leader is asked."""
+def test_request_resolves_the_name_to_a_member_id() -> None:
+    """The name may belong to another node by the time the request is retried."""
     bench = RaftBench()
     bench.start_cluster("abcd")
     bench.nodes["b"].admin_requests.submit(AdminOperation.REMOVE, "node-d")
@@ -113,36 +107,34 @@ def test_an_order_is_repeated_for_the_same_member() -> None:
     assert [sent.frame[3] for sent in bench.sent if sent.frame[0] == "ask"] == ["d"]
 
 
-def test_a_leader_that_is_not_reached_is_not_asked_yet() -> None:
-    """Or the order would end as one of unknown outcome."""
+def test_request_waits_until_the_leader_is_connected() -> None:
+    """Otherwise its outcome would be unknown."""
     bench = RaftBench()
     bench.start_cluster()
     node = bench.nodes["b"]
     node.set_connected("a", connected=False)
     assert node.leader_id == "a"
-    asked = node.admin_requests.submit(AdminOperation.MEMBERS, "")
+    request = node.admin_requests.submit(AdminOperation.MEMBERS, "")
     bench.run_iteration("b")
     assert not [sent for sent in bench.sent if sent.frame[0] == "ask"]
     node.set_connected("a", connected=True)
     bench.run(0.1)
-    assert len(asked.result(0)) == 3
+    assert len(request.result(0)) == 3
 
 
-def test_only_the_leader_that_was_asked_can_answer() -> None:
-    """Another member that says the same number is not believed."""
+def test_response_from_a_non_leader_is_ignored() -> None:
     bench = RaftBench()
     bench.start_cluster()
-    asked = bench.nodes["b"].admin_requests.submit(AdminOperation.REMOVE, "node-c")
+    request = bench.nodes["b"].admin_requests.submit(AdminOperation.REMOVE, "node-c")
     bench.run_iteration("b")
     [number] = [sent.frame[1] for sent in bench.sent if sent.frame[0] == "ask"]
     bench.receive("b", "c", ["told", number, encode_response(())])
-    assert not asked.done()
+    assert not request.done()
     bench.receive("b", "a", ["told", number, encode_response(())])
-    assert asked.result(0) == ()
+    assert request.result(0) == ()
 
 
-def test_a_stranger_cannot_be_removed() -> None:
-    """Exit code 6, as for everything that does not exist."""
+def test_removing_an_unknown_member_is_not_found() -> None:
     bench = RaftBench()
     bench.start_cluster()
     error = remove(bench, "c", "node-x")
@@ -151,8 +143,6 @@ def test_a_stranger_cannot_be_removed() -> None:
 
 
 def test_certificates_are_revoked_with_their_member() -> None:
-    """All until now, by the leader's time. Once more removes nobody, unless a member of that name
-    is there again."""
     bench = RaftBench()
     leader = bench.start_cluster("abcde")
     now_s = bench.clock.time_ms() // 1000
@@ -169,8 +159,7 @@ def test_certificates_are_revoked_with_their_member() -> None:
     assert leader.configuration.members.keys() == set("abce")
 
 
-def test_certificates_are_revoked_again() -> None:
-    """The node came back with another one, and was removed without that: it is good until now."""
+def test_second_revocation_covers_newer_certificates() -> None:
     bench = RaftBench()
     leader = bench.start_cluster("abcde")
     assert remove(bench, "b", CERTIFICATE_PREFIX + "node-d") is None
@@ -184,8 +173,8 @@ def test_certificates_are_revoked_again() -> None:
 
 
 @pytest.mark.parametrize("name", ["d", "node-d"])
-def test_nobody_believes_that_a_certificate_was_revoked(name: str) -> None:
-    """Of a member that was removed without that, nobody knows any more which ones it had."""
+def test_revoking_after_a_plain_removal_is_not_found(name: str) -> None:
+    """The certificates of a member that is already removed are no longer known."""
     bench = RaftBench()
     bench.start_cluster("abcde")
     assert remove(bench, "b", "d") is None
@@ -194,43 +183,38 @@ def test_nobody_believes_that_a_certificate_was_revoked(name: str) -> None:
     assert error.reason == "not_found"
 
 
-def test_removing_twice_is_removing_once() -> None:
-    """The second try of a caller whose answer was lost succeeds."""
+def test_removal_is_idempotent() -> None:
     bench = RaftBench()
     bench.start_cluster("abcd")
     assert remove(bench, "b", "d") is None
     assert remove(bench, "c", "d") is None
 
 
-def test_an_order_outlives_the_leader_that_had_it() -> None:
-    """Its leader is cut off before anything is committed: the next one is asked."""
+def test_request_is_retried_with_the_next_leader() -> None:
     bench = RaftBench()
     bench.start_cluster("abcde")
-    asked = bench.nodes["b"].admin_requests.submit(AdminOperation.REMOVE, "node-e")
+    request = bench.nodes["b"].admin_requests.submit(AdminOperation.REMOVE, "node-e")
     bench.run_iteration("b")
     bench.deliver(cut="cd")
     bench.sent.clear()
     bench.elect("c", cut="a")
     bench.run(0.5, cut="a")
-    assert asked.result(0) == ()
+    assert request.result(0) == ()
     assert bench.nodes["c"].configuration.members.keys() == set("abcd")
 
 
-def test_without_a_quorum_an_order_ends_at_once() -> None:
-    """And says what is missing, as a write does."""
+def test_request_without_quorum_fails_immediately() -> None:
     bench = RaftBench()
     bench.start_cluster()
     for letter in "ac":
         bench.stop(letter)
     bench.run(1.1)
-    asked = bench.nodes["b"].admin_requests.submit(AdminOperation.MEMBERS, "")
+    request = bench.nodes["b"].admin_requests.submit(AdminOperation.MEMBERS, "")
     bench.run(0.2)
-    assert isinstance(asked.exception(0), ReadOnly)
+    assert isinstance(request.exception(0), ReadOnly)
 
 
-def test_every_order_ends() -> None:
-    """Without a leader at its deadline; asked and never answered as unknown; when the node stops
-    at once."""
+def test_requests_complete_on_timeout_leader_loss_and_shutdown() -> None:
     bench = RaftBench()
     bench.start_cluster()
     node = bench.nodes["b"]
@@ -245,10 +229,10 @@ def test_every_order_ends() -> None:
     assert isinstance(alone.exception(0), NoLeader)
     bench = RaftBench()
     bench.start_cluster()
-    asked = bench.nodes["b"].admin_requests.submit(AdminOperation.MEMBERS, "")
+    request = bench.nodes["b"].admin_requests.submit(AdminOperation.MEMBERS, "")
     bench.run_iteration("b")
     bench.nodes["b"].admin_requests.fail_pending(lambda: NoLeader("gone"))
-    assert isinstance(asked.exception(0), OutcomeUnknown)
+    assert isinstance(request.exception(0), OutcomeUnknown)
     waits = bench.nodes["b"].admin_requests.submit(AdminOperation.MEMBERS, "")
     bench.nodes["b"].admin_requests.close(lambda: NodeFault("stopped"))
     late = bench.nodes["b"].admin_requests.submit(AdminOperation.MEMBERS, "")
@@ -256,36 +240,34 @@ def test_every_order_ends() -> None:
     assert isinstance(late.exception(0), NodeFault)
 
 
-def test_every_node_tells_what_the_leader_sees() -> None:
-    """How far each member is, and when it was last heard."""
+def test_follower_can_list_members_as_the_leader_sees_them() -> None:
     bench = RaftBench()
     leader = bench.start_cluster()
     last = leader.log.entries[-1][1]
-    asked = bench.nodes["c"].admin_requests.submit(AdminOperation.MEMBERS, "")
+    request = bench.nodes["c"].admin_requests.submit(AdminOperation.MEMBERS, "")
     bench.run(0.2)
-    told = {member.name: member for member in asked.result(0)}
-    assert {name: member.match_index for name, member in told.items()} == {
+    listed = {member.name: member for member in request.result(0)}
+    assert {name: member.match_index for name, member in listed.items()} == {
         "node-a": last,
         "node-b": last,
         "node-c": last,
     }
-    assert [name for name, member in told.items() if member.leads] == ["node-a"]
-    assert all(m.heard_s is not None and m.heard_s < 0.5 for m in told.values())
-    assert all(m.connected for m in told.values())
+    assert [name for name, member in listed.items() if member.leads] == ["node-a"]
+    assert all(m.heard_s is not None and m.heard_s < 0.5 for m in listed.values())
+    assert all(m.connected for m in listed.values())
 
 
-def test_a_node_tells_of_members_what_it_knows_itself() -> None:
-    """A follower does not know how far others are; a release is what a member said in its hello."""
+def test_local_member_list_has_only_locally_known_facts() -> None:
     bench = RaftBench()
     bench.start_cluster()
     node = bench.nodes["b"]
     node.candidates = {"a": Candidate("node-a", "a:1", "0.0.1")}
     node.set_connected("c", connected=False)
-    told = {member.member_id: member for member in node.list_members()}
-    assert [told[m].match_index for m in "abc"] == [None, None, None]
-    assert [told[m].version for m in "abc"] == ["0.0.1", __version__, ""]
-    assert [told[m].connected for m in "abc"] == [True, True, False]
-    assert told["b"].heard_s == 0.0
+    listed = {member.member_id: member for member in node.list_members()}
+    assert [listed[m].match_index for m in "abc"] == [None, None, None]
+    assert [listed[m].version for m in "abc"] == ["0.0.1", __version__, ""]
+    assert [listed[m].connected for m in "abc"] == [True, True, False]
+    assert listed["b"].heard_s == 0.0
 
 
 @pytest.mark.parametrize(
@@ -298,8 +280,7 @@ def test_a_node_tells_of_members_what_it_knows_itself() -> None:
         Overloaded("too many"),
     ],
 )
-def test_an_answer_survives_the_wire(outcome: object) -> None:
-    """Values, and errors with kind, message and hint."""
+def test_response_round_trips(outcome: object) -> None:
     again = decode_response(encode_response(outcome))  # type: ignore[arg-type]
     if isinstance(outcome, HeroctlError):
         assert type(again) is type(outcome)
@@ -309,8 +290,7 @@ def test_an_answer_survives_the_wire(outcome: object) -> None:
 
 
 @pytest.mark.parametrize("rubbish", [b"", b"\xc1", b"\xc0", b"\x91\xa1x", b"\x91\x91\x01", b"\x05"])
-def test_an_answer_that_is_none_cuts_the_peer_off(rubbish: bytes) -> None:
-    """Nothing of it is used."""
+def test_malformed_response_disconnects_the_peer(rubbish: bytes) -> None:
     bench = RaftBench()
     bench.start_cluster()
     bench.nodes["b"].admin_requests.submit(AdminOperation.MEMBERS, "")
@@ -320,8 +300,7 @@ def test_an_answer_that_is_none_cuts_the_peer_off(rubbish: bytes) -> None:
         bench.receive("b", "a", ["told", number, rubbish])
 
 
-def test_an_unknown_order_cuts_the_peer_off() -> None:
-    """Nobody honest sends one."""
+def test_unknown_operation_disconnects_the_peer() -> None:
     bench = RaftBench()
     bench.start_cluster()
     with pytest.raises(ConnectionError):

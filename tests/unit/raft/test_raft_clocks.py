@@ -1,4 +1,4 @@
-"""What time it is, as a node knows it: one wrong clock of several moves nothing, whoever leads."""
+"""Tests that one wrong clock among several does not move the cluster's time."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ NOW_MS = 1_790_000_000_000
 
 
 @dataclass
-class Ahead:
-    """The clock of the bench, with another idea of what day it is."""
+class SkewedClock:
+    """The bench's clock with an offset in wall time."""
 
     clock: ManualClock
     ahead_ms: int = YEAR_MS
@@ -34,21 +34,20 @@ class Ahead:
     ("own", "others", "members", "agreed"),
     [
         (0, [], 1, 0),
-        (YEAR_MS, [], 1, YEAR_MS),  # nobody knows better
+        (YEAR_MS, [], 1, YEAR_MS),  # There is no other clock.
         (YEAR_MS, [0, 0], 3, 0),
         (-YEAR_MS, [0, 0], 3, 0),
         (0, [YEAR_MS, 7], 3, 0),
-        (YEAR_MS, [0], 3, 0),  # of two the earlier: time can catch up, and never goes back
+        (YEAR_MS, [0], 3, 0),  # The earlier one wins, because time never goes back.
         (0, [YEAR_MS], 3, 0),
-        (YEAR_MS, [0], 5, YEAR_MS),  # two of five are no majority
-        (60_000, [0, 0], 3, 60_000),  # within that its own clock is as good as any
+        (YEAR_MS, [0], 5, YEAR_MS),  # Two of five are not a majority.
+        (60_000, [0, 0], 3, 60_000),  # This is within the tolerance.
         (60_001, [0, 0], 3, 0),
     ],
 )
-def test_the_real_time_is_what_most_clocks_say(
+def test_own_clock_is_used_unless_far_from_the_median(
     own: int, others: list[int], members: int, agreed: int
 ) -> None:
-    """This node's own clock, unless it is far from the middle one."""
     assert (
         estimate_real_time_ms(NOW_MS + own, [NOW_MS + o for o in others], members)
         == NOW_MS + agreed
@@ -56,13 +55,12 @@ def test_the_real_time_is_what_most_clocks_say(
 
 
 @pytest.mark.parametrize("ahead_ms", [YEAR_MS, -YEAR_MS])
-def test_a_leader_whose_clock_is_wrong_counts_by_the_others(ahead_ms: int) -> None:
-    """When a cluster starts cold nothing else is known; every node knows whose clock it is."""
+def test_leader_with_a_wrong_clock_uses_the_majority_time(ahead_ms: int) -> None:
     bench = RaftBench()
     for letter in "abc":
         bench.start(letter, members("abc"))
         if letter == "a":
-            bench.nodes["a"].clock = Ahead(bench.clock, ahead_ms)
+            bench.nodes["a"].clock = SkewedClock(bench.clock, ahead_ms)
     bench.run(11)
     bench.elect("a")
     assert bench.write("a", 1)
@@ -70,16 +68,15 @@ def test_a_leader_whose_clock_is_wrong_counts_by_the_others(ahead_ms: int) -> No
     for node in bench.nodes.values():
         assert abs(node.machine.time_ms - bench.clock.time_ms()) < 1000
         assert abs(node.clocks.get_real_time_ms() - bench.clock.time_ms()) < 1000
-        told = {member.name: member.clock_ahead_s for member in node.list_members()}
-        assert told["node-a"] == pytest.approx(ahead_ms / 1000, abs=1)
-        assert told["node-b"] == told["node-c"] == pytest.approx(0, abs=1)
+        reported = {member.name: member.clock_ahead_s for member in node.list_members()}
+        assert reported["node-a"] == pytest.approx(ahead_ms / 1000, abs=1)
+        assert reported["node-b"] == reported["node-c"] == pytest.approx(0, abs=1)
 
 
-def test_a_clock_that_is_put_right_is_heard_of() -> None:
-    """Within seconds, and nothing has to be restarted. What a lost node said last is not told."""
+def test_corrected_clock_is_reported_without_a_restart() -> None:
     bench = RaftBench()
     bench.start_cluster()
-    bench.nodes["c"].clock = Ahead(bench.clock)
+    bench.nodes["c"].clock = SkewedClock(bench.clock)
     bench.run(11)
     assert [m.clock_ahead_s for m in bench.nodes["a"].list_members()][2] == pytest.approx(
         YEAR_MS / 1000
@@ -91,16 +88,16 @@ def test_a_clock_that_is_put_right_is_heard_of() -> None:
     assert bench.nodes["a"].list_members()[2].clock_ahead_s is None
 
 
-def test_a_node_of_an_older_release_is_told_no_clock() -> None:
-    """It would hang up: it does not know the frame."""
+def test_clock_frame_is_not_sent_to_an_older_node() -> None:
+    """It does not know the frame and would disconnect."""
     bench = RaftBench()
     bench.start_cluster()
     bench.nodes["a"].clocks.record_protocol("b", PROTOCOL - 1)
     bench.run(9)
     bench.sent.clear()
-    told = set()
+    reported = set()
     for _ in range(200):
         bench.clock.advance(0.01)
         bench.run_iteration("a")
-        told |= {sent.target for sent in bench.sent if sent.frame[0] == "clock"}
-    assert told == {"c"}
+        reported |= {sent.target for sent in bench.sent if sent.frame[0] == "clock"}
+    assert reported == {"c"}

@@ -1,4 +1,4 @@
-"""When a node writes a dump of its own."""
+"""Tests for when a node writes a Raft snapshot."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from tests.harness.raft_bench import RaftBench, members
 from tests.harness.simulated_disk import SimulatedDumps
 
 
-def test_a_dump_that_does_not_fit_is_tried_again_after_a_while(
+def test_snapshot_on_a_full_disk_is_retried_after_a_delay(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Not in each turn, which would keep the disk full; and also when nobody writes any more."""
+    """Retrying in every iteration would keep the disk full."""
     begun: list[object] = []
     begin = SimulatedDumps.start_write
 
@@ -31,7 +31,7 @@ def test_a_dump_that_does_not_fit_is_tried_again_after_a_while(
     bench.elect("a")
     for number in range(5):
         bench.write("a", number)
-        bench.run(0.05)  # or they share one entry
+        bench.run(0.05)  # Otherwise the writes share one entry.
     bench.run(30.0)
     assert len(begun) == 1
     assert "cannot be compacted: no space" in node.warnings[0]
@@ -41,8 +41,7 @@ def test_a_dump_that_does_not_fit_is_tried_again_after_a_while(
     assert node.log.dump is not None
 
 
-def test_a_node_without_room_for_the_leaders_snapshot_says_so() -> None:
-    """It stays behind for as long as that, and nobody else knows why."""
+def test_follower_without_space_for_a_snapshot_warns() -> None:
     bench = RaftBench()
     bench.start_cluster()
     for number in range(3):
@@ -60,11 +59,10 @@ def test_a_node_without_room_for_the_leaders_snapshot_says_so() -> None:
 
 
 @pytest.mark.parametrize(("dump_s", "dumps"), [(0.0, [0, 6, 10]), (0.42, [0, 6, 14])])
-def test_what_takes_long_to_apply_is_soon_in_a_dump(
+def test_slow_applies_trigger_snapshots_unless_those_are_slow_too(
     monkeypatch: pytest.MonkeyPatch, dump_s: float, dumps: list[int]
 ) -> None:
-    """After a start all since the last dump is applied again, and callers wait for that; but where
-    the dump takes long, too, there are fewer of them."""
+    """A restart replays everything since the last snapshot while callers wait."""
     bench = RaftBench()
     node = bench.start("a", members("a"))
     bench.elect("a")
@@ -83,17 +81,16 @@ def test_what_takes_long_to_apply_is_soon_in_a_dump(
     dumped = []
     for number in range(14):
         bench.write("a", number)
-        bench.run(0.05)  # or they share one entry
+        bench.run(0.05)  # Otherwise the writes share one entry.
         dumped.append(node.log.dump.index if node.log.dump else 0)
-    # After four of 0.3 s each; then, as that dump took 0.3 s, after six.
-    assert sorted(set(dumped)) == dumps  # their indexes: the first write has 3
+    # A snapshot is due after four applies of 0.3 s, and after six if the snapshot is slow.
+    assert sorted(set(dumped)) == dumps  # These are log indexes; the first write has 3.
 
 
-def test_a_follower_gets_the_log_behind_the_snapshot_that_it_loads(
+def test_leader_keeps_its_log_while_a_follower_loads_a_snapshot(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Where much is written, a dump each second would cut it off: then it needed the next snapshot,
-    and never came to an end."""
+    """Otherwise a follower under heavy writes would need one snapshot after another."""
     loads: list[object] = []
 
     def load(dumps: SimulatedDumps, ref: object, _: object) -> None:

@@ -1,4 +1,4 @@
-"""A command that not every voter knows never enters the log."""
+"""Tests that a command enters the log only if every voter supports it."""
 
 from __future__ import annotations
 
@@ -37,21 +37,21 @@ ABC = members("abc", learners="d")
 
 @pytest.fixture
 def newer(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A release that brought the command in NEW with the next schema."""
+    """Pretend that the command in NEW requires the next schema."""
     monkeypatch.setitem(envelope._SCHEMA_BY_KIND, NEW[1], NEWER)
     monkeypatch.setattr(envelope, "_KNOWN_TO_ALL", envelope._KNOWN_TO_ALL - {NEW[1]})
 
 
-def test_kind_and_version_stand_at_their_place() -> None:
+def test_kind_and_version_are_at_fixed_offsets() -> None:
     """`required_schema` reads them without decoding."""
     assert (NEW[1], NEW[2]) == (16, 2)
     assert envelope.required_schema(NEW) == envelope.required_schema(OLD) == envelope.OLDEST_SCHEMA
 
 
-def test_the_newest_command_is_of_the_newest_schema() -> None:
-    """Whoever adds a kind has to raise the schema, and may not raise it for nothing."""
+def test_newest_command_has_the_newest_schema() -> None:
+    """Adding a kind must raise the schema, and nothing else may."""
     assert max(envelope._SCHEMA_BY_KIND.values(), default=envelope.OLDEST_SCHEMA) == envelope.SCHEMA
-    longer = set(envelope._LEGACY_BODIES)  # known before, with another body
+    longer = set(envelope._LEGACY_BODIES)  # These older kinds have a newer body.
     assert set(envelope._SCHEMA_BY_KIND) == set(command_kinds.KINDS) - set(range(1, 18)) | longer
 
 
@@ -59,7 +59,7 @@ def test_the_newest_command_is_of_the_newest_schema() -> None:
     ("schemas", "words"),
     [
         ({"a": NEWER, "b": NEWER, "c": NEWER}, None),
-        ({"a": NEWER, "b": NEWER + 1, "c": NEWER, "d": OLDER}, None),  # a learner has no say
+        ({"a": NEWER, "b": NEWER + 1, "c": NEWER, "d": OLDER}, None),  # Learners do not count.
         (
             {"a": NEWER, "b": OLDER, "c": NEWER},
             f"{NEEDS}, but node node-b supports only schema {OLDER}",
@@ -73,10 +73,9 @@ def test_the_newest_command_is_of_the_newest_schema() -> None:
         ),
     ],
 )
-def test_every_voter_must_know_a_command(
+def test_every_voter_must_support_the_command_schema(
     newer: None, schemas: dict[str, int], words: str | None
 ) -> None:
-    """The refusal names the node, both schemas, and what to do."""
     assert find_compatibility_error(OLD, ABC, {}, {}) is None
     refusal = find_compatibility_error(NEW, ABC, schemas, {})
     assert (refusal and refusal.message) == words
@@ -97,8 +96,8 @@ RULE = {"resource": "setting", "name": "*", "actions": ["read"], "effect": "allo
         (PutPolicy("a", [{**RULE, "resource": "job"}]), False),
     ],
 )
-def test_what_is_inside_a_command_counts(command: Command, is_new: bool) -> None:
-    """A node of schema 7 would refuse it where ours apply it, so it must not meet it."""
+def test_schema_depends_on_the_content_of_a_command(command: Command, is_new: bool) -> None:
+    """A node with schema 7 would reject what newer nodes apply."""
     envelope = encode(Envelope(REQUEST_ID, 1, "a", "b", command))
     refusal = find_compatibility_error(envelope, ABC, {"a": 8, "b": 7, "c": 8}, {})
     words = "this write needs command schema 8, but node node-b supports only schema 7"
@@ -122,16 +121,15 @@ HAS: dict[str, Any] = {"flags": 2}
 @pytest.mark.parametrize(
     ("extensions", "words"),
     [
-        ({"a": HAS, "b": {"flags": 3}, "c": HAS}, None),  # a learner has no say
+        ({"a": HAS, "b": {"flags": 3}, "c": HAS}, None),  # Learners do not count.
         ({"a": HAS, "b": {}, "c": HAS}, "node node-b has not registered it"),
         ({"a": HAS, "b": {"flags": 1}, "c": HAS}, "node node-b has version 1"),
         ({"a": HAS, "b": HAS}, "node node-c has not been contacted yet"),
     ],
 )
-def test_every_voter_must_have_the_extension(
+def test_every_voter_must_have_the_extension_version(
     extensions: dict[str, dict[str, int]], words: str | None
 ) -> None:
-    """In that version or a newer one; the refusal names the node and says what to do."""
     schemas = dict.fromkeys("abcd", envelope.SCHEMA)
     refusal = find_compatibility_error(CALL, ABC, schemas, extensions)
     expected = words and f"this write needs extension flags version 2, but {words}"
@@ -142,11 +140,10 @@ def test_every_voter_must_have_the_extension(
 @pytest.mark.parametrize(
     ("registered", "is_refused"), [({}, False), ({"flags": 1}, True), ({"flags": 2}, False)]
 )
-def test_no_voter_may_get_rows_that_it_misreads(
+def test_restore_waits_for_voters_with_an_older_extension(
     registered: dict[str, int], is_refused: bool
 ) -> None:
-    """A restore into the running cluster waits for the one whose extension is older than the
-    archive's rows; who has none keeps them as they are."""
+    """A voter without the extension keeps the rows unchanged."""
     command = CommitRestore("r", 1, 1, {}, versions={"ext-flags": 2})
     restore = encode(Envelope(REQUEST_ID, 1_700_000_000_000, "a", "b", command))
     schemas, others = dict.fromkeys("abcd", envelope.SCHEMA), {"a": HAS, "c": {}, "d": {"flags": 1}}
@@ -155,8 +152,8 @@ def test_no_voter_may_get_rows_that_it_misreads(
     assert (refusal and refusal.message) == (words if is_refused else None)
 
 
-def test_versions_that_are_none_do_not_stop_the_leader() -> None:
-    """The state refuses them."""
+def test_malformed_versions_do_not_crash_the_leader() -> None:
+    """The state machine rejects them later."""
     odd: Any = ["ext-flags"]
     restore = Envelope(REQUEST_ID, 1, "a", "b", CommitRestore("r", 1, 1, {}, versions=odd))
     assert (
@@ -170,8 +167,7 @@ def submit(bench: RaftBench, letter: str) -> Any:
 
 
 @pytest.mark.parametrize("through", ["a", "b"], ids=["the leader", "a follower"])
-def test_a_command_waits_for_the_last_upgrade(newer: None, through: str) -> None:
-    """It certainly has no effect before; other commands go on; with the last voter it is taken."""
+def test_new_command_is_refused_until_the_last_voter_is_upgraded(newer: None, through: str) -> None:
     bench = RaftBench()
     bench.start_cluster()
     for node in bench.nodes.values():
@@ -190,8 +186,7 @@ def test_a_command_waits_for_the_last_upgrade(newer: None, through: str) -> None
     assert done.done() and done.exception() is None
 
 
-def test_the_leader_refuses_what_a_follower_let_through(newer: None) -> None:
-    """It has met a voter of an older release that the follower has not."""
+def test_leader_refuses_a_command_that_a_follower_let_through(newer: None) -> None:
     bench = RaftBench()
     leader = bench.start_cluster()
     leader.schemas.update(a=NEWER, b=NEWER, c=OLDER)
@@ -202,26 +197,26 @@ def test_the_leader_refuses_what_a_follower_let_through(newer: None) -> None:
     error = refused.exception(0)
     assert isinstance(error, NotApplied) and "node-c supports only schema" in str(error)
     assert "upgrade node node-c" in str(error.hint)
-    assert [first.result(0), second.result(0)] == [Applied(1), Applied(2)]  # of the same frame
+    # Both were in the same frame.
+    assert [first.result(0), second.result(0)] == [Applied(1), Applied(2)]
     assert leader.log.entries[-1][1] == last + 1
 
 
-def test_a_refusal_says_nothing_of_a_copy_that_another_leader_took(newer: None) -> None:
-    """That one may still be applied."""
+def test_refusal_after_a_leader_change_is_an_unknown_outcome(newer: None) -> None:
+    """The copy sent to the previous leader may still be applied."""
     bench = RaftBench()
     bench.start_cluster()
     for letter, node in bench.nodes.items():
         node.schemas.update(a=NEWER, b=NEWER, c=OLDER if letter == "c" else NEWER)
     sent = submit(bench, "b")
     bench.run_iteration("b")
-    bench.sent.clear()  # the leader may have it, or not
+    bench.sent.clear()  # The leader may or may not have it.
     bench.elect("c")
     assert isinstance(sent.exception(0), OutcomeUnknown)
     assert "node-c supports only schema" in str(sent.exception(0))
 
 
-def test_a_refusal_of_somebody_else_counts_for_nothing(newer: None) -> None:
-    """Only the leader can know."""
+def test_rejection_from_a_non_leader_is_ignored(newer: None) -> None:
     bench = RaftBench()
     bench.start_cluster()
     for node in bench.nodes.values():
@@ -241,10 +236,10 @@ OLDER_BODIES = [
 
 
 @pytest.mark.parametrize(("command", "schemas"), OLDER_BODIES)
-def test_what_an_older_node_writes_is_of_its_own_schema(
+def test_legacy_body_requires_only_its_original_schema(
     command: Command, schemas: dict[int, int]
 ) -> None:
-    """Its voters know the body that it has: in the middle of an upgrade it restores, too."""
+    """An older node must be able to restore during a rolling upgrade."""
     parts = envelope.decode_parts(encode(Envelope(REQUEST_ID, 1, "a", "b", command)))
     for fields, schema in schemas.items():
         assert envelope.required_schema(codec.pack([*parts[:6], parts[6][:fields]])) == schema

@@ -1,4 +1,4 @@
-"""When an address is tried again, and the pause of a listener that cannot accept."""
+"""Tests for redial backoff and for pausing a listener that cannot accept."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from heroctl_core.raft.network.channel import PeerChannel
 
 
 class AtAddress(PeerChannel):
-    """A connection to an address, without any socket."""
+    """A channel that has an address but no socket."""
 
     def __init__(self, address: str) -> None:
         self.address = address
 
 
-def due(dials: DialScheduler, now_s: float) -> list[str]:
-    """The addresses to try now, each of which is tried."""
+def dial_due_addresses(dials: DialScheduler, now_s: float) -> list[str]:
+    """Record an attempt for each address that is due, and return those addresses."""
     found = []
     for address, dial in dials.iter_due_dials(now_s):
         dial.record_attempt(now_s)
@@ -26,56 +26,54 @@ def due(dials: DialScheduler, now_s: float) -> list[str]:
     return found
 
 
-def waits_ms(dials: DialScheduler, tries: int) -> list[int]:
-    """How long it is from each try to the next one."""
+def measure_delays_ms(dials: DialScheduler, tries: int) -> list[int]:
+    """Return the delays between successive attempts."""
     found, now_s = [], 0.0
     for _ in range(tries):
-        assert due(dials, now_s) == ["b:1"]
+        assert dial_due_addresses(dials, now_s) == ["b:1"]
         found.append(round(dials.seconds_until_next_dial(now_s) * 1000))
         now_s += found[-1] / 1000 + 1e-6
     return found
 
 
-def test_an_address_is_tried_less_often_and_anew_when_all_are_due() -> None:
-    """After 50 ms, then twice as long each time, up to half a second; `all_due` forgets that."""
+def test_backoff_doubles_up_to_a_cap_and_can_be_reset() -> None:
     dials = DialScheduler()
     dials.set_addresses({"b:1"})
-    assert waits_ms(dials, 6) == [50, 100, 200, 400, 500, 500]
+    assert measure_delays_ms(dials, 6) == [50, 100, 200, 400, 500, 500]
     dials.reset_all_backoff()
-    assert waits_ms(dials, 2) == [50, 100]
+    assert measure_delays_ms(dials, 2) == [50, 100]
 
 
-def test_the_address_of_a_peer_that_was_heard_is_tried_soon() -> None:
-    """Not at once after a try: two whose connections always break would dial without a pause."""
+def test_redial_soon_keeps_a_minimum_delay() -> None:
+    """Otherwise two peers whose connections keep breaking would dial without pause."""
     dials = DialScheduler()
     dials.set_addresses({"b:1"})
     for now_s in range(6):
-        assert due(dials, now_s) == ["b:1"]
+        assert dial_due_addresses(dials, now_s) == ["b:1"]
     dials.redial_soon("c:1")
-    assert due(dials, 5.4) == []
+    assert dial_due_addresses(dials, 5.4) == []
     dials.redial_soon("b:1")
-    assert due(dials, 5.04) == []
-    assert due(dials, 5.06) == ["b:1"]
-    assert due(dials, 5.5) == []
+    assert dial_due_addresses(dials, 5.04) == []
+    assert dial_due_addresses(dials, 5.06) == ["b:1"]
+    assert dial_due_addresses(dials, 5.5) == []
 
 
-def test_a_second_address_is_tried_when_the_first_does_not_lead_to_the_member() -> None:
-    """It waits half a minute otherwise."""
+def test_redundant_address_is_postponed_until_its_member_disconnects() -> None:
     dials = DialScheduler()
     dials.set_addresses({"b:1"})
     dials.postpone_redundant_address(AtAddress("b:1"), "b", 0.0)
-    assert due(dials, 29.9) == []
+    assert dial_due_addresses(dials, 29.9) == []
     dials.on_member_disconnected("c")
-    assert due(dials, 29.9) == []
+    assert dial_due_addresses(dials, 29.9) == []
     dials.on_member_disconnected("b")
-    assert due(dials, 29.9) == ["b:1"]
+    assert dial_due_addresses(dials, 29.9) == ["b:1"]
     dials.postpone_redundant_address(AtAddress("b:1"), "b", 30.0)
-    assert due(dials, 59.9) == []
-    assert due(dials, 60.0) == ["b:1"]
+    assert dial_due_addresses(dials, 59.9) == []
+    assert dial_due_addresses(dials, 60.0) == ["b:1"]
 
 
-def test_a_listener_without_descriptors_rests_for_a_second() -> None:
-    """It would be awake all the time otherwise: epoll names it as long as somebody waits."""
+def test_listener_pauses_a_second_when_out_of_descriptors() -> None:
+    """Otherwise epoll would wake it continuously while a connection is pending."""
     with select.epoll() as epoll:
         listening_socket = ListeningSocket("127.0.0.1:0", epoll, anywhere=False)
         listening_socket.open()

@@ -1,4 +1,4 @@
-"""Dumps: what comes back, and what is refused."""
+"""Tests for writing, loading and verifying Raft snapshots."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ T0 = 1_780_000_000_000
 
 
 def no_pause() -> None:
-    """Tests have no other thread to be kind to."""
+    """Do nothing, because no other thread needs the GIL."""
 
 
 def machine_with(jobs: int, *, size: int = 50) -> StateMachine:
@@ -48,7 +48,9 @@ def put(machine: StateMachine, number: int, command: PutJob | PutSecret) -> None
     assert isinstance(outcome, Applied), outcome
 
 
-def written(folder: Path, machine: StateMachine, *, index: int = 9, term: int = 3) -> DumpRef:
+def write_test_dump(
+    folder: Path, machine: StateMachine, *, index: int = 9, term: int = 3
+) -> DumpRef:
     return write_dump(
         folder,
         lineage=LINEAGE,
@@ -60,8 +62,7 @@ def written(folder: Path, machine: StateMachine, *, index: int = 9, term: int = 
     )
 
 
-def test_name_of_a_dump() -> None:
-    """The name says generation, restore id, index and term, and is told from any other."""
+def test_name_has_generation_restore_id_index_and_term() -> None:
     name = make_dump_name(LINEAGE, 9, 3)
     assert name == "2-12345678-9-3.dump"
     assert is_dump_name(name)
@@ -70,10 +71,9 @@ def test_name_of_a_dump() -> None:
 
 
 @pytest.mark.parametrize(("jobs", "size"), [(0, 1), (3, 50), (700, 5000)])
-def test_what_was_dumped_comes_back(tmp_path: Path, jobs: int, size: int) -> None:
-    """A loaded dump is the same state: rows, counters, fingerprints and the request table."""
+def test_snapshot_round_trips_the_whole_state(tmp_path: Path, jobs: int, size: int) -> None:
     machine = machine_with(jobs, size=size)
-    ref = written(tmp_path, machine)
+    ref = write_test_dump(tmp_path, machine)
     assert (ref.index, ref.term, ref.name) == (9, 3, "2-12345678-9-3.dump")
     assert ref.sha256 == hashlib.sha256((tmp_path / ref.name).read_bytes()).hexdigest()
     loaded = load_dump(tmp_path, ref, LINEAGE, pause=no_pause)
@@ -90,9 +90,9 @@ def test_what_was_dumped_comes_back(tmp_path: Path, jobs: int, size: int) -> Non
     assert loaded.header.configuration == b"the configuration"
 
 
-def test_big_dump_is_in_short_frames(tmp_path: Path) -> None:
-    """No frame is much above a mebibyte, so reading needs little memory beyond the rows."""
-    ref = written(tmp_path, machine_with(700, size=5000))
+def test_large_snapshot_is_read_in_small_frames(tmp_path: Path) -> None:
+    """This keeps memory use close to the size of the rows."""
+    ref = write_test_dump(tmp_path, machine_with(700, size=5000))
     longest: list[int] = []
     with (tmp_path / ref.name).open("rb") as file:
 
@@ -108,8 +108,7 @@ def test_big_dump_is_in_short_frames(tmp_path: Path) -> None:
     assert max(longest) < limits.MIB + limits.ROW_BYTES
 
 
-def test_other_threads_get_their_turn(tmp_path: Path) -> None:
-    """Writing pauses at least every 500 rows."""
+def test_writer_pauses_at_least_every_500_rows(tmp_path: Path) -> None:
     pauses: list[int] = []
     write_dump(
         tmp_path,
@@ -123,9 +122,8 @@ def test_other_threads_get_their_turn(tmp_path: Path) -> None:
     assert len(pauses) > 2 * 5000 / 500
 
 
-def test_every_flipped_byte_is_found(tmp_path: Path) -> None:
-    """Whatever byte of the file changes, the dump is refused with its name."""
-    ref = written(tmp_path, machine_with(2))
+def test_every_flipped_byte_is_detected(tmp_path: Path) -> None:
+    ref = write_test_dump(tmp_path, machine_with(2))
     path = tmp_path / ref.name
     whole = path.read_bytes()
     for at in range(len(whole)):
@@ -134,20 +132,19 @@ def test_every_flipped_byte_is_found(tmp_path: Path) -> None:
             load_dump(tmp_path, ref, LINEAGE, pause=no_pause)
 
 
-def refer(path: Path, ref: DumpRef) -> DumpRef:
-    """The reference that a changed file needs so that only its content is wrong."""
+def with_file_digest(path: Path, ref: DumpRef) -> DumpRef:
+    """Return `ref` with the digest of the modified file, so that only the content is wrong."""
     return replace(ref, sha256=hashlib.sha256(path.read_bytes()).hexdigest())
 
 
-def test_every_truncation_is_found_without_the_digest_too(tmp_path: Path) -> None:
-    """The format itself tells where a file ends too early."""
-    ref = written(tmp_path, machine_with(2))
+def test_every_truncation_is_detected_without_the_digest(tmp_path: Path) -> None:
+    ref = write_test_dump(tmp_path, machine_with(2))
     path = tmp_path / ref.name
     whole = path.read_bytes()
     for size in range(len(whole)):
         path.write_bytes(whole[:size])
         with pytest.raises(Damaged):
-            load_dump(tmp_path, refer(path, ref), LINEAGE, pause=no_pause)
+            load_dump(tmp_path, with_file_digest(path, ref), LINEAGE, pause=no_pause)
 
 
 @pytest.mark.parametrize(
@@ -161,20 +158,20 @@ def test_every_truncation_is_found_without_the_digest_too(tmp_path: Path) -> Non
         (lambda whole: whole[:13] + bytes(8), "the header is missing"),
     ],
 )
-def test_bad_content_with_a_good_digest(tmp_path: Path, change: object, words: str) -> None:
-    """A file that its writer spoiled is refused by the part that is wrong."""
+def test_bad_content_with_a_matching_digest_is_rejected(
+    tmp_path: Path, change: object, words: str
+) -> None:
     assert callable(change)
-    ref = written(tmp_path, machine_with(2))
+    ref = write_test_dump(tmp_path, machine_with(2))
     path = tmp_path / ref.name
     path.write_bytes(change(path.read_bytes()))
     with pytest.raises(Damaged, match=words):
-        load_dump(tmp_path, refer(path, ref), LINEAGE, pause=no_pause)
+        load_dump(tmp_path, with_file_digest(path, ref), LINEAGE, pause=no_pause)
 
 
-def test_rows_that_do_not_fit_the_fingerprint(
+def test_rows_that_contradict_the_header_are_never_published(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A dump whose rows are not the state's never gets its name."""
     machine = machine_with(3)
     state = machine.dump()
     rows = state.view.tables["jobs"]
@@ -190,7 +187,7 @@ def test_rows_that_do_not_fit_the_fingerprint(
             pause=no_pause,
         )
     assert list(tmp_path.iterdir()) == []
-    state = machine.dump()  # the rows of the first one are given back
+    state = machine.dump()  # The first dump has released its rows.
     rows = state.view.tables["jobs"]
     object.__setattr__(rows, "count", rows.count + 1)
     with pytest.raises(Damaged, match="3 rows in jobs, the header says 4"):
@@ -205,8 +202,8 @@ def test_rows_that_do_not_fit_the_fingerprint(
         )
 
 
-def test_fresh_rows_are_read_back_too(tmp_path: Path) -> None:
-    """They are not hashed a second time, but the file must have all of them."""
+def test_fresh_rows_are_counted_on_read_back(tmp_path: Path) -> None:
+    """They are not hashed again, but the file must contain all of them."""
     state = machine_with(3).dump()
     rows = state.view.tables["jobs"]
     object.__setattr__(rows, "count", rows.count + 1)
@@ -223,8 +220,8 @@ def test_fresh_rows_are_read_back_too(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-def test_the_rows_of_another_nodes_dump_are_hashed(tmp_path: Path) -> None:
-    """Nobody here has seen that they are the state's; its digest only says that they came whole."""
+def test_rows_of_a_received_snapshot_are_hashed(tmp_path: Path) -> None:
+    """Its digest only shows that the transfer was complete."""
     state = machine_with(3).dump()
     rows = state.view.tables["jobs"]
     object.__setattr__(rows, "fingerprint", rows.fingerprint + 1)
@@ -241,11 +238,10 @@ def test_the_rows_of_another_nodes_dump_are_hashed(tmp_path: Path) -> None:
         load_dump(tmp_path, ref, LINEAGE, is_known=False)
 
 
-def test_what_the_disk_changed_is_found_before_the_dump_counts(
+def test_snapshot_that_reads_back_differently_is_discarded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A dump that reads back differently is removed, and the older one stays."""
-    old = written(tmp_path, machine_with(1), index=5)
+    old = write_test_dump(tmp_path, machine_with(1), index=5)
     real = os.pread
 
     def spoiled(fd: int, length: int, offset: int) -> bytes:
@@ -254,7 +250,7 @@ def test_what_the_disk_changed_is_found_before_the_dump_counts(
 
     monkeypatch.setattr(os, "pread", spoiled)
     with pytest.raises(Damaged, match="its sha256 is"):
-        written(tmp_path, machine_with(2))
+        write_test_dump(tmp_path, machine_with(2))
     assert [path.name for path in tmp_path.iterdir()] == [old.name]
 
 
@@ -269,27 +265,24 @@ def test_what_the_disk_changed_is_found_before_the_dump_counts(
         ({"name": "2-12345678-10-3.dump"}, LINEAGE, "is missing, and the log needs it"),
     ],
 )
-def test_dump_of_another_place(
+def test_snapshot_with_a_mismatched_reference_is_rejected(
     tmp_path: Path, ref: dict[str, object], lineage: tuple[Generation, ...], words: str
 ) -> None:
-    """A good dump under the wrong reference is refused; the hint has the ways out."""
-    good = written(tmp_path, machine_with(1))
+    good = write_test_dump(tmp_path, machine_with(1))
     with pytest.raises(Damaged, match=words) as caught:
         load_dump(tmp_path, replace(good, **ref), lineage, pause=no_pause)  # type: ignore[arg-type]
     assert "rejoin as a new member" in str(caught.value.hint)
 
 
-def test_newer_format(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A dump of a newer release is refused with both numbers."""
+def test_newer_format_is_rejected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as newer:
         newer.setattr(dump_format, "_pack_header", lambda header: {"format": 3})
         with pytest.raises(
             UnsupportedVersion, match="Raft snapshot format 3, this release reads up to 2"
         ):
-            written(tmp_path, machine_with(1))
+            write_test_dump(tmp_path, machine_with(1))
 
 
-def test_unwritable_folder(tmp_path: Path) -> None:
-    """A dump that cannot be written is a file error that names it."""
+def test_write_error_names_the_file(tmp_path: Path) -> None:
     with pytest.raises(FileFault, match=r"2-12345678-9-3\.dump"):
-        written(tmp_path / "nothing", machine_with(1))
+        write_test_dump(tmp_path / "nothing", machine_with(1))

@@ -1,4 +1,4 @@
-"""The dumps folder beside the loop: writing, sending, receiving, loading, forgetting."""
+"""Tests for DiskDumpStore, which writes, sends, receives and deletes Raft snapshots."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def machine_with(jobs: int) -> StateMachine:
 
 
 class Node:
-    """A dumps folder and the event that its threads set."""
+    """A snapshot store and the event that its threads set."""
 
     def __init__(self, folder: Path, lineage: tuple[Generation, ...] = LINEAGE) -> None:
         folder.mkdir(exist_ok=True)
@@ -91,14 +91,13 @@ def other(tmp_path: Path) -> Iterator[Node]:
 
 def bytes_of(node: Node, ref: DumpRef) -> bytes:
     source = node.dumps.open_source(ref)
-    pieces = [source.read(at, 64) for at in range(0, source.size, 64)]
+    chunks = [source.read(at, 64) for at in range(0, source.size, 64)]
     source.close()
     source.close()
-    return b"".join(pieces)
+    return b"".join(chunks)
 
 
-def test_written_beside_the_loop(node: Node) -> None:
-    """A dump is begun, is busy, wakes the loop and is handed out once."""
+def test_snapshot_is_written_in_the_background(node: Node) -> None:
     assert not node.dumps.is_writing
     node.begin(7)
     assert node.dumps.is_writing
@@ -112,8 +111,9 @@ def test_written_beside_the_loop(node: Node) -> None:
     assert loaded.machine.count("jobs") == 3
 
 
-def test_full_disk_is_told_and_passes(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A dump for which there is no space leaves nothing; the next one may fit."""
+def test_full_disk_is_reported_and_cleared_by_the_next_write(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
 
     def full(*_: object, **__: object) -> DumpRef:
         raise FileFault("no space left on device")
@@ -128,8 +128,9 @@ def test_full_disk_is_told_and_passes(node: Node, monkeypatch: pytest.MonkeyPatc
     assert node.dumps.write_error is None
 
 
-def test_defect_while_writing_reaches_the_loop(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What is no matter of the disk is raised where the engine sees it."""
+def test_unexpected_write_error_is_raised_in_the_engine(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
 
     def broken(*_: object, **__: object) -> DumpRef:
         raise ZeroDivisionError
@@ -141,8 +142,7 @@ def test_defect_while_writing_reaches_the_loop(node: Node, monkeypatch: pytest.M
         node.dumps.poll_written()
 
 
-def test_transfer(node: Node, other: Node) -> None:
-    """A dump that travels in pieces is verified, loaded and then under its own name."""
+def test_received_snapshot_is_verified_and_loaded(node: Node, other: Node) -> None:
     ref = node.written(7, jobs=20)
     loaded = other.load(ref, bytes_of(node, ref))
     assert isinstance(loaded, InstallableDump)
@@ -152,10 +152,10 @@ def test_transfer(node: Node, other: Node) -> None:
     assert other.dumps.read(ref).machine.count("jobs") == 20
 
 
-def test_received_dump_is_durable_before_it_has_its_name(
+def test_received_snapshot_is_synced_before_rename(
     node: Node, other: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The log may name the dump as soon as it is loaded, so its bytes are synced before."""
+    """The log may refer to it as soon as it is loaded."""
     ref = node.written(7)
     done: list[str] = []
     fsync, rename = os.fsync, os.rename
@@ -174,8 +174,7 @@ def test_received_dump_is_durable_before_it_has_its_name(
     assert done == [ref.name + ".incoming", "rename", "other"]
 
 
-def test_source_outlives_its_file(node: Node) -> None:
-    """A dump that is forgotten while it is being sent can be sent to its end."""
+def test_open_source_survives_deletion_of_its_file(node: Node) -> None:
     ref = node.written(7)
     source = node.dumps.open_source(ref)
     whole = (node.folder / ref.name).read_bytes()
@@ -185,8 +184,7 @@ def test_source_outlives_its_file(node: Node) -> None:
 
 
 @pytest.mark.parametrize("spoil", ["flip", "short", "other lineage"])
-def test_spoiled_transfer_is_refused(node: Node, tmp_path: Path, spoil: str) -> None:
-    """A dump that arrives damaged, cut or from a foreign generation is never handed out."""
+def test_damaged_or_foreign_transfer_is_rejected(node: Node, tmp_path: Path, spoil: str) -> None:
     lineage = (*LINEAGE, Generation(2, "zzzz")) if spoil == "other lineage" else LINEAGE
     receiver = Node(tmp_path / "receiver", lineage)
     ref = node.written(7)
@@ -201,8 +199,9 @@ def test_spoiled_transfer_is_refused(node: Node, tmp_path: Path, spoil: str) -> 
     receiver.dumps.close()
 
 
-def test_no_space_for_a_transfer(node: Node, other: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A disk too full for a dump does not stop the node: the load fails and says why."""
+def test_full_disk_fails_the_load_but_not_the_node(
+    node: Node, other: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
     ref = node.written(7)
     data = bytes_of(node, ref)
 
@@ -219,14 +218,13 @@ def test_no_space_for_a_transfer(node: Node, other: Node, monkeypatch: pytest.Mo
 
 
 @pytest.mark.parametrize("name", ["../../CURRENT", "1-abc-7-1.dump/x", "/etc/passwd", ""])
-def test_name_that_leaves_the_folder(node: Node, name: str) -> None:
-    """The name comes from another node: only names of dumps are taken."""
+def test_name_outside_the_directory_is_rejected(node: Node, name: str) -> None:
+    """The name comes from another node."""
     with pytest.raises(ValueError, match="is not a valid Raft snapshot name"):
         node.dumps.open_sink(DumpRef(7, 1, "0" * 64, name), 10)
 
 
-def test_abandoned_transfer_leaves_nothing(node: Node, other: Node) -> None:
-    """A transfer that is given up removes what had arrived."""
+def test_aborted_transfer_leaves_no_file(node: Node, other: Node) -> None:
     ref = node.written(7)
     sink = other.dumps.open_sink(ref, 1000)
     sink.write(b"half")
@@ -235,8 +233,7 @@ def test_abandoned_transfer_leaves_nothing(node: Node, other: Node) -> None:
     assert other.names() == []
 
 
-def test_older_dumps_are_forgotten(node: Node, other: Node) -> None:
-    """Only the named dump stays, and what is still being received or loaded."""
+def test_cleanup_keeps_the_current_and_incoming_snapshots(node: Node, other: Node) -> None:
     refs = [node.written(index) for index in (5, 6, 7)]
     sink = node.dumps.open_sink(DumpRef(9, 1, "0" * 64, "1-abcdefgh-9-1.dump"), 10)
     node.dumps.delete_all_except(refs[1])
@@ -245,11 +242,10 @@ def test_older_dumps_are_forgotten(node: Node, other: Node) -> None:
     sink.abort()
 
 
-def test_a_dump_that_is_being_loaded_is_not_forgotten(
+def test_cleanup_keeps_a_snapshot_that_is_being_loaded(
     node: Node, other: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Between the arrival of a dump and its installation an own dump may be done: it must not take
-    the file away that the log is about to name."""
+    """A local snapshot may finish between the arrival and the installation of a received one."""
     ref, own = node.written(9), other.written(5)
     gate, arrived = threading.Event(), threading.Event()
     real = load_dump
@@ -274,8 +270,7 @@ def test_a_dump_that_is_being_loaded_is_not_forgotten(
     assert other.names() == [own.name, ref.name]
 
 
-def test_close_ends_a_running_dump(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Closing does not wait for a long dump: it ends at its next pause and leaves no file."""
+def test_close_aborts_a_running_write(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     gate, began = threading.Event(), threading.Event()
 
     def pause(seconds: float) -> None:
@@ -295,8 +290,7 @@ def test_close_ends_a_running_dump(node: Node, monkeypatch: pytest.MonkeyPatch) 
     assert node.names() == []
 
 
-def test_leftovers_of_a_crash_are_removed(tmp_path: Path) -> None:
-    """A new start removes half written and half received files, and no dump."""
+def test_partial_files_are_removed_at_startup(tmp_path: Path) -> None:
     folder = tmp_path / "dumps"
     folder.mkdir()
     for name in ("1-a-5-1.dump", "1-a-6-1.dump.partial", "1-a-7-1.dump.incoming"):
@@ -306,8 +300,8 @@ def test_leftovers_of_a_crash_are_removed(tmp_path: Path) -> None:
     node.dumps.close()
 
 
-def test_files_of_others_stay(tmp_path: Path) -> None:
-    """At a start and when old dumps go: somebody may have put a link in the place of the folder."""
+def test_unrelated_files_are_never_deleted(tmp_path: Path) -> None:
+    """The directory may be a symlink to one that holds other files."""
     others = ["notes", "shop.dump", "shop.dump.partial", "x.incoming"]
     for name in others:
         (tmp_path / name).write_text("precious")

@@ -1,4 +1,4 @@
-"""When a node asks for votes, who grants a pre-vote, and what a won one needs."""
+"""Tests for election timeouts, pre-votes and voting after a loss of log entries."""
 
 from __future__ import annotations
 
@@ -12,16 +12,15 @@ from tests.harness.clock import ManualClock
 from tests.harness.raft_bench import RaftBench, append_entries, entries, members
 
 
-def elections() -> tuple[Elections, ManualClock]:
-    """Those of one node with an election timeout of a second, started."""
+def start_elections() -> tuple[Elections, ManualClock]:
+    """Return started election state with a one-second timeout, and its clock."""
     clock = ManualClock()
-    made = Elections(clock, random.Random(1), 1.0)
-    made.start(alone=False)
-    return made, clock
+    election_state = Elections(clock, random.Random(1), 1.0)
+    election_state.start(alone=False)
+    return election_state, clock
 
 
-def test_a_lone_voter_campaigns_at_once() -> None:
-    """Nobody else could be asked."""
+def test_single_voter_campaigns_immediately() -> None:
     clock = ManualClock()
     alone = Elections(clock, random.Random(1), 1.0)
     assert not alone.has_timed_out()
@@ -29,73 +28,68 @@ def test_a_lone_voter_campaigns_at_once() -> None:
     assert alone.has_timed_out()
 
 
-def test_hearing_the_leader_pushes_the_deadline_by_one_to_two_timeouts() -> None:
-    """Random, so that not all ask at once."""
-    made, clock = elections()
+def test_leader_contact_defers_the_deadline_one_to_two_timeouts() -> None:
+    election_state, clock = start_elections()
     deadlines = set()
     for _ in range(50):
-        made.record_leader_contact()
-        deadlines.add(made.deadline_s)
+        election_state.record_leader_contact()
+        deadlines.add(election_state.deadline_s)
     assert 1.0 <= min(deadlines) < 1.1
     assert 1.9 < max(deadlines) <= 2.0
     clock.advance(0.999)
-    assert made.has_recent_leader_contact()
-    assert not made.has_timed_out()
+    assert election_state.has_recent_leader_contact()
+    assert not election_state.has_timed_out()
     clock.advance(0.001)
-    assert not made.has_recent_leader_contact()
+    assert not election_state.has_recent_leader_contact()
 
 
-def test_a_leader_that_closed_its_connection_is_not_waited_for() -> None:
-    """The deadline is near, and others may have our pre-vote."""
-    made, clock = elections()
-    made.record_leader_contact()
-    made.on_leader_disconnected()
-    assert not made.has_recent_leader_contact()
+def test_leader_disconnect_shortens_the_timeout() -> None:
+    election_state, clock = start_elections()
+    election_state.record_leader_contact()
+    election_state.on_leader_disconnected()
+    assert not election_state.has_recent_leader_contact()
     clock.advance(0.31)
-    assert made.has_timed_out()
+    assert election_state.has_timed_out()
 
 
-def test_a_majority_of_distinct_voters_wins() -> None:
-    """The same voter twice is one."""
-    made, _ = elections()
-    _, nonce = made.start_pre_vote("a", 3)
+def test_pre_vote_needs_a_majority_of_distinct_voters() -> None:
+    election_state, _ = start_elections()
+    _, nonce = election_state.start_pre_vote("a", 3)
     voters = members("abcde")
-    assert not made.count_pre_vote(voters, "b", 3, nonce)
-    assert not made.count_pre_vote(voters, "b", 3, nonce)
-    assert made.count_pre_vote(voters, "c", 3, nonce)
-    assert not made.count_pre_vote(voters, "d", 3, nonce)  # it campaigns once
+    assert not election_state.count_pre_vote(voters, "b", 3, nonce)
+    assert not election_state.count_pre_vote(voters, "b", 3, nonce)
+    assert election_state.count_pre_vote(voters, "c", 3, nonce)
+    assert not election_state.count_pre_vote(voters, "d", 3, nonce)  # It campaigns only once.
 
 
 @pytest.mark.parametrize("wrong", ["nonce", "term", "leader"])
-def test_grants_do_not_count_when_things_have_changed(wrong: str) -> None:
-    """Another question, another term, or a leader that was heard since."""
-    made, _ = elections()
-    proposed, nonce = made.start_pre_vote("a", 3)
+def test_grant_is_ignored_after_nonce_term_or_leader_changes(wrong: str) -> None:
+    election_state, _ = start_elections()
+    proposed, nonce = election_state.start_pre_vote("a", 3)
     assert proposed == 4
     if wrong == "leader":
-        made.record_leader_contact()
+        election_state.record_leader_contact()
     term = 4 if wrong == "term" else 3
     nonce += wrong == "nonce"
-    assert not made.count_pre_vote(members("abc"), "b", term, nonce)
+    assert not election_state.count_pre_vote(members("abc"), "b", term, nonce)
 
 
 @pytest.mark.parametrize(
     ("theirs", "good"), [((2, 9), True), ((2, 8), False), ((3, 1), True), ((1, 99), False)]
 )
-def test_up_to_date(theirs: tuple[int, int], good: bool) -> None:
-    """The last term first, then the index (paper, 5.4.1); ours is term 2, index 9."""
+def test_log_comparison_uses_term_then_index(theirs: tuple[int, int], good: bool) -> None:
+    """See section 5.4.1 of the Raft paper. The local log ends at term 2, index 9."""
     assert is_log_up_to_date(theirs, (2, 9)) is good
 
 
 def pre_vote(bench: RaftBench, letter: str, *, term: int, last: tuple[int, int]) -> bool:
-    """Whether a node grants the pre-vote that c asks for."""
+    """Return whether a node grants node c a pre-vote."""
     [[kind, _, nonce, granted]] = bench.receive(letter, "c", ["pv", term, *last, 7])
     assert (kind, nonce) == ("pva", 7)
     return bool(granted)
 
 
-def test_a_pre_vote_is_granted_when_no_leader_is_heard() -> None:
-    """For a newer term and a log as good as ours; it changes nothing here."""
+def test_pre_vote_is_granted_without_a_leader_and_changes_nothing() -> None:
     bench = RaftBench()
     node = bench.start("b", members("abc"))
     assert pre_vote(bench, "b", term=1, last=(0, 1))
@@ -104,8 +98,7 @@ def test_a_pre_vote_is_granted_when_no_leader_is_heard() -> None:
     assert (node.core.term, node.log.vote) == (0, None)
 
 
-def test_a_pre_vote_is_refused_while_the_leader_is_heard() -> None:
-    """A node that was cut off cannot depose a leader that everybody else hears."""
+def test_pre_vote_is_refused_after_recent_leader_contact() -> None:
     bench = RaftBench()
     bench.start("b", members("abc"))
     bench.receive("b", "a", append_entries(1))
@@ -115,15 +108,13 @@ def test_a_pre_vote_is_refused_while_the_leader_is_heard() -> None:
     assert pre_vote(bench, "b", term=2, last=(9, 9))
 
 
-def test_a_leader_with_a_quorum_refuses_pre_votes() -> None:
-    """It knows best that it leads."""
+def test_leader_with_quorum_refuses_pre_votes() -> None:
     bench = RaftBench()
     bench.start_cluster()
     assert not pre_vote(bench, "a", term=9, last=(9, 9))
 
 
-def test_a_node_that_was_cut_off_does_not_disturb() -> None:
-    """Its term stays; when it is back, the old leader still leads in the old term."""
+def test_partitioned_node_does_not_disrupt_the_leader() -> None:
     bench = RaftBench()
     leader = bench.start_cluster()
     bench.run(5.0, cut="c")
@@ -133,11 +124,10 @@ def test_a_node_that_was_cut_off_does_not_disturb() -> None:
     assert leader.core.term == 1
 
 
-def test_a_higher_term_of_a_lost_election_is_taken_over() -> None:
-    """A node whose term rose without a leader is heard again: refusals carry its term."""
+def test_higher_term_from_a_failed_election_is_adopted() -> None:
     bench = RaftBench()
     leader = bench.start_cluster()
-    bench.elect("c", cut="ab")  # it campaigns all alone
+    bench.elect("c", cut="ab")  # It campaigns while isolated.
     assert bench.nodes["c"].core.term == 2
     bench.run(3.0)
     led = [node for node in bench.nodes.values() if node.leading]
@@ -146,8 +136,7 @@ def test_a_higher_term_of_a_lost_election_is_taken_over() -> None:
     assert leader.core.term > 1
 
 
-def test_a_new_leader_comes_within_seconds_when_the_old_one_dies() -> None:
-    """And everybody follows it."""
+def test_new_leader_is_elected_when_the_old_one_dies() -> None:
     bench = RaftBench()
     bench.start_cluster()
     bench.stop("a")
@@ -156,8 +145,7 @@ def test_a_new_leader_comes_within_seconds_when_the_old_one_dies() -> None:
     assert len({node.leader_id for node in bench.nodes.values()}) == 1
 
 
-def test_a_leader_without_a_majority_stops_leading() -> None:
-    """After one election timeout, in the same term."""
+def test_leader_without_a_majority_steps_down() -> None:
     bench = RaftBench()
     leader = bench.start_cluster()
     bench.run(1.2, cut="bc")
@@ -166,16 +154,14 @@ def test_a_leader_without_a_majority_stops_leading() -> None:
     assert leader.core.term == 1
 
 
-def test_a_learner_never_campaigns() -> None:
-    """However long it hears nothing."""
+def test_learner_never_campaigns() -> None:
     bench = RaftBench()
     node = bench.start("d", members("abc", learners="d"))
     bench.run(5.0)
     assert (node.core.term, node.leading) == (0, False)
 
 
-def test_nobody_votes_before_the_start_up_questions_are_answered() -> None:
-    """A node that has not been told to take part gives no vote and no pre-vote."""
+def test_node_does_not_vote_before_its_startup_check() -> None:
     bench = RaftBench()
     node = bench.start("b", members("abc"))
     node.may_vote = False
@@ -183,9 +169,8 @@ def test_nobody_votes_before_the_start_up_questions_are_answered() -> None:
     assert bench.receive("b", "c", ["rv", 1, 9, 9]) == []
 
 
-def test_a_leader_that_hears_no_majority_appends_nothing_more() -> None:
-    """A write that comes after the timeout is refused, not of unknown outcome; what was appended
-    before is unknown, at once."""
+def test_leader_without_a_majority_stops_appending() -> None:
+    """A later write is refused. One that was already appended has an unknown outcome."""
     bench = RaftBench()
     leader = bench.start_cluster()
     under_way = bench.write("a", 1)
@@ -203,10 +188,8 @@ def test_a_leader_that_hears_no_majority_appends_nothing_more() -> None:
     assert isinstance(late.exception(0), ReadOnly)
 
 
-def test_a_false_suspicion_ends_with_what_a_leader_has_committed() -> None:
-    """A member names an index that nobody has: the node does not vote until it has all that the
-    leader committed in its own term, and then it votes again. Until then it says why: without it
-    there may be no leader."""
+def test_false_data_loss_suspicion_ends_after_catching_up() -> None:
+    """The node abstains, with a warning, until it has what the leader committed in its term."""
     bench = RaftBench()
     leader = bench.start_cluster()
     node = bench.nodes["b"]
@@ -222,17 +205,15 @@ def test_a_false_suspicion_ends_with_what_a_leader_has_committed() -> None:
     assert node.participates_in_elections and not node.warnings
 
 
-def test_a_stranger_puts_nobody_under_suspicion() -> None:
-    """Only a member of the own configuration can have seen an acknowledgement."""
+def test_non_member_cannot_cause_data_loss_suspicion() -> None:
     bench = RaftBench()
     bench.start_cluster()
     bench.receive("b", "f", ["held", 1, 2**40])
     assert bench.nodes["b"].participates_in_elections
 
 
-def test_a_leader_of_an_earlier_term_does_not_end_a_suspicion() -> None:
-    """Whoever saw the acknowledgement knows a newer term: what that term committed may be what this
-    node lost."""
+def test_leader_of_an_earlier_term_does_not_end_suspicion() -> None:
+    """The newer term may have committed the entries that this node lost."""
     bench = RaftBench()
     bench.start_cluster()
     node = bench.nodes["b"]
@@ -242,8 +223,8 @@ def test_a_leader_of_an_earlier_term_does_not_end_a_suspicion() -> None:
     assert not node.participates_in_elections
 
 
-def test_a_suspicion_stays_while_the_leader_has_committed_nothing_of_its_own() -> None:
-    """Its commit index may be one that it only heard of, from before the lost entry."""
+def test_suspicion_lasts_until_the_leader_commits_in_its_term() -> None:
+    """The leader's commit index may predate the lost entry."""
     bench = RaftBench()
     node = bench.start("b", members("abc"))
     bench.receive("b", "c", ["held", 2, 3])
@@ -251,9 +232,8 @@ def test_a_suspicion_stays_while_the_leader_has_committed_nothing_of_its_own() -
     assert not node.participates_in_elections
 
 
-def test_voters_that_answer_and_elect_nobody_are_no_quorum() -> None:
-    """One of three is gone, and another one lacks what it once confirmed: it gives no vote, and the
-    third has all. Both say so, and refuse writes, until a leader is there again."""
+def test_voters_that_cannot_elect_a_leader_report_no_quorum() -> None:
+    """One of three voters is down, and another lost acknowledged entries and abstains."""
     bench = RaftBench()
     bench.start_cluster()
     older = bench.logs["b"].crash()
@@ -265,7 +245,7 @@ def test_voters_that_answer_and_elect_nobody_are_no_quorum() -> None:
     bench.run(2.0)
     bench.restart("b", older)
     bench.run(3.0)
-    assert bench.nodes["a"].has_quorum()  # an election may take so long
+    assert bench.nodes["a"].has_quorum()  # An election may take this long.
     bench.run(9.0)
     assert not any(node.has_quorum() or node.leader_id for node in bench.nodes.values())
     assert "to see why it does not vote" in str(bench.nodes["a"].warnings)

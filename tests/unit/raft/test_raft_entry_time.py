@@ -1,4 +1,4 @@
-"""The times of a leader's entries: one wrong clock cannot move the state's time by much."""
+"""Tests that a wrong clock has a bounded effect on the timestamps of log entries."""
 
 from __future__ import annotations
 
@@ -18,9 +18,7 @@ HOUR_MS = 3600 * 1000
 SLACK_MS = limits.LEADER_TIME_SLACK_MS
 
 
-def test_a_clock_that_jumps_takes_the_state_along_by_the_slack_only() -> None:
-    """However many entries follow, and however long the leader has led: 60 s, and then at most
-    double speed."""
+def test_clock_jump_moves_time_by_the_slack_then_at_double_speed() -> None:
     entries = EntryClock()
     entries.next_timestamp_ms(0, 0.0, 0)
     led_s = 10 * 3600
@@ -32,8 +30,8 @@ def test_a_clock_that_jumps_takes_the_state_along_by_the_slack_only() -> None:
         assert -2 <= time_ms - true_ms - SLACK_MS <= tenth * 100
 
 
-def test_a_machine_that_slept_finds_the_true_time() -> None:
-    """Its steady clock stood still; the state's time runs at double speed until it is level."""
+def test_time_catches_up_after_a_machine_suspend() -> None:
+    """The monotonic clock stood still, so state time runs at double speed until it is level."""
     entries = EntryClock()
     entries.next_timestamp_ms(0, 0.0, 0)
     times = [entries.next_timestamp_ms(HOUR_MS + s * 1000, s, 0) - s * 1000 for s in range(1, 3600)]
@@ -42,8 +40,8 @@ def test_a_machine_that_slept_finds_the_true_time() -> None:
     assert times[-1] == HOUR_MS
 
 
-def test_many_entries_within_a_millisecond_take_nothing_of_the_slack() -> None:
-    """Parts of milliseconds are not lost, or the time would fall behind under load."""
+def test_high_entry_rate_does_not_consume_the_slack() -> None:
+    """Losing fractions of milliseconds would make time fall behind under load."""
     entries = EntryClock()
     for number in range(200_000):
         steady_s = number / 2600
@@ -53,8 +51,7 @@ def test_many_entries_within_a_millisecond_take_nothing_of_the_slack() -> None:
     assert entries.slack_ms >= SLACK_MS - 2
 
 
-def test_a_clock_that_is_set_back_slows_the_states_time() -> None:
-    """It neither goes back nor stands still, and is the clock's again when that has caught up."""
+def test_clock_set_back_slows_state_time_without_reversing_it() -> None:
     entries = EntryClock()
     assert entries.next_timestamp_ms(HOUR_MS, 0.0, 0) == HOUR_MS
     assert entries.next_timestamp_ms(5, 1.0, HOUR_MS) == HOUR_MS + 500
@@ -64,8 +61,7 @@ def test_a_clock_that_is_set_back_slows_the_states_time() -> None:
 
 
 @pytest.mark.parametrize("entries_per_s", [1, 700, 5000])
-def test_time_goes_on_at_half_speed_however_many_entries_there_are(entries_per_s: int) -> None:
-    """Parts of a step are not lost."""
+def test_half_speed_is_independent_of_the_entry_rate(entries_per_s: int) -> None:
     entries = EntryClock()
     time_ms = entries.next_timestamp_ms(HOUR_MS, 0.0, 0)
     for number in range(1, 10 * entries_per_s + 1):
@@ -74,7 +70,7 @@ def test_time_goes_on_at_half_speed_however_many_entries_there_are(entries_per_s
 
 
 def request(bench: RaftBench, letter: str, number: int) -> Future[Outcome]:
-    """A write through a node, stamped with what that node takes the time to be."""
+    """Propose a write that is stamped with the node's own view of the time."""
     node = bench.nodes[letter]
     request_id = number.to_bytes(16)
     put = PutJob(f"job-{number % 7}", b"\x80", {})
@@ -82,11 +78,10 @@ def request(bench: RaftBench, letter: str, number: int) -> Future[Outcome]:
     return node.propose(encode(envelope), request_id)
 
 
-def test_writes_go_on_while_the_state_is_ahead_of_every_clock(
+def test_writes_continue_while_state_time_is_ahead_of_all_clocks(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """An hour ahead, by a leader that is gone, and more writes than there are ids kept: were time
-    to stand still, the ids that are dropped would make every request as old as they are."""
+    """If time stood still, evicting old request ids would expire every new request."""
     monkeypatch.setattr(limits, "REQUEST_IDS", 20)
     bench = RaftBench()
     bench.clock.set_time_ms(bench.clock.time_ms() + HOUR_MS)
@@ -103,7 +98,7 @@ def test_writes_go_on_while_the_state_is_ahead_of_every_clock(
 
 
 class _AheadBy:
-    """The clock of the bench, with another idea of what day it is."""
+    """The bench's clock with an offset in wall time."""
 
     def __init__(self, clock: ManualClock, ahead_ms: int) -> None:
         self._clock, self._ahead_ms = clock, ahead_ms
@@ -116,10 +111,10 @@ class _AheadBy:
 
 
 @pytest.mark.parametrize("ahead_ms", [24 * HOUR_MS, -24 * HOUR_MS])
-def test_the_wrong_clock_of_one_node_expires_nobodys_requests(
+def test_one_wrong_clock_expires_no_requests(
     monkeypatch: pytest.MonkeyPatch, ahead_ms: int
 ) -> None:
-    """It stamps its requests by the state's time as it sees it move, not by its clock."""
+    """A node stamps requests with the state time instead of its own clock."""
     monkeypatch.setattr(limits, "REQUEST_IDS", 20)
     bench = RaftBench()
     bench.start_cluster()
@@ -128,13 +123,11 @@ def test_the_wrong_clock_of_one_node_expires_nobodys_requests(
         future = request(bench, "abc"[number % 3], number)
         bench.run(0.15)
         assert isinstance(future.result(0), Applied), number
-    told_ms = bench.nodes["c"].time_ms()
-    assert abs(told_ms - bench.clock.time_ms()) < 1000
+    node_time_ms = bench.nodes["c"].time_ms()
+    assert abs(node_time_ms - bench.clock.time_ms()) < 1000
 
 
-def test_a_node_that_knows_no_better_trusts_its_clock() -> None:
-    """Before an entry of the term was applied, and without a leader for an election timeout; unless
-    most others have another time."""
+def test_node_without_a_leader_falls_back_to_its_clock() -> None:
     bench = RaftBench()
     bench.start_cluster()
     node = bench.nodes["c"]
@@ -148,8 +141,7 @@ def test_a_node_that_knows_no_better_trusts_its_clock() -> None:
     assert node.time_ms() == bench.clock.time_ms()
 
 
-def test_the_states_time_moves_between_entries() -> None:
-    """With the steady clock; nothing is known of another term."""
+def test_state_time_advances_between_entries_of_one_term() -> None:
     known = StateTime()
     assert known.now_ms(1, 0.0) is None
     known.record_applied_entry(2, HOUR_MS, 100.0)
@@ -158,9 +150,7 @@ def test_the_states_time_moves_between_entries() -> None:
     assert known.now_ms(3, 160.5) is None
 
 
-def test_a_leader_takes_its_clock_as_it_is_when_the_cluster_starts() -> None:
-    """Then nobody knows better; from then on it is bound, and so is the next one, however often
-    another one leads."""
+def test_first_leader_uses_its_clock_and_later_ones_are_bounded() -> None:
     bench = RaftBench()
     bench.clock.set_time_ms(bench.clock.time_ms() + HOUR_MS)
     bench.start_cluster()
@@ -183,8 +173,8 @@ def test_a_leader_takes_its_clock_as_it_is_when_the_cluster_starts() -> None:
     assert led_ms < bench.nodes["a"].machine.time_ms - began_ms < 2 * led_ms + 1000
 
 
-def test_a_cluster_that_starts_again_takes_the_clocks_time() -> None:
-    """What its nodes read in their logs says nothing of how long they were away."""
+def test_restarted_cluster_uses_the_wall_clock() -> None:
+    """The logs do not show how long the nodes were down."""
     bench = RaftBench()
     bench.start_cluster()
     assert bench.write("a", 1)

@@ -1,4 +1,4 @@
-"""A request id is applied once, whatever lies between the first try and the next."""
+"""Tests that a request id is applied exactly once across retries."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ def leader(bench: RaftBench) -> str:
     return next(letter for letter, node in bench.nodes.items() if node.leading)
 
 
-def again(bench: RaftBench, through: str = "") -> Outcome:
-    """What a retry of the write with id 1 is told."""
+def retry_write(bench: RaftBench, through: str = "") -> Outcome:
+    """Return the outcome of retrying the write with id 1."""
     future = bench.write(through or leader(bench), 1)
     bench.run(0.3)
     return future.result(0)
@@ -35,15 +35,14 @@ def all_restart(bench: RaftBench) -> None:
 
 
 def all_restart_from_dumps(bench: RaftBench) -> None:
-    """Nothing of the write is left in any log."""
+    """Compact the write out of every log, then restart all nodes."""
     for letter in "abc":
         assert bench.write_dump(letter).index >= 3
         assert len(bench.list_log_positions(letter)) == 1
     all_restart(bench)
 
 
-def one_that_was_away_leads(bench: RaftBench) -> None:
-    """It has the write from a snapshot only."""
+def elect_node_restored_from_snapshot(bench: RaftBench) -> None:
     bench.write_dump("a")
     bench.run(3.0)
     assert bench.nodes["c"].log.dump is not None
@@ -60,8 +59,7 @@ BETWEEN: dict[str, Callable[[RaftBench], None]] = {
 
 @pytest.mark.parametrize("through", ["a", "b", "c"])
 @pytest.mark.parametrize("what", BETWEEN)
-def test_a_retry_is_told_the_first_outcome(what: str, through: str) -> None:
-    """Through every node, also when the first try went through another one."""
+def test_retry_returns_the_first_outcome(what: str, through: str) -> None:
     bench = RaftBench()
     bench.start_cluster()
     first = bench.write("b", 1)
@@ -70,26 +68,24 @@ def test_a_retry_is_told_the_first_outcome(what: str, through: str) -> None:
     bench.run(0.3)
     assert first.result(0) == Applied(1)
     BETWEEN[what](bench)
-    assert again(bench, through) == Applied(1)
+    assert retry_write(bench, through) == Applied(1)
     assert {node.machine.revision for node in bench.nodes.values()} == {2}
 
 
-def test_a_node_that_got_a_snapshot_knows_the_requests_in_it() -> None:
-    """It leads now, and has never seen the entry."""
+def test_snapshot_carries_the_request_ids() -> None:
     bench = RaftBench()
     bench.start_cluster()
     bench.run(0.1)
     first = bench.write("a", 1)
     bench.run(0.3, cut="c")
     assert first.result(0) == Applied(1)
-    one_that_was_away_leads(bench)
+    elect_node_restored_from_snapshot(bench)
     assert leader(bench) == "c"
-    assert again(bench) == Applied(1)
+    assert retry_write(bench) == Applied(1)
     assert {node.machine.revision for node in bench.nodes.values()} == {1}
 
 
-def test_what_both_leaders_appended_is_applied_once() -> None:
-    """The first leader was cut off with the write in its log, and its caller asked the next."""
+def test_write_appended_by_two_leaders_is_applied_once() -> None:
     bench = RaftBench()
     bench.start_cluster()
     bench.write("a", 1)
@@ -104,24 +100,24 @@ def test_what_both_leaders_appended_is_applied_once() -> None:
 
 
 @pytest.mark.parametrize("restart", [False, True])
-def test_too_old_a_retry_is_refused_by_all(restart: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whether the table dropped it for its age or for the number of others; never applied anew."""
+def test_expired_retry_is_rejected_and_never_reapplied(
+    restart: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(limits, "REQUEST_IDS", 20)
     bench = RaftBench()
     bench.start_cluster()
-    assert again(bench) == Applied(1)
+    assert retry_write(bench) == Applied(1)
     for number in range(2, 30):
-        stamped(bench, number)
+        propose_later_request(bench, number)
     bench.run(0.3)
     if restart:
         all_restart_from_dumps(bench)
-    refused = again(bench)
+    refused = retry_write(bench)
     assert isinstance(refused, Rejected) and refused.reason == "request_expired"
     assert {node.machine.revision for node in bench.nodes.values()} == {29}
 
 
-def stamped(bench: RaftBench, number: int) -> None:
-    """Another request, made a little later."""
+def propose_later_request(bench: RaftBench, number: int) -> None:
     request_id = number.to_bytes(16)
     put = PutJob(f"job-{number}", b"\x80", {}, None)
     made_ms = 1_700_000_000_000 + number

@@ -1,4 +1,4 @@
-"""The data folder: whose it is, which generation counts, what is put away, what is refused."""
+"""Tests for the identity, generations and validation of a data directory."""
 
 from __future__ import annotations
 
@@ -28,11 +28,10 @@ def change_json(path: Path, **values: object) -> None:
     write_json(path, {**read_json(path), **values})
 
 
-# -- who it is
+# Identity
 
 
-def test_new_folder_gets_an_identity(tmp_path: Path) -> None:
-    """A folder is made with its parents, empty of generations, and keeps its member id."""
+def test_new_directory_gets_a_persistent_identity(tmp_path: Path) -> None:
     folder = opened(tmp_path / "deep" / "data")
     assert len(folder.member_id) == 32
     assert (folder.header, folder.identity.cluster_id) == (None, None)
@@ -42,16 +41,14 @@ def test_new_folder_gets_an_identity(tmp_path: Path) -> None:
     again.close()
 
 
-def test_two_folders_are_two_members(tmp_path: Path) -> None:
-    """The member id is random: a wiped folder is another member."""
+def test_two_directories_have_different_member_ids(tmp_path: Path) -> None:
     first, second = opened(tmp_path / "a"), opened(tmp_path / "b")
     assert first.member_id != second.member_id
     first.close()
     second.close()
 
 
-def test_node_may_be_renamed_but_not_moved_to_another_cluster(tmp_path: Path) -> None:
-    """The node's name is an attribute; the cluster's name is a guard."""
+def test_node_can_be_renamed_but_not_moved_to_another_cluster(tmp_path: Path) -> None:
     folder = founded(tmp_path / "data")
     folder.close()
     renamed = opened(folder.path, name="node-9")
@@ -61,19 +58,17 @@ def test_node_may_be_renamed_but_not_moved_to_another_cluster(tmp_path: Path) ->
         opened(folder.path, cluster="staging")
 
 
-def test_one_process_at_a_time(tmp_path: Path) -> None:
-    """A folder that is open is Busy, and free after close."""
+def test_open_directory_is_locked(tmp_path: Path) -> None:
     folder = opened(tmp_path / "data")
     with pytest.raises(Busy, match="is in use by"):
         opened(folder.path)
     reopened(folder).close()
 
 
-# -- paths that users give
+# Paths supplied by users
 
 
-def test_path_of_a_file(tmp_path: Path) -> None:
-    """A file in place of the folder is refused and stays."""
+def test_file_in_place_of_the_directory_is_rejected(tmp_path: Path) -> None:
     path = tmp_path / "data"
     path.write_text("mine")
     with pytest.raises(UsageError, match="data is not a directory"):
@@ -82,16 +77,14 @@ def test_path_of_a_file(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("content", ["letters.txt", "lock.txt", ".git"])
-def test_folder_of_somebody_else(tmp_path: Path, content: str) -> None:
-    """A folder with foreign files is refused and left as it is: not even our lock stays in it."""
+def test_directory_with_foreign_files_is_rejected_untouched(tmp_path: Path, content: str) -> None:
     (tmp_path / content).write_text("x")
     with pytest.raises(UsageError, match=f"not a HeroCtl data directory: it contains {content}"):
         opened(tmp_path)
     assert [p.name for p in tmp_path.iterdir()] == [content]
 
 
-def test_nobody_else_looks_into_a_generation(tmp_path: Path) -> None:
-    """Every folder that is made has mode 0700, whatever the umask and the data folder's mode."""
+def test_created_files_are_private_regardless_of_umask(tmp_path: Path) -> None:
     tmp_path.chmod(0o755)
     before = os.umask(0)
     try:
@@ -103,16 +96,14 @@ def test_nobody_else_looks_into_a_generation(tmp_path: Path) -> None:
     assert {name: oct(mode) for name, mode in modes.items() if mode & 0o077} == {}
 
 
-def test_empty_mount_point(tmp_path: Path) -> None:
-    """What a new file system has in it is no reason to refuse."""
+def test_lost_and_found_directory_is_tolerated(tmp_path: Path) -> None:
     (tmp_path / "lost+found").mkdir()
     folder = opened(tmp_path)
     assert folder.header is None and (tmp_path / "node.json").is_file()
     folder.close()
 
 
-def test_folder_that_cannot_be_made(tmp_path: Path) -> None:
-    """A path below a file, or that nobody can make, is an error that names it."""
+def test_uncreatable_directory_is_named_in_the_error(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("x")
     with pytest.raises(HeroctlError, match="data"):
         opened(tmp_path / "file" / "data")
@@ -120,19 +111,17 @@ def test_folder_that_cannot_be_made(tmp_path: Path) -> None:
         opened(Path("/proc/heroctl/data"))
 
 
-def test_open_existing_makes_nothing(tmp_path: Path) -> None:
-    """Offline commands on a wrong path say so and leave no folder behind."""
+def test_open_existing_creates_nothing(tmp_path: Path) -> None:
     for path in (tmp_path / "nowhere", tmp_path):
         with pytest.raises(UsageError, match="is not a HeroCtl data directory"):
             DataDirectory.open_existing(path)
     assert list(tmp_path.iterdir()) == []
 
 
-# -- generations
+# Generations
 
 
-def test_first_generation(tmp_path: Path) -> None:
-    """Founding makes generation 1 with its log, and node.json names the cluster."""
+def test_bootstrap_creates_generation_1(tmp_path: Path) -> None:
     folder = reopened(founded(tmp_path / "data"))
     assert folder.header is not None
     assert folder.header.generation == 1
@@ -146,8 +135,7 @@ def test_first_generation(tmp_path: Path) -> None:
     folder.close()
 
 
-def test_joining_takes_over_the_header(tmp_path: Path) -> None:
-    """A node that joins has the same cluster, lineage and first members, and a log of its own."""
+def test_joining_adopts_the_header(tmp_path: Path) -> None:
     host, joiner = founded(tmp_path / "host"), opened(tmp_path / "joiner")
     assert host.header is not None
     joiner.adopt_generation(host.header.to_value())
@@ -162,8 +150,7 @@ def test_joining_takes_over_the_header(tmp_path: Path) -> None:
     again.close()
 
 
-def test_lost_current_is_not_an_empty_folder(tmp_path: Path) -> None:
-    """A node that belonged to a cluster never starts as new because CURRENT is gone."""
+def test_missing_current_file_is_damage(tmp_path: Path) -> None:
     folder = founded(tmp_path / "data")
     (folder.path / "CURRENT").unlink()
     folder.close()
@@ -171,8 +158,7 @@ def test_lost_current_is_not_an_empty_folder(tmp_path: Path) -> None:
         opened(folder.path)
 
 
-def test_lost_identity_is_not_an_empty_folder(tmp_path: Path) -> None:
-    """Without node.json a folder with a generation is refused: nobody knows whose it is."""
+def test_missing_identity_file_is_damage(tmp_path: Path) -> None:
     folder = founded(tmp_path / "data")
     (folder.path / "node.json").unlink()
     folder.close()
@@ -182,8 +168,7 @@ def test_lost_identity_is_not_an_empty_folder(tmp_path: Path) -> None:
         opened(folder.path)
 
 
-def test_generations_alone_are_not_an_empty_folder(tmp_path: Path) -> None:
-    """Without node.json and CURRENT the generations are still data: nothing starts beside them."""
+def test_generations_without_identity_and_current_are_damage(tmp_path: Path) -> None:
     folder = founded(tmp_path / "data")
     kept = folder.generation_directory / "header.json"
     for name in ("node.json", "CURRENT"):
@@ -208,8 +193,7 @@ def test_generations_alone_are_not_an_empty_folder(tmp_path: Path) -> None:
         ("1-unknown", "header.json is missing"),
     ],
 )
-def test_current_that_names_nothing(tmp_path: Path, text: str, words: str) -> None:
-    """CURRENT holds the name of a generation beside it, nothing else."""
+def test_invalid_current_file_is_damage(tmp_path: Path, text: str, words: str) -> None:
     folder = founded(tmp_path / "data")
     (folder.path / "CURRENT").write_text(text)
     folder.close()
@@ -217,8 +201,7 @@ def test_current_that_names_nothing(tmp_path: Path, text: str, words: str) -> No
         opened(folder.path)
 
 
-def test_header_under_another_name(tmp_path: Path) -> None:
-    """A generation's folder that was renamed does not pass for another one."""
+def test_renamed_generation_directory_is_damage(tmp_path: Path) -> None:
     folder = founded(tmp_path / "data")
     folder.generation_directory.rename(folder.generations / "7-other")
     (folder.path / "CURRENT").write_text("7-other\n")
@@ -228,8 +211,7 @@ def test_header_under_another_name(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("file", ["node.json", "header.json"])
-def test_newer_format(tmp_path: Path, file: str) -> None:
-    """A folder of a newer release is refused with both numbers."""
+def test_newer_format_is_rejected(tmp_path: Path, file: str) -> None:
     folder = founded(tmp_path / "data")
     place = folder.path if file == "node.json" else folder.generation_directory
     change_json(place / file, format=2)
@@ -240,8 +222,7 @@ def test_newer_format(tmp_path: Path, file: str) -> None:
 
 @pytest.mark.parametrize("file", ["node.json", "header.json"])
 @pytest.mark.parametrize("text", ["", "{", "[]", "{}", '{"format": 1}', "\x00\x01"])
-def test_damaged_json(tmp_path: Path, file: str, text: str) -> None:
-    """A file that is cut or overwritten is named."""
+def test_damaged_json_file_is_named(tmp_path: Path, file: str, text: str) -> None:
     folder = founded(tmp_path / "data")
     place = folder.path if file == "node.json" else folder.generation_directory
     (place / file).write_text(text)
@@ -250,8 +231,8 @@ def test_damaged_json(tmp_path: Path, file: str, text: str) -> None:
         opened(folder.path)
 
 
-def test_copied_folder_with_other_rights_opens(tmp_path: Path) -> None:
-    """Nothing secret is in these files: a copy made with cp is no reason to refuse."""
+def test_copied_directory_with_wider_permissions_opens(tmp_path: Path) -> None:
+    """These files contain no secrets."""
     folder = founded(tmp_path / "data")
     (folder.path / "node.json").chmod(0o644)
     (folder.generation_directory / "header.json").chmod(0o644)

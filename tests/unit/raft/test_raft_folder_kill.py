@@ -1,4 +1,4 @@
-"""Killed while it founds, joins or leaves, a node finds its folder empty or whole afterwards."""
+"""Tests that a kill during bootstrap, join or leave keeps the directory consistent."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ HOST = Header(
 )
 
 
-def found(folder: DataDirectory) -> Header:
+def bootstrap(folder: DataDirectory) -> Header:
     return folder.bootstrap_cluster("prod", {folder.member_id: ("node-1", "127.0.0.1:7101")})
 
 
@@ -44,11 +44,10 @@ def opened(path: Path) -> DataDirectory:
     return DataDirectory.open(path, node_name="node-1", cluster_name="prod")
 
 
-@pytest.mark.parametrize("work", [found, adopt])
-def test_killed_anywhere_the_folder_is_empty_or_whole(
+@pytest.mark.parametrize("work", [bootstrap, adopt])
+def test_kill_at_any_point_leaves_directory_empty_or_complete(
     tmp_path: Path, killed: Killed, work: Work
 ) -> None:
-    """The member id stays, and when the generation is not there yet the work can be done again."""
     ends = []
     for at in itertools.count():
         path = tmp_path / str(at)
@@ -68,15 +67,14 @@ def test_killed_anywhere_the_folder_is_empty_or_whole(
         log.close()
         again.close()
         if not was_killed:
-            break  # there was no operation `at`: every one has been a place to die
+            break  # There was no operation `at`, so every kill point is covered.
     assert len(ends) > 15
     assert ends[0] == (True, False)
-    assert (True, True) in ends  # killed after CURRENT, before the rest
+    assert (True, True) in ends  # The kill came right after CURRENT.
     assert ends[-1] == (False, True)
 
 
-def test_joining_again_replaces_what_a_killed_attempt_left(tmp_path: Path) -> None:
-    """A generation's folder that CURRENT never named is no obstacle, whatever is in it."""
+def test_join_replaces_leftovers_of_a_killed_attempt(tmp_path: Path) -> None:
     path = tmp_path / "data"
     folder = opened(path)
     left = folder.generations / HOST.directory_name
@@ -88,23 +86,20 @@ def test_joining_again_replaces_what_a_killed_attempt_left(tmp_path: Path) -> No
 
 
 def leave(folder: DataDirectory) -> None:
-    """What a node does with its folder when it leaves for HOST's generation, and joins it."""
+    """Leave the current generation and join that of HOST, as a node does."""
     mark = {"generation": 2, "restore_id": "second", "member_id": folder.member_id}
     folder.write_marker("left", mark)
     folder.quarantine_generation()
     folder.adopt_generation(HOST.to_value())
 
 
-def test_killed_anywhere_in_leaving_a_node_goes_on_from_there(
-    tmp_path: Path, killed: Killed
-) -> None:
-    """Before the mark it is the old member with its data; from then on the next start leaves, with
-    another member id, and its data is in quarantine, once and whole."""
+def test_leave_resumes_after_a_kill_at_any_point(tmp_path: Path, killed: Killed) -> None:
+    """Before the marker is written the node stays. After it, the data is quarantined exactly once."""
     ends = set()
     for at in itertools.count():
         path = tmp_path / str(at)
         folder = opened(path)
-        old = found(folder)
+        old = bootstrap(folder)
         old_id = folder.member_id
         evidence = folder.generation_directory / "log" / "evidence"
         evidence.write_bytes(b"old data")

@@ -1,4 +1,4 @@
-"""The data folder over time: leaving, what is noted in it, what is put away and for how long."""
+"""Tests for quarantine, marker files and retention in the data directory."""
 
 from __future__ import annotations
 
@@ -28,11 +28,10 @@ def set_left(folder: DataDirectory) -> None:
     folder.write_marker("left", left)
 
 
-# -- leaving
+# Leaving a generation
 
 
-def test_quarantine_makes_a_new_member(tmp_path: Path) -> None:
-    """The whole generation is put away by one rename; the folder is empty under a new id."""
+def test_quarantine_gives_the_node_a_new_member_id(tmp_path: Path) -> None:
     folder = founded(tmp_path / "data")
     name, old_id = folder.generation_directory.name, folder.member_id
     set_left(folder)
@@ -46,9 +45,8 @@ def test_quarantine_makes_a_new_member(tmp_path: Path) -> None:
     again.close()
 
 
-def test_names_are_durable_before_current_changes(tmp_path: Path, names: Names) -> None:
-    """Whatever a power cut undoes, CURRENT never names a generation that is not there, and is
-    never gone while its generation is still in place."""
+def test_directory_entries_are_synced_before_current_changes(tmp_path: Path, names: Names) -> None:
+    """After a power cut, CURRENT must exist exactly when its generation does."""
     folder = opened(tmp_path / "data")
     names.unsynced.clear()
     folder.bootstrap_cluster("prod", ME)
@@ -59,7 +57,6 @@ def test_names_are_durable_before_current_changes(tmp_path: Path, names: Names) 
 
 
 def test_quarantine_never_overwrites(tmp_path: Path) -> None:
-    """A second generation of the same name gets the next counter."""
     folder = founded(tmp_path / "data")
     name = folder.generation_directory.name
     (folder.path / "quarantine" / f"{name}-1").mkdir()
@@ -68,11 +65,10 @@ def test_quarantine_never_overwrites(tmp_path: Path) -> None:
     folder.close()
 
 
-# -- marks
+# Marker files
 
 
-def test_marks_are_durable_and_can_be_cleared(tmp_path: Path) -> None:
-    """A mark outlives the process that set it."""
+def test_markers_are_durable_and_can_be_cleared(tmp_path: Path) -> None:
     folder = founded(tmp_path / "data")
     folder.write_marker("frozen", {"reason": "forced bootstrap"})
     again = reopened(folder)
@@ -85,8 +81,7 @@ def test_marks_are_durable_and_can_be_cleared(tmp_path: Path) -> None:
     last.close()
 
 
-def test_a_mark_of_another_generation_does_not_count(tmp_path: Path) -> None:
-    """A folder that was restored beside a frozen or contested node is neither."""
+def test_marker_of_another_generation_is_ignored(tmp_path: Path) -> None:
     folder = founded(tmp_path / "data")
     for name in ("frozen", "contested"):
         folder.write_marker(name, {"reason": "then"})
@@ -102,9 +97,9 @@ def test_a_mark_of_another_generation_does_not_count(tmp_path: Path) -> None:
     again.close()
 
 
-def test_suspect_folder_waits_for_a_reboot(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """After a failed fsync the node does not start in the same boot; in the next one it does, and
-    the mark is gone."""
+def test_directory_is_refused_after_failed_fsync_until_reboot(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     folder = founded(tmp_path / "data")
     folder.mark_suspect("fsync: Input/output error")
     folder.close()
@@ -120,8 +115,7 @@ def test_suspect_folder_waits_for_a_reboot(tmp_path: Path, monkeypatch: pytest.M
     again.close()
 
 
-def test_who_left_the_parent_is_remembered(tmp_path: Path) -> None:
-    """Only voters of the parent that left for this very generation count."""
+def test_only_parent_voters_that_left_for_this_generation_count(tmp_path: Path) -> None:
     folder = founded(tmp_path / "data")
     assert folder.header is not None
     value = folder.header.to_value()
@@ -135,11 +129,10 @@ def test_who_left_the_parent_is_remembered(tmp_path: Path) -> None:
     again.close()
 
 
-# -- what is kept
+# Retention
 
 
-def test_spool_is_emptied_at_start(tmp_path: Path) -> None:
-    """Files under way at the time of a crash are nobody's."""
+def test_spool_is_emptied_at_startup(tmp_path: Path) -> None:
     folder = opened(tmp_path / "data")
     (folder.spool / "half").mkdir()
     (folder.spool / "half" / "file").write_text("x")
@@ -149,8 +142,8 @@ def test_spool_is_emptied_at_start(tmp_path: Path) -> None:
     reopened(again).close()
 
 
-def test_half_a_backup_is_removed_at_start(tmp_path: Path) -> None:
-    """Its run begins anew, under another name: nothing would ever replace it."""
+def test_partial_backup_is_removed_at_startup(tmp_path: Path) -> None:
+    """The rerun uses another name, so nothing would ever replace it."""
     folder = opened(tmp_path / "data")
     for name in ("a.tar.gz", "b.tar.gz.partial"):
         (folder.backups / name).write_text("x")
@@ -169,10 +162,9 @@ def test_half_a_backup_is_removed_at_start(tmp_path: Path) -> None:
     ],
 )
 @pytest.mark.parametrize("where", ["generations", "quarantine"])
-def test_old_ones_are_kept_long_enough(
+def test_newest_three_and_last_seven_days_are_kept(
     tmp_path: Path, where: str, ages_d: list[int], kept: int
 ) -> None:
-    """At least three, and all of the last seven days; the newest first."""
     folder = founded(tmp_path / "data")
     for age in ages_d:
         path = folder.path / where / f"0-{age}"
@@ -184,8 +176,7 @@ def test_old_ones_are_kept_long_enough(
     again.close()
 
 
-def test_replaced_generation_counts_from_its_replacement(tmp_path: Path) -> None:
-    """A generation that a restore replaced is young again: it was current a moment ago."""
+def test_replaced_generation_ages_from_its_replacement(tmp_path: Path) -> None:
     folder = founded(tmp_path / "data")
     assert folder.header is not None
     old = folder.generation_directory
@@ -198,8 +189,7 @@ def test_replaced_generation_counts_from_its_replacement(tmp_path: Path) -> None
     again.close()
 
 
-def test_time_counts_from_when_it_was_put_away(tmp_path: Path) -> None:
-    """A generation that served for a year is kept for seven days after it was left."""
+def test_quarantined_generation_ages_from_its_quarantine(tmp_path: Path) -> None:
     folder = founded(tmp_path / "data")
     os.utime(folder.generation_directory, (0, 0))
     for age in (8, 9, 10):

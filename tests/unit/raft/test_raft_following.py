@@ -1,4 +1,4 @@
-"""A node that does not lead, and the callers who want something of the cluster through it."""
+"""Tests for requests through a follower that has no quorum."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.harness.raft_bench import RaftBench, members
 
 
 def refusal(bench: RaftBench, cut: str = "") -> ReadOnly:
-    """How a write through node a ends at once."""
+    """Return the error with which a write through node a fails."""
     refused = bench.write("a", 1)
     bench.run(0.2, cut)
     error = refused.exception(0)
@@ -18,8 +18,7 @@ def refusal(bench: RaftBench, cut: str = "") -> ReadOnly:
     return error
 
 
-def test_calls_wait_for_the_first_quorum() -> None:
-    """A node that has just started has heard nobody yet: that says nothing of the others."""
+def test_requests_wait_for_the_first_quorum_after_startup() -> None:
     bench = RaftBench()
     node = bench.start("a", members("abc"))
     write, read = bench.write("a", 1), node.reads.submit()
@@ -33,16 +32,14 @@ def test_calls_wait_for_the_first_quorum() -> None:
     assert read.result(0) and len(order.result(0)) == 3
 
 
-def test_a_quorum_that_does_not_come_is_a_loss() -> None:
-    """Then nobody waits any more, and hears of the last way out."""
+def test_requests_fail_once_the_first_quorum_times_out() -> None:
     bench = RaftBench()
     bench.start("a", members("abc"))
     bench.run(FIRST_QUORUM_S + 0.2)
     assert "--force-bootstrap" in str(refusal(bench).hint)
 
 
-def test_a_lost_quorum_is_told_at_once() -> None:
-    """The others are gone, and this node had heard them."""
+def test_lost_quorum_fails_writes_immediately() -> None:
     bench = RaftBench()
     bench.start_cluster()
     bench.stop("b")
@@ -51,8 +48,8 @@ def test_a_lost_quorum_is_told_at_once() -> None:
     assert "--force-bootstrap" in str(refusal(bench).hint)
 
 
-def test_nobody_is_sent_to_a_forced_restore_while_the_others_run() -> None:
-    """Their machines take connections; they hang, or do not reach this node, and may be whole."""
+def test_no_forced_bootstrap_hint_while_peers_accept_connections() -> None:
+    """They may be hung or partitioned, with their data intact."""
     bench = RaftBench()
     bench.start_cluster()
     bench.run(2.0, cut="bc")

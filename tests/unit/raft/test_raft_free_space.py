@@ -1,4 +1,4 @@
-"""When a node on a full disk tries its log again."""
+"""Tests for resuming the log after a full disk."""
 
 from __future__ import annotations
 
@@ -11,15 +11,14 @@ from heroctl_core.raft.log import entry_log
 from heroctl_core.raft.log.entry_log import DiskSpaceMonitor
 
 
-def test_the_log_may_try_again_when_there_is_room(
+def test_free_space_is_polled_once_a_second_after_disk_full(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Looked at once a second, and never while nothing is missing."""
-    found = DiskSpaceMonitor(tmp_path)
-    assert not found.has_space_again(0.0)
-    found.record_disk_full(LogFull("no space"), 10.0)
+    monitor = DiskSpaceMonitor(tmp_path)
+    assert not monitor.has_space_again(0.0)
+    monitor.record_disk_full(LogFull("no space"), 10.0)
     monkeypatch.setattr(entry_log, "_NEEDED_BYTES", 1 << 62)
-    assert not found.has_space_again(11.0)
+    assert not monitor.has_space_again(11.0)
     monkeypatch.setattr(entry_log, "_NEEDED_BYTES", 0)
-    assert not found.has_space_again(11.9)
-    assert found.has_space_again(12.0)
+    assert not monitor.has_space_again(11.9)
+    assert monitor.has_space_again(12.0)

@@ -1,4 +1,4 @@
-"""Hostile inputs, the short form of scripts/fuzz; and that nothing is ever unpickled."""
+"""A short run of scripts/fuzz, and checks that nothing is ever unpickled."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.harness.hostile_inputs import PeerInputFuzzer
 ROOT = Path(__file__).parents[3]
 PICKLING = {"pickle", "cPickle", "_pickle", "dill", "marshal", "shelve", "copyreg"}
 
-# In a process of its own: whatever would unpickle ends it.
+# This runs in a separate process, which exits on any attempt to unpickle.
 NO_PICKLE = """
 import pickle, _pickle, sys
 def never(*_, **__):
@@ -43,8 +43,7 @@ print("nothing was unpickled")
 """
 
 
-def test_no_spoiled_input_does_more_than_end_its_connection() -> None:
-    """Ten thousand greetings, hellos and frames, spoiled from a seed that differs each time."""
+def test_corrupt_input_only_closes_its_connection() -> None:
     seed = random.SystemRandom().randrange(2**32)
     attack = PeerInputFuzzer(random.Random(seed))
     for number in range(10_000):
@@ -57,16 +56,13 @@ def test_no_spoiled_input_does_more_than_end_its_connection() -> None:
     assert attack.outcomes["met: peer"] > 0, "no hello came as far as the judgement"
 
 
-def test_nothing_is_unpickled(tmp_path: Path) -> None:
-    """Neither what a peer sends nor our own log: with every way to unpickle gone, a cluster elects,
-    replicates and installs, and a node reads its log back."""
+def test_cluster_and_log_work_with_unpickling_disabled(tmp_path: Path) -> None:
     command = [sys.executable, "-c", NO_PICKLE, str(ROOT), str(tmp_path / "data")]
     ended = subprocess.run(command, capture_output=True, text=True, timeout=100, check=False)
     assert "nothing was unpickled" in ended.stdout, ended.stdout + ended.stderr
 
 
-def test_no_module_of_ours_can_unpickle() -> None:
-    """None imports what could, or asks for it by name."""
+def test_no_module_imports_a_pickling_library() -> None:
     for path in (*ROOT.glob("heroctl_core/**/*.py"), *ROOT.glob("heroctl_cli/**/*.py")):
         for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
             names: set[str] = set()

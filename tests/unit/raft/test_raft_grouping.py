@@ -1,4 +1,4 @@
-"""When a leader composes its next entry: what waits for what, and that no wait is long."""
+"""Tests for group commit, which decides when a leader appends its next entry."""
 
 from __future__ import annotations
 
@@ -20,8 +20,7 @@ from tests.harness.raft_bench import RaftBench
 MOST = 512
 
 
-def test_a_write_that_comes_alone_leaves_at_once() -> None:
-    """Also the next one of the only caller, and any when nothing is under way."""
+def test_lone_write_is_sent_immediately() -> None:
     grouping = GroupCommit(MOST)
     assert grouping.get_delay(5.0, 1, in_flight=False) is None
     grouping.on_batch_sent()
@@ -29,8 +28,7 @@ def test_a_write_that_comes_alone_leaves_at_once() -> None:
     assert grouping.get_delay(5.1, 1, in_flight=False) is None
 
 
-def test_what_comes_while_an_entry_is_under_way_waits_for_its_commit() -> None:
-    """Until the commit, or a millisecond, or until there are enough for a whole entry."""
+def test_write_waits_for_in_flight_commit_timeout_or_full_batch() -> None:
     grouping = GroupCommit(MOST)
     assert grouping.get_delay(5.0, 1, in_flight=True) == BatchDelay(5.0 + COMMIT_WAIT_S, MOST)
     assert grouping.get_delay(5.0, MOST, in_flight=True) is None
@@ -41,8 +39,7 @@ def test_what_comes_while_an_entry_is_under_way_waits_for_its_commit() -> None:
     assert grouping.get_delay(late, 1, in_flight=True) == BatchDelay(late + COMMIT_WAIT_S, MOST)
 
 
-def test_callers_that_were_answered_may_come_back_first() -> None:
-    """Those that waited meanwhile leave together with them."""
+def test_batch_waits_for_callers_that_were_just_answered() -> None:
     grouping = GroupCommit(MOST)
     grouping.record_answered_callers(5.0, 10, 6)
     assert grouping.get_delay(5.0, 6, in_flight=False) == BatchDelay(5.0 + CALLERS_WAIT_S, 16)
@@ -50,8 +47,8 @@ def test_callers_that_were_answered_may_come_back_first() -> None:
     assert grouping.get_delay(5.0, 16, in_flight=False) is None
 
 
-def test_nobody_waits_for_more_than_enough() -> None:
-    """A disk that waits for the last of many callers does nothing."""
+def test_number_of_awaited_callers_is_capped() -> None:
+    """The disk is idle while the leader waits."""
     grouping = GroupCommit(MOST)
     grouping.record_answered_callers(5.0, 10 * CALLERS_AWAITED_MAX, 0)
     assert grouping.get_delay(5.0, CALLERS_AWAITED_MAX - 1, in_flight=False) == BatchDelay(
@@ -60,8 +57,7 @@ def test_nobody_waits_for_more_than_enough() -> None:
     assert grouping.get_delay(5.0, CALLERS_AWAITED_MAX, in_flight=False) is None
 
 
-def test_callers_that_do_not_come_back_are_left_alone_for_a_while() -> None:
-    """A service whose callers write once in a while pays the wait once in a while."""
+def test_waiting_pauses_after_callers_fail_to_return() -> None:
     grouping = GroupCommit(MOST)
     grouping.record_answered_callers(5.0, 10, 6)
     late = 5.0 + CALLERS_WAIT_S
@@ -75,8 +71,7 @@ def test_callers_that_do_not_come_back_are_left_alone_for_a_while() -> None:
     assert grouping.get_delay(again, 6, in_flight=False) == BatchDelay(again + CALLERS_WAIT_S, 16)
 
 
-def test_no_write_waits_longer_than_both_waits_together() -> None:
-    """Commits come one behind the other, and whoever they answer does not come back."""
+def test_total_delay_is_bounded_by_both_waits() -> None:
     grouping = GroupCommit(MOST)
     end_s = 5.0 + COMMIT_WAIT_S + CALLERS_WAIT_S
     for step in range(200):
@@ -90,8 +85,7 @@ def test_no_write_waits_longer_than_both_waits_together() -> None:
     assert hold is None
 
 
-def test_a_leader_that_leads_again_begins_anew() -> None:
-    """What waited in an earlier term is no reason to wait, or not to, in this one."""
+def test_group_commit_state_is_reset_in_a_new_term() -> None:
     bench = RaftBench()
     leader = bench.start_cluster()
     before = leader.leadership._group_commit
@@ -101,8 +95,7 @@ def test_a_leader_that_leads_again_begins_anew() -> None:
     assert leader.leadership._group_commit is not before
 
 
-def test_writes_under_way_together_share_entries() -> None:
-    """A cluster: three writes while the first is under way are one entry, when it is committed."""
+def test_concurrent_writes_share_an_entry() -> None:
     bench = RaftBench()
     leader = bench.start_cluster()
     before = leader.log.entries[-1][1]
@@ -123,8 +116,7 @@ def test_writes_under_way_together_share_entries() -> None:
 
 
 @pytest.mark.parametrize("letters", ["a", "abc"])
-def test_a_leader_sleeps_no_longer_than_what_waits(letters: str) -> None:
-    """A lone voter never waits; among several the next turn comes when the wait is over."""
+def test_leader_wakes_when_the_batch_delay_ends(letters: str) -> None:
     bench = RaftBench()
     leader = bench.start_cluster(letters)
     bench.write("a", 1)
@@ -138,8 +130,8 @@ def test_a_leader_sleeps_no_longer_than_what_waits(letters: str) -> None:
     assert future.done() if letters == "a" else leader.log.entries[-1][1] == entries + 1
 
 
-def test_callers_are_awaited_alone_only_when_nothing_is_under_way() -> None:
-    """The next answer may commit an entry: the network cannot wait for callers then."""
+def test_callers_get_priority_only_when_nothing_is_in_flight() -> None:
+    """Otherwise the next response from a peer may commit an entry and must not be delayed."""
     bench = RaftBench()
     leader = bench.start_cluster()
     bench.write("a", 1)

@@ -1,4 +1,4 @@
-"""The guard's table, case by case with its edges, and that no follower under it loses anything."""
+"""Tests for the AppendEntries guard: each case of its table, and a safety property."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ from heroctl_core.raft.guard import (
     find_format_error,
 )
 
-# The follower of the table: first index 10, last 20, committed up to 15. Terms: 10..12 are of
-# term 1, 13..17 of term 2, 18..20 of term 3; its own term is 4.
+# The follower's log has indexes 10 to 20 and is committed up to 15. Entries 10..12 have term 1,
+# 13..17 term 2, and 18..20 term 3. The follower is in term 4.
 FIRST, LAST, COMMITTED, TERM = 10, 20, 15, 4
-LONGEST_ENTRY_BYTES = limits.ENTRY_BYTES + limits.ENTRY_OVERHEAD_BYTES  # as 0.5.0 wrote them
+LONGEST_ENTRY_BYTES = limits.ENTRY_BYTES + limits.ENTRY_OVERHEAD_BYTES  # 0.5.0 wrote such entries.
 
 
 def term_at(index: int) -> int:
-    """The terms of the follower's log; asking for another index is a mistake of the guard."""
+    """Return the term of an entry in the follower's log, and fail for any other index."""
     assert FIRST <= index <= LAST, f"the guard asked for index {index}"
     return 1 if index <= 12 else 2 if index <= 17 else 3
 
@@ -35,12 +35,12 @@ FACTS = LocalRaftState(TERM, False, None, FIRST, LAST, COMMITTED, term_at)
 
 
 def held(first: int, last: int) -> tuple[Entry, ...]:
-    """Entries as the follower has them."""
+    """Return entries that the follower has."""
     return tuple((b"\x00", index, term_at(index)) for index in range(first, last + 1))
 
 
 def new(first: int, last: int, term: int = 4) -> tuple[Entry, ...]:
-    """Entries that the follower lacks."""
+    """Return entries that the follower is missing."""
     return tuple((b"\x00", index, term) for index in range(first, last + 1))
 
 
@@ -52,22 +52,22 @@ def message(
     term: int = TERM,
     prev_term: int | None = None,
 ) -> AppendEntries:
-    """A leader's message; `prev_term` is what the follower has unless said."""
+    """Return an AppendEntries message whose `prev_term` matches the follower by default."""
     if prev_term is None:
         inside = previous is not None and FIRST <= previous <= LAST
         prev_term = term_at(previous) if inside and previous is not None else 1
     return AppendEntries(term, previous, prev_term, entries, commit)
 
 
-def told(commit: int, next_index: int, *, success: bool) -> AppendVerdict:
-    """H(commit) and the guard's own answer."""
+def answered(commit: int, next_index: int, *, success: bool) -> AppendVerdict:
+    """Return a verdict that forwards a heartbeat with `commit` and has the guard's own response."""
     return AppendVerdict(
         AppendEntries(TERM, None, 0, (), commit), AppendResponse(next_index, success)
     )
 
 
-def handed(previous: int, entries: tuple[Entry, ...], commit: int) -> AppendVerdict:
-    """A message for pysyncobj, which answers itself."""
+def forwarded(previous: int, entries: tuple[Entry, ...], commit: int) -> AppendVerdict:
+    """Return a verdict that forwards the message to pysyncobj, which responds itself."""
     return AppendVerdict(AppendEntries(TERM, previous, term_at(previous), entries, commit))
 
 
@@ -79,53 +79,56 @@ CASES: dict[str, tuple[AppendEntries, AppendVerdict]] = {
         AppendVerdict(stale=True),
     ),
     # 3: nothing in it is above the commit index
-    "3 ends below": (message(11, held(12, 14)), told(15, 16, success=True)),
-    "3 ends at": (message(11, held(12, 15)), told(15, 16, success=True)),
-    "3 empty at": (message(15), told(15, 16, success=True)),
-    "3 all before the log": (message(3, new(4, 9, 1)), told(15, 16, success=True)),
-    "3 the leader's commit index is higher": (message(14, commit=99), told(15, 16, success=True)),
+    "3 ends below": (message(11, held(12, 14)), answered(15, 16, success=True)),
+    "3 ends at": (message(11, held(12, 15)), answered(15, 16, success=True)),
+    "3 empty at": (message(15), answered(15, 16, success=True)),
+    "3 all before the log": (message(3, new(4, 9, 1)), answered(15, 16, success=True)),
+    "3 the leader's commit index is higher": (
+        message(14, commit=99),
+        answered(15, 16, success=True),
+    ),
     # 4: begins below the commit index and goes beyond
-    "4 all held": (message(14, held(15, 17)), told(12, 18, success=True)),
-    "4 more than held": (message(12, held(13, 20) + new(21, 22)), handed(20, new(21, 22), 12)),
+    "4 all held": (message(14, held(15, 17)), answered(12, 18, success=True)),
+    "4 more than held": (message(12, held(13, 20) + new(21, 22)), forwarded(20, new(21, 22), 12)),
     "4 begins before the log": (
         message(5, (*new(6, 9, 1), *held(10, 20), *new(21, 21))),
-        handed(20, new(21, 21), 12),
+        forwarded(20, new(21, 21), 12),
     ),
-    "4 differs above": (message(14, held(15, 16) + new(17, 18)), handed(16, new(17, 18), 12)),
+    "4 differs above": (message(14, held(15, 16) + new(17, 18)), forwarded(16, new(17, 18), 12)),
     # 5: there is a gap
-    "5 a gap of one": (message(21, prev_term=3), told(15, 21, success=False)),
-    "5 a wide gap": (message(90, new(91, 92), prev_term=4), told(15, 21, success=False)),
-    # 6: the entry before is another one
-    "6 run inside": (message(20, prev_term=4), told(15, 18, success=False)),
-    "6 run of one": (message(18, prev_term=4), told(15, 18, success=False)),
-    "6 run reaches the commit index": (message(16, prev_term=1), told(15, 16, success=False)),
-    "6 run reaches below": (message(17, prev_term=1), told(15, 16, success=False)),
+    "5 a gap of one": (message(21, prev_term=3), answered(15, 21, success=False)),
+    "5 a wide gap": (message(90, new(91, 92), prev_term=4), answered(15, 21, success=False)),
+    # 6: the previous entry has another term
+    "6 run inside": (message(20, prev_term=4), answered(15, 18, success=False)),
+    "6 run of one": (message(18, prev_term=4), answered(15, 18, success=False)),
+    "6 run reaches the commit index": (message(16, prev_term=1), answered(15, 16, success=False)),
+    "6 run reaches below": (message(17, prev_term=1), answered(15, 16, success=False)),
     # 7a: everything is here
-    "7a empty": (message(20, commit=18), told(18, 21, success=True)),
-    "7a in the middle": (message(16, commit=99), told(16, 17, success=True)),
-    "7a entries held": (message(15, held(16, 18), commit=99), told(18, 19, success=True)),
-    "7a to the end": (message(15, held(16, 20), commit=19), told(19, 21, success=True)),
+    "7a empty": (message(20, commit=18), answered(18, 21, success=True)),
+    "7a in the middle": (message(16, commit=99), answered(16, 17, success=True)),
+    "7a entries held": (message(15, held(16, 18), commit=99), answered(18, 19, success=True)),
+    "7a to the end": (message(15, held(16, 20), commit=19), answered(19, 21, success=True)),
     # 7b: goes beyond the end
-    "7b appends": (message(20, new(21, 23), commit=99), handed(20, new(21, 23), 23)),
+    "7b appends": (message(20, new(21, 23), commit=99), forwarded(20, new(21, 23), 23)),
     "7b overlaps": (
         message(16, held(17, 20) + new(21, 21), commit=18),
-        handed(20, new(21, 21), 18),
+        forwarded(20, new(21, 21), 18),
     ),
     # 7c: the first difference
-    "7c right above the commit index": (message(15, new(16, 17)), handed(15, new(16, 17), 12)),
+    "7c right above the commit index": (message(15, new(16, 17)), forwarded(15, new(16, 17), 12)),
     "7c in the middle": (
         message(16, held(17, 18) + new(19, 20), commit=99),
-        handed(18, new(19, 20), 20),
+        forwarded(18, new(19, 20), 20),
     ),
-    "7c at the last": (message(19, new(20, 20), commit=99), handed(19, new(20, 20), 20)),
+    "7c at the last": (message(19, new(20, 20), commit=99), forwarded(19, new(20, 20), 20)),
     # 8: no previous index
-    "8 heartbeat": (message(None, commit=99), told(15, 16, success=False)),
+    "8 heartbeat": (message(None, commit=99), answered(15, 16, success=False)),
 }
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_the_table(case: str) -> None:
-    """Every case of docs/explanation/raft.md, at its edges."""
+def test_guard_matches_the_documented_cases(case: str) -> None:
+    """The cases are listed in docs/explanation/raft.md."""
     given_message, verdict = CASES[case]
     assert evaluate_append_entries("a", given_message, FACTS) == verdict
 
@@ -139,15 +142,13 @@ STOPS = {
 
 
 @pytest.mark.parametrize("case", STOPS)
-def test_a_contradiction_to_what_is_committed_stops_the_node(case: str) -> None:
-    """Whoever is right, one state machine has applied what the cluster never agreed on."""
+def test_conflict_with_a_committed_entry_stops_the_node(case: str) -> None:
     assert "differs from the leader's" in (
         evaluate_append_entries("a", STOPS[case], FACTS).fatal_reason or ""
     )
 
 
-def test_a_difference_below_the_log_is_not_seen() -> None:
-    """What is in the dump only cannot be compared, and does not need to be."""
+def test_entries_below_the_log_are_not_compared() -> None:
     strange = message(3, (*new(4, 9, 1),), prev_term=1)
     assert evaluate_append_entries("a", strange, FACTS).fatal_reason is None
 
@@ -163,10 +164,10 @@ def test_a_difference_below_the_log_is_not_seen() -> None:
         (True, "me", 5, False),
     ],
 )
-def test_two_leaders_of_one_term_stop_the_node(
+def test_two_leaders_in_one_term_stop_the_node(
     leading: bool, leader: str | None, term: int, stops: bool
 ) -> None:
-    """Case 2; a newer term has its own leader."""
+    """This is case 2."""
     facts = FACTS._replace(leading=leading, leader=leader)
     verdict = evaluate_append_entries("a", message(20, term=term), facts)
     assert (verdict.fatal_reason is not None) == stops
@@ -189,14 +190,13 @@ MALFORMED = {
 
 
 @pytest.mark.parametrize("case", MALFORMED)
-def test_rubbish_cuts_the_peer_off(case: str) -> None:
-    """Case 0: no honest leader sends it, whatever the terms are."""
+def test_malformed_message_disconnects_the_peer(case: str) -> None:
+    """This is case 0."""
     assert evaluate_append_entries("a", MALFORMED[case], FACTS).disconnect_reason
     assert find_format_error(MALFORMED[case])
 
 
-def test_the_longest_entry_and_all_kinds_are_good() -> None:
-    """The limit itself is allowed."""
+def test_longest_entry_and_all_entry_kinds_are_accepted() -> None:
     entries = tuple(
         (data, index, 4) for index, data in enumerate((b"\x00", b"\x01", b"\x02\x80"), 21)
     )
@@ -204,12 +204,12 @@ def test_the_longest_entry_and_all_kinds_are_good() -> None:
     assert find_format_error(message(20, (*entries, longest))) is None
 
 
-# -- the property: a leader's log and a follower's, with messages of any age in any order
+# Property: a follower receives messages of any age in any order.
 
 
 @dataclass
 class Model:
-    """A follower as pysyncobj makes it: what is handed on truncates, appends and commits."""
+    """A model of a pysyncobj follower that truncates, appends and commits what is forwarded."""
 
     log: list[Entry]
     committed: int = 1
@@ -240,10 +240,10 @@ ANCHOR: Entry = (b"\x01", 1, 0)
 
 @st.composite
 def histories(draw: st.DrawFn) -> list[tuple[str, AppendEntries, int]]:
-    """Messages of three leaders in turn, in any order, some twice: (sender, message, commit).
+    """Generate messages of three successive leaders, reordered and partly duplicated.
 
-    Each leader's log holds what was committed before and replaces any tail; the number is the
-    commit index that its log had when the message was sent.
+    Each item is (sender, message, length of the sender's log). Each leader's log keeps what was
+    committed before and replaces any tail.
     """
     log: list[Entry] = [ANCHOR]
     committed = 1
@@ -269,11 +269,10 @@ def histories(draw: st.DrawFn) -> list[tuple[str, AppendEntries, int]]:
 
 @given(histories())
 @settings(max_examples=400, deadline=None)
-def test_a_follower_never_loses_what_is_committed(
+def test_follower_never_loses_committed_entries(
     history: list[tuple[str, AppendEntries, int]],
 ) -> None:
-    """Whatever comes late, twice or in another order, its log keeps its committed part, and a
-    success is only said for what is equal to the leader's."""
+    """It also acknowledges only entries that equal the leader's."""
     truth: dict[tuple[int, int], Entry] = {}
     for _, given_message, _ in history:
         for entry in given_message.entries:

@@ -1,4 +1,4 @@
-"""The orderly end of a node: another one leads, what waits is written, and patience ends."""
+"""Tests for graceful shutdown: leadership transfer and draining of writes."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from tests.harness.raft_bench import RaftBench
 
 
 def call(function: Callable[[], bool]) -> Future[bool]:
-    """The engine's thread, which is this one."""
+    """Run `function` on this thread, which stands in for the engine thread."""
     future: Future[bool] = Future()
     future.set_result(function())
     return future
 
 
-def end(bench: RaftBench, node: RaftNode, monkeypatch: pytest.MonkeyPatch) -> float:
-    """Hands over while everybody works; how long it took by the bench's clock."""
+def shut_down(bench: RaftBench, node: RaftNode, monkeypatch: pytest.MonkeyPatch) -> float:
+    """Transfer leadership and drain while the cluster runs; return the simulated duration."""
     began_s = bench.clock.monotonic_s()
     monkeypatch.setattr(time, "sleep", lambda _: bench.run(0.01))
     monkeypatch.setattr(node.admin_requests, "_wake", lambda: bench.run(0.3))
@@ -30,26 +30,23 @@ def end(bench: RaftBench, node: RaftNode, monkeypatch: pytest.MonkeyPatch) -> fl
     return bench.clock.monotonic_s() - began_s
 
 
-def test_a_leader_hands_over(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nobody has to wait for an election timeout."""
+def test_leader_transfers_leadership_on_shutdown(monkeypatch: pytest.MonkeyPatch) -> None:
     bench = RaftBench()
     leader = bench.start_cluster()
-    end(bench, leader, monkeypatch)
+    shut_down(bench, leader, monkeypatch)
     assert not leader.leading
     assert any(node.leading for node in bench.nodes.values())
 
 
-def test_what_waits_at_a_follower_is_written(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The leader gets it first."""
+def test_follower_drains_its_pending_writes(monkeypatch: pytest.MonkeyPatch) -> None:
     bench = RaftBench()
     bench.start_cluster()
     written = bench.write("b", 1)
-    end(bench, bench.nodes["b"], monkeypatch)
+    shut_down(bench, bench.nodes["b"], monkeypatch)
     assert written.result(0) == Applied(1)
 
 
-def test_a_stop_waits_two_election_timeouts_at_most(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nobody leads, so what waits here will not be written."""
+def test_shutdown_waits_at_most_two_election_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
     bench = RaftBench()
     bench.start_cluster()
     written = bench.write("b", 1)
@@ -58,13 +55,12 @@ def test_a_stop_waits_two_election_timeouts_at_most(monkeypatch: pytest.MonkeyPa
     node = bench.nodes["b"]
     monkeypatch.setattr(node.proposals, "fail_unsent", lambda _: None)
     monkeypatch.setattr(node.proposals, "fail_sent", lambda _: None)
-    assert 2.0 <= end(bench, node, monkeypatch) < 2.1
+    assert 2.0 <= shut_down(bench, node, monkeypatch) < 2.1
     assert not written.done()
 
 
-def test_a_lone_voter_has_nobody_to_wait_for(monkeypatch: pytest.MonkeyPatch) -> None:
-    """An embedded node ends at once."""
+def test_single_voter_shuts_down_immediately(monkeypatch: pytest.MonkeyPatch) -> None:
     bench = RaftBench()
     leader = bench.start_cluster("a")
-    assert end(bench, leader, monkeypatch) == 0.0
+    assert shut_down(bench, leader, monkeypatch) == 0.0
     assert leader.leading

@@ -1,4 +1,4 @@
-"""Who talks to whom: what a hello says, and what follows from two of them."""
+"""Tests for parsing hellos and classifying peers."""
 
 from __future__ import annotations
 
@@ -41,21 +41,18 @@ OTHER = replace(ME, member_id="m2", boot_nonce="boot-2", name="node-2")
         (replace(OTHER, lineage=((1, "r1"),), removed=(("m1", 7),)), Relation.OLDER),
     ],
 )
-def test_the_relation(theirs: Hello, relation: Relation) -> None:
-    """Cluster, key and lineage decide; a longer lineage wins only when it contains the shorter."""
+def test_relation_follows_from_cluster_key_and_lineage(theirs: Hello, relation: Relation) -> None:
     assert classify_peer(ME, theirs).relation is relation
 
 
-def test_an_empty_node_meets_others() -> None:
-    """Both empty: they may found a cluster; one is a cluster: it is the host."""
+def test_empty_node_sees_a_host_or_another_empty_node() -> None:
     empty = replace(ME, cluster_id="", lineage=())
     assert classify_peer(empty, OTHER).relation is Relation.HOST
     both = classify_peer(empty, replace(OTHER, cluster_id="", lineage=()))
     assert both.relation is Relation.BOTH_EMPTY
 
 
-def test_a_removed_member_is_refused_and_told() -> None:
-    """By every member that knows of it; an entry says at which index."""
+def test_removed_member_is_refused_and_learns_of_it() -> None:
     knows = replace(ME, removed=(("m2", 7),))
     assert classify_peer(knows, OTHER).reason == "it was removed from the cluster at index 7"
     assert classify_peer(OTHER, knows).relation is Relation.REMOVED
@@ -70,13 +67,11 @@ def test_a_removed_member_is_refused_and_told() -> None:
         (replace(OTHER, member_id="m1"), "a data directory was copied"),
     ],
 )
-def test_a_refusal_says_why(theirs: Hello, words: str) -> None:
-    """An operator reads it in the status."""
+def test_refusal_has_a_reason(theirs: Hello, words: str) -> None:
     assert words in classify_peer(ME, theirs).reason
 
 
-def test_judging_is_the_same_from_both_sides() -> None:
-    """Nobody thinks that it is a peer of one who refuses it."""
+def test_classification_is_symmetric() -> None:
     mirror = {Relation.NEWER: Relation.OLDER, Relation.OLDER: Relation.NEWER}
     mirror |= {Relation.JOINER: Relation.HOST, Relation.HOST: Relation.JOINER}
     lineages = [(), ((1, "r1"),), ((1, "r1"), (2, "r2")), ((1, "r1"), (2, "x"))]
@@ -92,8 +87,7 @@ def test_judging_is_the_same_from_both_sides() -> None:
     ("longer", "shorter", "contained"),
     [((1, 2, 3), (1, 2), True), ((1, 2), (1, 2), True), ((1, 2), (1, 3), False), ((1,), (), True)],
 )
-def test_containment(longer: Any, shorter: Any, contained: bool) -> None:
-    """A lineage continues another when it begins with it."""
+def test_lineage_extends_its_prefixes(longer: Any, shorter: Any, contained: bool) -> None:
     assert extends_lineage(longer, shorter) is contained
 
 
@@ -101,31 +95,28 @@ NEWER = {"confirmed", "contested", "extensions", "members", "oldest_protocol", "
          "release", "seals"}  # fmt: skip
 
 
-def wire(hello: Hello) -> dict[str, Any]:
-    """The hello as it arrives: lists for tuples."""
+def to_wire(hello: Hello) -> dict[str, Any]:
+    """Return the hello as it arrives, with lists instead of tuples."""
     value = hello.to_value()
     value["lineage"] = [list(pair) for pair in value["lineage"]]
     value["left"] = [list(pair) for pair in value["left"]]
     return value
 
 
-def test_a_hello_arrives_as_it_was_sent() -> None:
-    """Through lists, as msgpack makes them."""
+def test_hello_round_trips() -> None:
     hello = replace(ME, left=(("m0", "r2"),), header={"format": 1}, suspended=True)
-    assert parse_hello(wire(hello)) == hello
+    assert parse_hello(to_wire(hello)) == hello
 
 
-def test_a_node_of_the_release_before_says_less() -> None:
-    """It knows the oldest commands, and nothing of what came into the hello later."""
-    said = wire(ME)
+def test_older_hello_gets_defaults_for_newer_fields() -> None:
+    said = to_wire(ME)
     for name in NEWER:
         del said[name]
     assert parse_hello(said) == replace(ME, release="", seals=False, schema=1)
 
 
-def test_a_node_of_the_release_after_says_more() -> None:
-    """What we do not know of is passed over, as long as it still speaks our protocol."""
-    said = wire(ME) | {"protocol": 7, "schema": 5, "release": "9.0", "mood": ["good"]}
+def test_newer_hello_is_accepted_if_protocols_overlap() -> None:
+    said = to_wire(ME) | {"protocol": 7, "schema": 5, "release": "9.0", "mood": ["good"]}
     assert parse_hello(said) == replace(ME, protocol=7, schema=5, release="9.0")
     with pytest.raises(ValueError, match="the peer speaks protocol 5 to 7, this node speaks 3"):
         parse_hello(said | {"oldest_protocol": 5})
@@ -133,8 +124,7 @@ def test_a_node_of_the_release_after_says_more() -> None:
         parse_hello(said | {"protocol": 1, "oldest_protocol": 1})
 
 
-def test_a_greeting_of_another_release_is_understood() -> None:
-    """By the same rule, before the hello: it says neither more nor less than it did."""
+def test_greeting_is_accepted_if_protocols_overlap() -> None:
     greeting = Greeting("prod", "node-b", "key", bytes(NONCE_BYTES), True)
     value = cast("dict[str, Any]", greeting.to_frame()[1])
     assert parse_greeting(value | {"protocol": 7, "mood": 1}) == greeting
@@ -164,23 +154,20 @@ def test_a_greeting_of_another_release_is_understood() -> None:
         {"contested": None},
     ],
 )
-def test_a_malformed_hello_is_refused(wrong: dict[str, Any]) -> None:
-    """With a ValueError, whatever is wrong."""
+def test_malformed_hello_is_rejected(wrong: dict[str, Any]) -> None:
     with pytest.raises(ValueError, match=r"malformed hello|speaks protocol"):
-        parse_hello(wire(ME) | wrong)
+        parse_hello(to_wire(ME) | wrong)
 
 
 @pytest.mark.parametrize("value", [None, [], "hello", {}])
-def test_what_is_no_hello_is_refused(value: object) -> None:
-    """The first frame of a stranger can be anything."""
+def test_arbitrary_value_is_rejected_as_hello(value: object) -> None:
     with pytest.raises(ValueError, match="protocol"):
         parse_hello(value)
 
 
-def test_a_missing_field_is_refused() -> None:
-    """Each of those that every release says."""
+def test_missing_required_field_is_rejected() -> None:
     for name in set(Hello.__dataclass_fields__) - NEWER:
-        value = wire(ME)
+        value = to_wire(ME)
         del value[name]
         with pytest.raises(ValueError, match=r"hello|protocol"):
             parse_hello(value)

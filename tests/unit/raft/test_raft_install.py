@@ -1,4 +1,4 @@
-"""Snapshot transfer: chunks, windows, what is sent again, and what a receiver takes."""
+"""Tests for snapshot transfer: chunks, windows and retransmission."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.harness.simulated_disk import DumpDisk, SimulatedDumps
 
 
 class Ends:
-    """A sender and a receiver with dumps at the indexes 5 and 9; `sent` holds the frames."""
+    """A sender with snapshots at indexes 5 and 9, and a receiver; `sent` holds the frames."""
 
     def __init__(self) -> None:
         self.clock = ManualClock()
@@ -30,27 +30,26 @@ class Ends:
 
     @staticmethod
     def written(dumps: SimulatedDumps, index: int) -> DumpRef:
-        """A dump on the sender's disk."""
+        """Write a snapshot to the sender's disk."""
         dumps.start_write(index, 1, members("ab"), StateMachine())
         while (ref := dumps.poll_written()) is None:
             pass
         return ref
 
     def work(self, ref: DumpRef) -> list[list[object]]:
-        """The chunks that the sender sends now."""
+        """Return the chunks that the sender sends now."""
         self.sent.clear()
         self.sender.send_chunks({"b"}, ref, 1)
         return list(self.sent)
 
     def arrive(self, frames: list[list[object]]) -> None:
-        """Brings chunks to the receiver, and its answers back."""
+        """Deliver chunks to the receiver and its acknowledgements to the sender."""
         for _, _, identity, offset, data in frames:
             held = self.receiver.receive("a", identity, offset, data)  # type: ignore[arg-type]
             self.sender.handle_ack("b", identity[2], held)  # type: ignore[index]
 
 
-def test_a_dump_arrives_in_chunks_a_window_at_a_time() -> None:
-    """And is loaded when it is whole."""
+def test_snapshot_is_sent_in_windows_of_chunks_and_loaded() -> None:
     ends = Ends()
     offsets = []
     while frames := ends.work(ends.new):
@@ -66,8 +65,7 @@ def test_a_dump_arrives_in_chunks_a_window_at_a_time() -> None:
     assert loaded.ref == ends.new
 
 
-def test_without_an_answer_the_window_is_sent_again() -> None:
-    """After a second, from what was acknowledged."""
+def test_unacknowledged_window_is_resent_after_a_second() -> None:
     ends = Ends()
     first = ends.work(ends.new)
     ends.arrive(first[:1])
@@ -78,16 +76,15 @@ def test_without_an_answer_the_window_is_sent_again() -> None:
     assert ends.work(ends.new)[0][3] == DUMP_CHUNK_BYTES
 
 
-def test_a_transfer_goes_on_although_there_is_a_newer_dump() -> None:
-    """Or a follower on a slow line would never get one whole."""
+def test_transfer_continues_despite_a_newer_snapshot() -> None:
+    """Otherwise a follower on a slow link would never get a complete one."""
     ends = Ends()
     ends.arrive(ends.work(ends.old))
     ends.clock.advance(0.9)
     assert all(frame[2][0] == 5 for frame in ends.work(ends.new))  # type: ignore[index]
 
 
-def test_a_follower_that_does_not_take_an_old_dump_gets_the_newest() -> None:
-    """It has as much already; the log now begins behind that."""
+def test_unacknowledged_old_snapshot_is_replaced_by_the_newest() -> None:
     ends = Ends()
     ends.work(ends.old)
     ends.clock.advance(1.01)
@@ -97,16 +94,15 @@ def test_a_follower_that_does_not_take_an_old_dump_gets_the_newest() -> None:
 
 
 @pytest.mark.parametrize("away_s", [0.1, 30.0])
-def test_a_transfer_goes_on_where_the_connection_broke(away_s: float) -> None:
-    """With nothing sent twice but what was under way, although there is a newer dump by now."""
+def test_transfer_resumes_after_a_reconnect(away_s: float) -> None:
     ends = Ends()
     first = ends.work(ends.old)
     ends.arrive(first[:2])
-    ends.sender.send_chunks(set(), ends.new, 1)  # the connection broke; two chunks never arrived
+    ends.sender.send_chunks(set(), ends.new, 1)  # The connection broke and lost two chunks.
     ends.clock.advance(away_s)
     ends.sender.send_chunks(set(), ends.new, 1)
     rest = ends.work(ends.new)
-    assert ends.work(ends.new) == []  # the same again only when time for an answer is over
+    assert ends.work(ends.new) == []  # Nothing is resent before the timeout.
     ends.arrive(rest)
     while frames := ends.work(ends.new):
         rest += frames
@@ -116,8 +112,7 @@ def test_a_transfer_goes_on_where_the_connection_broke(away_s: float) -> None:
     assert ends.receiver.loading_for == "a"
 
 
-def test_a_whole_transfer_does_not_wait() -> None:
-    """Who needs a dump again after it has got one gets the newest, at once."""
+def test_completed_transfer_is_followed_by_the_newest_snapshot() -> None:
     ends = Ends()
     while frames := ends.work(ends.old):
         ends.arrive(frames)
@@ -126,8 +121,7 @@ def test_a_whole_transfer_does_not_wait() -> None:
     assert (frames[0][2][0], frames[0][3]) == (9, 0)  # type: ignore[index]
 
 
-def test_a_follower_that_lost_what_it_had_gets_it_again_at_once() -> None:
-    """It was started again, and says that it has nothing."""
+def test_restarted_follower_gets_the_snapshot_from_the_start() -> None:
     ends = Ends()
     first = ends.work(ends.old)
     ends.arrive(first)
@@ -136,8 +130,7 @@ def test_a_follower_that_lost_what_it_had_gets_it_again_at_once() -> None:
     assert [frame[3] for frame in ends.work(ends.old)] == [frame[3] for frame in first]
 
 
-def test_half_a_transfer_waits_a_minute() -> None:
-    """Then the file is let go, and who comes back gets the newest dump from its beginning."""
+def test_interrupted_transfer_is_dropped_after_a_minute() -> None:
     ends = Ends()
     ends.arrive(ends.work(ends.old)[:2])
     ends.clock.advance(60.1)
@@ -146,8 +139,7 @@ def test_half_a_transfer_waits_a_minute() -> None:
     assert (frames[0][2][0], frames[0][3]) == (9, 0)  # type: ignore[index]
 
 
-def test_chunks_that_are_late_or_missing_do_no_harm() -> None:
-    """Only the next byte is taken; the answer says which."""
+def test_out_of_order_chunks_are_ignored() -> None:
     ends = Ends()
     frames = ends.work(ends.new)
     ends.arrive([frames[0], frames[2], frames[0]])
@@ -156,8 +148,7 @@ def test_chunks_that_are_late_or_missing_do_no_harm() -> None:
     assert ends.receiver._offset == ends.receiver._size
 
 
-def test_another_dump_begins_at_its_beginning() -> None:
-    """The middle of one cannot go on in another."""
+def test_different_snapshot_must_start_at_offset_zero() -> None:
     ends = Ends()
     old, new = ends.work(ends.old), None
     ends.arrive(old[:1])
@@ -169,16 +160,15 @@ def test_another_dump_begins_at_its_beginning() -> None:
     assert ends.receiver._ref == ends.new
 
 
-def test_two_dumps_of_one_index_are_not_mixed() -> None:
-    """Another leader's has other bytes; its checksum is part of what it is."""
+def test_snapshots_with_the_same_index_are_not_mixed() -> None:
+    """Another leader's snapshot has different bytes, so the checksum is part of its identity."""
     receiver = Ends().receiver
     assert receiver.receive("a", [9, 1, "aa", "9-1.dump", 10], 0, b"12345") == 5
     assert receiver.receive("c", [9, 1, "bb", "9-1.dump", 10], 5, b"67890") == 0
     assert receiver.receive("c", [9, 1, "bb", "9-1.dump", 10], 0, b"1234567") == 7
 
 
-def test_more_bytes_than_announced_are_refused() -> None:
-    """A peer that lies about the size is cut off."""
+def test_more_bytes_than_declared_are_rejected() -> None:
     ends = Ends()
     with pytest.raises(ValueError, match="longer than its declared size"):
         ends.receiver.receive("a", [9, 1, "00", "9-1.dump", 10], 0, bytes(11))

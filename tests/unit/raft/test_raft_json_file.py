@@ -1,4 +1,4 @@
-"""Small JSON files: their checksum, and every single bit that may flip in them."""
+"""Tests for the checksums of small JSON files."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def file(tmp_path: Path) -> Path:
 
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A data folder with three voters, a mark and a receipt."""
+    """Create a data directory with three voters, a marker and a receipt."""
     path = tmp_path_factory.mktemp("folder") / "data"
     opened = DataDirectory.open(path, node_name="node-1", cluster_name="prod")
     opened.bootstrap_cluster("prod", {c * 32: (f"node-{c}", f"127.0.0.1:710{c}") for c in "123"})
@@ -35,8 +35,8 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return path
 
 
-def flips(path: Path) -> Iterator[tuple[int, int]]:
-    """Leaves the file with each of its bits flipped, one after the other, then as it was."""
+def flip_each_bit(path: Path) -> Iterator[tuple[int, int]]:
+    """Flip each bit of the file in turn, then restore it."""
     whole = path.read_bytes()
     for at in range(len(whole)):
         for bit in range(8):
@@ -50,14 +50,12 @@ def flips(path: Path) -> Iterator[tuple[int, int]]:
 @pytest.mark.parametrize(
     "name", ["node.json", "generations/*/header.json", "left.json", "receipt.json"]
 )
-def test_every_flipped_bit_is_noticed(folder: Path, name: str, tmp_path: Path) -> None:
-    """Exhaustively: no single bit changes what is read, nor makes a file without a checksum of it.
-    The error names the file and the way out."""
+def test_every_flipped_bit_is_detected(folder: Path, name: str, tmp_path: Path) -> None:
     (source,) = folder.glob(name)
     path = tmp_path / source.name
     shutil.copy(source, path)
     unnoticed = []
-    for place in flips(path):
+    for place in flip_each_bit(path):
         try:
             read_json(path)
         except Damaged as error:
@@ -69,12 +67,13 @@ def test_every_flipped_bit_is_noticed(folder: Path, name: str, tmp_path: Path) -
     assert read_json(path) == read_json(source)
 
 
-def test_a_folder_with_a_flipped_bit_is_not_opened(folder: Path) -> None:
-    """Neither for a node nor for an offline command."""
+def test_directory_with_a_flipped_bit_does_not_open(folder: Path) -> None:
     for name in ("node.json", "generations/*/header.json"):
         (path,) = folder.glob(name)
         at, _bit = next(
-            (at, bit) for at, bit in flips(path) if bit == 0 and path.read_bytes()[at] == ord("0")
+            (at, bit)
+            for at, bit in flip_each_bit(path)
+            if bit == 0 and path.read_bytes()[at] == ord("0")
         )
         whole = bytearray(path.read_bytes())
         with pytest.raises(Damaged, match=path.name):
@@ -86,30 +85,28 @@ def test_a_folder_with_a_flipped_bit_is_not_opened(folder: Path) -> None:
     DataDirectory.open_existing(folder).close()
 
 
-def test_what_is_written_is_read(file: Path) -> None:
-    """The two keys of the checksum are not part of the value, and stay out of the next write."""
+def test_value_round_trips_without_the_checksum_keys(file: Path) -> None:
     assert read_json(file) == VALUE
     write_json(file, read_json(file))
     assert read_json(file) == VALUE
 
 
-def test_a_file_of_an_older_release_is_read(file: Path) -> None:
-    """It has no checksum; also when somebody has written it by hand."""
+def test_file_without_a_checksum_is_read(file: Path) -> None:
+    """Older releases wrote none."""
     for indent in (None, 1, 2):
         file.write_text(json.dumps(VALUE, indent=indent))
         assert read_json(file) == VALUE
 
 
-def test_an_older_release_reads_the_file(file: Path) -> None:
-    """It is the same JSON object with two keys more, so going back one release is possible."""
+def test_checksum_only_adds_two_keys(file: Path) -> None:
+    """An older release can therefore read the file."""
     value = json.loads(file.read_text())
     assert {key: value[key] for key in VALUE} == VALUE
     assert set(value) - set(VALUE) == {"sha256", "sha256_of"}
 
 
 @pytest.mark.parametrize("gone", ["sha256", "sha256_of"])
-def test_half_a_checksum_is_none(file: Path, gone: str) -> None:
-    """A file that has one of the two keys lost the other one."""
+def test_one_missing_checksum_key_is_damage(file: Path, gone: str) -> None:
     value = json.loads(file.read_text())
     del value[gone]
     file.write_text(json.dumps(value, indent=1, sort_keys=True) + "\n")
@@ -120,8 +117,7 @@ def test_half_a_checksum_is_none(file: Path, gone: str) -> None:
 @pytest.mark.parametrize(
     "text", [b"", b"{", b"[]", b"1" * 5000, b"[" * 100_000, b"\xff\xfe{}", b'{"sha256": 1}']
 )
-def test_what_is_no_json_object(file: Path, text: bytes) -> None:
-    """Empty, cut, something else, nested without end: Damaged, never another error."""
+def test_non_object_content_is_damage(file: Path, text: bytes) -> None:
     file.write_bytes(text)
     with pytest.raises(Damaged, match=r"mark\.json is (not valid JSON|not a JSON object|corrupt)"):
         read_json(file)

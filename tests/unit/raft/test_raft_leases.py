@@ -1,4 +1,4 @@
-"""The leader's memory of locks: pure, with numbers for the time."""
+"""Tests for the leader's lease tracking and lock wait queues."""
 
 from __future__ import annotations
 
@@ -12,8 +12,7 @@ A, B, C = b"a" * 16, b"b" * 16, b"c" * 16
 HELD = {A: ("invoices", 10_000, False), B: ("reports", 20_000, False)}
 
 
-def test_a_lease_ends_its_ttl_after_it_was_heard_last() -> None:
-    """Not a moment earlier; the drop names lock and lease."""
+def test_lease_expires_one_ttl_after_its_last_renewal() -> None:
     leases = LeaseTracker()
     assert leases.collect_expired(HELD, 0.0, 0.0) == []
     leases.record_renewals([A], HELD, 4.0)
@@ -23,18 +22,17 @@ def test_a_lease_ends_its_ttl_after_it_was_heard_last() -> None:
     assert leases.collect_expired(HELD, 20.0, 0.0) == [["reports", B]]
 
 
-def test_who_is_about_to_be_dropped_is_renewed_no_more() -> None:
-    """The drop is in this leader's log; a yes would be given for a lock that is free then."""
+def test_expired_lease_cannot_be_renewed() -> None:
+    """Its drop is already in the leader's log."""
     leases = LeaseTracker()
     leases.collect_expired(HELD, 0.0, 0.0)
     leases.collect_expired(HELD, 10.0, 0.0)
     leases.record_renewals([A, B], HELD, 10.1)
     assert leases.filter_valid_leases([A, B, C], HELD) == {B}
-    assert leases.collect_expired(HELD, 25.0, 0.0) == []  # once is enough
+    assert leases.collect_expired(HELD, 25.0, 0.0) == []  # It is reported only once.
 
 
-def test_a_broken_lock_ends_although_its_holder_lives() -> None:
-    """Its ttl counts from the last renewal before that."""
+def test_broken_lock_expires_despite_renewals() -> None:
     leases = LeaseTracker()
     leases.record_renewals([A], HELD, 1.0)
     broken = {A: ("invoices", 10_000, True)}
@@ -44,17 +42,15 @@ def test_a_broken_lock_ends_although_its_holder_lives() -> None:
     assert leases.collect_expired(broken, 11.0, 0.0) == [["invoices", A]]
 
 
-def test_a_leader_that_was_stopped_gives_everybody_time() -> None:
-    """Nobody could be heard meanwhile."""
+def test_leader_pause_extends_all_leases() -> None:
     leases = LeaseTracker()
     leases.collect_expired(HELD, 0.0, 0.0)
     assert leases.collect_expired(HELD, 60.0, 60.0) == []
     assert leases.collect_expired(HELD, 70.0, 60.0) == [["invoices", A]]
 
 
-def test_a_renewal_may_come_before_its_row() -> None:
-    """This node has not applied the take yet, and its holder was told of it elsewhere: he has his
-    time from when it has. Nothing is kept of leases that never get a row."""
+def test_renewal_may_arrive_before_the_lock_is_applied() -> None:
+    """The TTL starts when the lock is applied, and renewals of unknown leases are not stored."""
     leases = LeaseTracker()
     leases.record_renewals([A, C], {}, 3.0)
     assert not leases._renewed_at_s
@@ -64,8 +60,7 @@ def test_a_renewal_may_come_before_its_row() -> None:
     assert leases.collect_expired(HELD, 14.0, 0.0) == [["invoices", A]]
 
 
-def test_a_drop_has_a_bound(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The rest is due at once."""
+def test_expiry_batch_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "TRANSACTION_OPERATIONS", 1)
     leases = LeaseTracker()
     leases.collect_expired(HELD, 0.0, 0.0)
@@ -75,7 +70,7 @@ def test_a_drop_has_a_bound(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class Queue:
-    """Who waits for one lock."""
+    """The wait queue of one lock."""
 
     def __init__(self) -> None:
         self.turns = LockWaitQueues()
@@ -83,17 +78,19 @@ class Queue:
 
     def ask(self, waiter: bytes, waited_s: float = 0.0) -> bool:
         asked = Waiter(waiter, "invoices", f"web-{waiter[:1].decode()}", int(waited_s * 1000))
-        told = self.turns.poll_waiters([asked], lambda _: self.is_held, self.changes, self.now_s)
-        assert told <= {waiter}
-        return bool(told)
+        notified = self.turns.poll_waiters(
+            [asked], lambda _: self.is_held, self.changes, self.now_s
+        )
+        assert notified <= {waiter}
+        return bool(notified)
 
     def free(self) -> None:
         self.is_held = False
         self.changes += 1
 
 
-def test_who_has_waited_longest_is_told_first() -> None:
-    """By what he says, so that his place outlives a change of leader."""
+def test_longest_waiter_is_notified_first() -> None:
+    """Waiters report their own waiting time, so their position survives a leader change."""
     queue = Queue()
     assert not any([queue.ask(A, 1), queue.ask(B, 5), queue.ask(C, 3)])
     assert [each.holder for each in queue.turns.list_waiters(queue.now_s)] == [
@@ -105,8 +102,7 @@ def test_who_has_waited_longest_is_told_first() -> None:
     assert [queue.ask(A), queue.ask(C), queue.ask(B), queue.ask(C)] == [False, False, True, False]
 
 
-def test_the_next_is_told_as_soon_as_the_lock_was_taken_and_let_go() -> None:
-    """Or after a moment, when the one who was told does not take it."""
+def test_next_waiter_is_notified_after_release_or_timeout() -> None:
     queue = Queue()
     queue.ask(A, 2), queue.ask(B, 1)
     queue.free()
@@ -119,8 +115,7 @@ def test_the_next_is_told_as_soon_as_the_lock_was_taken_and_let_go() -> None:
     assert queue.ask(C)
 
 
-def test_who_does_not_ask_waits_no_more() -> None:
-    """His place goes to the next after two seconds."""
+def test_waiter_that_stops_polling_loses_its_place() -> None:
     queue = Queue()
     queue.ask(A, 9)
     queue.now_s += 1.0
@@ -132,8 +127,9 @@ def test_who_does_not_ask_waits_no_more() -> None:
     assert queue.ask(B)
 
 
-def test_who_is_beyond_the_limit_may_try_when_nobody_waits(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The memory is bounded; the lock is not his for that."""
+def test_waiter_beyond_the_limit_may_try_when_the_queue_is_empty(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(limits, "LOCK_WAITERS", 1)
     queue = Queue()
     queue.ask(A), queue.ask(B)
@@ -145,12 +141,15 @@ def test_who_is_beyond_the_limit_may_try_when_nobody_waits(monkeypatch: pytest.M
     assert queue.ask(B)
 
 
-def test_who_is_beyond_the_limit_is_answered_while_others_are_forgotten(
+def test_waiter_beyond_the_limit_is_handled_while_others_expire(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """An error here would end the engine of the leader."""
     monkeypatch.setattr(limits, "LOCK_WAITERS", 1)
-    turns, asked = LockWaitQueues(), [Waiter(B, "invoices", "web-b"), Waiter(C, "reports", "web-c")]
-    turns.poll_waiters([Waiter(A, "invoices", "web-a")], lambda _: True, 0, 100.0)
-    turns.poll_waiters(asked, lambda _: True, 0, 102.0)
-    assert turns.poll_waiters(asked, lambda _: False, 0, 102.1) == {B, C}
+    queues, asked = (
+        LockWaitQueues(),
+        [Waiter(B, "invoices", "web-b"), Waiter(C, "reports", "web-c")],
+    )
+    queues.poll_waiters([Waiter(A, "invoices", "web-a")], lambda _: True, 0, 100.0)
+    queues.poll_waiters(asked, lambda _: True, 0, 102.0)
+    assert queues.poll_waiters(asked, lambda _: False, 0, 102.1) == {B, C}

@@ -1,4 +1,4 @@
-"""The words about what a node takes into quarantine."""
+"""Tests for the summary of commands that a node takes into quarantine."""
 
 from __future__ import annotations
 
@@ -14,8 +14,7 @@ def entry(index: int, *commands: Command) -> Entry:
     return b"\x00" + pack([1, envelopes]), index, 1
 
 
-def test_commands_behind_what_is_known_are_named() -> None:
-    """By kind and name, in order; neither what is known, nor entries without commands."""
+def test_commands_after_the_known_index_are_listed() -> None:
     log = [
         (b"\x01", 1, 0),
         entry(2, PutJob("known", b"", {}, None)),
@@ -26,16 +25,14 @@ def test_commands_behind_what_is_known_are_named() -> None:
     assert summarize_abandoned_commands(log, 4) == ""
 
 
-def test_of_many_only_the_newest_are_named() -> None:
-    """The number is of all."""
+def test_only_the_newest_commands_are_listed() -> None:
     log = [entry(i, PutJob(f"j{i}", b"", {}, None)) for i in range(1, 31)]
-    words = summarize_abandoned_commands(log, 0)
-    assert words.startswith("30 commands: 10 older ones, PutJob j11, ")
-    assert words.endswith(", PutJob j30")
+    summary = summarize_abandoned_commands(log, 0)
+    assert summary.startswith("30 commands: 10 older ones, PutJob j11, ")
+    assert summary.endswith(", PutJob j30")
 
 
-def test_a_command_of_another_release_is_counted() -> None:
-    """It cannot be named here."""
+def test_command_from_another_release_is_counted() -> None:
     strange = b"\x00" + pack([1, [pack([9999, 1, bytes(16), 1, "a", "b", []])]])
     assert (
         summarize_abandoned_commands([(strange, 5, 1)], 4)

@@ -1,4 +1,4 @@
-"""Locks in a cluster: renewals that write nothing, drops by the leader, and who may say yes."""
+"""Tests for lock renewal, expiry and granting in a cluster."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ ONE, OTHER = b"1" * 16, b"2" * 16
 
 
 class Cluster(RaftBench):
-    """Three nodes, led by a, and a lock of 5 s."""
+    """Three nodes, led by a, with one lock whose TTL is 5 s."""
 
     def __init__(self, letters: str = "abc") -> None:
         super().__init__()
@@ -47,17 +47,16 @@ class Cluster(RaftBench):
         return self.nodes[through].admin_requests.renew_leases(leases, ())
 
     def renew(self, through: str, *leases: bytes) -> frozenset[bytes]:
-        asked = self.ask(through, *leases)
+        request = self.ask(through, *leases)
         self.run(0.1)
-        return asked.result(0).alive
+        return request.result(0).alive
 
     def holds(self, letter: str = "a", name: str = "invoices") -> bool:
         return self.nodes[letter].machine.get(LOCKS, name) is not None
 
 
 @pytest.mark.parametrize("through", ["a", "b"], ids=["the leader", "a follower"])
-def test_a_renewal_costs_no_log_entry(through: str) -> None:
-    """As long as they come the lock is held; without them it is free one ttl later, everywhere."""
+def test_renewal_appends_no_log_entry(through: str) -> None:
     bench = Cluster()
     last = bench.list_log_positions("a")[-1]
     for _ in range(5):
@@ -71,8 +70,7 @@ def test_a_renewal_costs_no_log_entry(through: str) -> None:
     assert bench.renew(through, ONE) == frozenset()
 
 
-def test_the_next_leader_gives_a_full_ttl_from_its_election() -> None:
-    """It heard nobody before; a dead holder's lock is free one ttl later."""
+def test_new_leader_grants_a_full_ttl_from_its_election() -> None:
     bench = Cluster()
     bench.run(4.0)
     bench.elect("b")
@@ -82,38 +80,35 @@ def test_the_next_leader_gives_a_full_ttl_from_its_election() -> None:
     assert not bench.holds("b")
 
 
-def test_a_leader_that_was_replaced_says_no_yes() -> None:
-    """It noted the renewal; whoever leads now did not, and could drop the lock by its own memory.
-    So that one is asked."""
+def test_deposed_leader_does_not_confirm_a_renewal() -> None:
+    """The new leader has not seen the renewal and could drop the lock, so it must be asked."""
     bench = Cluster()
-    asked = bench.ask("a", ONE)
-    bench.run_iteration("a")  # noted, and a majority is asked
+    request = bench.ask("a", ONE)
+    bench.run_iteration("a")  # The leader records it and asks a majority.
     bench.sent.clear()
     bench.elect("b", cut="a")
-    assert not asked.done()
+    assert not request.done()
     bench.run(0.5)
     assert bench.nodes["b"].leading
-    assert asked.result(0).alive == {ONE}
+    assert request.result(0).alive == {ONE}
     bench.run(4.7)
-    assert bench.holds("b")  # for it was heard there
+    assert bench.holds("b")  # The new leader received the renewal.
 
 
-def test_the_answer_to_an_old_question_counts_for_nothing() -> None:
-    """Its round is confirmed by the next leader; and the same node may lead again by then."""
+def test_renewal_from_an_earlier_term_is_never_confirmed() -> None:
     bench = Cluster()
-    told: list[Renewal] = []
-    bench.nodes["a"].locks.renew_leases([ONE], [], told.append)
+    responses: list[Renewal] = []
+    bench.nodes["a"].locks.renew_leases([ONE], [], responses.append)
     bench.run_iteration("a")
     bench.sent.clear()
     bench.elect("b")
     bench.run(0.5)
     bench.elect("a")
     bench.run(0.5)
-    assert bench.nodes["a"].leading and told == []
+    assert bench.nodes["a"].leading and responses == []
 
 
-def test_a_lock_that_is_being_dropped_is_not_renewed() -> None:
-    """The row is still there, and no majority has the drop yet."""
+def test_lock_that_is_being_dropped_is_not_renewed() -> None:
     bench = Cluster()
     bench.run(4.9)
     last = bench.list_log_positions("a")[-1]
@@ -124,8 +119,7 @@ def test_a_lock_that_is_being_dropped_is_not_renewed() -> None:
     assert bench.renew("a", ONE) == frozenset()
 
 
-def test_a_stopped_leader_drops_nobody() -> None:
-    """A single server that was stopped for longer than a ttl has heard nobody meanwhile."""
+def test_paused_leader_drops_no_lock() -> None:
     bench = Cluster("a")
     bench.clock.advance(60.0)
     bench.run(0.5)
@@ -134,7 +128,6 @@ def test_a_stopped_leader_drops_nobody() -> None:
 
 
 def test_many_locks_are_dropped_in_few_entries() -> None:
-    """And a second leader finds nothing left to do."""
     bench = Cluster()
     leases = [number.to_bytes(16) for number in range(700)]
     for lease in leases:
@@ -151,8 +144,8 @@ def test_many_locks_are_dropped_in_few_entries() -> None:
 
 
 @pytest.mark.parametrize("through", ["a", "b"], ids=["the leader", "a follower"])
-def test_a_lock_that_is_held_is_refused_without_a_log_entry(through: str) -> None:
-    """With its holder's name. The attempt that took it may be repeated."""
+def test_held_lock_is_refused_without_a_log_entry(through: str) -> None:
+    """A retry of the request that acquired it still succeeds."""
     bench = Cluster()
     last = bench.list_log_positions("a")[-1]
     with pytest.raises(CommandRejected, match="lock invoices is held by web-1") as refused:
@@ -163,8 +156,7 @@ def test_a_lock_that_is_held_is_refused_without_a_log_entry(through: str) -> Non
     assert bench.take(through).result(0) == Applied(1)
 
 
-def test_a_broken_lock_is_free_after_its_ttl() -> None:
-    """Its holder hears no yes any more."""
+def test_broken_lock_is_free_after_its_ttl() -> None:
     bench = Cluster()
     bench.run(3.0)
     assert bench.renew("b", ONE) == {ONE}
@@ -176,15 +168,14 @@ def test_a_broken_lock_is_free_after_its_ttl() -> None:
     assert not bench.holds()
 
 
-def test_who_waits_is_told_when_it_is_his_turn() -> None:
-    """Through any node; and everybody can see who waits."""
+def test_waiter_is_notified_in_order_through_any_node() -> None:
     bench = Cluster()
     first, second = (Waiter(each, "invoices", "web-2", ms) for each, ms in ((ONE, 900), (OTHER, 5)))
 
     def ask(through: str, *waiting: Waiter) -> Renewal:
-        asked = bench.nodes[through].admin_requests.renew_leases((), waiting)
+        request = bench.nodes[through].admin_requests.renew_leases((), waiting)
         bench.run(0.1)
-        return asked.result(0)
+        return request.result(0)
 
     assert ask("b", second).may_try == ask("c", first).may_try == frozenset()
     assert ask("a").waiting == ask("b").waiting == (first, second)
@@ -193,41 +184,40 @@ def test_who_waits_is_told_when_it_is_his_turn() -> None:
     assert ask("c", first).may_try == {ONE}
 
 
-def test_nothing_is_asked_of_a_leader_that_knows_no_locks() -> None:
-    """It would end the connection; the error says what to do."""
+def test_renewal_is_not_sent_to_a_leader_without_lock_support() -> None:
+    """That leader would close the connection."""
     bench = Cluster()
     bench.nodes["b"].schemas["a"] = OLDEST_SCHEMA
-    asked = bench.ask("b", ONE)
+    request = bench.ask("b", ONE)
     bench.run(0.1)
     with pytest.raises(
         NotApplied, match="the leader, node node-a, runs a release that does not support locks"
     ):
-        asked.result(0)
+        request.result(0)
 
 
-def test_a_renewal_ends_without_a_leader() -> None:
-    """Its holder has to know in time, and nothing was done that could be unknown."""
+def test_renewal_without_a_leader_fails_as_not_applied() -> None:
     bench = Cluster()
     bench.stop("a"), bench.stop("c")
-    asked = bench.ask("b", ONE)
+    request = bench.ask("b", ONE)
     bench.run(6.0)
     with pytest.raises(NotApplied):
-        asked.result(0)
+        request.result(0)
     alone: Any = Cluster()
     alone.stop("a")
-    asked = alone.nodes["b"].admin_requests.renew_leases([ONE], ())
+    request = alone.nodes["b"].admin_requests.renew_leases([ONE], ())
     alone.clock.advance(5.0)
     alone.nodes["b"].admin_requests.send_pending()
     alone.nodes["b"].admin_requests.fail_expired()
     with pytest.raises(NoLeader, match="no leader within 5 s"):
-        asked.result(0)
+        request.result(0)
 
 
 @pytest.mark.parametrize(
     ("left_s", "words"), [(math.inf, "not confirmed yet"), (30.0, "grants locks again in 30 s")]
 )
-def test_a_restored_cluster_gives_no_locks_at_first(left_s: float, words: str) -> None:
-    """Holders from before the restore may still believe in theirs."""
+def test_restored_cluster_delays_granting_locks(left_s: float, words: str) -> None:
+    """Holders from before the restore may still believe that they hold theirs."""
     bench = Cluster()
     bench.nodes["a"].locks.grants_from_s = bench.clock.monotonic_s() + left_s
     for through in "ab":
@@ -238,8 +228,7 @@ def test_a_restored_cluster_gives_no_locks_at_first(left_s: float, words: str) -
         assert isinstance(bench.take("b", OTHER, "reports").result(0), Applied)
 
 
-def test_a_take_that_waited_for_a_leader_is_refused_too() -> None:
-    """It came before this node led, and nobody has looked at it since."""
+def test_grant_delay_applies_to_requests_queued_before_election() -> None:
     bench = Cluster()
     for letter in "bc":
         bench.nodes[letter].locks.grants_from_s = bench.clock.monotonic_s() + 60.0

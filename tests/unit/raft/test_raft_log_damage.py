@@ -1,4 +1,4 @@
-"""What the log makes of torn writes, flipped bits, missing and foreign files."""
+"""Tests for the Raft log with torn writes, flipped bits, and missing or foreign files."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def folder(tmp_path: Path) -> Path:
 
 
 def log_with_last_frame(folder: Path, size: int) -> tuple[Path, int, int]:
-    """A log of 5 entries in 4 frames; the file, and where the last frame begins and ends."""
+    """Write 5 entries in 4 frames; return the file and the last frame's start and end."""
     log = RaftLog.create(folder, segment_bytes=SEGMENT)
     fill(log, 3)
     start = frame_ends(folder)
@@ -59,11 +59,10 @@ def log_with_last_frame(folder: Path, size: int) -> tuple[Path, int, int]:
     return last_file(folder), start, frame_ends(folder)
 
 
-def test_torn_at_every_byte(folder: Path) -> None:
-    """However few bytes of the last frame arrived, it is cut off and all before it is there."""
+def test_last_frame_torn_at_any_byte_is_truncated(folder: Path) -> None:
     path, start, _ = log_with_last_frame(folder, 40)
     whole = path.read_bytes()
-    # The log's id is random, so the frame's CRC may end in zeros, which a cut cannot take away.
+    # The log id is random, so the CRC may end in zeros, which truncation cannot change.
     for cut in range(start, len(whole.rstrip(b"\0"))):
         path.write_bytes(whole[:cut] + bytes(len(whole) - cut))
         log = reopened(folder)
@@ -73,8 +72,7 @@ def test_torn_at_every_byte(folder: Path) -> None:
     assert reopened(folder).last_index == 6
 
 
-def test_torn_with_any_subset_of_pages(folder: Path) -> None:
-    """Whatever 4 KiB pages of the last frame arrived: all of them count, fewer are cut off."""
+def test_last_frame_missing_any_pages_is_truncated(folder: Path) -> None:
     path, start, end = log_with_last_frame(folder, 9000)
     whole = path.read_bytes()
     pages = range(start // PAGE, end // PAGE + 1)
@@ -91,8 +89,7 @@ def test_torn_with_any_subset_of_pages(folder: Path) -> None:
         assert not any(path.read_bytes()[start:])
 
 
-def test_log_goes_on_after_a_torn_write(folder: Path) -> None:
-    """After the cut the log takes new entries, also shorter ones, and opens again."""
+def test_log_accepts_entries_after_a_torn_write(folder: Path) -> None:
     path, start, end = log_with_last_frame(folder, 9000)
     whole = path.read_bytes()
     path.write_bytes(whole[: start + 5000] + bytes(len(whole) - start - 5000))
@@ -104,7 +101,7 @@ def test_log_goes_on_after_a_torn_write(folder: Path) -> None:
 
 
 def test_flipped_bit_in_the_last_frame_is_a_torn_write(folder: Path) -> None:
-    """Nothing tells a flipped bit in the last frame from a torn write; nothing before is lost."""
+    """The two cannot be distinguished. Earlier frames are kept."""
     path, start, end = log_with_last_frame(folder, 40)
     whole = path.read_bytes()
     for at in range(start, end):
@@ -115,7 +112,6 @@ def test_flipped_bit_in_the_last_frame_is_a_torn_write(folder: Path) -> None:
 
 
 def test_flipped_bit_in_an_earlier_frame_is_damage(folder: Path) -> None:
-    """A bit that flips anywhere before the last frame is refused; the folder stays as it is."""
     path, start, _ = log_with_last_frame(folder, 40)
     whole = path.read_bytes()
     for at in range(start):
@@ -129,8 +125,7 @@ def test_flipped_bit_in_an_earlier_frame_is_damage(folder: Path) -> None:
         assert path.read_bytes() == flipped
 
 
-def test_damage_names_the_place(folder: Path) -> None:
-    """The error names the file, the offset of the bad frame and that a later one follows."""
+def test_damage_error_names_file_and_offset(folder: Path) -> None:
     path, start, _ = log_with_last_frame(folder, 40)
     whole = bytearray(path.read_bytes())
     whole[start - 10] ^= 1
@@ -140,7 +135,7 @@ def test_damage_names_the_place(folder: Path) -> None:
 
 
 def test_damaged_frame_before_a_torn_one_is_damage(folder: Path) -> None:
-    """The head of a torn frame proves that the frame before it was durable once."""
+    """The header of a torn frame proves that the previous frame was durable."""
     path, start, end = log_with_last_frame(folder, 40)
     whole = bytearray(path.read_bytes())
     whole[start - 10] ^= 1
@@ -151,7 +146,6 @@ def test_damaged_frame_before_a_torn_one_is_damage(folder: Path) -> None:
 
 
 def test_zeroed_sector_in_the_middle_is_damage(folder: Path) -> None:
-    """A hole of zeros is not the end of the log when frames follow it."""
     log = RaftLog.create(folder, segment_bytes=SEGMENT)
     fill(log, 100)
     log.close()
@@ -163,8 +157,7 @@ def test_zeroed_sector_in_the_middle_is_damage(folder: Path) -> None:
         reopened(folder)
 
 
-def test_bytes_that_look_like_frames_are_none(folder: Path) -> None:
-    """A user who stores a whole segment as a value cannot turn a torn write into damage."""
+def test_frames_inside_entry_data_are_not_mistaken_for_frames(folder: Path) -> None:
     other = RaftLog.create(folder.parent / "other", segment_bytes=SEGMENT)
     fill(other, 50)
     other.close()
@@ -194,33 +187,29 @@ class TestSegments:
         assert len(files) >= 4
         return files
 
-    def test_missing_segment_in_the_middle(self, folder: Path, files: list[Path]) -> None:
-        """A gap in the segments' numbers is refused, and nothing is removed."""
+    def test_missing_middle_segment_is_damage(self, folder: Path, files: list[Path]) -> None:
         files[2].unlink()
         before = content(folder)
         with pytest.raises(Damaged, match=f"segment {files[2].name} is missing; entry 2"):
             reopened(folder)
         assert content(folder) == before
 
-    def test_missing_first_segment(self, folder: Path, files: list[Path]) -> None:
-        """The first segment may only be missing when nothing in it is needed."""
+    def test_missing_first_segment_is_damage(self, folder: Path, files: list[Path]) -> None:
         files[0].unlink()
         with pytest.raises(Damaged, match=f"segment {files[0].name} is missing"):
             reopened(folder)
 
-    def test_no_segment(self, folder: Path, files: list[Path]) -> None:
-        """An empty log folder is damage, never a new log."""
+    def test_empty_log_directory_is_damage(self, folder: Path, files: list[Path]) -> None:
         for path in files:
             path.unlink()
         with pytest.raises(Damaged, match="there is no segment"):
             reopened(folder)
 
-    def test_no_folder(self, folder: Path) -> None:
-        """A missing log folder is an error that names it."""
+    def test_missing_log_directory_is_named(self, folder: Path) -> None:
         with pytest.raises(LogFault, match=r"cannot read the log in .*log: [a-z ]+(\nhint: |$)"):
             reopened(folder)
 
-    def test_damage_in_the_last_frame_of_an_earlier_segment(
+    def test_bad_last_frame_of_an_earlier_segment_is_damage(
         self, folder: Path, files: list[Path]
     ) -> None:
         """Only the last segment can end in a torn write."""
@@ -231,28 +220,28 @@ class TestSegments:
         with pytest.raises(Damaged, match=rf"{files[1].name}.*in a later segment"):
             reopened(folder)
 
-    def test_lost_tail_of_an_earlier_segment(self, folder: Path, files: list[Path]) -> None:
-        """Zeros where the last frame of an earlier segment was break the chain."""
+    def test_zeroed_tail_of_an_earlier_segment_is_damage(
+        self, folder: Path, files: list[Path]
+    ) -> None:
         data = files[1].read_bytes()
         end = len(data.rstrip(b"\0"))
         files[1].write_bytes(data[: end - 5050] + bytes(len(data) - end + 5050))
         with pytest.raises(Damaged):
             reopened(folder)
 
-    def test_foreign_file(self, folder: Path, files: list[Path]) -> None:
-        """A file that is not ours is named, not skipped."""
+    def test_foreign_file_is_rejected(self, folder: Path, files: list[Path]) -> None:
         (folder / "notes.txt").write_text("hello")
         with pytest.raises(NotAnArchive, match=r"notes\.txt does not belong"):
             reopened(folder)
 
-    def test_foreign_content_under_our_name(self, folder: Path, files: list[Path]) -> None:
-        """Something else under a segment's name is no segment."""
+    def test_foreign_content_under_a_segment_name_is_rejected(
+        self, folder: Path, files: list[Path]
+    ) -> None:
         files[-1].write_bytes(b"SQLite format 3\0" + bytes(SEGMENT))
         with pytest.raises(NotAnArchive, match="is not a log segment"):
             reopened(folder)
 
-    def test_segment_of_another_log(self, folder: Path, files: list[Path]) -> None:
-        """A segment that was copied from another node's log is refused."""
+    def test_segment_of_another_log_is_rejected(self, folder: Path, files: list[Path]) -> None:
         other = RaftLog.create(folder.parent / "other", segment_bytes=SEGMENT)
         fill(other, 60, size=5000)
         other.close()
@@ -260,43 +249,38 @@ class TestSegments:
         with pytest.raises(NotAnArchive, match="belongs to another log"):
             reopened(folder)
 
-    def test_segment_under_a_wrong_number(self, folder: Path, files: list[Path]) -> None:
-        """A segment knows its number, so a renamed one is seen."""
+    def test_renamed_segment_is_rejected(self, folder: Path, files: list[Path]) -> None:
         files[-1].rename(folder / segments.make_segment_name(len(files) + 1))
         shutil.copy(files[-2], files[-1])
         with pytest.raises(NotAnArchive, match="belongs to another log"):
             reopened(folder)
 
-    def test_shortened_file(self, folder: Path, files: list[Path]) -> None:
-        """A file that was cut is damage, even where only zeros are missing."""
+    def test_truncated_segment_file_is_damage(self, folder: Path, files: list[Path]) -> None:
         with files[-1].open("r+b") as file:
             file.truncate(SEGMENT - 1)
         with pytest.raises(Damaged, match=f"the file has {SEGMENT - 1} of {SEGMENT} bytes"):
             reopened(folder)
 
-    def test_empty_file(self, folder: Path, files: list[Path]) -> None:
-        """An empty file under a segment's name is refused."""
+    def test_empty_segment_file_is_rejected(self, folder: Path, files: list[Path]) -> None:
         files[-1].write_bytes(b"")
         with pytest.raises(ArchiveError, match="is not a log segment"):
             reopened(folder)
 
-    def test_newer_format(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-        """A log of a newer release is refused with both numbers, not called damaged."""
+    def test_newer_format_is_rejected(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         with monkeypatch.context() as newer:
             newer.setattr(segments, "FORMAT", 2)
             RaftLog.create(folder, segment_bytes=SEGMENT).close()
         with pytest.raises(UnsupportedVersion, match="log format 2, this HeroCtl reads up to 1"):
             reopened(folder)
 
-    def test_half_made_segment_is_removed(self, folder: Path, files: list[Path]) -> None:
-        """A segment counts only under its final name."""
+    def test_unfinished_segment_is_removed(self, folder: Path, files: list[Path]) -> None:
         new = folder / (segments.make_segment_name(len(files) + 1) + ".new")
         new.write_bytes(b"half")
         assert reopened(folder).last_index == 61
         assert not new.exists()
 
-    def test_old_segments_that_came_back_are_removed(self, folder: Path) -> None:
-        """A power cut may undo any unlink; what lies below the anchor is not missed."""
+    def test_compacted_segments_that_reappear_are_removed(self, folder: Path) -> None:
+        """A power cut may undo any unlink."""
         log = RaftLog.create(folder, segment_bytes=SEGMENT)
         fill(log, 60, size=5000)
         before = content(folder)
@@ -311,11 +295,10 @@ class TestSegments:
             assert content(folder) == left
 
 
-def test_base_that_does_not_fit_is_damage(folder: Path) -> None:
-    """Rules hold at open: an entry that leaves a gap is refused although its checksums fit."""
+def test_index_gap_with_valid_checksums_is_damage(folder: Path) -> None:
     log = RaftLog.create(folder, segment_bytes=SEGMENT)
     fill(log, 3)
-    log.entries.append((b"", 9, 1))  # a defect of the caller that the checks cannot see
+    log.entries.append((b"", 9, 1))  # This simulates a bug that append cannot see.
     log.append(b"", 10, 1)
     log.sync()
     log.close()

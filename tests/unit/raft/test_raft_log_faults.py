@@ -1,4 +1,4 @@
-"""The log on a disk that fails, is full, or loses power between two of its operations."""
+"""Tests for the Raft log on a disk that fails, fills up or loses power."""
 
 from __future__ import annotations
 
@@ -51,10 +51,7 @@ CALLS: dict[str, Callable[[RaftLog], object]] = {
 
 @pytest.mark.parametrize("operation", ["write", "sync_data"])
 @pytest.mark.parametrize("call", CALLS)
-def test_after_a_failed_sync_everything_is_refused(
-    tmp_path: Path, operation: str, call: str
-) -> None:
-    """One I/O error stops the log for good, also when the disk seems to work again."""
+def test_every_call_fails_after_a_failed_sync(tmp_path: Path, operation: str, call: str) -> None:
     log, disk = make(tmp_path)
     fill(log, 3)
     disk.fail[operation] = BROKEN
@@ -67,8 +64,8 @@ def test_after_a_failed_sync_everything_is_refused(
     log.close()
 
 
-def test_no_space_from_fdatasync_is_a_fault(tmp_path: Path) -> None:
-    """After a failed fdatasync nobody knows what is on the disk, whatever the error says."""
+def test_enospc_from_fdatasync_is_fatal(tmp_path: Path) -> None:
+    """After any failed fdatasync, the content on disk is unknown."""
     log, disk = make(tmp_path)
     fill(log, 3)
     disk.fail["sync_data"] = NO_SPACE
@@ -76,8 +73,7 @@ def test_no_space_from_fdatasync_is_a_fault(tmp_path: Path) -> None:
         log.sync()
 
 
-def test_closed_log_is_refused(tmp_path: Path) -> None:
-    """A call after close is a mistake of the caller, and close may be repeated."""
+def test_closed_log_rejects_calls(tmp_path: Path) -> None:
     log, _ = make(tmp_path)
     log.close()
     log.close()
@@ -86,8 +82,7 @@ def test_closed_log_is_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("operation", ["write", "create", "sync", "rename"])
-def test_full_disk_may_resume(tmp_path: Path, operation: str) -> None:
-    """Without space nothing counts; with space the same sync goes through, in a new segment too."""
+def test_sync_succeeds_again_once_there_is_space(tmp_path: Path, operation: str) -> None:
     log, disk = make(tmp_path)
     fill(log, 3)
     log.sync()
@@ -109,7 +104,6 @@ def test_full_disk_may_resume(tmp_path: Path, operation: str) -> None:
 
 @pytest.mark.parametrize("call", ["set_term", "install", "compact"])
 def test_durable_call_on_a_full_disk_has_no_effect(tmp_path: Path, call: str) -> None:
-    """set_term, install and compact are as if never called when there was no space."""
     log, disk = make(tmp_path)
     fill(log, 3)
     disk.fail["write"] = NO_SPACE
@@ -123,8 +117,7 @@ def test_durable_call_on_a_full_disk_has_no_effect(tmp_path: Path, call: str) ->
     assert (again.entries, again.term, again.vote, again.dump) == before
 
 
-def test_half_written_frame_before_a_new_segment_is_wiped(tmp_path: Path) -> None:
-    """What a write without space left behind does not look like damage once the log goes on."""
+def test_partial_frame_is_wiped_before_starting_a_new_segment(tmp_path: Path) -> None:
     log, disk = make(tmp_path)
     fill(log, 3)
     log.sync()
@@ -140,14 +133,13 @@ def test_half_written_frame_before_a_new_segment_is_wiped(tmp_path: Path) -> Non
         log.sync()
     disk.write = write  # type: ignore[method-assign]
     log.truncate_from(6)
-    fill(log, 1, size=20_000)  # too big for what is left of the segment
+    fill(log, 1, size=20_000)  # This does not fit in the current segment.
     log.sync()
     assert len(list((tmp_path / "log").iterdir())) == 2
     assert reopened(tmp_path).entries == log.entries
 
 
-def test_shorter_frame_over_a_half_written_one(tmp_path: Path) -> None:
-    """A durable call that found no space leaves bytes behind the next, shorter frame."""
+def test_shorter_frame_can_overwrite_a_partial_one(tmp_path: Path) -> None:
     log, disk = make(tmp_path)
     fill(log, 3)
     write = disk.write
@@ -167,8 +159,8 @@ def test_shorter_frame_over_a_half_written_one(tmp_path: Path) -> None:
     assert reopened(tmp_path).entries == log.entries
 
 
-def test_without_space_for_the_zeros_the_frame_counts(tmp_path: Path) -> None:
-    """They only make later writes cheap: what is said of the frame stays true."""
+def test_frame_is_durable_without_space_for_preallocation(tmp_path: Path) -> None:
+    """The zeros only make later writes cheaper."""
     log, disk = make(tmp_path)
     write = disk.write
 
@@ -187,8 +179,7 @@ def test_without_space_for_the_zeros_the_frame_counts(tmp_path: Path) -> None:
     assert (again.entries, again.term, again.vote) == (log.entries, 7, "me")
 
 
-def test_a_disk_that_fails_at_the_zeros_stops_the_log(tmp_path: Path) -> None:
-    """Only a full disk is no reason."""
+def test_io_error_during_preallocation_is_fatal(tmp_path: Path) -> None:
     log, disk = make(tmp_path)
     write = disk.write
 
@@ -204,13 +195,12 @@ def test_a_disk_that_fails_at_the_zeros_stops_the_log(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_what_a_start_finds_survives_a_power_cut(tmp_path: Path, seed: int) -> None:
-    """A process that was killed before its sync left a frame that only the system has. The next
-    one counts it, acknowledges it, and then the power goes."""
+def test_unsynced_frame_found_at_startup_survives_a_power_cut(tmp_path: Path, seed: int) -> None:
+    """A killed process leaves it in the page cache, and the next one acknowledges it."""
     log, disk = make(tmp_path)
-    disk.sync_directory(tmp_path)  # CURRENT names it: it is there for good
+    disk.sync_directory(tmp_path)  # In a node, the log's directory is durable.
     fill(log, 3)
-    killed = disk.stop_at = len(disk.operations) + 2  # the frame and the zeros, not their sync
+    killed = disk.stop_at = len(disk.operations) + 2  # Stop before the sync.
     with pytest.raises(PowerCut):
         log.sync()
     assert disk.operations[killed - 2 :] == ["write", "write"]
@@ -225,8 +215,9 @@ def test_what_a_start_finds_survives_a_power_cut(tmp_path: Path, seed: int) -> N
 @pytest.mark.parametrize(
     ("error", "kind"), [(NO_SPACE, LogFull), (BROKEN, LogFault)], ids=["full", "broken"]
 )
-def test_log_cannot_be_made(tmp_path: Path, error: OSError, kind: type[Exception]) -> None:
-    """Making a log where nothing can be written says so, and can be tried again."""
+def test_failed_create_can_be_retried(
+    tmp_path: Path, error: OSError, kind: type[Exception]
+) -> None:
     disk = CrashDisk()
     disk.fail["create"] = error
     with pytest.raises(kind, match=r"cannot create a log in .*log"):
@@ -235,8 +226,7 @@ def test_log_cannot_be_made(tmp_path: Path, error: OSError, kind: type[Exception
     RaftLog.create(tmp_path / "log", disk=disk).close()
 
 
-def test_log_is_not_made_over_another(tmp_path: Path) -> None:
-    """A folder that has something in it is refused and left alone."""
+def test_create_refuses_a_non_empty_directory(tmp_path: Path) -> None:
     log, _ = make(tmp_path)
     fill(log, 3)
     log.sync()
@@ -245,8 +235,8 @@ def test_log_is_not_made_over_another(tmp_path: Path) -> None:
     assert reopened(tmp_path).last_index == 4
 
 
-def life(log: RaftLog, promise: Callable[[str, object], None]) -> None:
-    """A log's life with every kind of call; says what it was promised, step by step."""
+def run_workload(log: RaftLog, promise: Callable[[str, object], None]) -> None:
+    """Make every kind of call on the log and report each durability guarantee to `promise`."""
     for round_ in range(1, 4):
         log.set_term(round_, "a" * 32)
         promise("term", round_)
@@ -269,19 +259,17 @@ def life(log: RaftLog, promise: Callable[[str, object], None]) -> None:
     promise("last", 1080)
 
 
-def operations_of_a_life(tmp_path: Path) -> int:
+def count_workload_operations(tmp_path: Path) -> int:
     disk = CrashDisk()
     log = RaftLog.create(tmp_path / "count", segment_bytes=SEGMENT, disk=disk)
-    life(log, lambda *_: None)
+    run_workload(log, lambda *_: None)
     log.close()
     return len(disk.operations)
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_power_cut_between_any_two_operations(tmp_path: Path, seed: int) -> None:
-    """Wherever the power fails, and whatever part of the unsynced bytes and names survives, the
-    log opens again and everything it promised is there."""
-    total = operations_of_a_life(tmp_path)
+def test_power_cut_at_any_operation_keeps_synced_data(tmp_path: Path, seed: int) -> None:
+    total = count_workload_operations(tmp_path)
     assert total > 60
     for stop_at in range(total + 1):
         chance = random.Random(seed * 1000 + stop_at)
@@ -291,7 +279,7 @@ def test_power_cut_between_any_two_operations(tmp_path: Path, seed: int) -> None
         disk.stop_at = stop_at
         promised: dict[str, object] = {"term": 0, "last": 1, "dump": None}
         try:
-            life(log, promised.__setitem__)
+            run_workload(log, promised.__setitem__)
         except PowerCut:
             pass
         disk.power_cut(chance)
@@ -300,7 +288,7 @@ def test_power_cut_between_any_two_operations(tmp_path: Path, seed: int) -> None
 
 def check_promises(log: RaftLog, promised: dict[str, object]) -> None:
     assert log.term >= int(str(promised["term"]))
-    # The life truncates three entries before it adds more, which may be the last thing it did.
+    # The workload may have stopped right after a truncation.
     assert log.last_index >= int(str(promised["last"])) - 4
     assert log.entries[-1][2] <= max(log.term, 5)
     if isinstance(promised["dump"], DumpRef):
@@ -316,10 +304,8 @@ def check_promises(log: RaftLog, promised: dict[str, object]) -> None:
     again.close()
 
 
-def test_a_segment_that_cannot_be_removed_ends_the_log(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """On a real disk it is removed beside the loop, so the next one to be removed tells."""
+def test_failed_segment_deletion_is_fatal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Deletion runs in the background, so the next deletion reports the error."""
     log = RaftLog.create(tmp_path / "log", segment_bytes=SEGMENT)
 
     def fail(_disk: Disk, _path: Path) -> None:
@@ -336,10 +322,9 @@ def test_a_segment_that_cannot_be_removed_ends_the_log(
     log.close()
 
 
-def test_segments_are_removed_one_at_a_time_and_close_waits(
+def test_segments_are_deleted_one_at_a_time_and_close_waits(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """While one is being removed the log goes on; afterwards the folder holds only what counts."""
     gate = threading.Event()
     unlink, removed = Disk.unlink, []
 

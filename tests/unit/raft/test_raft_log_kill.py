@@ -1,4 +1,4 @@
-"""The log under SIGKILL: what a process said to be durable is there afterwards."""
+"""Tests that entries reported as durable survive SIGKILL."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def data_of(index: int) -> bytes:
 
 
 def run_and_kill(folder: Path, seed: int, lines: int) -> list[list[str]]:
-    """What the writer said before it was killed after about `lines` lines."""
+    """Kill the writer after about `lines` lines and return its output."""
     source = str(Path(heroctl_core.__file__).parents[1])
     process = subprocess.Popen(
         [sys.executable, str(WRITER), str(folder), str(seed)],
@@ -31,27 +31,25 @@ def run_and_kill(folder: Path, seed: int, lines: int) -> list[list[str]]:
         env={**os.environ, "PYTHONPATH": source},
     )
     assert process.stdout is not None
-    said = [process.stdout.readline() for _ in range(lines)]
+    reports = [process.stdout.readline() for _ in range(lines)]
     process.kill()
-    said += process.stdout.readlines()
+    reports += process.stdout.readlines()
     process.stdout.close()
     process.wait()
-    return [line.split() for line in said if line.endswith("\n")]
+    return [line.split() for line in reports if line.endswith("\n")]
 
 
 @pytest.mark.timeout(90)
-def test_sigkill_under_load(tmp_path: Path) -> None:
-    """Twenty times: kill the writer anywhere; every entry that it reported as synced is there with
-    its content, the term has not gone back, and the next process goes on from there."""
+def test_synced_entries_and_term_survive_repeated_sigkill(tmp_path: Path) -> None:
     chance = random.Random(4)
     folder = tmp_path / "log"
     RaftLog.create(folder, segment_bytes=256 * 1024).close()
     for seed in range(1, ROUNDS + 1):
-        said = run_and_kill(folder, seed, chance.randint(1, 150))
-        assert said
+        reports = run_and_kill(folder, seed, chance.randint(1, 150))
+        assert reports
         log = RaftLog.open(folder, segment_bytes=256 * 1024)
-        for what, index, term in said:
-            assert int(index) <= log.last_index, said[-1]
+        for what, index, term in reports:
+            assert int(index) <= log.last_index, reports[-1]
             assert int(term) <= log.term
             if what == "compacted":
                 assert log.dump is not None

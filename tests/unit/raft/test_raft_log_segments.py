@@ -1,4 +1,4 @@
-"""Which segment files a log keeps: as few as it can, as many as it needs."""
+"""Tests for the creation, preallocation and deletion of log segments."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def dump_at(log: RaftLog, index: int) -> DumpRef:
 
 
 def one_segment_each(folder: Path, count: int) -> RaftLog:
-    """A log in which every entry has a segment of its own: entry n in segment n."""
+    """Create a log in which every entry has its own segment."""
     log = RaftLog.create(folder, segment_bytes=SEGMENT)
     for index in range(2, count + 2):
         log.append(bytes(6000), index, 1)
@@ -40,8 +40,7 @@ def numbers(folder: Path) -> list[int]:
 
 
 @pytest.mark.parametrize("keep_from", range(1, 8))
-def test_compaction_keeps_exactly_what_is_needed(tmp_path: Path, keep_from: int) -> None:
-    """Segments whose last entry is the anchor or below go; the one with the next entry stays."""
+def test_compaction_keeps_exactly_the_needed_segments(tmp_path: Path, keep_from: int) -> None:
     folder = tmp_path / "log"
     log = one_segment_each(folder, 7)
     assert log.last_index == 8
@@ -52,8 +51,7 @@ def test_compaction_keeps_exactly_what_is_needed(tmp_path: Path, keep_from: int)
     assert numbers(folder) == list(range(keep_from, 8))
 
 
-def test_unlinks_are_spread_over_the_syncs(tmp_path: Path) -> None:
-    """One sync removes one file at most, and not before the one before it is gone."""
+def test_each_sync_deletes_at_most_one_segment(tmp_path: Path) -> None:
     folder = tmp_path / "log"
     log = one_segment_each(folder, 7)
     log.compact(dump_at(log, 8), 8)
@@ -68,8 +66,7 @@ def test_unlinks_are_spread_over_the_syncs(tmp_path: Path) -> None:
     assert left[-1] == [7]
 
 
-def test_install_needs_no_older_segment(tmp_path: Path) -> None:
-    """An installed dump makes all older segments superfluous, whatever their indexes were."""
+def test_install_makes_all_older_segments_obsolete(tmp_path: Path) -> None:
     folder = tmp_path / "log"
     log = one_segment_each(folder, 7)
     log.install(DumpRef(9, 2, "0" * 64, "dump-9"))
@@ -78,8 +75,7 @@ def test_install_needs_no_older_segment(tmp_path: Path) -> None:
     assert numbers(folder) == [7]
 
 
-def test_truncated_entries_keep_no_segment(tmp_path: Path) -> None:
-    """A segment full of truncated entries goes with the compaction of what replaced them."""
+def test_segments_of_truncated_entries_are_deleted(tmp_path: Path) -> None:
     folder = tmp_path / "log"
     log = one_segment_each(folder, 7)
     log.truncate_from(3)
@@ -97,8 +93,7 @@ def test_truncated_entries_keep_no_segment(tmp_path: Path) -> None:
     assert reopened(folder).entries == log.entries
 
 
-def test_entry_that_is_bigger_than_a_segment(tmp_path: Path) -> None:
-    """A frame is never split: its segment is as big as it must be."""
+def test_entry_may_be_larger_than_a_segment(tmp_path: Path) -> None:
     folder = tmp_path / "log"
     log = RaftLog.create(folder, segment_bytes=SEGMENT)
     log.append(bytes(100_000), 2, 1)
@@ -110,8 +105,7 @@ def test_entry_that_is_bigger_than_a_segment(tmp_path: Path) -> None:
     assert reopened(folder).entries == log.entries
 
 
-def test_segment_of_an_older_copy_of_the_log(tmp_path: Path) -> None:
-    """A segment that a file backup brought back does not fit the chain, though it is whole."""
+def test_segment_from_a_diverged_copy_is_damage(tmp_path: Path) -> None:
     folder, copy = tmp_path / "log", tmp_path / "copy"
     log = one_segment_each(folder, 3)
     log.close()
@@ -128,11 +122,10 @@ def test_segment_of_an_older_copy_of_the_log(tmp_path: Path) -> None:
         reopened(folder)
 
 
-def test_segment_that_begins_with_another_state(tmp_path: Path) -> None:
-    """What a segment says about the log so far is compared while the older ones are there."""
+def test_mismatched_segment_checkpoint_is_damage(tmp_path: Path) -> None:
     folder = tmp_path / "log"
     log = one_segment_each(folder, 3)
-    log._synced_checkpoint = log._synced_checkpoint._replace(term=7)  # a defect of ours
+    log._synced_checkpoint = log._synced_checkpoint._replace(term=7)  # Simulate a bug.
     log.append(bytes(6000), 5, 1)
     log.sync()
     log.close()
@@ -140,9 +133,8 @@ def test_segment_that_begins_with_another_state(tmp_path: Path) -> None:
         reopened(folder)
 
 
-def test_a_segment_after_a_snapshot_fits_a_commit_index_from_before_it(tmp_path: Path) -> None:
-    """The frame of an install may also carry how far the old log was committed: the segment that
-    is begun next says what the snapshot made of it, and the log must open."""
+def test_log_reopens_after_install_with_a_pending_commit_index(tmp_path: Path) -> None:
+    """The install frame may carry the old log's commit index, unlike the next checkpoint."""
     folder = tmp_path / "log"
     log = RaftLog.create(folder, segment_bytes=SEGMENT)
     for index in range(2, 10):
@@ -157,8 +149,7 @@ def test_a_segment_after_a_snapshot_fits_a_commit_index_from_before_it(tmp_path:
     assert (again.entries, again.commit_index) == (log.entries, 20)
 
 
-def test_large_frames_have_no_zeros_behind_them(tmp_path: Path) -> None:
-    """Each would need its own; small ones behind them have them again."""
+def test_large_frames_are_not_followed_by_preallocation(tmp_path: Path) -> None:
     disk = _Sizes()
     log = RaftLog.create(tmp_path / "log", segment_bytes=16 * ZEROS_AHEAD, disk=disk)
     disk.written.clear()
@@ -171,7 +162,7 @@ def test_large_frames_have_no_zeros_behind_them(tmp_path: Path) -> None:
 
 
 class _Sizes(Disk):
-    """The real disk; notes where each write ends and how many bytes it has."""
+    """A real disk that records the end offset and size of each write."""
 
     def __init__(self) -> None:
         self.written: list[tuple[int, int]] = []
@@ -181,8 +172,7 @@ class _Sizes(Disk):
         super().write(fd, data, offset)
 
 
-def test_zeros_are_written_ahead_now_and_then(tmp_path: Path) -> None:
-    """Most frames overwrite them, in every segment up to its end, and after a start again."""
+def test_zeros_are_preallocated_in_batches(tmp_path: Path) -> None:
     disk = _Sizes()
     segment_bytes = 2 * ZEROS_AHEAD
     log = RaftLog.create(tmp_path / "log", segment_bytes=segment_bytes, disk=disk)
@@ -192,7 +182,7 @@ def test_zeros_are_written_ahead_now_and_then(tmp_path: Path) -> None:
         log.sync()
     ahead = [size for _, size in disk.written if size > 2000]
     assert len(log._segments) == 2
-    assert len(ahead) == 3  # twice in the first segment, once in the second
+    assert len(ahead) == 3  # Twice in the first segment and once in the second.
     assert max(end for end, _ in disk.written) == segment_bytes
     log.close()
     assert all(p.stat().st_size == segment_bytes for p in (tmp_path / "log").iterdir())

@@ -1,4 +1,4 @@
-"""When a restored generation is confirmed: by counting, by an operator, and never by itself."""
+"""Tests for confirming a restored generation by majority or by an operator."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ Make = Callable[[Header], DataDirectory]
 
 @pytest.fixture
 def make(tmp_path: Path) -> Iterator[Make]:
-    """A folder of the member ME whose current generation has that header."""
+    """Return a function that makes a header current in the data directory of member ME."""
     folder = DataDirectory.open(tmp_path / "node", node_name="node-a", cluster_name="prod")
 
     def make_folder(header: Header) -> DataDirectory:
@@ -52,39 +52,40 @@ def make(tmp_path: Path) -> Iterator[Make]:
     folder.close()
 
 
-def test_a_majority_of_the_voters_before_confirms(make: Make) -> None:
-    """The restored node is one of them; a mark for another restore does not count."""
+def test_majority_of_previous_voters_confirms_the_generation(make: Make) -> None:
     folder = make(HEADER)
     assert not markers.is_confirmed(folder)
-    said = describe_unconfirmed_generation(HEADER, folder.get_departed_parent_voters())
-    assert said.startswith(
+    warning = describe_unconfirmed_generation(HEADER, folder.get_departed_parent_voters())
+    assert warning.startswith(
         "UNCONFIRMED: backups are on hold. Waiting for 2 of 3 voters of generation 1 "
     )
-    assert "to rejoin: node-b, node-c. Start them" in said
+    assert "to rejoin: node-b, node-c. Start them" in warning
     folder.record_departures(((B, "another"),))
     assert not markers.is_confirmed(folder)
     folder.record_departures(((B, "second"),))
     assert markers.is_confirmed(folder)
 
 
-def test_a_second_restore_names_the_generation_that_is_fenced() -> None:
-    """Its voters are of before the first one: nodes of their names may serve with other disks."""
+def test_second_restore_names_the_last_confirmed_generation() -> None:
+    """Its voters predate the first restore, and nodes with their names may now have other disks."""
     header = replace(HEADER, lineage=(*HEADER.lineage, Generation(3, "third")))
-    said = describe_unconfirmed_generation(header, frozenset({ME}))
-    assert "the last confirmed generation before 3 to rejoin: node-b" in said
-    assert "with their original disks" in said and "--others-destroyed" in said
+    warning = describe_unconfirmed_generation(header, frozenset({ME}))
+    assert "the last confirmed generation before 3 to rejoin: node-b" in warning
+    assert "with their original disks" in warning and "--others-destroyed" in warning
 
 
 @pytest.mark.parametrize(
     ("header", "confirmed"),
     [
-        (replace(HEADER, lineage=HEADER.lineage[:1], parent=EMPTY), True),  # nothing before it
-        (replace(HEADER, parent=voters(ME)), True),  # it was the only voter
-        (replace(HEADER, parent=EMPTY), False),  # restored into an empty folder
+        # There is no earlier generation.
+        (replace(HEADER, lineage=HEADER.lineage[:1], parent=EMPTY), True),
+        (replace(HEADER, parent=voters(ME)), True),  # It was the only voter.
+        (replace(HEADER, parent=EMPTY), False),  # It was restored into an empty directory.
     ],
 )
-def test_without_others_before(make: Make, header: Header, confirmed: bool) -> None:
-    """An unknown past is no empty one."""
+def test_confirmation_without_other_known_voters(
+    make: Make, header: Header, confirmed: bool
+) -> None:
     folder = make(header)
     assert markers.is_confirmed(folder) is confirmed
     if not confirmed:
@@ -94,8 +95,7 @@ def test_without_others_before(make: Make, header: Header, confirmed: bool) -> N
         )
 
 
-def test_an_operator_confirms_one_generation_only(make: Make) -> None:
-    """Durably; the next restore begins anew."""
+def test_operator_confirmation_applies_to_one_generation(make: Make) -> None:
     folder = make(HEADER)
     markers.confirm_generation(folder, "destroyed")
     assert markers.is_confirmed(folder)
@@ -104,8 +104,7 @@ def test_an_operator_confirms_one_generation_only(make: Make) -> None:
     assert not markers.is_confirmed(folder)
 
 
-def test_what_an_empty_folder_promised(make: Make) -> None:
-    """Whom it left and for whom; a folder that serves a generation promises nothing."""
+def test_departure_record_applies_only_to_an_empty_directory(make: Make) -> None:
     folder = make(HEADER)
     mark = {"generation": 1, "restore_id": "first", "member_id": ME, "yielded": True}
     folder.write_marker("left", mark)
@@ -114,9 +113,8 @@ def test_what_an_empty_folder_promised(make: Make) -> None:
     assert markers.read_departure_record(folder) == DepartureRecord("second", "first", yielded=True)
 
 
-def test_a_restored_generation_gives_locks_after_two_minutes(make: Make) -> None:
-    """From when this node knew that it was confirmed; a restart does not begin anew, and trusts the
-    state's time only as far as that can jump. One that was never restored gives them at once."""
+def test_restored_generation_grants_locks_after_two_minutes(make: Make) -> None:
+    """A restart does not reset the delay, and allows for the largest jump of the state time."""
     folder = make(HEADER)
     assert (
         markers.compute_lock_grant_time_s(folder, 50.0, 1_000_000)

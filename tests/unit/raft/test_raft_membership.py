@@ -1,4 +1,4 @@
-"""Configurations, the next single change, and which configuration the log says."""
+"""Tests for configurations, membership planning and the configuration log."""
 
 from __future__ import annotations
 
@@ -23,21 +23,19 @@ from tests.harness.raft_bench import members
 @pytest.mark.parametrize(
     ("letters", "quorum"), [("a", 1), ("ab", 2), ("abc", 2), ("abcd", 3), ("abcde", 3)]
 )
-def test_a_quorum_is_more_than_half_of_the_voters(letters: str, quorum: int) -> None:
-    """One less is none; learners and strangers do not count."""
+def test_quorum_is_more_than_half_of_the_voters(letters: str, quorum: int) -> None:
     configuration = members(letters, learners="xyz")
     assert configuration.quorum == quorum
     assert configuration.is_quorum(letters[:quorum])
     assert not configuration.is_quorum([*letters[: quorum - 1], "x", "y", "z", "stranger"])
 
 
-def test_nobody_is_no_quorum() -> None:
+def test_empty_configuration_has_no_quorum() -> None:
     """A node that does not know its cluster yet must not elect itself."""
     assert not EMPTY.is_quorum({"a"})
 
 
-def test_equal_configurations_are_equal_bytes() -> None:
-    """Whatever order the members came in."""
+def test_encoding_is_independent_of_member_order() -> None:
     one = members("abc")
     other = Configuration(dict(reversed(list(one.members.items()))))
     assert one.encode() == other.encode()
@@ -47,14 +45,12 @@ def test_equal_configurations_are_equal_bytes() -> None:
 @pytest.mark.parametrize(
     "value", [[], 7, {"a": 1}, {"a": {"name": "n"}}, {"a": None}, {"a": ["n", "x", True]}]
 )
-def test_what_is_no_configuration_is_refused(value: object) -> None:
-    """Also when it is well-formed msgpack."""
+def test_invalid_configuration_is_rejected(value: object) -> None:
     with pytest.raises(ValueError, match="invalid configuration"):
         decode(pack(value))
 
 
-def test_plain_maps_give_the_configuration_back() -> None:
-    """header.json and hello frames carry them."""
+def test_configuration_round_trips_through_plain_values() -> None:
     assert from_value(members("ab", "c").to_value()) == members("ab", "c")
 
 
@@ -65,34 +61,30 @@ def change(
     answering: str = "abcd",
     missing: str = "",
 ) -> Configuration | None:
-    """next_change for candidates given as member id: node name."""
-    asking = {m: Candidate(name, f"{m}:1") for m, name in candidates.items()}
+    """Plan the next membership change for `candidates`, which maps member ids to node names."""
+    requested = {m: Candidate(name, f"{m}:1") for m, name in candidates.items()}
     sets = map(frozenset, (caught_up, answering, missing))
-    return plan_next_membership_change(current, asking, *sets, index=9)
+    return plan_next_membership_change(current, requested, *sets, index=9)
 
 
-def test_a_candidate_learns_first() -> None:
-    """It joins without a vote."""
+def test_candidate_joins_as_a_learner() -> None:
     after = change(members("abc"), {"d": "node-d"})
     assert after == members("abc", learners="d")
 
 
-def test_a_learner_votes_when_it_has_caught_up_and_answers() -> None:
-    """Not before either."""
+def test_responsive_caught_up_learner_is_promoted() -> None:
     current = members("abc", learners="d")
     assert change(current, {}, caught_up="d") == members("abcd")
     assert change(current, {}) is None
     assert change(current, {}, caught_up="d", answering="abc") is None
 
 
-def test_a_learner_votes_before_the_next_candidate_learns() -> None:
-    """One change at a time."""
+def test_promotion_precedes_the_next_join() -> None:
     after = change(members("abc", learners="d"), {"e": "node-e"}, caught_up="d")
     assert after == members("abcd")
 
 
-def test_a_wiped_node_replaces_its_old_self() -> None:
-    """The old member goes first, when it was silent for long; the new one learns afterwards."""
+def test_wiped_node_replaces_its_missing_predecessor() -> None:
     wiped = {"d": "node-c"}
     assert change(members("abc"), wiped) is None
     assert change(members("abc"), wiped, answering="abd") is None
@@ -103,26 +95,22 @@ def test_a_wiped_node_replaces_its_old_self() -> None:
     assert after.members["d"] == MemberSpec("node-c", "d:1", voter=False)
 
 
-def test_the_last_member_is_never_removed() -> None:
-    """A lone node that lost its connection to itself would leave nobody."""
+def test_last_member_is_never_removed() -> None:
     assert change(members("a"), {"d": "node-a"}, answering="d", missing="a") is None
 
 
-def test_nobody_is_replaced_who_is_needed_for_a_quorum() -> None:
-    """With a dead as well, b alone would be left of two voters; of five two may be missing."""
+def test_member_needed_for_quorum_is_not_replaced() -> None:
     assert change(members("abc"), {"d": "node-c"}, answering="bd", missing="ac") is None
     after = change(members("abcde"), {"f": "node-e"}, answering="abcf", missing="de")
     assert after is not None
     assert after.members.keys() == set("abcd")
 
 
-def test_a_member_that_asks_again_changes_nothing() -> None:
-    """It is in already."""
+def test_existing_member_as_candidate_changes_nothing() -> None:
     assert change(members("abc"), {"c": "node-c"}) is None
 
 
-def test_who_was_removed_never_comes_back() -> None:
-    """Whoever still runs the removed member: its name is free, its id is not."""
+def test_removed_id_cannot_rejoin_but_its_name_can() -> None:
     without = members("abc").without_member("c", 7)
     assert change(without, {"c": "node-c"}) is None
     after = change(without, {"c": "node-c", "d": "node-c"})
@@ -131,33 +119,29 @@ def test_who_was_removed_never_comes_back() -> None:
     assert after.removed == {"c": 7}
 
 
-def test_name_and_address_are_attributes() -> None:
-    """A member that is reached elsewhere stays the voter that it is; a name of another is left."""
-    asking = {"b": Candidate("node-b", "b:2")}
+def test_member_can_change_name_and_address() -> None:
+    requested = {"b": Candidate("node-b", "b:2")}
     moved = plan_next_membership_change(
-        members("abc"), asking, frozenset(), frozenset("abc"), frozenset(), 9
+        members("abc"), requested, frozenset(), frozenset("abc"), frozenset(), 9
     )
     assert moved == members("abc").with_member("b", MemberSpec("node-b", "b:2", voter=True))
     assert change(members("abc"), {"b": "renamed"}) is not None
 
 
-def test_an_address_counts_when_it_leads_there() -> None:
-    """With a wrong one in the configuration nobody would find a member that is well; a new node
-    waits."""
-    asking = {"b": Candidate("renamed", ""), "d": Candidate("node-d", "")}
+def test_unverified_address_is_not_used() -> None:
+    """A wrong address in the configuration would make a healthy member unreachable."""
+    requested = {"b": Candidate("renamed", ""), "d": Candidate("node-d", "")}
     sets = (frozenset[str](), frozenset("abcd"), frozenset[str]())
-    after = plan_next_membership_change(members("abc"), asking, *sets, index=9)
+    after = plan_next_membership_change(members("abc"), requested, *sets, index=9)
     assert after == members("abc").with_member("b", MemberSpec("renamed", "b:1", voter=True))
-    assert plan_next_membership_change(after, asking, *sets, index=10) is None
+    assert plan_next_membership_change(after, requested, *sets, index=10) is None
 
 
-def test_a_name_of_another_member_is_left() -> None:
-    """Whoever else says it."""
+def test_member_cannot_take_the_name_of_another() -> None:
     assert change(members("abc"), {"b": "node-c"}) is None
 
 
-def test_the_newest_removals_are_remembered() -> None:
-    """A bounded number of them, and they survive the way through the log."""
+def test_only_the_newest_removals_are_remembered() -> None:
     current = members("a")
     for index in range(KEPT_REMOVED + 3):
         current = current.with_member(f"m{index}", MemberSpec("n", "n:1", voter=False))
@@ -166,8 +150,8 @@ def test_the_newest_removals_are_remembered() -> None:
     assert decode(current.encode()) == current
 
 
-def test_revoked_certificates_push_out_no_removed_member() -> None:
-    """Its node would join again as a new one; a certificate has a time, which is always newer."""
+def test_revocations_do_not_evict_removed_members() -> None:
+    """A revocation has a timestamp, which always sorts after a log index."""
     current = members("a")
     for index in range(KEPT_REMOVED + 3):
         current = current.with_member("m", MemberSpec(f"n{index}", "n:1", voter=False))
@@ -178,8 +162,7 @@ def test_revoked_certificates_push_out_no_removed_member() -> None:
     assert names == {f"{CERTIFICATE_PREFIX}n{index}" for index in range(3, KEPT_REMOVED + 3)}
 
 
-def test_a_restore_knows_who_was_removed() -> None:
-    """Before it, so the index says nothing; a revoked certificate stays so. Who restores is in."""
+def test_restore_keeps_removals_and_revocations() -> None:
     before = (
         members("abcd")
         .without_member("c", 7, revoked_s=1000)
@@ -191,8 +174,8 @@ def test_a_restore_knows_who_was_removed() -> None:
     assert after.removed == {"c": 0, CERTIFICATE_PREFIX + "node-c": 1000, "d": 0}
 
 
-def filled() -> ConfigurationLog:
-    """Three configurations: at 5, 8 and 12."""
+def build_configuration_log() -> ConfigurationLog:
+    """Return a log with configurations at indexes 5, 8 and 12."""
     log = ConfigurationLog(5, members("a"))
     log.record_append(8, members("ab").encode())
     log.record_append(12, members("abc").encode())
@@ -202,25 +185,24 @@ def filled() -> ConfigurationLog:
 @pytest.mark.parametrize(
     ("index", "letters"), [(5, "a"), (7, "a"), (8, "ab"), (11, "ab"), (12, "abc"), (99, "abc")]
 )
-def test_the_configuration_of_an_index_is_the_newest_up_to_it(index: int, letters: str) -> None:
-    """This is what a dump of that index carries."""
-    assert filled().get_at_index(index) == members(letters)
+def test_lookup_returns_the_newest_configuration_up_to_an_index(index: int, letters: str) -> None:
+    assert build_configuration_log().get_at_index(index) == members(letters)
 
 
 @pytest.mark.parametrize(
     ("index", "letters", "changed"), [(13, "abc", False), (12, "ab", True), (8, "a", True)]
 )
-def test_truncation_brings_the_one_before_back(index: int, letters: str, changed: bool) -> None:
-    """Entries from `index` on are gone."""
-    log = filled()
+def test_truncation_restores_the_previous_configuration(
+    index: int, letters: str, changed: bool
+) -> None:
+    log = build_configuration_log()
     assert log.truncate_from(index) is changed
     assert log.newest == members(letters)
 
 
 @pytest.mark.parametrize(("index", "letters"), [(7, "a"), (8, "ab"), (11, "ab"), (12, "abc")])
-def test_compaction_keeps_the_configuration_in_force(index: int, letters: str) -> None:
-    """What begins at the dump is what counted there; newer ones stay."""
-    log = filled()
+def test_compaction_keeps_the_active_configuration(index: int, letters: str) -> None:
+    log = build_configuration_log()
     log.compact_to(index)
     assert log.get_at_index(index) == members(letters)
     assert (log.newest, log.newest_index) == (members("abc"), 12)

@@ -1,4 +1,4 @@
-"""What a node remembers of the others: bounded, fresh, and told to the operator."""
+"""Tests for PeerTracker, which records the hellos and refusals of peers."""
 
 from __future__ import annotations
 
@@ -32,166 +32,157 @@ def hello(member_id: str) -> Hello:
     )
 
 
-def members(known: PeerTracker, now_s: float) -> set[str]:
-    """The member ids that are remembered."""
-    return {met.hello.member_id for met in known.list_observations(now_s)}
+def members(tracker: PeerTracker, now_s: float) -> set[str]:
+    """Return the ids of the tracked members."""
+    return {met.hello.member_id for met in tracker.list_observations(now_s)}
 
 
-def test_questions_end_with_an_answer_or_a_refused_connection() -> None:
-    """Silence and a connection that is only lost are no answer."""
-    known = PeerTracker()
-    known.query_all({"b:7101", "c:7101"})
-    known.record_unreachable("b:7101", refused=False)
-    known.record_hello(None, hello("b"), PEER, 0.0)  # it came to us: its address was not asked
-    assert known.has_unanswered_queries
-    known.record_hello("b:7101", hello("b"), PEER, 0.0)
-    assert known.has_unanswered_queries
-    known.record_unreachable("c:7101", refused=True)
-    assert not known.has_unanswered_queries
+def test_query_ends_with_a_hello_or_a_refused_connection() -> None:
+    tracker = PeerTracker()
+    tracker.query_all({"b:7101", "c:7101"})
+    tracker.record_unreachable("b:7101", refused=False)
+    tracker.record_hello(None, hello("b"), PEER, 0.0)  # An incoming connection answers no query.
+    assert tracker.has_unanswered_queries
+    tracker.record_hello("b:7101", hello("b"), PEER, 0.0)
+    assert tracker.has_unanswered_queries
+    tracker.record_unreachable("c:7101", refused=True)
+    assert not tracker.has_unanswered_queries
 
 
-def test_what_our_own_said_is_asked_again_and_what_is_newer_is_kept() -> None:
-    """A node that stands aside needs to know what its generation does now, and whom it meets."""
-    known = PeerTracker()
-    known.record_hello("b:7101", hello("b"), PEER, 0.0)
+def test_requery_forgets_only_peers_of_the_own_generation() -> None:
+    tracker = PeerTracker()
+    tracker.record_hello("b:7101", hello("b"), PEER, 0.0)
     newer = replace(hello("c"), lineage=((1, "first"), (2, "second")))
-    known.record_hello("c:7101", newer, PeerClassification(Relation.NEWER), 0.0)
-    known.requery_own_generation({"b:7101", "c:7101"})
-    assert members(known, 0.0) == {"c"}
-    assert known.unanswered_addresses == ["b:7101", "c:7101"]
+    tracker.record_hello("c:7101", newer, PeerClassification(Relation.NEWER), 0.0)
+    tracker.requery_own_generation({"b:7101", "c:7101"})
+    assert members(tracker, 0.0) == {"c"}
+    assert tracker.unanswered_addresses == ["b:7101", "c:7101"]
 
 
-def test_a_refusal_is_told_until_the_node_is_accepted(caplog: pytest.LogCaptureFixture) -> None:
-    """Once in the log, and in the warnings for as long as it lasts."""
-    known = PeerTracker()
+def test_refusal_is_logged_once_and_warned_until_accepted(caplog: pytest.LogCaptureFixture) -> None:
+    tracker = PeerTracker()
     with caplog.at_level(logging.ERROR):
         for _ in range(3):
-            known.record_hello("b:7101", hello("b"), REFUSED, 0.0)
+            tracker.record_hello("b:7101", hello("b"), REFUSED, 0.0)
     assert len(caplog.records) == 1
-    assert known.warnings == ["node-b was refused: it belongs to cluster 'x'"]
-    assert known.list_observations(0.0) == ()
-    known.record_hello("b:7101", hello("b"), PEER, 0.0)
-    assert known.warnings == []
-    assert [met.relation for met in known.list_observations(1.0)] == [Relation.PEER]
+    assert tracker.warnings == ["node-b was refused: it belongs to cluster 'x'"]
+    assert tracker.list_observations(0.0) == ()
+    tracker.record_hello("b:7101", hello("b"), PEER, 0.0)
+    assert tracker.warnings == []
+    assert [met.relation for met in tracker.list_observations(1.0)] == [Relation.PEER]
 
 
-def test_who_knocks_without_end_fills_no_log(caplog: pytest.LogCaptureFixture) -> None:
-    """One line in ten seconds, whatever the reasons; and ten minutes later it is forgotten."""
-    known = PeerTracker()
+def test_repeated_refusals_are_rate_limited_and_expire(caplog: pytest.LogCaptureFixture) -> None:
+    tracker = PeerTracker()
     with caplog.at_level(logging.ERROR):
         for number in range(1000):
-            known.record_refusal("a peer at 10.0.0.9", f"reason {number}", number / 100)
+            tracker.record_refusal("a peer at 10.0.0.9", f"reason {number}", number / 100)
     assert len(caplog.records) == 1
-    assert known.warnings == ["a peer at 10.0.0.9 was refused: reason 999"]
-    known.record_refusal("a peer at 10.0.0.9", "another reason", 20.0)
+    assert tracker.warnings == ["a peer at 10.0.0.9 was refused: reason 999"]
+    tracker.record_refusal("a peer at 10.0.0.9", "another reason", 20.0)
     assert len(caplog.records) == 2
-    known.drop_stale_records(620.0, set(), {})
-    assert known.warnings != []
-    known.drop_stale_records(620.1, set(), {})
-    assert known.warnings == []
+    tracker.drop_stale_records(620.0, set(), {})
+    assert tracker.warnings != []
+    tracker.drop_stale_records(620.1, set(), {})
+    assert tracker.warnings == []
 
 
-def test_a_refusal_is_over_when_that_machine_was_accepted() -> None:
-    """Its certificate had expired and was renewed: before the hello nobody knew whose it was.
-    Another node of that machine may still be refused."""
-    known = PeerTracker()
+def test_refusal_clears_when_the_host_is_accepted() -> None:
+    """For example, its expired certificate was renewed."""
+    tracker = PeerTracker()
     for machine in ("a peer at 10.0.0.2", "a peer at 10.0.0.3"):
-        known.record_refusal(machine, "certificate has expired", 0.0)
-        known.record_accepted(machine, 0.5)
-    known.record_refusal("a peer at 10.0.0.3", "certificate has expired", 1.0)
-    known.drop_stale_records(5.4, set(), {})
-    assert len(known.warnings) == 2
-    known.drop_stale_records(5.6, set(), {})
-    assert known.warnings == ["a peer at 10.0.0.3 was refused: certificate has expired"]
+        tracker.record_refusal(machine, "certificate has expired", 0.0)
+        tracker.record_accepted(machine, 0.5)
+    tracker.record_refusal("a peer at 10.0.0.3", "certificate has expired", 1.0)
+    tracker.drop_stale_records(5.4, set(), {})
+    assert len(tracker.warnings) == 2
+    tracker.drop_stale_records(5.6, set(), {})
+    assert tracker.warnings == ["a peer at 10.0.0.3 was refused: certificate has expired"]
 
 
-def test_a_peer_is_known_by_an_address_that_led_to_it() -> None:
-    """It may be reached elsewhere, while its server.yaml says a wrong one."""
+def test_candidate_address_must_have_been_dialed_successfully() -> None:
     bench = RaftBench()
-    node, known = bench.start_cluster(), PeerTracker()
-    for address, told in ((None, ""), ("else:1", ""), ("b:7101", "b:7101"), (None, "b:7101")):
-        known.record_hello(address, hello("b"), PEER, 0.0)
-        assert known.get_membership_candidates(node)["b"].address == told
-    known.record_hello("b:7101", replace(hello("b"), address="wrong:1"), PEER, 0.0)
-    assert known.get_membership_candidates(node)["b"].address == ""
+    node, tracker = bench.start_cluster(), PeerTracker()
+    for address, expected_address in (
+        (None, ""),
+        ("else:1", ""),
+        ("b:7101", "b:7101"),
+        (None, "b:7101"),
+    ):
+        tracker.record_hello(address, hello("b"), PEER, 0.0)
+        assert tracker.get_membership_candidates(node)["b"].address == expected_address
+    tracker.record_hello("b:7101", replace(hello("b"), address="wrong:1"), PEER, 0.0)
+    assert tracker.get_membership_candidates(node)["b"].address == ""
 
 
-def test_dialing_itself_is_no_refusal() -> None:
-    """A peer list that names this node too is right."""
-    known = PeerTracker()
-    known.record_hello("a:7101", hello("a"), PeerClassification(Relation.REFUSED, "itself"), 0.0)
-    assert known.warnings == []
+def test_dialing_itself_is_not_a_refusal() -> None:
+    tracker = PeerTracker()
+    tracker.record_hello("a:7101", hello("a"), PeerClassification(Relation.REFUSED, "itself"), 0.0)
+    assert tracker.warnings == []
 
 
-def test_who_speaks_under_a_thousand_names_takes_no_memory() -> None:
-    """Nodes and refusals are bounded; the newest nodes are kept."""
-    known = PeerTracker()
+def test_tracked_peers_and_refusals_are_bounded() -> None:
+    tracker = PeerTracker()
     for number in range(1000):
-        known.record_hello(None, hello(f"m{number}"), PEER, float(number))
-        known.record_hello(None, hello(f"r{number}"), REFUSED, 0.0)
-    assert len(known.list_observations(0.0)) == len(known.warnings) == 256
-    assert "m999" in members(known, 0.0)
+        tracker.record_hello(None, hello(f"m{number}"), PEER, float(number))
+        tracker.record_hello(None, hello(f"r{number}"), REFUSED, 0.0)
+    assert len(tracker.list_observations(0.0)) == len(tracker.warnings) == 256
+    assert "m999" in members(tracker, 0.0)
 
 
-def test_who_is_gone_is_forgotten() -> None:
-    """After a minute, unless it is connected: a peer says hello only once."""
-    known = PeerTracker()
-    known.record_hello(None, hello("b"), PEER, 0.0)
-    known.record_hello(None, hello("c"), PEER, 0.0)
-    known.drop_stale_records(60.0, {"b"}, {})
-    assert members(known, 60.0) == {"b", "c"}
-    known.drop_stale_records(60.1, {"b"}, {})
-    assert members(known, 60.1) == {"b"}
+def test_disconnected_peer_is_forgotten_after_a_minute() -> None:
+    tracker = PeerTracker()
+    tracker.record_hello(None, hello("b"), PEER, 0.0)
+    tracker.record_hello(None, hello("c"), PEER, 0.0)
+    tracker.drop_stale_records(60.0, {"b"}, {})
+    assert members(tracker, 60.0) == {"b", "c"}
+    tracker.drop_stale_records(60.1, {"b"}, {})
+    assert members(tracker, 60.1) == {"b"}
 
 
-def test_what_was_said_last_counts_and_has_an_age() -> None:
-    """A later hello replaces the one before."""
-    known = PeerTracker()
-    known.record_hello(None, hello("b"), PEER, 0.0)
-    known.record_hello(
+def test_latest_hello_replaces_the_previous_one() -> None:
+    tracker = PeerTracker()
+    tracker.record_hello(None, hello("b"), PEER, 0.0)
+    tracker.record_hello(
         None, replace(hello("b"), suspended=True), PeerClassification(Relation.SUSPENDED_PEER), 5.0
     )
-    met = known.list_observations(7.0)[0]
+    met = tracker.list_observations(7.0)[0]
     assert met.hello.suspended
     assert met.age_s == 2.0
 
 
-def test_addresses_leave_this_node_out() -> None:
-    """Whoever is configured, but never ourselves."""
+def test_peer_addresses_exclude_this_node() -> None:
     assert PeerTracker().get_peer_addresses(SETTINGS, "a:7101", None, None) == {"b:7101"}
 
 
-def said(known: PeerTracker, nonce: str, now_s: float, **fields: object) -> Relation:
-    """What a process with that boot nonce is taken for when it says hello."""
+def classify_hello(tracker: PeerTracker, nonce: str, now_s: float, **fields: object) -> Relation:
+    """Record a hello with the given boot nonce and return the resulting relation."""
     theirs = replace(hello("b"), boot_nonce=nonce, **fields)  # type: ignore[arg-type]
-    return known.record_hello(None, theirs, PEER, now_s).relation
+    return tracker.record_hello(None, theirs, PEER, now_s).relation
 
 
-def test_a_node_that_was_started_again_is_the_same_member() -> None:
-    """Each start has another nonce, and none comes back."""
-    known = PeerTracker()
+def test_restarted_node_is_the_same_member() -> None:
+    tracker = PeerTracker()
     nonces = ["one", "one", "two", "two", "three"]
-    assert [said(known, nonce, 0.0) for nonce in nonces] == [Relation.PEER] * 5
+    assert [classify_hello(tracker, nonce, 0.0) for nonce in nonces] == [Relation.PEER] * 5
 
 
-def test_of_two_processes_with_one_member_id_neither_is_trusted() -> None:
-    """Until one of them was not heard for ten seconds; a third node says so to the operator."""
-    known = PeerTracker()
-    assert [said(known, nonce, 0.0) for nonce in ("one", "two")] == [Relation.PEER] * 2
-    assert said(known, "one", 1.0) is Relation.REFUSED
-    assert said(known, "two", 2.0) is Relation.REFUSED
-    assert "a data directory was copied" in known.warnings[0]
-    assert members(known, 2.0) == set()
-    assert said(known, "two", 11.9) is Relation.REFUSED
-    assert said(known, "two", 12.0) is Relation.PEER
-    assert known.warnings == []
+def test_two_processes_with_one_member_id_are_both_refused() -> None:
+    tracker = PeerTracker()
+    assert [classify_hello(tracker, nonce, 0.0) for nonce in ("one", "two")] == [Relation.PEER] * 2
+    assert classify_hello(tracker, "one", 1.0) is Relation.REFUSED
+    assert classify_hello(tracker, "two", 2.0) is Relation.REFUSED
+    assert "a data directory was copied" in tracker.warnings[0]
+    assert members(tracker, 2.0) == set()
+    assert classify_hello(tracker, "two", 11.9) is Relation.REFUSED
+    assert classify_hello(tracker, "two", 12.0) is Relation.PEER
+    assert tracker.warnings == []
 
 
-def test_a_copied_folder_that_was_restored_does_not_disturb_its_origin() -> None:
-    """It has the same member id and another restore id: another node, as far as anybody cares."""
-    known = PeerTracker()
+def test_restored_copy_does_not_conflict_with_its_origin() -> None:
+    tracker = PeerTracker()
     scratch = ((1, "first"), (2, "scratch"))
     for number in range(4):
-        assert said(known, "one", float(number)) is Relation.PEER
-        assert said(known, "two", float(number), lineage=scratch) is Relation.PEER
-    assert len(known.list_observations(4.0)) == 2
+        assert classify_hello(tracker, "one", float(number)) is Relation.PEER
+        assert classify_hello(tracker, "two", float(number), lineage=scratch) is Relation.PEER
+    assert len(tracker.list_observations(4.0)) == 2

@@ -1,4 +1,4 @@
-"""What an operator decides where generations meet, on a real folder and a node that serves."""
+"""Tests for operator decisions in a conflict between generations."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ TWIN = replace(HEADER, lineage=(FIRST, Generation(2, "twin")), known_index=1_000
 
 
 class Serving:
-    """The host of a node that leads; leaving closes and opens nothing."""
+    """The host of a leading node, whose lifecycle methods do nothing."""
 
     def __init__(self, node: RaftNode) -> None:
         self.node: RaftNode | None = node
@@ -46,7 +46,7 @@ class Serving:
 
 @pytest.fixture
 def bench() -> RaftBench:
-    """Three nodes with one job."""
+    """Start three nodes with one job."""
     found = RaftBench()
     found.start_cluster()
     found.write("a", 1)
@@ -56,7 +56,7 @@ def bench() -> RaftBench:
 
 @pytest.fixture
 def generations(tmp_path: Path, bench: RaftBench) -> Iterator[GenerationActions]:
-    """A node of generation "mine" that serves with a quorum."""
+    """Return the actions of a node that serves generation "mine" with a quorum."""
     folder = DataDirectory.open(tmp_path / "node", node_name="n1", cluster_name="prod")
     folder.adopt_generation(HEADER.to_value())
     settings = RaftSettings("n1", "prod", "key", listen="n1:1")
@@ -65,9 +65,9 @@ def generations(tmp_path: Path, bench: RaftBench) -> Iterator[GenerationActions]
 
 
 def meet_twin(generations: GenerationActions, *, confirmed: bool) -> None:
-    """A node of generation "twin" says hello."""
+    """Deliver a hello from a node of generation "twin"."""
     mine = generations.build_hello()
-    said = replace(
+    twin_hello = replace(
         mine,
         member_id="f" * 32,
         boot_nonce="other",
@@ -76,20 +76,22 @@ def meet_twin(generations: GenerationActions, *, confirmed: bool) -> None:
         header=TWIN.to_value(),
         confirmed=confirmed,
     )
-    generations.handle_hello(None, said, classify_peer(mine, said), 0.0)
+    generations.handle_hello(None, twin_hello, classify_peer(mine, twin_hello), 0.0)
 
 
-def test_a_confirmed_generation_that_serves_is_not_given_up(generations: GenerationActions) -> None:
-    """For one that may still have to yield itself."""
+def test_confirmed_generation_cannot_yield_to_an_unconfirmed_one(
+    generations: GenerationActions,
+) -> None:
     markers.confirm_generation(generations.directory, "nobody else is left")
     meet_twin(generations, confirmed=False)
     with pytest.raises(RecoveryError, match="so it cannot yield"):
         operator_decisions.yield_to_generation(generations, 0.0, "n9")
 
 
-def test_of_two_confirmed_generations_one_can_be_given_up(generations: GenerationActions) -> None:
-    """Or they would stay apart for ever. All of its commands are told, for whatever the other one
-    knows is of another history."""
+def test_confirmed_generation_can_yield_to_another_confirmed_one(
+    generations: GenerationActions,
+) -> None:
+    """All of its commands are reported as abandoned, because the other has a different history."""
     markers.confirm_generation(generations.directory, "nobody else is left")
     meet_twin(generations, confirmed=True)
     assert "1 commands: PutJob job-1" in operator_decisions.yield_to_generation(
@@ -100,10 +102,9 @@ def test_of_two_confirmed_generations_one_can_be_given_up(generations: Generatio
     assert (promised.restore_id, promised.followed, promised.yielded) == ("mine", "twin", True)
 
 
-def test_only_a_voter_says_that_it_is_in_a_quorum(
+def test_only_a_voter_claims_a_quorum_in_its_hello(
     generations: GenerationActions, bench: RaftBench
 ) -> None:
-    """Who only asks to join hears a majority of an old configuration."""
     assert generations.build_hello().has_quorum
     joins = bench.start("d", members("abc"))
     bench.run(0.3)
@@ -112,10 +113,9 @@ def test_only_a_voter_says_that_it_is_in_a_quorum(
     assert not generations.build_hello().has_quorum
 
 
-def test_a_node_that_stands_aside_is_in_no_quorum(
+def test_suspended_node_does_not_count_as_in_a_quorum(
     generations: GenerationActions, bench: RaftBench
 ) -> None:
-    """Although it hears a leader still: after 30 s of this it may leave."""
     node = generations.host.node = bench.nodes["b"]  # type: ignore[misc]
     generations.refresh_peer_state(5.0)
     assert generations.collect_rule_inputs(5.0).since_quorum_s == 0.0

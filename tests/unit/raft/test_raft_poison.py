@@ -1,5 +1,4 @@
-"""A peer that would stop the cluster for good is cut off: by what no node can apply, or by a term
-behind which there is none."""
+"""Tests that a peer is disconnected for input that would stop the cluster permanently."""
 
 from __future__ import annotations
 
@@ -11,7 +10,7 @@ from heroctl_core.state.envelope import Envelope, encode
 from tests.harness.simulator import World
 
 
-def test_a_command_of_an_unknown_kind_never_enters_the_log() -> None:
+def test_unknown_command_never_enters_the_log() -> None:
     """It would stop every node that applies it, again after each restart."""
     world = World(seed=1, voters=1)
     host = next(iter(world.hosts.values()))
@@ -42,8 +41,8 @@ def test_a_command_of_an_unknown_kind_never_enters_the_log() -> None:
     ],
     ids=lambda values: values[0],
 )
-def test_a_term_that_no_election_can_follow_is_not_taken(values: list[object]) -> None:
-    """Every node would keep it, and none could ever stand for the next one."""
+def test_implausibly_high_term_is_rejected(values: list[object]) -> None:
+    """Every node would persist it, and none could start an election for the next term."""
     world = World(seed=1, voters=1)
     for _ in range(200):
         world.step()

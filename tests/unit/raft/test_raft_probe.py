@@ -1,4 +1,4 @@
-"""The probe of a restore: who answers at an address, asked with key and certificate."""
+"""Tests for the probe with which a restore looks for running nodes."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ __all__ = ["make"]  # fixtures
 ASKER = ProbeIdentity("prod", "probe", {"key": TRUST.key})
 
 
-def ask(end: End, address: str, asker: ProbeIdentity) -> list[tuple[str, Hello]]:
-    """What the probe finds, while the node at the other end goes on."""
+def run_probe(end: End, address: str, asker: ProbeIdentity) -> list[tuple[str, Hello]]:
+    """Probe `address` while polling the node at the other end."""
     with ThreadPoolExecutor(1) as pool:
         found = pool.submit(probe_addresses, [address], asker)
         run([end], found.done)
@@ -32,7 +32,7 @@ def ask(end: End, address: str, asker: ProbeIdentity) -> list[tuple[str, Hello]]
 
 
 def trust(folder: Path, node: str) -> PeerCredentials:
-    """Certificates of an authority in `folder`."""
+    """Return credentials for `node` from a CA in `folder`."""
     if not (folder / pki.CA_CERTIFICATE).exists():
         pki.create_ca(folder, "prod")
     made = pki.issue_certificate(folder, node)
@@ -41,58 +41,54 @@ def trust(folder: Path, node: str) -> PeerCredentials:
     return PeerCredentials(TRUST.key, TlsCredentials(files, SystemClock()))
 
 
-def test_a_node_that_lives_is_found(make: Make) -> None:
-    """With what it says of itself; it takes the probe for an empty node and forgets it."""
+def test_running_node_is_found(make: Make) -> None:
     one = make(hello("a"))
-    ((address, found),) = ask(one, one.address, ASKER)
+    ((address, found),) = run_probe(one, one.address, ASKER)
     assert (address, found.member_id, found.lineage) == (one.address, "a", hello("a").lineage)
     assert one.peers == []
 
 
-def test_a_node_with_tls_is_found(make: Make, tmp_path: Path) -> None:
-    """When the probe shows a certificate of its own."""
+def test_node_with_tls_is_found(make: Make, tmp_path: Path) -> None:
     one = make(hello("a"), trust=trust(tmp_path, "node-a"))
     asker = ProbeIdentity(
         "prod", "node-b", {"key": TRUST.key}, trust(tmp_path, "node-b").credentials
     )
-    ((_, found),) = ask(one, one.address, asker)
+    ((_, found),) = run_probe(one, one.address, asker)
     assert found.member_id == "a"
 
 
-def test_any_of_the_keys_will_do(make: Make) -> None:
-    """The node says which one it has."""
+def test_any_of_the_given_keys_is_accepted(make: Make) -> None:
     one = make(hello("a"))
     asker = ProbeIdentity("prod", "probe", {"old": b"an older key", "key": TRUST.key})
-    ((_, found),) = ask(one, one.address, asker)
+    ((_, found),) = run_probe(one, one.address, asker)
     assert found.member_id == "a"
 
 
-def test_a_node_with_another_key_is_not_taken_for_absent(make: Make) -> None:
-    """It may serve: a restore beside it would make two clusters."""
+def test_node_with_an_unknown_key_is_an_error(make: Make) -> None:
+    """It may be serving, and a restore next to it would create a second cluster."""
     one = make(hello("a"))
     with pytest.raises(
         WrongKey, match=r"node-a at .* uses the secrets key key, which was not provided"
     ):
-        ask(one, one.address, ProbeIdentity("prod", "probe", {"old": b"an older key"}))
+        run_probe(one, one.address, ProbeIdentity("prod", "probe", {"old": b"an older key"}))
 
 
-def test_an_empty_node_or_another_cluster_is_nobody(make: Make) -> None:
-    """Whatever key they have."""
+def test_empty_node_and_other_cluster_are_ignored(make: Make) -> None:
     empty, foreign = make(hello("a", ())), make(hello("b"))
     other_key = ProbeIdentity("prod", "probe", {"old": b"an older key"})
-    assert ask(empty, empty.address, other_key) == []
+    assert run_probe(empty, empty.address, other_key) == []
     assert (
-        ask(foreign, foreign.address, ProbeIdentity("staging", "probe", {"key": TRUST.key})) == []
+        run_probe(foreign, foreign.address, ProbeIdentity("staging", "probe", {"key": TRUST.key}))
+        == []
     )
 
 
-def test_what_answers_but_says_nothing_is_told(
+def test_failed_handshake_is_logged_as_a_warning(
     make: Make, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A node with TLS, asked without: the operator should give its configuration."""
     one = make(hello("a"), trust=trust(tmp_path, "node-a"))
     with caplog.at_level(logging.WARNING):
-        assert ask(one, one.address, ASKER) == []
+        assert run_probe(one, one.address, ASKER) == []
     assert "but the Raft handshake failed" in caplog.text
 
 

@@ -1,4 +1,4 @@
-"""Waiting writes: every future ends, with what is true."""
+"""Tests for the queue of pending writes and their outcomes."""
 
 from __future__ import annotations
 
@@ -19,33 +19,31 @@ from tests.harness.clock import ManualClock
 from tests.harness.raft_bench import RaftBench, job
 
 
-def queue() -> tuple[Proposals, ManualClock]:
-    """An empty queue and its clock."""
+def make_queue() -> tuple[Proposals, ManualClock]:
+    """Return an empty queue and its clock."""
     clock = ManualClock()
     return Proposals(clock, lambda: None), clock
 
 
-def submitted(proposals: Proposals, *names: str) -> list[Future[Outcome]]:
-    """Writes with their names as commands and ids, taken in."""
+def submit_writes(proposals: Proposals, *names: str) -> list[Future[Outcome]]:
+    """Submit writes that use their names as command and id, and drain the inbox."""
     futures = [proposals.submit(name.encode(), name.encode(), Future()) for name in names]
     proposals.drain_inbox()
     return futures
 
 
-def test_writes_leave_in_order_up_to_the_size() -> None:
-    """Each command counts with a little more than its bytes; one always goes."""
-    proposals, _ = queue()
-    submitted(proposals, "a" * 100, "b" * 100, "c" * 100)
+def test_batches_are_ordered_and_bounded_by_size() -> None:
+    proposals, _ = make_queue()
+    submit_writes(proposals, "a" * 100, "b" * 100, "c" * 100)
     assert proposals.take_batch(216) == [b"a" * 100, b"b" * 100]
     assert proposals.take_batch(1) == [b"c" * 100]
     assert proposals.take_batch(1000) == []
 
 
-def test_how_long_writes_took_is_counted() -> None:
-    """From the submission until the outcome is told, whoever led meanwhile."""
-    proposals, clock = queue()
+def test_commit_latency_is_recorded() -> None:
+    proposals, clock = make_queue()
     for name, seconds in (("quick", 0.002), ("slow", 0.3), ("lost", 9.0)):
-        submitted(proposals, name)
+        submit_writes(proposals, name)
         clock.advance(seconds)
         if name != "lost":
             proposals.resolve(name.encode(), Applied(1))
@@ -57,7 +55,6 @@ def test_how_long_writes_took_is_counted() -> None:
 
 
 def test_entries_in_flight_are_bounded() -> None:
-    """Nobody acknowledges: what is written more waits, and goes when the others are back."""
     bench = RaftBench()
     leader = bench.start_cluster()
     committed = leader.core.commit_index
@@ -72,18 +69,16 @@ def test_entries_in_flight_are_bounded() -> None:
     assert all(isinstance(future.result(0), Applied) for future in written)
 
 
-def test_an_entry_has_a_bounded_number_of_commands() -> None:
-    """An entry is applied in one go."""
-    proposals, _ = queue()
-    submitted(proposals, *(str(n) for n in range(ENTRY_COMMANDS_MAX + 1)))
+def test_commands_per_entry_are_bounded() -> None:
+    proposals, _ = make_queue()
+    submit_writes(proposals, *(str(n) for n in range(ENTRY_COMMANDS_MAX + 1)))
     assert len(proposals.take_batch(10**6)) == ENTRY_COMMANDS_MAX
     assert len(proposals.take_batch(10**6)) == 1
 
 
-def test_a_write_ends_when_its_command_is_applied() -> None:
-    """Found by its id; all that wait for the same id end, and nobody before `tell`."""
-    proposals, _ = queue()
-    one, two, again = submitted(proposals, "one", "two", "one")
+def test_all_callers_of_an_id_complete_on_notification() -> None:
+    proposals, _ = make_queue()
+    one, two, again = submit_writes(proposals, "one", "two", "one")
     proposals.resolve(b"one", Applied(7))
     assert not one.done()
     assert proposals.undelivered_count == 2
@@ -93,13 +88,12 @@ def test_a_write_ends_when_its_command_is_applied() -> None:
     assert not two.done()
 
 
-def test_a_caller_who_is_gone_holds_up_the_others_for_one_turn() -> None:
-    """Each wakes the next, and this one does not; when the node stops there is no other turn."""
-    proposals, _ = queue()
+def test_absent_caller_delays_the_others_by_one_iteration() -> None:
+    proposals, _ = make_queue()
     replies = [proposals.submit(b"one", b"one", proposals.new_reply()) for _ in range(5)]
     proposals.drain_inbox()
     proposals.resolve(b"one", Applied(7))
-    proposals.notify_callers()  # wakes the first
+    proposals.notify_callers()  # This wakes the first caller.
     with pytest.raises(TimeoutError):
         replies[1].result(0)
     proposals.notify_callers()
@@ -108,10 +102,9 @@ def test_a_caller_who_is_gone_holds_up_the_others_for_one_turn() -> None:
     assert replies[4].result(0) == Applied(7)
 
 
-def test_callers_without_patience_hold_up_nobody() -> None:
-    """After a pause of the whole machine there are many. They stay in the line and would wake
-    nobody: one for each turn, and an idle engine turns twice a second."""
-    proposals, _ = queue()
+def test_timed_out_callers_delay_no_other_caller() -> None:
+    """A machine pause leaves many of them, and an idle engine iterates only twice a second."""
+    proposals, _ = make_queue()
     gone = [proposals.submit(b"one", b"one", proposals.new_reply()) for _ in range(50)]
     for reply in gone:
         with pytest.raises(TimeoutError):
@@ -123,29 +116,26 @@ def test_callers_without_patience_hold_up_nobody() -> None:
     assert last.result(0) == Applied(7)
 
 
-def test_what_was_applied_is_told_when_the_node_stops() -> None:
-    """Between `resolve` and `tell`: the outcome is known, so nobody hears that it is not."""
-    proposals, _ = queue()
-    [one] = submitted(proposals, "one")
+def test_applied_write_is_reported_on_close() -> None:
+    proposals, _ = make_queue()
+    [one] = submit_writes(proposals, "one")
     proposals.resolve(b"one", Applied(7))
     proposals.close(lambda: NodeFault("stopped"))
     assert one.result(0) == Applied(7)
 
 
-def test_what_was_sent_ends_with_the_reason_too() -> None:
-    """Its outcome is unknown, and the caller hears why: a node without room has not stopped."""
-    proposals, _ = queue()
-    [one] = submitted(proposals, "one")
+def test_sent_write_fails_as_unknown_with_the_close_reason() -> None:
+    proposals, _ = make_queue()
+    [one] = submit_writes(proposals, "one")
     proposals.take_batch(1000)
     proposals.close(lambda: ReadOnly("no space for the log"))
     with pytest.raises(OutcomeUnknown, match="no space for the log"):
         one.result(0)
 
 
-def test_what_was_applied_and_not_told_is_neither_sent_again_nor_failed() -> None:
-    """Its caller gets the outcome, whatever becomes of the others meanwhile."""
-    proposals, _ = queue()
-    one, two = submitted(proposals, "one", "two")
+def test_resolved_write_is_neither_resent_nor_failed() -> None:
+    proposals, _ = make_queue()
+    one, two = submit_writes(proposals, "one", "two")
     proposals.take_batch(1000)
     proposals.resend()
     proposals.resolve(b"one", Applied(7))
@@ -157,8 +147,7 @@ def test_what_was_applied_and_not_told_is_neither_sent_again_nor_failed() -> Non
     assert (one.result(0), two.result(0)) == (Applied(7), Applied(8))
 
 
-def test_a_new_leader_does_not_append_again_what_it_just_applied() -> None:
-    """It forwarded forty writes, took over with them in its log, and applies them all at once."""
+def test_new_leader_does_not_append_its_forwarded_writes_again() -> None:
     bench = RaftBench()
     bench.start_cluster()
     futures = [bench.write("b", number) for number in range(1, 41)]
@@ -174,8 +163,7 @@ def test_a_new_leader_does_not_append_again_what_it_just_applied() -> None:
     assert later == []
 
 
-def test_submissions_wake_the_engine_when_they_are_enough() -> None:
-    """While writes gather; before and after each one does."""
+def test_deferred_wakeup_waits_for_enough_submissions() -> None:
     woken: list[int] = []
     proposals = Proposals(ManualClock(), lambda: woken.append(proposals.unsent_count))
     proposals.submit(b"1", b"1", Future())
@@ -192,17 +180,16 @@ def test_submissions_wake_the_engine_when_they_are_enough() -> None:
     assert woken == [1, 5, 6]
 
 
-def test_what_fills_an_entry_is_known(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whatever comes, goes, is sent again, dropped or failed meanwhile."""
+def test_queued_bytes_stay_accurate_through_all_operations(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "ENTRY_BYTES", 64 + 100)
-    proposals, _ = queue()
-    submitted(proposals, "a" * 60)
+    proposals, _ = make_queue()
+    submit_writes(proposals, "a" * 60)
     assert not proposals.has_full_batch()
     proposals.accept_forwarded([b"b" * 40])
     assert proposals.has_full_batch()
     proposals.take_batch(1000)
     assert not proposals.has_full_batch()
-    submitted(proposals, "c" * 50)
+    submit_writes(proposals, "c" * 50)
     proposals.accept_forwarded([b"d" * 90])
     proposals.resend()
     assert proposals.has_full_batch(), "60 and 50 are there again"
@@ -215,10 +202,9 @@ def test_what_fills_an_entry_is_known(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("sent", [True, False])
-def test_a_late_write_says_whether_it_may_be_somewhere(sent: bool) -> None:
-    """Sent: nobody knows. Not sent: certainly not applied, and it never leaves afterwards."""
-    proposals, clock = queue()
-    [future] = submitted(proposals, "one")
+def test_expired_write_is_unknown_only_if_it_was_sent(sent: bool) -> None:
+    proposals, clock = make_queue()
+    [future] = submit_writes(proposals, "one")
     if sent:
         proposals.take_batch(1000)
     clock.advance(WRITE_TIMEOUT_S - 0.001)
@@ -230,21 +216,19 @@ def test_a_late_write_says_whether_it_may_be_somewhere(sent: bool) -> None:
     assert proposals.take_batch(1000) == []
 
 
-def test_a_leader_that_is_late_does_not_say_that_there_is_none() -> None:
-    """So many writes wait before this one that it never left: an election is no way out."""
-    proposals, clock = queue()
-    [future] = submitted(proposals, "one")
+def test_write_that_expires_on_the_leader_is_overloaded() -> None:
+    proposals, clock = make_queue()
+    [future] = submit_writes(proposals, "one")
     clock.advance(WRITE_TIMEOUT_S)
     proposals.fail_expired(leading=True)
     assert isinstance(future.exception(0), Overloaded)
 
 
-def test_when_leadership_is_lost_only_sent_writes_are_unknown() -> None:
-    """The others wait for the next leader; what followers had forwarded is theirs to end."""
-    proposals, _ = queue()
-    [sent] = submitted(proposals, "sent")
+def test_leadership_loss_fails_only_sent_writes() -> None:
+    proposals, _ = make_queue()
+    [sent] = submit_writes(proposals, "sent")
     proposals.take_batch(1000)
-    [waits] = submitted(proposals, "waits")
+    [waits] = submit_writes(proposals, "waits")
     proposals.accept_forwarded([b"other"])
     proposals.fail_sent("gone")
     assert isinstance(sent.exception(0), OutcomeUnknown)
@@ -252,10 +236,9 @@ def test_when_leadership_is_lost_only_sent_writes_are_unknown() -> None:
     assert proposals.take_batch(1000) == [b"waits"]
 
 
-def test_read_only_refuses_what_was_not_sent() -> None:
-    """What was sent may still come through."""
-    proposals, _ = queue()
-    [sent] = submitted(proposals, "sent")
+def test_read_only_mode_fails_only_unsent_writes() -> None:
+    proposals, _ = make_queue()
+    [sent] = submit_writes(proposals, "sent")
     proposals.take_batch(1000)
     fresh = proposals.submit(b"fresh", b"fresh", Future())
     proposals.fail_unsent(lambda: ReadOnly("no quorum"))
@@ -263,12 +246,11 @@ def test_read_only_refuses_what_was_not_sent() -> None:
     assert not sent.done()
 
 
-def test_who_has_given_up_takes_nobodys_place(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without a way to the leader nothing leaves the queue; later writes must say so, too."""
+def test_expired_writes_free_their_queue_slots(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "PROPOSAL_QUEUE", 3)
-    proposals, clock = queue()
+    proposals, clock = make_queue()
     for _ in range(2):
-        futures = submitted(proposals, "a", "b", "c")
+        futures = submit_writes(proposals, "a", "b", "c")
         clock.advance(WRITE_TIMEOUT_S)
         proposals.fail_expired()
         for future in futures:
@@ -276,11 +258,9 @@ def test_who_has_given_up_takes_nobodys_place(monkeypatch: pytest.MonkeyPatch) -
                 future.result(0)
 
 
-def test_a_full_queue_refuses_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Of a node's own clients, whether the engine has looked at them or not, and of what others
-    forward."""
+def test_full_queue_refuses_immediately(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "PROPOSAL_QUEUE", 3)
-    proposals, _ = queue()
+    proposals, _ = make_queue()
     for name in "abc":
         proposals.submit(name.encode(), name.encode(), Future())
         proposals.drain_inbox()
@@ -289,12 +269,11 @@ def test_a_full_queue_refuses_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     assert proposals.accept_forwarded([b"1", b"2", b"3", b"4"]) == 3
 
 
-def test_when_the_node_stops_every_write_ends() -> None:
-    """Sent, waiting, not even taken in, and one that comes too late."""
-    proposals, _ = queue()
-    [sent] = submitted(proposals, "sent")
+def test_close_completes_every_write() -> None:
+    proposals, _ = make_queue()
+    [sent] = submit_writes(proposals, "sent")
     proposals.take_batch(1000)
-    [waits] = submitted(proposals, "waits")
+    [waits] = submit_writes(proposals, "waits")
     fresh = proposals.submit(b"fresh", b"fresh", Future())
     proposals.close(lambda: NodeFault("stopped"))
     late = proposals.submit(b"late", b"late", Future())
@@ -303,10 +282,9 @@ def test_when_the_node_stops_every_write_ends() -> None:
         assert isinstance(future.exception(0), NodeFault)
 
 
-def test_no_write_hangs_that_comes_while_the_node_stops() -> None:
-    """Whichever thread is first."""
+def test_submit_racing_with_close_never_hangs() -> None:
     for _ in range(50):
-        proposals, _ = queue()
+        proposals, _ = make_queue()
         futures: list[Future[Outcome]] = []
         go = threading.Barrier(2)
 
@@ -327,8 +305,7 @@ def test_no_write_hangs_that_comes_while_the_node_stops() -> None:
         assert all(isinstance(future.exception(1), NodeFault) for future in futures)
 
 
-def test_a_write_that_was_refused_goes_to_the_next_leader() -> None:
-    """Its caller sees nothing but the time of an election, and it is applied once."""
+def test_refused_write_goes_to_the_next_leader() -> None:
     bench = RaftBench()
     bench.start_cluster()
     future = bench.write("b", 1)
@@ -341,34 +318,32 @@ def test_a_write_that_was_refused_goes_to_the_next_leader() -> None:
     assert {node.machine.revision for node in bench.nodes.values()} == {1}
 
 
-def test_what_is_sent_again_leaves_in_its_order_and_once() -> None:
-    """What waits already is not queued a second time; what was never sent stays behind it."""
-    proposals, _ = queue()
-    submitted(proposals, "one", "two")
+def test_resend_keeps_order_and_does_not_duplicate() -> None:
+    proposals, _ = make_queue()
+    submit_writes(proposals, "one", "two")
     proposals.take_batch(1000)
-    submitted(proposals, "three")
+    submit_writes(proposals, "three")
     proposals.resend()
     proposals.resend()
     assert proposals.take_batch(1000) == [b"one", b"two", b"three"]
     assert proposals.take_batch(1000) == []
 
 
-def test_what_was_sent_once_is_never_called_not_applied() -> None:
-    """It waits to be sent again, and then there is no quorum: it may be in some log."""
-    proposals, _ = queue()
-    [sent] = submitted(proposals, "one")
+def test_requeued_write_is_never_reported_as_not_applied() -> None:
+    """It may already be in some log."""
+    proposals, _ = make_queue()
+    [sent] = submit_writes(proposals, "one")
     proposals.take_batch(1000)
     proposals.resend()
-    [fresh] = submitted(proposals, "two")
+    [fresh] = submit_writes(proposals, "two")
     proposals.fail_unsent(lambda: ReadOnly("no quorum"))
     assert isinstance(sent.exception(0), OutcomeUnknown)
     assert isinstance(fresh.exception(0), ReadOnly)
 
 
-def test_a_leader_without_room_is_not_pestered() -> None:
-    """What it refused is forwarded to it again after a moment only."""
-    proposals, clock = queue()
-    submitted(proposals, "one")
+def test_resend_to_an_overloaded_leader_is_delayed() -> None:
+    proposals, clock = make_queue()
+    submit_writes(proposals, "one")
     assert proposals.take_batch_to_forward(1000) == [b"one"]
     proposals.resend(after_s=0.1)
     assert proposals.take_batch_to_forward(1000) == []
@@ -376,8 +351,7 @@ def test_a_leader_without_room_is_not_pestered() -> None:
     assert proposals.take_batch_to_forward(1000) == [b"one"]
 
 
-def test_one_entry_holds_all_that_waits() -> None:
-    """One turn, one entry; every node applies the same."""
+def test_one_entry_holds_all_pending_writes() -> None:
     bench = RaftBench()
     leader = bench.start_cluster()
     last = leader.log.entries[-1][1]
@@ -387,8 +361,7 @@ def test_one_entry_holds_all_that_waits() -> None:
     assert [future.result(0) for future in futures] == [Applied(n) for n in range(1, 21)]
 
 
-def test_a_forwarded_command_above_the_limit_cuts_the_peer_off() -> None:
-    """No honest node lets one through."""
+def test_oversized_forwarded_command_disconnects_the_peer() -> None:
     bench = RaftBench()
     bench.start_cluster()
     with pytest.raises(ConnectionError, match="exceeds the size limit"):

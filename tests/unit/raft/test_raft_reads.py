@@ -1,4 +1,4 @@
-"""ReadIndex: a read shows every write that was acknowledged before it, or ends with an error."""
+"""Tests that ReadIndex reads see every acknowledged write or fail."""
 
 from __future__ import annotations
 
@@ -12,113 +12,105 @@ from tests.harness.raft_bench import RaftBench, SentFrame, members
 
 
 def reads(number: int = 100) -> Reads:
-    """Those of one node."""
+    """Return the read queue of one node."""
     return Reads(ManualClock(), lambda: None, number)
 
 
-def waiting(some: Reads) -> Future[int]:
-    """A read that was submitted and taken in."""
-    future = some.submit()
-    some.drain_inbox()
+def submit_read(pending: Reads) -> Future[int]:
+    """Submit a read and drain the inbox."""
+    future = pending.submit()
+    pending.drain_inbox()
     return future
 
 
-def test_a_round_needs_answers_to_later_messages() -> None:
-    """An answer to what was sent before the read proves nothing."""
-    some = reads()
-    future = waiting(some)
-    assert some.start_read_round(commit_index=7, seq=5)
-    some.confirm_read_rounds(5, lambda *_: None)
-    some.complete_applied_reads(7)
+def test_read_round_needs_responses_to_later_messages() -> None:
+    pending = reads()
+    future = submit_read(pending)
+    assert pending.start_read_round(commit_index=7, seq=5)
+    pending.confirm_read_rounds(5, lambda *_: None)
+    pending.complete_applied_reads(7)
     assert not future.done()
-    some.confirm_read_rounds(6, lambda *_: None)
-    some.complete_applied_reads(6)
+    pending.confirm_read_rounds(6, lambda *_: None)
+    pending.complete_applied_reads(6)
     assert not future.done()
-    some.complete_applied_reads(7)
+    pending.complete_applied_reads(7)
     assert future.result(0) == 7
 
 
-def test_a_follower_is_told_by_number() -> None:
-    """Another number, or the same answer again, does nothing."""
-    some = reads(100)
-    future = waiting(some)
-    assert some.start_read_index_request() == 101
-    assert some.start_read_index_request() is None
-    some.handle_read_index_response(100, 1)
-    some.complete_applied_reads(9)
+def test_follower_matches_the_response_by_request_number() -> None:
+    pending = reads(100)
+    future = submit_read(pending)
+    assert pending.start_read_index_request() == 101
+    assert pending.start_read_index_request() is None
+    pending.handle_read_index_response(100, 1)
+    pending.complete_applied_reads(9)
     assert not future.done()
-    some.handle_read_index_response(101, 9)
-    some.complete_applied_reads(9)
+    pending.handle_read_index_response(101, 9)
+    pending.complete_applied_reads(9)
     assert future.result(0) == 9
 
 
-def test_the_leader_answers_followers_with_their_numbers() -> None:
-    """All that asked before the round."""
-    some = reads()
-    some.add_follower_request("b", 4)
-    some.add_follower_request("c", 5)
-    some.start_read_round(7, 1)
-    some.add_follower_request("b", 6)
-    told: list[tuple[str, int, int]] = []
-    some.confirm_read_rounds(2, lambda *answer: told.append(answer))
-    assert told == [("b", 4, 7), ("c", 5, 7)]
+def test_leader_answers_followers_that_asked_before_the_round() -> None:
+    pending = reads()
+    pending.add_follower_request("b", 4)
+    pending.add_follower_request("c", 5)
+    pending.start_read_round(7, 1)
+    pending.add_follower_request("b", 6)
+    responses: list[tuple[str, int, int]] = []
+    pending.confirm_read_rounds(2, lambda *answer: responses.append(answer))
+    assert responses == [("b", 4, 7), ("c", 5, 7)]
 
 
-def test_a_read_asks_the_next_leader_again() -> None:
-    """It has no effect, so nothing is lost with a leader but time."""
-    some = reads()
-    future = waiting(some)
-    some.start_read_index_request()
-    some.requeue_unconfirmed()
-    number = some.start_read_index_request()
+def test_read_is_retried_with_the_next_leader() -> None:
+    pending = reads()
+    future = submit_read(pending)
+    pending.start_read_index_request()
+    pending.requeue_unconfirmed()
+    number = pending.start_read_index_request()
     assert number is not None
-    some.handle_read_index_response(number, 3)
-    some.complete_applied_reads(3)
+    pending.handle_read_index_response(number, 3)
+    pending.complete_applied_reads(3)
     assert future.result(0) == 3
 
 
-def test_every_read_ends_at_its_deadline() -> None:
-    """Wherever it waits; asking another leader gives it no more time."""
-    some = reads()
-    clock = some.clock
+def test_retry_does_not_extend_the_read_deadline() -> None:
+    pending = reads()
+    clock = pending.clock
     assert isinstance(clock, ManualClock)
-    future = waiting(some)
-    some.start_read_index_request()
+    future = submit_read(pending)
+    pending.start_read_index_request()
     clock.advance(4.9)
-    some.requeue_unconfirmed()
-    some.fail_expired()
+    pending.requeue_unconfirmed()
+    pending.fail_expired()
     assert not future.done()
     clock.advance(0.1)
-    some.fail_expired()
+    pending.fail_expired()
     assert isinstance(future.exception(0), NoLeader)
 
 
-def test_when_the_node_stops_every_read_ends() -> None:
-    """Also one whose index is known, and one that comes too late."""
-    some = reads()
-    known = waiting(some)
-    some.handle_read_index_response(some.start_read_index_request() or 0, 50)
-    fresh = some.submit()
-    some.close(lambda: NodeFault("stopped"))
-    late = some.submit()
+def test_close_fails_every_read() -> None:
+    pending = reads()
+    known = submit_read(pending)
+    pending.handle_read_index_response(pending.start_read_index_request() or 0, 50)
+    fresh = pending.submit()
+    pending.close(lambda: NodeFault("stopped"))
+    late = pending.submit()
     for future in (known, fresh, late):
         assert isinstance(future.exception(0), NodeFault)
 
 
-def test_without_a_quorum_reads_are_refused() -> None:
-    """But one whose index is already known may still be served."""
-    some = reads()
-    known = waiting(some)
-    some.handle_read_index_response(some.start_read_index_request() or 0, 50)
-    refused = waiting(some)
-    some.fail_pending(lambda: ReadOnly("no quorum"))
+def test_quorum_loss_fails_only_unconfirmed_reads() -> None:
+    pending = reads()
+    known = submit_read(pending)
+    pending.handle_read_index_response(pending.start_read_index_request() or 0, 50)
+    refused = submit_read(pending)
+    pending.fail_pending(lambda: ReadOnly("no quorum"))
     assert isinstance(refused.exception(0), ReadOnly)
-    some.complete_applied_reads(50)
+    pending.complete_applied_reads(50)
     assert known.result(0) == 50
 
 
-def test_a_read_through_any_node_shows_an_acknowledged_write() -> None:
-    """The follower that reads has applied it when the future is done."""
+def test_read_through_any_node_sees_an_acknowledged_write() -> None:
     bench = RaftBench()
     bench.start_cluster()
     for number, writer in enumerate("abc"):
@@ -131,14 +123,13 @@ def test_a_read_through_any_node_shows_an_acknowledged_write() -> None:
             assert bench.nodes[reader].machine.revision == number + 1
 
 
-def test_a_deposed_leader_confirms_no_read() -> None:
-    """It cannot know of the writes of the new one."""
+def test_deposed_leader_confirms_no_read() -> None:
     bench = RaftBench()
     bench.start_cluster()
     bench.elect("b", cut="a")
     bench.write("b", 1)
     bench.run(0.1, cut="a")
-    assert bench.nodes["a"].leading  # it has not noticed yet
+    assert bench.nodes["a"].leading  # It has not noticed yet.
     stale = bench.nodes["a"].reads.submit()
     bench.run(0.5, cut="a")
     assert not stale.done()
@@ -146,8 +137,8 @@ def test_a_deposed_leader_confirms_no_read() -> None:
     assert isinstance(stale.exception(0), ReadOnly)
 
 
-def test_an_answer_to_no_message_confirms_nothing() -> None:
-    """A snapshot's answer, or one after a message of an older term, carries number 0."""
+def test_unsolicited_response_has_sequence_number_zero() -> None:
+    """This applies after a snapshot, or after a message from an older term."""
     bench = RaftBench()
     node = bench.start("b", members("abc"))
     bench.receive("b", "c", ["ae", 2, 900, 1, 0, [[b"\x01", 2, 2]], 2])
@@ -161,8 +152,7 @@ def test_an_answer_to_no_message_confirms_nothing() -> None:
     assert node.core.term == 3
 
 
-def test_a_late_answer_to_a_former_life_answers_nothing() -> None:
-    """A rebooted node asks under other numbers, so what its old question gave is not taken."""
+def test_response_to_a_request_before_a_restart_is_ignored() -> None:
     bench = RaftBench()
     bench.start_cluster()
     old = bench.nodes["b"].reads
@@ -173,34 +163,35 @@ def test_a_late_answer_to_a_former_life_answers_nothing() -> None:
     assert bench.nodes["b"].leader_id == "a"
     bench.sent.clear()
     future = bench.nodes["b"].reads.submit()
-    [question] = [sent.frame for sent in _turn(bench, "b") if sent.frame[0] == "read"]
+    [question] = [
+        sent.frame for sent in _run_and_collect_frames(bench, "b") if sent.frame[0] == "read"
+    ]
     bench.receive("b", "a", ["readok", old.number, 1])
     assert not future.done()
     bench.receive("b", "a", ["readok", question[1], 1])
     assert future.done()
 
 
-def _turn(bench: RaftBench, letter: str) -> list[SentFrame]:
-    """What a node sends in one turn."""
+def _run_and_collect_frames(bench: RaftBench, letter: str) -> list[SentFrame]:
+    """Run one iteration and return the frames that the node sent."""
     bench.run_iteration(letter)
     return [sent for sent in bench.sent if sent.source == letter]
 
 
-def test_a_question_that_nobody_answers_is_forgotten() -> None:
-    """Its reads have ended; kept for ever it would be a leak under a leader that stays."""
-    some = reads()
-    clock = some.clock
+def test_unanswered_request_is_forgotten() -> None:
+    """Otherwise memory would leak under a stable leader."""
+    pending = reads()
+    clock = pending.clock
     assert isinstance(clock, ManualClock)
     for _ in range(3):
-        waiting(some)
-        some.start_read_index_request()
+        submit_read(pending)
+        pending.start_read_index_request()
     clock.advance(READ_TIMEOUT_S)
-    some.fail_expired()
-    assert not some.has_pending
+    pending.fail_expired()
+    assert not pending.has_pending
 
 
-def test_a_read_is_asked_again_when_the_way_to_the_leader_is_back() -> None:
-    """The question was lost with the old connection; the leader and its term stay."""
+def test_read_is_retried_after_reconnecting_to_the_leader() -> None:
     bench = RaftBench()
     bench.start_cluster()
     node = bench.nodes["b"]
@@ -214,8 +205,7 @@ def test_a_read_is_asked_again_when_the_way_to_the_leader_is_back() -> None:
     assert bench.nodes["a"].core.term == 1
 
 
-def test_a_read_is_asked_again_when_its_leader_leads_in_another_term() -> None:
-    """It has forgotten who asked before."""
+def test_read_is_retried_when_the_same_leader_has_a_new_term() -> None:
     bench = RaftBench()
     bench.start_cluster()
     future = bench.nodes["b"].reads.submit()
@@ -228,8 +218,7 @@ def test_a_read_is_asked_again_when_its_leader_leads_in_another_term() -> None:
     assert future.done()
 
 
-def test_only_the_leader_says_what_a_read_needs() -> None:
-    """Who led before may know less than what is committed."""
+def test_read_index_from_a_non_leader_is_ignored() -> None:
     bench = RaftBench()
     bench.start_cluster()
     read = bench.nodes["b"].reads.submit()

@@ -1,4 +1,4 @@
-"""A node that says the name of a member: whether, and when, it takes that member's place."""
+"""Tests for when a new node replaces the member that has its name."""
 
 from __future__ import annotations
 
@@ -11,15 +11,14 @@ MISSING_S = Timing(1.0).missing_s
 
 
 def with_spare(bench: RaftBench) -> RaftNode:
-    """The leader a of a, b and c, which also reaches d; d says that it is node-c."""
+    """Start a, b and c, plus d, which claims the name node-c; return the leader a."""
     leader = bench.start_cluster()
     bench.start("d", members("abc"))
     leader.candidates = {"d": Candidate("node-c", "d:1")}
     return leader
 
 
-def test_a_restart_costs_no_membership() -> None:
-    """Of none of the three, whoever waits for a place."""
+def test_restarting_member_is_not_replaced() -> None:
     bench = RaftBench()
     leader = with_spare(bench)
     for _ in range(3):
@@ -30,8 +29,7 @@ def test_a_restart_costs_no_membership() -> None:
     assert leader.configuration == members("abc")
 
 
-def test_who_is_gone_for_long_is_replaced() -> None:
-    """Not a moment before; the new node learns, and votes."""
+def test_long_absent_member_is_replaced() -> None:
     bench = RaftBench()
     leader = with_spare(bench)
     bench.stop("c")
@@ -42,9 +40,8 @@ def test_who_is_gone_for_long_is_replaced() -> None:
     assert leader.configuration.removed.keys() == {"c"}
 
 
-def test_nobody_is_replaced_who_is_needed_for_a_quorum() -> None:
-    """c is away for so long that d may have its place, and in that moment b dies: c comes back, and
-    the cluster goes on."""
+def test_member_needed_for_quorum_is_not_replaced() -> None:
+    """Node b dies just as d could replace c. When c returns, the cluster continues."""
     bench = RaftBench()
     leader = with_spare(bench)
     bench.stop("c")
@@ -60,8 +57,8 @@ def test_nobody_is_replaced_who_is_needed_for_a_quorum() -> None:
     assert written.result(0)
 
 
-def test_a_leader_that_slept_itself_replaces_nobody() -> None:
-    """All machines were suspended: the first that answers afterwards makes no other one missing."""
+def test_suspended_leader_replaces_no_member() -> None:
+    """After all machines resume, the first response must not make the others count as missing."""
     bench = RaftBench()
     leader = with_spare(bench)
     bench.clock.advance(10 * MISSING_S)

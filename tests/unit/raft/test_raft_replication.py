@@ -1,4 +1,4 @@
-"""What a leader sends to whom, what an answer means, and what a frame may look like."""
+"""Tests for log replication, acknowledgements and frame validation."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from heroctl_core.raft.leadership import COMMIT_WAIT_S
 from tests.harness.raft_bench import RaftBench, append_entries, entries, members
 
 
-def appended(bench: RaftBench, target: str) -> list[list[Any]]:
-    """The AppendEntries that wait for a node, taken away."""
+def take_append_entries(bench: RaftBench, target: str) -> list[list[Any]]:
+    """Clear the sent frames and return the AppendEntries among them for `target`."""
     frames = [sent.frame for sent in bench.sent if sent.target == target and sent.frame[0] == "ae"]
     bench.sent.clear()
     return frames
 
 
-def test_an_entry_leaves_before_the_leader_has_synced_it() -> None:
+def test_entry_is_sent_before_the_leader_syncs_it() -> None:
     """But the leader's own copy counts only afterwards (docs/explanation/raft.md, "Event loop")."""
     bench = RaftBench()
     leader = bench.start_cluster()
@@ -38,8 +38,7 @@ def test_an_entry_leaves_before_the_leader_has_synced_it() -> None:
     assert leader.log.synced_index == last
 
 
-def test_a_follower_that_lags_gets_one_probe_at_a_time() -> None:
-    """Until it says where its log and ours meet; then everything at once."""
+def test_lagging_follower_is_probed_before_it_gets_entries() -> None:
     bench = RaftBench()
     bench.start_cluster()
     for number in range(5):
@@ -50,13 +49,12 @@ def test_a_follower_that_lags_gets_one_probe_at_a_time() -> None:
     bench.sent.clear()
     bench.clock.advance(0.2)
     bench.run_iteration("a")
-    assert all(frame[5] == [] for frame in appended(bench, "c"))
+    assert all(frame[5] == [] for frame in take_append_entries(bench, "c"))
     bench.run(0.3)
     assert bench.list_log_positions("c") == bench.list_log_positions("a")
 
 
-def test_the_window_of_a_follower_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    """One that does not answer is sent a bounded number of messages with entries."""
+def test_follower_window_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(replication, "WINDOW_MESSAGES", 3)
     bench = RaftBench()
     bench.start_cluster()
@@ -66,19 +64,18 @@ def test_the_window_of_a_follower_is_bounded(monkeypatch: pytest.MonkeyPatch) ->
         bench.write("a", number)
         bench.clock.advance(COMMIT_WAIT_S)
         bench.run_iteration("a")
-        with_entries += sum(bool(frame[5]) for frame in appended(bench, "b"))
+        with_entries += sum(bool(frame[5]) for frame in take_append_entries(bench, "b"))
     assert with_entries == 3
 
 
 def answer(bench: RaftBench, next_index: int, *, seq: int | None = None, success: bool) -> None:
-    """An answer of b to the leader a."""
+    """Deliver a response from b to the leader a."""
     node = bench.nodes["a"]
     seq = node.replication.seq if seq is None else seq
     bench.receive("a", "b", ["next", node.core.term, seq, next_index, success])
 
 
-def test_an_acknowledgement_beyond_the_log_cuts_the_peer_off() -> None:
-    """The last index itself is good."""
+def test_acknowledgement_beyond_the_log_disconnects_the_peer() -> None:
     bench = RaftBench()
     leader = bench.start_cluster()
     last = leader.log.entries[-1][1]
@@ -87,28 +84,27 @@ def test_an_acknowledgement_beyond_the_log_cuts_the_peer_off() -> None:
         answer(bench, last + 2, success=True)
 
 
-def test_an_answer_to_a_message_that_was_never_sent_cuts_the_peer_off() -> None:
-    """It would confirm reads that nobody asked about."""
+def test_response_to_an_unsent_message_disconnects_the_peer() -> None:
+    """It could wrongly confirm reads."""
     bench = RaftBench()
     leader = bench.start_cluster()
     with pytest.raises(ConnectionError, match="the peer responded to message"):
         answer(bench, 3, seq=leader.replication.seq + 1, success=True)
 
 
-def test_a_late_refusal_takes_nothing_back() -> None:
-    """What a follower acknowledged on this connection it has."""
+def test_late_rejection_does_not_lower_the_match_index() -> None:
     bench = RaftBench()
     leader = bench.start_cluster()
     matched = leader.core.match_index("b")
     assert matched == 2
-    made = leader.replication
-    assert made.handle_append_response("b", 2, made.seq, 0.0, success=False) is None
+    replicator = leader.replication
+    assert replicator.handle_append_response("b", 2, replicator.seq, 0.0, success=False) is None
     assert leader.core.match_index("b") == matched
     assert leader.core.next_index("b") == matched + 1
 
 
-def test_a_new_connection_has_to_show_what_it_holds() -> None:
-    """A disk may have lost what was acknowledged before (row 9); the commit index stays."""
+def test_reconnect_resets_the_match_index() -> None:
+    """A disk may have lost acknowledged entries. The commit index stays."""
     bench = RaftBench()
     leader = bench.start_cluster()
     commit = leader.core.commit_index
@@ -119,37 +115,34 @@ def test_a_new_connection_has_to_show_what_it_holds() -> None:
     assert leader.core.match_index("b") == leader.log.entries[-1][1]
 
 
-def test_a_majority_has_answered_what_the_middle_one_answered() -> None:
-    """Reads wait for it; learners do not count, the leader always does."""
+def test_quorum_sequence_number_is_the_median_of_voters() -> None:
     bench = RaftBench()
-    made = bench.start_cluster().replication
-    made.on_become_leader("bcd", 0.0)
-    made.seq = 50
+    replicator = bench.start_cluster().replication
+    replicator.on_become_leader("bcd", 0.0)
+    replicator.seq = 50
     for member_id, seq in (("b", 10), ("c", 20), ("d", 30)):
-        made.followers[member_id].record_response(seq, 0.0)
-    assert made.get_quorum_acked_seq(members("a"), "a") == 51
-    assert made.get_quorum_acked_seq(members("ab"), "a") == 10
-    assert made.get_quorum_acked_seq(members("abc"), "a") == 20
-    assert made.get_quorum_acked_seq(members("abcd"), "a") == 20
-    assert made.get_quorum_acked_seq(members("abc", learners="d"), "a") == 20
+        replicator.followers[member_id].record_response(seq, 0.0)
+    assert replicator.get_quorum_acked_seq(members("a"), "a") == 51
+    assert replicator.get_quorum_acked_seq(members("ab"), "a") == 10
+    assert replicator.get_quorum_acked_seq(members("abc"), "a") == 20
+    assert replicator.get_quorum_acked_seq(members("abcd"), "a") == 20
+    assert replicator.get_quorum_acked_seq(members("abc", learners="d"), "a") == 20
 
 
-def test_a_majority_was_heard_when_the_middle_one_answered() -> None:
-    """So long a leader need not look again whether it has one."""
+def test_quorum_contact_time_is_the_median_of_voters() -> None:
     bench = RaftBench()
-    made = bench.start_cluster().replication
-    made.on_become_leader("bcd", 0.0)
+    replicator = bench.start_cluster().replication
+    replicator.on_become_leader("bcd", 0.0)
     for member_id, at_s in (("b", 1.0), ("c", 2.0), ("d", 3.0)):
-        made.followers[member_id].record_response(1, at_s)
-    assert made.get_last_quorum_contact_s(members("a"), "a") == math.inf
-    assert made.get_last_quorum_contact_s(members("ab"), "a") == 1.0
-    assert made.get_last_quorum_contact_s(members("abc"), "a") == 2.0
-    assert made.get_last_quorum_contact_s(members("abcd"), "a") == 2.0
-    assert made.get_last_quorum_contact_s(members("abc", learners="d"), "a") == 2.0
+        replicator.followers[member_id].record_response(1, at_s)
+    assert replicator.get_last_quorum_contact_s(members("a"), "a") == math.inf
+    assert replicator.get_last_quorum_contact_s(members("ab"), "a") == 1.0
+    assert replicator.get_last_quorum_contact_s(members("abc"), "a") == 2.0
+    assert replicator.get_last_quorum_contact_s(members("abcd"), "a") == 2.0
+    assert replicator.get_last_quorum_contact_s(members("abc", learners="d"), "a") == 2.0
 
 
-def test_a_batch_is_bounded_but_never_empty(monkeypatch: pytest.MonkeyPatch) -> None:
-    """An entry above the batch size travels alone."""
+def test_batch_is_bounded_but_never_empty(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(replication.limits, "APPEND_BATCH_BYTES", 10)
     log = [(bytes(size), index, 1) for index, size in enumerate((1, 6, 4, 5, 99, 1))]
     taken = []
@@ -184,8 +177,7 @@ RUBBISH: list[list[Any]] = [
 
 
 @pytest.mark.parametrize("frame", RUBBISH)
-def test_rubbish_cuts_the_peer_off_and_nothing_else(frame: list[Any]) -> None:
-    """Whatever a peer sends, the node goes on as before."""
+def test_malformed_frame_only_disconnects_the_peer(frame: list[Any]) -> None:
     bench = RaftBench()
     node = bench.start("b", members("abc"))
     assert node.receive("a", frame)
@@ -193,8 +185,7 @@ def test_rubbish_cuts_the_peer_off_and_nothing_else(frame: list[Any]) -> None:
     assert (node.core.term, bench.list_log_positions("b"), bench.sent) == (0, [(1, 0)], [])
 
 
-def test_what_is_promised_leaves_only_after_the_sync() -> None:
-    """An acknowledgement waits for the turn; a power cut before it says nothing to anybody."""
+def test_acknowledgement_is_sent_only_after_the_sync() -> None:
     bench = RaftBench()
     node = bench.start("b", members("abc"))
     bench.sent.clear()
@@ -206,7 +197,7 @@ def test_what_is_promised_leaves_only_after_the_sync() -> None:
     assert [sent.frame for sent in bench.sent] == [["next", 1, 1, 6, True]]
 
 
-def test_a_vote_leaves_only_when_it_is_durable() -> None:
+def test_vote_is_sent_only_when_it_is_durable() -> None:
     """Otherwise the node could vote twice in one term."""
     bench = RaftBench()
     bench.start("b", members("abc"))
@@ -217,8 +208,7 @@ def test_a_vote_leaves_only_when_it_is_durable() -> None:
 
 
 @pytest.mark.parametrize(("letters", "calm_s"), [("a", 0.5), ("abc", 0.2)])
-def test_an_idle_leader_wakes_seldom(letters: str, calm_s: float) -> None:
-    """The fewer listen the more seldom."""
+def test_idle_leader_wakes_rarely(letters: str, calm_s: float) -> None:
     bench = RaftBench()
     leader = bench.start_cluster(letters)
     bench.run(2.0)
@@ -226,8 +216,7 @@ def test_an_idle_leader_wakes_seldom(letters: str, calm_s: float) -> None:
     assert leader.run_iteration() == pytest.approx(calm_s)
 
 
-def test_heartbeats_come_as_before_while_a_caller_waits() -> None:
-    """A tenth of an election timeout apart."""
+def test_heartbeats_are_frequent_while_a_caller_waits() -> None:
     bench = RaftBench()
     leader = bench.start_cluster()
     bench.run(2.0)

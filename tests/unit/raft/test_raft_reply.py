@@ -1,4 +1,4 @@
-"""The outcome of one write for who waits: told once, whoever tells it."""
+"""Tests for BlockingReply, which delivers the outcome of one write."""
 
 from __future__ import annotations
 
@@ -14,23 +14,21 @@ from heroctl_core.state.outcome import Applied, Outcome, Rejected
 LONG_S = 10.0
 
 
-def a_reply() -> BlockingReply:
-    """One whose caller is alone."""
+def make_reply() -> BlockingReply:
+    """Return a reply with its own caller queue."""
     return BlockingReply(CallerQueue())
 
 
-def told(callers: CallerQueue, outcome: Outcome) -> BlockingReply:
-    """One in the queue, with its outcome."""
+def make_completed_reply(callers: CallerQueue, outcome: Outcome) -> BlockingReply:
     reply = BlockingReply(callers)
     reply.set_result(outcome)
     return reply
 
 
 @pytest.mark.parametrize("outcome", [Applied(7), Rejected("conflict", "no", 7)])
-def test_a_waiting_thread_gets_the_outcome(outcome: Outcome) -> None:
-    """Whether it came before the wait or during it."""
+def test_waiting_thread_gets_the_outcome(outcome: Outcome) -> None:
     callers = CallerQueue()
-    before, during = told(callers, outcome), BlockingReply(callers)
+    before, during = make_completed_reply(callers, outcome), BlockingReply(callers)
     assert before.done()
     callers.wake_next()
     assert before.result(0) == outcome
@@ -41,17 +39,15 @@ def test_a_waiting_thread_gets_the_outcome(outcome: Outcome) -> None:
         assert waits.result(LONG_S) == outcome
 
 
-def test_a_failure_is_raised() -> None:
-    """The very error that was set."""
-    reply, error = a_reply(), OutcomeUnknown("gone")
+def test_failure_is_raised() -> None:
+    reply, error = make_reply(), OutcomeUnknown("gone")
     reply.set_exception(error)
     with pytest.raises(OutcomeUnknown) as caught:
         reply.result(LONG_S)
     assert caught.value is error
 
 
-def test_without_an_outcome_in_time_it_says_so() -> None:
-    """And it can still end afterwards."""
+def test_reply_can_complete_after_a_timeout() -> None:
     callers = CallerQueue()
     reply = BlockingReply(callers)
     with pytest.raises(TimeoutError, match=r"the write did not complete within 0\.001 s"):
@@ -63,9 +59,9 @@ def test_without_an_outcome_in_time_it_says_so() -> None:
 
 
 def test_each_caller_wakes_the_next() -> None:
-    """In the order in which they were told; so never more than one asks for the interpreter."""
+    """This way only one thread at a time competes for the GIL."""
     callers = CallerQueue()
-    first, second, third = (told(callers, Applied(number)) for number in range(3))
+    first, second, third = (make_completed_reply(callers, Applied(number)) for number in range(3))
     callers.wake_next()
     with pytest.raises(TimeoutError):
         second.result(0)
@@ -75,9 +71,8 @@ def test_each_caller_wakes_the_next() -> None:
     assert not callers.wake_next()
 
 
-def test_of_two_that_end_it_at_once_one_counts() -> None:
-    """The other one is told; the waiting thread sees the first end. Shows the check; that the two
-    are never inside it together would need a thread that stops there."""
+def test_only_one_of_two_concurrent_results_counts() -> None:
+    """This exercises the check but does not prove mutual exclusion."""
     for _ in range(200):
         callers, start = CallerQueue(), threading.Barrier(2)
         reply = BlockingReply(callers)

@@ -1,4 +1,4 @@
-"""Which members count as alive, wherever a node says or decides something about them."""
+"""Tests for which members count as connected."""
 
 from __future__ import annotations
 
@@ -12,13 +12,12 @@ from tests.harness.replicator import InMemoryReplicator
 
 
 def connected(bench: RaftBench, letter: str) -> set[str]:
-    """The members that a node calls connected."""
+    """Return the members that a node lists as connected."""
     return {member.member_id for member in bench.nodes[letter].list_members() if member.connected}
 
 
 @pytest.mark.parametrize("frozen", ["c", "a"])
-def test_a_frozen_member_is_not_connected_although_its_connections_are_open(frozen: str) -> None:
-    """A stopped process or a hung host closes nothing. Leader and followers see it alike."""
+def test_frozen_member_with_open_sockets_is_not_connected(frozen: str) -> None:
     bench = RaftBench()
     bench.start_cluster()
     bench.run(10.0)
@@ -26,17 +25,16 @@ def test_a_frozen_member_is_not_connected_although_its_connections_are_open(froz
     bench.run(3.0, cut=frozen)
     others = set("abc") - {frozen}
     for letter in others:
-        assert frozen in bench.nodes[letter].connected  # the connection itself
+        assert frozen in bench.nodes[letter].connected  # The socket is still open.
         assert connected(bench, letter) == others
         status = replace(InMemoryReplicator().status(), members=bench.nodes[letter].list_members())
-        [(name, silent_s)] = status.silent_s(0).items()  # what alerts and backups go by
+        [(name, silent_s)] = status.silent_s(0).items()  # Alerts and backups use this.
         assert name == f"node-{frozen}" and silent_s >= 2.9
     bench.run(3.0)
     assert [connected(bench, letter) for letter in "abc"] == [set("abc")] * 3
 
 
-def test_a_new_leader_relies_on_nobody_who_has_not_answered_it() -> None:
-    """It has asked everybody this moment; that c may answer yet is no reason to remove b."""
+def test_new_leader_counts_only_voters_that_have_responded() -> None:
     bench = RaftBench()
     bench.start_cluster()
     bench.run(2.0, cut="c")

@@ -1,4 +1,4 @@
-"""What a node does about the nodes that it meets: each rule as rows of a table."""
+"""Table-driven tests for the rules that decide a node's next generation step."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from heroctl_core.raft.network.handshake import Hello
 
 A, B, C = hello("a"), hello("b"), hello("c")
 
-FOUNDING = {
+BOOTSTRAPPING = {
     "all three are empty and ours is the lowest id": (situation(A, B, C), StepKind.BOOTSTRAP),
     "another one has the lowest id": (situation(B, A, C), StepKind.WAIT),
     "one is missing": (situation(A, B), StepKind.WAIT),
@@ -58,15 +58,13 @@ FOUNDING = {
 }
 
 
-@pytest.mark.parametrize("name", FOUNDING)
-def test_founding(name: str) -> None:
-    """A cluster is made only when all N are empty at once, and by the lowest member id."""
-    seen, expected = FOUNDING[name]
-    assert decide_next_step(seen).kind is expected
+@pytest.mark.parametrize("name", BOOTSTRAPPING)
+def test_lowest_id_bootstraps_when_all_expected_nodes_are_empty(name: str) -> None:
+    inputs, expected = BOOTSTRAPPING[name]
+    assert decide_next_step(inputs).kind is expected
 
 
-def test_who_founds_together() -> None:
-    """Those that were waited for are the first members; where one is enough, others join it."""
+def test_initial_members_are_the_nodes_that_were_awaited() -> None:
     assert decide_next_step(situation(A, B, C)).others == (B, C)
     assert decide_next_step(situation(hello("b", expect=1), A, C)).others == ()
 
@@ -129,13 +127,12 @@ JOINING = {
 
 
 @pytest.mark.parametrize("name", JOINING)
-def test_an_empty_folder_joins(name: str) -> None:
-    """It takes over the newest cluster that it meets, and of two that fork neither."""
-    seen, expected = JOINING[name]
-    assert decide_next_step(seen) == expected
+def test_empty_node_joins_the_newest_cluster_unless_forked(name: str) -> None:
+    inputs, expected = JOINING[name]
+    assert decide_next_step(inputs) == expected
 
 
-OLD_ASIDE = replace(OLD, suspended=True)
+OLD_SUSPENDED = replace(OLD, suspended=True)
 
 SUPERSEDED = {
     "we are in no quorum": (situation(OLD, NEWER), GenerationStep(StepKind.SUSPEND, NEWER)),
@@ -187,84 +184,93 @@ SUPERSEDED = {
 
 
 @pytest.mark.parametrize("name", SUPERSEDED)
-def test_a_node_that_meets_a_newer_generation_stands_aside(name: str) -> None:
-    """Unless it is in a serving quorum: that one never yields by itself."""
-    seen, expected = SUPERSEDED[name]
-    assert decide_next_step(seen) == expected
+def test_newer_generation_suspends_a_node_without_a_quorum(name: str) -> None:
+    inputs, expected = SUPERSEDED[name]
+    assert decide_next_step(inputs) == expected
 
 
-def aside(member_id: str) -> Hello:
+def suspended_hello(member_id: str) -> Hello:
     return hello(member_id, G1, suspended=True)
 
 
 def with_age(
     age_s: float, mine: Hello, silent: Hello, *others: Hello, **fields: object
 ) -> RuleInputs:
-    """The first of the others said its word `age_s` ago."""
-    seen = situation(mine, silent, *others, **fields)
+    """Return rule inputs in which the hello of `silent` is `age_s` old."""
+    inputs = situation(mine, silent, *others, **fields)
     return replace(
-        seen, observations=(replace(seen.observations[0], age_s=age_s), *seen.observations[1:])
+        inputs,
+        observations=(replace(inputs.observations[0], age_s=age_s), *inputs.observations[1:]),
     )
 
 
 TWIN, NEWEST = hello("y", G2_TWIN), hello("x", G3)
 
 LEAVING = {
-    "a fresh process, alone": (situation(OLD_ASIDE, NEWER), StepKind.LEAVE),
+    "a fresh process, alone": (situation(OLD_SUSPENDED, NEWER), StepKind.LEAVE),
     "every reachable voter stands aside too": (
-        situation(OLD_ASIDE, NEWER, aside("b"), aside("c")),
+        situation(OLD_SUSPENDED, NEWER, suspended_hello("b"), suspended_hello("c")),
         StepKind.LEAVE,
     ),
-    "one voter does not": (situation(OLD_ASIDE, NEWER, aside("b"), hello("c", G1)), StepKind.WAIT),
-    "one that does not is no voter": (situation(OLD_ASIDE, NEWER, hello("d", G1)), StepKind.LEAVE),
+    "one voter does not": (
+        situation(OLD_SUSPENDED, NEWER, suspended_hello("b"), hello("c", G1)),
+        StepKind.WAIT,
+    ),
+    "one that does not is no voter": (
+        situation(OLD_SUSPENDED, NEWER, hello("d", G1)),
+        StepKind.LEAVE,
+    ),
     "one voter did not, long ago": (
-        with_age(3.1, OLD_ASIDE, hello("c", G1), NEWER),
+        with_age(3.1, OLD_SUSPENDED, hello("c", G1), NEWER),
         StepKind.LEAVE,
     ),
-    "in a quorum 29.9 s ago": (situation(OLD_ASIDE, NEWER, since_quorum_s=29.9), StepKind.WAIT),
-    "in a quorum 30 s ago": (situation(OLD_ASIDE, NEWER, since_quorum_s=30.0), StepKind.LEAVE),
-    "the newer one is silent": (situation(OLD_ASIDE, NEWER, age_s=3.1), StepKind.WAIT),
+    "in a quorum 29.9 s ago": (situation(OLD_SUSPENDED, NEWER, since_quorum_s=29.9), StepKind.WAIT),
+    "in a quorum 30 s ago": (situation(OLD_SUSPENDED, NEWER, since_quorum_s=30.0), StepKind.LEAVE),
+    "the newer one is silent": (situation(OLD_SUSPENDED, NEWER, age_s=3.1), StepKind.WAIT),
     "we are contested ourselves, by an older one": (
-        situation(replace(OLD_ASIDE, contested=True), NEWER),
+        situation(replace(OLD_SUSPENDED, contested=True), NEWER),
         StepKind.LEAVE,
     ),
-    "two newer ones that fork": (situation(OLD_ASIDE, NEWER, TWIN), StepKind.WAIT),
-    "a newer one and its own parent": (situation(OLD_ASIDE, NEWER, NEWEST), StepKind.LEAVE),
+    "two newer ones that fork": (situation(OLD_SUSPENDED, NEWER, TWIN), StepKind.WAIT),
+    "a newer one and its own parent": (situation(OLD_SUSPENDED, NEWER, NEWEST), StepKind.LEAVE),
     "not all were heard yet": (
-        situation(OLD_ASIDE, NEWER, has_unanswered_queries=True, since_queried_s=4.9),
+        situation(OLD_SUSPENDED, NEWER, has_unanswered_queries=True, since_queried_s=4.9),
         StepKind.WAIT,
     ),
     "not all can be heard": (
-        situation(OLD_ASIDE, NEWER, has_unanswered_queries=True, since_queried_s=5.0),
+        situation(OLD_SUSPENDED, NEWER, has_unanswered_queries=True, since_queried_s=5.0),
         StepKind.LEAVE,
     ),
 }
 
 
 @pytest.mark.parametrize("name", LEAVING)
-def test_a_node_that_stands_aside_leaves(name: str) -> None:
-    """Only when it was in no quorum for 30 s and no reachable voter of its generation serves."""
-    seen, expected = LEAVING[name]
-    assert decide_next_step(seen).kind is expected
+def test_suspended_node_leaves_when_its_generation_is_not_serving(name: str) -> None:
+    """It must have had no quorum for 30 s, and no reachable voter of its generation may serve."""
+    inputs, expected = LEAVING[name]
+    assert decide_next_step(inputs).kind is expected
 
 
 SERVES = hello("b", G1, has_quorum=True)
 
-BACK = {
-    "nobody newer is there": (situation(OLD_ASIDE), StepKind.RESUME),
+RESUMING = {
+    "nobody newer is there": (situation(OLD_SUSPENDED), StepKind.RESUME),
     "the newer one is silent for half a minute": (
-        situation(OLD_ASIDE, NEWER, age_s=30.1),
+        situation(OLD_SUSPENDED, NEWER, age_s=30.1),
         StepKind.RESUME,
     ),
-    "the newer one is silent for less": (situation(OLD_ASIDE, NEWER, age_s=30.0), StepKind.WAIT),
+    "the newer one is silent for less": (
+        situation(OLD_SUSPENDED, NEWER, age_s=30.0),
+        StepKind.WAIT,
+    ),
     "the newer one is contested": (
-        situation(OLD_ASIDE, replace(NEWER, suspended=True, contested=True)),
+        situation(OLD_SUSPENDED, replace(NEWER, suspended=True, contested=True)),
         StepKind.RESUME,
     ),
-    "our generation serves without us": (situation(OLD_ASIDE, NEWER, SERVES), StepKind.RESUME),
-    "it said so too long ago": (with_age(3.1, OLD_ASIDE, SERVES, NEWER), StepKind.LEAVE),
+    "our generation serves without us": (situation(OLD_SUSPENDED, NEWER, SERVES), StepKind.RESUME),
+    "it said so too long ago": (with_age(3.1, OLD_SUSPENDED, SERVES, NEWER), StepKind.LEAVE),
     "it stands aside too": (
-        situation(OLD_ASIDE, NEWER, replace(SERVES, suspended=True)),
+        situation(OLD_SUSPENDED, NEWER, replace(SERVES, suspended=True)),
         StepKind.LEAVE,
     ),
     "one of ours is contested": (
@@ -279,12 +285,12 @@ BACK = {
         situation(hello("a", G2, suspended=True), hello("b", G2), confirmed=False),
         StepKind.RESUME,
     ),
-    "we are contested": (situation(replace(OLD_ASIDE, contested=True)), StepKind.WAIT),
+    "we are contested": (situation(replace(OLD_SUSPENDED, contested=True)), StepKind.WAIT),
 }
 
 
-@pytest.mark.parametrize("name", BACK)
-def test_a_node_that_stands_aside_for_nothing_takes_part_again(name: str) -> None:
-    """A restore that was abandoned, or that yields, must not cost a cluster its nodes."""
-    seen, expected = BACK[name]
-    assert decide_next_step(seen).kind is expected
+@pytest.mark.parametrize("name", RESUMING)
+def test_suspended_node_resumes_when_the_cause_is_gone(name: str) -> None:
+    """An abandoned or yielding restore must not cost a cluster its nodes."""
+    inputs, expected = RESUMING[name]
+    assert decide_next_step(inputs).kind is expected

@@ -1,4 +1,4 @@
-"""What a node that starts, or was restored, does about the nodes that it meets: tables too."""
+"""Table-driven tests for the generation rules of starting and restored nodes."""
 
 from __future__ import annotations
 
@@ -80,10 +80,10 @@ CONTEST = {
 
 
 @pytest.mark.parametrize("name", CONTEST)
-def test_only_a_live_quorum_of_the_parent_or_a_fork_contests(name: str) -> None:
+def test_only_a_live_parent_quorum_or_a_fork_contests(name: str) -> None:
     """And only while the restored generation is unconfirmed."""
-    seen, expected = CONTEST[name]
-    assert decide_next_step(seen).kind is expected
+    inputs, expected = CONTEST[name]
+    assert decide_next_step(inputs).kind is expected
 
 
 SPLIT = {
@@ -113,10 +113,9 @@ SPLIT = {
 
 
 @pytest.mark.parametrize("name", SPLIT)
-def test_two_generations_that_both_serve_are_told(name: str) -> None:
-    """Where no rule makes one of them yield, at least nobody is left in the dark."""
-    seen, other = SPLIT[name]
-    assert rules.find_split_brain_node(seen) == other
+def test_split_brain_is_detected_when_both_generations_serve(name: str) -> None:
+    inputs, other = SPLIT[name]
+    assert rules.find_split_brain_node(inputs) == other
 
 
 def starting(**fields: object) -> RuleInputs:
@@ -163,11 +162,10 @@ START = {
 
 
 @pytest.mark.parametrize("name", START)
-def test_a_starting_node_asks_first(name: str) -> None:
-    """It votes when all it knows of answered or refused, or when time is up; a node that met a
-    live parent before takes no silence for an answer."""
-    seen, expected = START[name]
-    assert decide_next_step(seen).kind is expected
+def test_starting_node_queries_its_peers_before_voting(name: str) -> None:
+    """It votes when all have responded or time is up. After a conflict it waits without limit."""
+    inputs, expected = START[name]
+    assert decide_next_step(inputs).kind is expected
 
 
 REMOVED = {
@@ -204,14 +202,13 @@ REMOVED = {
 
 
 @pytest.mark.parametrize("name", REMOVED)
-def test_a_removed_member_stops(name: str) -> None:
-    """When a member of its own generation says so, or the one for which it would leave that."""
-    seen, expected = REMOVED[name]
-    assert decide_next_step(seen).kind is expected
+def test_removed_member_stops(name: str) -> None:
+    """The report must come from its own generation or from the one that it would join."""
+    inputs, expected = REMOVED[name]
+    assert decide_next_step(inputs).kind is expected
 
 
-def test_every_step_is_reached_by_a_row() -> None:
-    """The tables above leave no decision out."""
+def test_tables_cover_every_step_kind() -> None:
     tables = (FOUNDING, JOINING, SUPERSEDED, LEAVING, BACK, CONTEST, START, REMOVED)
     reached = {decide_next_step(row[0]).kind for table in tables for row in table.values()}
     assert reached == set(rules.StepKind)

@@ -1,4 +1,4 @@
-"""What a node publishes of itself."""
+"""Tests for the status that a node publishes."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from heroctl_core.raft.runtime import RaftSettings, Runtime
 from tests.harness.clock import ManualClock
 
 
-def test_a_mode_did_not_begin_in_the_future(tmp_path: Path) -> None:
-    """Where the clock went back: else nobody would hear for that long that a node is read-only."""
+def test_mode_start_time_is_never_in_the_future(tmp_path: Path) -> None:
+    """Otherwise a clock that was set back would delay the read-only alert."""
     clock = ManualClock()
     folder = DataDirectory.open(tmp_path / "data", node_name="node-1", cluster_name="test")
     runtime = Runtime(folder, RaftSettings("node-1", "test", "key"), clock, PeerCredentials(b"key"))
@@ -29,10 +29,11 @@ def test_a_mode_did_not_begin_in_the_future(tmp_path: Path) -> None:
     runtime.close()
 
 
-def test_the_log_says_who_leads(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    """Once for each change: afterwards it is all that tells when a cluster had no leader."""
+def test_each_mode_or_leader_change_is_logged_once(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     with caplog.at_level(logging.INFO, "heroctl.raft"), ControlPlane.open(data_dir=tmp_path) as cp:
         cp.jobs.put("web", {})
-    told = [line for line in caplog.messages if line.startswith("mode ")]
-    assert told[-1] == "mode NORMAL, leader node-1, term 1"
-    assert len(told) == len(set(told))
+    mode_lines = [line for line in caplog.messages if line.startswith("mode ")]
+    assert mode_lines[-1] == "mode NORMAL, leader node-1, term 1"
+    assert len(mode_lines) == len(set(mode_lines))

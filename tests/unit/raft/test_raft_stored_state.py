@@ -1,4 +1,4 @@
-"""Reading a stopped generation: dump, committed entries, and what is not known to be committed."""
+"""Tests for reading the state of a stopped generation from its snapshot and log."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ THREE = {c * 32: (f"node-{c}", f"127.0.0.1:710{c}") for c in "123"}
 
 
 def entry(number: int) -> bytes:
-    """A log entry with one command that writes job-NUMBER."""
+    """Return a log entry with one command that writes job-NUMBER."""
     return b"\x00" + pack([T0 + number, [command(number)]])
 
 
@@ -33,7 +33,7 @@ def command(number: int) -> bytes:
 
 
 class Generation:
-    """A founded generation with `voters`, whose log a test writes."""
+    """A bootstrapped generation whose log the test writes."""
 
     def __init__(self, path: Path, voters: int) -> None:
         folder = DataDirectory.open(path, node_name="node-1", cluster_name="prod")
@@ -53,7 +53,7 @@ class Generation:
         return read_stored_state(self.path, self.header, include_uncommitted=include_uncommitted)
 
     def dump(self, index: int, numbers: range) -> None:
-        """Compacts the log to a dump of jobs `numbers` at `index`."""
+        """Compact the log to a snapshot at `index` that contains the jobs `numbers`."""
         machine = StateMachine()
         for number in numbers:
             machine.apply(command(number), Stamp(number, T0 + number))
@@ -73,14 +73,12 @@ def jobs(stored: StoredState) -> list[str]:
     return [key for key, _ in stored.machine.view().by_name("jobs")]
 
 
-def test_empty_log(tmp_path: Path) -> None:
-    """A founded cluster without a write has an empty state."""
+def test_empty_log_gives_an_empty_state(tmp_path: Path) -> None:
     stored = Generation(tmp_path / "data", 3).read()
     assert (stored.index, stored.last_index, stored.uncommitted, jobs(stored)) == (1, 1, 0, [])
 
 
-def test_committed_entries_only(tmp_path: Path) -> None:
-    """What is not known to be committed is left out and counted, or taken when asked for."""
+def test_uncommitted_entries_are_included_only_on_request(tmp_path: Path) -> None:
     generation = Generation(tmp_path / "data", 3)
     generation.add(b"\x01", entry(1), entry(2), entry(3), commit=4)
     stored = generation.read()
@@ -91,16 +89,14 @@ def test_committed_entries_only(tmp_path: Path) -> None:
     assert jobs(everything) == ["job-1", "job-2", "job-3"]
 
 
-def test_only_voter_has_committed_everything(tmp_path: Path) -> None:
-    """One voter: what is on its disk is committed, noted or not."""
+def test_single_voter_treats_its_whole_log_as_committed(tmp_path: Path) -> None:
     generation = Generation(tmp_path / "data", 1)
     generation.add(b"\x01", entry(1), commit=1)
     stored = generation.read()
     assert (stored.uncommitted, jobs(stored)) == (0, ["job-1"])
 
 
-def test_dump_and_the_log_behind_it(tmp_path: Path) -> None:
-    """The state is the dump's with the entries behind it, each applied once."""
+def test_entries_after_the_snapshot_are_applied_once(tmp_path: Path) -> None:
     generation = Generation(tmp_path / "data", 3)
     generation.add(b"\x01", entry(1), entry(2), commit=4)
     generation.dump(4, range(1, 3))
@@ -111,16 +107,14 @@ def test_dump_and_the_log_behind_it(tmp_path: Path) -> None:
     assert (stored.index, stored.uncommitted) == (5, 0)
 
 
-def test_newest_configuration_counts(tmp_path: Path) -> None:
-    """A membership entry counts from the moment it is in the log."""
+def test_uncommitted_configuration_is_in_effect(tmp_path: Path) -> None:
     generation = Generation(tmp_path / "data", 3)
     smaller = Configuration({"1" * 32: MemberSpec("node-1", "127.0.0.1:7101", voter=True)})
     generation.add(b"\x02" + smaller.encode(), commit=1)
     assert generation.read().configuration == smaller
 
 
-def test_nothing_is_changed(tmp_path: Path) -> None:
-    """The folder is evidence: not a byte of it changes, not even a torn write is cut."""
+def test_reading_does_not_modify_the_directory(tmp_path: Path) -> None:
     generation = Generation(tmp_path / "data", 3)
     generation.add(b"\x01", entry(1), commit=3)
     generation.log.close()
@@ -133,8 +127,7 @@ def test_nothing_is_changed(tmp_path: Path) -> None:
     assert segment.read_bytes() == data
 
 
-def test_missing_dump(tmp_path: Path) -> None:
-    """A log that names a dump which is gone cannot be read."""
+def test_missing_snapshot_is_damage(tmp_path: Path) -> None:
     generation = Generation(tmp_path / "data", 3)
     generation.add(b"\x01", entry(1), commit=3)
     generation.dump(3, range(1, 2))

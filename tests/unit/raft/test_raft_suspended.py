@@ -1,4 +1,4 @@
-"""What a node answers while it takes no part in its generation."""
+"""Tests for requests to a suspended node."""
 
 from __future__ import annotations
 
@@ -13,9 +13,8 @@ from heroctl_core.state.envelope import Envelope, encode
 from tests.harness.simulator import World
 
 
-def test_a_contested_node_does_not_call_for_a_forced_bootstrap() -> None:
-    """Writes and reads end at once, with the reason and the way out: stop the others, start it
-    first. The usual hint of a lost quorum would send the operator the wrong way."""
+def test_contested_node_does_not_suggest_a_forced_bootstrap() -> None:
+    """The usual hint for a lost quorum would mislead the operator."""
     world = World(seed=1, voters=1)
     host = next(iter(world.hosts.values()))
     for _ in range(200):

@@ -1,4 +1,4 @@
-"""TLS between members: who is let in, who is refused, and what both ends say about it."""
+"""Tests for TLS between members."""
 
 from __future__ import annotations
 
@@ -40,14 +40,14 @@ NOW = datetime.now(UTC)
 
 @pytest.fixture(scope="module")
 def authority(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The folder of an authority of cluster prod."""
+    """Create a CA directory for cluster prod."""
     folder = tmp_path_factory.mktemp("authority")
     pki.create_ca(folder, "prod")
     return folder
 
 
 def files(authority: Path, node: str, *, cluster: str = "prod") -> TlsFiles:
-    """The files of `node`, which are made the first time."""
+    """Return the TLS files of `node`, issuing them on first use."""
     if not (authority / f"{node}.crt").exists():
         pki.issue_certificate(authority, node, cluster=cluster)
     return TlsFiles(
@@ -66,7 +66,7 @@ def trust(authority: Path, node: str, *, cluster: str = "prod") -> PeerCredentia
 
 @pytest.fixture
 def tls_pair(make: Make, authority: Path) -> tuple[End, End]:
-    """Two peers that are connected over TLS."""
+    """Connect two peers over TLS."""
     one = make(hello("a"), trust=trust(authority, "node-a"))
     two = make(hello("b"), trust=trust(authority, "node-b"))
     connect(one, two)
@@ -74,7 +74,6 @@ def tls_pair(make: Make, authority: Path) -> tuple[End, End]:
 
 
 def test_peers_exchange_frames_over_tls(tls_pair: tuple[End, End]) -> None:
-    """Small and big frames arrive whole and in order, many records long."""
     one, two = tls_pair
     sent = [["ae", number, os.urandom(size)] for number, size in enumerate((0, 1, 3 << 20, 70_000))]
     for frame in sent:
@@ -85,8 +84,7 @@ def test_peers_exchange_frames_over_tls(tls_pair: tuple[End, End]) -> None:
     assert one.transport.cut_off == two.transport.cut_off == 0
 
 
-def test_a_revoked_node_hears_why_whoever_dials(make: Make, authority: Path) -> None:
-    """Its own folder is of this cluster, so the one that dials it says hello before it refuses."""
+def test_revoked_node_learns_the_reason_when_it_is_dialed(make: Make, authority: Path) -> None:
     gone_s = (CERTIFICATE_PREFIX + "node-b", int(NOW.timestamp()) + 3600)
     one = make(replace(hello("a"), removed=(gone_s,)), trust=trust(authority, "node-a"))
     two = make(hello("b"), trust=trust(authority, "node-b"))
@@ -97,8 +95,7 @@ def test_a_revoked_node_hears_why_whoever_dials(make: Make, authority: Path) -> 
     run([one, two], lambda: two.gone == ["a"])
 
 
-def test_with_tls_any_address_may_be_listened_on(make: Make, authority: Path) -> None:
-    """Not only loopback."""
+def test_tls_allows_listening_on_any_address(make: Make, authority: Path) -> None:
     one = make(hello("a"), trust=trust(authority, "node-a"), listen="0.0.0.0:0")
     two = make(hello("b"), trust=trust(authority, "node-b"))
     two.transport.set_dial_addresses({one.address.replace("0.0.0.0", "127.0.0.1")})
@@ -108,8 +105,7 @@ def test_with_tls_any_address_may_be_listened_on(make: Make, authority: Path) ->
     assert one.frames == [("b", ["ping"])]
 
 
-def test_what_is_on_the_wire_cannot_be_read(make: Make, authority: Path) -> None:
-    """TLS 1.3 and nothing older, and no word of a hello in the clear."""
+def test_tls_1_2_is_rejected(make: Make, authority: Path) -> None:
     one = make(hello("a"), trust=trust(authority, "node-a"))
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
@@ -132,7 +128,7 @@ def test_what_is_on_the_wire_cannot_be_read(make: Make, authority: Path) -> None
 
 
 def expired(authority: Path, folder: Path) -> PeerCredentials:
-    """Of node-b, whose certificate ended yesterday; its own check of that is left out."""
+    """Return credentials of node-b that expired yesterday, bypassing its own check."""
     past = NOW - timedelta(days=pki.NODE_DAYS + 1)
     pki.issue_certificate(authority, "node-b", out=folder, now=past)
     credentials = TlsCredentials(files(authority, "node-x"), SystemClock())
@@ -180,10 +176,9 @@ WRONG: dict[str, tuple[Callable[[Path, Path], PeerCredentials], str, str]] = {
 
 @pytest.mark.parametrize("name", WRONG)
 @pytest.mark.parametrize("dialing", ["it dials", "it is dialed"])
-def test_a_wrong_certificate_is_refused(
+def test_wrong_certificate_is_refused_at_both_ends(
     make: Make, authority: Path, tmp_path: Path, name: str, dialing: str
 ) -> None:
-    """With a reason at both ends, whoever dials; nothing that it says has an effect."""
     make_trust, here, there = WRONG[name]
     one = make(hello("a"), trust=trust(authority, "node-a"))
     two = make(hello("b"), trust=make_trust(authority, tmp_path))
@@ -197,8 +192,7 @@ def test_a_wrong_certificate_is_refused(
     assert one.peers == two.peers == []
 
 
-def test_a_member_without_the_key_is_refused(make: Make, authority: Path) -> None:
-    """A certificate alone is not enough: the proof is asked for inside TLS too."""
+def test_valid_certificate_without_the_secrets_key_is_refused(make: Make, authority: Path) -> None:
     thief = PeerCredentials(b"a guess", trust(authority, "node-b").credentials)
     one = make(hello("a"), trust=trust(authority, "node-a"))
     two = make(hello("b"), trust=thief)
@@ -208,8 +202,7 @@ def test_a_member_without_the_key_is_refused(make: Make, authority: Path) -> Non
     assert one.relations == []
 
 
-def test_plain_and_tls_do_not_understand_each_other(make: Make, authority: Path) -> None:
-    """And say so, whichever of them dials."""
+def test_plain_and_tls_peers_report_the_mismatch(make: Make, authority: Path) -> None:
     one = make(hello("a"), trust=trust(authority, "node-a"))
     plain = make(hello("b"))
     one.transport.set_dial_addresses({plain.address})
@@ -221,7 +214,7 @@ def test_plain_and_tls_do_not_understand_each_other(make: Make, authority: Path)
     assert one.relations == plain.relations == []
 
 
-# -- hostile peers
+# Hostile peers
 
 
 RUBBISH = {
@@ -234,8 +227,7 @@ RUBBISH = {
 
 
 @pytest.mark.parametrize("name", RUBBISH)
-def test_rubbish_before_the_handshake_is_cut_off(tls_pair: tuple[End, End], name: str) -> None:
-    """At once and counted; the others go on."""
+def test_garbage_before_the_handshake_is_disconnected(tls_pair: tuple[End, End], name: str) -> None:
     one, two = tls_pair
     raw = Raw(one)
     raw.send(RUBBISH[name])
@@ -245,8 +237,7 @@ def test_rubbish_before_the_handshake_is_cut_off(tls_pair: tuple[End, End], name
     assert still_works(tls_pair)
 
 
-def test_half_a_handshake_is_dropped_after_five_seconds(make: Make, authority: Path) -> None:
-    """Whether nothing came, or one byte after the other does."""
+def test_incomplete_handshake_is_dropped_after_five_seconds(make: Make, authority: Path) -> None:
     clock = ManualClock()
     one = make(hello("a"), clock, trust=trust(authority, "node-a"))
     silent, slow = Raw(one), Raw(one)
@@ -268,27 +259,26 @@ def test_half_a_handshake_is_dropped_after_five_seconds(make: Make, authority: P
     assert one.relations == []
 
 
-def test_many_half_handshakes_do_not_keep_a_member_out(make: Make, authority: Path) -> None:
-    """The oldest makes room for the next one, and a peer gets through."""
+def test_many_incomplete_handshakes_do_not_block_a_member(make: Make, authority: Path) -> None:
     one = make(hello("a"), ManualClock(), trust=trust(authority, "node-a"))
     two = make(hello("b"), trust=trust(authority, "node-b"))
-    strangers = [Raw(one) for _ in range(64)]
-    for raw in strangers:
+    clients = [Raw(one) for _ in range(64)]
+    for raw in clients:
         raw.send(b"\x16\x03\x01\x02\x00")
     for _ in range(100):
         raw = Raw(one)
         raw.send(b"\x16\x03\x01")
-        strangers.append(raw)
+        clients.append(raw)
         one.transport.poll(0.0)
-    run([one, two], lambda: sum(raw.look() for raw in strangers) >= 164 - 128)
+    run([one, two], lambda: sum(raw.look() for raw in clients) >= 164 - 128)
     connect(one, two)
     assert still_works((one, two))
-    for raw in strangers:
+    for raw in clients:
         raw.close()
 
 
-def test_who_hangs_up_in_the_handshake_is_no_fault(make: Make, authority: Path) -> None:
-    """A port scan or a health check is neither counted nor told."""
+def test_disconnect_during_the_handshake_is_not_reported(make: Make, authority: Path) -> None:
+    """Port scans and health checks do this."""
     one = make(hello("a"), trust=trust(authority, "node-a"))
     host, _, port = one.address.rpartition(":")
     for _ in range(5):

@@ -1,4 +1,4 @@
-"""Handing over leadership: nothing is lost, nobody sees an error, and a failed try is given up."""
+"""Tests for leadership transfer."""
 
 from __future__ import annotations
 
@@ -13,59 +13,55 @@ from tests.harness.raft_bench import RaftBench, members
 
 
 def transfer(bench: RaftBench, letter: str, to: str = "") -> Future[tuple[Member, ...]]:
-    """An order to hand over, given through a node."""
+    """Request a leadership transfer through a node."""
     return bench.nodes[letter].admin_requests.submit(AdminOperation.TRANSFER, to)
 
 
 def leaders(bench: RaftBench) -> list[str]:
-    """Who leads."""
+    """Return the nodes that are leading."""
     return [letter for letter, node in bench.nodes.items() if node.leading]
 
 
 @pytest.mark.parametrize("through", ["a", "b", "c"])
-def test_the_named_voter_leads_at_once(through: str) -> None:
-    """Whichever node is asked; no election timeout passes and nobody is asked for a pre-vote."""
+def test_named_voter_takes_over_without_an_election_timeout(through: str) -> None:
     bench = RaftBench()
     bench.start_cluster()
-    asked = transfer(bench, through, "node-c")
+    request = transfer(bench, through, "node-c")
     bench.run(0.05)
     assert leaders(bench) == ["c"]
-    [member] = asked.result(0)
+    [member] = request.result(0)
     assert (member.member_id, member.leads) == ("c", True)
     assert bench.nodes["c"].core.term == 2
 
 
-def test_without_a_name_the_most_caught_up_voter_leads() -> None:
-    """Nobody has to wait for one that lags."""
+def test_default_target_is_the_most_caught_up_voter() -> None:
     bench = RaftBench()
     bench.start_cluster()
     bench.write("a", 1)
     bench.run(0.1, cut="b")
-    asked = transfer(bench, "a")
+    request = transfer(bench, "a")
     bench.run(0.1, cut="b")
     assert leaders(bench) == ["c"]
-    assert asked.result(0)[0].member_id == "c"
+    assert request.result(0)[0].member_id == "c"
 
 
-def test_writes_under_way_are_applied_and_nobody_sees_an_error() -> None:
-    """Under a stream of writes through every node leadership goes round fifty times; each write is
-    applied exactly once."""
+def test_writes_during_transfers_are_applied_exactly_once() -> None:
     bench = RaftBench()
     bench.start_cluster()
     written: list[Future[Outcome]] = []
     for turn in range(50):
-        asked = transfer(bench, "abc"[turn % 3], "bca"[turn % 3])
+        request = transfer(bench, "abc"[turn % 3], "bca"[turn % 3])
         for _ in range(6):
             written += [bench.write(letter, len(written) + n) for n, letter in enumerate("abc")]
             bench.run(0.01)
-        assert asked.result(0)[0].member_id == "bca"[turn % 3]
+        assert request.result(0)[0].member_id == "bca"[turn % 3]
     bench.run(1.0)
     revisions = {future.result(0) for future in written}
     assert revisions == {Applied(number + 1) for number in range(len(written))}
 
 
-def test_nothing_is_appended_until_the_target_has_everything() -> None:
-    """Or it would never have everything under load (row 24)."""
+def test_appends_pause_until_the_target_has_caught_up() -> None:
+    """Otherwise the target would never catch up under load."""
     bench = RaftBench()
     leader = bench.start_cluster()
     bench.write("a", 1)
@@ -83,12 +79,10 @@ def test_nothing_is_appended_until_the_target_has_everything() -> None:
     assert late.result(0) == Applied(2)
 
 
-def test_a_transfer_that_does_not_happen_is_given_up() -> None:
-    """The target is there but hears nothing: after an election timeout the leader leads on, the
-    order fails, what waited is written, and an answer that comes late does no harm."""
+def test_transfer_is_abandoned_after_an_election_timeout() -> None:
     bench = RaftBench()
     leader = bench.start_cluster()
-    asked = transfer(bench, "a", "b")
+    request = transfer(bench, "a", "b")
     bench.run_iteration("a")
     bench.clock.advance(0.7)
     bench.run(0.05, cut="b")
@@ -97,29 +91,27 @@ def test_a_transfer_that_does_not_happen_is_given_up() -> None:
     assert not waits.done()
     bench.run(0.4, cut="b")
     assert leader.leading
-    assert isinstance(asked.exception(0), NotApplied)
+    assert isinstance(request.exception(0), NotApplied)
     assert waits.result(0) == Applied(1)
     bench.receive("b", "a", ["timeout", leader.core.term])
     bench.run(3.0)
     assert len(leaders(bench)) == 1
 
 
-def test_a_transfer_to_a_node_that_dies_is_given_up_at_once() -> None:
-    """Writers need not wait for an election timeout."""
+def test_transfer_is_abandoned_when_the_target_dies() -> None:
     bench = RaftBench()
     leader = bench.start_cluster()
-    asked = transfer(bench, "a", "b")
+    request = transfer(bench, "a", "b")
     bench.run_iteration("a")
     bench.stop("b")
     waits = bench.write("a", 1)
     bench.run(0.1)
     assert leader.leading
-    assert isinstance(asked.exception(0), NotApplied)
+    assert isinstance(request.exception(0), NotApplied)
     assert waits.result(0) == Applied(1)
 
 
-def test_what_is_in_flight_is_committed_before_the_target_is_told() -> None:
-    """So its writer hears of it from the old leader, also when only the target has it."""
+def test_in_flight_entries_commit_before_the_handover() -> None:
     bench = RaftBench()
     leader = bench.start_cluster("abcde")
     written = bench.write("a", 1)
@@ -134,8 +126,7 @@ def test_what_is_in_flight_is_committed_before_the_target_is_told() -> None:
     assert leaders(bench) == ["b"]
 
 
-def test_a_target_that_is_removed_meanwhile_did_not_take_over() -> None:
-    """The orders of three operators: hand over to it, remove it, hand over to it."""
+def test_transfer_to_a_member_being_removed_fails() -> None:
     bench = RaftBench()
     leader = bench.start_cluster()
     first = transfer(bench, "a", "b")
@@ -145,11 +136,11 @@ def test_a_target_that_is_removed_meanwhile_did_not_take_over() -> None:
     bench.run(1.2, cut="b")
     assert leader.leading
     assert removed.result(0) == ()
-    assert all("did not take over" in str(asked.exception(0)) for asked in (first, second))
+    assert all("did not take over" in str(request.exception(0)) for request in (first, second))
 
 
-def test_only_the_leader_of_the_present_term_can_hand_over() -> None:
-    """Anybody else would start elections at will."""
+def test_only_the_current_leader_can_hand_over() -> None:
+    """Otherwise any peer could start elections at will."""
     bench = RaftBench()
     bench.start_cluster()
     for sender, term in (("c", 1), ("a", 0), ("a", 2)):
@@ -158,8 +149,7 @@ def test_only_the_leader_of_the_present_term_can_hand_over() -> None:
         assert leaders(bench) == ["a"]
 
 
-def test_a_message_of_the_old_leader_does_not_stop_the_new_one() -> None:
-    """A heartbeat that comes in the same moment as the call to take over."""
+def test_old_leaders_heartbeat_does_not_stop_the_takeover() -> None:
     bench = RaftBench()
     leader = bench.start_cluster()
     last = leader.log.entries[-1][1]
@@ -169,8 +159,7 @@ def test_a_message_of_the_old_leader_does_not_stop_the_new_one() -> None:
     assert leaders(bench) == ["b"]
 
 
-def test_a_voter_that_cannot_lead_is_refused() -> None:
-    """One that does not answer, a learner, a stranger; with nobody else there is no transfer."""
+def test_ineligible_target_is_refused() -> None:
     bench = RaftBench()
     for letter in "abc":
         bench.start(letter, members("abc", learners="d"))
@@ -182,21 +171,20 @@ def test_a_voter_that_cannot_lead_is_refused() -> None:
         "nobody": (CommandRejected, "is not a member"),
     }
     for to, (kind, words) in cases.items():
-        asked = transfer(bench, "b", to)
+        request = transfer(bench, "b", to)
         bench.run(0.05)
-        assert type(asked.exception(0)) is kind
-        assert words in str(asked.exception(0))
+        assert type(request.exception(0)) is kind
+        assert words in str(request.exception(0))
     assert leaders(bench) == ["a"]
 
 
-def test_a_lone_voter_says_that_nobody_else_answers() -> None:
-    """It leads on."""
+def test_single_voter_has_no_transfer_target() -> None:
     bench = RaftBench()
     bench.start("a", members("a"))
     bench.elect("a")
-    asked = transfer(bench, "a")
+    request = transfer(bench, "a")
     bench.run(0.05)
-    assert "no other voter is reachable" in str(asked.exception(0))
+    assert "no other voter is reachable" in str(request.exception(0))
     again = transfer(bench, "a", "node-a")
     bench.run(0.05)
     assert again.result(0)[0].member_id == "a"

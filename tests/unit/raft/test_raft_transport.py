@@ -1,4 +1,4 @@
-"""Members meet over real sockets on loopback; who does not belong here disturbs nobody."""
+"""Tests for the peer transport over real loopback sockets."""
 
 from __future__ import annotations
 
@@ -45,11 +45,10 @@ from tests.harness.clock import ManualClock
 __all__ = ["make", "pair"]  # fixtures
 
 
-# -- peers
+# Peers
 
 
 def test_peers_exchange_frames_in_order(pair: tuple[End, End]) -> None:
-    """Small and big frames arrive whole, in order, under the sender's member id."""
     one, two = pair
     sent = [["ae", number, bytes(size)] for number, size in enumerate((0, 1, 1 << 20, 70_000, 3))]
     for frame in sent:
@@ -59,8 +58,8 @@ def test_peers_exchange_frames_in_order(pair: tuple[End, End]) -> None:
     assert still_works((one, two))
 
 
-def test_a_python_without_the_name_of_an_option(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Some are built with old headers, as that of conda-forge: the engine stopped there."""
+def test_missing_tcp_notsent_lowat_constant_is_tolerated(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Some Python builds, such as conda-forge's, use old headers."""
     monkeypatch.delattr(socket, "TCP_NOTSENT_LOWAT", raising=False)
     spec = find_spec("heroctl_core.raft.network.channel")
     assert spec is not None and spec.loader is not None
@@ -71,16 +70,15 @@ def test_a_python_without_the_name_of_an_option(monkeypatch: pytest.MonkeyPatch)
         assert sock.getsockopt(socket.IPPROTO_TCP, 25) == 128 * 1024
 
 
-def test_a_leader_without_room_may_say_so(pair: tuple[End, End]) -> None:
-    """A frame of peers, with a word that greetings have too: it must not end the connection."""
+def test_refused_frame_from_a_peer_keeps_the_connection(pair: tuple[End, End]) -> None:
+    """The handshake has a frame with the same name."""
     one, two = pair
     one.transport.send("b", ["refused"])
     run([one, two], lambda: two.frames or two.refusals)
     assert (two.frames, two.refusals) == ([("a", ["refused"])], [])
 
 
-def test_callers_may_come_before_the_network(pair: tuple[End, End]) -> None:
-    """A frame that is there waits while a caller is awaited, and no longer than that."""
+def test_callers_can_be_served_before_incoming_frames(pair: tuple[End, End]) -> None:
     one, two = pair
     two.transport.send("a", ["ping"])
     two.transport.flush()
@@ -90,9 +88,8 @@ def test_callers_may_come_before_the_network(pair: tuple[End, End]) -> None:
     run([one], lambda: one.transport.poll(0.001, callers_first=True) or one.frames)
 
 
-def test_a_peer_that_comes_back_is_dialed_before_its_next_try(make: Make) -> None:
-    """It was away for so long that tries are half a second apart, and its leader sends only on a
-    connection of its own."""
+def test_returning_peer_is_redialed_before_its_backoff_ends(make: Make) -> None:
+    """The leader sends only on connections that it dialed."""
     clock = ManualClock()
     one, gone = make(hello("a"), clock), make(hello("b"))
     address = gone.address
@@ -108,11 +105,10 @@ def test_a_peer_that_comes_back_is_dialed_before_its_next_try(make: Make) -> Non
     assert one.peers == ["b"]
 
 
-def test_who_hangs_up_before_tls_begins_ends_only_that_connection(
+def test_disconnect_before_tls_ends_only_that_connection(
     make: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As a node that stops just when it is dialed: ssl closes the socket, and the engine went on
-    with it and stopped."""
+    """ssl closes the socket in this case, so the engine must not use it again."""
     tries = []
 
     def reset(stream: Any, *_: object, **__: object) -> None:
@@ -127,8 +123,7 @@ def test_who_hangs_up_before_tls_begins_ends_only_that_connection(
     assert not one.peers
 
 
-def test_a_frame_for_nobody_is_dropped(pair: tuple[End, End]) -> None:
-    """As a network would; the sender does not wait."""
+def test_frame_for_an_unknown_peer_is_dropped(pair: tuple[End, End]) -> None:
     pair[0].transport.send("nobody", ["ping"])
     assert still_works(pair)
 
@@ -147,10 +142,9 @@ def test_a_frame_for_nobody_is_dropped(pair: tuple[End, End]) -> None:
     ],
     ids=["both empty", "joiner", "newer", "aside"],
 )
-def test_others_learn_of_each_other_and_part(
+def test_non_peers_exchange_hellos_but_no_raft_frames(
     make: Make, mine: Hello, theirs: Hello, relations: tuple[Relation, Relation]
 ) -> None:
-    """No Raft frame flows, but both tell each other again and again how they are."""
     one, two = make(mine), make(theirs)
     one.transport.set_dial_addresses({two.address})
     run([one, two], lambda: len(one.relations) >= 3 and len(two.relations) >= 3)
@@ -171,8 +165,7 @@ def test_others_learn_of_each_other_and_part(
     ],
     ids=["name", "cluster id", "key", "fork", "copied folder"],
 )
-def test_a_stranger_is_refused_with_a_reason(make: Make, theirs: Hello, reason: str) -> None:
-    """Both sides say why, and nothing else is exchanged."""
+def test_incompatible_node_is_refused_with_a_reason(make: Make, theirs: Hello, reason: str) -> None:
     one, two = make(hello("a")), make(theirs)
     one.transport.set_dial_addresses({two.address})
     run([one, two], lambda: one.refusals and two.refusals)
@@ -182,8 +175,7 @@ def test_a_stranger_is_refused_with_a_reason(make: Make, theirs: Hello, reason: 
     assert not two.peers
 
 
-def test_two_live_processes_with_one_member_id_are_cut_off(make: Make) -> None:
-    """A third node, which they both reach, takes frames of neither; of one alone it does again."""
+def test_two_live_processes_with_one_member_id_are_disconnected(make: Make) -> None:
     clock = ManualClock()
     one, two = make(hello("a"), clock), make(hello("b"))
     copy = make(other(hello("b"), boot_nonce="copied"))
@@ -204,8 +196,7 @@ def test_two_live_processes_with_one_member_id_are_cut_off(make: Make) -> None:
     assert any("was copied" in reason for reason in one.refusals)
 
 
-def test_another_protocol_is_refused(make: Make, pair: tuple[End, End]) -> None:
-    """The reason names both numbers."""
+def test_incompatible_protocol_is_refused(make: Make, pair: tuple[End, End]) -> None:
     raw = Raw(pair[0])
     raw.say_hello(other(hello("c"), protocol=99, oldest_protocol=99))
     run([pair[0]], raw.look)
@@ -213,8 +204,7 @@ def test_another_protocol_is_refused(make: Make, pair: tuple[End, End]) -> None:
     assert still_works(pair)
 
 
-def test_a_node_that_dials_itself_notices(make: Make) -> None:
-    """A peer list that names this node too does no harm."""
+def test_node_detects_dialing_itself(make: Make) -> None:
     one = make(hello("a"))
     one.transport.set_dial_addresses({one.address})
     run([one], lambda: one.relations)
@@ -222,11 +212,10 @@ def test_a_node_that_dials_itself_notices(make: Make) -> None:
     assert not one.peers
 
 
-# -- connections end and come back
+# Disconnects and reconnects
 
 
-def test_a_peer_that_ends_is_noticed_and_found_again(make: Make) -> None:
-    """Both directions are reported at once; a new process at the address is dialed again."""
+def test_restarted_peer_is_detected_and_redialed(make: Make) -> None:
     one, two = make(hello("a")), make(hello("b"))
     connect(one, two)
     address = two.address
@@ -241,8 +230,7 @@ def test_a_peer_that_ends_is_noticed_and_found_again(make: Make) -> None:
     assert still_works((one, two))
 
 
-def test_the_newest_connection_counts(pair: tuple[End, End]) -> None:
-    """A member that is reached at a second address is one peer, over the newer connection."""
+def test_member_at_two_addresses_is_one_peer(pair: tuple[End, End]) -> None:
     one, two = pair
     port = two.address.rpartition(":")[2]
     one.transport.set_dial_addresses({two.address, f"localhost:{port}"})
@@ -251,22 +239,20 @@ def test_the_newest_connection_counts(pair: tuple[End, End]) -> None:
     assert still_works(pair)
 
 
-def test_nobody_is_dialed_any_more(pair: tuple[End, End]) -> None:
-    """An address that is not wanted is hung up."""
+def test_removed_dial_address_is_disconnected(pair: tuple[End, End]) -> None:
     one, two = pair
     one.transport.set_dial_addresses(set())
     run([one, two], lambda: two.gone == ["a"])
     assert one.peers == []
 
 
-def test_whoever_is_accepted_is_told_by_place(pair: tuple[End, End]) -> None:
-    """As a refusal before the hello is: whose it was nobody knew."""
+def test_accepted_peer_is_reported_by_address(pair: tuple[End, End]) -> None:
+    """This matches refusals before the hello, when the member id is unknown."""
     one, two = pair
     assert set(one.accepted_from) == {two.address, "a peer at 127.0.0.1"}
 
 
-def test_all_connections_end_and_come_back(pair: tuple[End, End]) -> None:
-    """A change of generation drops what is queued and begins with a new hello."""
+def test_close_all_drops_queued_frames_and_reconnects(pair: tuple[End, End]) -> None:
     one, two = pair
     one.transport.send("b", ["old"])
     one.transport.close_all()
@@ -276,8 +262,7 @@ def test_all_connections_end_and_come_back(pair: tuple[End, End]) -> None:
     assert still_works(pair)
 
 
-def test_an_address_that_means_nothing_is_unreachable(make: Make) -> None:
-    """Not refused: nobody said no."""
+def test_invalid_address_is_unreachable_rather_than_refused(make: Make) -> None:
     one = make(hello("a"))
     wrong = {"127.0.0.1:raft", "nothing", "127.0.0.1:99999", "x" * 70 + ".example:1", ""}
     one.transport.set_dial_addresses(wrong)
@@ -285,10 +270,7 @@ def test_an_address_that_means_nothing_is_unreachable(make: Make) -> None:
     assert not any(refused for _, refused in one.unreached)
 
 
-def test_a_name_server_that_does_not_answer_delays_nobody(
-    make: Make, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Names are resolved beside the loop; numeric addresses need no look-up."""
+def test_slow_name_lookup_delays_no_other_peer(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     answer = threading.Event()
     asked: list[str] = []
     real = socket.getaddrinfo
@@ -310,8 +292,7 @@ def test_a_name_server_that_does_not_answer_delays_nobody(
     run([one, two, slow], lambda: one.peers == ["b", "c"])
 
 
-def test_what_is_bulk_lets_everything_else_go_first(make: Make) -> None:
-    """A heartbeat that is sent after chunks of a snapshot arrives before most of them."""
+def test_heartbeat_overtakes_snapshot_chunks(make: Make) -> None:
     one, two = make(hello("a")), make(hello("b"))
     connect(one, two)
     for number in range(16):
@@ -325,13 +306,12 @@ def test_what_is_bulk_lets_everything_else_go_first(make: Make) -> None:
     assert chunks == list(range(16))
 
 
-# -- waking up
+# Wakeups
 
-LOST_S = 20.0  # far above what a busy machine makes a thread wait
+LOST_S = 20.0  # This is far above any scheduling delay.
 
 
-def test_a_wake_up_is_never_lost(make: Make) -> None:
-    """Eight threads put work in and wake; the loop never waits for long while work is there."""
+def test_wakeup_is_never_lost_under_contention(make: Make) -> None:
     one = make(hello("a"))
     rounds, threads = 2_000, 8
     done = [0] * threads
@@ -351,7 +331,7 @@ def test_a_wake_up_is_never_lost(make: Make) -> None:
     waited_s = 0.0
     while done != [rounds] * threads and waited_s < LOST_S:
         began = time.monotonic()
-        one.transport.poll(2 * LOST_S)  # comes back at once when somebody woke it
+        one.transport.poll(2 * LOST_S)  # A wakeup ends this immediately.
         waited_s = time.monotonic() - began
         done[:] = work[:]
     ended.set()
@@ -360,9 +340,8 @@ def test_a_wake_up_is_never_lost(make: Make) -> None:
     assert waited_s < LOST_S, "a wake-up was lost"
 
 
-def test_a_wake_up_in_the_middle_of_another_is_not_lost(make: Make) -> None:
-    """Whoever wakes right before or after the loop is told of a wake-up does not silence the next;
-    nobody reads the descriptor, so each write has to be told anew."""
+def test_wakeup_during_another_wakeup_is_not_lost(make: Make) -> None:
+    """The descriptor is never read, so each write must produce a new event."""
     one = make(hello("a"))
     epoll = one.transport._epoll
 
@@ -383,15 +362,15 @@ def test_a_wake_up_in_the_middle_of_another_is_not_lost(make: Make) -> None:
     assert time.monotonic() - began < LOST_S
     one.transport._epoll = epoll
     one.transport.poll(0)
-    one.transport.poll(0.001)  # nothing is left over: this one really waits
+    one.transport.poll(0.001)  # No wakeup is pending, so this waits.
     assert not epoll.poll(0)
 
 
 def test_waking_a_closed_transport_does_nothing() -> None:
-    """A thread that comes too late writes to no descriptor that belongs to somebody else now."""
+    """Its descriptor numbers may have been reused."""
     one = End(hello("a"))
     one.transport.close()
-    others = [os.eventfd(0, os.EFD_NONBLOCK) for _ in range(8)]  # they get the numbers
+    others = [os.eventfd(0, os.EFD_NONBLOCK) for _ in range(8)]  # These reuse the numbers.
     one.transport.wake()
     for fd in others:
         with pytest.raises(BlockingIOError):
@@ -399,34 +378,30 @@ def test_waking_a_closed_transport_does_nothing() -> None:
         os.close(fd)
 
 
-# -- listening
+# Listening
 
 
 @pytest.mark.parametrize("address", ["0.0.0.0:0", "192.0.2.1:7101", "[::]:0"])
-def test_only_loopback_is_listened_on(address: str) -> None:
-    """Without TLS the listener refuses any other address, and says what to give."""
+def test_non_loopback_listener_needs_tls(address: str) -> None:
     with pytest.raises(ConfigError, match="not a loopback address") as caught:
         Transport(address, End.__new__(End), SystemClock(), TRUST)
     assert "127.0.0.1:7101" in str(caught.value.hint)
 
 
 @pytest.mark.parametrize("address", ["", "nothing", "127.0.0.1:raft", "127.0.0.1:70000"])
-def test_an_address_that_is_none_is_refused(address: str) -> None:
-    """ConfigError names the key and the value."""
+def test_invalid_listen_address_is_rejected(address: str) -> None:
     with pytest.raises(ConfigError, match=r"raft\.listen"):
         Transport(address, End.__new__(End), SystemClock(), TRUST)
 
 
-def test_an_address_in_use_is_refused(make: Make) -> None:
-    """With the code of a port of the API that is taken, and a hint how to find who has it."""
+def test_address_in_use_raises_busy_with_a_hint(make: Make) -> None:
     one = make(hello("a"))
     with pytest.raises(Busy, match=f"another process listens at {one.address}") as caught:
         Transport(one.address, one, SystemClock(), TRUST)
     assert "ss -ltnp" in str(caught.value.hint)
 
 
-def test_nothing_is_accepted_before_the_door_opens(make: Make) -> None:
-    """A connection is refused until the log was taken in."""
+def test_connections_are_refused_until_accepting_starts(make: Make) -> None:
     end = End.__new__(End)
     transport = Transport("127.0.0.1:0", end, SystemClock(), TRUST)
     host, _, port = transport.address.rpartition(":")
@@ -435,8 +410,7 @@ def test_nothing_is_accepted_before_the_door_opens(make: Make) -> None:
     transport.close()
 
 
-def test_cluster_ids_are_told_apart_by_the_tag() -> None:
-    """The tag of a frame depends on cluster and newest restore."""
+def test_frame_tag_depends_on_cluster_and_latest_restore() -> None:
     tags = {
         compute_frame_tag(CLUSTER_ID, LINEAGE),
         compute_frame_tag("d" * 32, LINEAGE),

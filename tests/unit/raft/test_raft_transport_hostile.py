@@ -1,4 +1,4 @@
-"""Who sends rubbish, says nothing or does not read is cut off, and nobody else notices."""
+"""Tests that malformed, silent or slow peers are disconnected without affecting others."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from tests.harness.clock import ManualClock
 
 __all__ = ["make", "pair"]  # fixtures
 
-# -- who sends rubbish is cut off, and nobody else notices
+# Malformed input
 
 
 def malformed(**fields: object) -> Said:
@@ -40,7 +40,7 @@ def malformed(**fields: object) -> Said:
 
 
 GREETING = Greeting("prod", "node-c", "key", bytes(32), has_cluster=True).to_frame()[1]
-RUBBISH: dict[str, bytes | Said] = {
+GARBAGE: dict[str, bytes | Said] = {
     "2 GiB": struct.pack(">I8s", 1 << 31, bytes(8)),
     "http": b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n",
     "zeros": bytes(1 << 16),
@@ -79,31 +79,29 @@ RUBBISH: dict[str, bytes | Said] = {
 }
 
 
-def send(raw: Raw, rubbish: bytes | Said) -> None:
-    """Bytes as they are, or with a proof as the hello of one that has the key."""
-    if isinstance(rubbish, Said):
-        raw.say_hello(rubbish)
+def send(raw: Raw, garbage: bytes | Said) -> None:
+    """Send raw bytes, or a hello with a valid proof."""
+    if isinstance(garbage, Said):
+        raw.say_hello(garbage)
     else:
-        raw.send(rubbish)
+        raw.send(garbage)
 
 
-@pytest.mark.parametrize("name", RUBBISH)
-def test_rubbish_is_cut_off(pair: tuple[End, End], name: str) -> None:
-    """At once and counted; the others go on."""
+@pytest.mark.parametrize("name", GARBAGE)
+def test_malformed_handshake_is_disconnected(pair: tuple[End, End], name: str) -> None:
     one, two = pair
     raw = Raw(one)
-    send(raw, RUBBISH[name])
+    send(raw, GARBAGE[name])
     run([one, two], raw.look)
     assert one.transport.cut_off == 1
     assert len(one.refusals) >= 1
     assert still_works(pair)
 
 
-def test_who_takes_the_raft_port_for_the_api_is_recognized(pair: tuple[End, End]) -> None:
-    """The warning says so, instead of the length that its first letters make."""
+def test_http_request_to_the_raft_port_is_recognized(pair: tuple[End, End]) -> None:
     one, two = pair
     raw = Raw(one)
-    raw.send(RUBBISH["http"])  # type: ignore[arg-type]
+    raw.send(GARBAGE["http"])  # type: ignore[arg-type]
     run([one, two], raw.look)
     assert "sent an HTTP request to the Raft port" in one.refusals[0]
 
@@ -119,8 +117,9 @@ def test_who_takes_the_raft_port_for_the_api_is_recognized(pair: tuple[End, End]
     ],
     ids=["no tag", "tag of another lineage", "too long", "no msgpack", "no list"],
 )
-def test_a_peer_that_sends_rubbish_is_cut_off(pair: tuple[End, End], frame: bytes) -> None:
-    """Having said hello gives no right to more."""
+def test_malformed_frame_after_the_handshake_is_disconnected(
+    pair: tuple[End, End], frame: bytes
+) -> None:
     one, two = pair
     raw = Raw(one)
     raw.say_hello(hello("c"))
@@ -134,8 +133,7 @@ def test_a_peer_that_sends_rubbish_is_cut_off(pair: tuple[End, End], frame: byte
     assert still_works(pair)
 
 
-def test_what_the_member_refuses_is_cut_off(pair: tuple[End, End]) -> None:
-    """The engine's verdict on a frame ends the connection; later frames of it do not count."""
+def test_frame_rejected_by_the_engine_closes_the_connection(pair: tuple[End, End]) -> None:
     one, two = pair
     one.cut = "it lies"
     raw = Raw(one)
@@ -146,8 +144,7 @@ def test_what_the_member_refuses_is_cut_off(pair: tuple[End, End]) -> None:
     assert "it lies" in one.refusals
 
 
-def test_who_is_dialed_must_not_send(make: Make) -> None:
-    """On the connection that we made only we send; it answers the hello and listens."""
+def test_dialed_peer_must_not_send_frames(make: Make) -> None:
     one = make(hello("a"))
     with socket.create_server(("127.0.0.1", 0)) as server:
         one.transport.set_dial_addresses({f"127.0.0.1:{server.getsockname()[1]}"})
@@ -162,8 +159,7 @@ def test_who_is_dialed_must_not_send(make: Make) -> None:
     assert one.frames == []
 
 
-def test_a_long_frame_is_refused_before_it_is_kept(pair: tuple[End, End]) -> None:
-    """2 GiB that are announced and begin to come take no memory here."""
+def test_oversized_frame_is_rejected_without_buffering(pair: tuple[End, End]) -> None:
     one, two = pair
     raw = Raw(one)
     before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
@@ -172,11 +168,10 @@ def test_a_long_frame_is_refused_before_it_is_kept(pair: tuple[End, End]) -> Non
     assert resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before < 64 * 1024  # KiB
 
 
-# -- who is silent or slow
+# Silent and slow peers
 
 
-def test_who_never_says_hello_is_dropped(make: Make) -> None:
-    """After five seconds, whether nothing came or half a hello."""
+def test_connection_without_hello_is_dropped_after_five_seconds(make: Make) -> None:
     clock = ManualClock()
     one = make(hello("a"), clock)
     silent, half = Raw(one), Raw(one)
@@ -191,8 +186,7 @@ def test_who_never_says_hello_is_dropped(make: Make) -> None:
     run([one], lambda: silent.look() and half.look())
 
 
-def test_a_peer_that_said_hello_may_be_silent(make: Make) -> None:
-    """An idle connection of a member stays."""
+def test_idle_authenticated_peer_stays_connected(make: Make) -> None:
     clock = ManualClock()
     one = make(hello("a"), clock)
     raw = Raw(one)
@@ -205,23 +199,21 @@ def test_a_peer_that_said_hello_may_be_silent(make: Make) -> None:
     assert one.gone == []
 
 
-def test_many_strangers_do_not_keep_a_member_out(make: Make) -> None:
-    """Connections without a hello are bounded: the oldest makes room, and a peer gets through."""
-    # On this clock nobody is ever silent for too long: only the bound can end a stranger.
+def test_many_unauthenticated_clients_do_not_block_a_member(make: Make) -> None:
+    # This clock never advances, so only the connection limit can drop a client.
     one, two = make(hello("a"), ManualClock()), make(hello("b"))
-    strangers = []
+    clients = []
     for _ in range(300):
-        strangers.append(Raw(one))
+        clients.append(Raw(one))
         one.transport.poll(0.0)
-    run([one, two], lambda: sum(raw.look() for raw in strangers) >= 300 - 128)
+    run([one, two], lambda: sum(raw.look() for raw in clients) >= 300 - 128)
     connect(one, two)
     assert still_works((one, two))
-    for raw in strangers:
+    for raw in clients:
         raw.close()
 
 
-def test_no_file_descriptors_left_is_no_reason_to_stop(pair: tuple[End, End]) -> None:
-    """New connections wait until there is room; the ones that are there go on."""
+def test_descriptor_exhaustion_does_not_stop_the_transport(pair: tuple[End, End]) -> None:
     one, _ = pair
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     raw = Raw(one)
@@ -236,8 +228,8 @@ def test_no_file_descriptors_left_is_no_reason_to_stop(pair: tuple[End, End]) ->
     run(list(pair), lambda: ("c", Relation.PEER) in one.relations)
 
 
-def test_a_peer_that_does_not_read_is_cut_off(make: Make) -> None:
-    """Its outbox is bounded at 64 MiB; another peer still gets everything."""
+def test_peer_that_does_not_read_is_disconnected(make: Make) -> None:
+    """Its send queue is limited to 64 MiB."""
     one, two = make(hello("a")), make(hello("b"))
     connect(one, two)
     with socket.create_server(("127.0.0.1", 0)) as server:
@@ -255,8 +247,7 @@ def test_a_peer_that_does_not_read_is_cut_off(make: Make) -> None:
             assert still_works((one, two))
 
 
-def test_the_rest_of_a_slow_send_follows(make: Make) -> None:
-    """What the socket does not take at once leaves when it does, in order."""
+def test_partially_sent_frames_are_completed_in_order(make: Make) -> None:
     one, two = make(hello("a")), make(hello("b"))
     connect(one, two)
     for number in range(8):
@@ -265,9 +256,8 @@ def test_the_rest_of_a_slow_send_follows(make: Make) -> None:
     assert [frame[1] for _, frame in two.frames] == list(range(8))
 
 
-def test_a_relay_can_neither_read_nor_speak(make: Make) -> None:
-    """Any user may listen at the port of a node that is down, and pass on what both ends say until
-    they trust each other; a frame of its own then ends the connection."""
+def test_relay_can_neither_read_nor_inject_frames(make: Make) -> None:
+    """Any local user can listen on the port of a stopped node and relay the handshake."""
     one, two = make(hello("a")), make(hello("b"))
     host, _, port = two.address.rpartition(":")
     with socket.create_server(("127.0.0.1", 0)) as server, socket.socket() as onward:
@@ -297,8 +287,7 @@ def test_a_relay_can_neither_read_nor_speak(make: Make) -> None:
     assert "failed authentication" in two.refusals[-1]
 
 
-def test_a_peer_of_an_older_release_is_understood(make: Make) -> None:
-    """It does not say that it seals, so nothing is sealed between the two."""
+def test_older_peer_without_frame_encryption_is_supported(make: Make) -> None:
     new, old = make(hello("a")), make(other(hello("b"), seals=False))
     connect(new, old)
     old.transport.send("a", ["pong"])

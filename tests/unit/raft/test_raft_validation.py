@@ -103,7 +103,7 @@ def test_follower_lists_more_waiters_than_one_frame_holds() -> None:
     bench.run(0.01)
     listed = bench.nodes["b"].admin_requests.renew_leases((), ())
     bench.run(0.05)
-    assert listed.result(0).waiting == tuple(waiters[1:])  # The first one was told to try.
+    assert listed.result(0).waiting == tuple(waiters[1:])  # The first one was allowed to try.
     assert listed.result(0).alive == frozenset()
 
 

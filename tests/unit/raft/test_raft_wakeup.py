@@ -1,4 +1,4 @@
-"""A wakeup ends one wait for each time that it was set, whoever set it."""
+"""Tests for Wakeup, a cross-thread signal that ends one wait."""
 
 from __future__ import annotations
 
@@ -10,8 +10,7 @@ import pytest
 from heroctl_core.raft.calls import Wakeup
 
 
-def test_it_is_heard_once() -> None:
-    """Two rings before anybody listens are one."""
+def test_repeated_sets_end_one_wait() -> None:
     wakeup = Wakeup()
     assert not wakeup.wait()
     wakeup.set()
@@ -23,8 +22,7 @@ def test_it_is_heard_once() -> None:
     wakeup.close()
 
 
-def test_it_ends_a_wait() -> None:
-    """From another thread, and never too early to be heard."""
+def test_set_from_another_thread_ends_the_wait() -> None:
     wakeup = Wakeup()
     for _ in range(200):
         setter = threading.Thread(target=wakeup.set)
@@ -34,8 +32,7 @@ def test_it_ends_a_wait() -> None:
     wakeup.close()
 
 
-def test_a_closed_one_is_silent() -> None:
-    """Whoever rings too late does no harm."""
+def test_set_after_close_does_nothing() -> None:
     wakeup = Wakeup()
     wakeup.close()
     wakeup.close()
@@ -43,8 +40,7 @@ def test_a_closed_one_is_silent() -> None:
     assert not wakeup._is_set
 
 
-def test_a_signal_may_come_while_somebody_rings(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its handler runs on the same thread, and may ring for a write of its own."""
+def test_set_is_reentrant_from_a_signal_handler(monkeypatch: pytest.MonkeyPatch) -> None:
     wakeup, write = Wakeup(), os.eventfd_write
 
     def interrupted(fd: int, value: int) -> None:

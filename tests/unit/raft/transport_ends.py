@@ -1,6 +1,6 @@
-"""Ends of connections for tests of the transport: real sockets, polled by the test itself.
+"""Transport endpoints on real sockets, polled by the test itself.
 
-A test file that uses the fixtures imports them by name.
+Test files import the fixtures by name.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ TRUST = PeerCredentials(b"derived from the cluster's secrets key")
 def hello(
     member_id: str, lineage: tuple[tuple[int, str], ...] = LINEAGE, cluster_id: str = CLUSTER_ID
 ) -> Hello:
-    """What a member of the cluster with `lineage` says; an empty lineage is an empty folder."""
+    """Return the hello of a member with `lineage`, which is empty for an empty directory."""
     header = Header(
         cluster_id,
         "prod",
@@ -65,7 +65,7 @@ def hello(
 
 
 class End:
-    """A transport and what it told its listener."""
+    """A transport and the events that it reported to its listener."""
 
     def __init__(
         self,
@@ -76,14 +76,14 @@ class End:
         listen: str = "127.0.0.1:0",
     ) -> None:
         self.hello = hello
-        self.peers: list[str] = []  # whom we can send to
+        self.peers: list[str] = []  # These peers can be sent to.
         self.gone: list[str] = []
         self.frames: list[tuple[str, list[Any]]] = []
         self.relations: list[tuple[str, Relation]] = []
         self.refusals: list[str] = []
         self.accepted_from: list[str] = []
         self.unreached: list[tuple[str, bool]] = []
-        self.cut: str | None = None  # what `received` answers
+        self.cut: str | None = None  # `on_frame_received` returns this.
         self.judge: Callable[[Hello, PeerClassification], PeerClassification] = (
             lambda _, judgement: judgement
         )
@@ -134,7 +134,7 @@ class End:
 
 
 def run(ends: list[End], condition: Callable[[], object], *, timeout_s: float = DEADLINE_S) -> None:
-    """Polls all ends in turn until the condition holds."""
+    """Poll all endpoints in turn until the condition holds."""
     deadline = time.monotonic() + timeout_s
     while not condition():
         assert time.monotonic() < deadline, [
@@ -146,7 +146,7 @@ def run(ends: list[End], condition: Callable[[], object], *, timeout_s: float = 
 
 
 def connect(one: End, other: End) -> None:
-    """Both dial each other and become peers, in both directions."""
+    """Make both endpoints dial each other and wait until they are peers."""
     one.transport.set_dial_addresses({other.address})
     other.transport.set_dial_addresses({one.address})
     run([one, other], lambda: one.peers and other.peers)
@@ -154,7 +154,7 @@ def connect(one: End, other: End) -> None:
 
 @dataclass(frozen=True)
 class Said:
-    """A hello that says `value` instead, with a valid proof."""
+    """A hello that serializes to `value`, with a valid proof."""
 
     hello: Hello
     value: object
@@ -167,7 +167,7 @@ class Said:
 
 
 class Raw:
-    """A peer that sends exactly what the test says."""
+    """A peer that sends exactly the bytes that the test gives it."""
 
     def __init__(self, end: End, accepted: socket.socket | None = None) -> None:
         self.end = end
@@ -181,11 +181,13 @@ class Raw:
     def send(self, data: bytes) -> None:
         self.socket.sendall(data)
 
-    def say_hello(self, said: Hello | Said, key: bytes = TRUST.key) -> None:
-        """Introduces itself as far as its hello and proof; what it sends then is not sealed."""
-        said = replace(said, seals=False) if isinstance(said, Hello) else said
+    def say_hello(self, local_hello: Hello | Said, key: bytes = TRUST.key) -> None:
+        """Perform the handshake with frame encryption turned off."""
+        local_hello = (
+            replace(local_hello, seals=False) if isinstance(local_hello, Hello) else local_hello
+        )
         introduction = PeerHandshake(
-            lambda: said,  # type: ignore[arg-type, return-value]
+            lambda: local_hello,  # type: ignore[arg-type, return-value]
             key,
             dialed=self.dialed,
             certificate=None,
@@ -200,7 +202,7 @@ class Raw:
                     self.send(framed(reply))
 
     def frames(self) -> list[Any]:
-        """The whole frames that have come."""
+        """Return the complete frames received so far."""
         found, at = [], 0
         while len(self.got) >= at + 12:
             length = struct.unpack_from(">I", self.got, at)[0]
@@ -211,7 +213,7 @@ class Raw:
         return found
 
     def look(self) -> bool:
-        """Takes in what came; whether the other side has closed."""
+        """Read available data and return whether the other side has closed."""
         try:
             data = self.socket.recv(1 << 16)
         except BlockingIOError:
@@ -227,7 +229,7 @@ class Raw:
 
 
 def framed(value: object, tag: bytes = bytes(8)) -> bytes:
-    """A frame as it stands on the wire."""
+    """Encode a frame for the wire."""
     body = codec.pack_frame(value)
     return struct.pack(">I8s", len(body), tag) + body
 
@@ -235,9 +237,9 @@ def framed(value: object, tag: bytes = bytes(8)) -> bytes:
 TAG = compute_frame_tag(CLUSTER_ID, LINEAGE)
 
 
-def other(said: Hello, **fields: object) -> Hello:
-    """The same with other values."""
-    return replace(said, **fields)  # type: ignore[arg-type]
+def other(local_hello: Hello, **fields: object) -> Hello:
+    """Return the hello with `fields` replaced."""
+    return replace(local_hello, **fields)  # type: ignore[arg-type]
 
 
 Make = Callable[..., End]
@@ -245,11 +247,11 @@ Make = Callable[..., End]
 
 @pytest.fixture
 def make() -> Iterator[Make]:
-    """Makes ends that are closed after the test."""
+    """Return a function that creates endpoints, which are closed after the test."""
     with ExitStack() as stack:
 
-        def make_end(said: Hello, clock: ManualClock | None = None, **more: Any) -> End:
-            end = End(said, clock, **more)
+        def make_end(local_hello: Hello, clock: ManualClock | None = None, **more: Any) -> End:
+            end = End(local_hello, clock, **more)
             stack.callback(end.transport.close)
             return end
 
@@ -258,14 +260,14 @@ def make() -> Iterator[Make]:
 
 @pytest.fixture
 def pair(make: Make) -> tuple[End, End]:
-    """Two peers that are connected both ways."""
+    """Connect two peers in both directions."""
     one, two = make(hello("a")), make(hello("b"))
     connect(one, two)
     return one, two
 
 
 def still_works(pair: tuple[End, End]) -> bool:
-    """Whether frames of `a`, the first, still reach `b`, in order."""
+    """Return whether frames from the first endpoint still reach the second in order."""
     one, two = pair
     before = len(two.frames)
     for number in range(3):
