@@ -94,7 +94,7 @@ def leave(folder: DataDirectory) -> None:
 
 
 def test_leave_resumes_after_a_kill_at_any_point(tmp_path: Path, killed: Killed) -> None:
-    """Before the marker is written the node stays. After it, the data is quarantined exactly once."""
+    """The node stays until the marker is written. Then its data is quarantined exactly once."""
     ends = set()
     for at in itertools.count():
         path = tmp_path / str(at)
