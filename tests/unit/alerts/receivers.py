@@ -1,4 +1,4 @@
-"""A real server that takes mail."""
+"""A real SMTP server for tests."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from heroctl_cli.cluster.local_cluster import find_free_ports
 
 
 class Mailbox(MailHandler):
-    """Keeps each mail; nobody called `nobody` gets one."""
+    """An SMTP handler that keeps each mail and rejects recipients named `nobody`."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -39,7 +39,7 @@ class Mailbox(MailHandler):
 
 @contextmanager
 def mailbox(tls: ssl.SSLContext | None = None) -> Iterator[Mailbox]:
-    """A running mail server: with `tls` it offers STARTTLS and then takes heroctl's password."""
+    """Run an SMTP server, with STARTTLS and password authentication if `tls` is given."""
     box = Mailbox()
 
     def login(_: SMTP, __: Session, ___: Envelope, ____: str, data: LoginPassword) -> AuthResult:
@@ -62,7 +62,7 @@ def mailbox(tls: ssl.SSLContext | None = None) -> Iterator[Mailbox]:
 
 
 def private(path: Path, text: str) -> Path:
-    """A file that only its owner can read."""
+    """Write a file that only its owner can read."""
     path.write_text(text, encoding="utf-8")
     path.chmod(0o600)
     return path

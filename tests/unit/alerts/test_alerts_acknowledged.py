@@ -1,4 +1,4 @@
-"""Who is on an alert, for how long, and that every node knows it."""
+"""Tests for acknowledging alerts across nodes."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ FULL = (1, 10**12)
 
 
 class Node:
-    """One of several that share a state; each has its own look at things."""
+    """A node that shares the replicated state but has its own alert facts."""
 
     def __init__(self, name: str, replicator: InMemoryReplicator, clock: ManualClock) -> None:
         self.facts = AlertFacts(now_ms=NOW_MS, since_ms=NOW_MS, node=name)
@@ -36,7 +36,7 @@ class Node:
         return replace(self.facts, now_ms=self._clock.time_ms())
 
     def look(self) -> dict[str, str | None]:
-        """Who is on what, after one turn."""
+        """Evaluate the alerts and return who acknowledged each."""
         self.alerts.evaluate()
         self.alerts._end_resolved_acknowledgements()
         by = {a.name: a.acknowledged for a in self.alerts.current}
@@ -54,8 +54,7 @@ def nodes(clock: ManualClock) -> tuple[Node, Node]:
     return Node("n1", replicator, clock), Node("n2", replicator, clock)
 
 
-def test_every_node_knows_who_is_on_it(nodes: tuple[Node, Node]) -> None:
-    """The next one who takes it is told instead."""
+def test_latest_acknowledgement_is_visible_on_every_node(nodes: tuple[Node, Node]) -> None:
     for node in nodes:
         node.facts = replace(node.facts, diverged="n3 had another state")
         assert node.look() == {"state_differs": None}
@@ -65,28 +64,30 @@ def test_every_node_knows_who_is_on_it(nodes: tuple[Node, Node]) -> None:
     assert nodes[0].look() == {"state_differs": "ben"}
 
 
-def test_it_ends_with_the_alert(nodes: tuple[Node, Node], clock: ManualClock) -> None:
-    """One that comes and goes is one alert. When it comes again later, nobody is on it."""
-    node, ill = nodes[0], replace(nodes[0].facts, diverged="n3 had another state")
-    node.facts = ill
+def test_acknowledgement_survives_flapping_and_ends_with_the_alert(
+    nodes: tuple[Node, Node], clock: ManualClock
+) -> None:
+    node, diverged_facts = nodes[0], replace(nodes[0].facts, diverged="n3 had another state")
+    node.facts = diverged_facts
     node.look()
     node.alerts.acknowledge("state_differs", actor=Actor("ana", operator=True))
-    node.facts = replace(ill, diverged=None)
+    node.facts = replace(diverged_facts, diverged=None)
     node.look()
-    node.facts = ill
+    node.facts = diverged_facts
     clock.advance(QUIET_MS / 1000 - 1)
     assert node.look() == {"state_differs": "ana"}
-    node.facts = replace(ill, diverged=None)
+    node.facts = replace(diverged_facts, diverged=None)
     node.look()
     clock.advance(QUIET_MS / 1000 + 1)
     node.look()
     node.look()
-    node.facts = ill
+    node.facts = diverged_facts
     assert node.look() == {"state_differs": None}
 
 
-def test_what_one_node_knows_alone_is_its_own(nodes: tuple[Node, Node], clock: ManualClock) -> None:
-    """Two disks are two alerts, and the leader, which sees neither, ends neither."""
+def test_other_nodes_do_not_end_a_local_acknowledgement(
+    nodes: tuple[Node, Node], clock: ManualClock
+) -> None:
     full, other = nodes
     full.facts = replace(full.facts, disk=FULL)
     full.look()
@@ -96,16 +97,14 @@ def test_what_one_node_knows_alone_is_its_own(nodes: tuple[Node, Node], clock: M
     assert full.look() == {"disk_nearly_full": "ana"}
 
 
-def test_who_may_not_is_told_so(nodes: tuple[Node, Node]) -> None:
-    """Before they learn which alerts there are."""
+def test_permission_is_checked_before_the_alert_name(nodes: tuple[Node, Node]) -> None:
     with pytest.raises(CommandRejected, match="may not write operator alerts"):
         nodes[0].alerts.acknowledge("anything", actor=Actor("nobody"))
 
 
-def test_when_it_began_is_known_from_the_first_look(
+def test_start_time_defaults_to_the_first_evaluation(
     nodes: tuple[Node, Node], clock: ManualClock
 ) -> None:
-    """Where nothing on record tells more."""
     node = nodes[0]
     node.facts = replace(node.facts, diverged="n3 had another state")
     node.look()

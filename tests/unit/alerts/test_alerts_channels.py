@@ -1,4 +1,4 @@
-"""Channels against real servers, also ones that are down, slow or of another opinion."""
+"""Tests for notification channels against real servers."""
 
 from __future__ import annotations
 
@@ -41,11 +41,10 @@ def web(url: str, kind: str = "webhook", **keys: Path) -> NotificationChannel:
     return open_channel(AlertChannel(kind, "chat", url=Secret(url), **keys))  # type: ignore[arg-type]
 
 
-def test_a_webhook_gets_everything_as_json() -> None:
-    """Stable words for programs, sentences for people."""
-    with run_webhook_receiver() as taken:
-        web(taken.url).send(MESSAGE)
-    (told,) = taken.payloads
+def test_webhook_payload_is_json_with_stable_keys() -> None:
+    with run_webhook_receiver() as receiver:
+        web(receiver.url).send(MESSAGE)
+    (told,) = receiver.payloads
     assert (told["cluster"], told["node"], told["time"]) == ("prod", "n1", "2026-09-21T14:14:20Z")
     begins, ended = told["alerts"]
     assert begins == {
@@ -56,8 +55,7 @@ def test_a_webhook_gets_everything_as_json() -> None:
     assert (ended["event"], ended["subject"], len(ended["text"])) == ("ended", "far", 500)
 
 
-def test_a_signature_proves_sender_and_time(tmp_path: Path) -> None:
-    """By Standard Webhooks: first what their library signs, then a request with a key of ours."""
+def test_signature_follows_standard_webhooks(tmp_path: Path) -> None:
     key = base64.b64decode("MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw")
     example = channels.build_signature_headers(
         key, "msg_p5jXN8AQM9LwM0D4loKWxJek", 1_614_265_330, b'{"test": 2432232314}'
@@ -66,72 +64,67 @@ def test_a_signature_proves_sender_and_time(tmp_path: Path) -> None:
 
     path = tmp_path / "hook.key"
     generate_key_file(path)
-    with run_webhook_receiver() as taken:
+    with run_webhook_receiver() as receiver:
         for _ in range(2):
-            web(taken.url, signing_key_file=path).send(MESSAGE)
-    first, second = taken.headers
-    assert first["webhook-id"] == second["webhook-id"]  # by which a receiver sees a repetition
+            web(receiver.url, signing_key_file=path).send(MESSAGE)
+    first, second = receiver.headers
+    assert first["webhook-id"] == second["webhook-id"]  # This reveals duplicates.
     reminder = replace(MESSAGE, notices=(Notice(Event.HOLDS, OVERDUE, SINCE_MS),))
     later = replace(reminder, time_ms=reminder.time_ms + REMIND_MS[Severity.CRITICAL])
     assert reminder.message_id != later.message_id
-    signed = f"{first['webhook-id']}.{first['webhook-timestamp']}.".encode() + taken.bodies[0]
+    signed = f"{first['webhook-id']}.{first['webhook-timestamp']}.".encode() + receiver.bodies[0]
     digest = hmac.digest(base64.b64decode(path.read_text()), signed, "sha256")
     assert first["webhook-signature"] == "v1," + base64.b64encode(digest).decode()
 
 
-def test_a_signing_key_is_read_as_others_hand_it_out(tmp_path: Path) -> None:
-    """With `whsec_`, in lines; 64 hex digits are base64 here, as they always were."""
+def test_signing_key_may_have_a_prefix_and_line_breaks(tmp_path: Path) -> None:
     path = tmp_path / "hook.key"
     for key in (bytes(range(60)), base64.b64decode("ab" * 32)):
         text = base64.encodebytes(key).decode()
         path.write_bytes(f"whsec_{text}".replace("\n", "\r\n").encode("utf-8-sig"))
         path.chmod(0o600)
-        with run_webhook_receiver() as taken:
-            web(taken.url, signing_key_file=path).send(MESSAGE)
-        (head,) = taken.headers
-        signed = f"{head['webhook-id']}.{head['webhook-timestamp']}.".encode() + taken.bodies[0]
+        with run_webhook_receiver() as receiver:
+            web(receiver.url, signing_key_file=path).send(MESSAGE)
+        (head,) = receiver.headers
+        signed = f"{head['webhook-id']}.{head['webhook-timestamp']}.".encode() + receiver.bodies[0]
         digest = hmac.digest(key, signed, "sha256")
         assert head["webhook-signature"] == "v1," + base64.b64encode(digest).decode()
 
 
-def test_slack_gets_text_without_markup_of_ours() -> None:
-    """One field, as Slack and its likes want it; an error text cannot make a link."""
-    with run_webhook_receiver() as taken:
-        web(taken.url, "slack").send(MESSAGE)
-    text = taken.payloads[0]["text"]
-    assert list(taken.payloads[0]) == ["text"]
+def test_slack_text_is_escaped() -> None:
+    with run_webhook_receiver() as receiver:
+        web(receiver.url, "slack").send(MESSAGE)
+    text = receiver.payloads[0]["text"]
+    assert list(receiver.payloads[0]) == ["text"]
     assert text.startswith("*[heroctl prod] critical: no snapshot for &lt;49&gt; hours Bcc: x")
 
 
 @pytest.mark.parametrize("status", [302, 404, 500])
-def test_only_an_answer_of_success_is_one(status: int) -> None:
-    """After a redirect nobody would have read the body."""
+def test_only_a_success_status_counts_as_delivered(status: int) -> None:
     with (
-        run_webhook_receiver(status) as taken,
+        run_webhook_receiver(status) as receiver,
         pytest.raises(ChannelError, match=f"the response was {status}"),
     ):
-        web(taken.url).send(MESSAGE)
-    assert len(taken.bodies) == 1
+        web(receiver.url).send(MESSAGE)
+    assert len(receiver.bodies) == 1
 
 
-def test_a_server_says_when_it_takes_more() -> None:
-    """Slack does, after one message a second; what is no number of seconds counts as nothing."""
+def test_retry_after_header_is_parsed_and_capped() -> None:
     for told, seconds in (("30", 30), ("999999", 3_600), ("Wed, 23 Dec 2026 19:00:00 GMT", 0)):
         with (
-            run_webhook_receiver(429, {"Retry-After": told}) as taken,
+            run_webhook_receiver(429, {"Retry-After": told}) as receiver,
             pytest.raises(ChannelError) as caught,
         ):
-            web(taken.url, "slack").send(MESSAGE)
+            web(receiver.url, "slack").send(MESSAGE)
         assert caught.value.retry_after_s == seconds
 
 
-def test_a_server_that_is_silent_or_gone_is_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
-    """After a time, or at once."""
+def test_timeout_and_refused_connection_are_failures(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(channels, "CHANNEL_TIMEOUT_S", 0.2)
-    with run_webhook_receiver(None) as taken, pytest.raises(ChannelError, match="timed out"):
-        web(taken.url).send(MESSAGE)
+    with run_webhook_receiver(None) as receiver, pytest.raises(ChannelError, match="timed out"):
+        web(receiver.url).send(MESSAGE)
     with pytest.raises(ChannelError, match="connection refused"):
-        web(taken.url).send(MESSAGE)
+        web(receiver.url).send(MESSAGE)
     assert message.CHANNEL_TIMEOUT_S <= 10
 
 
@@ -151,10 +144,10 @@ def test_a_server_that_is_silent_or_gone_is_a_failure(monkeypatch: pytest.Monkey
         "",
     ],
 )
-def test_no_error_and_no_log_has_the_address(
+def test_url_never_appears_in_errors_or_logs(
     kind: str, url: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Whoever has the address of a webhook can write there."""
+    """Anyone who knows a webhook URL can post to it."""
     caplog.set_level(logging.INFO)
     channel = web(url.format(port=find_free_ports(1)[0]), kind)
     with pytest.raises(ChannelError) as caught:
@@ -167,45 +160,41 @@ def test_no_error_and_no_log_has_the_address(
     assert "s3cret" not in caplog.text + repr(channel)
 
 
-def test_an_address_may_stand_in_a_file_that_changes(tmp_path: Path) -> None:
-    """It is read for each message; a file that others can read is refused, and named."""
+def test_url_file_is_reread_and_must_be_private(tmp_path: Path) -> None:
     path = tmp_path / "hook.url"
     channel = open_channel(AlertChannel("webhook", "chat", url_file=path))
     with pytest.raises(ChannelError, match=r"hook\.url"):
         channel.send(MESSAGE)
-    with run_webhook_receiver() as taken:
-        private(path, taken.url + "\n")
+    with run_webhook_receiver() as receiver:
+        private(path, receiver.url + "\n")
         channel.send(MESSAGE)
         path.chmod(0o644)
         with pytest.raises(ChannelError, match="can be read"):
             channel.send(MESSAGE)
-    assert len(taken.bodies) == 1
+    assert len(receiver.bodies) == 1
 
 
-def test_apprise_reaches_what_it_knows() -> None:
-    """Here its plain JSON service stands for the hundred others."""
-    with run_webhook_receiver() as taken:
-        web(taken.url.replace("http://", "json://"), "apprise").send(MESSAGE)
-        taken.status = 500
+def test_apprise_delivers_and_reports_failure() -> None:
+    with run_webhook_receiver() as receiver:
+        web(receiver.url.replace("http://", "json://"), "apprise").send(MESSAGE)
+        receiver.status = 500
         with pytest.raises(ChannelError, match="did not accept the notification"):
-            web(taken.url.replace("http://", "json://"), "apprise").send(MESSAGE)
-    assert taken.payloads[0]["title"].startswith("[heroctl prod] critical: no snapshot")
+            web(receiver.url.replace("http://", "json://"), "apprise").send(MESSAGE)
+    assert receiver.payloads[0]["title"].startswith("[heroctl prod] critical: no snapshot")
 
 
-def test_apprise_sends_a_long_message_in_parts() -> None:
-    """No service gets more than it takes, and nothing is cut off."""
+def test_apprise_splits_a_long_message() -> None:
     alerts = [replace(FAILED, text=f"disk {number} {'x' * 500}") for number in range(100)]
     notices = tuple(Notice(Event.BEGINS, alert, SINCE_MS) for alert in alerts)
-    with run_webhook_receiver() as taken:
-        url = taken.url.replace("http://", "json://")
+    with run_webhook_receiver() as receiver:
+        url = receiver.url.replace("http://", "json://")
         web(url, "apprise").send(replace(MESSAGE, notices=notices))
-    assert len(taken.bodies) > 1
-    text = "".join(told["message"] for told in taken.payloads)
+    assert len(receiver.bodies) > 1
+    text = "".join(told["message"] for told in receiver.payloads)
     assert all(f"disk {number} " in text for number in range(100))
 
 
-def test_apprise_is_an_extra(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without it the channel says what to install."""
+def test_missing_apprise_names_the_extra_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "apprise", None)
     with pytest.raises(ChannelError, match="not installed") as caught:
         web("ntfy://topic", "apprise").send(MESSAGE)
@@ -224,7 +213,7 @@ def mail(box: Mailbox, *to: str, password_file: Path | None = None) -> Notificat
 
 @pytest.fixture
 def tls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ssl.SSLContext:
-    """A mail server's certificate, of an authority that this system trusts."""
+    """Return a server TLS context whose CA is trusted."""
     create_ca(tmp_path, "mail")
     issue_certificate(tmp_path, "server", addresses=["127.0.0.1"])
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / CA_CERTIFICATE))
@@ -233,8 +222,7 @@ def tls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ssl.SSLContext:
     return context
 
 
-def test_a_mail_is_one_that_people_and_servers_like(tls: ssl.SSLContext, tmp_path: Path) -> None:
-    """Over STARTTLS with a password; no text of an error becomes a header."""
+def test_mail_uses_starttls_and_safe_headers(tls: ssl.SSLContext, tmp_path: Path) -> None:
     password_file = private(tmp_path / "mail.password", "s3cret\n")
     with mailbox(tls) as box:
         assert mail(box, "ops@example.org", password_file=password_file).send(MESSAGE) is None
@@ -255,8 +243,7 @@ def test_a_mail_is_one_that_people_and_servers_like(tls: ssl.SSLContext, tmp_pat
     assert "resolved: far: é" in text and "Sent by n1 of cluster prod." in text
 
 
-def test_a_password_goes_over_tls_only(tmp_path: Path) -> None:
-    """A server that offers none is refused; without a password it is good enough."""
+def test_password_is_sent_only_over_tls(tmp_path: Path) -> None:
     password_file = private(tmp_path / "mail.password", "s3cret")
     with mailbox() as box:
         with pytest.raises(ChannelError, match="does not offer STARTTLS"):
@@ -264,17 +251,15 @@ def test_a_password_goes_over_tls_only(tmp_path: Path) -> None:
         assert mail(box, "ops@example.org").send(MESSAGE) is None
 
 
-def test_a_certificate_that_nobody_trusts_is_refused(
+def test_untrusted_certificate_is_refused(
     tls: ssl.SSLContext, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Otherwise anybody between us and the server could read on."""
     monkeypatch.delenv("SSL_CERT_FILE")
     with mailbox(tls) as box, pytest.raises(ChannelError, match="certificate"):
         mail(box, "ops@example.org").send(MESSAGE)
 
 
-def test_a_refused_recipient_is_told_and_the_others_have_their_mail() -> None:
-    """Mails about failed backups were refused, and nobody knew."""
+def test_refused_recipient_is_reported_and_others_get_the_mail() -> None:
     with mailbox() as box:
         assert mail(box, "ops@example.org", "nobody@example.org").send(MESSAGE) == (
             "nobody@example.org: 550 no such user"
@@ -284,8 +269,7 @@ def test_a_refused_recipient_is_told_and_the_others_have_their_mail() -> None:
     assert len(box.mails) == 1
 
 
-def test_a_mail_server_that_is_gone_is_a_failure() -> None:
-    """At once."""
+def test_unreachable_mail_server_is_a_failure() -> None:
     with mailbox() as box:
         pass
     with pytest.raises(ChannelError, match="connection refused"):

@@ -1,4 +1,4 @@
-"""From what a node has to what the rules see."""
+"""Tests for gathering a node's alert facts."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ PLAN = Backup(
 
 
 class Watched:
-    """A node without disk, as the observer sees it."""
+    """An in-memory node with its observer."""
 
     def __init__(self, folder: Path) -> None:
         self.clock = ManualClock(time_ms=NOW_MS)
@@ -69,27 +69,24 @@ class Watched:
         return replace(found, disk=(1, 1))
 
     def names_after(self, milliseconds: int) -> set[str]:
-        """The alerts of so much later."""
+        """Advance the clock and return the names of the active alerts."""
         self.clock.advance(milliseconds / 1000)
         return {alert.name for alert in evaluate_rules(self.facts())}
 
 
 @pytest.fixture
 def watched(tmp_path: Path) -> Watched:
-    """A calm one with backups every day and restore tests every month."""
+    """Return a healthy node with daily backups and monthly restore tests."""
     return Watched(tmp_path)
 
 
-def test_a_schedule_may_miss_one_time(watched: Watched) -> None:
-    """The patience is two intervals of it: with a backup a day
-    48 hours, with a restore test a month the two longest months."""
+def test_overdue_after_two_schedule_intervals(watched: Watched) -> None:
     assert watched.names_after(2 * DAY_MS) == set()
     assert watched.names_after(1000) == {"backup_overdue"}
     assert watched.names_after(60 * DAY_MS) == {"backup_overdue", "restore_test_overdue"}
 
 
-def test_the_hour_that_clocks_repeat_is_no_delay(watched: Watched) -> None:
-    """Nothing runs in it, so the backup of before has to do for an hour longer."""
+def test_repeated_dst_hour_does_not_make_a_backup_overdue(watched: Watched) -> None:
     last_ms = 1_792_889_100_000  # 2026-10-25T00:45:00Z, the last quarter before the change
     watched.clock.set_time_ms(last_ms)
     watched.plan = replace(PLAN, schedule="*/15 * * * *", timezone="Europe/Berlin")
@@ -100,8 +97,7 @@ def test_the_hour_that_clocks_repeat_is_no_delay(watched: Watched) -> None:
     assert "backup_overdue" in watched.names_after(1000)
 
 
-def test_the_configured_ages_count_at_once(watched: Watched) -> None:
-    """The configuration may change while the node runs."""
+def test_changed_max_ages_apply_immediately(watched: Watched) -> None:
     tests = replace(PLAN.test_restore, max_age_days=1)
     watched.plan = replace(PLAN, max_age_hours=26, test_restore=tests)
     assert watched.names_after(26 * HOUR_MS) == {"restore_test_overdue"}
@@ -110,9 +106,7 @@ def test_the_configured_ages_count_at_once(watched: Watched) -> None:
     assert watched.names_after(1000) == set()
 
 
-def test_backups_that_were_switched_off_are_missed(watched: Watched) -> None:
-    """From the newest one on, whoever forgot that they are off. A cluster that never had one is
-    left alone, and so is one whose last one was deleted."""
+def test_disabled_backups_become_overdue_if_any_exist(watched: Watched) -> None:
     watched.plan = Backup()
     assert watched.names_after(9 * DAY_MS) == set()
     copy = Copy(CopyState.OK, NOW_MS)
@@ -127,9 +121,7 @@ def test_backups_that_were_switched_off_are_missed(watched: Watched) -> None:
     assert watched.names_after(1000) == set()
 
 
-def test_the_ages_are_those_of_the_clock(watched: Watched) -> None:
-    """Whatever the state's time is: while it is a year ahead nothing is overdue for that, and
-    nothing gets a year's delay."""
+def test_ages_use_the_wall_clock_rather_than_state_time(watched: Watched) -> None:
     watched.clock.advance(365 * 24 * 3600)
     watched.backups.change(f"{RETENTION_PREFIX}far", lambda _: Pruned(NOW_MS, 0))
     watched.clock.set_time_ms(NOW_MS)
@@ -138,10 +130,9 @@ def test_the_ages_are_those_of_the_clock(watched: Watched) -> None:
     assert watched.names_after(1000) == {"time_ahead", "backup_overdue"}
 
 
-def test_how_far_clocks_and_time_are_apart_is_known(
+def test_facts_include_clock_and_state_time_skew(
     watched: Watched, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Of the members whose clocks were heard."""
     watched.clock.advance(3600)
     watched.backups.change(f"{RETENTION_PREFIX}far", lambda _: Pruned(NOW_MS, 0))
     watched.clock.set_time_ms(NOW_MS)
@@ -150,20 +141,18 @@ def test_how_far_clocks_and_time_are_apart_is_known(
         _member("n1", 0.0, connected=True),
         replace(_member("n2", 0.0, connected=True), clock_ahead_s=-90.0),
     )
-    look = replace(watched.replicator.status(), members=members)
-    monkeypatch.setattr(watched.replicator, "status", lambda: look)
+    raft_status = replace(watched.replicator.status(), members=members)
+    monkeypatch.setattr(watched.replicator, "status", lambda: raft_status)
     assert watched.facts().clocks == {"n2": -90.0}
 
 
-def test_a_cluster_that_a_wrong_clock_founded_has_its_switch(watched: Watched) -> None:
-    """Its beginning is dated a year ahead: then the start of this process counts."""
+def test_start_time_in_the_future_falls_back_to_process_start(watched: Watched) -> None:
     watched.began_ms = NOW_MS + 365 * DAY_MS
     assert watched.names_after(2 * DAY_MS) == set()
     assert watched.names_after(1000) == {"backup_overdue"}
 
 
-def test_what_the_cluster_remembers_is_seen_without_a_quorum(watched: Watched) -> None:
-    """Copies, restore tests and what retention left are in every node's own copy."""
+def test_recorded_problems_alert_without_a_quorum(watched: Watched) -> None:
     copies = {"far": Copy(CopyState.FAILED, NOW_MS, error="denied")}
     archive = Archive("a", "c", 1, 1, NOW_MS, 1, "0", copies=copies)
     failed = RestoreTest(NOW_MS, NOW_MS, Verdict.FAILED, error="3 jobs are missing")
@@ -180,10 +169,9 @@ def test_what_the_cluster_remembers_is_seen_without_a_quorum(watched: Watched) -
     assert "read_only" in watched.names_after(1000)
 
 
-def test_who_hears_of_a_test_without_a_verdict_hears_when_it_is_tried_again(
+def test_inconclusive_restore_test_alert_names_the_retry_time(
     watched: Watched,
 ) -> None:
-    """Nobody has to do it by hand. One that cannot be done waits for people."""
     undecided = RestoreTest(NOW_MS, NOW_MS, Verdict.ERROR, error="staging: no answer")
     for verdict, told in (
         (Verdict.ERROR, "was inconclusive and will be retried by 2026-09-21T14:28:20Z: staging:"),
@@ -195,8 +183,8 @@ def test_who_hears_of_a_test_without_a_verdict_hears_when_it_is_tried_again(
         assert told in alert.text
 
 
-def test_an_old_name_of_a_destination_says_nothing_any_more(watched: Watched) -> None:
-    """Nobody looks there now, so what was wrong at last would be an alert for ever."""
+def test_removed_destination_raises_no_alert(watched: Watched) -> None:
+    """Nothing checks it any more, so its last problem would never clear."""
     near = Copy(CopyState.OK, NOW_MS)
     copies = {"far": near, "old": replace(near, state=CopyState.MISSING), "local@gone": near}
     archive = Archive("a", "c", 1, 1, NOW_MS, 1, "0", copies=copies)
@@ -206,7 +194,7 @@ def test_an_old_name_of_a_destination_says_nothing_any_more(watched: Watched) ->
             RETENTION_PREFIX + place, lambda _: Pruned(NOW_MS, 0, "may not delete")
         )
     assert watched.names_after(HOUR_MS) == set()
-    watched.plan = replace(PLAN, storage=(), max_age_hours=1)  # then a copy on a member is enough
+    watched.plan = replace(PLAN, storage=(), max_age_hours=1)  # Now a local copy is enough.
     assert watched.names_after(HOUR_MS) == {"backup_overdue"}
 
 
@@ -214,13 +202,12 @@ def _member(name: str, heard_s: float | None, *, connected: bool, voter: bool = 
     return Member(name, name, "127.0.0.1:1", voter=voter, connected=connected, heard_s=heard_s)
 
 
-def test_only_voters_that_are_away_are_silent(
+def test_only_disconnected_voters_count_as_silent(
     watched: Watched, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """One that was not met since this node's start counts from when the mode began."""
-    look = watched.replicator.status()
+    raft_status = watched.replicator.status()
     seen: Callable[[], RaftStatus] = lambda: replace(  # noqa: E731
-        look,
+        raft_status,
         mode=Mode.DEGRADED,
         mode_since_ms=NOW_MS - 7000,
         members=(
@@ -234,14 +221,13 @@ def test_only_voters_that_are_away_are_silent(
     assert watched.facts().silent == {"n2": 400.0, "n3": 7.0}
 
 
-def test_a_node_without_a_cluster_has_no_facts(watched: Watched) -> None:
-    """It waits to join one: nothing is overdue there."""
+def test_node_without_a_cluster_has_no_facts(watched: Watched) -> None:
     watched.began_ms = None
     assert watched.observer.gather_facts({}) is None
 
 
-def test_lost_changes_are_of_no_interest_without_continuous_backup(watched: Watched) -> None:
-    """Who turns it off would else have the alert for ever: only its sender sees that it is over."""
+def test_segment_problems_alert_only_with_continuous_backup(watched: Watched) -> None:
+    """Only the sender can clear them, so the alert would otherwise never end."""
     watched.backups.change(PROBLEM_PREFIX + "far", lambda _: {"text": "some are gone"})
     assert "changes_wrong" not in watched.names_after(0)
     watched.plan = replace(PLAN, continuous=Continuous())

@@ -1,4 +1,4 @@
-"""Which alerts hold, from what a node knows."""
+"""Tests for the alert rules."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ CALM = AlertFacts(now_ms=NOW_MS, since_ms=LONG_AGO_MS, node="n1", disk=(50 * 10*
 
 
 def archive(age_ms: int, **states: CopyState) -> Archive:
-    """One that is so old, with a copy at each destination."""
+    """Return an archive of the given age with a copy at each named destination."""
     created_ms = NOW_MS - age_ms
     copies = {
         name: Copy(state, created_ms, error=None if state is CopyState.OK else "denied")
@@ -48,19 +48,15 @@ def names(facts: AlertFacts) -> set[tuple[str, str]]:
     return {alert.key for alert in evaluate_rules(facts)}
 
 
-def test_a_calm_node_has_no_alert() -> None:
-    """Nothing is said while nothing is wrong, with fresh backups and without any plan for them."""
+def test_healthy_node_has_no_alerts() -> None:
     good = archive(HOUR_MS, near=CopyState.OK)
     backups = BackupFacts(max_age_ms=MAX_AGE_MS, destinations=("near",), archives=(good,))
     assert names(CALM) == names(replace(CALM, backups=backups)) == set()
 
 
 @pytest.mark.parametrize(("late_ms", "is_overdue"), [(-1, False), (0, False), (1, True)])
-def test_no_verified_snapshot_for_too_long_is_an_alert_whatever_the_reason(
-    late_ms: int, is_overdue: bool
-) -> None:
-    """The absence of success counts, not the presence of an error. A run that says DONE
-    and a copy that nobody verified are no success."""
+def test_no_verified_snapshot_for_too_long_is_overdue(late_ms: int, is_overdue: bool) -> None:
+    """Neither a finished run nor an unverified copy counts as a success."""
     archives = (
         archive(MAX_AGE_MS + late_ms, near=CopyState.OK),
         archive(HOUR_MS, near=CopyState.UNVERIFIED),
@@ -71,10 +67,7 @@ def test_no_verified_snapshot_for_too_long_is_an_alert_whatever_the_reason(
 
 
 @pytest.mark.parametrize(("more_s", "is_late"), [(-1, False), (0, True)])
-def test_a_destination_that_lacks_changes_for_too_long_is_an_alert(
-    more_s: int, is_late: bool
-) -> None:
-    """Each on its own: one that has all of them does not speak for another."""
+def test_lagging_destination_alerts_independently(more_s: int, is_late: bool) -> None:
     exposed = {"near": 0.0, "far": LAG_LIMIT_S + more_s}
     facts = replace(CALM, backups=BackupFacts(max_age_ms=MAX_AGE_MS, lag_s=exposed))
     found = {
@@ -85,8 +78,7 @@ def test_a_destination_that_lacks_changes_for_too_long_is_an_alert(
     )
 
 
-def test_changes_that_are_gone_or_of_another_cluster_are_an_alert() -> None:
-    """Nobody else would find out who deletes them, or where a copy of the cluster runs."""
+def test_segment_problem_is_an_alert() -> None:
     troubles = {"far": "changes up to revision 9 were there, and some are gone"}
     facts = replace(CALM, backups=BackupFacts(max_age_ms=MAX_AGE_MS, segment_problems=troubles))
     [found] = [alert for alert in evaluate_rules(facts) if alert.name == "changes_wrong"]
@@ -100,8 +92,8 @@ def test_timeline_conflict_is_an_alert() -> None:
 
 
 @pytest.mark.parametrize("ahead_ms", [2 * HOUR_MS, 365 * DAY_MS])
-def test_what_a_wrong_clock_dated_ahead_is_no_success(ahead_ms: int) -> None:
-    """Nobody knows how old it is, and it would silence the switch until its time has come."""
+def test_future_dated_success_does_not_count(ahead_ms: int) -> None:
+    """It would suppress the overdue alert until its date."""
     ahead, old = archive(-ahead_ms, near=CopyState.OK), archive(3 * MAX_AGE_MS, near=CopyState.OK)
     backups = BackupFacts(max_age_ms=MAX_AGE_MS, destinations=("near",), archives=(old, ahead))
     passed = RestoreTest(NOW_MS + ahead_ms, NOW_MS + ahead_ms, Verdict.PASSED)
@@ -110,8 +102,7 @@ def test_what_a_wrong_clock_dated_ahead_is_no_success(ahead_ms: int) -> None:
     assert found == {("backup_overdue", ""), ("copy_failed", "near"), ("restore_test_overdue", "")}
 
 
-def test_a_copy_on_a_node_is_enough_only_without_destinations() -> None:
-    """What burns with the cluster is no backup for who asked for copies elsewhere."""
+def test_local_copy_suffices_only_without_destinations() -> None:
     here = replace(archive(HOUR_MS), copies={"local@n1": Copy(CopyState.OK, NOW_MS)})
     backups = BackupFacts(max_age_ms=MAX_AGE_MS, archives=(here,))
     assert names(replace(CALM, backups=backups)) == set()
@@ -121,15 +112,12 @@ def test_a_copy_on_a_node_is_enough_only_without_destinations() -> None:
 
 
 @pytest.mark.parametrize(("age_ms", "is_overdue"), [(MAX_AGE_MS, False), (MAX_AGE_MS + 1, True)])
-def test_a_young_cluster_has_time_for_its_first_snapshot(age_ms: int, is_overdue: bool) -> None:
-    """Without any record the time counts from the start of the generation: also a scheduler that
-    never ran is found."""
+def test_new_cluster_has_time_for_its_first_snapshot(age_ms: int, is_overdue: bool) -> None:
     facts = replace(CALM, since_ms=NOW_MS - age_ms, backups=BackupFacts(max_age_ms=MAX_AGE_MS))
     assert names(facts) == ({("backup_overdue", "")} if is_overdue else set())
 
 
-def test_a_failed_backup_is_an_alert_until_the_next_one_is_done() -> None:
-    """A failure is never only a line in a log. The alert says when, where and why."""
+def test_failed_backup_alerts_until_the_next_success() -> None:
     failed = run(2 * HOUR_MS, RunState.FAILED)
     done = replace(run(HOUR_MS, RunState.DONE), error=None)
     fresh = archive(3 * HOUR_MS, near=CopyState.OK)
@@ -141,17 +129,14 @@ def test_a_failed_backup_is_an_alert_until_the_next_one_is_done() -> None:
     assert not names(replace(CALM, backups=replace(backups, runs=(done, failed))))
 
 
-def test_what_the_last_backup_left_out_is_an_alert() -> None:
-    """Also while the next one runs or fails."""
+def test_secret_omitted_from_the_last_backup_is_an_alert() -> None:
     done = replace(run(HOUR_MS, RunState.DONE), error="without db version 2")
     runs = (run(0, RunState.FAILED), done, run(2 * HOUR_MS, RunState.DONE))
     found = evaluate_rules(replace(CALM, backups=BackupFacts(max_age_ms=MAX_AGE_MS, runs=runs)))
     assert {alert.name: alert.text for alert in found}["secret_closed"] == "without db version 2"
 
 
-def test_each_destination_is_watched_by_itself() -> None:
-    """The newest copy that failed, one that vanished, and a destination that got nothing since it
-    was added, for too long, even if nobody recorded a failure."""
+def test_each_destination_is_checked_independently() -> None:
     archives = (
         archive(HOUR_MS, near=CopyState.OK, far=CopyState.FAILED),
         archive(25 * HOUR_MS, near=CopyState.MISSING, far=CopyState.OK),
@@ -174,8 +159,7 @@ def test_each_destination_is_watched_by_itself() -> None:
     assert "no snapshot was verified at new for 2 days" in texts["new"]
 
 
-def test_a_destination_that_was_just_added_is_not_late() -> None:
-    """Nothing that was made before it could be there, however old the cluster is."""
+def test_newly_added_destination_is_not_late() -> None:
     good = archive(MAX_AGE_MS, near=CopyState.OK)
     backups = BackupFacts(max_age_ms=MAX_AGE_MS, destinations=("near", "new"), archives=(good,))
     assert names(replace(CALM, backups=backups)) == set()
@@ -183,9 +167,7 @@ def test_a_destination_that_was_just_added_is_not_late() -> None:
 
 @pytest.mark.parametrize("made_ms", [HOUR_MS, 20 * HOUR_MS])
 @pytest.mark.parametrize(("age_ms", "is_told"), [(HOUR_MS - 1, False), (HOUR_MS, True)])
-def test_a_destination_that_fails_has_an_hour(made_ms: int, age_ms: int, is_told: bool) -> None:
-    """Copies are tried again and again; only what does not help is told. One that was added long
-    after the archive was made has its hour, too."""
+def test_failing_upload_alerts_after_an_hour(made_ms: int, age_ms: int, is_told: bool) -> None:
     last = archive(made_ms, far=CopyState.PENDING)
     failing = replace(last.copies["far"], failing_ms=NOW_MS - age_ms)
     archives = (replace(last, copies={"far": failing}), archive(25 * HOUR_MS, far=CopyState.OK))
@@ -193,8 +175,7 @@ def test_a_destination_that_fails_has_an_hour(made_ms: int, age_ms: int, is_told
     assert names(replace(CALM, backups=backups)) == ({("copy_failed", "far")} if is_told else set())
 
 
-def test_saved_but_not_pruned_is_a_warning_of_its_own() -> None:
-    """Without the right to delete the snapshot is safe all the same."""
+def test_blocked_retention_is_a_separate_warning() -> None:
     good = archive(HOUR_MS, near=CopyState.OK)
     kept = {"near": "may not delete"}
     backups = BackupFacts(max_age_ms=MAX_AGE_MS, archives=(good,), retention_warnings=kept)
@@ -202,8 +183,7 @@ def test_saved_but_not_pruned_is_a_warning_of_its_own() -> None:
     assert (alert.name, alert.severity) == ("retention_blocked", Severity.WARNING)
 
 
-def test_a_restore_test_must_pass_now_and_then() -> None:
-    """One that failed, none for too long, and none at all are three ways to know nothing."""
+def test_failed_or_overdue_restore_test_is_an_alert() -> None:
     passed = RestoreTest(NOW_MS - DAY_MS, NOW_MS - DAY_MS, Verdict.PASSED)
     tests = RestoreTestFacts(max_age_ms=62 * DAY_MS, ended=(passed,))
     assert not names(replace(CALM, tests=tests))
@@ -247,14 +227,13 @@ def test_a_restore_test_must_pass_now_and_then() -> None:
         ({"certificates": {"n1.crt": NOW_MS + 14 * DAY_MS}}, None),
     ],
 )
-def test_what_a_node_sees_itself(change: dict[str, object], key: tuple[str, str] | None) -> None:
-    """Each rule at its edge: an election, a restart and a full bucket of a large disk are none."""
+def test_local_rules_fire_at_their_thresholds(
+    change: dict[str, object], key: tuple[str, str] | None
+) -> None:
     assert names(replace(CALM, **change)) == ({key} if key else set())  # type: ignore[arg-type]
 
 
-def test_a_wrong_clock_is_told_with_what_follows() -> None:
-    """Whose it is and by how much; what a state whose time is ahead does to people, and the way
-    out."""
+def test_clock_alerts_name_node_offset_and_consequences() -> None:
     year_s = 365 * 86_400.0
     facts = replace(CALM, state_ahead_s=year_s, clocks={"n2": year_s, "n3": -7200.0})
     n2, n3, ahead = evaluate_rules(facts)
@@ -264,9 +243,7 @@ def test_a_wrong_clock_is_told_with_what_follows() -> None:
     assert "docs/reference/errors.md" in ahead.action
 
 
-def test_an_alert_says_what_why_since_when_and_what_to_type() -> None:
-    """Each apart, for a page, and together for a message. A name of a node goes into the command as
-    a shell takes it."""
+def test_alert_has_cause_start_time_and_quoted_commands() -> None:
     failed = replace(run(2 * HOUR_MS, RunState.FAILED), ended_ms=NOW_MS - HOUR_MS)
     backups = BackupFacts(max_age_ms=MAX_AGE_MS, runs=(failed,), archives=(archive(HOUR_MS, a=OK),))
     silent = {"n 3": 10_800.0}
@@ -279,14 +256,12 @@ def test_an_alert_says_what_why_since_when_and_what_to_type() -> None:
     assert away.action == f"{away.advice}: {'; '.join(away.commands)}"
 
 
-def test_a_node_that_systemd_does_not_run_is_started_by_hand() -> None:
-    """As those of `heroctl dev`."""
+def test_command_avoids_systemctl_without_a_unit() -> None:
     (away,) = evaluate_rules(replace(CALM, silent={"n3": 10_800.0}, has_unit=False))
     assert away.commands == ("heroctl server --config FILE", "heroctl cluster remove n3")
 
 
-def test_no_backup_for_too_long_says_who_refused_it() -> None:
-    """The absence of success is the alert, and what the destinations say of the newest is why."""
+def test_overdue_alert_gives_the_upload_error_as_cause() -> None:
     old = archive(MAX_AGE_MS + DAY_MS, near=CopyState.OK)
     backups = BackupFacts(
         max_age_ms=MAX_AGE_MS,
@@ -299,8 +274,7 @@ def test_no_backup_for_too_long_says_who_refused_it() -> None:
     assert (alert.cause, alert.since_ms) == ("near: denied", NOW_MS - DAY_MS)
 
 
-def test_the_page_has_every_rule() -> None:
-    """With its severity, in the same order. Names are what people write filters by."""
+def test_monitoring_page_lists_every_rule() -> None:
     page = (Path(__file__).parents[3] / "docs/how-to/monitoring.md").read_text(encoding="utf-8")
     rows = re.findall(r"^\| `(\w+)` \| (critical|warning) \|", page, re.MULTILINE)
     assert rows == [(rule.name, str(rule.severity)) for rule in RULES]

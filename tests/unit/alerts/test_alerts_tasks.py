@@ -20,7 +20,7 @@ DONE, FAILED, RUNNING = TaskRunState.DONE, TaskRunState.FAILED, TaskRunState.RUN
 
 
 def task(*states: TaskRunState, late_ms: int = -1, paused_by: str | None = None) -> Task:
-    """One with these runs, the newest first; due again since so long."""
+    """Return a task with these runs, newest first, that has been due for `late_ms`."""
     runs = tuple(TaskRun(NOW_MS - n, 0, 0, state, error="?") for n, state in enumerate(states, 1))
     return Task("mails", "* * * * *", "UTC", NOW_MS - late_ms, None, paused_by, 0, runs, 1, 1, 1)
 
@@ -31,30 +31,27 @@ def task(*states: TaskRunState, late_ms: int = -1, paused_by: str | None = None)
         ((), False),
         ((DONE, FAILED), False),
         ((FAILED, DONE), True),
-        ((RUNNING, FAILED), True),  # nobody knows yet whether the next one is better
+        ((RUNNING, FAILED), True),  # The new run has no result yet.
         ((TaskRunState.REQUESTED, DONE), False),
         ((TaskRunState.LOST,), True),
         ((TaskRunState.MISSED,), True),
         ((TaskRunState.UNKNOWN,), True),
     ],
 )
-def test_the_last_run_that_is_over_counts(
+def test_latest_finished_run_decides_task_failed(
     states: tuple[TaskRunState, ...], *, is_failed: bool
 ) -> None:
-    """Until the next one is done."""
     found = names(replace(CALM, tasks=(task(*states),)))
     assert found == ({("task_failed", "mails")} if is_failed else set())
 
 
-def test_a_run_that_begins_again_is_not_lost_yet() -> None:
-    """Its second process may bring it to its end."""
+def test_retried_run_is_not_reported_as_lost() -> None:
     lost = task(TaskRunState.LOST)
     again = replace(lost.runs[0], state=RUNNING, attempt=2)
     assert names(replace(CALM, tasks=(replace(lost, runs=(again, *lost.runs)),))) == set()
 
 
-def test_a_run_that_does_not_begin_is_overdue() -> None:
-    """After a while, which a change of process takes; not while somebody paused the task."""
+def test_run_that_does_not_start_is_overdue_unless_paused() -> None:
     late = task(RUNNING, late_ms=LATE_MS)
     assert names(replace(CALM, tasks=(task(late_ms=LATE_MS - 1),))) == set()
     assert names(replace(CALM, tasks=(late,))) == {("task_overdue", "mails")}
@@ -63,8 +60,7 @@ def test_a_run_that_does_not_begin_is_overdue() -> None:
     assert names(unheld) == {("task_without_process", "mails")}
 
 
-def test_a_task_that_no_process_has_is_noticed(tmp_path: Path) -> None:
-    """From when this node saw it, and only while it is so."""
+def test_task_without_a_process_alerts_after_a_delay(tmp_path: Path) -> None:
     watched = Watched(tmp_path)
     plan = build_plan("0 3 * * *", "UTC", None, "leave")
     watched.plan = replace(watched.plan, enabled=False)

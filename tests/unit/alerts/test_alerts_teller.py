@@ -1,4 +1,4 @@
-"""Who tells, what a restart remembers, and what a channel that fails does to others."""
+"""Tests for Notifier: sender selection, persistence and channel failures."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ LOCAL = Alert("disk_nearly_full", "n1", Severity.WARNING, "1 GB left", "make roo
 
 @dataclass
 class Channel:
-    """Keeps what it is sent; `problem` is what it fails with."""
+    """A channel that records notices, or fails with `problem`."""
 
     name: str = "chat"
     problem: str | None = None
@@ -43,15 +43,14 @@ class Channel:
         self.heard += [f"{n.event} {n.alert.name}" for n in message.notices]
 
 
-def teller(channel: Channel, path: Path | None = None) -> Notifier:
+def make_notifier(channel: Channel, path: Path | None = None) -> Notifier:
     return Notifier(channel, "prod", "n1", path)
 
 
-def test_the_node_that_speaks_tells_all_and_the_others_what_only_they_know() -> None:
-    """Three nodes see the same alert: people hear it once."""
+def test_sender_notifies_shared_alerts_and_others_only_local_ones() -> None:
     leader, follower = Channel(), Channel()
-    teller(leader).notify(Evaluation(NOW_MS, (SHARED,), "n1", "n1"))
-    teller(follower).notify(Evaluation(NOW_MS, (SHARED, LOCAL), "n1", "n2"))
+    make_notifier(leader).notify(Evaluation(NOW_MS, (SHARED,), "n1", "n1"))
+    make_notifier(follower).notify(Evaluation(NOW_MS, (SHARED, LOCAL), "n1", "n2"))
     assert (leader.heard, follower.heard) == (
         ["begins backup_overdue"],
         ["begins disk_nearly_full"],
@@ -59,55 +58,51 @@ def test_the_node_that_speaks_tells_all_and_the_others_what_only_they_know() -> 
 
 
 @pytest.mark.parametrize(("age_ms", "is_told"), [(HAND_OVER_MS - 1, True), (HAND_OVER_MS, False)])
-def test_a_new_speaker_tells_what_the_old_one_may_not_have(age_ms: int, is_told: bool) -> None:
-    """What began shortly before the leader was lost; not what it had time for."""
+def test_new_sender_repeats_only_recent_alerts(age_ms: int, is_told: bool) -> None:
     channel = Channel()
-    follower = teller(channel)
+    follower = make_notifier(channel)
     follower.notify(Evaluation(NOW_MS, (SHARED,), "n1", "n2"))
     follower.notify(Evaluation(NOW_MS + age_ms, (SHARED,), "n1", "n2"))
     follower.notify(Evaluation(NOW_MS + age_ms + 1, (SHARED,), "n1", "n1"))
     assert channel.heard == (["begins backup_overdue"] if is_told else [])
 
 
-def test_a_restart_tells_nothing_again_and_still_tells_the_end(tmp_path: Path) -> None:
-    """The memory is a file; one that is spoiled costs a repetition and no more."""
+def test_restart_repeats_nothing_and_still_notifies_the_end(tmp_path: Path) -> None:
     channel, path = Channel(), tmp_path / "alerts" / "chat.json"
-    look = Evaluation(NOW_MS, (SHARED, LOCAL), "n1", "n1")
-    teller(channel, path).notify(look)
-    again = teller(channel, path)
-    again.notify(replace(look, now_ms=NOW_MS + 1))
+    snapshot = Evaluation(NOW_MS, (SHARED, LOCAL), "n1", "n1")
+    make_notifier(channel, path).notify(snapshot)
+    again = make_notifier(channel, path)
+    again.notify(replace(snapshot, now_ms=NOW_MS + 1))
     assert len(channel.heard) == 2
     again.notify(Evaluation(NOW_MS + 2, (LOCAL,), "n1", "n1"))
     again.notify(Evaluation(NOW_MS + 2 + QUIET_MS, (LOCAL,), "n1", "n1"))
     assert channel.heard[2:] == ["ended backup_overdue"]
     assert [e["alert"]["name"] for e in json.loads(path.read_text())] == ["disk_nearly_full"]
     path.write_text('[{"alert": 3}]')
-    teller(channel, path).notify(look)
+    make_notifier(channel, path).notify(snapshot)
     assert len(channel.heard) == 5
 
 
-def test_a_closed_teller_writes_nothing(tmp_path: Path) -> None:
-    """Another process may have the folder by then."""
+def test_closed_notifier_writes_nothing(tmp_path: Path) -> None:
+    """Another process may own the directory by then."""
     path = tmp_path / "alerts" / "chat.json"
-    closed = teller(Channel(), path)
+    closed = make_notifier(Channel(), path)
     closed.close()
     closed.notify(Evaluation(NOW_MS, (SHARED,), "n1", "n1"))
     assert not path.exists()
 
 
-def test_a_message_that_fails_is_sent_later_and_is_no_secret(
+def test_failed_delivery_is_logged_once_and_retried_with_backoff(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """The way of the alert fails too, so that is seen by itself: one error in the log,
-    a count, and the reason until a message comes through. The pauses grow up to five minutes."""
     caplog.set_level(logging.INFO, "heroctl.alerts")
     channel = Channel(problem="the answer was 500")
-    failing = teller(channel)
+    failing = make_notifier(channel)
     for number in range(200):
         failing.notify(Evaluation(NOW_MS + number, (SHARED,), "n1", "n1"))
     delivery = failing.delivery
     assert (delivery.problem, delivery.at_ms) == ("the answer was 500", NOW_MS)
-    assert delivery.failures == 8  # after 1, 2, 4, 8, 16, 32, 61 and 61 looks
+    assert delivery.failures == 8  # The delays are 1, 2, 4, 8, 16, 32, 61 and 61 evaluations.
     assert [(r.levelname, r.message) for r in caplog.records] == [
         ("ERROR", "alert channel chat failed: the answer was 500")
     ]
@@ -134,37 +129,35 @@ def member(name: str, heard_s: float | None = 0.0, *, connected: bool = True) ->
         (None, [member("a", heard_s=None), member("c")], LEADERLESS_S, "b"),
     ],
 )
-def test_one_node_speaks(
+def test_sender_is_the_leader_or_the_first_responsive_member(
     leader: str | None, others: list[Member], leaderless_s: float, expected: str | None
 ) -> None:
-    """The leader; when none is known for a while, the first of those that hear each other. A member
-    that hangs silences nobody."""
-    look = replace(InMemoryReplicator().status(), member_id="b", leader_id=leader)
-    assert choose_sender(replace(look, members=(member("b"), *others)), leaderless_s) == expected
+    snapshot = replace(InMemoryReplicator().status(), member_id="b", leader_id=leader)
+    assert (
+        choose_sender(replace(snapshot, members=(member("b"), *others)), leaderless_s) == expected
+    )
 
 
-def test_a_channel_that_asks_for_time_gets_it() -> None:
-    """As Slack does with Retry-After; then it hears what holds."""
+def test_retry_after_is_honored() -> None:
     channel = Channel(problem="the answer was 429", retry_after_s=90)
-    telling = teller(channel)
-    telling.notify(Evaluation(NOW_MS, (SHARED,), "n1", "n1"))
+    notifier = make_notifier(channel)
+    notifier.notify(Evaluation(NOW_MS, (SHARED,), "n1", "n1"))
     channel.problem = None
     for second in range(15, 90, 15):
-        telling.notify(Evaluation(NOW_MS + 1_000 * second, (SHARED,), "n1", "n1"))
+        notifier.notify(Evaluation(NOW_MS + 1_000 * second, (SHARED,), "n1", "n1"))
     assert channel.heard == []
     for second in (90, 105):
-        telling.notify(Evaluation(NOW_MS + 1_000 * second, (SHARED,), "n1", "n1"))
+        notifier.notify(Evaluation(NOW_MS + 1_000 * second, (SHARED,), "n1", "n1"))
     assert channel.heard == ["begins backup_overdue"]
 
 
-def test_a_clock_that_is_put_back_does_not_silence_a_channel() -> None:
-    """For as long as it was ahead when the channel asked for time."""
+def test_clock_set_back_does_not_extend_retry_after() -> None:
     channel = Channel(problem="the answer was 429", retry_after_s=90)
-    telling = teller(channel)
-    telling.notify(Evaluation(NOW_MS + 86_400_000, (SHARED,), "n1", "n1"))
+    notifier = make_notifier(channel)
+    notifier.notify(Evaluation(NOW_MS + 86_400_000, (SHARED,), "n1", "n1"))
     channel.problem = None
     for second in (0, 15):
-        telling.notify(Evaluation(NOW_MS + 1_000 * second, (SHARED,), "n1", "n1"))
+        notifier.notify(Evaluation(NOW_MS + 1_000 * second, (SHARED,), "n1", "n1"))
     assert channel.heard == ["begins backup_overdue"]
 
 
@@ -177,22 +170,22 @@ def test_a_clock_that_is_put_back_does_not_silence_a_channel() -> None:
         ("c", {"leader"}, False),
     ],
 )
-def test_the_end_is_told_by_who_told_the_rest(own: str, others: set[str], is_told: bool) -> None:
-    """A member that was away and now leads never saw that it was missed. When who told it is gone,
-    the leader tells the end."""
+def test_end_is_notified_by_the_original_sender_or_the_leader(
+    own: str, others: set[str], is_told: bool
+) -> None:
     channel, known = Channel(), Channel()
     node = Notifier(known, "prod", own)
-    speaks = "teller"
+    sender_name = "teller"
     for now_ms in (NOW_MS, NOW_MS + HAND_OVER_MS):
-        node.notify(Evaluation(now_ms, (SHARED,), own, speaks, frozenset(others)))
-    node.channel, speaks = channel, "leader"
+        node.notify(Evaluation(now_ms, (SHARED,), own, sender_name, frozenset(others)))
+    node.channel, sender_name = channel, "leader"
     for now_ms in (NOW_MS + HAND_OVER_MS + 1, NOW_MS + HAND_OVER_MS + 1 + QUIET_MS):
-        node.notify(Evaluation(now_ms, (), own, speaks, frozenset(others)))
+        node.notify(Evaluation(now_ms, (), own, sender_name, frozenset(others)))
     assert channel.heard == (["ended backup_overdue"] if is_told else [])
 
 
 class Cluster:
-    """Three nodes with the same records, one channel each that people read, and no network."""
+    """Three nodes with the same records, one channel each, and no network."""
 
     def __init__(self, folder: Path) -> None:
         self.clock = ManualClock(time_ms=NOW_MS)
@@ -203,11 +196,11 @@ class Cluster:
         self.nodes = {name: self._node(name, folder / name) for name in self.living}
 
     def heard(self) -> dict[str, list[str]]:
-        """What came from whom."""
+        """Return the notices that each node sent."""
         return {name: channel.heard for name, channel in self.channels.items() if channel.heard}
 
     def run(self, seconds: int) -> None:
-        """Lets every living node look every five seconds."""
+        """Let every running node evaluate its alerts every five seconds."""
         for _ in range(0, seconds, 5):
             self.clock.advance(5)
             for name in self.living:
@@ -216,12 +209,14 @@ class Cluster:
 
     def _node(self, name: str, folder: Path) -> Alerts:
         replicator = InMemoryReplicator(self.clock)
-        look = replicator.status()
+        snapshot = replicator.status()
 
         def status() -> RaftStatus:
             role = "leader" if self.leader == name else "follower"
             members = tuple(member(each, connected=each in self.living) for each in "abc")
-            return replace(look, member_id=name, leader_id=self.leader, role=role, members=members)
+            return replace(
+                snapshot, member_id=name, leader_id=self.leader, role=role, members=members
+            )
 
         def facts(_: Mapping[str, str]) -> AlertFacts:
             now_ms = self.clock.time_ms()
@@ -236,9 +231,7 @@ class Cluster:
         )  # fmt: skip
 
 
-def test_people_hear_once_whoever_lives(tmp_path: Path) -> None:
-    """From the leader while there is one, from the next leader what is new, and from the last node
-    when the others are gone: the dead man's switch needs no leader."""
+def test_each_alert_is_sent_once_as_nodes_fail(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path)
     cluster.diverged = "b had another state"
     cluster.run(300)

@@ -1,4 +1,4 @@
-"""The thread that watches a node: it looks, tells its channels, and says how they do."""
+"""Tests for the Alerts service, which evaluates rules and feeds the channels."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def alerts(
     hooks: Mapping[str, WebhookReceiver],
     facts: Callable[[Mapping[str, str]], AlertFacts | None] = lambda _: FACTS,
 ) -> Alerts:
-    """Those of a node that leads, with a webhook for each of the servers."""
+    """Return the alert service of a leader, with a webhook for each receiver."""
     channels = [
         open_channel(AlertChannel("webhook", name, url=Secret(taken.url)))
         for name, taken in hooks.items()
@@ -49,10 +49,9 @@ def alerts(
     )  # fmt: skip
 
 
-def test_a_channel_that_hangs_or_fails_keeps_no_other_from_its_message(
+def test_hanging_channel_blocks_neither_others_nor_shutdown(
     tmp_path: Path,
 ) -> None:
-    """And a node stops although one still waits for its answer."""
     with (
         run_webhook_receiver(None) as hangs,
         run_webhook_receiver(500) as fails,
@@ -68,10 +67,9 @@ def test_a_channel_that_hangs_or_fails_keeps_no_other_from_its_message(
         assert [alert.name for alert in watching.current] == ["state_differs"]
 
 
-def test_a_test_tells_how_each_channel_does(
+def test_channel_test_reports_each_result_and_needs_permission(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """All at once, and none can make the caller wait for long. It needs a right of its own."""
     monkeypatch.setattr("heroctl_core.alerts.alerts.TEST_TIMEOUT_S", 0.5)
     with (
         run_webhook_receiver(None) as hangs,
@@ -90,11 +88,9 @@ def test_a_test_tells_how_each_channel_does(
             watching.test(actor=Actor("nobody"))
 
 
-def test_a_node_that_starts_waits_until_it_knows_something(
+def test_starting_node_waits_a_minute_for_leader_contact(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Its records are from before: what it does not know yet is no alert, for a minute. The log has
-    each alert once, also where no channel is configured."""
     clock, facts = ManualClock(time_ms=NOW_MS), replace(FACTS, now_ms=NOW_MS)
     replicator = InMemoryReplicator(clock)
     watching = Alerts(
@@ -115,15 +111,13 @@ def test_a_node_that_starts_waits_until_it_knows_something(
     clock.advance(1)
     watching.evaluate()
     watching.evaluate()
-    # A channel of another test may still be giving up.
+    # A channel from another test may still be logging.
     told = [record.message for record in caplog.records if "alert channel" not in record.message]
     assert told == ["state_differs: n2 had another state"]
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_cluster_that_rests_tells_only_what_its_nodes_see(tmp_path: Path) -> None:
-    """After a restore with --paused nobody wants to hear that the copy of production has no
-    backups; its disk may be full all the same."""
+def test_paused_cluster_reports_only_local_alerts(tmp_path: Path) -> None:
     facts, replicator = replace(FACTS, disk=(1, 10**12)), InMemoryReplicator()
     watching = Alerts(
         replicator,
@@ -143,8 +137,7 @@ def test_a_cluster_that_rests_tells_only_what_its_nodes_see(tmp_path: Path) -> N
     assert [alert.name for alert in watching.current] == ["disk_nearly_full"]
 
 
-def test_others_hear_that_a_channel_fails(tmp_path: Path) -> None:
-    """After five minutes: a short failure is nobody's business. Also when the clock goes back."""
+def test_failing_channel_alerts_after_five_minutes(tmp_path: Path) -> None:
     clock, seen = ManualClock(time_ms=NOW_MS), []
     broken = Channel("mail", "no route to host")
 
@@ -175,8 +168,8 @@ def test_others_hear_that_a_channel_fails(tmp_path: Path) -> None:
     assert seen[2:] == [{"mail": "no route to host"}]
 
 
-def test_others_hear_of_an_answer_that_does_not_end(tmp_path: Path) -> None:
-    """A server that sends a byte now and then is never silent: nobody would hear a thing."""
+def test_endless_response_counts_as_a_channel_failure(tmp_path: Path) -> None:
+    """A server that trickles bytes never triggers the socket timeout."""
     clock, seen = ManualClock(time_ms=NOW_MS), []
     begun, end = threading.Event(), threading.Event()
 
