@@ -1,4 +1,4 @@
-"""A small cluster's rows, and how to save them."""
+"""Fixtures with a small cluster's rows and a way to save them."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ KINDS = ("keyring", "jobs", "secrets", "acl", "ingress", "nodes", "metrics")
 
 @dataclass(frozen=True, slots=True)
 class Workshop:
-    """A folder with a spool and a key, and rows to save."""
+    """A directory with a spool and a key, and rows to save."""
 
     folder: Path
     key: BackupKey
@@ -35,7 +35,7 @@ class Workshop:
         return self.folder / "snap.tar.gz"
 
     def sections(self) -> list[Section]:
-        """As the caller of a save makes them from a view."""
+        """Return the sections to save, built from table views."""
         views = [(name, table.view()) for name, table in self.tables.items()]
         return [Section(name, 1, v.items(), v.count, v.fingerprint) for name, v in views]
 
@@ -43,19 +43,19 @@ class Workshop:
         return list(self.tables[kind].view().items())
 
     def left_behind(self) -> list[str]:
-        """What is in the folder beside the key, and in the spool."""
+        """Return the names of all files in the directory and spool, except the key."""
         found = [path for path in self.folder.rglob("*") if path.is_file()]
         return sorted(path.name for path in found if path.name != "backup.key")
 
     def save(self, target: Any = None, **options: Any) -> SavedArchive:
-        """A save with the workshop's key, unless the options say otherwise."""
+        """Save an archive with the workshop's key, unless `options` override it."""
         settings = {"sections": self.sections(), "header": header(), **options}
         settings.setdefault("wrappers", [self.key])
         return write_archive(target or self.target, spool_dir=self.spool, **settings)
 
 
 def header(**changes: Any) -> ManifestHeader:
-    """The header of a save."""
+    """Return a manifest header with `changes` applied."""
     fields = {
         "cluster_name": "prod",
         "cluster_id": "c" * 32,
@@ -73,13 +73,13 @@ def header(**changes: Any) -> ManifestHeader:
 
 @pytest.fixture
 def make_header() -> Callable[..., ManifestHeader]:
-    """Makes headers."""
+    """Return the header factory."""
     return header
 
 
 @pytest.fixture
 def workshop(tmp_path: Path) -> Workshop:
-    """Two hundred jobs and a few of everything else; no nodes."""
+    """Provide 200 jobs, no nodes, and one row of every other kind."""
     tables = {kind: Table(kind) for kind in KINDS}
     for i in range(200):
         tables["jobs"].put(f"job-{i}", pack({"spec": {"image": f"shop/web:{i}"}}))

@@ -1,4 +1,4 @@
-"""Saving and opening an archive, as the parts around it see it."""
+"""Tests for saving and opening archives."""
 
 from __future__ import annotations
 
@@ -24,8 +24,7 @@ if TYPE_CHECKING:
     from conftest import Workshop
 
 
-def test_what_was_saved_comes_back(workshop: Workshop) -> None:
-    """Every row of every section, and what the manifest says of them."""
+def test_rows_and_manifest_round_trip(workshop: Workshop) -> None:
     saved = workshop.save()
     with open_archive(workshop.target, [BackupKey(bytes(32)), workshop.key]) as archive:
         for kind in workshop.tables:
@@ -35,8 +34,7 @@ def test_what_was_saved_comes_back(workshop: Workshop) -> None:
         assert archive.audit_head() == b""
 
 
-def test_the_digest_and_size_are_those_of_the_file(workshop: Workshop) -> None:
-    """What is printed and pinned is what sha256sum and ls show; the file is private."""
+def test_digest_and_size_match_the_private_file(workshop: Workshop) -> None:
     saved = workshop.save()
     data = workshop.target.read_bytes()
     assert (saved.size_bytes, saved.sha256) == (len(data), hashlib.sha256(data).hexdigest())
@@ -44,8 +42,7 @@ def test_the_digest_and_size_are_those_of_the_file(workshop: Workshop) -> None:
     assert workshop.left_behind() == ["snap.tar.gz"]
 
 
-def test_an_outline_needs_no_key(workshop: Workshop) -> None:
-    """Cluster, counts, key ids, digest and size can be seen by everybody."""
+def test_outline_needs_no_key(workshop: Workshop) -> None:
     saved = workshop.save()
     seen = outline(workshop.target)
     assert seen.manifest == outline(workshop.target).manifest == saved.manifest
@@ -55,8 +52,7 @@ def test_an_outline_needs_no_key(workshop: Workshop) -> None:
     assert (seen.sha256, seen.size_bytes) == (saved.sha256, saved.size_bytes)
 
 
-def test_equal_state_gives_equal_plain_bytes(workshop: Workshop) -> None:
-    """With the file key given, two saves are byte for byte the same; without, no two are."""
+def test_output_is_deterministic_only_with_a_fixed_file_key(workshop: Workshop) -> None:
     once, again = io.BytesIO(), io.BytesIO()
     workshop.save(once, file_key=bytes(32))
     workshop.save(again, file_key=bytes(32))
@@ -64,16 +60,14 @@ def test_equal_state_gives_equal_plain_bytes(workshop: Workshop) -> None:
     assert workshop.save(io.BytesIO()).sha256 != workshop.save(io.BytesIO()).sha256
 
 
-def test_a_stream_gets_the_whole_archive(workshop: Workshop) -> None:
-    """`-` is stdout: the same bytes, after they were verified."""
+def test_archive_can_be_written_to_a_stream(workshop: Workshop) -> None:
     out = io.BytesIO()
     saved = workshop.save(out)
     assert hashlib.sha256(out.getvalue()).hexdigest() == saved.sha256
     assert workshop.left_behind() == []
 
 
-def test_a_descriptor_can_be_read(workshop: Workshop) -> None:
-    """From wherever its position is; it stays open and stays there."""
+def test_reading_a_descriptor_keeps_its_position(workshop: Workshop) -> None:
     workshop.save()
     with workshop.target.open("rb") as file:
         file.seek(100)
@@ -82,15 +76,13 @@ def test_a_descriptor_can_be_read(workshop: Workshop) -> None:
         assert file.tell() == 100
 
 
-def test_fingerprints_may_be_left_to_the_writer(workshop: Workshop) -> None:
-    """Lists need no count, and the fingerprint is then made while writing."""
+def test_writer_computes_missing_counts_and_fingerprints(workshop: Workshop) -> None:
     workshop.save(sections=[Section(kind, 1, workshop.rows(kind)) for kind in workshop.tables])
     with open_archive(workshop.target, [workshop.key]) as archive:
         archive.verify()
 
 
-def test_extensions_and_the_audit_head(workshop: Workshop) -> None:
-    """Sections of embedding services follow the standard ones, sorted by name."""
+def test_extension_sections_and_audit_head_round_trip(workshop: Workshop) -> None:
     more = [Section("ext-a", 7, []), Section("ext-b", 1, [("k", b"v")])]
     workshop.save(sections=workshop.sections() + more, audit_head=b"head")
     with open_archive(workshop.target, [workshop.key]) as archive:
@@ -116,18 +108,16 @@ def test_extensions_and_the_audit_head(workshop: Workshop) -> None:
         lambda sections: [*sections, Section("ext-a", 1, iter([]))],
     ],
 )
-def test_sections_that_no_reader_takes_are_not_written(
+def test_invalid_section_list_is_not_written(
     workshop: Workshop, choose: Callable[[list[Section]], list[Section]]
 ) -> None:
-    """Missing, twice, in another order, unknown, or without a count."""
     with pytest.raises(UsageError):
         workshop.save(sections=choose(workshop.sections()))
     assert workshop.left_behind() == []
 
 
 @pytest.mark.parametrize("wrong", [199, 201])
-def test_a_wrong_count_is_not_written(workshop: Workshop, wrong: int) -> None:
-    """The manifest would lie."""
+def test_wrong_count_is_not_written(workshop: Workshop, wrong: int) -> None:
     sections = workshop.sections()
     sections[1] = Section("jobs", 1, workshop.rows("jobs"), wrong)
     with pytest.raises(UsageError, match=f"200 records, expected {wrong}"):
@@ -135,9 +125,7 @@ def test_a_wrong_count_is_not_written(workshop: Workshop, wrong: int) -> None:
     assert workshop.left_behind() == []
 
 
-def test_a_wrong_fingerprint_is_found_while_saving(workshop: Workshop) -> None:
-    """Reading back compares every row with the fingerprint that the state kept: a defect there
-    is found now and not on the day of the restore."""
+def test_wrong_fingerprint_is_detected_while_saving(workshop: Workshop) -> None:
     sections = workshop.sections()
     sections[1] = Section("jobs", 1, workshop.rows("jobs"), 200, 12345)
     with pytest.raises(Damaged, match="fingerprint"):
@@ -145,16 +133,14 @@ def test_a_wrong_fingerprint_is_found_while_saving(workshop: Workshop) -> None:
     assert workshop.left_behind() == []
 
 
-def test_rows_out_of_order_are_found_while_saving(workshop: Workshop) -> None:
-    """A reader would refuse them."""
+def test_unordered_rows_are_detected_while_saving(workshop: Workshop) -> None:
     sections = workshop.sections()
     sections[1] = Section("jobs", 1, workshop.rows("jobs")[::-1])
     with pytest.raises(Damaged, match="order"):
         workshop.save(sections=sections)
 
 
-def test_checks_see_every_record_that_was_read_back(workshop: Workshop) -> None:
-    """The caller opens each sealed value once; its error ends the save and nothing stays."""
+def test_checks_see_every_record_and_can_abort_the_save(workshop: Workshop) -> None:
     seen = []
     workshop.save(checks={"secrets": lambda key, row: seen.append((key, row))})
     assert seen == workshop.rows("secrets")
@@ -169,8 +155,7 @@ def test_checks_see_every_record_that_was_read_back(workshop: Workshop) -> None:
 
 
 @pytest.mark.parametrize(("key_bytes", "row_bytes"), [(4096, 0), (1, 2**20)])
-def test_the_longest_record(workshop: Workshop, key_bytes: int, row_bytes: int) -> None:
-    """A key of 4 KiB and a row of 1 MiB can be saved; one byte more is found while saving."""
+def test_record_size_limit_is_exact(workshop: Workshop, key_bytes: int, row_bytes: int) -> None:
     record = ("k" * key_bytes, bytes(row_bytes))
     workshop.save(sections=[*workshop.sections(), Section("ext-a", 1, [record])])
     with open_archive(workshop.target, [workshop.key]) as archive:
@@ -183,12 +168,11 @@ def test_the_longest_record(workshop: Workshop, key_bytes: int, row_bytes: int) 
     outline(workshop.target)
 
 
-def test_other_threads_get_a_turn_while_rows_are_written_and_read_back(workshop: Workshop) -> None:
-    """`pause` is called every thousand rows on the way out, and again on the way back."""
+def test_save_pauses_while_writing_and_reading_back(workshop: Workshop) -> None:
     keys = sorted((f"k{i:05d}" for i in range(4096)), key=lambda key: (shard_for_key(key), key))
     sections = [s for s in workshop.sections() if s.name != "jobs"]
     taken: list[str] = []
-    done = [0]  # rows that the writer has taken, at each pause
+    done = [0]  # These are the rows consumed at each pause.
 
     def rows() -> Iterator[tuple[str, bytes]]:
         for key in keys:
@@ -198,11 +182,10 @@ def test_other_threads_get_a_turn_while_rows_are_written_and_read_back(workshop:
     sections.insert(1, Section("jobs", 1, rows(), len(keys)))
     workshop.save(sections=sections, pause=lambda: done.append(len(taken)))
     assert max(after - before for before, after in pairwise(done)) <= 1024
-    assert done.count(len(keys)) > 9  # reading back: at each section, and within a long one
+    assert done.count(len(keys)) > 9  # Reading back pauses between and within sections.
 
 
-def test_sections_of_many_chunks(workshop: Workshop) -> None:
-    """Several MiB that cannot be compressed; the last chunk cannot be cut off."""
+def test_section_may_span_many_chunks(workshop: Workshop) -> None:
     rows = [(f"k{i}", os.urandom(190 * 1024)) for i in range(20)]
     for key, row in rows:
         workshop.tables["metrics"].put(key, row)
@@ -214,7 +197,6 @@ def test_sections_of_many_chunks(workshop: Workshop) -> None:
 
 
 def test_memory_stays_bounded(workshop: Workshop) -> None:
-    """Saving and verifying 64 MiB of rows takes a few MiB."""
     keys = sorted((f"k{i:03d}" for i in range(512)), key=lambda key: (shard_for_key(key), key))
     large = ((key, os.urandom(64) * 2048) for key in keys)
     sections = [s for s in workshop.sections() if s.name != "jobs"]
@@ -228,8 +210,8 @@ def test_memory_stays_bounded(workshop: Workshop) -> None:
     assert peak < 24 * 2**20
 
 
-def test_an_archive_that_was_gunzipped_on_its_way_is_the_same(workshop: Workshop) -> None:
-    """As browsers do it: it opens, with the digest and size that it had."""
+def test_gunzipped_archive_opens_with_the_same_digest(workshop: Workshop) -> None:
+    """Browsers may decompress downloads."""
     saved = workshop.save()
     workshop.target.write_bytes(gzip.decompress(workshop.target.read_bytes()))
     seen = outline(workshop.target)
@@ -242,8 +224,7 @@ def test_an_archive_that_was_gunzipped_on_its_way_is_the_same(workshop: Workshop
         outline(workshop.target)
 
 
-def test_an_archive_that_was_packed_anew_says_the_way_back(workshop: Workshop) -> None:
-    """gzip makes another file of the same content; gunzip gives what opens."""
+def test_recompressed_archive_hints_at_gunzip(workshop: Workshop) -> None:
     workshop.save()
     workshop.target.write_bytes(gzip.compress(gzip.decompress(workshop.target.read_bytes())))
     with pytest.raises(NotAnArchive) as refused:

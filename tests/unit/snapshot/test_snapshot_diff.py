@@ -1,4 +1,4 @@
-"""What counts as a difference between two states, and what is never shown of it."""
+"""Tests for comparing two states without revealing secrets."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def policy(*rules: tuple[str, str]) -> PutPolicy:
 
 
 def state(*commands: Command, keyring: Keyring | None = KEYRING) -> DiffSide:
-    """The state after these commands, each a second behind the one before."""
+    """Return the state after applying `commands` one second apart."""
     machine = StateMachine()
     for command in commands:
         number = next(_ids)
@@ -58,17 +58,16 @@ def state(*commands: Command, keyring: Keyring | None = KEYRING) -> DiffSide:
     return DiffSide(view.kinds, view.items, keyring)
 
 
-def found(before: DiffSide, after: DiffSide) -> dict[str, tuple[str, dict[str, Any]]]:
+def describe_diff(before: DiffSide, after: DiffSide) -> dict[str, tuple[str, dict[str, Any]]]:
     return {f"{c.kind} {c.name}": (c.action, dict(c.fields)) for c in diff(before, after)}
 
 
-def test_jobs_are_added_removed_and_changed_field_by_field() -> None:
-    """With the values before and after, inside maps and lists; what is equal is not told."""
+def test_jobs_are_compared_field_by_field() -> None:
     before = state(job("web", image="a:1", ports=[80, 443]), job("old"), job("same", image="x"))
     after = state(
         job("same", image="x"), job("new"), job("web", {"t": "1"}, image="a:2", ports=[80])
     )
-    assert found(before, after) == {
+    assert describe_diff(before, after) == {
         "job new": ("added", {}),
         "job old": ("removed", {}),
         "job web": (
@@ -82,8 +81,7 @@ def test_jobs_are_added_removed_and_changed_field_by_field() -> None:
     }
 
 
-def test_many_rows_in_all_shards_meet_their_like() -> None:
-    """Both streams are in the order of shard and key, with gaps on either side."""
+def test_rows_are_matched_across_all_shards() -> None:
     before = state(*(job(f"j{i}") for i in range(300) if i % 3))
     after = state(*(job(f"j{i}") for i in range(300) if i % 5))
     actions = [change.action for change in diff(before, after)]
@@ -92,8 +90,7 @@ def test_many_rows_in_all_shards_meet_their_like() -> None:
     assert not list(diff(before, before))
 
 
-def test_what_nobody_wrote_is_no_difference() -> None:
-    """The times and revisions of a put, versions in between, and what was observed of a job."""
+def test_revisions_history_and_job_status_are_ignored() -> None:
     once = state(job("web", image="a"))
     again = state(
         job("x"),
@@ -102,21 +99,19 @@ def test_what_nobody_wrote_is_no_difference() -> None:
         PutJobStatus("web", pack({"ready": 1})),
         DeleteJob("x"),
     )
-    assert found(once, again) == {}
+    assert describe_diff(once, again) == {}
 
 
-def test_rules_of_a_policy_and_hashes_of_tokens() -> None:
-    """A rule shows which field of it changed; of a token's secret only that it is another one."""
+def test_policy_shows_fields_and_token_hides_its_hash() -> None:
     one = state(policy(("read", "job")), PutToken("ci", "ci", b"a" * 32, ["p"]))
     two = state(policy(("write", "job")), PutToken("ci", "ci", b"b" * 32, ["p"]))
-    assert found(one, two) == {
+    assert describe_diff(one, two) == {
         "policy p": ("changed", {"rules[0].actions[0]": ("read", "write")}),
         "token ci": ("changed", {"secret_hash": (HIDDEN, HIDDEN)}),
     }
 
 
 def test_secrets_are_compared_by_value_and_never_shown() -> None:
-    """Sealing differs each time, and so may the keyring: only another value is a difference."""
     other = Keyring.create()
     before = state(secret("a", b"hunter2"), secret("b", b"hunter2"))
     after = state(secret("a", b"hunter2", other), secret("b", b"hunter3", other), keyring=other)
@@ -128,7 +123,6 @@ def test_secrets_are_compared_by_value_and_never_shown() -> None:
 
 
 def test_metrics_and_extensions_have_no_fields() -> None:
-    """Blocks of samples are bytes to a diff; a kind that only one side has is all new."""
     one = state(AppendMetrics([["cpu", {}, [[T0, 1.0]]]]))
     two = state(AppendMetrics([["cpu", {}, [[T0, 2.0]]]]))
     (change,) = diff(one, two)
@@ -141,8 +135,7 @@ def test_metrics_and_extensions_have_no_fields() -> None:
 @pytest.mark.parametrize(
     "row", [b"", b"\x05", pack({}), pack({"spec": 5}), pack({"spec": b"\xc1"})]
 )
-def test_a_row_that_makes_no_sense_is_named(row: bytes) -> None:
-    """An archive that somebody sent is looked at, not trusted."""
+def test_unreadable_row_is_named(row: bytes) -> None:
     good = state(job("web"))
     strange = DiffSide(["jobs"], lambda _: [("web", row)], None)
     with pytest.raises(Damaged, match="job web: its row cannot be read"):

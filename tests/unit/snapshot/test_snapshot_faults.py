@@ -1,4 +1,4 @@
-"""Archives that cannot be written or opened: which error says so, and nothing is left behind."""
+"""Tests for errors while writing or opening archives."""
 
 from __future__ import annotations
 
@@ -23,8 +23,7 @@ if TYPE_CHECKING:
 OTHER = BackupKey(bytes(32), source="other.key")
 
 
-def test_an_existing_file_needs_the_word(workshop: Workshop) -> None:
-    """Without overwrite it stays as it is."""
+def test_existing_file_needs_overwrite(workshop: Workshop) -> None:
     workshop.target.write_bytes(b"old")
     with pytest.raises(UsageError, match="already exists"):
         workshop.save()
@@ -35,8 +34,7 @@ def test_an_existing_file_needs_the_word(workshop: Workshop) -> None:
 
 
 @pytest.mark.parametrize("limit", [100, 5_000, 12_000])
-def test_a_disk_that_is_full(workshop: Workshop, limit: int) -> None:
-    """Wherever it happens, the error names a path, nothing is left, and an old file stays."""
+def test_full_disk_keeps_the_old_file_and_leaves_no_debris(workshop: Workshop, limit: int) -> None:
     workshop.target.write_bytes(b"old")
     before = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (limit, before[1]))
@@ -49,8 +47,7 @@ def test_a_disk_that_is_full(workshop: Workshop, limit: int) -> None:
     assert workshop.left_behind() == ["snap.tar.gz"]
 
 
-def test_a_stream_that_breaks(workshop: Workshop) -> None:
-    """The error names the stream, not the spool."""
+def test_broken_stream_is_named_in_the_error(workshop: Workshop) -> None:
 
     class Broken(io.BytesIO):
         name = "<stdout>"
@@ -62,8 +59,7 @@ def test_a_stream_that_breaks(workshop: Workshop) -> None:
         workshop.save(Broken())
 
 
-def test_rows_that_fail_leave_nothing(workshop: Workshop) -> None:
-    """An error of the caller's rows comes through as it is."""
+def test_error_from_the_row_iterator_leaves_nothing(workshop: Workshop) -> None:
 
     def rows() -> Iterator[tuple[str, bytes]]:
         yield "job-1", b"x"
@@ -76,8 +72,7 @@ def test_rows_that_fail_leave_nothing(workshop: Workshop) -> None:
     assert workshop.left_behind() == []
 
 
-def test_no_key_means_no_archive(workshop: Workshop) -> None:
-    """Without a key nothing is written in the clear by accident."""
+def test_save_without_a_key_is_refused(workshop: Workshop) -> None:
     with pytest.raises(NoKey, match="not requested"):
         workshop.save(wrappers=[])
     with pytest.raises(UsageError, match="cannot be combined"):
@@ -85,8 +80,7 @@ def test_no_key_means_no_archive(workshop: Workshop) -> None:
     assert workshop.left_behind() == []
 
 
-def test_an_unencrypted_archive_needs_the_word_twice(workshop: Workshop) -> None:
-    """On writing and on reading."""
+def test_unencrypted_needs_opt_in_to_write_and_to_read(workshop: Workshop) -> None:
     workshop.save(wrappers=[], unencrypted=True)
     with pytest.raises(NoKey, match="not encrypted") as caught:
         open_archive(workshop.target, [workshop.key])
@@ -96,8 +90,7 @@ def test_an_unencrypted_archive_needs_the_word_twice(workshop: Workshop) -> None
     assert outline(workshop.target).key_ids == ()
 
 
-def test_a_wrong_key_names_both_sides(workshop: Workshop) -> None:
-    """Which ids the archive needs and which the files have; without a key, which it needs."""
+def test_wrong_key_error_names_needed_and_given_ids(workshop: Workshop) -> None:
     workshop.save()
     with pytest.raises(WrongKey, match=rf"{workshop.key.key_id}.*{OTHER.key_id} \(other\.key\)"):
         open_archive(workshop.target, [OTHER])
@@ -106,10 +99,7 @@ def test_a_wrong_key_names_both_sides(workshop: Workshop) -> None:
 
 
 @pytest.mark.parametrize("keys", [[], [OTHER]])
-def test_damage_is_found_before_the_key_is_blamed(
-    workshop: Workshop, keys: list[BackupKey]
-) -> None:
-    """A wrong key of a damaged archive is told as damage."""
+def test_damage_is_reported_before_a_wrong_key(workshop: Workshop, keys: list[BackupKey]) -> None:
     workshop.save()
     data = bytearray(workshop.target.read_bytes())
     data[-3000] ^= 1
@@ -118,8 +108,7 @@ def test_damage_is_found_before_the_key_is_blamed(
         open_archive(workshop.target, keys)
 
 
-def test_what_is_no_file(workshop: Workshop) -> None:
-    """A folder, a pipe and nothing at all; none of them is waited for."""
+def test_directory_fifo_and_missing_file_are_rejected(workshop: Workshop) -> None:
     os.mkfifo(workshop.folder / "pipe")
     for name in ("spool", "pipe"):
         with pytest.raises(NotAnArchive, match="not a regular file"):
@@ -129,9 +118,10 @@ def test_what_is_no_file(workshop: Workshop) -> None:
 
 
 @pytest.mark.parametrize("encrypted", [True, False])
-def test_a_file_that_changes_after_it_was_verified(workshop: Workshop, encrypted: bool) -> None:
-    """Not one record of the changed bytes is given out, also when nothing else would show it."""
-    noise = os.urandom(20_000)  # stands in the file as it is: zstd cannot compress it
+def test_file_changed_after_verification_yields_no_records(
+    workshop: Workshop, encrypted: bool
+) -> None:
+    noise = os.urandom(20_000)  # zstd stores this uncompressed.
     workshop.tables["jobs"].put("noise", noise)
     workshop.save(**{} if encrypted else {"wrappers": [], "unencrypted": True})
     with open_archive(workshop.target, [workshop.key], allow_unencrypted=True) as archive:
@@ -148,8 +138,7 @@ def test_a_file_that_changes_after_it_was_verified(workshop: Workshop, encrypted
             next(archive.records("secrets"))
 
 
-def test_a_replaced_file_is_not_seen(workshop: Workshop) -> None:
-    """Everything comes from the one descriptor that was verified."""
+def test_replacing_the_path_does_not_affect_an_open_archive(workshop: Workshop) -> None:
     workshop.save()
     with open_archive(workshop.target, [workshop.key]) as archive:
         archive.verify()
@@ -170,17 +159,16 @@ def test_a_replaced_file_is_not_seen(workshop: Workshop) -> None:
         {"node": "\ud800"},
     ],
 )
-def test_a_header_that_no_reader_takes_is_not_written(
+def test_invalid_header_is_not_written(
     workshop: Workshop, make_header: Callable[..., ManifestHeader], change: dict[str, Any]
 ) -> None:
-    """The refusal names the field."""
     with pytest.raises(UsageError, match="cannot save the snapshot"):
         workshop.save(header=make_header(**change))
     assert workshop.left_behind() == []
 
 
 @pytest.mark.parametrize("level", [0, 20])
-def test_a_level_of_compression_that_does_not_exist(
+def test_invalid_compression_level_is_rejected(
     workshop: Workshop, make_header: Callable[..., ManifestHeader], level: int
 ) -> None:
     """Levels above 19 need more memory than readers give."""
@@ -188,15 +176,13 @@ def test_a_level_of_compression_that_does_not_exist(
         workshop.save(header=make_header(compression_level=level))
 
 
-def test_a_spool_that_is_not_there(workshop: Workshop) -> None:
-    """The error names the spool folder."""
+def test_missing_spool_directory_is_named(workshop: Workshop) -> None:
     workshop.spool.rmdir()
     with pytest.raises(FileFault, match="spool: no such file"):
         workshop.save()
     assert workshop.left_behind() == []
 
 
-def test_a_target_without_a_folder(workshop: Workshop) -> None:
-    """The error names the target."""
+def test_missing_target_directory_is_named(workshop: Workshop) -> None:
     with pytest.raises(FileFault, match=r"no/snap\.tar\.gz: no such file"):
         workshop.save(Path(workshop.folder / "no" / "snap.tar.gz"))

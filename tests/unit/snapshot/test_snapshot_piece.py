@@ -1,4 +1,4 @@
-"""Pieces of continuous backup: written, read, and refused when anything about them is not right."""
+"""Tests for encoding, decoding and validating change segments."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ STEPS = (
     RevisionChanges(43, 1000, ()),
     RevisionChanges(44, 2000, (("ext-flags", "dark", b""),)),
 )
-PIECE = ChangeSegment(
+SEGMENT = ChangeSegment(
     HEAD, 2500, 9000, {"ext-flags": 3}, b"head", {"jobs": 7, "ext-flags": 2**256 - 1}, STEPS
 )
 
@@ -50,51 +50,49 @@ def no_keyring(_: bytes) -> None:
     raise AssertionError("there is no row of a keyring")
 
 
-def written(piece: ChangeSegment = PIECE) -> bytes:
-    return encode_segment(piece, None, [KEY], no_keyring)
+def encode_test_segment(segment: ChangeSegment = SEGMENT) -> bytes:
+    return encode_segment(segment, None, [KEY], no_keyring)
 
 
 def with_head(data: bytes, **changes: object) -> bytes:
-    """The same file with other fields in its first line."""
+    """Return the segment with `changes` applied to its header line."""
     line, _, rest = data.partition(b"\n")
     return (
         json.dumps({**json.loads(line), **changes}, separators=(",", ":")).encode() + b"\n" + rest
     )
 
 
-def test_what_was_written_is_read() -> None:
-    """Changes, time, versions and fingerprints come back; the head needs no key."""
-    data = written()
-    assert decode_segment(data, [KEY]) == PIECE
+def test_segment_round_trips_and_header_needs_no_key() -> None:
+    data = encode_test_segment()
+    assert decode_segment(data, [KEY]) == SEGMENT
     assert parse_segment_header(data) == HEAD
 
 
-def test_files_of_former_releases_are_read_for_ever() -> None:
-    """This one was written with the first release that had them."""
+def test_segment_from_the_first_release_is_readable() -> None:
     stored = Path(__file__).parents[2] / "vectors" / "releases" / "changes-1.piece"
-    assert decode_segment(stored.read_bytes(), [KEY]) == PIECE
+    assert decode_segment(stored.read_bytes(), [KEY]) == SEGMENT
 
 
-def test_it_is_small() -> None:
-    """Thousands are made each day: one with little in it has little more than its keys."""
-    assert len(written()) < 1000
+def test_small_segment_stays_under_a_kilobyte() -> None:
+    """Thousands are written each day."""
+    assert len(encode_test_segment()) < 1000
 
 
-def test_each_key_opens_it_also_one_of_which_only_the_public_half_was_there() -> None:
-    """The wrappers are those of archives."""
+def test_every_key_and_recipient_can_open_it() -> None:
     other = BackupKey(b"o" * 32)
-    data = encode_segment(PIECE, None, [KEY, other.recipient], no_keyring)
-    assert decode_segment(data, [KEY]) == decode_segment(data, [other]) == PIECE
+    data = encode_segment(SEGMENT, None, [KEY, other.recipient], no_keyring)
+    assert decode_segment(data, [KEY]) == decode_segment(data, [other]) == SEGMENT
 
 
-def test_only_what_is_not_known_in_an_archive_is_left_out() -> None:
-    """The machine's fingerprints also tell of tables that no archive has."""
-    more = {**PIECE.fingerprints, "metrics": 1, "backups": 2, "staged-jobs": 3}
-    assert decode_segment(written(replace(PIECE, fingerprints=more)), [KEY]) == PIECE
+def test_fingerprints_of_unarchived_tables_are_omitted() -> None:
+    more = {**SEGMENT.fingerprints, "metrics": 1, "backups": 2, "staged-jobs": 3}
+    assert (
+        decode_segment(encode_test_segment(replace(SEGMENT, fingerprints=more)), [KEY]) == SEGMENT
+    )
 
 
-def test_the_keyrings_are_in_clear_inside() -> None:
-    """New machines have only the backup key of the archive; each revision keeps its own keyring."""
+def test_keyrings_are_unwrapped_inside_the_segment() -> None:
+    """A new machine has only the backup key."""
     first = Keyring.create()
     second = first.with_new_key()
     rows = {b"row 1": first, b"row 2": second}
@@ -102,38 +100,36 @@ def test_the_keyrings_are_in_clear_inside() -> None:
         RevisionChanges(41 + i, 1000, (("keyring", KEYRING_KEY, row),))
         for i, row in enumerate(rows)
     )
-    piece = replace(PIECE, steps=steps, fingerprints={"keyring": 5})
-    found = decode_segment(encode_segment(piece, second, [KEY], rows.get), [KEY])
+    segment = replace(SEGMENT, steps=steps, fingerprints={"keyring": 5})
+    found = decode_segment(encode_segment(segment, second, [KEY], rows.get), [KEY])
     opened = [Keyring.load(row or b"") for step in found.steps for _, _, row in step.changes]
     assert opened == [first, second]
     assert found.fingerprints == {"keyring": row_digest("keyring", KEYRING_KEY, second.export())}
 
 
-def test_nothing_of_the_content_is_in_clear() -> None:
-    """Neither a name nor a value nor a fingerprint, by which somebody could confirm a guess."""
+def test_no_content_appears_in_plaintext() -> None:
+    """Even a fingerprint would let an attacker confirm a guess."""
     row = b"s3cret-value" * 5
     digest = row_digest("jobs", "a-name", row)
     steps = (RevisionChanges(41, 1000, (("jobs", "a-name", row),)),)
-    data = written(replace(PIECE, steps=steps, fingerprints={"jobs": digest}))
-    for told in (b"a-name", b"s3cret", digest.to_bytes(32), f"{digest:064x}".encode()):
-        assert told not in data
+    data = encode_test_segment(replace(SEGMENT, steps=steps, fingerprints={"jobs": digest}))
+    for plaintext in (b"a-name", b"s3cret", digest.to_bytes(32), f"{digest:064x}".encode()):
+        assert plaintext not in data
     assert set(json.loads(data.partition(b"\n")[0])) == {
         *("format", "heroctl_version", "cluster_id", "lineage", "epoch", "after", "revision"),
         *("key_check", "keys"),
     }
 
 
-def test_every_changed_byte_is_found() -> None:
-    """Also one in the clear line: all of it is bound to what is sealed."""
-    data = written()
+def test_every_changed_byte_is_detected() -> None:
+    data = encode_test_segment()
     for at in range(len(data)):
         with pytest.raises(ArchiveError):
             decode_segment(data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :], [KEY])
 
 
-def test_a_torn_file_is_found_wherever_it_ends() -> None:
-    """An upload that broke off leaves no piece."""
-    data = written()
+def test_every_truncation_is_detected() -> None:
+    data = encode_test_segment()
     for size in range(len(data)):
         with pytest.raises(ArchiveError):
             decode_segment(data[:size], [KEY])
@@ -143,54 +139,53 @@ def test_a_torn_file_is_found_wherever_it_ends() -> None:
         decode_segment(data + b"\0", [KEY])
 
 
-def test_the_sealed_part_of_another_piece_does_not_fit() -> None:
-    """Head and content cannot be exchanged, even between pieces of one key."""
-    one, other = written(), written(replace(PIECE, head=replace(HEAD, revision=45)))
+def test_header_and_body_of_different_segments_do_not_match() -> None:
+    one, other = (
+        encode_test_segment(),
+        encode_test_segment(replace(SEGMENT, head=replace(HEAD, revision=45))),
+    )
     with pytest.raises(Damaged):
         decode_segment(one.partition(b"\n")[0] + b"\n" + other.partition(b"\n")[2], [KEY])
 
 
-def test_a_file_commits_to_its_key() -> None:
-    """AES-GCM alone would let somebody make a text that opens under two."""
-    other = json.loads(written().partition(b"\n")[0])["keys"]
+def test_segment_commits_to_its_key() -> None:
+    """AES-GCM alone allows a ciphertext that decrypts under two keys."""
+    other = json.loads(encode_test_segment().partition(b"\n")[0])["keys"]
     with pytest.raises(Damaged, match="wrapped key belongs to another file"):
-        decode_segment(with_head(written(), keys=other), [KEY])
+        decode_segment(with_head(encode_test_segment(), keys=other), [KEY])
 
 
-def test_without_the_right_key_the_message_names_both() -> None:
-    """Whoever restores learns which key file is missing."""
+def test_wrong_key_error_names_needed_and_given_ids() -> None:
     other = BackupKey(b"o" * 32, source="other.key")
     with pytest.raises(WrongKey, match=rf"{KEY.key_id}.*{other.key_id} \(other.key\)"):
-        decode_segment(written(), [other])
+        decode_segment(encode_test_segment(), [other])
     with pytest.raises(NoKey, match=KEY.key_id):
-        decode_segment(written(), [])
+        decode_segment(encode_test_segment(), [])
 
 
-def test_without_a_key_nothing_is_written() -> None:
-    """Changes have secrets of all kinds, and lie with strangers."""
+def test_encoding_requires_a_key() -> None:
     with pytest.raises(NoKey):
-        encode_segment(PIECE, None, [], no_keyring)
+        encode_segment(SEGMENT, None, [], no_keyring)
 
 
-def test_a_newer_file_names_the_release_that_reads_it() -> None:
-    """By its format, or by rows of a kind that is new."""
-    newer = with_head(written(), format=2, heroctl_version="9.1.0")
+def test_newer_format_names_the_required_release() -> None:
+    newer = with_head(encode_test_segment(), format=2, heroctl_version="9.1.0")
     with pytest.raises(UnsupportedVersion, match=r"format 2.*9\.1\.0"):
         parse_segment_header(newer)
 
 
-def test_rows_of_an_unknown_kind_need_a_newer_release(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What this release would leave out must not be restored without a word."""
+def test_unknown_row_kind_is_unsupported(monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patch:
         patch.setattr(piece_module, "SEGMENT_KINDS", {"jobs", "ingress", "planets"})
-        data = written(replace(PIECE, steps=(RevisionChanges(41, 1, (("planets", "mars", b""),)),)))
+        data = encode_test_segment(
+            replace(SEGMENT, steps=(RevisionChanges(41, 1, (("planets", "mars", b""),)),))
+        )
     with pytest.raises(UnsupportedVersion, match="planets"):
         decode_segment(data, [KEY])
 
 
 @pytest.mark.parametrize("data", [b"", b"hello\n", b"\x1f\x8b\x08", b"{}\n"])
-def test_another_file_is_no_piece(data: bytes) -> None:
-    """An archive, too, is refused by its first bytes."""
+def test_other_file_is_not_a_segment(data: bytes) -> None:
     with pytest.raises(NotAnArchive):
         parse_segment_header(data)
 
@@ -208,10 +203,9 @@ def test_another_file_is_no_piece(data: bytes) -> None:
         {"heroctl_version": "a b"},
     ],
 )
-def test_a_first_line_that_nobody_writes_is_damaged(fields: dict[str, object]) -> None:
-    """Before a key is asked for."""
+def test_invalid_header_line_is_damage(fields: dict[str, object]) -> None:
     with pytest.raises(Damaged, match="invalid header line"):
-        parse_segment_header(with_head(written(), **fields))
+        parse_segment_header(with_head(encode_test_segment(), **fields))
 
 
 @pytest.mark.parametrize(
@@ -227,16 +221,15 @@ def test_a_first_line_that_nobody_writes_is_damaged(fields: dict[str, object]) -
         (RevisionChanges(42, 1000, (("jobs", "web", "text"),)),),  # type: ignore[arg-type]
     ],
 )
-def test_changes_that_no_machine_made_are_neither_written_nor_read(
+def test_invalid_changes_are_neither_written_nor_read(
     steps: tuple[RevisionChanges, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Revisions and times ascend within the piece, rows are bytes."""
-    bad = replace(PIECE, steps=steps)
+    bad = replace(SEGMENT, steps=steps)
     with pytest.raises(UsageError):
-        written(bad)
+        encode_test_segment(bad)
     with monkeypatch.context() as patch:
         patch.setattr(piece_module, "_validate_segment", lambda _: [])
-        data = written(bad)
+        data = encode_test_segment(bad)
     with pytest.raises(ArchiveError):
         decode_segment(data, [KEY])
 
@@ -244,25 +237,24 @@ def test_changes_that_no_machine_made_are_neither_written_nor_read(
 @pytest.mark.parametrize(
     "content", [pack([]), pack(7), pack([[1, 2, {}, "", {}]]), pack([[1, 2, {}, b""]]), b"\xc1"]
 )
-def test_sealed_content_of_another_shape_is_damaged(
+def test_malformed_encrypted_content_is_damage(
     content: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whoever has the public half of a key can seal anything."""
+    """Anyone with the public key can encrypt arbitrary content."""
     with monkeypatch.context() as patch:
         patch.setattr(piece_module, "_serialize_content", lambda _: iter([content]))
-        data = written()
+        data = encode_test_segment()
     with pytest.raises(Damaged, match="invalid change segment content"):
         decode_segment(data, [KEY])
 
 
-def test_more_than_a_file_holds_is_refused_on_both_sides(
+def test_size_limit_applies_to_writing_and_reading(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A small file cannot ask for all memory; the writer hears it before anything is stored."""
-    large = replace(PIECE, steps=(RevisionChanges(42, 1000, (("jobs", "web", bytes(100_000)),)),))
-    data = written(large)
+    large = replace(SEGMENT, steps=(RevisionChanges(42, 1000, (("jobs", "web", bytes(100_000)),)),))
+    data = encode_test_segment(large)
     monkeypatch.setattr(limits, "CHANGE_SEGMENT_BYTES", 99_999)
     with pytest.raises(UsageError, match="99999"):
-        written(large)
+        encode_test_segment(large)
     with pytest.raises(Damaged, match="99999"):
         decode_segment(data, [KEY])

@@ -1,5 +1,4 @@
-"""The recipe of docs/reference/archive-format.md opens an archive without HeroCtl, as it stands
-there."""
+"""Tests that the program in docs/reference/archive-format.md reads archives without HeroCtl."""
 
 from __future__ import annotations
 
@@ -23,14 +22,14 @@ if TYPE_CHECKING:
     from conftest import Workshop
 
 RELEASES = Path(__file__).parents[2] / "vectors" / "releases"
-# Steps, a rise that is expected, a fall that ends that, and what no decimals hold.
+# These cover steps, a steady rise, a fall, and values with no short decimal form.
 VALUES = (0.0, 5.0, 11.0, 17.0, 23.25, 300.0, 7.0, 8.0, -2.5, 1 / 3, 1e300, 4.0)
 DOCUMENT = Path(__file__).parents[3] / "docs/reference/archive-format.md"
 
 
 @pytest.fixture
 def recipe(tmp_path: Path) -> Path:
-    """The one program in the document, as a file."""
+    """Extract the program from the document into a file."""
     [program] = re.findall(
         r"^```python\n(.*?)^```$", DOCUMENT.read_text(), re.DOTALL | re.MULTILINE
     )
@@ -42,7 +41,7 @@ def recipe(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def workshop(workshop: Workshop) -> Workshop:
-    """With a keyring and specs as they are in a cluster."""
+    """Add a keyring and packed specs, as a real cluster has."""
     keyring = Keyring.create()
     workshop.tables["keyring"].put("keyring/one", keyring.export())
     sealed = keyring.seal("secrets/one", b"\xff")
@@ -55,25 +54,24 @@ def workshop(workshop: Workshop) -> Workshop:
 def run(
     recipe: Path, workshop: Workshop, key: str = "backup.key"
 ) -> subprocess.CompletedProcess[str]:
-    """Runs it on what the workshop saved."""
-    return opened(recipe, workshop.target, workshop.folder / key)
+    """Run the recipe on the workshop's archive."""
+    return run_script(recipe, workshop.target, workshop.folder / key)
 
 
-def opened(*paths: Path) -> subprocess.CompletedProcess[str]:
-    """Runs it in another folder, as an operator would."""
+def run_script(*paths: Path) -> subprocess.CompletedProcess[str]:
+    """Run a script from another directory, as an operator would."""
     arguments = [sys.executable, "-P", *map(str, paths)]
     return subprocess.run(arguments, capture_output=True, text=True, check=False, cwd="/")
 
 
 def rows_in(done: subprocess.CompletedProcess[str], section: str) -> dict[str, Any]:
-    """What it printed of a section, by key."""
+    """Return the printed rows of a section by key."""
     assert done.returncode == 0, done.stderr
     lines = map(json.loads, done.stdout.splitlines())
     return {line["key"]: line["row"] for line in lines if line["section"] == section}
 
 
-def test_the_recipe_prints_every_record(recipe: Path, workshop: Workshop) -> None:
-    """An independent reader, made from the document, finds what we saved, in the same order."""
+def test_recipe_prints_every_record_in_order(recipe: Path, workshop: Workshop) -> None:
     workshop.save(audit_head=b"head")
     done = run(recipe, workshop)
     for kind in workshop.tables:
@@ -84,11 +82,10 @@ def test_the_recipe_prints_every_record(recipe: Path, workshop: Workshop) -> Non
 
 
 @pytest.mark.parametrize("path", sorted(RELEASES.glob("*.tar.gz")), ids=lambda path: path.stem)
-def test_the_recipe_reads_what_a_cluster_saved(recipe: Path, path: Path, tmp_path: Path) -> None:
-    """Secrets, specs and samples, also of every older release."""
+def test_recipe_reads_archives_of_every_release(recipe: Path, path: Path, tmp_path: Path) -> None:
     told, key = json.loads(path.with_name(f"{path.name[:-7]}.json").read_text()), tmp_path / "key"
     key.write_text(told["backup_key"])
-    done = opened(recipe, path, key)
+    done = run_script(recipe, path, key)
     secrets = rows_in(done, "secrets")
     assert {name: row["value"] for name, row in secrets.items()} == told["secrets"]
     assert {row["history"][0]["value"] for row in secrets.values()} == {"an older value"}
@@ -100,10 +97,9 @@ def test_the_recipe_reads_what_a_cluster_saved(recipe: Path, path: Path, tmp_pat
 
 
 @pytest.mark.parametrize("encrypted", [True, False])
-def test_the_recipe_prints_the_secrets_and_samples_of_a_node(
+def test_recipe_prints_secrets_and_samples_of_a_node(
     recipe: Path, tmp_path: Path, *, encrypted: bool
 ) -> None:
-    """From an archive without encryption, too: its keyring is wrapped by the node's key."""
     key, archive = tmp_path / "key", tmp_path / "snap.tar.gz"
     generate_key_file(key)
     with ControlPlane.open(data_dir=tmp_path / "data", key_file=key) as plane:
@@ -112,24 +108,22 @@ def test_the_recipe_prints_the_secrets_and_samples_of_a_node(
         samples = [(start_ms + n * 977, value) for n, value in enumerate(VALUES)]
         plane.metrics.append("requests", samples)
         plane.snapshot.save(archive, encrypted=encrypted)
-    done = opened(recipe, archive, key)
+    done = run_script(recipe, archive, key)
     assert rows_in(done, "secrets")["db-password"]["value"] == "correct horse"
     [found] = rows_in(done, "metrics").values()
     assert list(map(tuple, found["samples"])) == samples
     generate_key_file(tmp_path / "other")
-    assert "wrong key" in opened(recipe, archive, tmp_path / "other").stderr
+    assert "wrong key" in run_script(recipe, archive, tmp_path / "other").stderr
 
 
-def test_the_recipe_opens_what_a_recipient_got(recipe: Path, workshop: Workshop) -> None:
-    """Also an archive that was made without its key."""
+def test_recipe_opens_an_archive_for_a_recipient(recipe: Path, workshop: Workshop) -> None:
     workshop.save(wrappers=[BackupKey(bytes(32)).recipient, workshop.key.recipient])
     done = run(recipe, workshop)
     assert done.returncode == 0, done.stderr
     assert len(done.stdout.splitlines()) == 205 + 7
 
 
-def test_the_recipe_reads_sections_of_many_chunks(recipe: Path, workshop: Workshop) -> None:
-    """Also a section of more than one MiB."""
+def test_recipe_reads_sections_of_many_chunks(recipe: Path, workshop: Workshop) -> None:
     workshop.tables["metrics"].put("noise", pack({"noise": bytes(range(256)) * 700}))
     for i in range(40):
         noise = bytes((i * j * j) % 251 for j in range(60_000))
@@ -140,8 +134,7 @@ def test_the_recipe_reads_sections_of_many_chunks(recipe: Path, workshop: Worksh
     assert len(done.stdout.splitlines()) == 205 + 1 + 40 + 7
 
 
-def test_the_recipe_finds_damage(recipe: Path, workshop: Workshop) -> None:
-    """It ends with an error, and prints no record."""
+def test_recipe_rejects_wrong_key_and_damage(recipe: Path, workshop: Workshop) -> None:
     workshop.save()
     other = workshop.folder / "other.key"
     other.write_text("A" * 43 + "=\n")

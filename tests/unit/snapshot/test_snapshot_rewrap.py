@@ -1,4 +1,4 @@
-"""Other keys for an archive: what is sealed stays as it is, and the old one until all is well."""
+"""Tests for rewrapping an archive for other keys."""
 
 from __future__ import annotations
 
@@ -20,16 +20,14 @@ if TYPE_CHECKING:
 NEW = BackupKey(bytes(32), source="new.key")
 
 
-def test_the_new_key_opens_it_and_the_old_one_does_not(workshop: Workshop) -> None:
-    """Every row comes back; only keys.json, SHA256SUMS and SEAL are others. No force,
-    a way to give the old key."""
+def test_only_the_new_key_opens_a_rewrapped_archive(workshop: Workshop) -> None:
     workshop.save()
     before = outline(workshop.target)
     with open_archive(workshop.target, [workshop.key]) as archive:
-        old = {name: b"".join(pieces) for name, _, pieces in archive.members()}
+        old = {name: b"".join(chunks) for name, _, chunks in archive.members()}
     saved = rewrap(workshop.target, [NEW, workshop.key], [NEW])
     with open_archive(workshop.target, [NEW]) as archive:
-        new = {name: b"".join(pieces) for name, _, pieces in archive.members()}
+        new = {name: b"".join(chunks) for name, _, chunks in archive.members()}
         assert list(archive.records("jobs")) == workshop.rows("jobs")
         assert saved is not None
         assert (saved.sha256, saved.manifest) == (archive.outline.sha256, before.manifest)
@@ -38,9 +36,7 @@ def test_the_new_key_opens_it_and_the_old_one_does_not(workshop: Workshop) -> No
         open_archive(workshop.target, [workshop.key])
 
 
-def test_once_more_changes_nothing(workshop: Workshop) -> None:
-    """An archive that has the keys already is left alone: a list of many can be gone through
-    again."""
+def test_rewrap_is_idempotent(workshop: Workshop) -> None:
     workshop.save()
     rewrap(workshop.target, [NEW, workshop.key], [NEW])
     before = workshop.target.stat()
@@ -48,8 +44,8 @@ def test_once_more_changes_nothing(workshop: Workshop) -> None:
     assert workshop.target.stat() == before
 
 
-def test_there_and_back_gives_the_same_file(workshop: Workshop) -> None:
-    """Copies at two destinations stay equal when each is rewrapped, for a recipient too."""
+def test_rewrapping_back_gives_the_same_bytes(workshop: Workshop) -> None:
+    """Copies at two destinations therefore stay equal when each is rewrapped."""
     workshop.save()
     first = workshop.target.read_bytes()
     for wrappers in ([NEW.recipient], [workshop.key]):
@@ -57,8 +53,7 @@ def test_there_and_back_gives_the_same_file(workshop: Workshop) -> None:
     assert workshop.target.read_bytes() == first
 
 
-def test_a_lost_key_names_the_ids(workshop: Workshop) -> None:
-    """Which key the archive needs, and which the given files have. Nothing changes."""
+def test_missing_key_is_named_and_nothing_changes(workshop: Workshop) -> None:
     workshop.save()
     before = workshop.target.read_bytes()
     with pytest.raises(WrongKey, match=rf"needs key {workshop.key.key_id}.*{NEW.key_id}"):
@@ -68,8 +63,7 @@ def test_a_lost_key_names_the_ids(workshop: Workshop) -> None:
     assert workshop.target.read_bytes() == before
 
 
-def test_what_cannot_be_rewrapped(workshop: Workshop) -> None:
-    """An archive without encryption, and one whose rows are damaged behind a right seal."""
+def test_unencrypted_or_damaged_archive_is_not_rewrapped(workshop: Workshop) -> None:
     workshop.save(wrappers=[], unencrypted=True)
     with pytest.raises(UsageError, match="not encrypted"):
         rewrap(workshop.target, [workshop.key], [NEW])
@@ -80,8 +74,7 @@ def test_what_cannot_be_rewrapped(workshop: Workshop) -> None:
         rewrap(workshop.target, [workshop.key], [NEW])
 
 
-def test_a_full_disk_leaves_the_old_archive(workshop: Workshop) -> None:
-    """And no half of the new one."""
+def test_full_disk_keeps_the_old_archive(workshop: Workshop) -> None:
     workshop.save()
     before = workshop.target.read_bytes()
     limits = resource.getrlimit(resource.RLIMIT_FSIZE)
@@ -119,8 +112,7 @@ print(calls)
 """
 
 
-def test_a_kill_at_any_step_leaves_a_whole_archive(workshop: Workshop) -> None:
-    """The old one or the new one, never a part; the next run ends what was begun."""
+def test_kill_at_any_step_leaves_a_complete_archive(workshop: Workshop) -> None:
     workshop.save()
     first = workshop.target.read_bytes()
     new = generate_key_file(workshop.folder / "new.key")
@@ -145,8 +137,7 @@ def test_a_kill_at_any_step_leaves_a_whole_archive(workshop: Workshop) -> None:
     assert found == {True, False}
 
 
-def test_a_machine_with_the_recipient_only_saves_what_it_cannot_read(workshop: Workshop) -> None:
-    """The archive is verified all the same, by the file key that is known from writing."""
+def test_recipient_can_save_without_being_able_to_read(workshop: Workshop) -> None:
     saved = workshop.save(wrappers=[workshop.key.recipient])
     assert saved.sha256 == outline(workshop.target).sha256
     with pytest.raises(NoKey, match=workshop.key.key_id):
@@ -155,14 +146,13 @@ def test_a_machine_with_the_recipient_only_saves_what_it_cannot_read(workshop: W
         assert list(archive.records("secrets")) == workshop.rows("secrets")
 
 
-def test_a_key_that_is_named_twice_is_wrapped_for_once(workshop: Workshop) -> None:
+def test_duplicate_key_is_wrapped_once(workshop: Workshop) -> None:
     """As key file and as recipient; readers refuse an archive that has an id twice."""
     workshop.save(wrappers=[workshop.key, NEW.recipient, workshop.key.recipient])
     assert outline(workshop.target).key_ids == (workshop.key.key_id, NEW.key_id)
 
 
-def test_a_file_key_opens_its_own_archive_only(workshop: Workshop) -> None:
-    """It can be handed to somebody who must not have the backup key."""
+def test_file_key_opens_only_its_own_archive(workshop: Workshop) -> None:
     workshop.save(file_key=bytes(32))
     with open_archive(workshop.target, [], file_keys=FileKeys.from_file_key(bytes(32))) as archive:
         archive.verify()
