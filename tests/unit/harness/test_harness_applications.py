@@ -1,4 +1,4 @@
-"""The memory of what was applied finds what it is for: twice, elsewhere otherwise, never at all."""
+"""Tests that AppliedCommands detects duplicate, divergent and missing effects."""
 
 from __future__ import annotations
 
@@ -13,19 +13,18 @@ ONE, TWO = bytes([1]) * 16, bytes([2]) * 16
 
 
 def put(request_id: bytes, number: int, key: str = "web") -> bytes:
-    """Writes a job."""
+    """Encode a command that writes a job."""
     return encode(Envelope(request_id, 1_000, "sim", "sim", PutJob(key, codec.pack(number), {})))
 
 
 def watched(seen: AppliedCommands, kind: type[WatchedMachine] = WatchedMachine) -> WatchedMachine:
-    """A machine of one more node."""
+    """Return a state machine that reports to `seen`."""
     machine = kind()
     machine.watched = seen
     return machine
 
 
-def test_the_same_log_on_two_machines_is_right() -> None:
-    """Also with a repeated request, in an entry of its own and in the same one."""
+def test_same_log_on_two_machines_is_no_violation() -> None:
     seen = AppliedCommands()
     for machine in (watched(seen), watched(seen)):
         for index, commands in ((2, [put(ONE, 1), put(ONE, 1)]), (3, [put(TWO, 2), put(ONE, 1)])):
@@ -39,8 +38,7 @@ def test_the_same_log_on_two_machines_is_right() -> None:
     )
 
 
-def test_a_request_that_takes_effect_twice_is_found() -> None:
-    """By a machine that forgot it."""
+def test_request_applied_twice_is_detected() -> None:
     seen = AppliedCommands()
     machine = watched(seen, NonDeduplicatingMachine)
     machine.apply(put(ONE, 1), Stamp(2, 1_000))
@@ -48,8 +46,7 @@ def test_a_request_that_takes_effect_twice_is_found() -> None:
     assert "took effect twice" in str(seen.violation)
 
 
-def test_another_outcome_elsewhere_is_found() -> None:
-    """A machine that comes from other rows."""
+def test_differing_outcome_on_another_node_is_detected() -> None:
     seen = AppliedCommands()
     watched(seen).apply(put(ONE, 1), Stamp(2, 1_000))
     other = watched(seen)
@@ -58,8 +55,7 @@ def test_another_outcome_elsewhere_is_found() -> None:
     assert "elsewhere" in str(seen.violation)
 
 
-def test_what_a_client_is_told_must_have_happened() -> None:
-    """At that revision."""
+def test_acknowledged_write_must_match_its_applied_revision() -> None:
     seen = AppliedCommands()
     watched(seen).apply(put(ONE, 1), Stamp(2, 1_000))
     assert seen.acknowledge(ONE, Applied(1)) is None

@@ -1,4 +1,4 @@
-"""The judge of a run with faults: it finds every kind of lie."""
+"""Tests that CallHistory detects every kind of consistency violation."""
 
 from __future__ import annotations
 
@@ -14,8 +14,7 @@ def read(value: int | None, at: float) -> Operation:
     return Operation(Kind.READ, value, at, at + 1)
 
 
-def test_a_true_history_has_no_violation() -> None:
-    """Writes in the order of their revisions, reads that show the newest one."""
+def test_valid_history_has_no_violation() -> None:
     history = CallHistory()
     for operation in (put(1, 0, 1), read(1, 2), put(2, 4, 2), read(2, 6)):
         history.record_operation("web", operation)
@@ -25,8 +24,7 @@ def test_a_true_history_has_no_violation() -> None:
     assert history.violations == []
 
 
-def test_a_stale_read_is_found() -> None:
-    """A read that ignores a write which was acknowledged before it began."""
+def test_stale_read_is_detected() -> None:
     history = CallHistory()
     for operation in (put(1, 0, 1), put(2, 2, 2), read(1, 4)):
         history.record_operation("web", operation)
@@ -37,9 +35,7 @@ def test_a_stale_read_is_found() -> None:
     ] == [*("web", "Operation", "Operation", "Operation")]
 
 
-def test_a_lost_write_is_found() -> None:
-    """The state at the end does not show what was acknowledged: the newest value of a contended
-    key, or a key that was written once."""
+def test_lost_write_is_detected() -> None:
     history = CallHistory()
     history.record_operation("web", put(1, 0, 1))
     history.record_operation("web", put(2, 2, 2))
@@ -49,8 +45,7 @@ def test_a_lost_write_is_found() -> None:
     assert len(history.violations) == 2
 
 
-def test_a_write_of_unknown_outcome_may_be_there_or_not() -> None:
-    """Nobody was told anything, so both ends are true."""
+def test_unknown_write_may_or_may_not_be_applied() -> None:
     history = CallHistory()
     history.record_operation("web", put(1, 0, 1))
     history.record_operation("web", make_unknown_write(Kind.PUT, 2, 2.0))
@@ -59,16 +54,14 @@ def test_a_write_of_unknown_outcome_may_be_there_or_not() -> None:
     assert history.check_linearizability(["web"], {"web": 3}) == 1
 
 
-def test_a_write_that_was_refused_and_is_there_is_found() -> None:
-    """NotApplied means: certainly not."""
+def test_refused_write_that_was_applied_is_detected() -> None:
     history = CallHistory()
     history.refused_keys.add("kept-1")
     assert history.count_lost_writes("node-1", {"kept-1"}) == 0
     assert history.violations != []
 
 
-def test_a_revision_that_was_told_for_two_writes_is_found() -> None:
-    """Each write has its own; the same one again is the answer to a repeated request."""
+def test_revision_returned_for_two_writes_is_detected() -> None:
     history = CallHistory()
     history.record_write("node-1", 0.0, "a", 5, once=True)
     history.record_write("node-2", 0.0, "a", 5, once=True)
@@ -77,8 +70,7 @@ def test_a_revision_that_was_told_for_two_writes_is_found() -> None:
     assert history.violations == ["revision 5 was returned for b and for a"]
 
 
-def test_the_longest_silence_is_between_two_acknowledgements() -> None:
-    """Also the time until the first one counts."""
+def test_longest_write_gap_includes_the_initial_wait() -> None:
     history = CallHistory(acknowledged_s=[12.0, 13.0, 18.0, 19.0])
     assert history.longest_write_gap_s(11.0) == 5.0
     assert history.longest_write_gap_s(4.0) == 8.0

@@ -1,4 +1,4 @@
-"""The checker of client histories: it finds what is wrong, and accepts what is right."""
+"""Tests for the linearizability checker."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ READ, PUT, CREATE, DELETE = Kind
 def done(
     kind: Kind, value: State, started: float, ended: float, accepted: bool | None = True
 ) -> Operation:
-    """One call that ended."""
+    """Return a completed operation."""
     return Operation(kind, value, started, ended, accepted)
 
 
 def unknown(kind: Kind, value: State, started: float) -> Operation:
-    """One call whose outcome nobody knows."""
+    """Return an operation with an unknown outcome."""
     return Operation(kind, value, started, math.inf, None)
 
 
@@ -77,26 +77,23 @@ WRONG = {
 
 
 @pytest.mark.parametrize("case", RIGHT)
-def test_what_one_order_explains_is_right(case: str) -> None:
-    """However odd it looks."""
+def test_linearizable_history_is_accepted(case: str) -> None:
     assert is_linearizable(RIGHT[case])
 
 
 @pytest.mark.parametrize("case", WRONG)
-def test_what_no_order_explains_is_wrong(case: str) -> None:
-    """The checker must be able to fail."""
+def test_non_linearizable_history_is_rejected(case: str) -> None:
     assert not is_linearizable(WRONG[case])
 
 
-def test_writes_go_in_the_order_of_their_revisions() -> None:
-    """What two clients were told must not contradict what a third one reads."""
+def test_writes_are_ordered_by_their_revisions() -> None:
     one = Operation(PUT, 1, 1, 9, True, revision=2)
     two = Operation(PUT, 2, 1, 9, True, revision=1)
     assert is_linearizable([one, two, done(READ, 1, 10, 11)])
     assert not is_linearizable([one, two, done(READ, 2, 10, 11)])
 
 
-def test_many_unknown_writes_take_no_time() -> None:
+def test_many_unknown_writes_stay_tractable() -> None:
     """A partition leaves dozens of them."""
     history = [unknown(PUT, number, number) for number in range(60)]
     history += [unknown(DELETE, None, 60 + number) for number in range(60)]
@@ -105,8 +102,8 @@ def test_many_unknown_writes_take_no_time() -> None:
     assert not is_linearizable(history)
 
 
-def by_trying_all(history: list[Operation]) -> bool:
-    """The definition itself: any subset of the unknown calls, in any order."""
+def check_by_brute_force(history: list[Operation]) -> bool:
+    """Try every order of the operations, with every subset of the unknown ones."""
     certain = {at for at, call in enumerate(history) if call.ended < math.inf}
     for length in range(len(certain), len(history) + 1):
         for order in permutations(range(len(history)), length):
@@ -116,7 +113,7 @@ def by_trying_all(history: list[Operation]) -> bool:
 
 
 def explains(order: list[Operation], history: list[Operation]) -> bool:
-    """Whether this order fits the results and the times."""
+    """Return whether this order matches the results and the times."""
     state: State = None
     for at, call in enumerate(order):
         if any(later.ended < call.started for later in order[at + 1 :]):
@@ -137,7 +134,7 @@ def explains(order: list[Operation], history: list[Operation]) -> bool:
 
 @st.composite
 def histories(draw: st.DrawFn) -> list[Operation]:
-    """Up to six calls on a few moments; values of writes differ."""
+    """Generate up to six operations, each write with a distinct value."""
     calls = []
     for number in range(draw(st.integers(1, 6))):
         kind = draw(st.sampled_from(list(Kind)))
@@ -156,6 +153,5 @@ def histories(draw: st.DrawFn) -> list[Operation]:
 
 @given(histories())
 @settings(max_examples=300, deadline=None)
-def test_the_search_agrees_with_the_definition(history: list[Operation]) -> None:
-    """All its short cuts give the same answers as trying everything."""
-    assert is_linearizable(history) == by_trying_all(history)
+def test_search_agrees_with_brute_force(history: list[Operation]) -> None:
+    assert is_linearizable(history) == check_by_brute_force(history)

@@ -1,4 +1,4 @@
-"""The network between real nodes: each direction can be cut, slowed down and broken."""
+"""Tests for LinkProxy, which cuts, delays and resets links between real nodes."""
 
 from __future__ import annotations
 
@@ -40,8 +40,7 @@ class Ends:
         self.proxy.close()
 
 
-def rest(end: socket.socket) -> bytes:
-    """What still arrives before the connection ends, in whatever way."""
+def read_until_closed(end: socket.socket) -> bytes:
     received = b""
     try:
         while data := end.recv(100):
@@ -53,14 +52,13 @@ def rest(end: socket.socket) -> bytes:
 
 @pytest.fixture
 def ends() -> Iterator[Ends]:
-    """Two ends that reach each other."""
+    """Provide two connected endpoints."""
     pair = Ends()
     yield pair
     pair.close()
 
 
-def test_bytes_go_both_ways(ends: Ends) -> None:
-    """What one end sends, the other one gets; the end of one is the end of the other."""
+def test_bytes_and_close_pass_in_both_directions(ends: Ends) -> None:
     ends.a.sendall(b"there")
     assert ends.b.recv(100) == b"there"
     ends.b.sendall(b"and back")
@@ -69,8 +67,7 @@ def test_bytes_go_both_ways(ends: Ends) -> None:
     assert ends.b.recv(100) == b""
 
 
-def test_a_cut_direction_holds_back_and_the_other_one_works(ends: Ends) -> None:
-    """One-way: nothing arrives at b until the network is whole again; then all of it does."""
+def test_cut_holds_back_one_direction_until_healed(ends: Ends) -> None:
     ends.proxy.cut(["a"], ["b"])
     ends.a.sendall(b"late")
     ends.b.sendall(b"still here")
@@ -83,10 +80,9 @@ def test_a_cut_direction_holds_back_and_the_other_one_works(ends: Ends) -> None:
     assert ends.b.recv(100) == b"late"
 
 
-def test_new_connections_over_a_cut_link_are_silent(ends: Ends) -> None:
-    """They get through when the network is whole again."""
+def test_new_connection_over_a_cut_link_waits_until_healed(ends: Ends) -> None:
     ends.proxy.cut(["a"], ["b"])
-    ends.a.sendall(b"held")  # the cut is made in the order of the calls
+    ends.a.sendall(b"held")  # The proxy handles calls in order.
     second = ends.dial()
     second.sendall(b"hello")
     ends.server.settimeout(0.1)
@@ -100,8 +96,7 @@ def test_new_connections_over_a_cut_link_are_silent(ends: Ends) -> None:
     second.close()
 
 
-def test_a_slow_direction_keeps_the_order(ends: Ends) -> None:
-    """Nothing arrives before half of the delay, and all in order."""
+def test_delay_keeps_the_order(ends: Ends) -> None:
     ends.proxy.add_delay(["a"], ["b"], 0.2)
     began = time.monotonic()
     ends.a.sendall(b"one ")
@@ -113,17 +108,15 @@ def test_a_slow_direction_keeps_the_order(ends: Ends) -> None:
     assert time.monotonic() - began >= 0.1
 
 
-def test_broken_connections_lose_what_was_held_back(ends: Ends) -> None:
-    """Both ends see the break; nothing of it arrives later."""
+def test_reset_drops_the_data_held_back(ends: Ends) -> None:
     ends.proxy.cut(["a"], ["b"])
     ends.a.sendall(b"lost")
     ends.proxy.reset()
     ends.proxy.heal()
-    assert rest(ends.a) == rest(ends.b) == b""
+    assert read_until_closed(ends.a) == read_until_closed(ends.b) == b""
 
 
-def test_a_dialer_is_known_by_its_process(ends: Ends) -> None:
-    """By the local port of its connection; nobody for a port that nobody has."""
+def test_dialing_node_is_identified_by_its_local_port(ends: Ends) -> None:
     port = ends.a.getsockname()[1]
     assert find_dialing_node(port, {os.getpid(): "a"}) == "a"
     assert find_dialing_node(port, {1: "init"}) is None

@@ -1,4 +1,4 @@
-"""Waiting for a condition: its first true result, or why there is none."""
+"""Tests for `wait`, which polls a condition."""
 
 from __future__ import annotations
 
@@ -8,8 +8,7 @@ from heroctl_core.errors import NoLeader
 from tests.harness.polling import wait
 
 
-def test_the_first_true_result_comes_back() -> None:
-    """A node without a leader is asked again."""
+def test_wait_returns_the_first_truthy_result() -> None:
     answers = iter([None, NoLeader("no leader"), 0, 7, 8])
 
     def ask() -> int | None:
@@ -21,8 +20,7 @@ def test_the_first_true_result_comes_back() -> None:
     assert wait(ask) == 7
 
 
-def test_what_does_not_come_in_time_is_named() -> None:
-    """The last answer says why; an error that is not HeroCtl's is not waited out."""
+def test_timeout_names_the_last_error_and_others_propagate() -> None:
 
     def ask() -> None:
         raise NoLeader("no leader")

@@ -1,4 +1,4 @@
-"""The clocks of a simulated machine: steady ones never go back, each goes at its own rate."""
+"""Tests for the clocks of a simulated machine."""
 
 from __future__ import annotations
 
@@ -11,12 +11,11 @@ from tests.harness.simulated_host import CLOCK_READ_S, VirtualClock
 
 
 def clock_of(world: Any) -> VirtualClock:
-    """A clock in a world that has only a time."""
+    """Return a clock for a stub world that has only a time."""
     return VirtualClock(world, origin_s=1000.0)
 
 
-def test_a_clock_goes_at_its_own_rate() -> None:
-    """Both clocks of the machine do, and the steady one goes on where it was."""
+def test_both_clocks_advance_at_the_configured_rate() -> None:
     world = SimpleNamespace(now_s=0.0)
     clock = clock_of(world)
     wall_ms = clock.time_ms()
@@ -29,8 +28,7 @@ def test_a_clock_goes_at_its_own_rate() -> None:
     assert clock.time_ms() - wall_ms == pytest.approx(7000, abs=5)
 
 
-def test_looks_take_time_and_keep_the_machine_busy() -> None:
-    """Work in a turn shows on the clock of its machine, and nowhere else."""
+def test_clock_reads_and_lag_keep_the_machine_busy() -> None:
     world = SimpleNamespace(now_s=1.0)
     clock = clock_of(world)
     before_s = clock.monotonic_s()
@@ -42,10 +40,9 @@ def test_looks_take_time_and_keep_the_machine_busy() -> None:
     assert not clock.busy
 
 
-def test_a_step_of_the_wall_clock_leaves_the_steady_one() -> None:
-    """As an operator or NTP does it."""
+def test_wall_clock_step_does_not_affect_the_monotonic_clock() -> None:
     clock = clock_of(SimpleNamespace(now_s=5.0))
-    steady_s, wall_ms = clock.monotonic_s(), clock.time_ms()
+    before_step_s, wall_ms = clock.monotonic_s(), clock.time_ms()
     clock.skew_ms = -60_000
     assert clock.time_ms() < wall_ms - 59_000
-    assert clock.monotonic_s() > steady_s
+    assert clock.monotonic_s() > before_step_s

@@ -1,4 +1,4 @@
-"""The simulated network: order on one connection, and what a new connection does to it."""
+"""Tests for ordering and partitions in the simulated network."""
 
 from __future__ import annotations
 
@@ -8,26 +8,23 @@ from tests.harness.simulated_network import RELIABLE, Network
 
 
 def arriving(network: Network, until_s: float) -> list[object]:
-    """What arrives until then, in order."""
+    """Return what arrives up to `until_s`, in order."""
     return [arrival.frame[0] for arrival in network.pop_arrivals(until_s)]
 
 
-def calm() -> Network:
-    """Nothing is lost, doubled or slow."""
+def make_reliable_network() -> Network:
     return Network(random.Random(1), conditions=RELIABLE)
 
 
 def test_frames_of_one_connection_keep_their_order() -> None:
-    """Whatever each of them takes."""
-    network = calm()
+    network = make_reliable_network()
     for number in range(100):
         network.send("a", "b", 1, [number], number / 1000)
     assert arriving(network, 1.0) == list(range(100))
 
 
-def test_a_stalled_connection_delivers_late_and_in_order() -> None:
-    """Behind what a new connection carries."""
-    network = calm()
+def test_stalled_connection_delivers_late_and_in_order() -> None:
+    network = make_reliable_network()
     network.stall("a", "b", 5.0)
     network.send("a", "b", 1, ["old"], 0.0)
     network.send("a", "b", 1, ["older"], 0.0)
@@ -37,9 +34,8 @@ def test_a_stalled_connection_delivers_late_and_in_order() -> None:
     assert arriving(network, 5.1) == ["old", "older"]
 
 
-def test_a_cut_is_of_one_direction_and_may_stay_unnoticed() -> None:
-    """What is under way is lost with it; the ends learn of it later, or not at all."""
-    network = calm()
+def test_cut_is_one_way_and_may_go_unnoticed() -> None:
+    network = make_reliable_network()
     network.send("a", "b", 1, ["lost"], 0.0)
     network.cut_off([("a", "b")], noticed=False)
     network.send("a", "b", 1, ["lost"], 0.0)

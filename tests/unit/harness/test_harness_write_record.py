@@ -1,4 +1,4 @@
-"""Which acknowledged writes a restored state must have: what judges a cluster that burned."""
+"""Tests for judging which acknowledged writes a restored state must contain."""
 
 from __future__ import annotations
 
@@ -9,18 +9,16 @@ WRITES = [
     Write("b", 2, 7, 10.1),
     Write("a", None, 8, 10.2),
     Write("b", 4, 9, 10.3),
-    Write("c", 5, None, 10.4),  # nobody knows whether it was applied
+    Write("c", 5, None, 10.4),  # Its outcome is unknown.
 ]
 
 
-def test_what_came_after_the_restored_revision_is_missing() -> None:
-    """Up to and with that revision everything is there; what nobody acknowledged is not missed."""
+def test_acknowledged_writes_after_the_revision_count_as_lost() -> None:
     assert [write.revision for write in find_lost_writes(WRITES, 7)] == [8, 9]
     assert find_lost_writes(WRITES, 9) == []
 
 
-def test_the_newest_write_up_to_the_revision_decides() -> None:
-    """A deleted job is gone, and one without an answer may be there or not."""
+def test_newest_write_up_to_the_revision_decides() -> None:
     assert (
         find_wrong_jobs(WRITES, 7, {"a": 1, "b": 2})
         == find_wrong_jobs(WRITES, 7, {"a": 1, "b": 2, "c": 5})
