@@ -1,4 +1,4 @@
-"""One node in memory that makes real archives, with destinations that can be told to fail."""
+"""An in-memory node that makes real archives, with destinations that can fail on demand."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ DAY_MS = 24 * 3600 * 1000
 
 
 class BackedUp:
-    """A node whose threads are this one: every look is a call."""
+    """A node whose background tasks the test calls directly."""
 
     def __init__(self, folder: Path, schedule: str = "0 3 * * *") -> None:
         self.folder = folder / "backups"
@@ -48,7 +48,7 @@ class BackedUp:
         self.restart()
 
     def restart(self) -> None:
-        """What the uploads had in memory is gone."""
+        """Recreate the uploaders, which discards their in-memory state."""
         self.uploads = {
             store.name: SnapshotUploader(
                 self.node.replicator,
@@ -66,7 +66,7 @@ class BackedUp:
         }
 
     def store(self) -> None:
-        """Each destination has its turn."""
+        """Upload pending archives to each destination."""
         for uploads in self.uploads.values():
             uploads.upload_pending()
 
@@ -75,7 +75,7 @@ class BackedUp:
         return self.backups.archives()[0]
 
     def copies(self) -> dict[str, str]:
-        """The state of each copy of the newest archive."""
+        """Return the state of each copy of the newest archive."""
         return {name: str(copy.state) for name, copy in self.newest.copies.items()}
 
     def copy(self, name: str) -> Copy:

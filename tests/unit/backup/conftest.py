@@ -1,4 +1,4 @@
-"""What the tests of runs, uploads and retention share."""
+"""Fixtures for the tests of backup runs, uploads and retention."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A node that sends its changes, whose threads are this one: every look is a call."""
+"""A node with continuous backup whose background tasks the test calls directly."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ EVERY_S = 10
 
 
 def compared(view: View) -> dict[str, int]:
-    """The fingerprints of what is sent; the keyring is in clear there, and proves itself."""
+    """Return the fingerprints of the journaled tables, except the keyring."""
     kinds = set(view.kinds) - TABLES_NOT_JOURNALED - {"keyring"}
     return {kind: view.fingerprint(kind) for kind in kinds if view.count(kind)}
 
 
 class Sending(BackedUp):
-    """It has two destinations, near and far; `changes` is what they keep beside the snapshots."""
+    """A node with the destinations near and far; `changes` holds their change segments."""
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
@@ -42,7 +42,7 @@ class Sending(BackedUp):
         self.begin()
 
     def begin(self) -> None:
-        """As after a start: only what is on the disk and on record is known."""
+        """Simulate a restart, which keeps only the disk and the replicated records."""
         replicator = self.node.replicator
         self.spool = Spool(self.folder / "unsent")
         self.senders = {
@@ -62,7 +62,7 @@ class Sending(BackedUp):
         )
 
     def go(self, seconds: float = EVERY_S) -> None:
-        """Lets time go by, then does what every thread would do."""
+        """Advance the clock, then run every background task once."""
         self.clock.advance(seconds)
         self.cutter.flush_if_due()
         for sender in self.senders.values():
@@ -71,42 +71,42 @@ class Sending(BackedUp):
         self.cutter.update_lag()
 
     def save(self) -> bool:
-        """Does the run that is due, if there is one, and stores it."""
+        """Run and upload the backup that is due, and return whether there was one."""
         is_due = self.planner.run_due() is not None
         self.store()
         return is_due
 
     def names(self, place: str = "near") -> list[SegmentName]:
-        """What the names of the pieces there say, in the order of revisions."""
+        """Return the parsed names of a destination's segments, in revision order."""
         found = [parse_segment_name(listed.name) for listed in self.changes[place].list()]
         return sorted((each for each in found if each), key=lambda each: each.revision)
 
     def ranges(self, place: str = "near") -> list[tuple[int, int]]:
-        """The revisions of the pieces there."""
+        """Return the revision ranges of a destination's segments."""
         return [(each.after, each.revision) for each in self.names(place)]
 
     def pieces(self, place: str = "near") -> list[ChangeSegment]:
-        """The pieces there, in the order of revisions."""
+        """Return a destination's decoded segments, in revision order."""
         store = self.changes[place]
         found = [decode_segment(store._objects[listed.name][0], [KEY]) for listed in store.list()]
-        return sorted(found, key=lambda piece: piece.head.revision)
+        return sorted(found, key=lambda segment: segment.head.revision)
 
     def exposure(self, place: str = "near") -> DestinationLag:
-        """What a destination lacks, as the node says it."""
+        """Return the lag that the node reports for a destination."""
         return next(each for each in self.cutter.lags if each.destination == place)
 
     def restored(self, place: str, folder: Path) -> dict[str, int]:
-        """The fingerprints of the newest state that this destination alone gives back."""
+        """Return the fingerprints of the newest state that one destination can restore."""
         archives = self.stores[place]
-        says = {listed.name: parse_archive_name(listed.name) for listed in archives.list()}
-        newest = max((named.state, name) for name, named in says.items() if named)[1]
+        parsed_names = {listed.name: parse_archive_name(listed.name) for listed in archives.list()}
+        newest = max((named.state, name) for name, named in parsed_names.items() if named)[1]
         snapshot, made = folder / "snapshot", folder / "made"
         snapshot.write_bytes(archives._objects[newest][0])
         made.unlink(missing_ok=True)
         head = rebuild(snapshot, SegmentStore([self.changes[place]]), [KEY], RecoveryTarget(), made)
         assert head is None or head.made_of is None or not head.made_of.behind_hole
         with open_archive(made if head else snapshot, [KEY]) as archive:
-            return compared(read_content(archive, [KEY]).view)  # opens every secret
+            return compared(read_content(archive, [KEY]).view)  # This decrypts every secret.
 
 
 def put(node: Sending, *names: str) -> None:
@@ -115,7 +115,7 @@ def put(node: Sending, *names: str) -> None:
 
 
 def started(node: Sending) -> int:
-    """With a snapshot and a piece everywhere, and the record of that; the newest revision there."""
+    """Store and record a snapshot and a segment everywhere; return the newest revision."""
     put(node, "a")
     node.go()
     node.save()
@@ -128,5 +128,5 @@ def started(node: Sending) -> int:
 
 
 def asked(node: Sending) -> bool:
-    """Whether continuous backup wants a snapshot."""
+    """Return whether continuous backup has requested a snapshot."""
     return node.backups.runs()[0].by == REQUESTED_BY

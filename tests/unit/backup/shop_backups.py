@@ -1,4 +1,4 @@
-"""A cluster's backups at a destination: objects with their metadata, records, and retention."""
+"""Helpers for a cluster's stored backups, their records and retention."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ from tests.harness.clock import ManualClock
 from tests.harness.replicator import InMemoryReplicator
 
 NOW_MS = 1_797_390_000_000  # 2026-12-16T03:00:00Z
-OURS, THEIRS = "00" * 16, "b2" * 16  # the first is the in-memory replicator's
+OURS, THEIRS = "00" * 16, "b2" * 16  # OURS is the in-memory replicator's id.
 
 
 def outline_of(days_ago: float, cluster_id: str = OURS, cluster: str = "shop") -> Outline:
-    """What an archive of that day would show; it has a thousand bytes."""
+    """Return the outline of a 1000-byte archive of the given age."""
     header = ManifestHeader(
         cluster_name=cluster,
         cluster_id=cluster_id,
@@ -43,7 +43,7 @@ def outline_of(days_ago: float, cluster_id: str = OURS, cluster: str = "shop") -
 
 
 class Shop:
-    """A cluster that knows its backups, with a policy of 5 days, and the time that it is."""
+    """A cluster with backup records, a five-day retention policy and a manual clock."""
 
     def __init__(self, folder: Path) -> None:
         self.clock = ManualClock(NOW_MS)
@@ -54,13 +54,13 @@ class Shop:
         self._source.write_bytes(bytes(1000))
 
     def put(self, storage: BackupStorage, outline: Outline) -> str:
-        """Stores an archive that nobody remembers; its name."""
+        """Store an archive without recording it, and return its name."""
         name = build_archive_record(outline).name
         storage.put(name, self._source, build_metadata(outline))
         return name
 
     def remember(self, outline: Outline, **states: CopyState) -> Archive:
-        """Puts an archive on record with copies by destination; `local` is the folder of n1."""
+        """Record an archive with copies by destination; `local` is the directory of n1."""
         copies = {
             {"local": "local@n1"}.get(name, name): Copy(state, NOW_MS, verified_ms=NOW_MS)
             for name, state in states.items()
@@ -70,7 +70,7 @@ class Shop:
         return archive
 
     def ran(self, archive: str | None) -> None:
-        """Puts a run on record that ended with an archive, or without."""
+        """Record a run that made `archive`, or failed if it is None."""
         now_ms = self.clock.time_ms()
         state = RunState.DONE if archive else RunState.FAILED
         self.backups.put_run(Run(now_ms, now_ms, "n1", "m1", state=state, archive=archive))
@@ -85,7 +85,7 @@ class Shop:
         changes: BackupStorage | None = None,
         changes_days: int = 0,
     ) -> Retention:
-        """That of a destination, on a node."""
+        """Return a node's retention for a destination."""
         policy = Policy(days, keep_at_least=3, changes_days=changes_days)
         return Retention(
             *(self.replicator, self.backups, storage, policy),
@@ -96,8 +96,7 @@ class Shop:
         )
 
     def fill(self, storage: BackupStorage, days: Iterable[int]) -> list[str]:
-        """Stores and remembers a verified archive of each of these days, the newest of which is
-        the last run's; their names."""
+        """Store and record a verified archive for each age, and a run; return the names."""
         names = []
         for day in days:
             names.append(self.put(storage, outline_of(day)))
@@ -107,5 +106,5 @@ class Shop:
 
 
 def names_at(storage: BackupStorage) -> set[str]:
-    """Of all objects there."""
+    """Return the names of all objects at a destination."""
     return {listed.name for listed in storage.list()}

@@ -1,4 +1,4 @@
-"""Which run begins and which copy is stored next, as values."""
+"""Tests for choosing the next run and upload, and for detecting a rollback."""
 
 from __future__ import annotations
 
@@ -23,62 +23,57 @@ from heroctl_core.limits import BACKUP_RECORDS
 
 HOUR_MS = 3_600_000
 DAY_MS = 24 * HOUR_MS
-T = 10 * DAY_MS + 3 * HOUR_MS  # a time of the schedule
+T = 10 * DAY_MS + 3 * HOUR_MS  # This is a scheduled time.
 DONE = Run(T, T, "n1", "m1", state=RunState.DONE, ended_ms=T + 5)
 FAILED = replace(DONE, state=RunState.FAILED, error="disk full")
 LOST = replace(DONE, state=RunState.ABANDONED)
 ASKED = Run(T + 7, T + 7, "n2", "m2", by_hand=True, state=RunState.REQUESTED)
 
 
-def begun(runs: list[Run], due_ms: int | None, now_ms: int) -> tuple[int, int] | None:
+def next_attempt(runs: list[Run], due_ms: int | None, now_ms: int) -> tuple[int, int] | None:
     run = choose_next_run(runs, due_ms, now_ms)
     return None if run is None else (run.scheduled_ms, run.attempt)
 
 
-def test_a_time_that_is_due_has_one_run() -> None:
-    """Also when several were missed: one makes up for all of them."""
-    assert begun([], T, T) == (T, 1)
-    assert begun([DONE], T, T + HOUR_MS) is None
-    assert begun([DONE], T + DAY_MS, T + DAY_MS) == (T + DAY_MS, 1)
-    assert begun([DONE], T + 9 * DAY_MS, T + 9 * DAY_MS + 77) == (T + 9 * DAY_MS, 1)
+def test_due_time_gets_one_run_even_after_missed_times() -> None:
+    assert next_attempt([], T, T) == (T, 1)
+    assert next_attempt([DONE], T, T + HOUR_MS) is None
+    assert next_attempt([DONE], T + DAY_MS, T + DAY_MS) == (T + DAY_MS, 1)
+    assert next_attempt([DONE], T + 9 * DAY_MS, T + 9 * DAY_MS + 77) == (T + 9 * DAY_MS, 1)
 
 
-def test_a_clock_that_went_back_brings_no_run_twice() -> None:
-    """What is due again was done."""
-    assert begun([DONE], T - DAY_MS, T - HOUR_MS) is None
+def test_clock_set_back_repeats_no_run() -> None:
+    assert next_attempt([DONE], T - DAY_MS, T - HOUR_MS) is None
 
 
-def test_a_failed_run_is_tried_again_until_the_next_is_due() -> None:
-    """With longer waits, not only at the next time of the schedule."""
-    assert begun([FAILED], T, T + 5 + 59_999) is None
-    assert begun([FAILED], T, T + 5 + 60_000) == (T, 2)
+def test_failed_run_is_retried_with_backoff() -> None:
+    assert next_attempt([FAILED], T, T + 5 + 59_999) is None
+    assert next_attempt([FAILED], T, T + 5 + 60_000) == (T, 2)
     tenth = replace(FAILED, attempt=10)
-    assert begun([FAILED, tenth], T, T + 5 + HOUR_MS - 1) is None
-    assert begun([tenth, FAILED], T, T + 5 + HOUR_MS) == (T, 11)
-    assert begun([FAILED], T + DAY_MS, T + DAY_MS) == (T + DAY_MS, 1)
+    assert next_attempt([FAILED, tenth], T, T + 5 + HOUR_MS - 1) is None
+    assert next_attempt([tenth, FAILED], T, T + 5 + HOUR_MS) == (T, 11)
+    assert next_attempt([FAILED], T + DAY_MS, T + DAY_MS) == (T + DAY_MS, 1)
     waits = [retry_after_ms(failures) // 60_000 for failures in (1, 2, 3, 7, 1000)]
     assert waits == [1, 2, 4, 60, 60]
 
 
-def test_what_a_lost_leader_began_is_begun_anew_at_once() -> None:
-    """But not for ever: the backup itself may be what brings the leaders down."""
-    assert begun([LOST], T, T + 6) == (T, 2)
-    assert begun([LOST, replace(LOST, attempt=2)], T, T + 6) is None
-    assert begun([LOST, replace(LOST, attempt=2)], T, T + 5 + 60_000) == (T, 3)
+def test_abandoned_run_is_retried_immediately_only_once() -> None:
+    """The backup itself may be what crashes the leaders."""
+    assert next_attempt([LOST], T, T + 6) == (T, 2)
+    assert next_attempt([LOST, replace(LOST, attempt=2)], T, T + 6) is None
+    assert next_attempt([LOST, replace(LOST, attempt=2)], T, T + 5 + 60_000) == (T, 3)
 
 
-def test_a_run_by_hand_goes_first() -> None:
-    """A lost leader does not end it, and its failure is the caller's."""
+def test_manual_run_goes_first_and_is_not_retried_on_failure() -> None:
     assert choose_next_run([DONE, ASKED], T + DAY_MS, T + DAY_MS) == ASKED
     assert choose_next_run([ASKED], T, T) == ASKED
-    assert begun([DONE, replace(ASKED, state=RunState.ABANDONED)], T, T) == (T + 7, 2)
-    assert begun([DONE, replace(ASKED, state=RunState.ABANDONED, attempt=3)], T, T) is None
-    assert begun([DONE, replace(ASKED, state=RunState.FAILED)], T, T + HOUR_MS) is None
-    assert begun([replace(ASKED, state=RunState.DONE)], T, T + 9) == (T, 1)
+    assert next_attempt([DONE, replace(ASKED, state=RunState.ABANDONED)], T, T) == (T + 7, 2)
+    assert next_attempt([DONE, replace(ASKED, state=RunState.ABANDONED, attempt=3)], T, T) is None
+    assert next_attempt([DONE, replace(ASKED, state=RunState.FAILED)], T, T + HOUR_MS) is None
+    assert next_attempt([replace(ASKED, state=RunState.DONE)], T, T + 9) == (T, 1)
 
 
 def test_jitter_delays_a_run_and_skips_none() -> None:
-    """Until it is over, the time before is the newest."""
     schedule = Schedule("0 3 * * *")
     late_ms = jitter_ms("c1", T, 1800)
     assert late_ms > 0
@@ -93,8 +88,7 @@ def archive(number: int, **copies: CopyState) -> Archive:
     return Archive(f"a{number}", "c1", 1, number, number, 1, "ab", copies=found)
 
 
-def test_a_node_stores_what_it_has_the_newest_first() -> None:
-    """Whoever leads, and until the copy was confirmed."""
+def test_node_uploads_its_own_archives_newest_first() -> None:
     archives = [
         archive(1, s3=CopyState.PENDING),
         archive(2, s3=CopyState.OK),
@@ -106,8 +100,7 @@ def test_a_node_stores_what_it_has_the_newest_first() -> None:
     assert find_pending_uploads(archives, "n2", "s3") == []
 
 
-def test_one_copy_of_each_destination_is_opened_in_a_week() -> None:
-    """The first one at once."""
+def test_full_verification_is_due_weekly_per_destination() -> None:
     opened = archive(1, s3=CopyState.OK)
     opened = replace(opened, copies={"s3": Copy(CopyState.OK, 1, opened_ms=DAY_MS)})
     assert is_full_verification_due([], "s3", DAY_MS * 9)
@@ -116,11 +109,11 @@ def test_one_copy_of_each_destination_is_opened_in_a_week() -> None:
     assert is_full_verification_due([opened], "far", DAY_MS * 9)
 
 
-def named(day: int, generation: int, revision: int, cluster: str = "c" * 12) -> str:
+def archive_name(day: int, generation: int, revision: int, cluster: str = "c" * 12) -> str:
     return build_archive_name("prod", cluster, generation, revision, day * DAY_MS, "ab" * 32)
 
 
-def ran(day: int, archive: str) -> Run:
+def make_run(day: int, archive: str) -> Run:
     return replace(DONE, scheduled_ms=day * DAY_MS, started_ms=day * DAY_MS, archive=archive)
 
 
@@ -128,71 +121,78 @@ def ran(day: int, archive: str) -> Run:
     ("others", "is_refused"),
     [
         ([], False),
-        ([named(1, 1, 50)], True),
-        ([named(1, 1, 1)], True),  # runs alone raise the revision past it
-        ([named(1, 2, 1)], True),
-        ([named(1, 0, 99)], False),  # of before a restore, which forgets the records
-        ([named(2, 1, 40), named(1, 1, 99)], False),  # somebody accepted the older state
-        ([named(2, 1, 40), named(2, 1, 41)], True),
-        ([named(4, 1, 99)], False),  # a copy that comes late
-        ([named(1, 1, 99, "d" * 12)], False),
+        ([archive_name(1, 1, 50)], True),
+        ([archive_name(1, 1, 1)], True),  # Runs alone raise the revision past it.
+        ([archive_name(1, 2, 1)], True),
+        ([archive_name(1, 0, 99)], False),  # It predates a restore.
+        (
+            [archive_name(2, 1, 40), archive_name(1, 1, 99)],
+            False,
+        ),  # An operator accepted the older state.
+        ([archive_name(2, 1, 40), archive_name(2, 1, 41)], True),
+        ([archive_name(4, 1, 99)], False),  # This copy arrived late.
+        ([archive_name(1, 1, 99, "d" * 12)], False),
         (["notes.txt"], False),
     ],
 )
-def test_a_cluster_that_went_back_is_noticed(others: list[str], *, is_refused: bool) -> None:
-    """Its newest backup of before is not on its record."""
-    past = build_snapshot_history([ran(2, named(2, 1, 40))], [])
-    assert (find_non_ancestor_snapshot(named(3, 1, 50), others, past) is not None) is is_refused
+def test_rolled_back_cluster_is_detected(others: list[str], *, is_refused: bool) -> None:
+    past = build_snapshot_history([make_run(2, archive_name(2, 1, 40))], [])
+    assert (
+        find_non_ancestor_snapshot(archive_name(3, 1, 50), others, past) is not None
+    ) is is_refused
 
 
-def test_a_backup_that_was_only_found_is_not_the_states_own() -> None:
-    """It is on record, too. One that was made is known also when the end of its run is not, and
-    under another key, where it has another name."""
-    found = replace(archive(1, s3=CopyState.OK), name=named(1, 1, 40))
-    rewrapped = named(1, 1, 40).replace("-abababab", "-cdcdcdcd")
+def test_discovered_backup_is_not_an_ancestor_but_own_one_is() -> None:
+    found = replace(archive(1, s3=CopyState.OK), name=archive_name(1, 1, 40))
+    rewrapped = archive_name(1, 1, 40).replace("-abababab", "-cdcdcdcd")
     made = replace(found, run="1-1")
     assert (
         find_non_ancestor_snapshot(
-            named(3, 1, 50), [rewrapped], build_snapshot_history([], [found])
+            archive_name(3, 1, 50), [rewrapped], build_snapshot_history([], [found])
         )
         == rewrapped
     )
     assert (
-        find_non_ancestor_snapshot(named(3, 1, 50), [rewrapped], build_snapshot_history([], [made]))
+        find_non_ancestor_snapshot(
+            archive_name(3, 1, 50), [rewrapped], build_snapshot_history([], [made])
+        )
         is None
     )
 
 
-def test_who_accepted_an_older_state_did_so_everywhere() -> None:
-    """A destination that was away then gets the next backup, too."""
+def test_accept_older_applies_to_every_destination() -> None:
     accepted = replace(archive(2), run="2-1", accepts_older=True, created_ms=2 * DAY_MS)
-    others = [named(1, 1, 99)]
+    others = [archive_name(1, 1, 99)]
     assert (
-        find_non_ancestor_snapshot(named(3, 1, 50), others, build_snapshot_history([], [accepted]))
+        find_non_ancestor_snapshot(
+            archive_name(3, 1, 50), others, build_snapshot_history([], [accepted])
+        )
         is None
     )
     assert (
-        find_non_ancestor_snapshot(named(3, 1, 50), others, build_snapshot_history([], []))
+        find_non_ancestor_snapshot(archive_name(3, 1, 50), others, build_snapshot_history([], []))
         is not None
     )
 
 
-def test_what_the_cluster_may_have_forgotten_goes_by_its_revision() -> None:
-    """A destination that was away for hundreds of runs is no proof of anything."""
-    runs = [ran(9, "")] * (BACKUP_RECORDS - 1) + [ran(5, "")]
-    new = named(10, 1, 50)
+def test_backup_older_than_the_records_is_judged_by_revision() -> None:
+    runs = [make_run(9, "")] * (BACKUP_RECORDS - 1) + [make_run(5, "")]
+    new = archive_name(10, 1, 50)
     assert (
-        find_non_ancestor_snapshot(new, [named(4, 1, 49)], build_snapshot_history(runs, [])) is None
+        find_non_ancestor_snapshot(new, [archive_name(4, 1, 49)], build_snapshot_history(runs, []))
+        is None
     )
     assert (
-        find_non_ancestor_snapshot(new, [named(4, 1, 51)], build_snapshot_history(runs, []))
+        find_non_ancestor_snapshot(new, [archive_name(4, 1, 51)], build_snapshot_history(runs, []))
         is not None
     )
     assert (
-        find_non_ancestor_snapshot(new, [named(6, 1, 49)], build_snapshot_history(runs, []))
+        find_non_ancestor_snapshot(new, [archive_name(6, 1, 49)], build_snapshot_history(runs, []))
         is not None
     )
     assert (
-        find_non_ancestor_snapshot(new, [named(4, 1, 49)], build_snapshot_history(runs[1:], []))
+        find_non_ancestor_snapshot(
+            new, [archive_name(4, 1, 49)], build_snapshot_history(runs[1:], [])
+        )
         is not None
     )

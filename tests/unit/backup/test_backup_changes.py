@@ -1,4 +1,4 @@
-"""Continuous backup on one node: what is cut, sent, put on record, and when a snapshot comes."""
+"""Tests for writing, sending and recording change segments on one node."""
 
 from __future__ import annotations
 
@@ -29,8 +29,7 @@ def node(tmp_path: Path) -> Sending:
     return Sending(tmp_path)
 
 
-def test_a_change_is_at_every_destination_after_the_interval(node: Sending) -> None:
-    """The same bytes; and nothing is sent while nothing changes."""
+def test_change_reaches_every_destination_after_the_interval(node: Sending) -> None:
     put(node, "a", "b")
     node.go()
     put(node, "c")
@@ -46,8 +45,7 @@ def test_a_change_is_at_every_destination_after_the_interval(node: Sending) -> N
     assert second.real_ms == second.time_ms, "not when it was cut: a restore would show another age"
 
 
-def test_it_says_what_would_be_lost(node: Sending) -> None:
-    """Everything before the first snapshot; then the age of the oldest change that is not there."""
+def test_lag_is_the_age_of_the_oldest_unsent_change(node: Sending) -> None:
     put(node, "a")
     made_ms = node.clock.time_ms()
     node.go()
@@ -66,14 +64,13 @@ def test_it_says_what_would_be_lost(node: Sending) -> None:
     assert node.exposure().sent_revision == node.ranges()[-1][1]
 
 
-def test_a_new_leader_goes_on_from_the_record(node: Sending) -> None:
-    """Which is older than what was sent; nothing is left out, and no snapshot is needed."""
+def test_new_leader_resumes_from_the_record_without_a_gap(node: Sending) -> None:
     known = started(node)
     put(node, "c")
     node.go()
     put(node, "d")
     last = node.ranges()[-1][1]
-    node.spool.drop(lambda _: True)  # the old leader's disk is not here
+    node.spool.drop(lambda _: True)  # The new leader has no spool.
     node.begin()
     node.go()
     assert node.ranges()[-1][0] == known < last < node.ranges()[-1][1]
@@ -84,8 +81,7 @@ def test_a_new_leader_goes_on_from_the_record(node: Sending) -> None:
     assert node.ranges()[-1][0] == node.ranges()[-2][1]
 
 
-def test_what_a_node_has_on_its_disk_is_sent_after_its_restart(node: Sending) -> None:
-    """Even when its memory does not reach back as far."""
+def test_spooled_segments_are_sent_after_a_restart(node: Sending) -> None:
     started(node)
     node.changes["far"].failures["put"] = StorageUnavailable("far: no answer")
     for name in "cde":
@@ -99,9 +95,7 @@ def test_what_a_node_has_on_its_disk_is_sent_after_its_restart(node: Sending) ->
     assert not asked(node)
 
 
-def test_a_restart_without_changes_needs_no_snapshot(node: Sending) -> None:
-    """Revisions go on without rows that are sent, so only their fingerprints show that nothing was
-    missed."""
+def test_restart_without_changes_needs_no_snapshot(node: Sending) -> None:
     started(node)
     node.node.backups.change("key/x", lambda _: {"seen": 1})
     node.node.replicator.machine.journal = None
@@ -113,8 +107,7 @@ def test_a_restart_without_changes_needs_no_snapshot(node: Sending) -> None:
     assert node.ranges()[-1][0] == node.ranges()[-2][1]
 
 
-def test_a_snapshot_comes_when_memory_does_not_reach_back(node: Sending) -> None:
-    """Once, from the leader's next look on; with it the changes make a state again."""
+def test_gap_in_the_journal_triggers_one_snapshot(node: Sending) -> None:
     started(node)
     node.node.replicator.machine.journal = None
     put(node, "lost")
@@ -130,8 +123,7 @@ def test_a_snapshot_comes_when_memory_does_not_reach_back(node: Sending) -> None
     assert len(node.backups.runs()) == 2
 
 
-def test_a_snapshot_comes_after_a_restore_into_the_cluster(node: Sending) -> None:
-    """What the rows are now is in no change; nothing has to be written before it comes."""
+def test_online_restore_triggers_a_snapshot(node: Sending) -> None:
     started(node)
     write = node.node.jobs._writer.write
     write(StageRows("r", "", []), LEADER)
@@ -146,8 +138,7 @@ def test_a_snapshot_comes_after_a_restore_into_the_cluster(node: Sending) -> Non
     assert node.exposure().waiting_since_ms is None
 
 
-def test_a_restore_of_the_same_rows_begins_anew_too(node: Sending, tmp_path: Path) -> None:
-    """Also where a node started after it: no restore adds later changes to an earlier snapshot."""
+def test_restore_of_identical_rows_also_triggers_a_snapshot(node: Sending, tmp_path: Path) -> None:
     started(node)
     write, view = node.node.jobs._writer.write, node.node.replicator.machine.view()
     write(StageRows("r", "", []), LEADER)
@@ -164,9 +155,7 @@ def test_a_restore_of_the_same_rows_begins_anew_too(node: Sending, tmp_path: Pat
     assert node.restored("near", tmp_path) == compared(node.node.replicator.machine.view())
 
 
-def test_a_snapshot_comes_when_no_key_opens_a_former_keyring(node: Sending, tmp_path: Path) -> None:
-    """It was wrapped anew since the last snapshot, and the old key is gone: nothing else would ever
-    be sent."""
+def test_undecryptable_former_keyring_triggers_a_snapshot(node: Sending, tmp_path: Path) -> None:
     keyring, old = node.node._keyring, BackupKey(bytes(range(1, 33)))
     keyring._keys = [old]
     started(node)
@@ -183,8 +172,7 @@ def test_a_snapshot_comes_when_no_key_opens_a_former_keyring(node: Sending, tmp_
     assert node.restored("near", tmp_path) == compared(node.node.replicator.machine.view())
 
 
-def test_nothing_is_sent_while_the_cluster_rests(node: Sending) -> None:
-    """After a restore that paused it; then everything comes."""
+def test_nothing_is_sent_while_the_cluster_is_paused(node: Sending) -> None:
     started(node)
     count = len(node.ranges())
     node.backups.change(PAUSED, lambda _: {"since_ms": 1})
@@ -196,10 +184,9 @@ def test_nothing_is_sent_while_the_cluster_rests(node: Sending) -> None:
     assert len(node.ranges()) == count + 1 and not asked(node)
 
 
-def test_many_changes_do_not_wait_for_the_interval(
+def test_full_journal_is_flushed_before_the_interval(
     node: Sending, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """They would fill the memory; the thread that cuts is woken."""
     started(node)
     monkeypatch.setattr(journal, "FULL_BYTES", 10_000)
     monkeypatch.setattr(journal, "_STEP_BYTES", 1000)
@@ -216,12 +203,10 @@ def test_many_changes_do_not_wait_for_the_interval(
     node.go()
     assert len(node.ranges()) >= count + 3
     assert all(a[1] == b[0] for a, b in pairwise(node.ranges()))
-    assert sum(len(piece.steps) for piece in node.pieces()) == 102
+    assert sum(len(segment.steps) for segment in node.pieces()) == 102
 
 
-def test_a_running_node_begins_and_ends_it(tmp_path: Path) -> None:
-    """When its configuration says so: then the first changes are there within seconds, and
-    afterwards nothing is noted any more."""
+def test_reload_starts_and_stops_continuous_backup(tmp_path: Path) -> None:
     key, near = tmp_path / "key", tmp_path / "near"
     generate_key_file(key)
     near.mkdir()
@@ -235,20 +220,21 @@ def test_a_running_node_begins_and_ends_it(tmp_path: Path) -> None:
         plane.jobs.put("web", {})
 
         def is_sent() -> bool:
-            outlook = plane._node_backups.lag_summary
-            return outlook is not None and any(each.sent_revision for each in outlook.exposures)
+            summary = plane._node_backups.lag_summary
+            return summary is not None and any(each.sent_revision for each in summary.exposures)
 
         wait(lambda: is_sent() and [*(near / "changes").glob("*.piece")])
         last = plane.jobs.put("web", {}).revision
         plane.reload(before)
         names = (parse_segment_name(path.name) for path in (near / "changes").glob("*.piece"))
-        assert max(says.revision for says in names if says) >= last, "the end sends what there is"
+        assert max(parsed.revision for parsed in names if parsed) >= last, (
+            "the end sends what there is"
+        )
         plane.jobs.put("web", {})
         assert machine.journal is None
 
 
-def test_a_former_leader_keeps_no_pieces_that_everybody_has(node: Sending) -> None:
-    """The next one has sent them, and says so on record."""
+def test_former_leader_deletes_fully_uploaded_segments(node: Sending) -> None:
     started(node)
     put(node, "c")
     node.go()
@@ -260,11 +246,10 @@ def test_a_former_leader_keeps_no_pieces_that_everybody_has(node: Sending) -> No
     assert not node.spool.segments and not [*(node.folder / "unsent").iterdir()]
 
 
-def test_pieces_of_one_moment_are_sent_in_their_order(node: Sending) -> None:
-    """Also after a restart. The state's time stands still while a new leader's clock is behind."""
+def test_segments_with_equal_times_are_sent_in_revision_order(node: Sending) -> None:
     folder = node.folder / "unsent"
     for revision in range(9, 0, -1):
         head = SegmentHeader("a" * 32, ((1, "r"),), 1, revision - 1, revision)
         (folder / f"5-9-{build_segment_name(head, f'{revision:064x}')}").touch()
     node.begin()
-    assert [piece.revision for piece in node.spool.segments] == [*range(1, 10)]
+    assert [segment.revision for segment in node.spool.segments] == [*range(1, 10)]

@@ -1,4 +1,4 @@
-"""What `heroctl backup doctor` finds where continuous backup stores changes."""
+"""Tests for the continuous backup checks of `heroctl backup doctor`."""
 
 from __future__ import annotations
 
@@ -30,13 +30,14 @@ WEEKLY = Backup(schedule="0 3 * * 0", continuous=Continuous(keep_days=3))
         (("list", "delete"), "ok", "nothing else is allowed", "after 10 days, no earlier"),
     ],
 )
-def test_what_a_key_may_not_do_is_told(
+def test_missing_permissions_are_reported_with_advice(
     denied: tuple[str, ...], level: str, text: str, action: str
 ) -> None:
-    """With what follows from it: the bucket's own rule has to leave whole chains."""
     storage = MemoryStorage()
-    for right in denied:
-        storage.failures[right] = StorageDenied(f"memory: no {right}", hint=f"allow {right}")
+    for permission in denied:
+        storage.failures[permission] = StorageDenied(
+            f"memory: no {permission}", hint=f"allow {permission}"
+        )
     found = check_segment_storage(storage, WEEKLY)
     assert (found.level, found.subject) == (level, "memory")
     assert text in found.text and action in found.action
@@ -44,8 +45,7 @@ def test_what_a_key_may_not_do_is_told(
     assert len(list(storage.list())) == ("delete" in denied)
 
 
-def test_a_rule_of_the_bucket_keeps_whole_chains() -> None:
-    """For the days that were promised, and the time between two snapshots."""
+def test_required_retention_covers_window_plus_snapshot_interval() -> None:
     assert required_segment_retention_days(WEEKLY) == 3 + 7
     assert (
         required_segment_retention_days(Backup(schedule="0 * * * *", continuous=Continuous()))
@@ -53,8 +53,7 @@ def test_a_rule_of_the_bucket_keeps_whole_chains() -> None:
     )
 
 
-def test_only_destinations_of_continuous_backup_are_tried(tmp_path: Path) -> None:
-    """Not the node's own folder, and none at all without it."""
+def test_segments_are_checked_only_with_continuous_backup(tmp_path: Path) -> None:
     (tmp_path / "backups").mkdir()
     near = Storage("local", "near", path=tmp_path / "near")
     (tmp_path / "near").mkdir()

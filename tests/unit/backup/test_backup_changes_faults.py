@@ -1,4 +1,4 @@
-"""Continuous backup while destinations are away, refuse, lose what they had, or are full."""
+"""Tests for continuous backup when destinations fail, lose data or fill up."""
 
 from __future__ import annotations
 
@@ -27,8 +27,7 @@ def node(tmp_path: Path) -> Sending:
     return Sending(tmp_path)
 
 
-def test_a_destination_that_was_away_gets_all_of_it(node: Sending) -> None:
-    """In order; the others do not wait for it."""
+def test_destination_catches_up_after_an_outage(node: Sending) -> None:
     put(node, "a")
     node.go()
     node.save()
@@ -44,17 +43,16 @@ def test_a_destination_that_was_away_gets_all_of_it(node: Sending) -> None:
     assert node.backups.runs()[0].by is None, "nothing was lost, so nobody needs a snapshot"
 
 
-def test_a_destination_that_was_away_for_too_long_gets_a_snapshot_when_it_answers(
+def test_spool_overflow_triggers_a_snapshot_after_the_outage(
     node: Sending, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Not before: it would be old by then."""
     started(node)
     monkeypatch.setattr(limits, "SPOOL_BYTES", 4000)
     node.changes["far"].failures["put"] = StorageUnavailable("far: no answer")
     for number in range(10):
         put(node, f"x{number}")
         node.go()
-    assert sum(piece.size_bytes for piece in node.spool.segments) <= 4000
+    assert sum(segment.size_bytes for segment in node.spool.segments) <= 4000
     assert not asked(node)
     node.changes["far"].failures.clear()
     node.go(60)
@@ -64,8 +62,7 @@ def test_a_destination_that_was_away_for_too_long_gets_a_snapshot_when_it_answer
     assert node.exposure("far").waiting_since_ms is None
 
 
-def test_changes_that_vanished_there_bring_a_snapshot(node: Sending) -> None:
-    """They are missed within the hour; who may not list the destination cannot know."""
+def test_vanished_segment_triggers_a_snapshot(node: Sending) -> None:
     started(node)
     for name in "cde":
         put(node, name)
@@ -84,9 +81,7 @@ def test_changes_that_vanished_there_bring_a_snapshot(node: Sending) -> None:
     )
 
 
-def test_the_next_piece_tells_that_all_before_it_are_gone(node: Sending) -> None:
-    """Somebody emptied the folder: that is found with a change a minute later, not within the
-    hour, although newer segments have been stored by then."""
+def test_emptied_destination_is_detected_within_a_minute(node: Sending) -> None:
     started(node)
     near = node.changes["near"]
     put(node, "c")
@@ -104,8 +99,7 @@ def test_the_next_piece_tells_that_all_before_it_are_gone(node: Sending) -> None
     assert node.senders["far"].problem is None
 
 
-def test_lost_changes_are_missed_while_nothing_is_written(node: Sending) -> None:
-    """On a quiet weekend, too; and the alert ends when all is well again."""
+def test_lost_segments_are_detected_in_an_idle_cluster(node: Sending) -> None:
     started(node)
     near = node.changes["near"]
     for listed in [*near.list()]:
@@ -118,19 +112,18 @@ def test_lost_changes_are_missed_while_nothing_is_written(node: Sending) -> None
     assert node.exposure().waiting_since_ms is None
 
 
-def test_it_stops_where_a_clone_of_the_cluster_sends(node: Sending) -> None:
-    """Until somebody says that this state is the one to keep."""
+def test_sending_stops_at_a_clones_segments_until_accepted(node: Sending) -> None:
     started(node)
-    says = node.names()[-1]
-    theirs = SegmentHeader(says.cluster_id, ((1, says.restore_id),), 1, says.revision, 10**6)
+    parsed = node.names()[-1]
+    theirs = SegmentHeader(parsed.cluster_id, ((1, parsed.restore_id),), 1, parsed.revision, 10**6)
     node.changes["near"].put_bytes(build_segment_name(theirs, "ab" * 32), b"of another cluster")
     count = len(node.ranges())
     node.begin()
     put(node, "c")
     node.go()
     assert len(node.ranges("near")) == count < len(node.ranges("far")) + 1
-    told = node.exposure("near").problem
-    assert told is not None and "has changes up to revision 1000000," in told
+    problem = node.exposure("near").problem
+    assert problem is not None and "has changes up to revision 1000000," in problem
     node.node.planned.request_run(accept_older=True)
     node.save()
     node.go(60)
@@ -138,10 +131,9 @@ def test_it_stops_where_a_clone_of_the_cluster_sends(node: Sending) -> None:
     assert node.exposure("near").problem is None
 
 
-def test_pieces_that_wait_leave_the_disk_to_the_node(
+def test_spool_is_bounded_by_free_disk_space(
     node: Sending, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A log without room takes no writes, and a destination may be away for weeks."""
     started(node)
     for store in node.changes.values():
         store.failures["put"] = StorageUnavailable("no answer")
@@ -152,12 +144,11 @@ def test_pieces_that_wait_leave_the_disk_to_the_node(
         for number in range(10):
             put(node, f"x{number}")
             node.go()
-        kept = sum(piece.size_bytes for piece in node.spool.segments[:-1])
+        kept = sum(segment.size_bytes for segment in node.spool.segments[:-1])
         assert kept <= free_bytes and len(node.spool.segments) >= 1
 
 
-def test_who_deletes_what_waits_does_not_end_it(node: Sending) -> None:
-    """As somebody may when the disk is full; a snapshot makes up for it."""
+def test_deleted_spool_is_recovered_with_a_snapshot(node: Sending) -> None:
     started(node)
     for store in node.changes.values():
         store.failures["put"] = StorageUnavailable("no answer")
@@ -176,8 +167,7 @@ def test_who_deletes_what_waits_does_not_end_it(node: Sending) -> None:
 
 
 class WriteOnce(MemoryStorage):
-    """Takes nothing twice, for a key that may only write: its refusal does not say why. The answers
-    to some requests are `lost`."""
+    """A write-once store that denies overwrites and loses the next `lost` responses."""
 
     lost = 0
 
@@ -190,8 +180,7 @@ class WriteOnce(MemoryStorage):
             raise StorageUnavailable(f"{self.name}: no answer")
 
 
-def test_a_store_that_takes_nothing_twice_gets_all_pieces(node: Sending) -> None:
-    """Also after answers that were lost; and a refusal of everything is none of these."""
+def test_write_once_store_gets_all_segments_despite_lost_responses(node: Sending) -> None:
     near = node.changes["near"] = WriteOnce("near", node.clock)
     node.begin()
     started(node)
@@ -211,8 +200,7 @@ def test_a_store_that_takes_nothing_twice_gets_all_pieces(node: Sending) -> None
     assert node.ranges("near") == node.ranges("far")
 
 
-def test_nothing_more_is_sent_after_its_end(node: Sending, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Not even what waits, once a silent destination answers: who comes next sends it."""
+def test_nothing_more_is_sent_after_close(node: Sending, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(service, "_CLOSE_TIMEOUT_S", 0.1)
     started(node)
     for store in node.changes.values():
@@ -241,8 +229,7 @@ def test_nothing_more_is_sent_after_its_end(node: Sending, monkeypatch: pytest.M
     assert len(node.ranges("near")) == count + 1
 
 
-def test_a_piece_waits_no_longer_than_the_quorum_is_away(node: Sending) -> None:
-    """Also when nothing is written after it, and nobody but the sender has noticed."""
+def test_segment_is_sent_as_soon_as_quorum_returns(node: Sending) -> None:
     started(node)
     put(node, "c")
     node.clock.advance(10)
@@ -255,10 +242,10 @@ def test_a_piece_waits_no_longer_than_the_quorum_is_away(node: Sending) -> None:
     assert len(node.ranges()) == before + 1
 
 
-def test_a_node_that_is_too_busy_says_so(
+def test_timeout_is_logged_as_node_too_busy(
     node: Sending, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The error of a Future that is late has no text."""
+    """A Future's TimeoutError has no text."""
     monkeypatch.setattr(node.cutter, "flush_if_due", partial(Future[bool]().result, 0))
     running = service.ContinuousBackupService(node.cutter, [*node.senders.values()])
     running.start()

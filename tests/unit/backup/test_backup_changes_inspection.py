@@ -1,4 +1,4 @@
-"""What the leader does about what it finds at a destination of continuous backup."""
+"""Tests for the leader's periodic inspection of stored change segments."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.harness.memory_storage import MemoryStorage
 
 
 class Counting(MemoryStorage):
-    """Knows how often it was listed."""
+    """A storage that counts its listings."""
 
     listings = 0
 
@@ -32,28 +32,28 @@ class Counting(MemoryStorage):
 
 @pytest.fixture
 def shop(tmp_path: Path) -> Shop:
-    """A cluster at revision 20."""
+    """Return a cluster at revision 20."""
     shop = Shop(tmp_path)
     grow(shop, 20)
     return shop
 
 
 def grow(shop: Shop, revision: int) -> None:
-    """Writes until the state has come so far."""
+    """Write until the state reaches `revision`."""
     while shop.replicator.machine.revision < revision:
         shop.backups.change("note", lambda _: {"at": shop.replicator.machine.revision})
 
 
 @pytest.fixture
 def storage(shop: Shop) -> Counting:
-    """It has the changes up to revision 20, in four pieces."""
+    """Return a storage with four segments up to revision 20."""
     storage = Counting("far", shop.clock)
     for after, revision in pairwise(range(0, 25, 5)):
-        storage.put_bytes(piece(shop, after, revision), b"")
+        storage.put_bytes(segment_name(shop, after, revision), b"")
     return storage
 
 
-def piece(shop: Shop, after: int, revision: int) -> str:
+def segment_name(shop: Shop, after: int, revision: int) -> str:
     status = shop.replicator.status()
     lineage = tuple((each.number, each.restore_id) for each in status.lineage)
     return build_segment_name(
@@ -66,14 +66,13 @@ def inspection(shop: Shop, storage: Counting) -> SegmentInspection:
     return SegmentInspection(storage, shop.replicator, shop.backups, shop.clock)
 
 
-def test_it_looks_before_the_first_piece_and_every_hour(
+def test_inspection_runs_at_first_and_then_hourly(
     shop: Shop, storage: Counting, inspection: SegmentInspection
 ) -> None:
-    """A listing of a week costs sixty requests."""
     for _ in range(3):
         assert inspection.check_if_due(0, 20) == 0
     assert storage.listings == 1
-    storage.delete(piece(shop, 5, 10))
+    storage.delete(segment_name(shop, 5, 10))
     shop.clock.advance(INSPECTION_INTERVAL_S)
     assert inspection.check_if_due(0, 20) == 10
     assert inspection.problem == "some of the stored changes up to revision 10 have disappeared"
@@ -82,11 +81,10 @@ def test_it_looks_before_the_first_piece_and_every_hour(
     assert (storage.listings, inspection.problem) == (3, None)
 
 
-def test_what_retention_deletes_is_no_trouble(
+def test_segments_deleted_by_retention_are_no_problem(
     shop: Shop, storage: Counting, inspection: SegmentInspection
 ) -> None:
-    """The oldest changes go, and a snapshot has them. Nobody lists them all again either."""
-    storage.delete(piece(shop, 0, 5))
+    storage.delete(segment_name(shop, 0, 5))
     snapshot = replace(build_archive_record(outline_of(0)), revision=7)
     copies = {"far": Copy(CopyState.OK, 0)}
     shop.backups.change_archive(snapshot.name, lambda _: replace(snapshot, copies=copies))
@@ -94,13 +92,11 @@ def test_what_retention_deletes_is_no_trouble(
     assert inspection.problem is None
 
 
-def test_a_cluster_that_went_back_sends_nothing_until_somebody_decides(
+def test_rolled_back_cluster_sends_nothing_until_accepted(
     shop: Shop, storage: Counting, inspection: SegmentInspection
 ) -> None:
-    """The newer state may be the one to keep, also when the present one has come further by now,
-    under another leader. Once a backup accepts the present one, what was there before counts no
-    more; a copy that goes on is noticed again."""
-    storage.put_bytes(piece(shop, 20, 50), b"")
+    """The newer state may be the one to keep, even after this one has passed its revision."""
+    storage.put_bytes(segment_name(shop, 20, 50), b"")
     for _ in range(3):
         with pytest.raises(
             RecoveryError,
@@ -118,16 +114,15 @@ def test_a_cluster_that_went_back_sends_nothing_until_somebody_decides(
     assert inspection.check_if_due(0, 20) == 0
     assert inspection.problem is None
     shop.clock.advance(INSPECTION_INTERVAL_S)
-    storage.put_bytes(piece(shop, 50, 510), b"")
+    storage.put_bytes(segment_name(shop, 50, 510), b"")
     with pytest.raises(RecoveryError, match="revision 510"):
         inspection.check_if_due(0, 20)
 
 
-def test_a_restore_into_the_cluster_decides_as_well(
+def test_online_restore_resolves_a_rollback(
     shop: Shop, storage: Counting, inspection: SegmentInspection
 ) -> None:
-    """All states of before are given up then, and the next one is sent."""
-    storage.put_bytes(piece(shop, 20, 500), b"")
+    storage.put_bytes(segment_name(shop, 20, 500), b"")
     with pytest.raises(RecoveryError):
         inspection.check_if_due(0, 20)
     shop.replicator.machine._rows.epoch += 1
@@ -135,11 +130,10 @@ def test_a_restore_into_the_cluster_decides_as_well(
     assert inspection.problem is None
 
 
-def test_who_may_not_list_sends_all_the_same(
+def test_denied_listing_is_skipped_but_an_outage_is_retried(
     storage: Counting, inspection: SegmentInspection, shop: Shop
 ) -> None:
-    """A key that may only write is a choice; a destination that does not answer is tried again."""
-    storage.put_bytes(piece(shop, 20, 500), b"")
+    storage.put_bytes(segment_name(shop, 20, 500), b"")
     storage.failures["list"] = StorageUnavailable("far: no answer")
     for _ in range(2):
         with pytest.raises(StorageUnavailable):

@@ -1,4 +1,4 @@
-"""Whatever happens to leaders, disks and destinations: each destination gives the state back."""
+"""Property test: every destination can restore the state after any sequence of events."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ EVENTS = (
 
 
 class Story:
-    """A node to which such things happen."""
+    """A node to which random events are applied."""
 
     def __init__(self, folder: Path, seed: int) -> None:
         self.random = Random(seed)
@@ -76,7 +76,7 @@ class Story:
             plane.jobs.delete(f"n{self.random.randrange(5)}")
 
     def _lock(self, name: str) -> None:
-        """Locks are in no backup, and must not stand in its way."""
+        """Acquire a lock, which is in no backup and must not disturb one."""
         lease = self.random.randbytes(LEASE_BYTES)
         with suppress(CommandRejected):
             self.node.node.jobs._writer.write(TakeLock(name, lease, "me", 60_000), LEADER)
@@ -94,8 +94,7 @@ class Story:
 
 @settings(max_examples=40, deadline=None)
 @given(st.integers(0, 2**32), st.lists(st.sampled_from(EVENTS), max_size=25))
-def test_each_destination_has_all_that_was_written(seed: int, events: list[str]) -> None:
-    """Once it answers, and the snapshot is made that somebody asked for."""
+def test_each_destination_restores_all_writes(seed: int, events: list[str]) -> None:
     with TemporaryDirectory() as name:
         folder = Path(name)
         story = Story(folder, seed)

@@ -1,4 +1,4 @@
-"""What the leader learns from a listing of pieces."""
+"""Tests for finding gaps and foreign segments in a listing."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ OURS, THEIRS = "a1" * 16, "b2" * 16
 FIRST, SECOND = (1, "ab" * 8), (2, "cd" * 8)
 
 
-def piece(
+def make_segment(
     after: int,
     revision: int,
     stored_ms: int = 0,
@@ -31,8 +31,8 @@ def piece(
     return ListedObject(build_segment_name(head, f"{after:032x}{revision:032x}"), 1, stored_ms)
 
 
-def sent_whole_after(revisions: list[tuple[int, int]], after: int, revision: int) -> int:
-    listed = [piece(*each) for each in revisions]
+def chain_start(revisions: list[tuple[int, int]], after: int, revision: int) -> int:
+    listed = [make_segment(*each) for each in revisions]
     return find_chain_start(filter_own_segments(listed, OURS, FIRST), after, revision)
 
 
@@ -43,49 +43,50 @@ CHAIN = [*pairwise(range(0, 110, 10))]  # up to revision 100
     ("there", "whole"),
     [
         (CHAIN, 0),
-        (CHAIN[3:], 30),  # retention deleted the first ones
+        (CHAIN[3:], 30),  # Retention deleted the first ones.
         (CHAIN[:5] + CHAIN[6:], 60),
-        (CHAIN[:5] + CHAIN[6:8] + CHAIN[9:], 90),  # the newest hole counts
+        (CHAIN[:5] + CHAIN[6:8] + CHAIN[9:], 90),  # The newest gap counts.
         (CHAIN[:9], 100),  # the last one is gone
         ([], 100),
         ([*CHAIN[:5], (45, 60), *CHAIN[6:]], 0),  # another leader began earlier
         ([*CHAIN[:9], (20, 100)], 0),  # one covers several
-        ([*CHAIN, (100, 110)], 0),  # is there, and not on record yet
+        ([*CHAIN, (100, 110)], 0),  # It is stored but not recorded yet.
         ([*CHAIN[:9], (90, 110)], 0),
     ],
 )
-def test_a_hole_is_seen(there: list[tuple[int, int]], whole: int) -> None:
-    """Above it everything is there, in any order."""
-    assert sent_whole_after(there[::-1], 0, 100) == whole
+def test_chain_starts_after_the_newest_gap(there: list[tuple[int, int]], whole: int) -> None:
+    assert chain_start(there[::-1], 0, 100) == whole
 
 
-def test_what_was_not_sent_is_no_hole() -> None:
-    """The chain may have begun late, with a snapshot."""
-    assert sent_whole_after(CHAIN[5:], 50, 100) == 50
-    assert sent_whole_after(CHAIN[4:], 50, 100) == 50
-    assert sent_whole_after([], 0, 0) == 0
+def test_revisions_that_were_never_sent_are_no_gap() -> None:
+    assert chain_start(CHAIN[5:], 50, 100) == 50
+    assert chain_start(CHAIN[4:], 50, 100) == 50
+    assert chain_start([], 0, 0) == 0
 
 
-def test_only_pieces_of_the_own_generation_count() -> None:
-    """Before a restore, and in another cluster, the same revisions had other changes."""
+def test_only_segments_of_the_own_generation_count() -> None:
     again = (FIRST, SECOND)
-    listed = [piece(0, 10), piece(10, 20, cluster_id=THEIRS), piece(10, 20, lineage=again)]
+    listed = [
+        make_segment(0, 10),
+        make_segment(10, 20, cluster_id=THEIRS),
+        make_segment(10, 20, lineage=again),
+    ]
     listed.append(ListedObject("notes.txt", 1, 0))
     [first] = filter_own_segments(listed, OURS, FIRST)
     [second] = filter_own_segments(listed, OURS, SECOND)
     assert (first.parsed_name.revision, second.parsed_name.revision) == (10, 20)
 
 
-def test_a_state_that_the_cluster_never_had_is_a_strangers() -> None:
-    """It went back, or runs twice. What somebody accepted was stored before; what comes later,
-    clocks that differ aside, is another one's again."""
-    pieces = filter_own_segments(
-        [piece(0, 10, 500), piece(10, 21, 500), piece(10, 22, 400)], OURS, FIRST
+def test_segment_beyond_the_own_revision_is_foreign() -> None:
+    segments = filter_own_segments(
+        [make_segment(0, 10, 500), make_segment(10, 21, 500), make_segment(10, 22, 400)],
+        OURS,
+        FIRST,
     )
-    assert find_foreign_segment(pieces, 22, 0, 1) is None
-    found = find_foreign_segment(pieces, 20, 500 - SKEW_MS - 1, 1)
+    assert find_foreign_segment(segments, 22, 0, 1) is None
+    found = find_foreign_segment(segments, 20, 500 - SKEW_MS - 1, 1)
     assert found is not None and (found.parsed_name.revision, found.stored_ms) == (21, 500)
-    assert find_foreign_segment(pieces, 20, 500 - SKEW_MS, 1) is None
+    assert find_foreign_segment(segments, 20, 500 - SKEW_MS, 1) is None
     assert (
-        find_foreign_segment(pieces, 20, 0, 2) is None
-    )  # a restore into the cluster replaced all of it
+        find_foreign_segment(segments, 20, 0, 2) is None
+    )  # An online restore replaced all of them.

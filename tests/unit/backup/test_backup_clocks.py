@@ -1,4 +1,4 @@
-"""Backups while a clock is wrong, and after it was put right: the schedule goes by real time."""
+"""Tests that the backup schedule follows real time despite clock jumps."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def done(scheduled_ms: int, attempt: int = 1) -> Run:
 
 
 class Minutes:
-    """A node with a backup each minute, looked at every second."""
+    """A node with a backup every minute, polled every second."""
 
     def __init__(self, folder: Path) -> None:
         self.node = BackedUp(folder, "* * * * *")
@@ -37,7 +37,7 @@ class Minutes:
         self.node.clock.set_time_ms(self.node.clock.time_ms() + by_ms)
 
     def change_leader(self) -> None:
-        """Also what a restart is: nothing is known but the records."""
+        """Simulate a leader change or restart, which keeps only the records."""
         node = self.node
         node.node.replicator.simulate_new_leader()
         schedule = Schedule("* * * * *")
@@ -46,7 +46,7 @@ class Minutes:
         )
 
     def run(self, minutes: int) -> list[int]:
-        """The times of the schedule that got a backup, from the present full minute on."""
+        """Run for `minutes` and return the scheduled times that got a backup."""
         begun = []
         for _ in range(minutes * 60):
             if (run := self.node.planner.run_due()) is not None:
@@ -64,9 +64,7 @@ def each_minute(first_ms: int, count: int) -> list[int]:
     return [first_ms + number * MINUTE_MS for number in range(count)]
 
 
-def test_a_year_ahead_and_back_every_minute_has_one_backup(minutes: Minutes) -> None:
-    """While the clock is wrong, and when it was put right: then the state's time and the records
-    stay a year ahead. Also across a change of the leader."""
+def test_every_minute_has_one_backup_across_year_long_jumps(minutes: Minutes) -> None:
     minutes.set_clock(YEAR_MS)
     assert minutes.run(3) == each_minute(T + YEAR_MS, 3)
     minutes.change_leader()
@@ -79,16 +77,15 @@ def test_a_year_ahead_and_back_every_minute_has_one_backup(minutes: Minutes) -> 
     assert minutes.node.backups.runs()[0].scheduled_ms == T + 11 * MINUTE_MS
 
 
-def test_a_clock_that_went_back_a_little_repeats_nothing(minutes: Minutes) -> None:
-    """Those minutes have their backups; the next one comes when it is due."""
+def test_small_step_back_repeats_no_backup(minutes: Minutes) -> None:
     assert len(minutes.run(6)) == 6
     minutes.set_clock(-4 * MINUTE_MS)
     minutes.change_leader()
     assert minutes.run(6) == each_minute(T + 6 * MINUTE_MS, 2)
 
 
-def test_a_clock_that_went_back_a_day_holds_nothing_up(minutes: Minutes) -> None:
-    """A day without backups would be worse than a minute that has two."""
+def test_large_step_back_does_not_suspend_backups(minutes: Minutes) -> None:
+    """A day without backups would be worse than a duplicate."""
     assert len(minutes.run(3)) == 3
     minutes.set_clock(-DAY_MS)
     assert minutes.run(3) == each_minute(T + 3 * MINUTE_MS - DAY_MS, 3)
@@ -96,9 +93,7 @@ def test_a_clock_that_went_back_a_day_holds_nothing_up(minutes: Minutes) -> None
     assert minutes.run(3) == each_minute(T + 6 * MINUTE_MS, 3)
 
 
-def test_a_time_that_a_wrong_clock_used_up_comes_again() -> None:
-    """A year later the records of that week are still there: each day has its backup all the
-    same, as one more attempt, for a record has a name of its own."""
+def test_time_used_by_a_wrong_clock_gets_another_attempt() -> None:
     ahead = [done(T + YEAR_MS + day * DAY_MS) for day in (1, 0)]
     since = [done(T + YEAR_MS - DAY_MS), done(T)]
     run = choose_next_run([*since, *ahead], T + YEAR_MS, T + YEAR_MS)
@@ -107,16 +102,14 @@ def test_a_time_that_a_wrong_clock_used_up_comes_again() -> None:
     assert choose_next_run([begun, *since, *ahead], T + YEAR_MS, T + YEAR_MS + 1) is None
 
 
-def test_a_backup_is_dated_by_most_clocks(node: BackedUp) -> None:
-    """Not by that of the leader alone: a year ahead, it would count as no success."""
+def test_backup_is_dated_by_the_majority_clock(node: BackedUp) -> None:
     node.node.replicator.clock_ms = lambda: T  # type: ignore[method-assign]
     run = node.planner.run_due()
     assert run is not None and run.started_ms == T
     assert node.newest.created_ms == T
 
 
-def test_the_next_times_are_real_ones(node: BackedUp) -> None:
-    """Though the state's time is a year ahead. A run that waits for its jitter is the next one."""
+def test_timetable_uses_real_time_and_includes_jitter(node: BackedUp) -> None:
     node.clock.set_time_ms(T + YEAR_MS)
     node.node.jobs.put("web", {})
     due_ms = T // DAY_MS * DAY_MS + 3 * HOUR_MS

@@ -1,4 +1,4 @@
-"""What server.yaml says about backups is what a node does."""
+"""Tests that a node follows the backup settings in server.yaml."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ MIDNIGHT_MS = 1_797_379_200_000  # of 2026-12-16 in UTC
 
 
 def configured(folder: Path, block: str) -> Config:
-    """A node whose server.yaml has that line of `backup:`."""
+    """Load a server.yaml with the given `backup:` block."""
     path = folder / "server.yaml"
     path.write_text(f"node: {{name: n1, data_dir: {folder}/data}}\nbackup: {{{block}}}\n")
     return load(path)
 
 
 def first_run(folder: Path, block: str, now_ms: int) -> int:
-    """The time of the schedule that a new cluster makes up for."""
+    """Return the scheduled time of a new cluster's first run."""
     config, clock = configured(folder, f"enabled: true, {block}"), ManualClock(now_ms)
     node = MemoryNode(folder, clock=clock)
     with closing(
@@ -49,27 +49,24 @@ def first_run(folder: Path, block: str, now_ms: int) -> int:
 
 
 def wait_for_end(runs: Callable[[], list[Run]]) -> Run:
-    """The first run, when it is over."""
+    """Wait for the first run to end and return it."""
     under_way = (RunState.REQUESTED, RunState.RUNNING)
     return wait(lambda: [run for run in runs()[:1] if run.state not in under_way])[0]
 
 
-def test_the_schedule_is_in_the_time_zone(tmp_path: Path) -> None:
-    """Three at night in São Paulo is six in UTC."""
+def test_schedule_uses_the_time_zone(tmp_path: Path) -> None:
     block = 'schedule: "0 3 * * *", timezone: America/Sao_Paulo'
     assert first_run(tmp_path, block, MIDNIGHT_MS + 7 * HOUR_MS) == MIDNIGHT_MS + 6 * HOUR_MS
 
 
-def test_the_jitter_makes_a_run_late(tmp_path: Path) -> None:
-    """A second after three it is not due yet, so the day before is made up for."""
+def test_jitter_delays_the_run(tmp_path: Path) -> None:
     three_ms = MIDNIGHT_MS + 3 * HOUR_MS
     assert jitter_ms(OURS, three_ms, 3600) > 1000
     block = 'schedule: "0 3 * * *", jitter: 3600'
     assert first_run(tmp_path, block, three_ms + 1000) == three_ms - DAY_MS
 
 
-def test_retention_keeps_what_keep_says(tmp_path: Path) -> None:
-    """Beside what is young enough."""
+def test_retention_follows_keep(tmp_path: Path) -> None:
     usb = tmp_path / "usb"
     usb.mkdir()
     block = f"keep: {{monthly: 3}}, storage: {{type: local, name: usb, path: {usb}}}"

@@ -1,4 +1,4 @@
-"""Which copies count for the rule 3-2-1."""
+"""Tests for which copies count toward the 3-2-1 rule."""
 
 from __future__ import annotations
 
@@ -20,15 +20,14 @@ OK, MISSING = CopyState.OK, CopyState.MISSING
 
 
 def coverage(*storages: Storage, stale: bool = False, **states: CopyState) -> CopyRedundancy:
-    """Of an archive that one node keeps, with copies in these states."""
+    """Return the redundancy of an archive with one local copy and copies in `states`."""
     known = {"local@n1": OK, **states}
     copies = {name: Copy(state, 0) for name, state in known.items()}
     archive = Archive("a.tar.gz", "a1" * 16, 1, 41, 0, 1000, "0" * 64, stale=stale, copies=copies)
     return check_redundancy(archive, describe_destinations(storages))
 
 
-def test_the_guides_three_copies_are_enough() -> None:
-    """On the coordinator, in a bucket of the region, in one of another provider."""
+def test_local_near_and_offsite_copies_satisfy_the_rule() -> None:
     found = coverage(NEAR, FAR, near=OK, far=OK)
     assert found.copies == {"local@n1": "ok", "near": "ok", "far": "ok"}
     assert found.lacks == ()
@@ -36,19 +35,16 @@ def test_the_guides_three_copies_are_enough() -> None:
 
 @pytest.mark.parametrize("state", [s for s in CopyState if s is not OK])
 def test_only_a_verified_copy_counts(state: CopyState) -> None:
-    """Whatever else it is, nobody has seen it whole."""
     found = coverage(NEAR, FAR, near=OK, far=state)
     assert found.copies["far"] == state
     assert found.lacks == ("2 of 3 copies", "no copy offsite")
 
 
-def test_a_destination_without_a_record_lacks_its_copy() -> None:
-    """As one that was configured after the snapshot."""
+def test_destination_without_a_record_is_missing_its_copy() -> None:
     assert coverage(NEAR, FAR, near=OK).copies["far"] == "missing"
 
 
-def test_copies_under_another_key_are_of_the_same_snapshot() -> None:
-    """They have another name. The folder of a node keeps the old one until it has its turn."""
+def test_rewrapped_copies_count_for_the_same_snapshot() -> None:
 
     def archive(revision: int, sha256: str, **states: CopyState) -> Archive:
         name = build_archive_name("prod", "a1" * 16, 1, revision, 0, sha256)
@@ -62,15 +58,14 @@ def test_copies_under_another_key_are_of_the_same_snapshot() -> None:
     assert check_redundancy(newest, describe_destinations([NEAR, FAR])).lacks == ()
 
 
-def test_a_stale_snapshot_is_no_full_backup_anywhere() -> None:
-    """It was saved without a quorum, so later writes may be missing in each copy."""
+def test_stale_snapshot_counts_nowhere() -> None:
+    """It was saved without a quorum and may lack later writes."""
     found = coverage(NEAR, FAR, stale=True, near=OK, far=MISSING)
     assert found.copies == {"local@n1": "stale", "near": "stale", "far": "missing"}
     assert found.lacks == ("0 of 3 copies", "0 media of 2", "no copy offsite")
 
 
-def test_two_folders_on_disks_are_one_medium() -> None:
-    """Unless the configuration says what the second one is."""
+def test_two_local_directories_are_one_medium_by_default() -> None:
     disk = Storage("local", "usb", offsite=True)
     tape = Storage("local", "usb", offsite=True, medium="tape")
     second = Storage("local", "nas")
@@ -78,8 +73,7 @@ def test_two_folders_on_disks_are_one_medium() -> None:
     assert coverage(tape, second, usb=OK, nas=OK).lacks == ()
 
 
-def test_a_destination_that_is_gone_from_the_configuration_does_not_count() -> None:
-    """Nobody would look there in an emergency."""
+def test_removed_destination_does_not_count() -> None:
     found = coverage(NEAR, near=OK, far=OK)
     assert "far" not in found.copies
     assert found.lacks == ("2 of 3 copies", "no copy offsite")

@@ -1,4 +1,4 @@
-"""What the cluster remembers of a destination follows what is there."""
+"""Tests for reconciling the backup records with a destination's contents."""
 
 from __future__ import annotations
 
@@ -37,13 +37,12 @@ def far() -> MemoryStorage:
 
 
 def copies(shop: Shop) -> dict[str, CopyState]:
-    """The states on record at `far`, by archive."""
+    """Return the recorded copy states at `far`, by archive."""
     archives = shop.backups.archives()
     return {a.name: a.copies["far"].state for a in archives if "far" in a.copies}
 
 
-def test_a_copy_that_is_gone_is_missing_until_it_is_back(shop: Shop, far: MemoryStorage) -> None:
-    """Somebody deleted it behind our back. One that is still to be stored is not."""
+def test_deleted_copy_is_missing_until_it_is_back(shop: Shop, far: MemoryStorage) -> None:
     names = shop.fill(far, range(3))
     waiting = shop.remember(outline_of(9), local=CopyState.OK, far=CopyState.PENDING)
     far.delete(names[1])
@@ -57,10 +56,7 @@ def test_a_copy_that_is_gone_is_missing_until_it_is_back(shop: Shop, far: Memory
     assert (found.missing, found.orphans) == ((), ())
 
 
-def test_a_damaged_copy_is_listed_as_one_that_is_to_be_stored(
-    shop: Shop, far: MemoryStorage
-) -> None:
-    """Its record says so, and an object of that name is there."""
+def test_pending_record_wins_over_a_listed_object(shop: Shop, far: MemoryStorage) -> None:
     shop.put(far, outline_of(1))
     shop.put(far, outline_of(2))
     shop.remember(outline_of(1), far=CopyState.PENDING)
@@ -68,9 +64,8 @@ def test_a_damaged_copy_is_listed_as_one_that_is_to_be_stored(
     assert [each.copies["far"] for each in listed] == [CopyState.PENDING, CopyState.UNVERIFIED]
 
 
-def test_the_records_are_made_again_from_a_destination(shop: Shop, far: MemoryStorage) -> None:
-    """They are in no snapshot, and after a restore nobody remembers a thing. Only what
-    says that it is this cluster's comes back."""
+def test_records_are_rebuilt_from_a_destination(shop: Shop, far: MemoryStorage) -> None:
+    """Records are in no snapshot, so a restore loses them."""
     ours = {shop.put(far, outline_of(day)) for day in range(5)}
     shop.put(far, outline_of(1, THEIRS))
     reconcile(shop.backups, far, OURS, NOW_MS)
@@ -79,18 +74,14 @@ def test_the_records_are_made_again_from_a_destination(shop: Shop, far: MemorySt
     assert found.sha256 == build_archive_record(outline_of(0)).sha256
 
 
-def test_records_are_bounded_however_many_objects_there_are(shop: Shop, far: MemoryStorage) -> None:
-    """The newest are remembered, and there is room for those to come."""
+def test_discovered_records_are_bounded(shop: Shop, far: MemoryStorage) -> None:
     names = [shop.put(far, outline_of(day)) for day in range(limits.BACKUP_RECORDS)]
     reconcile(shop.backups, far, OURS, NOW_MS)
     known = [archive.name for archive in shop.backups.archives()]
     assert known == names[: limits.BACKUP_RECORDS // 2]
 
 
-def test_an_object_that_was_cut_short_is_not_taken_for_a_backup(
-    shop: Shop, far: MemoryStorage
-) -> None:
-    """Its metadata say how long it should be."""
+def test_truncated_object_is_not_recorded(shop: Shop, far: MemoryStorage) -> None:
     name = shop.put(far, outline_of(0))
     far.damage(name, b"half")
     reconcile(shop.backups, far, OURS, NOW_MS)
@@ -98,7 +89,7 @@ def test_an_object_that_was_cut_short_is_not_taken_for_a_backup(
 
 
 class Vast(MemoryStorage):
-    """Has objects that no disk can hold, as somebody may have put them there."""
+    """A storage whose objects are too large for any disk."""
 
     def head(self, name: str) -> ObjectHead:
         return replace(super().head(name), size_bytes=10**18)
@@ -107,8 +98,7 @@ class Vast(MemoryStorage):
         pytest.fail("it is fetched, and fills the disk that the node lives on")
 
 
-def test_an_object_that_may_fill_the_disk_is_not_looked_into(shop: Shop, tmp_path: Path) -> None:
-    """It has no metadata, and a name like ours."""
+def test_huge_object_without_metadata_is_not_downloaded(shop: Shop, tmp_path: Path) -> None:
     far, name = Vast("far"), build_archive_record(outline_of(0)).name
     (tmp_path / "vast").write_bytes(b"x")
     far.put(name, tmp_path / "vast", {})
@@ -117,11 +107,10 @@ def test_an_object_that_may_fill_the_disk_is_not_looked_into(shop: Shop, tmp_pat
 
 
 @pytest.mark.parametrize("lie", [{"revision": 10**20 - 1}, {"sha256": "ab" * 5000}])
-def test_an_object_that_no_record_can_hold_is_not_ours(
+def test_object_with_unrecordable_metadata_is_ignored(
     shop: Shop, far: MemoryStorage, lie: dict[str, Any]
 ) -> None:
-    """Whoever may write to a bucket would end its retention, and the records of all that is there,
-    with one object."""
+    """Otherwise anyone who can write to the bucket could stop retention with one object."""
     ours, other = shop.put(far, outline_of(1)), outline_of(0)
     if "revision" in lie:
         header = replace(other.manifest.header, **lie)
@@ -133,9 +122,7 @@ def test_an_object_that_no_record_can_hold_is_not_ours(
     assert copies(shop) == {ours: CopyState.UNVERIFIED}
 
 
-def test_an_archive_that_got_another_key_is_not_missing(shop: Shop, far: MemoryStorage) -> None:
-    """It has another digest and so another name, and was verified before; the copy elsewhere stays
-    on record as it was. The run made this archive, too: retention goes on."""
+def test_rewrapped_archive_inherits_the_record(shop: Shop, far: MemoryStorage) -> None:
     old = shop.remember(outline_of(1), local=CopyState.OK, far=CopyState.OK)
     shop.ran(old.name)
     [run] = shop.backups.runs()
@@ -150,8 +137,7 @@ def test_an_archive_that_got_another_key_is_not_missing(shop: Shop, far: MemoryS
     assert list(kept.copies) == ["local@n1"]
 
 
-def test_a_copy_whose_source_is_deleted_waits_no_more(shop: Shop) -> None:
-    """Nobody could store it; the record goes with the last copy that is stored."""
+def test_pending_copy_is_dropped_with_its_source(shop: Shop) -> None:
     waiting = shop.remember(
         outline_of(40), local=CopyState.OK, near=CopyState.OK, far=CopyState.PENDING
     )
@@ -161,8 +147,7 @@ def test_a_copy_whose_source_is_deleted_waits_no_more(shop: Shop) -> None:
     assert remove_copy_from_record(left, "near") is None
 
 
-def test_a_copy_without_metadata_tells_by_itself_what_it_is(shop: Shop, far: MemoryStorage) -> None:
-    """A folder or bucket that was copied with another tool is a destination again."""
+def test_copy_without_metadata_is_identified_by_content(shop: Shop, far: MemoryStorage) -> None:
     path = Path(__file__).parents[2] / "vectors" / "good-encrypted.tar.gz"
     archive = build_archive_record(outline(path))
     far.put(archive.name, path, {"mtime": "1797390000"})
@@ -171,8 +156,7 @@ def test_a_copy_without_metadata_tells_by_itself_what_it_is(shop: Shop, far: Mem
     assert replace(found, copies={}) == archive
 
 
-def test_a_full_disk_here_is_not_the_destinations(shop: Shop, far: MemoryStorage) -> None:
-    """What has no metadata is fetched; the error names the folder that has no room for it."""
+def test_local_full_disk_is_not_blamed_on_the_destination(shop: Shop, far: MemoryStorage) -> None:
     path = Path(__file__).parents[2] / "vectors" / "good-encrypted.tar.gz"
     archive = build_archive_record(outline(path))
     far.put(archive.name, path, {})

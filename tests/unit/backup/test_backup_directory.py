@@ -1,4 +1,4 @@
-"""What only a folder as a destination does: mounts that are gone, copies, foreign files."""
+"""Tests for directories as backup destinations."""
 
 from __future__ import annotations
 
@@ -20,8 +20,7 @@ def source(tmp_path: Path) -> Path:
     return path
 
 
-def test_a_folder_that_is_gone_is_no_empty_destination(tmp_path: Path, source: Path) -> None:
-    """While the disk is not mounted every call says so; nothing lands on the system's disk."""
+def test_missing_directory_is_unavailable_rather_than_empty(tmp_path: Path, source: Path) -> None:
     storage = DirectoryStorage("usb", tmp_path / "mnt" / "backups")
     for call in (
         lambda: storage.put("a", source, {}),
@@ -32,14 +31,13 @@ def test_a_folder_that_is_gone_is_no_empty_destination(tmp_path: Path, source: P
     ):
         with pytest.raises(
             StorageUnavailable, match=r"usb: directory .*backups does not exist"
-        ) as told:
+        ) as caught:
             call()
-        assert told.value.hint == "mount its disk, or create the directory"
+        assert caught.value.hint == "mount its disk, or create the directory"
     assert not (tmp_path / "mnt").exists()
 
 
-def test_a_copied_folder_is_a_destination_again(tmp_path: Path, source: Path) -> None:
-    """Metadata comes along; a file that was copied alone still counts, and has none."""
+def test_copied_directory_keeps_its_metadata(tmp_path: Path, source: Path) -> None:
     DirectoryStorage("near", tmp_path).put("a", source, {"sha256": "ab"})
     shutil.copytree(tmp_path, tmp_path.with_name("copy"))
     copy = DirectoryStorage("copy", tmp_path.with_name("copy"))
@@ -47,8 +45,7 @@ def test_a_copied_folder_is_a_destination_again(tmp_path: Path, source: Path) ->
     assert dict(copy.head("source").metadata) == {}
 
 
-def test_a_cut_off_write_leaves_no_object(tmp_path: Path, source: Path) -> None:
-    """Neither what a killed writer left nor folders of others are listed."""
+def test_partial_and_foreign_entries_are_not_listed(tmp_path: Path, source: Path) -> None:
     (tmp_path / "a.partial").write_bytes(b"arch")
     (tmp_path / "photos").mkdir()
     (tmp_path / os.fsdecode(b"no-utf-8-\xff")).touch()
@@ -58,15 +55,12 @@ def test_a_cut_off_write_leaves_no_object(tmp_path: Path, source: Path) -> None:
     assert sorted(path.name for path in tmp_path.glob("*.partial")) == []
 
 
-def test_who_may_not_write_is_denied(source: Path) -> None:
-    """A folder that nobody can write to, not even root, is a matter of rights, not of retries."""
+def test_unwritable_directory_is_denied(source: Path) -> None:
     with pytest.raises(StorageDenied, match="near: /proc/1"):
         DirectoryStorage("near", Path("/proc/1")).delete("status")
 
 
-def test_changes_need_the_folder_of_the_destination(tmp_path: Path) -> None:
-    """Only the folder below is made; while the disk is not mounted nothing lands elsewhere, and
-    there is no empty listing."""
+def test_segment_directory_needs_the_destination_directory(tmp_path: Path) -> None:
     disk = tmp_path / "backups"
     storage = DirectoryStorage("usb", disk, "changes/")
     for call in (lambda: storage.put_bytes("a", b"1"), lambda: list(storage.list())):

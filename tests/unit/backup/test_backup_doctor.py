@@ -1,4 +1,4 @@
-"""What `heroctl backup doctor` finds: each destination is really used, and left as it was."""
+"""Tests for the findings of `heroctl backup doctor`."""
 
 from __future__ import annotations
 
@@ -40,14 +40,13 @@ def levels(findings: list[Finding], level: str) -> list[str]:
 
 
 def archive(storage: MemoryStorage, folder: Path, key_id: str) -> None:
-    """An object that is called like a backup and says which key it needs."""
+    """Store an object with a backup's name whose metadata names `key_id`."""
     name = build_archive_name("prod", "c" * 32, 1, 7, 10**12, "ab" * 32)
     (folder / "archive").write_bytes(b"x")
     storage.put(name, folder / "archive", {KEY_IDS: key_id})
 
 
-def test_a_good_destination_is_left_as_it_was(tmp_path: Path) -> None:
-    """It says how fast it is, what is there and that a key here opens it."""
+def test_healthy_destination_passes_and_is_left_unchanged(tmp_path: Path) -> None:
     storage = MemoryStorage()
     archive(storage, tmp_path, "a" * 16)
     found = check_destination(storage, ["a" * 16], SystemClock())
@@ -57,8 +56,7 @@ def test_a_good_destination_is_left_as_it_was(tmp_path: Path) -> None:
     assert len(list(storage.list())) == 1
 
 
-def test_a_missing_right_to_delete_is_a_warning(tmp_path: Path) -> None:
-    """Backups work without it, and it has a name of its own."""
+def test_missing_delete_permission_is_a_warning(tmp_path: Path) -> None:
     storage = MemoryStorage()
     storage.failures["delete"] = DENIED
     [text] = levels(check_destination(storage, [], SystemClock()), "warn")
@@ -66,9 +64,7 @@ def test_a_missing_right_to_delete_is_a_warning(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("right", ["put", "head", "get", "list"])
-def test_every_missing_right_is_named(right: str) -> None:
-    """As the destination names it. Without the right to store there are no backups; without others
-    there are. The probe is deleted all the same."""
+def test_every_missing_permission_is_named(right: str) -> None:
     storage = MemoryStorage()
     storage.failures[right] = StorageDenied(f"memory: no {right}", hint=f"allow {right}")
     found = check_destination(storage, [], SystemClock())
@@ -80,8 +76,7 @@ def test_every_missing_right_is_named(right: str) -> None:
     assert not list(storage.list())
 
 
-def test_a_key_that_may_only_write_is_well() -> None:
-    """The docs recommend it. One line says what it is, and what it leaves to others."""
+def test_write_only_credentials_are_ok() -> None:
     storage = MemoryStorage()
     storage.failures = dict.fromkeys(("list", "head", "get", "delete"), DENIED)
     [finding] = check_destination(storage, [], SystemClock())
@@ -89,8 +84,7 @@ def test_a_key_that_may_only_write_is_well() -> None:
     assert "lifecycle rule" in finding.action
 
 
-def test_a_destination_that_changes_bytes_fails() -> None:
-    """Nothing else would show it before a restore."""
+def test_destination_that_alters_bytes_fails() -> None:
 
     class Changing(MemoryStorage):
         def get(self, name: str, sink: BinaryIO, progress: ProgressCallback = no_progress) -> None:
@@ -100,8 +94,7 @@ def test_a_destination_that_changes_bytes_fails() -> None:
     assert "differs from the uploaded one" in text
 
 
-def test_the_newest_is_not_one_of_a_clock_that_was_ahead(tmp_path: Path) -> None:
-    """It would be the newest for a year; where there is no other it is."""
+def test_future_dated_backup_is_newest_only_if_alone(tmp_path: Path) -> None:
     storage, clock = MemoryStorage(), ManualClock(time_ms=10**12 - 365 * 86_400_000)
     archive(storage, tmp_path, "a" * 16)
     assert "the newest from 2001-" in levels(check_destination(storage, [], clock), "ok")[0]
@@ -112,16 +105,14 @@ def test_the_newest_is_not_one_of_a_clock_that_was_ahead(tmp_path: Path) -> None
     )
 
 
-def test_a_backup_that_no_key_here_opens(tmp_path: Path) -> None:
-    """It is seen before the day of the restore."""
+def test_backup_without_a_local_key_warns(tmp_path: Path) -> None:
     storage = MemoryStorage()
     archive(storage, tmp_path, "b" * 16)
     [text] = levels(check_destination(storage, ["a" * 16], SystemClock()), "warn")
     assert f"needs key {'b' * 16}" in text
 
 
-def test_another_cluster_in_the_same_place_is_not_judged(tmp_path: Path) -> None:
-    """Neither its newest backup nor its key say anything of ours."""
+def test_backups_of_another_cluster_are_not_judged(tmp_path: Path) -> None:
     storage = MemoryStorage()
     archive(storage, tmp_path, "b" * 16)
     found = check_destination(storage, ["a" * 16], SystemClock(), lambda n: n.cluster == "shop")
@@ -129,8 +120,7 @@ def test_another_cluster_in_the_same_place_is_not_judged(tmp_path: Path) -> None
     assert found[0].text == "list works; no backup is there yet, and 1 backup of other clusters"
 
 
-def test_what_is_stored_must_be_listed() -> None:
-    """Otherwise every copy counts as missing, and a restore finds nothing."""
+def test_destination_that_omits_objects_from_listings_fails() -> None:
 
     class Unlisted(MemoryStorage):
         def list(self, after: str = "") -> Iterator[ListedObject]:
@@ -141,8 +131,7 @@ def test_what_is_stored_must_be_listed() -> None:
 
 
 @pytest.mark.parametrize(("ahead_s", "side"), [(90, "ahead of"), (-90, "behind")])
-def test_a_wrong_clock_is_told(ahead_s: int, side: str) -> None:
-    """Before the store refuses what is signed too far off."""
+def test_clock_skew_against_the_store_warns(ahead_s: int, side: str) -> None:
     clock = ManualClock()
     storage = MemoryStorage(clock=clock)
     ours = ManualClock()
@@ -152,8 +141,7 @@ def test_a_wrong_clock_is_told(ahead_s: int, side: str) -> None:
     assert f"90 s {side}" in text
 
 
-def test_a_schedule_that_retention_overtakes() -> None:
-    """Backups once a month, kept for a week."""
+def test_schedule_check_warns_about_retention_and_redundancy() -> None:
     backup = Backup(enabled=True, schedule="0 3 1 * *", retention_days=7)
     [text, _] = levels(check_schedule(backup, "n1", 0), "warn")
     assert "7 days, with up to 31 days" in text
@@ -166,8 +154,7 @@ def test_a_schedule_that_retention_overtakes() -> None:
     assert "no copy offsite" in lacks
 
 
-def test_a_disk_without_room_for_the_next_backup(tmp_path: Path) -> None:
-    """By the size of the newest backup; a sparse file stands for a large one."""
+def test_disk_without_space_for_the_next_backup_fails(tmp_path: Path) -> None:
     assert check_space(tmp_path, Backup()).level == "ok"
     (tmp_path / "backups").mkdir()
     with (tmp_path / "backups" / "heroctl-x.tar.gz").open("wb") as file:
@@ -175,16 +162,14 @@ def test_a_disk_without_room_for_the_next_backup(tmp_path: Path) -> None:
     assert check_space(tmp_path, Backup()).level == "fail"
 
 
-def test_a_full_disk_is_never_ok(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also where no backup lies yet, whose size would say what is needed."""
+def test_full_disk_is_never_ok(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for free, level in ((0, "fail"), (10**6, "warn"), (6 * 1024**3, "ok")):
         usage = SimpleNamespace(total=10**12, free=free)
         monkeypatch.setattr("shutil.disk_usage", lambda _, usage=usage: usage)
         assert check_space(tmp_path, Backup()).level == level
 
 
-def test_the_disk_has_to_take_every_run(tmp_path: Path) -> None:
-    """Of office hours there are 36 runs a day, however long weekends are."""
+def test_space_estimate_counts_every_scheduled_run(tmp_path: Path) -> None:
     (tmp_path / "backups").mkdir()
     (tmp_path / "backups" / "heroctl-x.tar.gz").write_bytes(bytes(1000))
     found = check_space(tmp_path, Backup(schedule="*/15 9-17 * * 1-5", retention_days=28))
@@ -203,17 +188,15 @@ def test_the_disk_has_to_take_every_run(tmp_path: Path) -> None:
         (["a"], [], None, "ok", "a encrypts"),
     ],
 )
-def test_a_key_that_only_the_nodes_have(
+def test_key_without_a_confirmed_copy_warns(
     own: list[str], elsewhere: list[str], copied: dict[str, str] | None, level: str, words: str
 ) -> None:
-    """Until somebody shows a copy, or another key opens the backups too."""
     found = check_keys(own, elsewhere, copied)
     assert {finding.level for finding in found} == {level}
     assert words in found[0].text
 
 
-def test_backups_whose_failure_nobody_hears_of(tmp_path: Path) -> None:
-    """It says what to write; who makes none by schedule has nothing to hear of."""
+def test_backups_without_an_alert_channel_warn(tmp_path: Path) -> None:
 
     def told(backup: Backup, *channels: AlertChannel) -> list[tuple[str, str]]:
         found = examine_backup_setup(
@@ -230,8 +213,7 @@ def test_backups_whose_failure_nobody_hears_of(tmp_path: Path) -> None:
     assert told(Backup()) == []
 
 
-def test_a_channel_that_took_nothing_tells_nobody(tmp_path: Path) -> None:
-    """A running node knows it, and must not say that people will hear of failures."""
+def test_failing_alert_channel_is_reported(tmp_path: Path) -> None:
     hook = AlertChannel("webhook", "hook", url=Secret("http://127.0.0.1:1/"))
     config = Config(
         node=Node(data_dir=tmp_path),
@@ -245,8 +227,7 @@ def test_a_channel_that_took_nothing_tells_nobody(tmp_path: Path) -> None:
     assert text == "delivery to hook failed: connection refused"
 
 
-def test_everything_is_examined_without_a_node(tmp_path: Path) -> None:
-    """From the configuration alone: a key file that others read, a folder that is not mounted."""
+def test_doctor_works_from_the_configuration_alone(tmp_path: Path) -> None:
     generate_key_file(tmp_path / "key")
     (tmp_path / "key").chmod(0o644)
     backup = Backup(

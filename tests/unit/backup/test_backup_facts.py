@@ -1,4 +1,4 @@
-"""What is stored beside an archive says the same as the archive, or nothing."""
+"""Tests for the metadata that is stored with an archive."""
 
 from __future__ import annotations
 
@@ -15,20 +15,18 @@ VECTORS = Path(__file__).parents[2] / "vectors"
 
 @pytest.fixture(scope="module")
 def archive() -> Outline:
-    """A real archive, as it looks from outside."""
+    """Return the outline of a real archive."""
     return outline(VECTORS / "good-encrypted.tar.gz")
 
 
-def test_an_object_tells_what_its_archive_says(archive: Outline) -> None:
-    """Name and metadata are enough to know the archive again."""
+def test_name_and_metadata_reproduce_the_record(archive: Outline) -> None:
     record = build_archive_record(archive)
     assert record.sha256 == archive.sha256
     assert record.revision == archive.manifest.header.revision
     assert read_metadata(record.name, build_metadata(archive)) == record
 
 
-def test_metadata_fit_into_what_s3_allows(archive: Outline) -> None:
-    """2 KB of ASCII with lower-case keys, also with as many keys as an archive can have."""
+def test_metadata_fits_the_s3_limits(archive: Outline) -> None:
     most = replace(archive, key_ids=tuple(f"{number:016x}" for number in range(64)))
     found = build_metadata(most)
     assert sum(len(f"{key}{value}".encode("ascii")) for key, value in found.items()) < 2048
@@ -47,10 +45,9 @@ def test_metadata_fit_into_what_s3_allows(archive: Outline) -> None:
         ("size", None),
     ],
 )
-def test_metadata_that_say_something_else_count_for_nothing(
+def test_mismatched_or_incomplete_metadata_is_ignored(
     archive: Outline, key: str, value: str | None
 ) -> None:
-    """Another archive under this name, or an object without all of it, is not taken for ours."""
     found = build_metadata(archive)
     if value is None:
         del found[key]
@@ -59,6 +56,5 @@ def test_metadata_that_say_something_else_count_for_nothing(
     assert read_metadata(build_archive_record(archive).name, found) is None
 
 
-def test_an_object_of_another_name_is_not_ours(archive: Outline) -> None:
-    """Whatever its metadata are."""
+def test_object_with_a_foreign_name_is_ignored(archive: Outline) -> None:
     assert read_metadata("copy.tar.gz", build_metadata(archive)) is None

@@ -1,4 +1,4 @@
-"""An empty data folder whose cluster has backups may be a lost disk."""
+"""Tests for starting on an empty data directory when the cluster has backups."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from tests.harness.polling import wait
 
 @pytest.fixture
 def config(tmp_path: Path) -> Config:
-    """A node of cluster prod, with a destination that has a backup of cluster dev."""
+    """Configure cluster prod with a destination that holds a backup of cluster dev."""
     (tmp_path / "far").mkdir()
     store(tmp_path, "dev", 1)
     far = Storage("local", "far", path=tmp_path / "far")
@@ -51,25 +51,27 @@ def checked(config: Config, *, bootstrap: bool = True) -> str:
         folder.close()
 
 
-def test_a_new_cluster_says_what_was_there_before(config: Config, tmp_path: Path) -> None:
-    """A server that is always told to make one does it, but not without a word, until the state is
-    back or the next start."""
+def test_new_cluster_warns_about_existing_backups_until_restored(
+    config: Config, tmp_path: Path
+) -> None:
     store(tmp_path, "prod", 1)
     newest = store(tmp_path, "prod", 2)
     with ControlPlane.open(config, bootstrap=True) as cp:
-        cp.jobs.put("web", {})  # it serves
-        [told] = [each for each in cp.status().raft.warnings if "backups of cluster prod" in each]
-        assert "1970-01-01T00:00:02Z" in told
+        cp.jobs.put("web", {})  # The node still serves.
+        [warning] = [
+            each for each in cp.status().raft.warnings if "backups of cluster prod" in each
+        ]
+        assert "1970-01-01T00:00:02Z" in warning
         assert (
-            f"heroctl snapshot restore far/{newest} --online --confirm-cluster {'c' * 12}" in told
+            f"heroctl snapshot restore far/{newest} --online --confirm-cluster {'c' * 12}"
+            in warning
         )
         cp.snapshot.save(tmp_path / "snap.tar.gz")
         cp.lifecycle.restore_online(tmp_path / "snap.tar.gz", RestoreOptions(), OPERATOR)
         wait(lambda: "backups of cluster" not in str(cp.status().raft.warnings))
 
 
-def test_the_command_that_makes_a_cluster_says_it_too(config: Config, tmp_path: Path) -> None:
-    """After `heroctl cluster bootstrap` the server finds no empty folder any more."""
+def test_bootstrap_command_warns_about_existing_backups(config: Config, tmp_path: Path) -> None:
     store(tmp_path, "prod", 1)
     (tmp_path / "server.yaml").write_text(dump(to_json_tree(config)))
     words = ["cluster", "bootstrap", "--config", tmp_path / "server.yaml"]
@@ -80,26 +82,25 @@ def test_the_command_that_makes_a_cluster_says_it_too(config: Config, tmp_path: 
     )
 
 
-def test_a_first_start_needs_no_more_than_the_word(config: Config) -> None:
-    """Backups of other clusters in the same place do not count."""
+def test_backups_of_other_clusters_are_ignored(config: Config) -> None:
     assert checked(config) == ""
     with pytest.raises(UsageError, match="is empty") as refused:
         checked(config, bootstrap=False)
     assert "backups" not in refused.value.message
 
 
-def test_a_server_that_was_not_told_to_names_the_backups(config: Config, tmp_path: Path) -> None:
-    """After a loss one command brings them back."""
+def test_start_without_bootstrap_names_the_backups(config: Config, tmp_path: Path) -> None:
     store(tmp_path, "prod", 1)
-    with pytest.raises(UsageError, match="is empty, but there are backups of cluster prod") as no:
+    with pytest.raises(
+        UsageError, match="is empty, but there are backups of cluster prod"
+    ) as caught:
         checked(config, bootstrap=False)
-    assert "after a loss: heroctl snapshot restore FILE, or --latest" in str(no.value.hint)
+    assert "after a loss: heroctl snapshot restore FILE, or --latest" in str(caught.value.hint)
 
 
-def test_a_destination_that_does_not_answer_stops_no_first_start(
+def test_unreachable_destination_does_not_block_the_first_start(
     config: Config, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Nobody knows what it has: the log says so, with the way back."""
     (tmp_path / "far").rename(tmp_path / "unplugged")
     with caplog.at_level(logging.WARNING, "heroctl"):
         assert checked(config) == ""

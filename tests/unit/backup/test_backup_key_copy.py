@@ -1,4 +1,4 @@
-"""A node that makes backups warns of a key that may exist on the nodes only."""
+"""Tests for the warning about a backup key that may exist only on the nodes."""
 
 from __future__ import annotations
 
@@ -15,8 +15,7 @@ from heroctl_core.errors import WrongKey
 from tests.harness.polling import wait
 
 
-def test_status_warns_until_somebody_shows_a_copy(tmp_path: Path) -> None:
-    """That of another key does not count; a key file that was exchanged under the node is seen."""
+def test_status_warns_until_a_key_copy_is_confirmed(tmp_path: Path) -> None:
     key = generate_key_file(tmp_path / "key")
     config = Config(
         node=Node(data_dir=tmp_path / "node"),
@@ -31,7 +30,7 @@ def test_status_warns_until_somebody_shows_a_copy(tmp_path: Path) -> None:
         )
 
     with ControlPlane.open(config, bootstrap=True) as plane:
-        wait(lambda: plane.status().is_ready)  # before that it does not know its records
+        wait(lambda: plane.status().is_ready)  # The records are not loaded before this.
         assert is_warned(plane)
         with pytest.raises(WrongKey, match=f"need key {key.key_id}"):
             plane.doctor.confirm("0" * 16, actor=OPERATOR)

@@ -1,4 +1,4 @@
-"""The name of an archive at a destination, and what is read from it."""
+"""Tests for archive names."""
 
 from __future__ import annotations
 
@@ -10,8 +10,7 @@ ID, DIGEST = "c3f9a1b2c4d5" + 20 * "0", "8e7f6a5b" + 56 * "0"
 CREATED_MS = 1_797_390_000_000  # 2026-12-16T03:00:00Z
 
 
-def test_a_name_says_what_retention_needs() -> None:
-    """Cluster, time, generation, revision, and the first digits of id and digest."""
+def test_archive_name_round_trips() -> None:
     name = build_archive_name("shop-eu", ID, 2, 4711, CREATED_MS, DIGEST)
     assert name == "heroctl-shop-eu-20261216T030000Z-g2-r4711-c3f9a1b2c4d5-8e7f6a5b.tar.gz"
     assert parse_archive_name(name) == ArchiveName(
@@ -28,6 +27,5 @@ def test_a_name_says_what_retention_needs() -> None:
         "other/heroctl-shop-20261216T030000Z-g1-r1-c3f9a1b2c4d5-8e7f6a5b.tar.gz",
     ],
 )
-def test_foreign_objects_have_no_such_name(name: str) -> None:
-    """What somebody else put there is never taken for ours."""
+def test_foreign_name_is_not_parsed(name: str) -> None:
     assert parse_archive_name(name) is None

@@ -1,4 +1,4 @@
-"""The name of a piece at a destination, and what is read from it."""
+"""Tests for the names of change segments."""
 
 from __future__ import annotations
 
@@ -26,8 +26,7 @@ def head(
     return SegmentHeader(ID, lineage, epoch, after, revision)
 
 
-def test_a_name_says_where_a_piece_belongs() -> None:
-    """Cluster, the end of its lineage, epoch, both revisions, and what the bytes must be."""
+def test_segment_name_round_trips() -> None:
     name = build_segment_name(head(4700, 4711, epoch=3), DIGEST)
     assert name == (
         "heroctl-c3f9a1b2c4d5-r000000004711-after-000000004700-g2-cdcdcdcdcdcdcdcd"
@@ -39,8 +38,7 @@ def test_a_name_says_where_a_piece_belongs() -> None:
     assert parse_archive_name(name) is None
 
 
-def test_any_piece_has_a_name_that_destinations_take() -> None:
-    """Also the longest one, with a restore id that somebody chose."""
+def test_longest_segment_name_is_a_valid_object_name() -> None:
     lineage = ((10**10 - 1, "a-" * 32),)
     name = build_segment_name(head(10**17, 10**18 - 1, epoch=10**10 - 1, lineage=lineage), DIGEST)
     found = parse_segment_name(name)
@@ -48,8 +46,8 @@ def test_any_piece_has_a_name_that_destinations_take() -> None:
     assert (found.restore_id, found.revision) == ("a-" * 32, 10**18 - 1)
 
 
-def test_listings_have_them_in_the_order_of_revisions() -> None:
-    """Whatever generation and epoch. So a listing can begin behind a revision."""
+def test_names_sort_by_revision() -> None:
+    """A listing can therefore start after a given revision."""
     tenth = (*LINEAGE, (10, "ef" * 8))
     heads = [head(9, 99), head(99, 1000, 9), head(1000, 10**6, 10, tenth), head(10, 10**7)]
     names = [build_segment_name(each, DIGEST) for each in heads]
@@ -74,6 +72,5 @@ def test_listings_have_them_in_the_order_of_revisions() -> None:
         build_segment_name(head(3, 2), DIGEST),
     ],
 )
-def test_foreign_objects_have_no_such_name(name: str) -> None:
-    """What somebody else put there is never taken for ours; each piece goes forward."""
+def test_foreign_or_backward_name_is_not_parsed(name: str) -> None:
     assert parse_segment_name(name) is None

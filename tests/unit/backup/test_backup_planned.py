@@ -1,4 +1,4 @@
-"""Runs as people ask for them."""
+"""Tests for requesting and observing backup runs."""
 
 from __future__ import annotations
 
@@ -24,8 +24,7 @@ def planned(
     return Planned(replicator, node.backups, block, node="memory", local=local, sent=sent)
 
 
-def test_the_timetable_has_the_next_five_times(node: BackedUp) -> None:
-    """In words with the time zone, and as the leader will really begin."""
+def test_timetable_has_the_next_five_times_with_jitter(node: BackedUp) -> None:
     table = planned(node).timetable()
     assert table.words == "every 6 hours at minute 0 (UTC)"
     assert len(table.next_ms) == 5
@@ -33,8 +32,7 @@ def test_the_timetable_has_the_next_five_times(node: BackedUp) -> None:
     assert all(0 <= late_ms <= 600_000 for late_ms in lates) and any(lates)
 
 
-def test_only_one_run_is_asked_for_at_a_time(node: BackedUp) -> None:
-    """The same request, sent again, is the same run. The audit log says who it was."""
+def test_run_request_is_idempotent_exclusive_and_audited(node: BackedUp) -> None:
     node.planner.run_due()
     request_id = node.clock.time_ms().to_bytes(6) + bytes(10)
     asked = planned(node).request_run(request_id=request_id, actor=replace(OPERATOR, name="alice"))
@@ -49,8 +47,7 @@ def test_only_one_run_is_asked_for_at_a_time(node: BackedUp) -> None:
     assert [p.run.by_hand for p in planned(node).runs()] == [True, False]
 
 
-def test_a_run_that_another_node_took_is_found(node: BackedUp) -> None:
-    """Also by a node that has not applied it yet; without a quorum that node says try again."""
+def test_lagging_node_finds_a_run_requested_elsewhere(node: BackedUp) -> None:
     run = planned(node).request_run().run
     replicator = node.node.replicator
     replicator.fall_behind()
@@ -64,8 +61,7 @@ def test_a_run_that_another_node_took_is_found(node: BackedUp) -> None:
         planned(node).progress(run.name)
 
 
-def test_who_has_no_backups_is_told_how_to_have_some(node: BackedUp) -> None:
-    """And nobody asks without the right, or for a run that never was."""
+def test_disabled_denied_and_unknown_runs_are_errors(node: BackedUp) -> None:
     with pytest.raises(UsageError, match=r"backup\.enabled is false"):
         planned(node, Backup()).request_run()
     with pytest.raises(CommandRejected, match="may not write backup"):
@@ -74,8 +70,7 @@ def test_who_has_no_backups_is_told_how_to_have_some(node: BackedUp) -> None:
         planned(node).progress("1-1")
 
 
-def test_a_paused_cluster_says_so_at_once(node: BackedUp) -> None:
-    """Nobody would begin the run until somebody resumes, so it is not even noted."""
+def test_paused_cluster_refuses_a_run_request(node: BackedUp) -> None:
     node.backups.change(PAUSED, lambda _: {})
     with pytest.raises(RecoveryError, match="the cluster is paused") as refused:
         planned(node).request_run()
@@ -83,8 +78,7 @@ def test_a_paused_cluster_says_so_at_once(node: BackedUp) -> None:
     assert planned(node).runs() == []
 
 
-def test_the_node_that_stores_a_copy_says_how_far_it_is(node: BackedUp) -> None:
-    """For the bar of who waits; other nodes know the states only."""
+def test_only_the_uploading_node_reports_sent_bytes(node: BackedUp) -> None:
     node.planner.run_due()
     node.store()
     [here] = planned(node, sent=node.tally.sent).runs()

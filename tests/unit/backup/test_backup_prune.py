@@ -1,4 +1,4 @@
-"""What retention does at real destinations: a folder, and an S3 server over TLS."""
+"""Tests for retention at a real directory and an S3 server over TLS."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[S3Server]:
 
 @pytest.fixture(params=["local", "s3"])
 def storage(request: pytest.FixtureRequest, tmp_path: Path) -> BackupStorage:
-    """Each test has a prefix or a folder of its own."""
+    """Give each test its own prefix or directory."""
     if request.param == "s3":
         server: S3Server = request.getfixturevalue("server")
         return open_storage(server.storage("far", prefix=f"{tmp_path.name}/"))
@@ -47,8 +47,7 @@ def storage(request: pytest.FixtureRequest, tmp_path: Path) -> BackupStorage:
     return open_storage(model.Storage("local", "far", path=tmp_path / "far"))
 
 
-def test_a_new_verified_backup_lets_old_ones_go(shop: Shop, storage: BackupStorage) -> None:
-    """Objects and their records; once for each run."""
+def test_new_verified_backup_triggers_pruning_once(shop: Shop, storage: BackupStorage) -> None:
     names = shop.fill(storage, range(7))
     retention = shop.retention(storage)
     retention.prune_due()
@@ -74,9 +73,7 @@ def test_nothing_is_deleted_while_a_record_cannot_be_decoded(shop: Shop, name: s
 
 
 @pytest.mark.parametrize("is_clock_ahead", [False, True])
-def test_a_time_that_is_ahead_makes_no_backup_old(shop: Shop, *, is_clock_ahead: bool) -> None:
-    """Neither the state's, for years after one wrong clock, nor that of this machine: what is a day
-    old stays, however few others would go with it."""
+def test_time_that_is_ahead_expires_no_backup(shop: Shop, *, is_clock_ahead: bool) -> None:
     storage, now_ms = MemoryStorage("far"), shop.clock.time_ms()
     names = shop.fill(storage, range(5))
     if is_clock_ahead:
@@ -89,9 +86,7 @@ def test_a_time_that_is_ahead_makes_no_backup_old(shop: Shop, *, is_clock_ahead:
     assert names_at(storage) == set(names)
 
 
-def test_objects_of_others_stay(shop: Shop, storage: BackupStorage, tmp_path: Path) -> None:
-    """Another cluster's in the same place, one whose metadata say that it is
-    another's although its name does not, and a file of somebody."""
+def test_foreign_objects_are_kept(shop: Shop, storage: BackupStorage, tmp_path: Path) -> None:
     shop.fill(storage, range(6))
     theirs = shop.put(storage, outline_of(99, THEIRS))
     disguised = outline_of(98)
@@ -107,8 +102,7 @@ def test_objects_of_others_stay(shop: Shop, storage: BackupStorage, tmp_path: Pa
     assert {theirs, name, "notes.txt"} <= names_at(storage)
 
 
-def test_a_cluster_whose_id_begins_like_ours_is_another_one(shop: Shop) -> None:
-    """A name has only the first digits of the id; the metadata have all."""
+def test_cluster_with_the_same_id_prefix_is_foreign(shop: Shop) -> None:
     storage = MemoryStorage("far")
     shop.fill(storage, range(6))
     twin = shop.put(storage, outline_of(99, OURS[:12] + "ff" * 10))
@@ -117,7 +111,6 @@ def test_a_cluster_whose_id_begins_like_ours_is_another_one(shop: Shop) -> None:
 
 
 def test_each_destination_waits_for_its_own_copy(shop: Shop) -> None:
-    """A new backup that is verified elsewhere lets nothing go here."""
     storage = MemoryStorage("far")
     shop.fill(storage, range(1, 8))
     newest = shop.remember(outline_of(0), local=CopyState.OK, far=CopyState.PENDING)
@@ -127,21 +120,16 @@ def test_each_destination_waits_for_its_own_copy(shop: Shop) -> None:
     assert len(names_at(storage)) == 7
 
 
-def test_many_go_without_a_look_at_the_runs_for_each(
-    shop: Shop, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Each deletion changes the records, so all of them would be read again: for thousands of old
-    backups that takes most of the time."""
+def test_bulk_delete_reads_the_runs_once(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     storage = MemoryStorage("far")
-    names, looks, runs = shop.fill(storage, range(12)), [], shop.backups.runs
-    monkeypatch.setattr(shop.backups, "runs", lambda: looks.append(1) or runs())
+    names, reads, runs = shop.fill(storage, range(12)), [], shop.backups.runs
+    monkeypatch.setattr(shop.backups, "runs", lambda: reads.append(1) or runs())
     retention = shop.retention(storage)
     assert retention.delete(names[2:]).names == tuple(names[2:])
-    assert len(looks) == 1
+    assert len(reads) == 1
 
 
-def test_a_paused_cluster_deletes_nothing(shop: Shop) -> None:
-    """After a restore somebody has to look first."""
+def test_paused_cluster_deletes_nothing(shop: Shop) -> None:
     storage = MemoryStorage("far")
     shop.fill(storage, range(7))
     retention = shop.retention(storage)
@@ -154,15 +142,14 @@ def test_a_paused_cluster_deletes_nothing(shop: Shop) -> None:
 
 
 @pytest.mark.system
-def test_former_versions_go_when_they_are_asked_for(shop: Shop, tmp_path: Path) -> None:
-    """In a bucket with versions a deletion frees nothing; what is locked stays with its reason."""
+def test_noncurrent_versions_are_deleted_on_request(shop: Shop, tmp_path: Path) -> None:
     with run_minio(tmp_path) as running:
         storage = open_storage(running.create_bucket("kept", versions=True).storage())
         names = shop.fill(storage, range(8))
         retention = shop.retention(storage)
         done = retention.delete(retention.plan().deletes)
         assert set(done.names) == set(names[5:]) and done.keeps_versions
-        storage.delete(names[1])  # by somebody who should not
+        storage.delete(names[1])  # Simulate an unauthorized deletion.
         plan = retention.plan_versions()
         assert {strip_version(name) for name in plan.deletes} == set(names[5:])
         assert not retention.delete(plan.deletes).keeps_versions
@@ -174,9 +161,7 @@ def test_former_versions_go_when_they_are_asked_for(shop: Shop, tmp_path: Path) 
         assert "locked until" in shop.retention(locked).delete([version]).skipped[version]
 
 
-def test_more_objects_than_a_page_below_a_prefix(shop: Shop, server: S3Server) -> None:
-    """The old one stands behind a thousand others, and the same name exists beside the
-    prefix."""
+def test_listing_spans_pages_and_respects_the_prefix(shop: Shop, server: S3Server) -> None:
     storage = open_storage(server.storage("far", prefix="shop/eu/"))
     names = shop.fill(storage, range(5))
     old = shop.put(storage, outline_of(5))
@@ -186,7 +171,7 @@ def test_more_objects_than_a_page_below_a_prefix(shop: Shop, server: S3Server) -
     for path in others:
         path.touch()
     plan = shop.retention(storage).plan()
-    for path in others:  # the server would read all of them for each call
+    for path in others:  # The server would read them all on every call.
         path.unlink()
     assert plan.deletes == (old,)
     assert len(plan.verdicts) == 1006
@@ -195,10 +180,7 @@ def test_more_objects_than_a_page_below_a_prefix(shop: Shop, server: S3Server) -
     assert (folder.parent / old).exists()
 
 
-def test_a_renamed_node_cleans_up_what_the_old_name_left(
-    shop: Shop, storage: BackupStorage
-) -> None:
-    """At a destination everything belongs to the cluster."""
+def test_renamed_node_prunes_backups_of_its_old_name(shop: Shop, storage: BackupStorage) -> None:
     names = shop.fill(storage, range(1, 7))
     newest = outline_of(0)
     shop.put(storage, newest)
@@ -211,9 +193,7 @@ def test_a_renamed_node_cleans_up_what_the_old_name_left(
     assert names_at(storage) == {archive.name, *names[:4]}
 
 
-def test_each_node_cleans_up_its_own_folder(shop: Shop, tmp_path: Path) -> None:
-    """Also one that made no backup for a month, because another one leads; it leaves
-    the last ones there."""
+def test_each_node_prunes_its_own_directory(shop: Shop, tmp_path: Path) -> None:
     folder = tmp_path / "backups"
     folder.mkdir()
     own = open_storage(model.Storage("local", "local@n2", path=folder))
@@ -227,8 +207,7 @@ def test_each_node_cleans_up_its_own_folder(shop: Shop, tmp_path: Path) -> None:
     assert names_at(own) == set(names[:3])
 
 
-def test_only_the_node_that_made_it_cleans_up_a_shared_destination(shop: Shop) -> None:
-    """Two nodes would delete the same objects, and count each other's as missing."""
+def test_only_the_node_of_the_last_run_prunes_a_shared_destination(shop: Shop) -> None:
     storage = MemoryStorage("far")
     shop.fill(storage, range(7))
     shop.retention(storage, node="n2").prune_due()
@@ -236,8 +215,7 @@ def test_only_the_node_that_made_it_cleans_up_a_shared_destination(shop: Shop) -
 
 
 @pytest.mark.parametrize("right", ["list", "delete"])
-def test_credentials_that_may_only_write_are_a_warning_of_their_own(shop: Shop, right: str) -> None:
-    """The backup is saved, and everybody can see that the old ones stay."""
+def test_denied_list_or_delete_causes_a_warning(shop: Shop, right: str) -> None:
     storage = MemoryStorage("far")
     shop.fill(storage, range(7))
     storage.failures[right] = StorageDenied("far: AccessDenied")
@@ -249,8 +227,7 @@ def test_credentials_that_may_only_write_are_a_warning_of_their_own(shop: Shop, 
     assert "AccessDenied" in warning
 
 
-def test_who_may_only_write_leaves_old_ones_to_the_bucket(shop: Shop) -> None:
-    """A choice is no warning. Copies that nobody could confirm tell it."""
+def test_write_only_destination_causes_no_warning(shop: Shop) -> None:
     storage = MemoryStorage("far")
     [newest, *_] = shop.fill(storage, range(7))
     shop.backups.change_archive(newest, partial(with_copy, "far", Copy(CopyState.OK, NOW_MS)))
@@ -260,14 +237,14 @@ def test_who_may_only_write_leaves_old_ones_to_the_bucket(shop: Shop) -> None:
 
 
 class LockedStorage(MemoryStorage):
-    """With an object lock of a year."""
+    """A storage with a one-year object lock."""
 
     def head(self, name: str) -> ObjectHead:
         return replace(super().head(name), locked_until_ms=NOW_MS + 365 * DAY_MS)
 
 
-def test_what_the_bucket_deleted_is_missed_no_longer_than_it_was_to_be_kept(shop: Shop) -> None:
-    """Its own rules may come after ours: then nobody else would ever end the alert."""
+def test_missing_copy_is_forgotten_once_it_has_expired(shop: Shop) -> None:
+    """A lifecycle rule may have deleted it, and the alert would otherwise never end."""
     storage = MemoryStorage("far")
     names = shop.fill(storage, range(7))
     for name, day in ((names[6], 6), (names[4], 4)):
@@ -279,8 +256,7 @@ def test_what_the_bucket_deleted_is_missed_no_longer_than_it_was_to_be_kept(shop
     assert left[names[4]]["far"].state is CopyState.MISSING
 
 
-def test_a_locked_object_stays_and_says_until_when(shop: Shop) -> None:
-    """The bucket's own rules come first, and are no failure."""
+def test_locked_object_is_kept_with_its_lock_date(shop: Shop) -> None:
     storage = LockedStorage("far")
     names = shop.fill(storage, range(31))
     done = shop.retention(storage).delete((names[30],))
@@ -288,8 +264,7 @@ def test_a_locked_object_stays_and_says_until_when(shop: Shop) -> None:
     assert done.skipped == {names[30]: "locked until 2027-12-16T03:00:00Z"}
 
 
-def test_a_destination_that_does_not_answer_is_tried_again(shop: Shop) -> None:
-    """The next look does what this one could not."""
+def test_unavailable_destination_is_retried(shop: Shop) -> None:
     storage = MemoryStorage("far")
     shop.fill(storage, range(7))
     retention = shop.retention(storage)
@@ -301,8 +276,7 @@ def test_a_destination_that_does_not_answer_is_tried_again(shop: Shop) -> None:
     assert len(names_at(storage)) == 5
 
 
-def test_a_mistyped_policy_deletes_nothing_by_itself(shop: Shop) -> None:
-    """It waits for somebody who looks at the plan."""
+def test_mass_deletion_is_not_automatic(shop: Shop) -> None:
     storage = MemoryStorage("far")
     shop.fill(storage, range(30))
     shop.retention(storage, days=3).prune_due()
@@ -313,8 +287,7 @@ def test_a_mistyped_policy_deletes_nothing_by_itself(shop: Shop) -> None:
     )
 
 
-def test_the_clock_of_the_machine_does_not_decide(shop: Shop) -> None:
-    """While it is a year behind, the state's own time still says what is old."""
+def test_wall_clock_that_is_behind_does_not_affect_the_plan(shop: Shop) -> None:
     storage = MemoryStorage("far")
     shop.fill(storage, range(8))
     before = shop.retention(storage).plan()
@@ -323,8 +296,7 @@ def test_the_clock_of_the_machine_does_not_decide(shop: Shop) -> None:
     assert shop.retention(storage).plan() == before
 
 
-def test_a_failed_run_keeps_everything(shop: Shop) -> None:
-    """What is old may be all that there is."""
+def test_failed_run_keeps_everything(shop: Shop) -> None:
     storage = MemoryStorage("far")
     shop.fill(storage, range(8))
     shop.clock.advance(60)

@@ -1,4 +1,4 @@
-"""What retention does with the pieces of continuous backup."""
+"""Tests for the retention of change segments."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ from heroctl_core.snapshot.change_segment import SegmentHeader
 from tests.harness.memory_storage import MemoryStorage
 
 
-def piece(days_ago: float, cluster_id: str = OURS, generation: int = 1) -> str:
-    """The name of one with the changes of two hours; its state is that of outline_of(days_ago)."""
+def segment_name(days_ago: float, cluster_id: str = OURS, generation: int = 1) -> str:
+    """Return the name of a segment that ends at the state of outline_of(days_ago)."""
     revision = 10_000 - int(days_ago * 10)
     head = SegmentHeader(cluster_id, ((generation, "ab" * 8),), 1, revision - 1, revision)
     return build_segment_name(head, f"{revision:064x}")
@@ -32,7 +32,7 @@ def shop(tmp_path: Path) -> Shop:
 
 @pytest.fixture
 def far(shop: Shop) -> MemoryStorage:
-    """A destination with the backups of eight days, and its newest is the last run's."""
+    """Return a destination with eight days of backups, the newest from the last run."""
     storage = MemoryStorage("far", shop.clock)
     shop.fill(storage, range(8))
     return storage
@@ -40,40 +40,40 @@ def far(shop: Shop) -> MemoryStorage:
 
 @pytest.fixture
 def changes(shop: Shop) -> MemoryStorage:
-    """The pieces of eight days at the same destination, each from when it was cut."""
+    """Return eight days of segments at the same destination."""
     storage, days = MemoryStorage("far", shop.clock), [day / 2 for day in range(16)]
     for day in days:
         shop.clock.set_time_ms(NOW_MS - int(day * DAY_MS))
-        storage.put_bytes(piece(day), b"changes")
+        storage.put_bytes(segment_name(day), b"changes")
     shop.clock.set_time_ms(NOW_MS)
     return storage
 
 
-def test_pieces_go_when_the_snapshot_before_the_window_has_them(
+def test_segments_covered_by_the_base_snapshot_are_deleted(
     shop: Shop, far: MemoryStorage, changes: MemoryStorage
 ) -> None:
-    """Any moment of three days can be restored: the snapshot of three days ago stays, and what
-    came after it."""
     retention = shop.retention(far, days=1, changes=changes, changes_days=3)
     retention.prune_due()
     retention.prune_due()
-    assert names_at(changes) == {piece(day / 2) for day in range(6)}
+    assert names_at(changes) == {segment_name(day / 2) for day in range(6)}
     assert names_at(far) == {build_archive_record(outline_of(day)).name for day in range(4)}
     assert shop.backups.pruned()["far"].warning is None
 
 
-def test_only_old_pieces_of_this_cluster_go(shop: Shop, changes: MemoryStorage) -> None:
-    """Not those of others in the same place, nor what a cluster that went back sends now, nor what
-    a later generation has."""
+def test_only_old_segments_of_this_cluster_are_deleted(shop: Shop, changes: MemoryStorage) -> None:
     base = build_archive_name("shop", OURS, 2, 9_970, NOW_MS - 3 * DAY_MS, "ab" * 32)
     since_ms = NOW_MS - 3 * DAY_MS
-    going = [piece(5), piece(4, generation=2), piece(3, generation=2) + "?versionId=1"]
+    going = [
+        segment_name(5),
+        segment_name(4, generation=2),
+        segment_name(3, generation=2) + "?versionId=1",
+    ]
     staying = [
-        piece(2),
-        piece(5, THEIRS),
-        piece(5, "00" * 5 + "ff" * 11),
-        piece(5, generation=3),
-        piece(5) + ".txt",
+        segment_name(2),
+        segment_name(5, THEIRS),
+        segment_name(5, "00" * 5 + "ff" * 11),
+        segment_name(5, generation=3),
+        segment_name(5) + ".txt",
         "a.txt",
         "z.txt",
     ]
@@ -91,16 +91,14 @@ def test_only_old_pieces_of_this_cluster_go(shop: Shop, changes: MemoryStorage) 
     )
 
 
-def test_pieces_that_stay_are_not_listed(shop: Shop) -> None:
-    """A week has sixty thousand, and somebody may wait for the answer."""
+def test_listing_stops_at_the_first_retained_segment(shop: Shop) -> None:
     base = build_archive_name("shop", OURS, 1, 9_970, NOW_MS - 3 * DAY_MS, "ab" * 32)
-    listed = iter([ListedObject(piece(day), 1, 0) for day in (5, 4, 3, 2, 1, 0)])
+    listed = iter([ListedObject(segment_name(day), 1, 0) for day in (5, 4, 3, 2, 1, 0)])
     assert len(plan_segment_deletion(listed, base, NOW_MS, OURS).deletes) == 3
-    assert [each.name for each in listed] == [piece(1), piece(0)]
+    assert [each.name for each in listed] == [segment_name(1), segment_name(0)]
 
 
-def test_without_continuous_backup_nobody_looks(shop: Shop, far: MemoryStorage) -> None:
-    """It costs no request, and needs no right that was not given."""
+def test_segments_are_not_listed_without_continuous_backup(shop: Shop, far: MemoryStorage) -> None:
     changes = MemoryStorage("far")
     changes.failures["list"] = StorageDenied("far: AccessDenied")
     retention = shop.retention(far, changes=changes)
@@ -111,10 +109,9 @@ def test_without_continuous_backup_nobody_looks(shop: Shop, far: MemoryStorage) 
 
 
 @pytest.mark.parametrize("days", [1, 5])
-def test_doubts_about_snapshots_keep_all_pieces(
+def test_failed_run_keeps_all_segments(
     shop: Shop, far: MemoryStorage, changes: MemoryStorage, days: int
 ) -> None:
-    """Also when no snapshot would go: after a run that failed nothing is old."""
     before = names_at(changes)
     shop.clock.advance(60)
     shop.ran(None)
@@ -126,10 +123,9 @@ def test_doubts_about_snapshots_keep_all_pieces(
     assert names_at(changes) == before
 
 
-def test_a_key_that_cannot_delete_is_told_of_once(
+def test_denied_segment_deletion_is_not_retried_for_each(
     shop: Shop, far: MemoryStorage, changes: MemoryStorage
 ) -> None:
-    """Then a rule of the bucket has to; it is not tried for each of thousands, nor every minute."""
     tried = list[str]()
 
     def deny(name: str) -> None:
@@ -147,8 +143,7 @@ def test_a_key_that_cannot_delete_is_told_of_once(
     assert len(tried) <= 8
 
 
-def test_deleting_goes_on_where_it_was_cut_off() -> None:
-    """After an outage, and after the time that a turn has."""
+def test_deletion_resumes_after_an_outage_or_time_limit() -> None:
     storage, names = MemoryStorage("far"), [f"{number:03}" for number in range(100)]
     for name in names:
         storage.put_bytes(name, b"")

@@ -1,4 +1,4 @@
-"""What would be lost if everything burned now, also without continuous backup."""
+"""Tests for the recovery point, with and without continuous backup."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ HOUR_S = 3600
 
 
 def archive(hours: int, **states: CopyState) -> Archive:
-    """One that is so old, with a copy at each destination."""
+    """Return an archive of the given age with a copy at each named destination."""
     made_ms = NOW_MS - hours * HOUR_S * 1000
     copies = {name: Copy(state, made_ms) for name, state in states.items()}
     return Archive(f"a-{hours}", "id", 1, 1, made_ms, 1000, "00", copies=copies)
@@ -49,16 +49,14 @@ ARCHIVES = (archive(4, near=OK, far=PENDING), archive(28, near=OK, far=OK))
         ),
     ],
 )
-def test_the_newest_snapshot_that_outlives_the_nodes_counts(
+def test_newest_snapshot_that_survives_the_nodes_counts(
     destinations: list[str], offsite: list[str], seconds: int | None, text: str
 ) -> None:
-    """A copy that is on its way is none, and one on a node burns with it."""
     found = compute_recovery_point(None, ARCHIVES, destinations, offsite, NOW_MS)
     assert (found.seconds, found.text) == (seconds, text)
 
 
-def test_changes_that_were_sent_count_more() -> None:
-    """Until they are there, the snapshot does."""
+def test_sent_changes_take_precedence_over_the_snapshot() -> None:
     for sent, seconds in ((0, 28 * HOUR_S), (7, 8)):
         exposure = DestinationLag("far", NOW_MS - 7_200, sent, NOW_MS)
         outlook = LagSummary((exposure,), ["far"], NOW_MS, leads=True, has_leader=True)

@@ -1,4 +1,4 @@
-"""What retention deletes, what it leaves, and the reasons that it gives."""
+"""Tests for retention plans and their reasons."""
 
 from __future__ import annotations
 
@@ -17,19 +17,19 @@ MONTH = Policy(retention_days=30, keep_at_least=3)
 
 
 def archive(days_ago: float, *, cluster_id: str = OURS, revision: int | None = None) -> str:
-    """The name of a backup of a cluster whose revision grows by ten each day."""
+    """Return a backup name for a cluster whose revision grows by ten each day."""
     created_ms = NOW_MS - int(days_ago * DAY_MS)
     revision = 10_000 - int(days_ago * 10) if revision is None else revision
     return build_archive_name("shop", cluster_id, 1, revision, created_ms, f"{revision:064x}")
 
 
 def daily(days: int, *, newest: int = 0) -> list[str]:
-    """A backup of each day, the newest first."""
+    """Return one backup name per day, newest first."""
     return [archive(age) for age in range(newest, newest + days)]
 
 
 def run(made: str | None, days_ago: float = 0) -> Run:
-    """The run that made an archive, or failed."""
+    """Return the run that made an archive, or a failed one."""
     began_ms = NOW_MS - int(days_ago * DAY_MS)
     state = RunState.DONE if made else RunState.FAILED
     return Run(began_ms, began_ms, "n1", "m1", state=state, archive=made)
@@ -38,18 +38,17 @@ def run(made: str | None, days_ago: float = 0) -> Run:
 def plan(
     names: list[str], policy: Policy = MONTH, now_ms: int = NOW_MS, **known: object
 ) -> RetentionPlan:
-    """The plan when every copy is verified and the last run made the first of them."""
+    """Plan retention with every copy verified and the first name from the last run."""
     facts = {"cluster_id": OURS, "verified": set(names), "last_run": run(names[0]), **known}
     return plan_retention(names, policy, now_ms, **facts)  # type: ignore[arg-type]
 
 
 def reason(found: RetentionPlan, name: str) -> str:
-    """What a plan says about an object."""
+    """Return the plan's reason for an object."""
     return next(verdict.reason for verdict in found.verdicts if verdict.name == name)
 
 
-def test_what_is_older_than_retention_days_is_deleted() -> None:
-    """The guide's rule, day by day: each new backup lets one go."""
+def test_backups_older_than_retention_days_are_deleted() -> None:
     names = daily(32)
     found = plan(names)
     assert found.deletes == (names[31], names[30])
@@ -58,37 +57,42 @@ def test_what_is_older_than_retention_days_is_deleted() -> None:
     assert (found.blocked, found.doubt) == (None, None)
 
 
-def a_test(verdict: Verdict, archive: str | None = None, days_ago: float = 0) -> RestoreTest:
-    """A restore test of an archive that ended so."""
+def make_restore_test(
+    verdict: Verdict, archive: str | None = None, days_ago: float = 0
+) -> RestoreTest:
     began_ms = NOW_MS - int(days_ago * DAY_MS)
     return RestoreTest(began_ms, began_ms, verdict, archive)
 
 
-def test_after_a_failed_restore_test_the_last_good_backup_stays() -> None:
-    """Nobody knows whether anything newer can be restored. What is older than it may go."""
+def test_failed_restore_test_holds_backups_since_the_last_pass() -> None:
     names = daily(60)
-    failed = [a_test(Verdict.FAILED, names[0]), a_test(Verdict.FAILED, names[31], 31)]
-    tests = [*failed, a_test(Verdict.PASSED, names[40], 40), a_test(Verdict.PASSED, names[50], 50)]
+    failed = [
+        make_restore_test(Verdict.FAILED, names[0]),
+        make_restore_test(Verdict.FAILED, names[31], 31),
+    ]
+    tests = [
+        *failed,
+        make_restore_test(Verdict.PASSED, names[40], 40),
+        make_restore_test(Verdict.PASSED, names[50], 50),
+    ]
     found = plan(names, tests=tests)
     assert found.deletes == tuple(reversed(names[41:]))
     assert "until a restore test passes" in reason(found, names[40])
     assert "until a restore test passes" in reason(found, names[35])
     assert plan(names, tests=failed).deletes == ()
-    assert plan(names, tests=[a_test(Verdict.PASSED, names[0]), *tests]) == plan(names)
+    assert plan(names, tests=[make_restore_test(Verdict.PASSED, names[0]), *tests]) == plan(names)
 
 
 @pytest.mark.parametrize("verdict", [Verdict.ERROR, Verdict.CANNOT_TEST])
-def test_a_restore_test_without_a_verdict_says_nothing_of_backups(verdict: Verdict) -> None:
-    """What counts is the one before it."""
-    names, unknown = daily(40), a_test(verdict)
+def test_inconclusive_restore_test_is_ignored(verdict: Verdict) -> None:
+    names, unknown = daily(40), make_restore_test(verdict)
     assert plan(names, tests=[unknown]) == plan(names)
-    assert plan(names, tests=[unknown, a_test(Verdict.PASSED, names[5])]) == plan(names)
-    assert plan(names, tests=[unknown, a_test(Verdict.FAILED, names[5])]).deletes == ()
+    assert plan(names, tests=[unknown, make_restore_test(Verdict.PASSED, names[5])]) == plan(names)
+    assert plan(names, tests=[unknown, make_restore_test(Verdict.FAILED, names[5])]).deletes == ()
 
 
-def test_former_versions_go_by_the_rules_of_what_is_there() -> None:
-    """But never one whose object is there, which may be forged; and at once when the same backup is
-    there with another key, since the old key still opens it."""
+def test_noncurrent_versions_follow_the_same_policy() -> None:
+    """An overwritten version is kept, because the current object may be forged."""
     names = daily(32)
     rewrapped = names[2].replace("-00000000.tar.gz", "-ffffffff.tar.gz")
     present = [*names[:2], rewrapped, *names[3:6]]
@@ -106,8 +110,7 @@ def test_former_versions_go_by_the_rules_of_what_is_there() -> None:
     assert blocked.blocked and not blocked.deletes
 
 
-def test_a_name_does_not_decide_which_is_newest() -> None:
-    """A renamed cluster's new backups have names that come first."""
+def test_newest_backup_is_not_chosen_by_name() -> None:
     renamed = build_archive_name("a-new-name", OURS, 1, 10_000, NOW_MS, "0" * 64)
     old = [archive(age) for age in (40, 50, 60)]
     found = plan([renamed, *old], Policy(30, 1))
@@ -115,15 +118,13 @@ def test_a_name_does_not_decide_which_is_newest() -> None:
     assert reason(found, renamed) == "the newest verified one"
 
 
-def test_the_node_that_made_it_does_not_matter() -> None:
-    """Neither names nor records of the node are looked at."""
+def test_node_of_the_last_run_does_not_matter() -> None:
     names = daily(32)
     elsewhere = Run(NOW_MS, NOW_MS, "renamed", "m2", state=RunState.DONE, archive=names[0])
     assert plan(names, last_run=elsewhere) == plan(names)
 
 
-def test_objects_of_others_are_never_touched() -> None:
-    """Another cluster's backups in the same bucket, and files of people."""
+def test_foreign_objects_are_never_deleted() -> None:
     theirs = archive(400, cluster_id=THEIRS)
     names = [*daily(32), theirs, "notes.txt", "heroctl-shop.tar.gz"]
     found = plan(names)
@@ -132,8 +133,7 @@ def test_objects_of_others_are_never_touched() -> None:
     assert reason(found, "notes.txt") == "not a HeroCtl snapshot"
 
 
-def test_backups_that_fail_for_weeks_leave_all_old_ones() -> None:
-    """Age alone would have deleted them all."""
+def test_failing_backups_block_deletion() -> None:
     names = daily(40, newest=60)
     found = plan(names, last_run=run(None))
     assert found.deletes == ()
@@ -142,31 +142,27 @@ def test_backups_that_fail_for_weeks_leave_all_old_ones() -> None:
     )
 
 
-def test_a_copy_that_nobody_read_back_permits_nothing() -> None:
-    """The new backup must be verified at this destination, and one of them at least."""
+def test_unverified_newest_copy_blocks_deletion() -> None:
     names = daily(32)
     assert plan(names, verified=set(names[1:])).blocked is not None
     nothing = plan(names, verified=set(), last_run=None)
     assert nothing.blocked == "no backup is verified here yet"
 
 
-def test_keep_at_least_prefers_verified_ones() -> None:
-    """A retention shorter than the schedule's interval leaves that many good ones."""
+def test_keep_at_least_prefers_verified_backups() -> None:
     names = [archive(30 * month) for month in range(6)]
     found = plan(names, Policy(7, 3), verified={names[0], names[3], names[4]})
     assert set(found.deletes) == {names[1], names[2], names[5]}
     assert reason(found, names[4]) == "one of the 3 that always stay"
 
 
-def test_an_empty_policy_is_refused() -> None:
-    """It would mean everything."""
+def test_policy_that_keeps_nothing_is_rejected() -> None:
     for days, least in ((0, 3), (30, 0), (-1, 1)):
         with pytest.raises(ConfigError, match="would delete every backup"):
             Policy(days, least)
 
 
-def test_a_mistyped_policy_needs_a_yes() -> None:
-    """3 instead of 30 days is no reason to lose a month at once."""
+def test_much_shorter_policy_needs_confirmation() -> None:
     found = plan(daily(30), Policy(3, 1))
     assert len(found.deletes) == 27
     assert found.doubt == (
@@ -174,9 +170,7 @@ def test_a_mistyped_policy_needs_a_yes() -> None:
     )
 
 
-def test_a_clock_that_is_ahead_needs_a_yes() -> None:
-    """A leader's first entry takes its clock as it is, and all backups look old. A long
-    pause looks the same."""
+def test_clock_jump_forward_needs_confirmation() -> None:
     names = [archive(0), *daily(30, newest=400)]
     found = plan(names)
     assert len(found.deletes) == 28
@@ -184,8 +178,7 @@ def test_a_clock_that_is_ahead_needs_a_yes() -> None:
 
 
 @pytest.mark.parametrize("days", [2, 365])
-def test_nothing_is_deleted_when_the_clock_went_back(days: int) -> None:
-    """Neither when the newest backup is of tomorrow, nor the last run."""
+def test_nothing_is_deleted_after_the_clock_went_back(days: int) -> None:
     names = daily(40)
     found = plan(names, now_ms=NOW_MS - days * DAY_MS)
     assert found.deletes == ()
@@ -195,8 +188,7 @@ def test_nothing_is_deleted_when_the_clock_went_back(days: int) -> None:
 
 
 @pytest.mark.parametrize("is_known", [True, False])
-def test_a_backup_of_a_clock_that_went_back_lets_nothing_go(*, is_known: bool) -> None:
-    """Its own date is no later than now, by the state's time or by that clock."""
+def test_backdated_newest_backup_needs_confirmation(*, is_known: bool) -> None:
     behind = archive(7, revision=10_001)
     now_ms = NOW_MS if is_known else NOW_MS - 7 * DAY_MS
     found = plan([behind, *daily(50)], now_ms=now_ms, last_run=run(behind, days_ago=7))
@@ -208,9 +200,7 @@ def test_a_backup_of_a_clock_that_went_back_lets_nothing_go(*, is_known: bool) -
     assert plan([repaired, behind, *daily(50)], now_ms=NOW_MS + DAY_MS).doubt is None
 
 
-def test_one_backup_of_a_wrong_future_does_not_stop_retention() -> None:
-    """It was made while a clock was a year ahead. It stays; newer states show that the
-    time is right again: two of them, for one may as well be what is wrong."""
+def test_future_dated_backup_is_kept_and_doubt_ends_later() -> None:
     future = archive(-365, revision=9_995)
     names = [*daily(32), future]
     found = plan(names)
@@ -220,15 +210,13 @@ def test_one_backup_of_a_wrong_future_does_not_stop_retention() -> None:
     assert plan([archive(-1), *names], now_ms=NOW_MS + DAY_MS).doubt is None
 
 
-def test_the_newest_state_stays_also_with_an_old_date() -> None:
-    """A clock that was a year behind makes the newest backup look old."""
+def test_newest_state_is_kept_despite_an_old_date() -> None:
     behind = archive(365, revision=10_001)
     names = [behind, *daily(5, newest=1)]
     assert behind not in plan(names).deletes
 
 
-def test_the_last_of_each_period_stays() -> None:
-    """Days, weeks, months and years with a backup are counted, in UTC; reasons name them."""
+def test_last_backup_of_each_period_is_kept() -> None:
     names = daily(800)
     keep = Keep(daily=2, weekly=2, monthly=3, yearly=5)
     found = plan(names, Policy(1, 1, keep))

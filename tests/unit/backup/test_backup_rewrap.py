@@ -1,4 +1,4 @@
-"""Another key for all archives at a destination, whenever it was interrupted."""
+"""Tests for rewrapping archives at a destination, including interruptions."""
 
 from __future__ import annotations
 
@@ -30,8 +30,8 @@ OLD, NEW = BackupKey(bytes(32), source="old.key"), BackupKey(bytes(range(32)), s
 HEADER = ManifestHeader("prod", "c" * 32, ((1, "ab"),), 1, 41, 57, 3, 10**12, 10**12, "node-1")
 
 
-def stored(storage: BackupStorage, folder: Path, header: ManifestHeader = HEADER) -> str:
-    """The name of an archive of the old key that is at the destination."""
+def store_old_archive(storage: BackupStorage, folder: Path, header: ManifestHeader = HEADER) -> str:
+    """Store an archive for the old key and return its name."""
     path = folder / "archive"
     sections = [Section(name, 1, []) for name in SECTIONS if name != DIGESTS]
     write_archive(path, sections, header, [OLD], folder, overwrite=True)
@@ -45,8 +45,8 @@ def names(storage: BackupStorage) -> list[str]:
     return [listed.name for listed in storage.list()]
 
 
-def opened(storage: BackupStorage, name: str, key: BackupKey, folder: Path) -> None:
-    """Nothing when the key opens all of the object."""
+def assert_opens(storage: BackupStorage, name: str, key: BackupKey, folder: Path) -> None:
+    """Download the object and verify it with `key`."""
     path = folder / "fetched"
     with path.open("wb") as sink:
         storage.get(name, sink)
@@ -54,15 +54,13 @@ def opened(storage: BackupStorage, name: str, key: BackupKey, folder: Path) -> N
         archive.verify()
 
 
-def test_it_is_stored_anew_and_says_so(tmp_path: Path) -> None:
-    """Under the name that its digest gives, with metadata that fit; the old object is gone, and a
-    second run finds nothing to do, nor to fetch."""
+def test_rewrap_stores_under_a_new_name_and_is_idempotent(tmp_path: Path) -> None:
     storage = MemoryStorage()
-    old = stored(storage, tmp_path)
+    old = store_old_archive(storage, tmp_path)
     new = rewrap_object(storage, old, [NEW, OLD], [NEW])
     assert new is not None and names(storage) == [new] != [old]
     assert read_metadata(new, storage.head(new).metadata) is not None
-    opened(storage, new, NEW, tmp_path)
+    assert_opens(storage, new, NEW, tmp_path)
     storage.failures["get"] = StorageUnavailable("nobody may fetch")
     assert rewrap_object(storage, new, [NEW], [NEW]) is None
 
@@ -71,72 +69,66 @@ def test_it_is_stored_anew_and_says_so(tmp_path: Path) -> None:
     ("step", "error"),
     [("get", StorageUnavailable), ("put", StorageDenied), ("delete", StorageDenied)],
 )
-def test_the_next_run_goes_on(
+def test_interrupted_rewrap_is_completed_by_the_next_run(
     tmp_path: Path, step: str, error: Callable[[str], StorageDenied]
 ) -> None:
-    """Wherever it ended there is an archive that opens, and the next run leaves exactly one: the
-    same bytes as if nothing had happened."""
     storage = MemoryStorage()
-    old = stored(storage, tmp_path)
+    old = store_old_archive(storage, tmp_path)
     storage.failures[step] = error("for now")
     with pytest.raises((StorageDenied, StorageUnavailable), match="for now"):
         rewrap_object(storage, old, [NEW, OLD], [NEW.recipient])
     assert old in names(storage)
     storage.failures.clear()
-    opened(storage, old, OLD, tmp_path)
+    assert_opens(storage, old, OLD, tmp_path)
     new = rewrap_object(storage, old, [NEW, OLD], [NEW.recipient])
     assert names(storage) == [new]
 
 
-def test_the_old_one_stays_until_the_new_one_is_known_to_be_there(tmp_path: Path) -> None:
-    """A gateway that forgets what stands beside an object: nobody would take it for an archive."""
+def test_old_object_is_kept_until_the_new_one_is_confirmed(tmp_path: Path) -> None:
 
     class Forgetful(MemoryStorage):
         def put(self, name: str, source: Path, *_: object) -> None:
             super().put(name, source, {})
 
     storage = MemoryStorage()
-    old = stored(storage, tmp_path)
+    old = store_old_archive(storage, tmp_path)
     storage.__class__ = Forgetful
     with pytest.raises(Damaged, match="the digest None, not"):
         rewrap_object(storage, old, [NEW, OLD], [NEW])
     assert old in names(storage)
 
 
-def test_without_the_old_key_nothing_changes(tmp_path: Path) -> None:
-    """The message names the object and both ids."""
+def test_missing_old_key_changes_nothing(tmp_path: Path) -> None:
     storage = MemoryStorage()
-    old = stored(storage, tmp_path)
+    old = store_old_archive(storage, tmp_path)
     with pytest.raises(WrongKey, match=f"^memory/{old} needs key {OLD.key_id}.*{NEW.key_id}"):
         rewrap_object(storage, old, [NEW], [NEW])
     assert names(storage) == [old]
 
 
-def test_killed_anywhere(tmp_path: Path, killed: Killed) -> None:
-    """Before each fsync, rename and unlink: an archive that opens is there, and the next run leaves
-    exactly the new one."""
+def test_kill_at_any_point_leaves_a_readable_archive(tmp_path: Path, killed: Killed) -> None:
     count = 0
     while True:
         folder = tmp_path / str(count)
         folder.mkdir()
         storage = DirectoryStorage("disk", folder)
-        old = stored(storage, tmp_path)
+        old = store_old_archive(storage, tmp_path)
         was_killed = killed(partial(rewrap_object, storage, old, [NEW, OLD], [NEW]), count)
         for name in names(storage):
-            opened(storage, name, OLD if name == old else NEW, tmp_path)
+            assert_opens(storage, name, OLD if name == old else NEW, tmp_path)
         if not was_killed:
             break
         for name in names(storage):
             rewrap_object(storage, name, [NEW, OLD], [NEW])
         (new,) = names(storage)
         assert new != old
-        opened(storage, new, NEW, tmp_path)
+        assert_opens(storage, new, NEW, tmp_path)
         count += 1
     assert count > 10
 
 
 class Versioned(MemoryStorage):
-    """Keeps what is deleted."""
+    """A storage that keeps deleted objects as noncurrent versions."""
 
     def list(self, after: str = "") -> Iterator[ListedObject]:
         return (listed for listed in super().list(after) if VERSION_SEPARATOR not in listed.name)
@@ -151,13 +143,12 @@ class Versioned(MemoryStorage):
 
 
 @pytest.mark.parametrize("held", ["our key", "another key", "damage"])
-def test_a_former_version_goes_once_the_new_one_was_opened(tmp_path: Path, held: str) -> None:
-    """Anybody who may write there could have given an object the name that makes it needless: it
-    may be all that is left of a backup."""
+def test_old_version_is_deleted_only_after_verifying_the_new_one(tmp_path: Path, held: str) -> None:
+    """Any writer could forge the new name, and the old version may be the only backup left."""
     shop, storage = Shop(tmp_path), Versioned("far")
     shop.fill(storage, range(2))
     header = replace(HEADER, cluster_id=OURS, created_ms=NOW_MS - 1000, revision=9_999)
-    old = stored(storage, tmp_path, header)
+    old = store_old_archive(storage, tmp_path, header)
     new = rewrap_object(storage, old, [OLD], [NEW])
     assert new is not None
     if held == "damage":

@@ -26,14 +26,13 @@ from heroctl_core.state.secrets import list_ciphertexts, read_data_key_id
 from tests.harness.memory_node import KEY
 
 
-def test_failures_are_counted_from_zero(node: BackedUp) -> None:
-    """Prometheus sees no rise where a series begins with its first failure."""
+def test_failure_counters_start_at_zero(node: BackedUp) -> None:
+    """Prometheus sees no increase in a series that starts with its first failure."""
     assert node.tally.failures["near", "storage_unavailable"] == 0
     assert ("near", "storage_unavailable") in node.tally.failures
 
 
-def test_a_run_makes_an_archive_that_every_destination_gets(node: BackedUp) -> None:
-    """Copy 1 stays on the node; the others are confirmed, and the first one is opened."""
+def test_run_makes_an_archive_for_every_destination(node: BackedUp) -> None:
     node.node.jobs.put("web", {"image": "app:2"})
     run = node.planner.run_due()
     assert run is not None and run.state is RunState.DONE
@@ -47,10 +46,9 @@ def test_a_run_makes_an_archive_that_every_destination_gets(node: BackedUp) -> N
     assert node.backups.runs() == [run]
 
 
-def test_a_hook_that_fails_after_the_save_costs_no_backup(
+def test_failing_after_save_hook_does_not_fail_the_backup(
     node: BackedUp, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The archive is verified by then; what failed is in the log."""
 
     def fail(_: int) -> None:
         raise LookupError("nobody to tell")
@@ -63,11 +61,9 @@ def test_a_hook_that_fails_after_the_save_costs_no_backup(
     assert "the after_save hook of extension hooked failed" in caplog.text
 
 
-def test_backups_need_no_folder_for_temporary_files(
+def test_backup_does_not_use_the_temp_directory(
     node: BackedUp, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """TMPDIR may be read-only or full. What is under way is in the data folder, whose
-    room is watched."""
     monkeypatch.setattr(tempfile, "tempdir", "/proc/nowhere")
     node.planner.run_due()
     node.store()
@@ -75,8 +71,7 @@ def test_backups_need_no_folder_for_temporary_files(
     assert node.copy("near").opened_ms
 
 
-def test_a_full_disk_here_is_told_by_its_name(node: BackedUp) -> None:
-    """The copy is stored, and there is no room to open it: no word of a defect, but what to do."""
+def test_local_full_disk_is_named_in_the_copy_error(node: BackedUp) -> None:
     node.planner.run_due()
     before = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (100, before[1]))
@@ -87,8 +82,7 @@ def test_a_full_disk_here_is_told_by_its_name(node: BackedUp) -> None:
     assert "opened-near: file too large" in str(node.copy("near").error)
 
 
-def test_each_time_of_the_schedule_makes_another_archive(node: BackedUp) -> None:
-    """A name of its own. The second one is not opened within a week."""
+def test_each_scheduled_time_makes_a_new_archive(node: BackedUp) -> None:
     for _ in range(2):
         node.planner.run_due()
         node.store()
@@ -97,8 +91,7 @@ def test_each_time_of_the_schedule_makes_another_archive(node: BackedUp) -> None
     assert node.copy("near").verified_ms and node.copy("near").opened_ms is None
 
 
-def test_a_run_begins_when_it_is_due(node: BackedUp) -> None:
-    """To the second, jitter included, though nothing is read while nothing changes."""
+def test_run_starts_when_due_including_jitter(node: BackedUp) -> None:
     schedule, cluster_id = Schedule("0 3 * * *"), node.node.replicator.status().cluster_id
     planner = RunPlanner(node.node.replicator, node.backups, node.runner, schedule, jitter_s=600)
     planner.run_due()
@@ -113,10 +106,9 @@ def test_a_run_begins_when_it_is_due(node: BackedUp) -> None:
     assert run is not None and run.scheduled_ms == due_ms
 
 
-def test_a_failed_run_is_loud_and_tried_again(
+def test_failed_run_is_logged_recorded_and_retried(
     node: BackedUp, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The log has an error, the record the reason; nothing half is left."""
     node.folder.chmod(0o500)
     node.folder.rename(node.folder.with_name("gone"))
     run = node.planner.run_due()
@@ -130,10 +122,9 @@ def test_a_failed_run_is_loud_and_tried_again(
     assert again is not None and (again.state, again.attempt) == (RunState.DONE, 2)
 
 
-def test_a_destination_that_cannot_be_examined_keeps_no_backup_waiting(
+def test_failing_destination_task_is_logged(
     node: BackedUp, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The log says what is wrong where, and no more."""
     looked, closing = threading.Event(), threading.Event()
 
     def look() -> None:
@@ -147,8 +138,7 @@ def test_a_destination_that_cannot_be_examined_keeps_no_backup_waiting(
     assert "a backup task failed for far: no answer" in caplog.messages
 
 
-def test_nothing_begins_without_a_quorum(node: BackedUp) -> None:
-    """It is made up for once when the quorum is back. And only one at a time."""
+def test_no_run_starts_without_a_quorum(node: BackedUp) -> None:
     node.node.replicator.go_read_only()
     assert node.planner.run_due() is None
     node.clock.advance(3 * DAY_MS / 1000)
@@ -157,8 +147,7 @@ def test_nothing_begins_without_a_quorum(node: BackedUp) -> None:
     assert node.planner.run_due() is not None and node.planner.run_due() is None
 
 
-def test_a_new_leader_gives_up_what_the_old_one_began(node: BackedUp) -> None:
-    """And takes a new one at once."""
+def test_new_leader_abandons_and_retries_the_old_run(node: BackedUp) -> None:
     lost = node.planner.run_due()
     assert lost is not None
     running = replace(lost, state=RunState.RUNNING, member="other", node="n2", archive=None)
@@ -171,8 +160,7 @@ def test_a_new_leader_gives_up_what_the_old_one_began(node: BackedUp) -> None:
     )
 
 
-def test_a_state_that_went_back_replaces_no_good_backup(node: BackedUp) -> None:
-    """The copy is refused with a reason and a way out; a run by hand may accept it."""
+def test_rolled_back_state_is_not_uploaded_until_accepted(node: BackedUp) -> None:
     for name in ("a", "b", "c"):
         node.node.jobs.put(name, {})
     node.planner.run_due()
@@ -182,7 +170,7 @@ def test_a_state_that_went_back_replaces_no_good_backup(node: BackedUp) -> None:
     source = node.folder / newest.name
     told = {**build_metadata(outline(source)), "revision": str(newest.revision + 900)}
     node.stores["near"].put(ahead, source, told)
-    node.stores["far"].put(ahead, source, {})  # it has the name alone, which stops nothing
+    node.stores["far"].put(ahead, source, {})  # A name without metadata blocks nothing.
     node.clock.advance(DAY_MS / 1000)
     node.planner.run_due()
     node.store()
@@ -198,8 +186,8 @@ def test_a_state_that_went_back_replaces_no_good_backup(node: BackedUp) -> None:
     assert node.newest.accepts_older and node.copy("near").state is CopyState.OK
 
 
-def test_a_secret_that_does_not_open_stops_backups_until_it_is_put_again(node: BackedUp) -> None:
-    """Nobody can mend its former version then: it is left out, which the record says."""
+def test_undecryptable_secret_fails_backups_until_replaced(node: BackedUp) -> None:
+    """After that, its former version is left out and the run records this."""
     node.node.secrets.put("db", b"first")
     node.node.submit(PutSecret("db", Keyring.create().seal("db", b"lost"), {}, None)).result()
     run = node.planner.run_due()

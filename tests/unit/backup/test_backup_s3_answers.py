@@ -1,4 +1,4 @@
-"""What the refusals of S3 servers mean, in words that lead to the cause."""
+"""Tests for translating S3 error responses into messages and hints."""
 
 from __future__ import annotations
 
@@ -53,10 +53,9 @@ USER = "User: arn:aws:iam::123456789012:user/backup is not authorized to perform
         ),
     ],
 )
-def test_what_is_no_matter_of_rights_is_called_what_it_is(
+def test_other_refusals_are_not_blamed_on_permissions(
     answer: S3ErrorResponse, words: str, hint: str
 ) -> None:
-    """Whoever is told of a missing right looks for it all night."""
     error = classify_error_response("far", "s3://b/a", "get_object", answer).error
     assert isinstance(error, StorageDenied)
     assert str(error).startswith("far: cannot read s3://b/a: ") and words in str(error)
@@ -67,8 +66,7 @@ def test_what_is_no_matter_of_rights_is_called_what_it_is(
     ("message", "right"),
     [("Access Denied.", "s3:GetObject"), (f"{USER}s3:GetObjectVersion on", "s3:GetObjectVersion")],
 )
-def test_a_missing_right_is_the_one_that_the_store_names(message: str, right: str) -> None:
-    """AWS says which one; others leave it to us to know what the call needs."""
+def test_missing_permission_is_the_one_that_the_store_names(message: str, right: str) -> None:
     error = classify_error_response(
         "far", "s3://b/a", "get_object", S3ErrorResponse(403, "AccessDenied", message)
     ).error

@@ -1,4 +1,4 @@
-"""What somebody hears who saves a snapshot of a node that is not well."""
+"""Tests for errors when saving a snapshot of an unhealthy node."""
 
 from __future__ import annotations
 
@@ -14,10 +14,7 @@ from heroctl_core.state.extensions import Extension
 from tests.harness.memory_node import MemoryNode
 
 
-def test_a_hook_that_fails_before_the_save_is_named(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Also to an operator, who would read of a defect of the server; nothing was saved."""
+def test_failing_before_save_hook_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     node = MemoryNode(tmp_path)
     hooked = Extension("hooked", lambda *_: {}, before_save=lambda: {}["flushed"])
     monkeypatch.setattr(node.snapshot, "_extensions", [hooked])
@@ -26,8 +23,7 @@ def test_a_hook_that_fails_before_the_save_is_named(
     assert not (tmp_path / "snap.tar.gz").exists()
 
 
-def test_an_engine_that_hangs_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """As for a read: nothing was saved, and another node may do it."""
+def test_hanging_engine_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(save, "_CALL_TIMEOUT_S", 0.01)
     node = MemoryNode(tmp_path)
 

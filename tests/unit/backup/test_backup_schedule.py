@@ -1,4 +1,4 @@
-"""When a cron line is due, also where clocks are changed."""
+"""Tests for cron schedules, including daylight saving time."""
 
 from __future__ import annotations
 
@@ -19,20 +19,20 @@ def ms(text: str) -> int:
     return int(datetime.fromisoformat(text + "+00:00").timestamp() * 1000)
 
 
-def shown(times: list[int]) -> list[str]:
+def format_times(times: list[int]) -> list[str]:
     return [datetime.fromtimestamp(t / 1000, UTC).strftime("%d.%m. %H:%M") for t in times]
 
 
 def after(line: str, zone: str, start: str, count: int) -> list[str]:
-    return shown(list(islice(Schedule(line, zone).iter_due_after(ms(start)), count)))
+    return format_times(list(islice(Schedule(line, zone).iter_due_after(ms(start)), count)))
 
 
 def until(line: str, zone: str, end: str, count: int) -> list[str]:
-    return shown(list(islice(Schedule(line, zone).iter_due_backward(ms(end)), count)))
+    return format_times(list(islice(Schedule(line, zone).iter_due_backward(ms(end)), count)))
 
 
-def test_time_zones_need_nothing_of_the_system() -> None:
-    """Small images have no files of time zones, so they come with HeroCtl."""
+def test_time_zones_work_without_system_files() -> None:
+    """Small container images have no time zone database."""
     assert any(line.startswith("tzdata>=") for line in requires("heroctl") or ())
     reset_tzpath(to=[])
     ZoneInfo.clear_cache()
@@ -52,20 +52,17 @@ def test_time_zones_need_nothing_of_the_system() -> None:
         ("30 2 1 * *", ["01.05. 02:30", "01.06. 02:30"]),
     ],
 )
-def test_usual_lines(line: str, times: list[str]) -> None:
-    """In UTC when no time zone is configured."""
+def test_common_schedules(line: str, times: list[str]) -> None:
     assert after(line, "UTC", "2026-04-26T12:00", 2) == times
 
 
-def test_the_moment_itself_is_past_and_not_next() -> None:
-    """Nothing is due twice, nothing falls between the two."""
+def test_exact_due_time_counts_as_past() -> None:
     assert after("0 3 * * *", "UTC", "2026-04-26T03:00", 1) == ["27.04. 03:00"]
     assert until("0 3 * * *", "UTC", "2026-04-26T03:00", 1) == ["26.04. 03:00"]
     assert until("0 3 * * *", "UTC", "2026-04-26T02:59", 1) == ["25.04. 03:00"]
 
 
-def test_a_skipped_hour_runs_once_after_it() -> None:
-    """On 29 March clocks in Berlin go from 02:00 to 03:00, which is 01:00 UTC."""
+def test_skipped_dst_hour_runs_once_after_it() -> None:
     berlin = "Europe/Berlin"
     assert after("30 2 * * *", berlin, "2026-03-28T12:00", 2) == ["29.03. 01:00", "30.03. 00:30"]
     assert until("30 2 * * *", berlin, "2026-03-29T12:00", 2) == ["29.03. 01:00", "28.03. 01:30"]
@@ -74,8 +71,7 @@ def test_a_skipped_hour_runs_once_after_it() -> None:
     assert until("*/15 * * * *", berlin, "2026-03-29T01:15", 3) == quarters[::-1]
 
 
-def test_a_repeated_hour_runs_once() -> None:
-    """On 25 October 02:00 to 03:00 comes twice in Berlin, at 00:00 and at 01:00 UTC."""
+def test_repeated_dst_hour_runs_once() -> None:
     berlin = "Europe/Berlin"
     assert after("30 2 * * *", berlin, "2026-10-24T12:00", 2) == ["25.10. 00:30", "26.10. 01:30"]
     assert until("30 2 * * *", berlin, "2026-10-25T01:10", 1) == ["25.10. 00:30"]
@@ -83,12 +79,10 @@ def test_a_repeated_hour_runs_once() -> None:
     assert until("0 * * * *", berlin, "2026-10-25T01:59", 1) == ["25.10. 00:00"]
 
 
-def test_work_goes_on_where_clocks_change() -> None:
-    """What runs every few hours does in a repeated hour again, and after a skipped one; what has
-    its hour runs once."""
+def test_interval_schedules_continue_through_dst_changes() -> None:
 
     def elapsed(line: str, start: str, count: int) -> list[str]:
-        return shown(
+        return format_times(
             list(islice(Schedule(line, "Europe/Berlin").iter_with_repeated_hour(ms(start)), count))
         )
 
@@ -118,8 +112,7 @@ def test_work_goes_on_where_clocks_change() -> None:
         ("*/15,3 * * * *", "every hour at minute */15,3"),
     ],
 )
-def test_a_line_in_words(line: str, words: str) -> None:
-    """A mistaken line is seen before it runs every minute."""
+def test_schedule_is_described_in_words(line: str, words: str) -> None:
     assert Schedule(line, "Europe/Lisbon").describe() == f"{words} (Europe/Lisbon)"
 
 
@@ -136,8 +129,7 @@ def test_a_line_in_words(line: str, words: str) -> None:
         ("0 3 30 2 *", "never fires"),
     ],
 )
-def test_a_mistyped_line_is_refused(line: str, cause: str) -> None:
-    """With the field that is wrong, in our own words."""
+def test_invalid_expression_names_the_field(line: str, cause: str) -> None:
     assert cause in str(find_cron_error(line))
 
 
@@ -154,33 +146,29 @@ def test_a_mistyped_line_is_refused(line: str, cause: str) -> None:
         ("0\u00a03 * * *", "27.04. 03:00"),
     ],
 )
-def test_a_range_of_one_is_that_one(line: str, time: str) -> None:
+def test_single_value_range_means_that_value(line: str, time: str) -> None:
     """In every field; croniter alone reads such a range as every value."""
     assert find_cron_error(line) is None
     assert after(line, "UTC", "2026-04-26T12:00", 1) == [time]
 
 
-def test_a_range_may_go_past_the_end() -> None:
-    """From 22 o'clock to 6 o'clock by threes, over midnight."""
+def test_range_may_wrap_around() -> None:
     times = ["26.04. 22:00", "27.04. 01:00", "27.04. 04:00", "27.04. 22:00"]
     assert after("0 22-6/3 * * *", "UTC", "2026-04-26T12:00", 4) == times
 
 
-def test_the_longest_gap_counts_uneven_lines() -> None:
-    """On days 1 and 2 of each month: nearly a month is without a run."""
+def test_longest_gap_handles_uneven_schedules() -> None:
     assert Schedule("0 3 1,2 * *").longest_gap_ms() == 30 * DAY_MS
     assert Schedule("0 3 * * *").longest_gap_ms() == DAY_MS
 
 
-def test_the_longest_gap_is_over_the_weekend() -> None:
-    """However many runs a day has: from Friday 17:45 to Monday 09:00."""
+def test_longest_gap_spans_the_weekend() -> None:
     assert Schedule("*/15 9-17 * * 1-5").longest_gap_ms() == 63.25 * HOUR_MS
     assert Schedule("*/15 0-9,20 * * *").longest_gap_ms() == 10.25 * HOUR_MS
     assert Schedule("* * * * *").longest_gap_ms() == HOUR_MS / 60
 
 
-def test_jitter_is_the_same_on_every_node() -> None:
-    """And another one for every cluster and time; none when none is configured."""
+def test_jitter_is_deterministic_per_cluster_and_time() -> None:
     lates = {jitter_ms(cluster, time, 600) for cluster in "ab" for time in range(50)}
     assert len(lates) > 90 and min(lates) >= 0 and max(lates) <= 600_000
     assert jitter_ms("a", 1, 600) == jitter_ms("a", 1, 600)

@@ -1,4 +1,4 @@
-"""Archives at destinations: how people name them, and that damaged ones are found."""
+"""Tests for resolving and fetching archives at destinations."""
 
 from __future__ import annotations
 
@@ -18,16 +18,14 @@ FAR = Storage("s3", "far", bucket="backups", prefix="prod/", endpoint_url="https
 NEAR = Storage("local", "near", path=Path("/srv/backups"))
 
 
-def test_a_destination_and_its_object_are_a_source() -> None:
-    """As `snapshot list` shows them; every other text may be the path of a file."""
+def test_destination_and_name_resolve_to_an_object() -> None:
     assert resolve_location("near/a.tar.gz", [FAR, NEAR]) == ObjectLocation(NEAR, "a.tar.gz")
     assert resolve_location("here/a.tar.gz", [FAR, NEAR]) is None
     assert resolve_location("near", [FAR, NEAR]) is None
     assert resolve_location("/srv/backups/a.tar.gz", [FAR, NEAR]) is None
 
 
-def test_an_address_in_s3_uses_what_is_configured_for_its_bucket() -> None:
-    """Endpoint and credentials are the storage's, the folder is that of the address."""
+def test_s3_url_uses_the_configuration_of_its_bucket() -> None:
     found = resolve_location("s3://backups/old/2025/a.tar.gz", [NEAR, FAR])
     assert found is not None
     assert (found.name, found.storage.prefix) == ("a.tar.gz", "old/2025/")
@@ -43,20 +41,17 @@ def test_an_address_in_s3_uses_what_is_configured_for_its_bucket() -> None:
 
 
 @pytest.mark.parametrize("text", ["s3://", "s3://backups", "s3://backups/", "s3://backups/prod/"])
-def test_an_address_without_an_object_is_refused(text: str) -> None:
-    """It would be taken for a path otherwise."""
+def test_url_without_an_object_is_rejected(text: str) -> None:
     with pytest.raises(UsageError, match="does not name an object"):
         resolve_location(text, [FAR])
 
 
-def test_an_address_whose_bucket_is_none_is_refused() -> None:
-    """In our words; the library would print a regular expression."""
+def test_invalid_bucket_name_is_rejected() -> None:
     with pytest.raises(UsageError, match="'my backups' is not a bucket name"):
         resolve_location("s3://my backups/a.tar.gz", [FAR])
 
 
-def test_bytes_that_changed_in_the_store_are_found(tmp_path: Path) -> None:
-    """Before anybody restores them: by the digest beside the object, or that in its name."""
+def test_altered_bytes_are_detected_on_fetch(tmp_path: Path) -> None:
     source = tmp_path / "source"
     source.write_bytes(b"archive")
     sha256 = "6a1ac4af15a64bcfd8f39cfa0e4e9b2d1a9a4bbf5f1b8d0a7cbd7d5bba46c1c9"
@@ -69,9 +64,8 @@ def test_bytes_that_changed_in_the_store_are_found(tmp_path: Path) -> None:
             fetch(storage, name, storage.head(name), tmp_path / name)
 
 
-def test_an_old_archive_under_a_newer_name_is_refused(tmp_path: Path) -> None:
-    """Whoever may only write to the store could choose the state that a restore brings back: its
-    bytes are those of a backup, and the right key opens them."""
+def test_old_archive_under_a_newer_name_is_rejected(tmp_path: Path) -> None:
+    """Otherwise anyone with write access could choose the state that a restore brings back."""
     source = Path(__file__).parents[2] / "vectors" / "good-encrypted.tar.gz"
     found = outline(source)
     old = build_archive_record(found)
@@ -84,8 +78,7 @@ def test_an_old_archive_under_a_newer_name_is_refused(tmp_path: Path) -> None:
         fetch(storage, newer, storage.head(newer), tmp_path / newer)
 
 
-def test_an_object_comes_as_a_new_file(tmp_path: Path) -> None:
-    """A foreign one, without any digest, too."""
+def test_foreign_object_without_a_digest_is_fetched(tmp_path: Path) -> None:
     source = tmp_path / "source"
     source.write_bytes(b"archive")
     storage = MemoryStorage()

@@ -1,4 +1,4 @@
-"""Stored backups as one node sees them."""
+"""Tests for listing and deleting stored backups on a node."""
 
 from __future__ import annotations
 
@@ -23,8 +23,7 @@ from heroctl_core.errors import HeroctlError, ObjectMissing, UsageError
 from tests.harness.memory_storage import MemoryStorage
 
 
-def test_a_silent_destination_does_not_hide_the_others() -> None:
-    """Who lists backups in an emergency does not wait for a datacenter that is gone."""
+def test_silent_destination_does_not_hide_the_others() -> None:
     end = threading.Event()
     answers = call_in_parallel({"near": lambda: True, "gone": end.wait}, timeout_s=0.05)
     end.set()
@@ -33,8 +32,7 @@ def test_a_silent_destination_does_not_hide_the_others() -> None:
     assert str(answers["gone"]) == "gone: no response within 0.05 s"
 
 
-def test_a_defect_is_no_silence() -> None:
-    """Nobody looks for a cause at a destination that answered, and the log has the traceback."""
+def test_unexpected_error_is_not_reported_as_a_timeout() -> None:
 
     def fail() -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
@@ -42,8 +40,7 @@ def test_a_defect_is_no_silence() -> None:
     assert "No space left on device" in str(call_in_parallel({"near": fail})["near"])
 
 
-def test_a_wrong_argument_is_named(tmp_path: Path) -> None:
-    """Before anything is asked, or deleted."""
+def test_invalid_argument_is_named(tmp_path: Path) -> None:
     with ControlPlane.open(data_dir=tmp_path / "state") as plane:
         calls: dict[str, Callable[[Any], object]] = {
             "place is ['usb']": lambda wrong: plane.stored.list(wrong),
@@ -57,8 +54,7 @@ def test_a_wrong_argument_is_named(tmp_path: Path) -> None:
                 call(["usb"])
 
 
-def test_a_reload_brings_other_destinations(tmp_path: Path) -> None:
-    """As it does for the runs."""
+def test_reload_updates_the_destinations(tmp_path: Path) -> None:
     (tmp_path / "usb").mkdir()
     with ControlPlane.open(data_dir=tmp_path / "state") as plane:
         assert plane.stored.plans().keys() == {"local@node-1"}
@@ -67,10 +63,9 @@ def test_a_reload_brings_other_destinations(tmp_path: Path) -> None:
         assert plane.stored.list("usb").archives == []
 
 
-def test_a_deletion_ends_without_a_destination_that_is_silent(
+def test_delete_does_not_wait_for_a_silent_destination(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its thread is the server's, which could not stop before S3 had given up after ten minutes."""
     monkeypatch.setattr(
         "heroctl_core.backup.stored_archives.call_in_parallel",
         partial(call_in_parallel, timeout_s=0.5),
@@ -91,8 +86,7 @@ def test_a_deletion_ends_without_a_destination_that_is_silent(
     assert done["gone"].skipped == {old: "gone: no response within 0.5 s"}
 
 
-def test_a_lost_copy_can_be_deleted(tmp_path: Path) -> None:
-    """Somebody deleted the object by hand, and wants the cluster to stop missing it."""
+def test_missing_copy_can_be_deleted_from_the_record(tmp_path: Path) -> None:
     shop, near = Shop(tmp_path), MemoryStorage("near")
     [*_, old] = shop.fill(near, range(3))
     shop.remember(outline_of(2), near=CopyState.MISSING)

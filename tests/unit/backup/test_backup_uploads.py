@@ -1,4 +1,4 @@
-"""Copies at the destinations: stored later, again, or never twice, and read before they count."""
+"""Tests for uploading, retrying and verifying copies at destinations."""
 
 from __future__ import annotations
 
@@ -20,8 +20,7 @@ from tests.harness.memory_storage import MemoryStorage
 DOWN = StorageUnavailable("far: no answer")
 
 
-def test_a_new_destination_has_the_newest_archive_at_once(node: BackedUp) -> None:
-    """The next run may be a week away, and until then nothing would be there."""
+def test_new_destination_gets_the_newest_archive_immediately(node: BackedUp) -> None:
     for _ in range(2):
         node.planner.run_due()
         node.store()
@@ -33,8 +32,7 @@ def test_a_new_destination_has_the_newest_archive_at_once(node: BackedUp) -> Non
     assert [listed.name for listed in node.stores["new"].list()] == [node.newest.name]
 
 
-def test_what_was_deleted_on_purpose_does_not_come_back(node: BackedUp) -> None:
-    """Also the only archive of a destination, which looks as if it were new then."""
+def test_deliberately_deleted_copy_is_not_uploaded_again(node: BackedUp) -> None:
     node.planner.run_due()
     node.store()
     far = node.stores["far"]
@@ -45,11 +43,9 @@ def test_what_was_deleted_on_purpose_does_not_come_back(node: BackedUp) -> None:
     assert list(far.list()) == []
 
 
-def test_a_destination_that_is_down_gets_its_copy_later(
+def test_failed_upload_is_reported_and_retried_later(
     node: BackedUp, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """An error in the log, the record and the count; the other destination does
-    not wait, and the next try comes with a delay that grows."""
     node.stores["far"].failures["put"] = node.stores["far"].failures["head"] = DOWN
     node.planner.run_due()
     node.store()
@@ -67,8 +63,7 @@ def test_a_destination_that_is_down_gets_its_copy_later(
     assert node.copies()["far"] == "ok" and node.copy("far").error is None
 
 
-def test_a_copy_says_since_when_it_fails(node: BackedUp) -> None:
-    """The patience of its alert counts from there: a destination may be younger than an archive."""
+def test_copy_records_when_it_started_failing(node: BackedUp) -> None:
     node.planner.run_due()
     node.store()
     node.clock.advance(3600)
@@ -85,9 +80,7 @@ def test_a_copy_says_since_when_it_fails(node: BackedUp) -> None:
     assert node.copies()["new"] == "ok" and node.copy("new").failing_ms is None
 
 
-def test_an_upload_that_was_left_goes_on_after_a_restart(node: BackedUp) -> None:
-    """Also when the node does not lead any more. What was stored before, but not on
-    record, is not sent again."""
+def test_upload_resumes_after_a_restart_without_duplicates(node: BackedUp) -> None:
     node.planner.run_due()
     node.closing = True
     node.store()
@@ -104,8 +97,8 @@ def test_an_upload_that_was_left_goes_on_after_a_restart(node: BackedUp) -> None
     assert node.copies() == {"local@memory": "ok", "near": "ok", "far": "ok"}
 
 
-def test_a_copy_whose_answer_was_lost_is_not_stored_again(node: BackedUp) -> None:
-    """It is there, and some stores take nothing twice: it would be pending for ever."""
+def test_upload_with_a_lost_response_is_not_repeated(node: BackedUp) -> None:
+    """A write-once store would reject the repeat forever."""
     near, puts = node.stores["near"], list[str]()
     put = near.put
 
@@ -124,8 +117,7 @@ def test_a_copy_whose_answer_was_lost_is_not_stored_again(node: BackedUp) -> Non
     assert len(puts) == 1
 
 
-def test_a_copy_that_is_damaged_is_stored_again(node: BackedUp) -> None:
-    """The destination tells the right digest and has other bytes."""
+def test_damaged_copy_is_uploaded_again(node: BackedUp) -> None:
     near = node.stores["near"]
     put = near.put
 
@@ -144,8 +136,7 @@ def test_a_copy_that_is_damaged_is_stored_again(node: BackedUp) -> None:
     assert node.copies()["near"] == "ok" and node.copy("near").opened_ms
 
 
-def test_what_a_restore_test_found_damaged_is_stored_again_and_read_whole(node: BackedUp) -> None:
-    """Also when another copy there was read a day ago: its digest was right all the time."""
+def test_copy_found_damaged_is_replaced_and_fully_verified(node: BackedUp) -> None:
     node.planner.run_due()
     node.store()
     node.clock.advance(DAY_MS / 1000)
@@ -160,9 +151,7 @@ def test_what_a_restore_test_found_damaged_is_stored_again_and_read_whole(node: 
     assert node.copies()["near"] == "ok" and node.copy("near").opened_ms
 
 
-def test_credentials_that_may_only_write_are_enough(node: BackedUp) -> None:
-    """A destination takes nothing whose digest is another one, so what it took is a
-    copy. It says that nobody could read it."""
+def test_write_only_credentials_are_enough(node: BackedUp) -> None:
     far = node.stores["far"]
     far.failures = dict.fromkeys(("head", "list", "get"), StorageDenied("far: denied"))
     node.planner.run_due()
@@ -171,8 +160,7 @@ def test_credentials_that_may_only_write_are_enough(node: BackedUp) -> None:
     assert node.copies()["near"] == "ok" and not node.copy("near").is_unread
 
 
-def test_a_copy_that_was_only_found_is_unverified_until_it_is_read(node: BackedUp) -> None:
-    """Nobody here knows what was sent there; and it is not sent again."""
+def test_discovered_copy_is_unverified_until_it_is_read(node: BackedUp) -> None:
     node.planner.run_due()
     node.store()
     found = partial(with_copy, "far", Copy(CopyState.UNVERIFIED, 1))
@@ -192,7 +180,7 @@ def test_a_copy_that_was_only_found_is_unverified_until_it_is_read(node: BackedU
 
 
 def made_by(node: BackedUp, name: str) -> Archive:
-    """A backup that another node made, and has not stored anywhere else."""
+    """Record a backup that another node made and has not uploaded."""
     run = node.planner.run_due()
     assert run is not None
     archive = node.newest
@@ -203,11 +191,9 @@ def made_by(node: BackedUp, name: str) -> Archive:
     return archive
 
 
-def test_a_copy_that_nobody_can_store_is_a_failure(
+def test_copy_whose_source_node_is_gone_fails_and_is_redone(
     node: BackedUp, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The node that had the file was removed before it stored it, or stored it again: `pending`
-    would be a lie. What had been wrong stays on record, and another backup takes its place."""
     lost = made_by(node, "gone")
     damaged = replace(lost.copies["near"], error="damaged")
     node.backups.change_archive(lost.name, partial(with_copy, "near", damaged))
@@ -221,8 +207,7 @@ def test_a_copy_that_nobody_can_store_is_a_failure(
     assert "no member has the snapshot file any longer" in caplog.text
 
 
-def test_a_backup_that_only_a_silent_node_has_is_made_anew(node: BackedUp) -> None:
-    """Nobody knows whether its machine comes back. A node that only starts again stores it."""
+def test_backup_held_only_by_an_unreachable_node_is_redone(node: BackedUp) -> None:
     status, heard_s = node.node.replicator.status, 0.0
 
     def with_another() -> RaftStatus:
@@ -250,8 +235,7 @@ def test_a_backup_that_only_a_silent_node_has_is_made_anew(node: BackedUp) -> No
     assert node.planner.run_due() is None
 
 
-def test_what_was_found_in_the_own_folder_is_read(node: BackedUp) -> None:
-    """After a restore the records are gone, and retention finds the archives again, unverified."""
+def test_discovered_local_archive_is_verified(node: BackedUp) -> None:
     node.planner.run_due()
     archive = node.newest
     unread = {"local@memory": Copy(CopyState.UNVERIFIED, 1)}
@@ -261,9 +245,7 @@ def test_what_was_found_in_the_own_folder_is_read(node: BackedUp) -> None:
     assert node.copies() == {"local@memory": "ok"} and node.copy("local@memory").opened_ms
 
 
-def test_only_one_archive_waits_for_a_destination_that_is_away(node: BackedUp) -> None:
-    """With weeks of archives each look would take an hour. The newest is tried first,
-    and all are stored when it is back."""
+def test_only_the_newest_archive_is_tried_during_an_outage(node: BackedUp) -> None:
     near = node.stores["near"]
     near.failures["head"] = DOWN
     for _ in range(3):
