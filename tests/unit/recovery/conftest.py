@@ -1,4 +1,4 @@
-"""A stopped node with some state, and an archive of it."""
+"""Fixtures for a stopped node with some state and an archive of it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One restore into a stopped node's folder, an hour after its snapshot, while no peer answers."""
+"""Helpers that restore into a stopped node an hour after its snapshot, with no peer running."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Stopped nodes for the tests of recovery: real folders, logs and archives, without an engine."""
+"""Stopped nodes for recovery tests, with real directories, logs and archives but no engine."""
 
 from __future__ import annotations
 
@@ -33,17 +33,17 @@ VOTERS = {f"{n}" * 32: (f"node-{n}", f"127.0.0.1:{7100 + n}") for n in (1, 2, 3)
 
 @dataclass(slots=True)
 class StoppedNode:
-    """One data folder that is written like a node does it, and not locked between the calls."""
+    """A data directory that is written as a node would, and unlocked between calls."""
 
     path: Path
     voters: int = 3
     cluster_id: str = ""
     clock: ManualClock = field(default_factory=lambda: ManualClock(T0))
-    ahead_ms: int = 0  # what a leader's wrong clock adds to the time of entries
+    ahead_ms: int = 0  # This simulates a leader whose clock is ahead.
     _number: int = 0
 
     def begin(self) -> StoppedNode:
-        """Founds a cluster in which this node, node-1, is one of the voters."""
+        """Bootstrap a cluster in which this node, node-1, is one of the voters."""
         folder = DataDirectory.open(self.path, node_name="node-1", cluster_name=CLUSTER)
         others = dict(list(VOTERS.items())[1 : self.voters])
         header = folder.bootstrap_cluster(
@@ -60,7 +60,7 @@ class StoppedNode:
         return self
 
     def write(self, *commands: Command, committed: bool = True) -> None:
-        """Appends one entry with these commands."""
+        """Append one log entry with these commands."""
         folder = DataDirectory.open_existing(self.path)
         log = RaftLog.open(folder.generation_directory / "log")
         envelopes = []
@@ -78,7 +78,7 @@ class StoppedNode:
         folder.close()
 
     def fill(self) -> StoppedNode:
-        """A keyring, a secret, two jobs, a policy and two tokens."""
+        """Write a keyring, a secret, two jobs, a policy and two tokens."""
         keyring = Keyring.create()
         self.write(PutKeyring(keyring.wrap(KEY), None))
         sealed = keyring.seal("db-password", b"hunter2")
@@ -89,7 +89,7 @@ class StoppedNode:
         return self
 
     def view(self, *, include_uncommitted: bool = True) -> View:
-        """The state on disk."""
+        """Return the state on disk."""
         folder = DataDirectory.open_existing(self.path)
         try:
             assert folder.header is not None
@@ -104,13 +104,13 @@ class StoppedNode:
         return offline.LocalSettings(self.path, [KEY])
 
     def save(self, target: Path) -> Path:
-        """An archive of the state on disk."""
+        """Save the state on disk as an archive."""
         offline.save(self.local(), target, clock=self.clock)
         return target
 
 
 def copy_node(source: Path, target: Path) -> None:
-    """Copies a folder; of a log's segment, which is mostly zeros, only the beginning."""
+    """Copy a data directory, leaving the zero-filled tail of log segments sparse."""
 
     def copy(one: str, other: str) -> None:
         data = Path(one).read_bytes()
@@ -130,7 +130,7 @@ def token(name: str, expires_ms: int | None = None) -> PutToken:
 
 
 def life_after_the_snapshot(node: StoppedNode) -> None:
-    """One job new, one changed, one gone, one token revoked."""
+    """Add one job, change one, delete one, and revoke a token."""
     node.write(job("new", 1), job("web", 9), DeleteJob("db", None), DeleteToken("old", None))
 
 
@@ -143,7 +143,7 @@ def rows(view: View) -> dict[tuple[str, str], bytes]:
 
 
 def opened_secret(view: View, key: BackupKey) -> bytes:
-    """The plain value of the one secret, by way of the keyring in the state."""
+    """Decrypt the test secret with the keyring in the state."""
     wrapped = view.get("keyring", KEYRING_KEY)
     secret = view.get("secrets", "db-password")
     assert wrapped is not None

@@ -1,4 +1,4 @@
-"""Restores over a restore, or on a node that was leaving: who is fenced, what still counts."""
+"""Tests for restoring over an earlier restore or on a node that was leaving."""
 
 from __future__ import annotations
 
@@ -15,9 +15,7 @@ from heroctl_core.raft.members.membership import MemberSpec
 from heroctl_core.recovery.facts import RestoreOptions
 
 
-def test_forced_restore_runs_once(node: StoppedNode, archive: Path) -> None:
-    """The second forced restore of the same archive is an error that explains itself and changes
-    nothing; another archive, or a plain restore, goes on."""
+def test_repeated_forced_restore_is_refused(node: StoppedNode, archive: Path) -> None:
     forced = RestoreOptions(force_bootstrap=True)
     restore(archive, node.local(), forced)
     node.write(job("after", 1))
@@ -30,7 +28,6 @@ def test_forced_restore_runs_once(node: StoppedNode, archive: Path) -> None:
 
 
 def test_restore_over_an_unconfirmed_one_keeps_its_fence(node: StoppedNode, archive: Path) -> None:
-    """A second restore before the old peers came back still fences them, not only itself."""
     restore(archive, node.local())
     report = restore(archive, node.local())
     assert report.plan.generation == 3
@@ -39,7 +36,6 @@ def test_restore_over_an_unconfirmed_one_keeps_its_fence(node: StoppedNode, arch
 
 
 def test_restore_over_a_confirmed_one_fences_its_members(node: StoppedNode, archive: Path) -> None:
-    """Once a majority of the old voters has left, the restored generation itself is the parent."""
     report = restore(archive, node.local())
     folder = DataDirectory.open_existing(node.path)
     folder.record_departures(((list(VOTERS)[1], report.plan.restore_id),))
@@ -48,10 +44,7 @@ def test_restore_over_a_confirmed_one_fences_its_members(node: StoppedNode, arch
     assert again.plan.parent.voters == {folder.member_id}
 
 
-def test_marks_of_the_old_generation_do_not_count_in_the_new(
-    node: StoppedNode, archive: Path
-) -> None:
-    """A contested or frozen node that is restored serves again."""
+def test_restore_clears_contested_and_frozen_markers(node: StoppedNode, archive: Path) -> None:
     folder = DataDirectory.open_existing(node.path)
     folder.write_marker("contested", {"reason": "another one serves"})
     folder.write_marker("frozen", {"reason": "restore"})
@@ -62,9 +55,7 @@ def test_marks_of_the_old_generation_do_not_count_in_the_new(
     folder.close()
 
 
-def test_restore_on_a_node_that_was_leaving(node: StoppedNode, archive: Path) -> None:
-    """A node that was killed while it left its generation finishes that first: it never votes
-    there again, and the restored generation is not put away at its next start."""
+def test_restore_finishes_an_interrupted_leave_first(node: StoppedNode, archive: Path) -> None:
     folder = DataDirectory.open_existing(node.path)
     left = {"generation": 2, "restore_id": "elsewhere", "member_id": folder.member_id}
     folder.write_marker("left", left)
@@ -79,7 +70,6 @@ def test_restore_on_a_node_that_was_leaving(node: StoppedNode, archive: Path) ->
 
 
 def test_learners_of_the_old_generation_are_not_fenced(node: StoppedNode, archive: Path) -> None:
-    """Only who could vote can go on without us."""
     folder = DataDirectory.open_existing(node.path)
     assert folder.header is not None
     learner = MemberSpec("node-4", "127.0.0.1:7104", voter=False)

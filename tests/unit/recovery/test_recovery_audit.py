@@ -1,4 +1,4 @@
-"""The audit log of a restored state: it goes on, and says who restored what."""
+"""Tests for the audit log after a restore."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from heroctl_core.state.audit import Audit, describe_action
 
 
 def audit_of(path: Path) -> Audit:
-    """The log in a stopped folder."""
+    """Return the audit log in a stopped node's directory."""
     with closing(DataDirectory.open_existing(path)) as folder:
         assert folder.header is not None
         generation = folder.generation_directory
@@ -26,7 +26,7 @@ def audit_of(path: Path) -> Audit:
 
 
 def restored(archive: Path, path: Path) -> Audit:
-    """The log after a restore of the archive into a folder."""
+    """Restore the archive into `path` and return the resulting audit log."""
     local = offline.LocalSettings(path, [KEY], node_name="node-1")
     with offline.open_restore(archive, local, RestoreOptions(), probe=lambda _: []) as opened:
         opened.execute()
@@ -34,14 +34,12 @@ def restored(archive: Path, path: Path) -> Audit:
 
 
 def head_in(archive: Path) -> bytes:
-    """What an archive says of the log."""
+    """Return the audit log head stored in an archive."""
     with open_archive(archive, [KEY]) as opened:
         return opened.audit_head()
 
 
-def test_the_log_of_the_folder_goes_on(tmp_path: Path) -> None:
-    """What was done after the snapshot is still told, and then who restored which archive. The
-    archive fits before and after."""
+def test_existing_audit_log_continues_and_records_the_restore(tmp_path: Path) -> None:
     node = StoppedNode(tmp_path / "data").begin().fill()
     archive = node.save(tmp_path / "snap.tar.gz")
     life_after_the_snapshot(node)
@@ -56,8 +54,7 @@ def test_the_log_of_the_folder_goes_on(tmp_path: Path) -> None:
     assert next(after.security.iter_newest_first()) == newest
 
 
-def test_in_an_empty_folder_it_goes_on_behind_the_archives_head(tmp_path: Path) -> None:
-    """The records are not in an archive, but nobody can pretend that there were others."""
+def test_empty_directory_continues_from_the_archives_head(tmp_path: Path) -> None:
     node = StoppedNode(tmp_path / "data").begin().fill()
     archive = node.save(tmp_path / "snap.tar.gz")
     before = audit_of(node.path)
@@ -69,8 +66,7 @@ def test_in_an_empty_folder_it_goes_on_behind_the_archives_head(tmp_path: Path) 
     assert after.find_chain_error(changed) is not None
 
 
-def test_another_clusters_log_does_not_go_on(tmp_path: Path) -> None:
-    """What was done in the folder's old cluster was not done in the restored one."""
+def test_audit_log_of_another_cluster_is_dropped(tmp_path: Path) -> None:
     archive = StoppedNode(tmp_path / "one").begin().fill().save(tmp_path / "snap.tar.gz")
     node = StoppedNode(tmp_path / "two").begin().fill()
     local = offline.LocalSettings(node.path, [KEY])

@@ -1,4 +1,4 @@
-"""Pieces lead from a snapshot to a target; those that do not fit are taken back."""
+"""Tests for following a chain of change segments from a snapshot to a target."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from tests.harness.changing_cluster import KEY, ChangingCluster
 
 
 def names_of(files: Mapping[str, bytes]) -> dict[str, SegmentName]:
-    return {name: says for name in files if (says := parse_segment_name(name))}
+    return {name: parsed for name in files if (parsed := parse_segment_name(name))}
 
 
-def followed(
+def follow_chain(
     state: ReplayState, files: Mapping[str, bytes], target: RecoveryTarget | None = None
 ) -> ReplayOutcome:
-    """As a restore does it; what cannot be read is missing."""
+    """Follow the segments as a restore does, treating unreadable ones as missing."""
 
     def load(name: str) -> ChangeSegment | None:
         try:
@@ -33,15 +33,15 @@ def followed(
 
 @pytest.fixture
 def cluster() -> ChangingCluster:
-    """One that has changed, so that a snapshot of it has something of everything."""
-    made = ChangingCluster()
-    made.apply_random_changes(100)
-    made.store_segment()
-    return made
+    """Return a cluster with rows of every kind."""
+    changing = ChangingCluster()
+    changing.apply_random_changes(100)
+    changing.store_segment()
+    return changing
 
 
-def stored(cluster: ChangingCluster, pieces: int) -> list[str]:
-    """The names of so many pieces more."""
+def store_segments(cluster: ChangingCluster, pieces: int) -> list[str]:
+    """Store more segments and return their names."""
     names = []
     for _ in range(pieces):
         cluster.apply_random_changes(10)
@@ -53,78 +53,71 @@ def is_like(state: ReplayState, cluster: ChangingCluster) -> bool:
     return state.fingerprints() == cluster.state().fingerprints()
 
 
-def test_all_pieces_lead_to_the_newest_state(cluster: ChangingCluster) -> None:
-    """Those from before the snapshot are not even looked at."""
+def test_segments_lead_to_the_newest_state(cluster: ChangingCluster) -> None:
     cluster.apply_random_changes(5)
     state = cluster.state()
-    stored(cluster, 10)
-    assert followed(state, cluster.files) == ReplayOutcome(10, 0, 0)
+    store_segments(cluster, 10)
+    assert follow_chain(state, cluster.files) == ReplayOutcome(10, 0, 0)
     assert is_like(state, cluster)
     assert state.now.revision == cluster.machine.revision
     assert state.now.audit_head == cluster.machine.audit.head()
 
 
-def test_a_missing_piece_is_a_hole(cluster: ChangingCluster) -> None:
-    """The state before it is reached, and how far the changes behind it go is told."""
+def test_missing_segment_is_a_gap(cluster: ChangingCluster) -> None:
     state = cluster.state()
-    names = stored(cluster, 5)
+    names = store_segments(cluster, 5)
     end = names_of(cluster.files)[names[1]].revision
     del cluster.files[names[2]]
-    assert followed(state, cluster.files) == ReplayOutcome(2, 0, cluster.machine.revision)
+    assert follow_chain(state, cluster.files) == ReplayOutcome(2, 0, cluster.machine.revision)
     assert state.now.revision == end
 
 
-def test_a_torn_piece_is_like_a_missing_one(cluster: ChangingCluster) -> None:
-    """Also when it is the last, behind which nothing is."""
+def test_truncated_segment_counts_as_missing(cluster: ChangingCluster) -> None:
     state = cluster.state()
-    last = stored(cluster, 2)[-1]
+    last = store_segments(cluster, 2)[-1]
     cluster.files[last] = cluster.files[last][:-1]
-    assert followed(state, cluster.files) == ReplayOutcome(1, 0, cluster.machine.revision)
+    assert follow_chain(state, cluster.files) == ReplayOutcome(1, 0, cluster.machine.revision)
 
 
-def test_a_piece_that_covers_more_fills_the_hole(cluster: ChangingCluster) -> None:
-    """A new leader goes on from what was last on record, which may be long ago."""
+def test_wider_segment_fills_a_gap(cluster: ChangingCluster) -> None:
     state, start = cluster.state(), cluster.machine.revision
-    names = stored(cluster, 4)
+    names = store_segments(cluster, 4)
     cluster.store_segment(after=start + 3)
     del cluster.files[names[1]]
-    assert followed(state, cluster.files).behind_hole == 0
+    assert follow_chain(state, cluster.files).behind_hole == 0
     assert is_like(state, cluster)
 
 
-def test_doubled_and_overlapping_pieces_do_no_harm(cluster: ChangingCluster) -> None:
-    """The same changes, sealed anew, and others that begin or end within them."""
+def test_duplicate_and_overlapping_segments_are_harmless(cluster: ChangingCluster) -> None:
     state, start = cluster.state(), cluster.machine.revision
     for part in range(5):
         cluster.apply_random_changes(8)
         cluster.store_segment()
         cluster.store_segment(after=max(start, cluster.machine.revision - 12))
         cluster.store_segment(after=start + part)
-    assert followed(state, cluster.files).foreign == 0
+    assert follow_chain(state, cluster.files).foreign == 0
     assert is_like(state, cluster)
 
 
-def test_swapped_pieces_are_taken_back(cluster: ChangingCluster) -> None:
-    """Two files under each other's names: the revisions inside count, and nothing fits."""
+def test_swapped_segments_are_not_applied(cluster: ChangingCluster) -> None:
     state = cluster.state()
-    names = stored(cluster, 4)
+    names = store_segments(cluster, 4)
     files = cluster.files
     files[names[1]], files[names[2]] = files[names[2]], files[names[1]]
-    followed(state, files)
+    follow_chain(state, files)
     assert state.now.revision == names_of(files)[names[0]].revision
 
 
-def test_pieces_of_a_copy_that_parted_before_the_snapshot_are_left_out(
+def test_segments_of_an_earlier_diverged_clone_are_skipped(
     cluster: ChangingCluster,
 ) -> None:
-    """They have the revisions that come next, and another state."""
     clone = cluster.copy(1)
     for each in (cluster, clone):
         each.apply_random_changes(20)
     state = cluster.state()
-    stored(cluster, 5)
-    stored(clone, 9)
-    found = followed(state, {**cluster.files, **clone.files})
+    store_segments(cluster, 5)
+    store_segments(clone, 9)
+    found = follow_chain(state, {**cluster.files, **clone.files})
     assert found.pieces == 5
     assert found.foreign > 0
     assert found.behind_hole == 0
@@ -137,20 +130,18 @@ def test_pieces_of_a_copy_that_parted_before_the_snapshot_are_left_out(
 def test_two_histories_are_refused_and_named(
     cluster: ChangingCluster, target: RecoveryTarget
 ) -> None:
-    """Nobody here knows whether the original or its copy is meant."""
     state, clone = cluster.state(), cluster.copy(1)
     revision = state.now.revision
-    ours, theirs = stored(cluster, 3)[0], stored(clone, 3)[0]
+    ours, theirs = store_segments(cluster, 3)[0], store_segments(clone, 3)[0]
     with pytest.raises(RecoveryError, match=f"after revision {revision}") as refused:
-        followed(state, {**cluster.files, **clone.files}, target)
+        follow_chain(state, {**cluster.files, **clone.files}, target)
     assert ours in refused.value.message
     assert theirs in refused.value.message
 
 
-def test_a_copy_that_wrote_one_piece_of_the_same_revisions_is_noticed(
+def test_clone_segment_with_the_same_revisions_is_detected(
     cluster: ChangingCluster,
 ) -> None:
-    """Names that differ in their digest only are the hardest case."""
     state, clone = cluster.state(), cluster.copy(1)
     while cluster.machine.revision < state.now.revision + 5:
         cluster.apply_random_changes()
@@ -159,39 +150,36 @@ def test_a_copy_that_wrote_one_piece_of_the_same_revisions_is_noticed(
     cluster.store_segment()
     clone.store_segment()
     with pytest.raises(RecoveryError, match="two histories"):
-        followed(state, {**cluster.files, **clone.files})
+        follow_chain(state, {**cluster.files, **clone.files})
 
 
-def test_a_target_from_before_the_copy_is_no_question(cluster: ChangingCluster) -> None:
-    """Up to there both histories are one."""
+def test_target_before_the_divergence_is_unambiguous(cluster: ChangingCluster) -> None:
     state = cluster.state()
     cluster.apply_random_changes(10)
     clone, wanted = cluster.copy(1), cluster.machine.revision
-    prints = cluster.state().fingerprints()
-    stored(cluster, 3)
-    stored(clone, 3)
+    fingerprints = cluster.state().fingerprints()
+    store_segments(cluster, 3)
+    store_segments(clone, 3)
     files = {**cluster.files, **clone.files}
-    assert followed(state, files, RecoveryTarget(before=wanted + 1)).behind_hole == 0
+    assert follow_chain(state, files, RecoveryTarget(before=wanted + 1)).behind_hole == 0
     assert state.now.revision == wanted
-    assert state.fingerprints() == prints
+    assert state.fingerprints() == fingerprints
     with pytest.raises(RecoveryError, match="two histories"):
-        followed(state, files, RecoveryTarget(before=wanted + 8))
+        follow_chain(state, files, RecoveryTarget(before=wanted + 8))
 
 
-def test_a_target_behind_a_hole_is_not_reached(cluster: ChangingCluster) -> None:
-    """Who asked for it learns from this how near it is."""
+def test_target_after_a_gap_is_not_reached(cluster: ChangingCluster) -> None:
     state = cluster.state()
-    names = stored(cluster, 5)
+    names = store_segments(cluster, 5)
     del cluster.files[names[2]]
     wanted = RecoveryTarget(before=cluster.machine.revision)
-    assert followed(state, cluster.files, wanted).behind_hole == cluster.machine.revision
+    assert follow_chain(state, cluster.files, wanted).behind_hole == cluster.machine.revision
 
 
-def test_a_target_before_a_hole_is_reached(cluster: ChangingCluster) -> None:
-    """What is missing later is of no interest."""
+def test_target_before_a_gap_is_reached(cluster: ChangingCluster) -> None:
     state = cluster.state()
-    names = stored(cluster, 5)
+    names = store_segments(cluster, 5)
     del cluster.files[names[3]]
     end = names_of(cluster.files)[names[2]].revision
-    assert followed(state, cluster.files, RecoveryTarget(before=end + 1)).behind_hole == 0
+    assert follow_chain(state, cluster.files, RecoveryTarget(before=end + 1)).behind_hole == 0
     assert state.now.revision == end

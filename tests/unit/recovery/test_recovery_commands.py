@@ -1,4 +1,4 @@
-"""`heroctl snapshot restore` and `undo-restore` on the machine of a stopped node."""
+"""Tests for `heroctl snapshot restore` and `undo-restore` on a stopped node."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ YES = ("--yes", "--confirm-cluster", "prod")
 
 @dataclass(frozen=True)
 class Done:
-    """A command line that was run."""
+    """The exit code and output of a command."""
 
     code: int
     out: str
@@ -49,7 +49,7 @@ Heroctl = Callable[..., Done]
 
 @pytest.fixture
 def node(tmp_path: Path) -> StoppedNode:
-    """Nobody else has to be asked."""
+    """Return a single-voter node, which has no peers to probe."""
     return StoppedNode(tmp_path / "data", voters=1).begin().fill()
 
 
@@ -60,7 +60,7 @@ def heroctl(
     capfd: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
 ) -> Heroctl:
-    """Runs `heroctl snapshot WORDS...` for that node, without a terminal."""
+    """Return a function that runs `heroctl snapshot ARGS...` without a terminal."""
     key_file = tmp_path / "backup.key"
     key_file.write_bytes(b64encode(b"k" * 32) + b"\n")
     key_file.chmod(0o600)
@@ -77,9 +77,9 @@ def heroctl(
     return call
 
 
-def test_an_undo_is_planned_first(node: StoppedNode, archive: Path, heroctl: Heroctl) -> None:
-    """Its dry run changes nothing and says what would be, tokens included; --revoke-tokens, which
-    it names, ends them all."""
+def test_undo_supports_dry_run_and_revoke_tokens(
+    node: StoppedNode, archive: Path, heroctl: Heroctl
+) -> None:
     life_after_the_snapshot(node)
     assert heroctl("restore", archive, *YES).code == 0
     before = files_of(node.path)
@@ -96,8 +96,7 @@ def test_an_undo_is_planned_first(node: StoppedNode, archive: Path, heroctl: Her
     assert not has_token(view, "ci")
 
 
-def test_a_dry_run_also_looks_at_what_the_rows_say(heroctl: Heroctl, tmp_path: Path) -> None:
-    """An archive may be whole, and the state that was saved not."""
+def test_dry_run_warns_about_inconsistent_rows(heroctl: Heroctl, tmp_path: Path) -> None:
     archive = write_prepared_backup(
         tmp_path, build_small_state(), DEFECTS_BY_CHECK["ingress"].change
     )
@@ -106,10 +105,9 @@ def test_a_dry_run_also_looks_at_what_the_rows_say(heroctl: Heroctl, tmp_path: P
     assert "warning: ingress shop: its job web does not exist" in shown.err
 
 
-def test_the_report_that_is_kept_is_named(
+def test_saved_report_is_named_or_its_failure_warned(
     node: StoppedNode, archive: Path, heroctl: Heroctl
 ) -> None:
-    """On stderr, with what is done; where none could be kept that is a warning."""
     for words, title in ((("restore", archive), "restore"), (("undo-restore",), "undone restore")):
         done = heroctl(*words, *YES, "--verbose")
         found = re.search(r"^report on node node-1: (\S+\.json) ", done.err, re.MULTILINE)
@@ -122,10 +120,10 @@ def test_the_report_that_is_kept_is_named(
     assert (done.code, "warning: the node did not save a report: " in done.err) == (0, True)
 
 
-def test_a_report_without_a_place_is_told_first(
+def test_invalid_report_path_fails_before_the_restore(
     node: StoppedNode, archive: Path, heroctl: Heroctl, tmp_path: Path
 ) -> None:
-    """Afterwards a script would take the restore for failed, and do it again."""
+    """Failing afterwards would make a script repeat the restore."""
     before = files_of(node.path)
     done = heroctl("restore", archive, *YES, "--report", tmp_path / "none" / "report.txt")
     assert (done.code, "/none does not exist" in done.err) == (2, True), done.err
@@ -134,7 +132,7 @@ def test_a_report_without_a_place_is_told_first(
 
 @pytest.fixture
 def grown(node: StoppedNode, tmp_path: Path) -> Path:
-    """An archive that also has samples of metrics and rows of an extension."""
+    """Write an archive that also has metric samples and extension rows."""
     view, machine = node.view(), StateMachine()
     sample = AppendMetrics([["cpu", {}, [[T0, 1.0]]]])
     source = StoppedNode(tmp_path / "source", voters=1).begin()
@@ -147,8 +145,9 @@ def grown(node: StoppedNode, tmp_path: Path) -> Path:
     return path
 
 
-def test_a_section_is_left_out(node: StoppedNode, grown: Path, heroctl: Heroctl) -> None:
-    """Plan, report and receipt say so; all other rows come back, and are counted."""
+def test_without_excludes_a_section_and_reports_it(
+    node: StoppedNode, grown: Path, heroctl: Heroctl
+) -> None:
     assert "ext-notes (1 row), metrics (1 row)" in heroctl("restore", grown, "--dry-run").out
     both = ("--without", "metrics", "--without", "ext-notes")
     shown = heroctl("restore", grown, "--dry-run", *both)
@@ -172,10 +171,9 @@ def test_a_section_is_left_out(node: StoppedNode, grown: Path, heroctl: Heroctl)
         ("ext-note", 9, "there is no ext-note in the archive"),
     ],
 )
-def test_only_what_a_cluster_can_do_without_is_left_out(
+def test_only_optional_existing_sections_can_be_excluded(
     node: StoppedNode, grown: Path, heroctl: Heroctl, section: str, code: int, words: str
 ) -> None:
-    """And only what is there: a name that is mistyped would bring back what nobody wants."""
     before = files_of(node.path)
     refused = heroctl("restore", grown, *YES, "--without", section)
     assert refused.code == code and words in refused.err, refused.err

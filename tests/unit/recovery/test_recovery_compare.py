@@ -1,4 +1,4 @@
-"""What a plan says of the present state: the same as `heroctl snapshot diff`, with a few names."""
+"""Tests for the losses that a restore plan reports."""
 
 from __future__ import annotations
 
@@ -15,15 +15,12 @@ from heroctl_core.state.commands import PutJobStatus, PutKeyring, PutSecret, Res
 
 
 def lost(node: StoppedNode, archive: Path) -> dict[str, dict[str, list[str]]]:
-    """By kind and by what becomes of them, the names that the plan shows."""
+    """Return the names that the plan shows, by kind and outcome."""
     shown = serialize_plan(planned(archive, node.local()))
     return {each["kind"]: each["names"] for each in shown["lost"]}
 
 
-def test_a_secret_that_was_only_sealed_anew_did_not_change(
-    node: StoppedNode, archive: Path
-) -> None:
-    """Nor did a job whose status was observed. Another value is a change."""
+def test_resealed_secret_and_job_status_are_no_change(node: StoppedNode, archive: Path) -> None:
     view = node.view()
     keyring = unwrap_keyring(view, [KEY])
     assert keyring is not None
@@ -37,8 +34,7 @@ def test_a_secret_that_was_only_sealed_anew_did_not_change(
     assert lost(node, archive) == {"secrets": {"changed": ["db-password"]}}
 
 
-def test_a_state_whose_secrets_nobody_here_can_open(node: StoppedNode, archive: Path) -> None:
-    """It is no reason to refuse the plan: other cipher text counts as another value then."""
+def test_undecryptable_secrets_are_compared_by_ciphertext(node: StoppedNode, archive: Path) -> None:
     keyring = unwrap_keyring(node.view(), [KEY])
     assert keyring is not None
     node.write(PutKeyring(keyring.wrap(OTHER_KEY)))
@@ -47,8 +43,7 @@ def test_a_state_whose_secrets_nobody_here_can_open(node: StoppedNode, archive: 
     assert lost(node, archive) == {"secrets": {"changed": ["db-password"]}}
 
 
-def test_few_objects_are_named(node: StoppedNode, archive: Path) -> None:
-    """Of many the number is enough."""
+def test_objects_are_named_only_when_there_are_few(node: StoppedNode, archive: Path) -> None:
     life_after_the_snapshot(node)
     assert lost(node, archive) == {
         "jobs": {"dropped": ["new"], "changed": ["web"], "returned": ["db"]},
@@ -59,10 +54,9 @@ def test_few_objects_are_named(node: StoppedNode, archive: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["new", "web"])
-def test_another_write_of_what_is_lost_is_another_loss(
+def test_rewriting_a_lost_object_changes_the_loss_digest(
     node: StoppedNode, archive: Path, name: str
 ) -> None:
-    """Though the counts are the same; what was only observed makes no difference."""
     life_after_the_snapshot(node)
     before = planned(archive, node.local()).losses
     node.write(PutJobStatus(name, pack_canonical({"running": 1})))

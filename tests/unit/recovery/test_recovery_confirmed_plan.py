@@ -1,4 +1,4 @@
-"""Whether a plan still is the one that an operator said yes to."""
+"""Tests for checking that a confirmed plan is still valid."""
 
 from __future__ import annotations
 
@@ -25,9 +25,7 @@ def plan(
 
 
 @pytest.mark.parametrize("options", [FORCED, ONLINE])
-def test_what_differs_in_nothing_that_matters_holds(options: RestoreOptions) -> None:
-    """How much of the log is known to be committed is seen while a node is frozen; a cluster that
-    serves is written, by itself too."""
+def test_irrelevant_differences_keep_the_plan_valid(options: RestoreOptions) -> None:
     check_plan_unchanged(plan(options), plan(options))
     check_plan_unchanged(plan(options), plan(options, replace(PRESENT, doubtful=2)))
     if options.online:
@@ -45,10 +43,9 @@ def test_what_differs_in_nothing_that_matters_holds(options: RestoreOptions) -> 
         (ONLINE, replace(PRESENT, lineage=((1, "x"),)), (), "the state has changed"),
     ],
 )
-def test_another_plan_is_a_conflict(
+def test_changed_plan_is_a_conflict(
     options: RestoreOptions, present: TargetFacts, losses: tuple[Loss, ...], words: str
 ) -> None:
-    """It names what changed, and where the next step is a plain yes."""
     with pytest.raises(CommandRejected, match=words) as caught:
         check_plan_unchanged(plan(options), plan(options, present, losses))
     assert caught.value.exit_code == 14
@@ -56,7 +53,6 @@ def test_another_plan_is_a_conflict(
     assert options.online or "--yes" not in str(caught.value.hint)
 
 
-def test_the_same_number_of_other_writes_is_another_loss() -> None:
-    """A job that was written once more is not the one that the plan counted."""
+def test_same_count_with_another_digest_is_a_conflict() -> None:
     with pytest.raises(CommandRejected, match="jobs changed since"):
         check_plan_unchanged(plan(ONLINE), replace(plan(ONLINE), losses=(replace(JOBS, digest=8),)))

@@ -1,4 +1,4 @@
-"""The way back for a state whose time a wrong clock had put a year ahead: save, then restore."""
+"""Tests for repairing a state whose time is a year ahead by saving and restoring it."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ YEAR_MS = 365 * 24 * 3_600_000
 
 @pytest.fixture
 def ahead(node: StoppedNode) -> StoppedNode:
-    """Written to before the clock was wrong and meanwhile."""
+    """Return a node with writes from before and while the clock was wrong."""
     node.ahead_ms = YEAR_MS
     node.write(job("web", 7), job("new", 1), PutJobStatus("web", pack({"up": 1})))
     node.write(PutNode("n1", "10.0.0.1", {}, {}), PutNodeState("n1", "ready"))
@@ -27,9 +27,8 @@ def ahead(node: StoppedNode) -> StoppedNode:
     return node
 
 
-def test_nothing_is_dated_later_than_the_restore(ahead: StoppedNode, tmp_path: Path) -> None:
-    """The state's time is the real one, and no row says otherwise: what compares its age would go
-    wrong for a year. Everything else is as it was; a token ends when its owner said."""
+def test_no_row_is_dated_after_the_restore(ahead: StoppedNode, tmp_path: Path) -> None:
+    """Token expiry times are unchanged."""
     before = ahead.view()
     report = restore(ahead.save(tmp_path / "now.tar.gz"), ahead.local())
     after = ahead.view()
@@ -45,16 +44,14 @@ def test_nothing_is_dated_later_than_the_restore(ahead: StoppedNode, tmp_path: P
     assert after.count("jobs") == before.count("jobs")
 
 
-def test_samples_of_the_wrong_time_go(ahead: StoppedNode, tmp_path: Path) -> None:
-    """They would be the newest of their series for a year."""
+def test_future_samples_are_dropped(ahead: StoppedNode, tmp_path: Path) -> None:
     archive = ahead.save(tmp_path / "now.tar.gz")
     assert ahead.view().count("metrics") == 1
     restore(archive, ahead.local())
     assert ahead.view().count("metrics") == 0
 
 
-def test_former_versions_are_dated_back_too(ahead: StoppedNode, tmp_path: Path) -> None:
-    """People read them as history."""
+def test_former_versions_are_backdated_too(ahead: StoppedNode, tmp_path: Path) -> None:
     ahead.write(job("new", 2))
     restore(ahead.save(tmp_path / "now.tar.gz"), ahead.local())
     fields = unpack(ahead.view().get("jobs", "new") or b"")

@@ -1,4 +1,4 @@
-"""What a restore test must not say of a backup, and how its checks count."""
+"""Tests for the checks of a restore test."""
 
 from __future__ import annotations
 
@@ -24,8 +24,7 @@ from tests.harness.prepared_backups import (
 )
 
 
-def test_a_full_disk_says_nothing_about_the_backup(tmp_path: Path) -> None:
-    """People would throw a good one away."""
+def test_full_disk_does_not_fail_the_backup(tmp_path: Path) -> None:
     path = write_prepared_backup(tmp_path, build_small_state())
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (500, hard))
@@ -36,10 +35,9 @@ def test_a_full_disk_says_nothing_about_the_backup(tmp_path: Path) -> None:
         resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
 
 
-def test_a_state_whose_time_is_ahead_is_no_bad_backup(
+def test_state_time_that_is_ahead_passes_the_checks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A restore would date its rows back, and they would not be those of the archive."""
     now_ms = SystemClock().time_ms()
     ahead_ms = now_ms + 365 * 86_400_000
     monkeypatch.setattr(prepared_backups, "SAVED_MS", ahead_ms)
@@ -48,9 +46,8 @@ def test_a_state_whose_time_is_ahead_is_no_bad_backup(
     assert found.checks and all(check.passed for check in found.checks), found.checks
 
 
-def test_tokens_that_came_after_the_last_administrator() -> None:
-    """All tokens may be deleted, also the first one; the cluster is managed over its sockets then,
-    and what it gives to machines afterwards needs no administrator."""
+def test_acl_without_an_administrator_token_passes() -> None:
+    """Such a cluster is managed through its local sockets."""
     machine = build_small_state()
     for command in (DeleteToken("b2"), DeleteToken("a1"), PutToken("c3", "ci", b"j" * 32, [])):
         apply(machine, command)
@@ -59,8 +56,7 @@ def test_tokens_that_came_after_the_last_administrator() -> None:
     assert check_state(view, expected, KEYRING, SAVED_MS) == (Check("acl", True, "2 rows"),)
 
 
-def test_rows_that_did_not_come_back() -> None:
-    """Told with both numbers; equal numbers of other rows are found by their content."""
+def test_missing_or_differing_rows_fail_the_check() -> None:
     view = build_small_state().view()
     for expected, told in (
         ((2, 0), "restored 1 row, but the archive has 2"),

@@ -1,4 +1,4 @@
-"""A restore test tries what a restore would give: the snapshot with all that changed since."""
+"""Tests that a restore test covers the snapshot and all later changes."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ from tests.harness.replicator import InMemoryReplicator
 WEEK_MS = 7 * 24 * 3600 * 1000
 
 
-class HereAndNow:
-    """Restores in this process."""
+class InProcessTarget:
+    """A restore test target that restores in this process."""
 
     name = "here"
 
@@ -42,32 +42,30 @@ class HereAndNow:
         return restore_and_verify(archive, [KEY], self.folder)
 
     def close(self) -> None:
-        """Nothing runs on."""
+        """Do nothing."""
 
 
 @pytest.mark.parametrize("has_hole", [False, True])
-def test_the_changes_since_the_snapshot_are_tested(tmp_path: Path, *, has_hole: bool) -> None:
-    """Metrics are those of the snapshot, which may be a week old. A hole is a failure: the newest
-    state cannot be restored."""
+def test_later_changes_are_tested_and_a_gap_fails(tmp_path: Path, *, has_hole: bool) -> None:
     cluster, near, changes = ChangingCluster(), MemoryStorage("near"), MemoryStorage("near")
     cluster.apply_random_changes(60)
     cluster.save(file := tmp_path / "snapshot")
     near.put(build_archive_record(found := outline(file)).name, file, build_metadata(found))
     cluster.time_ms += WEEK_MS
-    pieces = []
+    segments = []
     for _ in range(5):
         cluster.apply_random_changes(10)
-        pieces.append((cluster.store_segment(), cluster.machine.revision))
+        segments.append((cluster.store_segment(), cluster.machine.revision))
     if has_hole:
-        del cluster.files[pieces[3][0]]
+        del cluster.files[segments[3][0]]
     cluster.upload(changes)
     (key := tmp_path / "key").write_bytes(b64encode(b"k" * 32))
     key.chmod(0o600)
-    done, target = drilled(tmp_path, near, changes, key)
+    done, target = run_restore_test(tmp_path, near, changes, key)
     assert done.verdict is (Verdict.FAILED if has_hole else Verdict.PASSED), done.error
     assert [check.passed for check in done.checks].count(False) == has_hole
     assert done.checks[0].name == "changes"
-    assert target.revision == pieces[2 if has_hole else 4][1]
+    assert target.revision == segments[2 if has_hole else 4][1]
 
 
 @pytest.mark.parametrize("has_own", [True, False])
@@ -87,7 +85,7 @@ def test_snapshot_of_another_timeline_is_not_tested(tmp_path: Path, *, has_own: 
     reconcile(backups, far.snapshots, status.cluster_id, clock.time_ms())
     assert backups.archives()[0].name == foreign
     (tmp_path / "node").mkdir()
-    target = HereAndNow(tmp_path / "node")
+    target = InProcessTarget(tmp_path / "node")
     drills = RestoreTestRunner(replicator, backups, [far.snapshots], target, tmp_path, clock, "n1")
     done = drills.run(clock.time_ms())
     assert done.archive == own
@@ -114,14 +112,14 @@ def test_unlisted_segments_give_no_verdict(tmp_path: Path) -> None:
     cluster.save(file := tmp_path / "snapshot")
     near.put(build_archive_record(found := outline(file)).name, file, build_metadata(found))
     changes.failures["list"] = StorageUnavailable("near: no answer")
-    result, _ = drilled(tmp_path, near, changes, tmp_path / "key")
+    result, _ = run_restore_test(tmp_path, near, changes, tmp_path / "key")
     assert (result.verdict, result.error) == (Verdict.ERROR, "near: no answer")
 
 
-def drilled(
+def run_restore_test(
     folder: Path, near: MemoryStorage, changes: MemoryStorage, key: Path
-) -> tuple[RestoreTest, HereAndNow]:
-    """The verdict on the newest snapshot."""
+) -> tuple[RestoreTest, InProcessTarget]:
+    """Test the newest snapshot and return the record and the target."""
     clock, keyring = ManualClock(1_790_000_000_000), Keyring.create()
     replicator = InMemoryReplicator(clock)
     backups = Catalogue(replicator, lambda: keyring).backups
@@ -135,7 +133,7 @@ def drilled(
         replicator,
         backups,
         [near],
-        target := HereAndNow(folder / "node"),
+        target := InProcessTarget(folder / "node"),
         spool,
         clock,
         "n1",

@@ -1,4 +1,4 @@
-"""A node that tests the backups of others: what it does meanwhile, and what a kill leaves."""
+"""Tests for a staging node during a restore test and after a kill."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.harness.prepared_backups import KEY, KEY_LINE, build_small_state, wri
 
 @pytest.fixture
 def config(tmp_path: Path) -> Path:
-    """A server.yaml of a cluster that may be wiped."""
+    """Write the server.yaml of a cluster that may be wiped."""
     secret = tmp_path / "secret"
     secret.write_bytes(KEY_LINE)
     secret.chmod(0o600)
@@ -33,14 +33,14 @@ def config(tmp_path: Path) -> Path:
     return config
 
 
-def test_it_rests_before_the_rows_come(
+def test_staging_cluster_pauses_before_the_restore(
     config: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A sample that it takes of itself would be a row too many, and fail a good backup."""
-    restore, rested = Lifecycle.restore_online, []
+    """Its own metric samples would be extra rows and fail a good backup."""
+    restore, was_paused = Lifecycle.restore_online, []
 
     def restored(self: Lifecycle, *args: Any, **more: Any) -> Any:
-        rested.append(plane.status().is_paused)
+        was_paused.append(plane.status().is_paused)
         return restore(self, *args, **more)
 
     monkeypatch.setattr(Lifecycle, "restore_online", restored)
@@ -48,13 +48,13 @@ def test_it_rests_before_the_rows_come(
         wait(lambda: plane.status().is_ready)
         found = plane.drill_host.test(write_prepared_backup(tmp_path, build_small_state()), KEY)
         assert all(check.passed for check in found.checks)
-        assert (rested, plane.status().is_paused) == ([True], False)
+        assert (was_paused, plane.status().is_paused) == ([True], False)
 
 
-def test_the_next_start_wipes_what_is_left(
+def test_next_start_wipes_leftovers(
     config: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Secrets of production would lie there until the test of next month."""
+    """Otherwise production secrets would stay there until the next test."""
     wipe, calls = Lifecycle.wipe, []
 
     def killed(self: Lifecycle, actor: Actor) -> None:

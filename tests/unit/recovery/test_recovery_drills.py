@@ -1,4 +1,4 @@
-"""When a restore test is due, which copy it takes, and what its verdict is."""
+"""Tests for the schedule, copy selection and verdict of restore tests."""
 
 from __future__ import annotations
 
@@ -51,8 +51,7 @@ def archive(created_ms: int = FOURTH - DAY_MS, **copies: CopyState) -> Archive:
     return Archive(name, "c" * 32, 1, 9, created_ms, len(CONTENT), digest, copies=kept)
 
 
-def test_a_test_is_due_once_for_each_time() -> None:
-    """Also when the leader changed, was away, or somebody has tested by hand since."""
+def test_restore_test_is_due_once_per_scheduled_time() -> None:
     now_ms, backups = FOURTH + 5 * DAY_MS, [archive()]
     done = RestoreTest(FOURTH + DAY_MS, FOURTH + DAY_MS, Verdict.FAILED)
     assert find_due_test_ms(MONTHLY, [], backups, now_ms) == FOURTH
@@ -62,9 +61,7 @@ def test_a_test_is_due_once_for_each_time() -> None:
     )
 
 
-def test_a_test_without_a_verdict_is_due_again() -> None:
-    """Staging may have been away for a minute only; each try fetches the whole archive, so they
-    come less and less often, once a day at last."""
+def test_inconclusive_test_is_retried_with_backoff() -> None:
     backups, hour_ms = [archive()], DAY_MS // 24
     tests: list[RestoreTest] = []
     for wait_ms in (hour_ms // 4, hour_ms // 2, *(hours * hour_ms for hours in (1, 2, 4, 8, 16))):
@@ -82,15 +79,12 @@ def test_a_test_without_a_verdict_is_due_again() -> None:
     assert find_due_test_ms(MONTHLY, [told, *tests], backups, FOURTH + 9 * DAY_MS) is None
 
 
-def test_a_test_that_a_clock_ended_in_the_future_is_not_waited_for() -> None:
-    """The clock jumped while it ran, and was put right."""
+def test_future_end_time_does_not_delay_the_retry() -> None:
     ended_ahead = RestoreTest(FOURTH, FOURTH + 365 * DAY_MS, Verdict.ERROR)
     assert find_due_test_ms(MONTHLY, [ended_ahead], [archive()], FOURTH + DAY_MS) == FOURTH
 
 
-def test_a_test_of_a_clock_that_was_ahead_holds_up_none() -> None:
-    """Neither after the clock was put right nor when its time comes; `tests` has the newest first.
-    A clock that went back a little repeats none."""
+def test_future_dated_test_does_not_suppress_others() -> None:
     now_ms, backups = FOURTH + 5 * DAY_MS, [archive()]
     ahead = RestoreTest(now_ms + 365 * DAY_MS, now_ms + 365 * DAY_MS, Verdict.PASSED)
     since = RestoreTest(FOURTH - DAY_MS, FOURTH - DAY_MS, Verdict.PASSED)
@@ -101,8 +95,7 @@ def test_a_test_of_a_clock_that_was_ahead_holds_up_none() -> None:
     assert find_due_test_ms(MONTHLY, [just_now], backups, now_ms) is None
 
 
-def test_the_newest_copy_is_not_one_of_a_clock_that_was_ahead() -> None:
-    """Records have the newest first; what is dated in the future comes last."""
+def test_future_dated_archive_sorts_last() -> None:
     clock, keyring = ManualClock(FOURTH), Keyring.create()
     backups = Catalogue(InMemoryReplicator(clock), lambda: keyring).backups
     for name, days in (("ahead", 365), ("old", -2), ("new", -1)):
@@ -113,14 +106,12 @@ def test_the_newest_copy_is_not_one_of_a_clock_that_was_ahead() -> None:
     assert [each.name for each in backups.archives()] == ["ahead", "new", "old"]
 
 
-def test_nothing_is_due_for_a_time_before_the_first_backup() -> None:
-    """A cluster that was made today has not missed the first of the month."""
+def test_nothing_is_due_before_the_first_backup() -> None:
     assert find_due_test_ms(MONTHLY, [], [], FOURTH + DAY_MS) is None
     assert find_due_test_ms(MONTHLY, [], [archive(FOURTH + 1)], FOURTH + DAY_MS) is None
 
 
-def test_the_newest_copy_that_is_there_is_taken() -> None:
-    """Never the one on the node's own disk: after a fire there is none."""
+def test_newest_stored_copy_is_selected() -> None:
     newest = archive(FOURTH, near=CopyState.PENDING, **{"local@n1": CopyState.OK})
     older = archive(FOURTH - 1, near=CopyState.MISSING, far=CopyState.OK)
     assert select_recorded_copy([newest, older], "far") == older
@@ -128,8 +119,7 @@ def test_the_newest_copy_that_is_there_is_taken() -> None:
     assert select_recorded_copy([newest], "far") is None
 
 
-def test_a_copy_that_may_be_read_goes_first() -> None:
-    """Credentials that may only write say nothing about the backups at the other destination."""
+def test_readable_copy_is_preferred() -> None:
     newest = archive(2, near=CopyState.OK, far=CopyState.OK)
     older = archive(1, near=CopyState.OK, far=CopyState.OK)
     read = replace(older.copies["far"], verified_ms=1)
@@ -140,7 +130,7 @@ def test_a_copy_that_may_be_read_goes_first() -> None:
 
 @dataclass
 class Target:
-    """Where a test would restore: says what it is told to."""
+    """A restore test target with a scripted result."""
 
     checks: tuple[Check, ...] = (Check("jobs", True, "1 row"),)
     error: HeroctlError = field(default_factory=lambda: NodeFault("no memory left"))
@@ -153,7 +143,7 @@ class Target:
         return RestoreTestResult(self.checks, {"restore": 2.0})
 
     def close(self) -> None:
-        """Nothing runs on."""
+        """Do nothing."""
 
 
 @pytest.mark.parametrize(
@@ -167,10 +157,9 @@ class Target:
         (None, Target(), Verdict.FAILED, "near: "),
     ],
 )
-def test_the_verdict(
+def test_verdict_fails_only_for_faults_of_the_backup(
     tmp_path: Path, stored: bytes | None, target: Target, verdict: Verdict, told: str | None
 ) -> None:
-    """Only what speaks against the backup is a failure; the record has all of it."""
     clock, keyring, kept = ManualClock(FOURTH), Keyring.create(), archive(near=CopyState.OK)
     replicator = InMemoryReplicator(clock)
     backups = Catalogue(replicator, lambda: keyring).backups
@@ -194,11 +183,10 @@ def test_the_verdict(
 
 
 @pytest.mark.parametrize("scheduled_ms", [FOURTH, None], ids=["schedule", "by hand"])
-def test_who_stops_a_scheduled_test_does_not_end_it_for_a_month(
+def test_interrupted_scheduled_test_leaves_no_record(
     tmp_path: Path, scheduled_ms: int | None
 ) -> None:
-    """The next leader begins it anew; with a verdict there would be an alert until next month. Who
-    asked for one by hand waits for its record."""
+    """The next leader then restarts it. A manual test is recorded, because its caller waits."""
 
     class Stopped(Target):
         def test_archive(self, archive: Path) -> RestoreTestResult:
@@ -217,8 +205,7 @@ def test_who_stops_a_scheduled_test_does_not_end_it_for_a_month(
     assert len(backups.restore_tests()) == (0 if scheduled_ms else 1)
 
 
-def test_a_verdict_is_on_record_although_there_was_no_leader(tmp_path: Path) -> None:
-    """It took an hour to find, and whoever asked for it waits."""
+def test_verdict_is_recorded_after_a_leader_returns(tmp_path: Path) -> None:
 
     class Electing(InMemoryReplicator):
         def propose(self, command: bytes, request_id: bytes) -> Future[Outcome]:
@@ -242,10 +229,9 @@ def test_a_verdict_is_on_record_although_there_was_no_leader(tmp_path: Path) -> 
         (None, CopyState.MISSING, "near: "),
     ],
 )
-def test_a_bad_copy_does_not_count_any_more(
+def test_bad_copy_is_marked_in_the_records(
     tmp_path: Path, stored: bytes | None, state: CopyState, told: str | None
 ) -> None:
-    """It is on record, so every node knows; one that is damaged is to be stored again."""
     clock, keyring, kept = ManualClock(FOURTH), Keyring.create(), archive(near=CopyState.OK)
     replicator, near = InMemoryReplicator(clock), MemoryStorage("near")
     backups = Catalogue(replicator, lambda: keyring).backups
@@ -259,8 +245,7 @@ def test_a_bad_copy_does_not_count_any_more(
     assert (copy.error or "").startswith(told or "") and (copy.error is None) is (told is None)
 
 
-def test_an_old_archive_under_a_newer_name_does_not_pass(tmp_path: Path) -> None:
-    """Whoever may write to the store could hide by it that no backup is new any more."""
+def test_old_archive_under_a_newer_name_fails(tmp_path: Path) -> None:
     clock, keyring = ManualClock(FOURTH), Keyring.create()
     source = Path(__file__).parents[2] / "vectors" / "good-encrypted.tar.gz"
     old = build_archive_record(outline(source))
@@ -276,8 +261,7 @@ def test_an_old_archive_under_a_newer_name_does_not_pass(tmp_path: Path) -> None
     assert (done.verdict, done.error) == (Verdict.FAILED, "copy: another archive under its name")
 
 
-def test_what_lies_in_the_place_of_a_copy_is_not_fetched(tmp_path: Path) -> None:
-    """It may be endless, and the node lives on the disk that it would fill."""
+def test_object_of_the_wrong_size_is_not_downloaded(tmp_path: Path) -> None:
     clock, keyring, kept = ManualClock(FOURTH), Keyring.create(), archive(near=CopyState.OK)
     replicator, near = InMemoryReplicator(clock), MemoryStorage("near")
     backups = Catalogue(replicator, lambda: keyring).backups

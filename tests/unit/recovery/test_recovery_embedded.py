@@ -1,4 +1,4 @@
-"""Restores that a program asks for: the guards of the command line, without a shell."""
+"""Tests for restores through the Python API."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def key_file(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def plane(tmp_path: Path, key_file: Path) -> Iterator[ControlPlane]:
-    """A node with a job that was saved, and one that came later."""
+    """Open a node with one job in a saved snapshot and one written later."""
     with ControlPlane.open(data_dir=tmp_path / "node", key_file=key_file) as plane:
         plane.jobs.put("kept", {})
         plane.snapshot.save(tmp_path / "snap.tar.gz")
@@ -51,8 +51,9 @@ def jobs(plane: ControlPlane) -> list[str]:
     return [job.name for job in plane.jobs.list()]
 
 
-def test_a_program_restores_its_running_node(plane: ControlPlane, tmp_path: Path) -> None:
-    """It is told what was lost, and where the state before is; that one can come back."""
+def test_running_node_is_restored_and_has_a_safety_copy(
+    plane: ControlPlane, tmp_path: Path
+) -> None:
     report = plane.snapshot.restore(tmp_path / "snap.tar.gz", confirm_cluster="heroctl")
     assert jobs(plane) == ["kept"]
     assert [(loss.kind, loss.dropped) for loss in report.plan.losses] == [("jobs", 1)]
@@ -61,11 +62,9 @@ def test_a_program_restores_its_running_node(plane: ControlPlane, tmp_path: Path
     assert jobs(plane) == ["kept", "later"]
 
 
-def test_of_two_restores_at_once_the_later_one_is_told(
+def test_later_of_two_concurrent_restores_is_a_conflict(
     plane: ControlPlane, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whether the first ended before this one looked at the cluster, or after. It hears who that
-    was and when, and the state is that of the first."""
     archive, other = tmp_path / "snap.tar.gz", tmp_path / "other.tar.gz"
     plane.snapshot.save(other)
     saw = plane.lifecycle.restore_online(archive, RestoreOptions(dry_run=True), OPERATOR).to_json()
@@ -100,24 +99,22 @@ def test_of_two_restores_at_once_the_later_one_is_told(
         ({"actor": RESTORER, "force_bootstrap": True}, CommandRejected, "request of the operator"),
     ],
 )
-def test_the_guards_of_a_running_node(
+def test_online_restore_guards_change_nothing(
     plane: ControlPlane,
     tmp_path: Path,
     given: dict[str, object],
     error: type[HeroctlError],
     words: str,
 ) -> None:
-    """Nothing is changed."""
     options: dict[str, object] = {"confirm_cluster": "heroctl", **given}
     with pytest.raises(error, match=words):
         plane.snapshot.restore(tmp_path / "snap.tar.gz", **options)  # type: ignore[arg-type]
     assert jobs(plane) == ["kept", "later"]
 
 
-def test_a_program_restores_a_folder_that_is_not_open(
+def test_closed_directory_is_restored_and_open_one_is_busy(
     plane: ControlPlane, tmp_path: Path, key_file: Path
 ) -> None:
-    """Its own and a new one; while a node has it the answer is Busy. The next open serves it."""
     archive, folder = tmp_path / "snap.tar.gz", tmp_path / "node"
     with pytest.raises(Busy):
         restore(archive, data_dir=folder, key_file=key_file, confirm_cluster="heroctl")
@@ -134,8 +131,7 @@ def test_a_program_restores_a_folder_that_is_not_open(
             again.secrets.put("db-password", b"fake")
 
 
-def test_an_archive_of_another_cluster_needs_its_id(tmp_path: Path, key_file: Path) -> None:
-    """Two clusters may have one name: the eight characters that the refusal names are enough."""
+def test_archive_of_another_cluster_needs_its_id(tmp_path: Path, key_file: Path) -> None:
     archive = StoppedNode(tmp_path / "source").begin().fill().save(tmp_path / "far.tar.gz")
     with ControlPlane.open(data_dir=tmp_path / "node", key_file=key_file) as plane:
         with pytest.raises(RecoveryError) as caught:

@@ -1,4 +1,4 @@
-"""What a restore and a restore test leave for an auditor."""
+"""Tests for the audit reports of restores and restore tests."""
 
 from __future__ import annotations
 
@@ -27,8 +27,8 @@ DONE = Evidence(
 )
 
 
-class Words(HTMLParser):
-    """The text of a page, and that each element is closed."""
+class PageText(HTMLParser):
+    """An HTML parser that collects text and checks that elements are closed."""
 
     def __init__(self, page: str) -> None:
         super().__init__()
@@ -48,28 +48,25 @@ class Words(HTMLParser):
 
 
 @pytest.mark.parametrize("suffix", RENDERERS)
-def test_every_form_says_all(suffix: str) -> None:
-    """What, from where, by whom, when, digest, counts, and each check with its verdict; a name is
-    no markup."""
+def test_every_format_contains_all_facts(suffix: str) -> None:
     page = render_report(DONE.to_json(), suffix)
     if suffix == ".html":
-        words = Words(page)
+        words = PageText(page)
         assert words.open == []
         page = words.text
-    for said in (
+    for expected in (
         *("restore of <shop>", "/b/snap.tar.gz", "ab" * 32, "local:0", "node node-1", "47"),
         *("2026-05-28T20:26:40Z", "2026-05-28T20:26:42Z", "2 (restore id b)"),
         *("23 secrets opened", "one is missing"),
     ):
-        assert said in page
+        assert expected in page
     if suffix == ".json":
         assert json.loads(page) == DONE.to_json()
     else:
         assert "FAILED, one is missing" in page
 
 
-def test_a_restore_test_has_the_same() -> None:
-    """With the time of each phase, and what was wrong. Nobody asked for one of the schedule."""
+def test_restore_test_report_has_phases_and_requester() -> None:
     test = RestoreTest(
         started_ms=T0,
         ended_ms=T0 + 5000,
@@ -85,10 +82,10 @@ def test_a_restore_test_has_the_same() -> None:
         seconds={"download": 1.25, "restore": 2.0},
     )
     text = render_report(build_test_report(test, "shop").to_json(), ".txt")
-    for said in (
+    for expected in (
         *("failed", "node node-2", "scratch node", "cd" * 32, "s3", "of shop"),
         *("1.2 s", "recovery time   3.2 s"),
     ):
-        assert said in text
+        assert expected in text
     assert build_test_report(test, "shop").by == "local:0"
     assert build_test_report(replace(test, by=None, scheduled_ms=T0), "shop").by == "schedule"

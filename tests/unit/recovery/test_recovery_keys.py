@@ -1,4 +1,4 @@
-"""Which key a restored node opens its secrets with, and what it says when it has none."""
+"""Tests for the key with which a restored node decrypts its secrets."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from heroctl_core.snapshot.archive import open_archive
 
 
 def key_file(path: Path, key: BackupKey) -> Path:
-    """A key file that holds the key of these tests."""
+    """Write one of the two test keys to a file."""
     letter = b"k" if key == KEY else b"o"
     path.write_bytes(b64encode(letter * 32) + b"\n")
     path.chmod(0o600)
@@ -35,13 +35,11 @@ def restored(archive: Path, local: LocalSettings) -> None:
 
 @pytest.fixture
 def archive(tmp_path: Path) -> Path:
-    """Of a cluster with a secret."""
+    """Save an archive of a cluster with a secret."""
     return StoppedNode(tmp_path / "source").begin().fill().save(tmp_path / "snap.tar.gz")
 
 
-def test_an_embedded_node_makes_no_key_beside_sealed_secrets(tmp_path: Path, archive: Path) -> None:
-    """Restored with a backup key and opened without: the error names the key that is needed and
-    where to give it, nothing is written, and with the key it opens."""
+def test_embedded_node_with_secrets_does_not_generate_a_key(tmp_path: Path, archive: Path) -> None:
     path = tmp_path / "node"
     restored(archive, LocalSettings(path, [KEY], cluster_name="heroctl"))
     for _ in range(2):
@@ -61,16 +59,14 @@ def test_an_embedded_node_makes_no_key_beside_sealed_secrets(tmp_path: Path, arc
         assert plane.secrets.get("db-password").value == b"hunter2"
 
 
-def test_a_save_from_a_folder_asks_for_the_key_of_the_cluster(tmp_path: Path) -> None:
-    """And not for a new one, which would not open the secrets that are there."""
+def test_offline_save_asks_for_the_clusters_key(tmp_path: Path) -> None:
     StoppedNode(tmp_path / "source").begin().fill()
     with pytest.raises(NoKey) as caught:
         offline.save(LocalSettings(tmp_path / "source"), tmp_path / "snap.tar.gz")
     assert caught.value.hint == "pass the cluster's key file: --key-file FILE"
 
 
-def test_without_secrets_a_new_key_does_no_harm(tmp_path: Path) -> None:
-    """A generation that never had a secret is sealed under nothing: the node makes its key."""
+def test_node_without_secrets_generates_a_key(tmp_path: Path) -> None:
     node = StoppedNode(tmp_path / "source", voters=1).begin()
     node.write(job("web", 1))
     path = tmp_path / "node"
@@ -80,9 +76,7 @@ def test_without_secrets_a_new_key_does_no_harm(tmp_path: Path) -> None:
     assert (path / "cluster.key").exists()
 
 
-def test_an_embedded_node_that_made_its_own_key_takes_a_backup_key_later(tmp_path: Path) -> None:
-    """As its error asks for when it is to be saved: secrets of before still open, and the archive
-    needs the new key only."""
+def test_node_with_a_generated_key_can_adopt_a_backup_key(tmp_path: Path) -> None:
     path, saved = tmp_path / "node", tmp_path / "snap.tar.gz"
     with ControlPlane.open(data_dir=path) as plane:
         plane.secrets.put("db-password", b"hunter2")
@@ -96,9 +90,7 @@ def test_an_embedded_node_that_made_its_own_key_takes_a_backup_key_later(tmp_pat
     assert opened_secret(StoppedNode(tmp_path / "new").view(), KEY) == b"hunter2"
 
 
-def test_a_key_left_over_does_not_wrap_what_the_server_opens(tmp_path: Path, archive: Path) -> None:
-    """Where the configuration has a backup key the node opens with that one; a cluster.key of an
-    earlier life of the folder must not be the one that the restore wraps with."""
+def test_configured_key_wins_over_a_leftover_cluster_key(tmp_path: Path, archive: Path) -> None:
     path = tmp_path / "node"
     path.mkdir(mode=0o700)
     generate_key_file(path / "cluster.key")
@@ -108,11 +100,9 @@ def test_a_key_left_over_does_not_wrap_what_the_server_opens(tmp_path: Path, arc
     assert opened_secret(StoppedNode(path).view(), KEY) == b"hunter2"
 
 
-def test_an_archive_of_an_earlier_key_is_restored_for_the_key_of_today(
+def test_archive_of_an_old_key_is_restored_for_the_current_key(
     tmp_path: Path, archive: Path
 ) -> None:
-    """`--key-file` opens the archive; the server starts with the key that its configuration names,
-    which also opens the state before, for the safety copy."""
     path = tmp_path / "node"
     old, new = key_file(tmp_path / "old.key", KEY), key_file(tmp_path / "new.key", OTHER_KEY)
     config = Config(node=Node(data_dir=path), backup=Backup(encryption_key_file=(new,)))
@@ -122,9 +112,7 @@ def test_an_archive_of_an_earlier_key_is_restored_for_the_key_of_today(
     assert len([*(path / "backups").glob("before-restore-*")]) == 1
 
 
-def test_a_server_with_recipients_only_cannot_read_its_backups(tmp_path: Path) -> None:
-    """It saves and verifies them; the key that is elsewhere restores them, secrets included.
-    What opens the secrets is in the archive."""
+def test_server_with_only_recipients_cannot_read_its_backups(tmp_path: Path) -> None:
     sealing = key_file(tmp_path / "secrets.key", OTHER_KEY)
     config = Config(
         node=Node(data_dir=tmp_path / "node"),

@@ -1,4 +1,4 @@
-"""SIGKILL anywhere in a restore: the folder is always usable, and the same command succeeds."""
+"""Tests that a restore killed at any point leaves a usable directory and can be rerun."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ FORCED = RestoreOptions(force_bootstrap=True)
 
 @pytest.fixture(scope="module")
 def prepared(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A folder with the node's data and an archive of it; copied by each test."""
+    """Create a node's data and an archive of it, for each test to copy."""
     path = tmp_path_factory.mktemp("prepared")
     node = StoppedNode(path / "data").begin().fill()
     node.save(path / "snap.tar.gz")
@@ -51,7 +51,7 @@ def die() -> None:
 
 
 def check(path: Path, prepared: Path) -> None:
-    """The folder shows the old state or the new one; the same command then gives the new one."""
+    """Assert that the state is the old or the new one, and that a rerun gives the new one."""
     old = rows(StoppedNode(prepared / "data").view())
     node = StoppedNode(path / "data")
     new_is_there = rows(node.view()) != old
@@ -76,23 +76,25 @@ def check(path: Path, prepared: Path) -> None:
 
 
 def rows_of_old(folder: DataDirectory, old: object) -> list[bool]:
-    """Whether some generation beside the current one still shows the old state."""
+    """Return, for each other generation, whether it still has its header."""
     current = folder.generation_directory
     others = [p for p in folder.generations.iterdir() if p != current]
     return [(p / "header.json").exists() for p in others]
 
 
 @pytest.mark.parametrize("step", STEPS)
-def test_killed_before_a_step(tmp_path: Path, prepared: Path, killed: Killed, step: str) -> None:
-    """Each step is a point where the process may end."""
+def test_restore_survives_a_kill_before_each_step(
+    tmp_path: Path, prepared: Path, killed: Killed, step: str
+) -> None:
     path = tmp_path / "copy"
     copy_node(prepared, path)
     assert killed(lambda: restore(path, lambda name: die() if name == step else None))
     check(path, prepared)
 
 
-def test_killed_at_every_fsync_and_rename(tmp_path: Path, prepared: Path, killed: Killed) -> None:
-    """Also inside the steps: before each fsync, rename and unlink of the whole restore."""
+def test_restore_survives_a_kill_at_every_file_operation(
+    tmp_path: Path, prepared: Path, killed: Killed
+) -> None:
     count = 0
     while True:
         path = tmp_path / f"copy-{count}"
@@ -105,11 +107,9 @@ def test_killed_at_every_fsync_and_rename(tmp_path: Path, prepared: Path, killed
     assert count > 30
 
 
-def test_every_new_name_is_durable_before_the_switch(
+def test_directory_entries_are_synced_before_the_switch(
     tmp_path: Path, prepared: Path, names: Names
 ) -> None:
-    """A power cut may undo a rename until its folder is synced. None is left to be undone when
-    CURRENT comes to name the new generation."""
     path = tmp_path / "copy"
     copy_node(prepared, path)
     names.unsynced.clear()
@@ -120,7 +120,7 @@ def test_every_new_name_is_durable_before_the_switch(
 
 @pytest.fixture(scope="module")
 def restored(prepared: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The same node after the restore, which is to be undone."""
+    """Return a copy of the node after the restore."""
     path = tmp_path_factory.mktemp("restored") / "copy"
     copy_node(prepared, path)
     restore(path)
@@ -134,25 +134,23 @@ def undo(path: Path, step: Callable[[str], None] = lambda _: None) -> RestoreRep
 
 
 def check_undo(path: Path, restored: Path, prepared: Path) -> None:
-    """The folder shows the restored state or the former one; the same command then gives the former
-    one, once."""
+    """Assert that the state is the restored or former one, and that a rerun undoes it once."""
     former = rows(StoppedNode(prepared / "data").view())
     node = StoppedNode(path / "data")
     found = rows(node.view())
     assert found in (former, rows(StoppedNode(restored / "data").view()))
     try:
         assert undo(path).finished == (found == former)
-    except RecoveryError as error:  # killed after its last step
+    except RecoveryError as error:  # It was killed after its last step.
         assert "already undone" in error.message
     assert rows(node.view()) == former
     with pytest.raises(RecoveryError, match="already undone"):
         undo(path)
 
 
-def test_an_undo_killed_anywhere(
+def test_undo_survives_a_kill_at_every_file_operation(
     tmp_path: Path, restored: Path, prepared: Path, killed: Killed
 ) -> None:
-    """Before each of its steps, and before each fsync, rename and unlink inside them."""
     count = 0
     while True:
         path = tmp_path / f"copy-{count}"

@@ -1,4 +1,4 @@
-"""What memory a restore takes: that of the states that it has to hold, not of the archive, too."""
+"""Tests that a restore holds states in memory, but not the archive."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from heroctl_core.snapshot.manifest import ManifestHeader
 from heroctl_core.state.machine import StateMachine
 
 ROWS = 40_000
-ROW_BYTES = 1000  # that no compressor makes smaller: the archive is as large as the state
+ROW_BYTES = 1000  # Rows are incompressible, so the archive is as large as the state.
 MB = 1_000_000
-BUFFERS_MB = 20  # of whoever compresses and writes, whatever there is to write
+BUFFERS_MB = 20  # This is the fixed overhead of compressing and writing.
 # Free-threaded Python has larger objects, and its allocator gives memory back later.
 AS_OBJECTS = 1.5 if sysconfig.get_config_var("Py_GIL_DISABLED") else 1.3
 STAMP = {"created_ms": 1, "created_revision": 1, "modified_ms": 1, "revision": 1, "version": 1}
-# Restores, and prints the most memory that this process had at any time.
+# This program restores and prints its peak memory.
 PROGRAM = """
 import sys
 from pathlib import Path
@@ -40,7 +40,7 @@ print(lines["VmHWM"].split()[0])
 
 
 def make_archive(path: Path, count: int) -> Path:
-    """Of so many jobs."""
+    """Write an archive with `count` jobs."""
 
     def jobs() -> Iterator[tuple[str, str, bytes]]:
         for number in range(count):
@@ -56,15 +56,13 @@ def make_archive(path: Path, count: int) -> Path:
 
 
 def peak_mb(archive: Path, data_dir: Path) -> float:
-    """What a process that restores it held at most."""
+    """Return the peak memory of a process that restores the archive."""
     command = [sys.executable, "-c", PROGRAM, archive, data_dir]
     done = subprocess.run(command, capture_output=True, text=True, check=True)
     return int(done.stdout) * 1024 / MB
 
 
-def test_an_archive_is_never_in_memory_as_a_whole(tmp_path: Path) -> None:
-    """Neither compressed nor in the clear: above what a tiny one needs there is the new state, and
-    the present one where the folder has data, with a third for the keys and Python's objects."""
+def test_archive_is_never_fully_in_memory(tmp_path: Path) -> None:
     large = make_archive(tmp_path / "large", ROWS)
     state_mb = large.stat().st_size / MB
     assert state_mb > 40

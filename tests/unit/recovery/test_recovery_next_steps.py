@@ -1,4 +1,4 @@
-"""What an operator is told to do after a restore: which nodes start, in which order, and how."""
+"""Tests for the next steps that a restore plan lists."""
 
 from __future__ import annotations
 
@@ -23,7 +23,6 @@ from heroctl_core.recovery.plan import OTHERS_DESTROYED_STEP
 
 
 def test_next_steps_name_every_node_in_order() -> None:
-    """This node first, then the others by name."""
     assert plan().next_steps == (
         "on node-1, first: sudo systemctl start heroctl-server",
         "on node-1: heroctl status # wait for a leader",
@@ -33,28 +32,25 @@ def test_next_steps_name_every_node_in_order() -> None:
     )
 
 
-def test_where_no_unit_runs_the_nodes_nobody_is_sent_to_systemd() -> None:
-    """As with `heroctl dev`, or in a container."""
-    made = plan(peers=(SERVING,), options=RestoreOptions(has_unit=False))
-    assert made.next_steps[0] == "on node-1, first: heroctl server --config FILE"
-    assert "systemctl" not in f"{made.next_steps} {made.refusals}"
+def test_steps_avoid_systemctl_without_a_unit() -> None:
+    restore_plan = plan(peers=(SERVING,), options=RestoreOptions(has_unit=False))
+    assert restore_plan.next_steps[0] == "on node-1, first: heroctl server --config FILE"
+    assert "systemctl" not in f"{restore_plan.next_steps} {restore_plan.refusals}"
 
 
-def test_a_node_in_another_program_is_started_by_that() -> None:
-    """There is no server.yaml, or the server does not know the extension."""
+def test_embedded_node_is_started_by_its_service() -> None:
     only = Configuration({PRESENT.member_id: MemberSpec("node-1", "", voter=True)})
     alone = replace(PRESENT, members=only, fence=only)
     assert plan(present=alone).next_steps == (
         "on node-1, first: start the service that embeds the node",
     )
-    made = plan(replace(ARCHIVE, counts={"ext-flags": 3}), peers=(UP,))
-    assert made.next_steps[0] == "on node-1, first: start the service that embeds the node"
-    assert made.next_steps[1] == "on node-1: heroctl status # wait for a leader"
-    assert "stop them first: stop the service that embeds the node" in refusal(made)
+    restore_plan = plan(replace(ARCHIVE, counts={"ext-flags": 3}), peers=(UP,))
+    assert restore_plan.next_steps[0] == "on node-1, first: start the service that embeds the node"
+    assert restore_plan.next_steps[1] == "on node-1: heroctl status # wait for a leader"
+    assert "stop them first: stop the service that embeds the node" in refusal(restore_plan)
 
 
-def test_what_becomes_of_each_node() -> None:
-    """The others follow a restore of their cluster, and none of another one."""
+def test_plan_describes_what_happens_to_each_node() -> None:
     here = "gets the restored state and is the only voter until others join"
     joins = "quarantines its data and joins as a new member"
     assert plan().nodes == {"node-1": here, "node-2": joins, "node-3": joins}
@@ -66,8 +62,7 @@ def test_what_becomes_of_each_node() -> None:
     assert plan(present=NEW_DISK).nodes == {"node-1": here}
 
 
-def test_a_node_that_runs_is_not_told_to_start() -> None:
-    """It restored itself, so there is nothing to start but the others."""
+def test_running_node_has_no_start_step() -> None:
     assert plan(present=replace(PRESENT, runs=True)).next_steps == (
         "on node-1: heroctl status # wait for a leader",
         "on node-2, then: sudo systemctl start heroctl-server",

@@ -1,4 +1,4 @@
-"""A restore into a cluster that goes on: one embedded node, and what becomes of failures."""
+"""Tests for online restores into an embedded node."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ ROOT = Actor("root", operator=True, source="test")
 
 @pytest.fixture
 def source(tmp_path: Path) -> StoppedNode:
-    """Another cluster, whose archive is restored."""
+    """Return another cluster, whose archive is restored."""
     return StoppedNode(tmp_path / "source").begin().fill()
 
 
@@ -53,7 +53,7 @@ def archive(source: StoppedNode, tmp_path: Path) -> Path:
 
 @pytest.fixture
 def plane(tmp_path: Path) -> Iterator[ControlPlane]:
-    """A running node with a job and a secret of its own, and the same backup key."""
+    """Open a node with its own job and secret, and the same backup key."""
     key_file = tmp_path / "backup.key"
     key_file.write_bytes(b64encode(b"k" * 32) + b"\n")
     key_file.chmod(0o600)
@@ -64,22 +64,19 @@ def plane(tmp_path: Path) -> Iterator[ControlPlane]:
 
 
 def confirmed(archive: Path, **more: bool) -> RestoreOptions:
-    """The operator's word that an archive of another cluster is meant."""
+    """Return options that confirm an archive of another cluster."""
     return RestoreOptions(
         confirm_cluster=outline(archive).manifest.header.cluster_id, by="root", **more
     )
 
 
-def test_the_archives_rows_in_place_of_all(
+def test_online_restore_replaces_rows_and_keeps_cluster_identity(
     plane: ControlPlane, source: StoppedNode, archive: Path
 ) -> None:
-    """Secrets open, also those that are written afterwards; the cluster keeps its id and its
-    generation, and a watcher is told that the state is another one. A safety copy has the former
-    state."""
     before, watch = plane.status(), plane.watch("jobs/")
     report = plane.lifecycle.restore_online(archive, confirmed(archive, paused=True), ROOT)
     restored = plane.view()
-    assert rows(restored) == {**rows(source.view()), **_of_backups(restored)}
+    assert rows(restored) == {**rows(source.view()), **_backup_records(restored)}
     assert plane.secrets.get("db-password").value == b"hunter2"
     plane.secrets.put("later", b"new")
     assert plane.secrets.get("later").value == b"new"
@@ -94,15 +91,14 @@ def test_the_archives_rows_in_place_of_all(
     assert plane.secrets.get("mine").value == b"own"
 
 
-def _of_backups(view: object) -> dict[tuple[str, str], bytes]:
-    """The cluster's own records, which are in no archive."""
+def _backup_records(view: object) -> dict[tuple[str, str], bytes]:
+    """Return the cluster's own backup records, which are in no archive."""
     found = {("backups", key): row for key, row in view.items("backups")}  # type: ignore[attr-defined]
-    assert ("backups", "paused") in found  # a slow test also has the record of the node's settings
+    assert ("backups", "paused") in found  # A slow run also records the node's settings.
     return found
 
 
-def test_a_section_is_left_out(plane: ControlPlane, archive: Path) -> None:
-    """Its rows neither come back nor stay."""
+def test_excluded_section_ends_up_empty(plane: ControlPlane, archive: Path) -> None:
     plane.metrics.append("cpu", [(plane.status().raft.mode_since_ms, 1.0)])
     options = replace(confirmed(archive), without=("metrics",))
     report = plane.lifecycle.restore_online(archive, options, ROOT).to_json()
@@ -111,9 +107,9 @@ def test_a_section_is_left_out(plane: ControlPlane, archive: Path) -> None:
     assert plane.view().count("jobs") == 2
 
 
-def test_who_may_and_what_is_asked_first(plane: ControlPlane, archive: Path) -> None:
-    """The right restore on snapshot; and the archive's id where it is of another cluster. A dry run
-    changes nothing."""
+def test_restore_needs_permission_and_cluster_confirmation(
+    plane: ControlPlane, archive: Path
+) -> None:
     with pytest.raises(CommandRejected, match="may not restore snapshot"):
         plane.lifecycle.restore_online(archive, RestoreOptions(), Actor("ci"))
     with pytest.raises(RecoveryError, match="the archive is from another cluster"):
@@ -124,8 +120,7 @@ def test_who_may_and_what_is_asked_first(plane: ControlPlane, archive: Path) -> 
     assert plane.revision == revision
 
 
-def test_a_secret_under_way_is_never_kept_closed(plane: ControlPlane, archive: Path) -> None:
-    """Sealed by the former keyring and applied after the restore, it is refused."""
+def test_secret_sealed_before_the_restore_is_rejected(plane: ControlPlane, archive: Path) -> None:
     late = plane.secrets.put_command("late", b"value")
     plane.lifecycle.restore_online(archive, confirmed(archive), ROOT)
     outcome = plane.submit(late).result()
@@ -137,34 +132,31 @@ Acts = list[Callable[[], object]]
 
 
 def before_each(monkeypatch: pytest.MonkeyPatch, step: str) -> Acts:
-    """What is done just before this step of a restore, one of them each time."""
-    acts: Acts = []
+    """Return a list of actions, one of which runs before each call of `step`."""
+    actions: Acts = []
     inner = getattr(RunningClusterTarget, step)
 
     def late(*args: object) -> object:
-        if acts:
-            acts.pop(0)()
+        if actions:
+            actions.pop(0)()
         return inner(*args)
 
     monkeypatch.setattr(RunningClusterTarget, step, late)
-    return acts
+    return actions
 
 
 @pytest.fixture
-def at_the_end(monkeypatch: pytest.MonkeyPatch) -> Acts:
-    """What is done just before the rows are put in place."""
+def actions_before_switch(monkeypatch: pytest.MonkeyPatch) -> Acts:
     return before_each(monkeypatch, "switch")
 
 
 @pytest.mark.parametrize("step", ["refresh_state", "switch"])
-def test_every_write_before_it_is_counted_and_kept(
+def test_late_writes_are_counted_and_in_the_safety_copy(
     plane: ControlPlane, archive: Path, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
-    """While the rows are sent, and after the safety copy, which has it in the end. Each restore has
-    an id and a report of its own."""
-    ids, acts = set(), before_each(monkeypatch, step)
+    ids, actions = set(), before_each(monkeypatch, step)
     for number in range(2):
-        acts.append(partial(plane.jobs.put, "last", {"number": number}))
+        actions.append(partial(plane.jobs.put, "last", {"number": number}))
         report = plane.lifecycle.restore_online(archive, confirmed(archive), ROOT).to_json()
         (jobs,) = (loss for loss in report["lost"] if loss["kind"] == "jobs")
         assert "last" in jobs["names"]["dropped"]
@@ -178,7 +170,7 @@ def test_every_write_before_it_is_counted_and_kept(
 
 
 def test_nothing_is_replaced_without_a_safety_copy(plane: ControlPlane, archive: Path) -> None:
-    """No generation stays in the folder here: the copy is the only way back."""
+    """No old generation is kept, so the copy is the only way back."""
     backups = plane.config.node.data_dir / "backups"
     backups.rename(backups.with_name("aside"))
     backups.write_text("in the way")
@@ -192,10 +184,10 @@ def test_nothing_is_replaced_without_a_safety_copy(plane: ControlPlane, archive:
     assert plane.status().rows["jobs"] == 2
 
 
-def test_a_state_that_cannot_be_saved_is_replaced(
+def test_unsaveable_state_is_still_replaced(
     plane: ControlPlane, archive: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The restore may be the very way to be rid of a secret that does not open."""
+    """The restore may be the only way to get rid of an undecryptable secret."""
 
     def refuse(*_: object, **__: object) -> None:
         raise Damaged("secret mine: tag mismatch")
@@ -207,18 +199,16 @@ def test_a_state_that_cannot_be_saved_is_replaced(
     assert plane.status().rows["jobs"] == 2
 
 
-def test_a_restore_test_leaves_no_report(plane: ControlPlane, archive: Path) -> None:
-    """In a staging cluster nothing may tell of production."""
+def test_restore_test_leaves_no_report_on_staging(plane: ControlPlane, archive: Path) -> None:
     options = confirmed(archive)
     report = plane.lifecycle.restore_online(archive, options, ROOT, keys=[KEY]).to_json()
     assert report["report"] is None
     assert not (plane.config.node.data_dir / "reports").exists()
 
 
-def test_a_node_that_did_not_see_the_end_says_so(
+def test_missing_replaced_state_is_noted_in_the_report(
     plane: ControlPlane, archive: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It got the restored state from the leader as a whole: no number is exact then."""
     monkeypatch.setattr(StateMachine, "take_replaced_view", lambda *_: None)
     report = plane.lifecycle.restore_online(archive, confirmed(archive), ROOT).to_json()
     assert report["safety_copy"]
@@ -226,10 +216,9 @@ def test_a_node_that_did_not_see_the_end_says_so(
     assert "which are not counted" in report["evidence"]["facts"]["state before"]
 
 
-def test_a_refused_restore_says_what_to_do(
+def test_refused_restore_keeps_the_original_hint(
     plane: ControlPlane, archive: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """That of who refused it: to run it again helps nobody while a voter has the older release."""
 
     def refuse(*_: object) -> None:
         raise NotApplied("this write needs command schema 9", hint="upgrade node n2")
@@ -240,11 +229,10 @@ def test_a_refused_restore_says_what_to_do(
     assert refused.value.hint == "upgrade node n2"
 
 
-def test_nothing_is_lost_that_the_shown_plan_does_not_say(
-    plane: ControlPlane, archive: Path, at_the_end: Acts
+def test_writes_after_the_confirmed_plan_are_a_conflict(
+    plane: ControlPlane, archive: Path, actions_before_switch: Acts
 ) -> None:
-    """Up to the very entry that puts the rows in place. A status that was observed and samples of
-    metrics are nothing that anybody wrote."""
+    """Job status and metric samples do not count."""
 
     def confirm() -> dict[str, Any]:
         options = confirmed(archive)
@@ -256,7 +244,7 @@ def test_nothing_is_lost_that_the_shown_plan_does_not_say(
         plane.jobs.put("late", {"image": "late:1"})
         plane.settings.put("late", 1)
 
-    at_the_end.append(write)
+    actions_before_switch.append(write)
     wanted = "^jobs and settings changed since this plan was made"
     with pytest.raises(CommandRejected, match=wanted) as caught:
         confirm()
@@ -264,19 +252,18 @@ def test_nothing_is_lost_that_the_shown_plan_does_not_say(
     assert "--yes --confirm-cluster" in str(caught.value.hint)
     assert [job.name for job in plane.jobs.list()] == ["late", "mine"]
     now_ms = plane.status().raft.mode_since_ms
-    at_the_end.append(lambda: plane.jobs.put_status("late", {"running": 1}))
-    at_the_end.append(lambda: plane.metrics.append("cpu", [(now_ms, 1.0)]))
+    actions_before_switch.append(lambda: plane.jobs.put_status("late", {"running": 1}))
+    actions_before_switch.append(lambda: plane.metrics.append("cpu", [(now_ms, 1.0)]))
     (jobs,) = (loss for loss in confirm()["lost"] if loss["kind"] == "jobs")
     assert jobs["names"]["dropped"] == ["late", "mine"]
 
 
-def test_who_is_always_written_needs_another_yes(
-    plane: ControlPlane, archive: Path, at_the_end: Acts
+def test_constant_writes_or_an_unknown_plan_need_a_new_confirmation(
+    plane: ControlPlane, archive: Path, actions_before_switch: Acts
 ) -> None:
-    """A plan is not compared for ever, and a node does not remember every plan."""
     shown = plane.lifecycle.restore_online(archive, confirmed(archive, dry_run=True), ROOT)
     plan = replace(confirmed(archive), plan=shown.to_json()["restore_id"])
-    at_the_end += [partial(plane.jobs.put_status, "mine", {"n": n}) for n in range(99)]
+    actions_before_switch += [partial(plane.jobs.put_status, "mine", {"n": n}) for n in range(99)]
     with pytest.raises(CommandRejected, match="too many writes to compare"):
         plane.lifecycle.restore_online(archive, plan, ROOT)
     with pytest.raises(CommandRejected, match="this node no longer has restore plan x"):
@@ -284,8 +271,7 @@ def test_who_is_always_written_needs_another_yes(
     assert [job.name for job in plane.jobs.list()] == ["mine"]
 
 
-def test_one_at_a_time(plane: ControlPlane, archive: Path) -> None:
-    """While another one sends its rows, the second is refused and disturbs nothing."""
+def test_second_concurrent_restore_is_refused(plane: ControlPlane, archive: Path) -> None:
     plane.submit(StageRows("other", "", [])).result()
     with pytest.raises(CommandRejected, match="another restore into this cluster") as caught:
         plane.lifecycle.restore_online(archive, confirmed(archive), ROOT)
@@ -298,18 +284,14 @@ def test_one_at_a_time(plane: ControlPlane, archive: Path) -> None:
     assert [job.name for job in plane.jobs.list()] == ["db", "web"]
 
 
-def test_a_node_that_was_killed_in_a_restore_can_begin_anew(
-    plane: ControlPlane, archive: Path
-) -> None:
-    """At once: what it sent before its start it does not send any more."""
+def test_node_can_restart_its_own_interrupted_restore(plane: ControlPlane, archive: Path) -> None:
     name = f"archive of before {plane.status().raft.member_id}"
     plane.submit(StageRows(name, "", [])).result()
     plane.lifecycle.restore_online(archive, confirmed(archive), ROOT)
     assert [job.name for job in plane.jobs.list()] == ["db", "web"]
 
 
-def test_the_leader_forgets_what_was_abandoned(caplog: pytest.LogCaptureFixture) -> None:
-    """A minute after the last row came, and its log says so."""
+def test_leader_drops_an_abandoned_restore(caplog: pytest.LogCaptureFixture) -> None:
     clock = ManualClock(time_ms=1_790_000_000_000)
     replicator, keyring = InMemoryReplicator(clock), Keyring.create()
     catalogue = Catalogue(replicator, lambda: keyring)

@@ -1,4 +1,4 @@
-"""A cluster that was restored with --paused rests until somebody says so."""
+"""Tests for a cluster that was restored with --paused."""
 
 from __future__ import annotations
 
@@ -15,9 +15,7 @@ from heroctl_core.node.offline import LocalSettings
 from heroctl_core.recovery.facts import RestoreOptions
 
 
-def test_paused_until_resumed(tmp_path: Path) -> None:
-    """Across a restart, and status says so first; resuming is an entry of the audit log and done
-    once."""
+def test_pause_survives_restarts_until_resumed(tmp_path: Path) -> None:
     archive = StoppedNode(tmp_path / "source").begin().fill().save(tmp_path / "snap.tar.gz")
     path = tmp_path / "node"
     local = LocalSettings(path, [KEY], wrapping=KEY, cluster_name="heroctl")
@@ -36,7 +34,8 @@ def test_paused_until_resumed(tmp_path: Path) -> None:
             assert shown["warnings"][0].startswith("PAUSED since the restore")
     with ControlPlane.open(data_dir=path, key_file=key_file) as plane:
         with pytest.raises(RecoveryError, match="nothing to resume"):
-            plane.lifecycle.resume(others_destroyed=True)  # that is another question
+            # This flag confirms a generation instead.
+            plane.lifecycle.resume(others_destroyed=True)
         assert plane.status().is_paused
         plane.lifecycle.resume(others_destroyed=False)
         assert not plane.status().is_paused

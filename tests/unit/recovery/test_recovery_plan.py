@@ -1,4 +1,4 @@
-"""The plan of a restore: which generation comes next, what is refused, what is told."""
+"""Tests for restore plans: the next generation, refusals and warnings."""
 
 from __future__ import annotations
 
@@ -61,32 +61,29 @@ def plan(
     return make_plan(archive, present, peers, options, restore_id="mine", now_ms=NOW)
 
 
-def refusal(made: RestorePlan) -> str:
-    assert len(made.refusals) == 1, made.refusals
-    return f"{made.refusals[0].message} | {made.refusals[0].hint}"
+def refusal(restore_plan: RestorePlan) -> str:
+    assert len(restore_plan.refusals) == 1, restore_plan.refusals
+    return f"{restore_plan.refusals[0].message} | {restore_plan.refusals[0].hint}"
 
 
-def test_next_generation_of_the_folder() -> None:
-    """The new generation continues the folder's lineage and fences its voters; the epoch goes on
-    above the largest seen."""
-    made = plan()
-    assert made.refusals == ()
-    assert made.lineage == ((1, "first"), (2, "mine"))
-    assert made.parent == VOTERS
-    assert (made.epoch, made.time_ms) == (7, NOW - 1000)
-    assert (made.cluster_id, made.cluster_name) == ("c1", "prod")
-    assert made.age_s == 3600
+def test_plan_continues_the_lineage_and_fences_its_voters() -> None:
+    restore_plan = plan()
+    assert restore_plan.refusals == ()
+    assert restore_plan.lineage == ((1, "first"), (2, "mine"))
+    assert restore_plan.parent == VOTERS
+    assert (restore_plan.epoch, restore_plan.time_ms) == (7, NOW - 1000)
+    assert (restore_plan.cluster_id, restore_plan.cluster_name) == ("c1", "prod")
+    assert restore_plan.age_s == 3600
 
 
-def test_archive_that_is_ahead_of_the_folder() -> None:
-    """The archive's numbers count where they are larger."""
+def test_larger_epoch_and_time_of_the_archive_are_used() -> None:
     ahead = replace(ARCHIVE, header=replace(HEAD, epoch=9, time_ms=NOW))
-    made = plan(ahead)
-    assert (made.epoch, made.time_ms) == (10, NOW)
+    restore_plan = plan(ahead)
+    assert (restore_plan.epoch, restore_plan.time_ms) == (10, NOW)
 
 
 @pytest.mark.parametrize("present", [PRESENT, NEW_DISK])
-def test_the_revision_is_above_all_that_was_ever_reached(present: TargetFacts) -> None:
+def test_revision_is_above_any_that_could_have_been_reached(present: TargetFacts) -> None:
     """Normally it is the clock, whichever archive is restored. A state that is ahead of the clock
     counts with one write for each millisecond since its time."""
     clock, high = NOW - ORIGIN_MS, 10**11
@@ -110,14 +107,14 @@ def test_online_restore_jumps_only_between_timelines() -> None:
     assert plan(FOREIGN, options=online).revision == 1 + NOW - ORIGIN_MS
 
 
-def test_a_state_whose_time_was_ahead_begins_at_the_real_one() -> None:
-    """That is the way back after a wrong clock; the plan says so. A new machine whose clock is a
-    year behind changes nothing: the archive was made later than that."""
+def test_state_time_that_was_ahead_is_reset() -> None:
     year_ms = 365 * 24 * 3_600_000
     ahead = replace(ARCHIVE, header=replace(HEAD, time_ms=NOW + year_ms))
-    for made in (plan(ahead), plan(present=replace(PRESENT, time_ms=NOW + year_ms))):
-        assert made.time_ms == NOW
-        assert "the state's time was 365 days ahead: it is reset to" in " ".join(made.warnings)
+    for restore_plan in (plan(ahead), plan(present=replace(PRESENT, time_ms=NOW + year_ms))):
+        assert restore_plan.time_ms == NOW
+        assert "the state's time was 365 days ahead: it is reset to" in " ".join(
+            restore_plan.warnings
+        )
     behind = make_plan(
         ARCHIVE, PRESENT, (), RestoreOptions(), restore_id="mine", now_ms=NOW - year_ms
     )
@@ -126,31 +123,31 @@ def test_a_state_whose_time_was_ahead_begins_at_the_real_one() -> None:
 
 
 @pytest.mark.parametrize("options", [RestoreOptions(online=True), RestoreOptions()])
-def test_a_time_that_cannot_go_back_is_told(options: RestoreOptions) -> None:
-    """Of a cluster that runs, and with an archive that was made while the clock was wrong."""
+def test_time_that_cannot_be_reset_causes_a_warning(options: RestoreOptions) -> None:
     year_ms = 365 * 24 * 3_600_000
     created_ms = HEAD.created_ms if options.online else NOW + year_ms
     head = replace(HEAD, time_ms=NOW + year_ms, created_ms=created_ms)
-    made = plan(replace(ARCHIVE, header=head), options=options)
-    assert made.time_ms == NOW + year_ms
-    assert "the state's time will be 365 days ahead of this machine's clock" in made.warnings[0]
+    restore_plan = plan(replace(ARCHIVE, header=head), options=options)
+    assert restore_plan.time_ms == NOW + year_ms
+    assert (
+        "the state's time will be 365 days ahead of this machine's clock"
+        in restore_plan.warnings[0]
+    )
 
 
-def test_an_archive_of_a_later_generation_than_the_folder() -> None:
-    """Nobody here knows who voted there: the folder's voters are asked, and confirm nothing."""
+def test_newer_archive_generation_has_no_known_parent_voters() -> None:
     later = replace(ARCHIVE, header=replace(HEAD, lineage=((1, "first"), (2, "other"))))
-    made = plan(later, PRESENT)
-    assert made.lineage == ((1, "first"), (2, "other"), (3, "mine"))
-    assert made.parent.members.keys() == PRESENT.fence.members.keys()
-    assert made.parent.voters == frozenset()
+    restore_plan = plan(later, PRESENT)
+    assert restore_plan.lineage == ((1, "first"), (2, "other"), (3, "mine"))
+    assert restore_plan.parent.members.keys() == PRESENT.fence.members.keys()
+    assert restore_plan.parent.voters == frozenset()
 
 
-def test_new_disk() -> None:
-    """In an empty folder the generation continues the archive's lineage and fences nobody."""
-    made = plan(present=NEW_DISK)
-    assert made.lineage == ((1, "first"), (2, "mine"))
-    assert made.parent == EMPTY
-    assert "on each other node, then" in made.next_steps[-2]
+def test_empty_directory_continues_the_archives_lineage() -> None:
+    restore_plan = plan(present=NEW_DISK)
+    assert restore_plan.lineage == ((1, "first"), (2, "mine"))
+    assert restore_plan.parent == EMPTY
+    assert "on each other node, then" in restore_plan.next_steps[-2]
 
 
 @pytest.mark.parametrize(
@@ -162,23 +159,23 @@ def test_new_disk() -> None:
     ],
     ids=["older archive", "newer archive", "fork"],
 )
-def test_lineage_continues_what_old_peers_know(
+def test_longer_lineage_is_continued_and_a_fork_keeps_the_local_one(
     archive: tuple[tuple[int, str], ...],
     folder: tuple[tuple[int, str], ...],
     expected: tuple[tuple[int, str], ...],
 ) -> None:
-    """The longer of two lineages is continued; in a fork the folder's, with a number above both."""
-    made = plan(
+    restore_plan = plan(
         replace(ARCHIVE, header=replace(HEAD, lineage=archive)), replace(PRESENT, lineage=folder)
     )
-    assert made.lineage == expected
-    assert made.refusals == ()
-    told = any("a restore that is not in this data directory's" in text for text in made.warnings)
+    assert restore_plan.lineage == expected
+    assert restore_plan.refusals == ()
+    told = any(
+        "a restore that is not in this data directory's" in text for text in restore_plan.warnings
+    )
     assert told == (expected[-1][0] == 5)
 
 
-def test_number_is_above_everything_seen() -> None:
-    """Receipt and peers count too."""
+def test_generation_is_above_those_of_receipt_and_peers() -> None:
     receipt = {"generation": 6, "archive_sha256": "other", "restore_id": "gone"}
     assert plan(present=replace(PRESENT, receipt=receipt)).generation == 7
     peer = replace(UP, lineage=((1, "first"), (9, "z")))
@@ -203,19 +200,18 @@ def test_number_is_above_everything_seen() -> None:
         ((replace(SERVING, cluster_id="another"),), False, None),
     ],
 )
-def test_live_peers(peers: tuple[ProbedPeer, ...], force: bool, words: str | None) -> None:
-    """Running peers need --force-bootstrap, nothing overrides a quorum, foreign clusters do not
-    matter."""
-    made = plan(peers=peers, options=RestoreOptions(force_bootstrap=force))
+def test_live_peers_need_force_and_a_quorum_always_refuses(
+    peers: tuple[ProbedPeer, ...], force: bool, words: str | None
+) -> None:
+    restore_plan = plan(peers=peers, options=RestoreOptions(force_bootstrap=force))
     if words is None:
-        assert made.refusals == ()
+        assert restore_plan.refusals == ()
     else:
-        assert words in refusal(made)
+        assert words in refusal(restore_plan)
 
 
 @pytest.mark.parametrize("force", [False, True])
-def test_a_cluster_that_serves_is_restored_without_a_stop(force: bool) -> None:
-    """That is said first, then which nodes to stop; an undo has only the second way."""
+def test_serving_cluster_refusal_suggests_online_first(force: bool) -> None:
     words = refusal(plan(peers=(SERVING,), options=RestoreOptions(force_bootstrap=force)))
     assert words.index("use --online") < words.index("or stop them")
     assert ("instead of --force-bootstrap" in words) == force
@@ -223,8 +219,7 @@ def test_a_cluster_that_serves_is_restored_without_a_stop(force: bool) -> None:
     assert "--online" not in refusal(plan(peers=(SERVING,), options=undo))
 
 
-def test_an_undo_takes_nothing_from_others_unasked() -> None:
-    """Members that joined the restored generation are named; --force goes over it."""
+def test_undo_with_joined_members_needs_force() -> None:
     words = refusal(plan(options=RestoreOptions(undo=True)))
     assert words.startswith("node-2, node-3 joined the restored generation") and "--force" in words
     assert plan(options=RestoreOptions(undo=True, force_bootstrap=True)).refusals == ()
@@ -232,33 +227,30 @@ def test_an_undo_takes_nothing_from_others_unasked() -> None:
     assert plan(present=alone, options=RestoreOptions(undo=True)).refusals == ()
 
 
-def test_archive_of_another_cluster() -> None:
-    """A foreign archive needs its cluster's id typed; then its id counts, its lineage is continued
-    and nobody is fenced."""
+def test_archive_of_another_cluster_needs_its_id() -> None:
     text = refusal(plan(FOREIGN))
     assert (
         f"the archive is from another cluster: id {FAR} (prod), "
         "but the data directory has c1 (prod)" in text
     )
     assert "name: --confirm-cluster c9c9c9c9" in text
-    made = plan(FOREIGN, options=RestoreOptions(confirm_cluster="c9c9c9c9"))
-    assert made.refusals == ()
-    assert made.is_foreign
-    assert (made.cluster_id, made.lineage) == (FAR, ((3, "far"), (4, "mine")))
-    assert made.parent == EMPTY
+    restore_plan = plan(FOREIGN, options=RestoreOptions(confirm_cluster="c9c9c9c9"))
+    assert restore_plan.refusals == ()
+    assert restore_plan.is_foreign
+    assert (restore_plan.cluster_id, restore_plan.lineage) == (FAR, ((3, "far"), (4, "mine")))
+    assert restore_plan.parent == EMPTY
 
 
 @pytest.mark.parametrize("theirs", ["prod", "staging"])
 @pytest.mark.parametrize("given", ["prod", "staging", "c9c9c9c", "c1", "", FAR[1:], FAR + "0"])
-def test_no_name_confirms_an_archive_of_another_cluster(theirs: str, given: str) -> None:
-    """Neither side's name does, whatever a script says each time, nor a shorter piece of the id."""
+def test_name_or_short_prefix_does_not_confirm_a_foreign_archive(theirs: str, given: str) -> None:
     foreign = replace(FOREIGN, header=replace(FOREIGN.header, cluster_name=theirs))
-    made = plan(foreign, options=RestoreOptions(confirm_cluster=given))
-    assert f"id {FAR} ({theirs})" in refusal(made)
+    restore_plan = plan(foreign, options=RestoreOptions(confirm_cluster=given))
+    assert f"id {FAR} ({theirs})" in refusal(restore_plan)
 
 
-def test_the_id_confirms_the_same_cluster_too() -> None:
-    """So the same command comes to its end after a kill: the folder is not foreign any more."""
+def test_cluster_id_also_confirms_the_same_cluster() -> None:
+    """The same command can therefore be rerun after a kill."""
     present = replace(PRESENT, cluster_id=FAR)
     for given in ("prod", FAR, FAR[:8]):
         assert plan(FOREIGN, present, options=RestoreOptions(confirm_cluster=given)).refusals == ()
@@ -267,8 +259,7 @@ def test_the_id_confirms_the_same_cluster_too() -> None:
     )
 
 
-def test_a_name_that_differs_is_told() -> None:
-    """Also in an empty folder, which is nobody's: its name stays."""
+def test_differing_cluster_name_causes_a_warning() -> None:
     foreign = replace(FOREIGN, header=replace(FOREIGN.header, cluster_name="staging"))
     for present in (PRESENT, NEW_DISK):
         (text,) = plan(foreign, present).warnings
@@ -276,14 +267,12 @@ def test_a_name_that_differs_is_told() -> None:
     assert plan(FOREIGN).warnings == ()
 
 
-def test_wrong_name_typed() -> None:
-    """A name that is not this cluster's stops everything."""
+def test_wrong_cluster_name_is_refused() -> None:
     text = refusal(plan(options=RestoreOptions(confirm_cluster="staging")))
     assert "--confirm-cluster is staging, but this is cluster prod" in text
 
 
-def test_pinned_digest() -> None:
-    """--expect-sha256 takes exactly one file, in either case of letters."""
+def test_expected_digest_must_match() -> None:
     assert plan(options=RestoreOptions(expect_sha256=SHA.upper())).refusals == ()
     text = refusal(plan(options=RestoreOptions(expect_sha256="00" * 32)))
     assert f"has the sha256 {SHA}, but 0000" in text
@@ -300,14 +289,14 @@ RECEIPT = {
 RESTORED = replace(PRESENT, lineage=((1, "first"), (2, "mine")), receipt=RECEIPT)
 
 
-def test_several_refusals_are_all_told() -> None:
-    """The operator sees everything that is wrong at once."""
-    made = plan(peers=(SERVING,), options=RestoreOptions(confirm_cluster="x", expect_sha256="y"))
-    assert len(made.refusals) == 3
+def test_all_refusals_are_reported() -> None:
+    restore_plan = plan(
+        peers=(SERVING,), options=RestoreOptions(confirm_cluster="x", expect_sha256="y")
+    )
+    assert len(restore_plan.refusals) == 3
 
 
-def test_warnings() -> None:
-    """What the operator should know, without being stopped by it."""
+def test_plan_warns_about_doubtful_archive_and_state() -> None:
     doubtful = replace(ARCHIVE, header=replace(HEAD, stale=True), encrypted=False)
     present = replace(PRESENT, unreadable="segment 3 is damaged", doubtful=4)
     text = "\n".join(plan(doubtful, present).warnings)
@@ -323,8 +312,7 @@ def test_warnings() -> None:
     assert one == "1 write may not have been acknowledged; it is kept in the safety copy"
 
 
-def test_revived_tokens_are_none_when_all_are_revoked() -> None:
-    """--revoke-tokens leaves nothing to warn of."""
+def test_revoke_tokens_revives_none() -> None:
     more = {"restore_id": "mine", "now_ms": NOW, "revived_tokens": 3}
     assert make_plan(ARCHIVE, PRESENT, (), RestoreOptions(), **more).revived_tokens == 3  # type: ignore[arg-type]
     revoked = RestoreOptions(revoke_tokens=True)

@@ -1,4 +1,4 @@
-"""A snapshot and stored pieces become an archive like any other."""
+"""Tests for rebuilding an archive from a snapshot and change segments."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ from tests.harness.changing_cluster import KEY, LINEAGE, ChangingCluster
 from tests.harness.memory_storage import MemoryStorage
 
 
-class Place:
-    """A cluster with a snapshot and twenty pieces, the last of which it has not stored yet."""
+class Site:
+    """A cluster with a snapshot and twenty stored change segments."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -49,19 +49,18 @@ class Place:
         return open_segment_storage(model.Storage("local", name, path=self.folder / name))
 
     def rebuild(self, target: RecoveryTarget | None = None) -> ManifestHeader | None:
-        pieces = SegmentStore([self.near, self.far], self.told.append)
+        segments = SegmentStore([self.near, self.far], self.told.append)
         file = self.folder / "made"
         file.unlink(missing_ok=True)
-        return rebuild(self.folder / "snapshot", pieces, [KEY], target or RecoveryTarget(), file)
+        return rebuild(self.folder / "snapshot", segments, [KEY], target or RecoveryTarget(), file)
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> Place:
-    return Place(tmp_path)
+def place(tmp_path: Path) -> Site:
+    return Site(tmp_path)
 
 
-def test_the_archive_has_the_newest_state(place: Place) -> None:
-    """Any command that takes a FILE takes it; it says what it was made of."""
+def test_rebuilt_archive_has_the_newest_state(place: Site) -> None:
     head = place.rebuild()
     view = place.cluster.machine.view()
     assert head is not None
@@ -69,23 +68,21 @@ def test_the_archive_has_the_newest_state(place: Place) -> None:
     assert head.made_of == MadeOf(place.saved.time_ms, 20)
     with open_archive(place.folder / "made", [KEY]) as archive:
         assert archive.manifest.header.made_of == head.made_of
-        content = read_content(archive, [KEY])  # opens every secret
+        content = read_content(archive, [KEY])  # This decrypts every secret.
     for kind in set(view.kinds) - {"backups", "keyring", "metrics"}:
         assert content.view.fingerprint(kind) == view.fingerprint(kind)
     assert content.view.versions == view.versions
     assert content.audit_head == place.cluster.machine.audit.head()
 
 
-def test_without_pieces_the_snapshot_is_what_there_is(place: Place) -> None:
-    """As for a cluster that has no continuous backup."""
+def test_nothing_is_rebuilt_without_segments(place: Site) -> None:
     for name in place.names:
         place.near.delete(name)
     assert place.rebuild() is None
     assert not (place.folder / "made").exists()
 
 
-def test_each_piece_may_be_whole_at_another_destination(place: Place) -> None:
-    """One destination lost half of them, and has other pieces in the place of the rest."""
+def test_intact_segment_is_taken_from_any_destination(place: Site) -> None:
     place.cluster.upload(place.far)
     for name in place.names[::2]:
         place.near.delete(name)
@@ -95,9 +92,7 @@ def test_each_piece_may_be_whole_at_another_destination(place: Place) -> None:
     assert head is not None and head.made_of == MadeOf(place.saved.time_ms, 20)
 
 
-def test_what_is_not_its_own_leads_nowhere(place: Place) -> None:
-    """A piece of the lineage before, one under a name that promises more, one that nobody can read
-    beside one that is gone: each has the revisions that would come next."""
+def test_foreign_or_misnamed_segment_is_not_applied(place: Site) -> None:
     cluster, last = place.cluster, place.cluster.machine.revision
     cluster.apply_random_changes(5)
     cluster.lineage = ((1, "ef" * 8),)
@@ -114,16 +109,14 @@ def test_what_is_not_its_own_leads_nowhere(place: Place) -> None:
     assert "does not contain the changes that its name describes" in place.told[-1]
 
 
-def test_a_bad_snapshot_is_found_before_anything_is_added(tmp_path: Path) -> None:
-    """Its rows are others than its own fingerprints say."""
+def test_bad_snapshot_is_detected_before_replay(tmp_path: Path) -> None:
     bad = Path(__file__).parents[2] / "vectors" / "digests-other-row.Damaged.tar.gz"
     key = BackupKey(sha256(b"the public key of the test vectors").digest())
     with pytest.raises(Damaged, match="fingerprint"):
         rebuild(bad, SegmentStore([]), [key], RecoveryTarget(before=10**6), tmp_path / "made")
 
 
-def test_the_versions_of_extensions_are_those_of_the_changes(tmp_path: Path) -> None:
-    """An extension that wrote its first rows after the snapshot."""
+def test_extension_versions_come_from_the_segments(tmp_path: Path) -> None:
     cluster = ChangingCluster()
     saved = cluster.save(tmp_path / "snapshot")
     cluster.apply_command(CallExtension("flags", 3, b"dark=on"))
@@ -137,8 +130,7 @@ def test_the_versions_of_extensions_are_those_of_the_changes(tmp_path: Path) -> 
         assert read_content(archive, [KEY]).view.versions == {"ext-flags": 3}
 
 
-def test_the_newest_state_stops_at_a_hole_and_says_so(place: Place) -> None:
-    """A damaged piece is told by its name."""
+def test_newest_state_stops_at_a_gap_and_reports_it(place: Site) -> None:
     place.near.put_bytes(place.names[7], b"something else")
     head = place.rebuild()
     assert head is not None
@@ -146,8 +138,7 @@ def test_the_newest_state_stops_at_a_hole_and_says_so(place: Place) -> None:
     assert place.names[7] in place.told[0]
 
 
-def test_a_target_behind_a_hole_is_refused_with_the_nearest_state(place: Place) -> None:
-    """The way out that the hint names works."""
+def test_target_after_a_gap_is_refused_with_the_nearest_state(place: Site) -> None:
     place.near.delete(place.names[7])
     end_ms = place.cluster.machine.time_ms
     for target in (
@@ -162,22 +153,18 @@ def test_a_target_behind_a_hole_is_refused_with_the_nearest_state(place: Place) 
     assert f"revision {head.revision} of {rfc3339(head.time_ms)}" in refused.value.message
 
 
-def test_a_revision_that_is_not_stored_yet_is_refused(place: Place) -> None:
-    """Whoever mistypes the revision of a mistake must not get the mistake back."""
+def test_revision_that_is_not_stored_is_refused(place: Site) -> None:
     with pytest.raises(RecoveryError, match="is not stored, the newest before it is"):
         place.rebuild(RecoveryTarget(before=place.cluster.machine.revision + 2))
     assert place.rebuild(RecoveryTarget(before=place.cluster.machine.revision + 1)) is not None
 
 
-def test_a_time_after_the_last_change_gives_the_newest_state(place: Place) -> None:
-    """As it was then: nothing has changed since."""
+def test_time_after_the_last_change_gives_the_newest_state(place: Site) -> None:
     head = place.rebuild(RecoveryTarget(until_ms=place.cluster.machine.time_ms + 10**6))
     assert head is not None and head.revision == place.cluster.machine.revision
 
 
-def test_changes_after_a_later_restore_need_their_own_snapshot(place: Place) -> None:
-    """Without it the newest state is that before the restore, which may have the mistake that was
-    undone: it is told, and a time after the restore is refused. One before it is as always."""
+def test_changes_after_a_later_restore_need_their_own_snapshot(place: Site) -> None:
     before_ms = place.cluster.machine.time_ms
     place.cluster.lineage += ((2, "cd" * 8),)
     place.cluster.apply_random_changes(5)
@@ -192,8 +179,7 @@ def test_changes_after_a_later_restore_need_their_own_snapshot(place: Place) -> 
     assert head.made_of.behind_hole == 0
 
 
-def test_a_key_that_is_missing_is_named(place: Place) -> None:
-    """The pieces are whole: another key file is all that it takes. Without it, up to there."""
+def test_missing_segment_key_is_named(place: Site) -> None:
     place.cluster.key = other = BackupKey(b"o" * 32)
     place.cluster.apply_random_changes(5)
     place.near.put_bytes(name := place.cluster.store_segment(), place.cluster.files[name])
@@ -202,11 +188,9 @@ def test_a_key_that_is_missing_is_named(place: Place) -> None:
     assert place.rebuild(RecoveryTarget(before=place.cluster.machine.revision - 10)) is not None
 
 
-def test_a_destination_that_stops_to_answer_makes_no_hole(
-    place: Place, monkeypatch: pytest.MonkeyPatch
+def test_unavailable_destination_is_an_error_rather_than_a_gap(
+    place: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What cannot be fetched now may be there: nobody should restore an older state for that, also
-    where the other destination has lost it."""
     place.cluster.upload(place.far)
 
     def fail(storage: DirectoryStorage, *_: object) -> None:

@@ -1,4 +1,4 @@
-"""Restores that are refused: with which words, and the folder stays as it is."""
+"""Tests that refused restores explain why and leave the directory unchanged."""
 
 from __future__ import annotations
 
@@ -29,11 +29,9 @@ from heroctl_core.recovery.facts import ProbedPeer, RestoreOptions
 from heroctl_core.state.commands import PutSecret
 
 
-def test_a_plan_for_an_empty_folder_is_not_executed_in_a_full_one(
+def test_plan_for_an_empty_directory_is_refused_once_it_is_filled(
     archive: Path, tmp_path: Path
 ) -> None:
-    """While the operator thinks, another restore or a first start may have filled it: what that
-    would lose was never shown."""
     local = LocalSettings(tmp_path / "new", [KEY])
     with offline.open_restore(archive, local, PLAIN, probe=nobody, clock=LATER) as opened:
         restore(archive, local)
@@ -44,8 +42,7 @@ def test_a_plan_for_an_empty_folder_is_not_executed_in_a_full_one(
     assert restore(archive, local).plan.generation == 3
 
 
-def test_a_bad_place_is_refused_before_the_operator_is_asked(archive: Path, tmp_path: Path) -> None:
-    """A dry run says so too: no folder at all, a link that leads nowhere, a file on the way."""
+def test_invalid_directory_is_refused_during_planning(archive: Path, tmp_path: Path) -> None:
     file, loop = tmp_path / "file", tmp_path / "loop"
     file.write_text("x")
     loop.symlink_to(loop)
@@ -55,8 +52,9 @@ def test_a_bad_place_is_refused_before_the_operator_is_asked(archive: Path, tmp_
 
 
 @pytest.mark.parametrize("name", ["CURRENT", "node.json", "lock", "generations/x", "spool/x"])
-def test_no_archive_is_saved_among_the_nodes_files(node: StoppedNode, name: str) -> None:
-    """Not with `overwrite` either, nor by another way to the folder; backups/ is for archives."""
+def test_save_refuses_paths_in_a_data_directory_except_backups(
+    node: StoppedNode, name: str
+) -> None:
     before = files_of(node.path)
     way = node.path.parent / "way"
     way.symlink_to(node.path)
@@ -67,8 +65,7 @@ def test_no_archive_is_saved_among_the_nodes_files(node: StoppedNode, name: str)
     offline.save(node.local(), node.path / "backups" / "mine.tar.gz")
 
 
-def test_a_refused_folder_is_left_as_it_is(archive: Path, tmp_path: Path) -> None:
-    """A folder with other people's files is refused before anything of ours is in it."""
+def test_directory_with_foreign_files_is_left_untouched(archive: Path, tmp_path: Path) -> None:
     path = tmp_path / "home"
     path.mkdir()
     (path / "letters.txt").write_text("x")
@@ -77,8 +74,7 @@ def test_a_refused_folder_is_left_as_it_is(archive: Path, tmp_path: Path) -> Non
     assert [p.name for p in path.iterdir()] == ["letters.txt"]
 
 
-def test_live_peers_are_asked_and_respected(node: StoppedNode, archive: Path) -> None:
-    """Everybody whom the folder or the configuration knows is asked; a quorum stops everything."""
+def test_all_known_peers_are_probed_and_a_quorum_refuses(node: StoppedNode, archive: Path) -> None:
     asked: list[str] = []
 
     def serving(addresses: Sequence[str]) -> list[ProbedPeer]:
@@ -93,9 +89,7 @@ def test_live_peers_are_asked_and_respected(node: StoppedNode, archive: Path) ->
     assert files_of(node.path) == before
 
 
-def test_foreign_archive(node: StoppedNode, tmp_path: Path) -> None:
-    """An archive of another cluster needs its id typed, as the error says; the name, which both
-    have, is not enough. The folder then takes the id."""
+def test_foreign_archive_needs_its_cluster_id(node: StoppedNode, tmp_path: Path) -> None:
     other = StoppedNode(tmp_path / "other").begin().fill()
     foreign = other.save(tmp_path / "foreign.tar.gz")
     before = files_of(node.path)
@@ -112,8 +106,7 @@ def test_foreign_archive(node: StoppedNode, tmp_path: Path) -> None:
     assert rows(node.view()) == rows(other.view())
 
 
-def test_suspect_folder_is_not_restored_into(node: StoppedNode, archive: Path) -> None:
-    """After a failed fsync nothing is written to that disk before a reboot."""
+def test_directory_with_a_failed_fsync_is_refused(node: StoppedNode, archive: Path) -> None:
     folder = DataDirectory.open_existing(node.path)
     folder.mark_suspect("Input/output error")
     folder.close()
@@ -123,8 +116,9 @@ def test_suspect_folder_is_not_restored_into(node: StoppedNode, archive: Path) -
 
 
 @pytest.mark.parametrize("keys", [[], [OTHER_KEY]], ids=["none", "another"])
-def test_without_the_key(node: StoppedNode, archive: Path, keys: list[object]) -> None:
-    """An archive that no key opens is refused before anything is changed."""
+def test_missing_or_wrong_key_changes_nothing(
+    node: StoppedNode, archive: Path, keys: list[object]
+) -> None:
     before = files_of(node.path)
     with pytest.raises((NoKey, WrongKey)) as caught:
         restore(archive, LocalSettings(node.path, keys))  # type: ignore[arg-type]
@@ -133,8 +127,7 @@ def test_without_the_key(node: StoppedNode, archive: Path, keys: list[object]) -
 
 
 @pytest.mark.parametrize("at", [0.1, 0.5, 0.99])
-def test_damaged_archive(node: StoppedNode, archive: Path, at: float) -> None:
-    """A flipped bit anywhere stops the restore before anything is changed."""
+def test_damaged_archive_changes_nothing(node: StoppedNode, archive: Path, at: float) -> None:
     data = bytearray(archive.read_bytes())
     data[int(len(data) * at)] ^= 1
     archive.write_bytes(data)
@@ -144,10 +137,9 @@ def test_damaged_archive(node: StoppedNode, archive: Path, at: float) -> None:
     assert files_of(node.path) == before
 
 
-def test_a_secret_that_the_archives_keyring_does_not_open(
+def test_undecryptable_secret_in_the_archive_changes_nothing(
     node: StoppedNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Found before anything is changed, also in the archive of a program that did not look."""
     foreign = Keyring.create().seal("foreign", b"x")
     node.write(PutSecret("foreign", foreign, {}, None))
     monkeypatch.setattr(save, "make_secret_check", lambda _keyring: lambda _name, _row: None)
@@ -158,8 +150,7 @@ def test_a_secret_that_the_archives_keyring_does_not_open(
     assert files_of(node.path) == before
 
 
-def test_folder_in_use(node: StoppedNode, archive: Path) -> None:
-    """A running node keeps its folder: the restore is Busy and names it."""
+def test_directory_in_use_is_busy(node: StoppedNode, archive: Path) -> None:
     folder = DataDirectory.open_existing(node.path)
     with pytest.raises(Busy, match="is in use by"):
         restore(archive, node.local())

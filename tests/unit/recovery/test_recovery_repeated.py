@@ -1,4 +1,4 @@
-"""Plans of a restore that was done before, or was begun and not finished."""
+"""Tests for plans of repeated and unfinished restores."""
 
 from __future__ import annotations
 
@@ -23,13 +23,15 @@ from heroctl_core.recovery.plan_json import serialize_plan
     ],
     ids=["again", "again, later", "plain", "another disk", "another archive", "no receipt"],
 )
-def test_the_same_forced_restore_again(present: TargetFacts, force: bool, refused: bool) -> None:
+def test_same_forced_restore_is_refused_the_second_time(
+    present: TargetFacts, force: bool, refused: bool
+) -> None:
     """A unit file with --force-bootstrap in it must not drop the new writes at each start."""
-    made = plan(present=present, options=RestoreOptions(force_bootstrap=force))
+    restore_plan = plan(present=present, options=RestoreOptions(force_bootstrap=force))
     if refused:
-        assert "was restored here at 2026-05-28T20:26:40Z as generation 2" in refusal(made)
+        assert "was restored here at 2026-05-28T20:26:40Z as generation 2" in refusal(restore_plan)
     else:
-        assert made.refusals == ()
+        assert restore_plan.refusals == ()
 
 
 @pytest.mark.parametrize(
@@ -43,26 +45,28 @@ def test_the_same_forced_restore_again(present: TargetFacts, force: bool, refuse
     ],
     ids=["unit file", "a file that was chosen", "first by force", "lost its quorum", "older"],
 )
-def test_the_newest_archive_by_force_again(
+def test_repeated_forced_restore_of_latest_is_refused(
     link: str, newest: bool, forced: bool, runs: bool, refused: bool
 ) -> None:
-    """With --latest in the unit file each start finds another archive: the backups that the
-    restored cluster made since. What is younger than the last one would be lost."""
+    """With --latest in a unit file, each start would find a newer backup and lose later writes."""
     head = replace(HEAD, lineage=((1, "first"), (2, link)))
     since = replace(ARCHIVE, sha256="cd" * 32, header=head)
     present = replace(RESTORED, receipt={**RECEIPT, "forced": forced}, runs=runs)
-    made = plan(since, present, options=RestoreOptions(force_bootstrap=True, newest=newest))
-    assert bool(made.refusals) == refused
+    restore_plan = plan(since, present, options=RestoreOptions(force_bootstrap=True, newest=newest))
+    assert bool(restore_plan.refusals) == refused
     if refused:
-        assert "the newest archive at the time was restored here at 2026-05-28" in refusal(made)
+        assert "the newest archive at the time was restored here at 2026-05-28" in refusal(
+            restore_plan
+        )
 
 
 def test_unfinished_restore_is_only_finished() -> None:
-    """After a kill between switch and receipt nothing is in the way of the same command."""
     present = replace(RESTORED, receipt={}, unfinished=RECEIPT, untouched=True)
-    made = plan(present=present, peers=(SERVING,), options=RestoreOptions(force_bootstrap=True))
-    assert made.is_finishing
-    assert made.refusals == ()
+    restore_plan = plan(
+        present=present, peers=(SERVING,), options=RestoreOptions(force_bootstrap=True)
+    )
+    assert restore_plan.is_finishing
+    assert restore_plan.refusals == ()
     other = plan(replace(ARCHIVE, sha256="cd" * 32), present)
     assert not other.is_finishing
     served = replace(present, untouched=False)
@@ -82,20 +86,18 @@ def test_unfinished_restore_is_only_finished() -> None:
         (True, RestoreOptions(force_bootstrap=True, without=("metrics",)), False),
     ],
 )
-def test_forced_restore_again_before_the_first_start(
+def test_identical_forced_restore_before_first_start_only_finishes(
     untouched: bool, options: RestoreOptions, finishing: bool
 ) -> None:
-    """Nothing can be lost yet, so the same command succeeds; any other makes a new generation."""
     archive = replace(ARCHIVE, left_out=dict.fromkeys(options.without, 7))
-    made = plan(archive, replace(RESTORED, untouched=untouched), options=options)
-    assert made.is_finishing == finishing
+    restore_plan = plan(archive, replace(RESTORED, untouched=untouched), options=options)
+    assert restore_plan.is_finishing == finishing
 
 
-def test_a_restore_that_was_done_shows_what_it_made() -> None:
-    """Not the generation that another restore would make. The wrong cluster is refused even so."""
+def test_finished_restore_reports_its_original_result() -> None:
     options = RestoreOptions(force_bootstrap=True)
-    made = plan(present=replace(RESTORED, untouched=True), options=options)
-    shown = serialize_plan(made)
+    restore_plan = plan(present=replace(RESTORED, untouched=True), options=options)
+    shown = serialize_plan(restore_plan)
     for key in ("generation", "restore_id", "revision", "restored_at"):
         assert shown[key] == RECEIPT[key]
     assert shown["epoch"] == RESTORED.epoch
@@ -105,8 +107,7 @@ def test_a_restore_that_was_done_shows_what_it_made() -> None:
     )
 
 
-def test_receipt() -> None:
-    """The receipt names archive, generation and time."""
+def test_receipt_names_archive_generation_and_time() -> None:
     assert plan(options=RestoreOptions(force_bootstrap=True)).receipt() == {
         "archive": "/b/snap.tar.gz",
         "archive_sha256": SHA,

@@ -1,4 +1,4 @@
-"""The reports that a node keeps of its restores by itself."""
+"""Tests for the restore reports that a node stores."""
 
 from __future__ import annotations
 
@@ -14,8 +14,7 @@ from heroctl_core.recovery.audit_report import RENDERERS, render_report
 from heroctl_core.recovery.facts import RestoreOptions
 
 
-def test_every_restore_leaves_a_report(node: StoppedNode, archive: Path) -> None:
-    """In the data folder, for its owner only, in each form; it names what was lost."""
+def test_restore_stores_a_private_report_in_every_format(node: StoppedNode, archive: Path) -> None:
     life_after_the_snapshot(node)
     report = restore(archive, node.local())
     path = report.kept
@@ -31,10 +30,7 @@ def test_every_restore_leaves_a_report(node: StoppedNode, archive: Path) -> None
         assert file.stat().st_mode & 0o777 == 0o600
 
 
-def test_a_restore_that_is_only_finished_keeps_the_first_report(
-    node: StoppedNode, archive: Path
-) -> None:
-    """The second run does not know any more what was lost."""
+def test_finishing_a_restore_keeps_the_first_report(node: StoppedNode, archive: Path) -> None:
     life_after_the_snapshot(node)
     forced = RestoreOptions(force_bootstrap=True)
     first = restore(archive, node.local(), forced)
@@ -45,10 +41,9 @@ def test_a_restore_that_is_only_finished_keeps_the_first_report(
     assert first.kept.read_bytes() == before
 
 
-def test_the_oldest_reports_go(
+def test_oldest_reports_are_deleted(
     node: StoppedNode, archive: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """With all their forms; other files stay."""
     monkeypatch.setattr(audit_report, "MAX_STORED_REPORTS", 2)
     folder = node.path / "reports"
     folder.mkdir()
@@ -63,8 +58,9 @@ def test_the_oldest_reports_go(
     }  # fmt: skip
 
 
-def test_a_report_that_cannot_be_kept_undoes_nothing(node: StoppedNode, archive: Path) -> None:
-    """The restore is done, and says why."""
+def test_failure_to_store_the_report_does_not_fail_the_restore(
+    node: StoppedNode, archive: Path
+) -> None:
     (node.path / "reports").write_text("in the way")
     report = restore(archive, node.local()).to_json()
     assert report["report"] is None

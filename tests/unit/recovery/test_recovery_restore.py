@@ -1,4 +1,4 @@
-"""Restores into real folders: what comes back, what stays, what is refused."""
+"""Tests for offline restores into real data directories."""
 
 from __future__ import annotations
 
@@ -36,9 +36,7 @@ from heroctl_core.state.cluster_commands import PutBackupRecord
 from heroctl_core.state.rows import BACKUPS
 
 
-def test_the_archives_state_is_back(node: StoppedNode, archive: Path) -> None:
-    """After a restore every row is as it was when the snapshot was taken, secrets open, and
-    revision and epoch go on."""
+def test_restore_brings_back_the_archived_state(node: StoppedNode, archive: Path) -> None:
     saved = node.view()
     life_after_the_snapshot(node)
     present = node.view()
@@ -49,11 +47,12 @@ def test_the_archives_state_is_back(node: StoppedNode, archive: Path) -> None:
     assert opened_secret(restored, KEY) == b"hunter2"
     assert restored.revision > present.revision > saved.revision
     assert restored.epoch == saved.epoch + 1
-    assert restored.versions == {}  # an extension called `jobs` has its own
+    assert restored.versions == {}  # Only extensions have versions.
 
 
-def test_records_of_backups_are_in_no_archive(node: StoppedNode, tmp_path: Path) -> None:
-    """A restored generation begins without them, and the plan counts them as no loss."""
+def test_backup_records_are_not_archived_or_counted_as_lost(
+    node: StoppedNode, tmp_path: Path
+) -> None:
     node.write(PutBackupRecord("run/1", b"\x80"))
     assert node.view().count(BACKUPS) == 1
     archive = node.save(tmp_path / "snap.tar.gz")
@@ -62,8 +61,7 @@ def test_records_of_backups_are_in_no_archive(node: StoppedNode, tmp_path: Path)
     assert node.view().count(BACKUPS) == 0
 
 
-def test_plan_says_what_is_lost(node: StoppedNode, archive: Path) -> None:
-    """New, changed and deleted rows are counted, and the revoked token that becomes valid."""
+def test_plan_counts_losses_and_revived_tokens(node: StoppedNode, archive: Path) -> None:
     life_after_the_snapshot(node)
     plan = planned(archive, node.local())
     lost = {loss.kind: (loss.dropped, loss.changed, loss.returned) for loss in plan.losses}
@@ -75,7 +73,6 @@ def test_plan_says_what_is_lost(node: StoppedNode, archive: Path) -> None:
 
 
 def test_planning_changes_nothing(node: StoppedNode, archive: Path) -> None:
-    """A dry run leaves every file as it was, in a folder and where there is none."""
     before = files_of(node.path)
     planned(archive, node.local())
     assert files_of(node.path) == before
@@ -84,9 +81,9 @@ def test_planning_changes_nothing(node: StoppedNode, archive: Path) -> None:
     assert not nowhere.data_dir.exists()
 
 
-def test_header_of_the_new_generation(node: StoppedNode, archive: Path) -> None:
-    """One voter, the old voters fenced, the last entry of the old log known, the member id kept;
-    the log begins with a dump at index 2, term 1. Nobody comes back as a member."""
+def test_new_generation_has_one_voter_and_fences_the_old_ones(
+    node: StoppedNode, archive: Path
+) -> None:
     old = DataDirectory.open_existing(node.path)
     old.close()
     report = restore(archive, node.local())
@@ -105,8 +102,7 @@ def test_header_of_the_new_generation(node: StoppedNode, archive: Path) -> None:
     assert names == [f"2-{header.restore_id[:8]}-2-1.dump"]
 
 
-def test_old_generation_and_safety_copy_stay(node: StoppedNode, archive: Path) -> None:
-    """The state from before is there twice: as it was, and as an archive that restores."""
+def test_old_generation_and_safety_copy_are_kept(node: StoppedNode, archive: Path) -> None:
     life_after_the_snapshot(node)
     before = rows(node.view())
     (old,) = (node.path / "generations").iterdir()
@@ -120,8 +116,7 @@ def test_old_generation_and_safety_copy_stay(node: StoppedNode, archive: Path) -
     assert rows(StoppedNode(other.data_dir).view()) == before
 
 
-def test_safety_copies_do_not_fill_the_disk(node: StoppedNode, archive: Path) -> None:
-    """The newest three stay, and all of a week; other files are not touched."""
+def test_old_safety_copies_are_pruned(node: StoppedNode, archive: Path) -> None:
     backups = node.path / "backups"
     backups.mkdir(exist_ok=True)
     for number in range(5):
@@ -137,8 +132,6 @@ def test_safety_copies_do_not_fill_the_disk(node: StoppedNode, archive: Path) ->
 
 
 def test_uncommitted_entries_are_in_the_safety_copy(node: StoppedNode, archive: Path) -> None:
-    """What may have been acknowledged is not thrown away: the copy has it, the plan counts it, by
-    writes and not by log entries."""
     node.write(job("late", 1), job("later", 1), committed=False)
     plan = planned(archive, node.local())
     assert plan.present.doubtful == 2
@@ -149,8 +142,9 @@ def test_uncommitted_entries_are_in_the_safety_copy(node: StoppedNode, archive: 
     assert StoppedNode(other.data_dir).view().get("jobs", "late") is not None
 
 
-def test_new_disk(node: StoppedNode, archive: Path, tmp_path: Path) -> None:
-    """On a new machine archive and key are enough; names come from the configuration."""
+def test_restore_into_a_new_directory_needs_only_archive_and_key(
+    node: StoppedNode, archive: Path, tmp_path: Path
+) -> None:
     saved = rows(node.view())
     local = LocalSettings(
         tmp_path / "new" / "disk", [KEY], node_name="node-7", address="127.0.0.1:7107"
@@ -167,8 +161,7 @@ def test_new_disk(node: StoppedNode, archive: Path, tmp_path: Path) -> None:
     assert (report.safety_copy, report.no_safety_copy) == (None, "the folder was empty")
 
 
-def test_nobody_else_looks_into_the_new_generation(node: StoppedNode, archive: Path) -> None:
-    """Folders have mode 0700 and files 0600, whatever the umask."""
+def test_restored_files_are_private_regardless_of_umask(node: StoppedNode, archive: Path) -> None:
     before = os.umask(0)
     try:
         restore(archive, node.local())
@@ -178,8 +171,7 @@ def test_nobody_else_looks_into_the_new_generation(node: StoppedNode, archive: P
     assert {name: oct(mode) for name, mode in modes.items() if mode & 0o077} == {}
 
 
-def test_receipt(node: StoppedNode, archive: Path) -> None:
-    """The receipt lies in the folder and inside the generation that it belongs to."""
+def test_receipt_is_stored_in_directory_and_generation(node: StoppedNode, archive: Path) -> None:
     report = restore(archive, node.local(), RestoreOptions(force_bootstrap=True))
     receipt = read_json(node.path / "receipt.json")
     assert receipt == report.receipt
@@ -189,10 +181,9 @@ def test_receipt(node: StoppedNode, archive: Path) -> None:
     assert read_json(inner) == receipt
 
 
-def test_the_receipt_names_the_archive_as_the_operator_does(
+def test_receipt_uses_the_archive_name_given_by_the_operator(
     node: StoppedNode, archive: Path
 ) -> None:
-    """What is read may be a copy of what came through a pipe or over the socket."""
     report = restore(archive, node.local(), RestoreOptions(archive_name="/mnt/usb/snap.tar.gz"))
     assert (
         report.receipt["archive"]
@@ -201,9 +192,7 @@ def test_the_receipt_names_the_archive_as_the_operator_does(
     )
 
 
-def test_damaged_receipt(node: StoppedNode, archive: Path) -> None:
-    """It stops start and restore until it is moved away, as the error says; then the copy inside
-    the generation takes its place."""
+def test_damaged_receipt_blocks_until_it_is_moved_away(node: StoppedNode, archive: Path) -> None:
     report = restore(archive, node.local(), RestoreOptions(force_bootstrap=True))
     path = node.path / "receipt.json"
     data = bytearray(path.read_bytes())
@@ -223,8 +212,6 @@ def open_as_node(node: StoppedNode) -> None:
 
 
 def test_damaged_present_state_does_not_stop_a_restore(node: StoppedNode, archive: Path) -> None:
-    """A log that cannot be read is told, there is no safety copy, and the folder stays for
-    whoever wants to look."""
     saved = rows(node.view())
     segment = next(node.path.glob("generations/*/log/*.segment"))
     data = bytearray(segment.read_bytes())
@@ -242,8 +229,7 @@ def test_damaged_present_state_does_not_stop_a_restore(node: StoppedNode, archiv
     assert segment.read_bytes() == data
 
 
-def test_revoked_tokens_can_stay_revoked(node: StoppedNode, archive: Path) -> None:
-    """--revoke-tokens ends all tokens of the archive; policies stay."""
+def test_revoke_tokens_removes_tokens_and_keeps_policies(node: StoppedNode, archive: Path) -> None:
     restore(archive, node.local(), RestoreOptions(revoke_tokens=True))
     view = node.view()
     assert not has_token(view, "ci")
@@ -251,7 +237,6 @@ def test_revoked_tokens_can_stay_revoked(node: StoppedNode, archive: Path) -> No
 
 
 def test_expired_tokens_do_not_count_as_revived(node: StoppedNode, tmp_path: Path) -> None:
-    """A token that has expired by the clock is not valid again."""
     node.write(token("short", expires_ms=T0 + 1000))
     archive = node.save(tmp_path / "snap.tar.gz")
     local = LocalSettings(tmp_path / "new", [KEY])
@@ -261,7 +246,6 @@ def test_expired_tokens_do_not_count_as_revived(node: StoppedNode, tmp_path: Pat
 def test_keyring_is_wrapped_by_the_nodes_own_key(
     node: StoppedNode, archive: Path, tmp_path: Path
 ) -> None:
-    """secrets.key_file wraps the restored keyring; an embedded node's own key does too."""
     local = LocalSettings(tmp_path / "a", [KEY], wrapping=OTHER_KEY)
     restore(archive, local)
     assert opened_secret(StoppedNode(local.data_dir).view(), OTHER_KEY) == b"hunter2"
@@ -273,9 +257,8 @@ def test_keyring_is_wrapped_by_the_nodes_own_key(
     assert opened_secret(StoppedNode(own.data_dir).view(), key) == b"hunter2"
 
 
-def test_steps_are_told_in_order(node: StoppedNode, archive: Path) -> None:
-    """Whoever shows progress hears of each step before it is done."""
-    heard: list[str] = []
+def test_steps_are_reported_in_order(node: StoppedNode, archive: Path) -> None:
+    reported_steps: list[str] = []
     with offline.open_restore(archive, node.local(), RestoreOptions(), probe=nobody) as opened:
-        opened.execute(heard.append)
-    assert tuple(heard) == STEPS
+        opened.execute(reported_steps.append)
+    assert tuple(reported_steps) == STEPS

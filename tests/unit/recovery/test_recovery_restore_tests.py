@@ -1,4 +1,4 @@
-"""Restore tests of one node: there is one place that begins them, and its end is theirs."""
+"""Tests for starting and stopping a node's restore tests."""
 
 from __future__ import annotations
 
@@ -22,9 +22,7 @@ from tests.harness.memory_node import MemoryNode
 from tests.harness.prepared_backups import KEY, build_small_state, write_prepared_backup
 
 
-def test_a_test_that_has_not_begun_to_listen_is_ended(tmp_path: Path) -> None:
-    """Between fetching a copy and restoring it there is nothing to end yet; a node that stops then
-    left a process behind."""
+def test_close_ends_a_restore_test_that_is_still_starting(tmp_path: Path) -> None:
 
     class Starting:
         def __init__(self) -> None:
@@ -48,8 +46,7 @@ def test_a_test_that_has_not_begun_to_listen_is_ended(tmp_path: Path) -> None:
     assert starting.ended.is_set()
 
 
-def test_a_node_that_stops_does_not_wait_for_the_staging_cluster(tmp_path: Path) -> None:
-    """It hangs up, so the other side gives up, too: a restore there may take an hour."""
+def test_close_does_not_wait_for_the_staging_cluster(tmp_path: Path) -> None:
     (token := tmp_path / "token").write_text("let-me-test")
     token.chmod(0o600)
     with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor(1) as pool:
@@ -65,9 +62,9 @@ def test_a_node_that_stops_does_not_wait_for_the_staging_cluster(tmp_path: Path)
             assert isinstance(testing.exception(30), OutcomeUnknown)
 
 
-def test_two_who_ask_at_once_meet_the_same(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The schedule and a person: else each would have a test of its own, and one would never be
-    ended."""
+def test_concurrent_callers_share_one_restore_test_service(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     both, opened = Barrier(2), backup_threads.open_restore_tests
 
     def open_slowly(*args: object) -> RestoreTests:

@@ -1,4 +1,4 @@
-"""A forced bootstrap of a node that runs: one at a time, and never frozen for good."""
+"""Tests for a forced bootstrap of a running node."""
 
 from __future__ import annotations
 
@@ -24,15 +24,15 @@ from heroctl_core.recovery.facts import ProbedPeer, RestoreOptions
 WAIT_S = 30.0
 
 
-def test_two_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The second is Busy while the first is between freeze and switch; the first then ends as if
-    nobody had come between."""
-    archive, config = _lonely(tmp_path)
-    planning, go_on = Event(), Event()
+def test_second_concurrent_forced_bootstrap_is_busy(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    archive, config = _prepare_isolated_node(tmp_path)
+    planning, proceed = Event(), Event()
 
     def slow(_addresses: Sequence[str], *_more: object) -> list[ProbedPeer]:
         planning.set()
-        assert go_on.wait(WAIT_S)
+        assert proceed.wait(WAIT_S)
         return []
 
     monkeypatch.setattr(probing, "probe_peers", slow)
@@ -43,15 +43,15 @@ def test_two_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
             with pytest.raises(Busy, match="another restore into this node is in progress"):
                 plane.lifecycle.force_bootstrap(archive, RestoreOptions())
         finally:
-            go_on.set()
+            proceed.set()
         assert first.result(WAIT_S).to_json()["generation"] == 2
         assert plane.status().raft.lineage[-1].number == 2
 
 
-def test_what_was_shown_is_what_is_done(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """With its restore id. A plan that saw another state is a conflict, and the node goes on as it
-    was; so is one that this node does not know."""
-    archive, config = _lonely(tmp_path)
+def test_confirmed_plan_is_executed_or_rejected_as_changed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    archive, config = _prepare_isolated_node(tmp_path)
     monkeypatch.setattr(probing, "probe_peers", lambda *_: [])
     with ControlPlane.open(config, wait_s=0) as plane:
         shown = plane.lifecycle.force_bootstrap(archive, RestoreOptions(dry_run=True)).to_json()
@@ -81,19 +81,19 @@ def test_what_was_shown_is_what_is_done(tmp_path: Path, monkeypatch: pytest.Monk
         assert header.restore_id == done["restore_id"] == restore_id
 
 
-def test_an_engine_without_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A forced bootstrap that the engine's thread does not come to is Busy, and does not begin
-    later: the node is not frozen."""
-    archive, config = _lonely(tmp_path)
+def test_busy_engine_leaves_the_node_unfrozen(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    archive, config = _prepare_isolated_node(tmp_path)
     monkeypatch.setattr(lifecycle, "_ENGINE_TIMEOUT_S", 0.05)
-    go_on = Event()
+    proceed = Event()
     with ControlPlane.open(config, wait_s=0) as plane:
-        plane._runtime.call(lambda: go_on.wait(WAIT_S))
+        plane._runtime.call(lambda: proceed.wait(WAIT_S))
         try:
             with pytest.raises(Busy, match="nothing was changed"):
                 plane.lifecycle.force_bootstrap(archive, RestoreOptions())
         finally:
-            go_on.set()
+            proceed.set()
         assert (
             plane._runtime.call(lambda: plane._data_dir.read_marker("frozen")).result(WAIT_S)
             is None
@@ -101,16 +101,15 @@ def test_an_engine_without_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
         assert _generation(plane) == 1
 
 
-def test_a_freeze_that_takes_too_long(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It is undone as soon as it has ended, and the node can be bootstrapped afterwards."""
-    archive, config = _lonely(tmp_path)
+def test_timed_out_freeze_is_undone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    archive, config = _prepare_isolated_node(tmp_path)
     monkeypatch.setattr(probing, "probe_peers", lambda *_: [])
-    begun, go_on, freeze, call = Event(), Event(), Runtime.freeze, Runtime.call
+    begun, proceed, freeze, call = Event(), Event(), Runtime.freeze, Runtime.call
 
     def slow(runtime: Runtime, reason: str) -> None:
         begun.set()
         freeze(runtime, reason)
-        assert go_on.wait(WAIT_S)
+        assert proceed.wait(WAIT_S)
 
     def begin(runtime: Runtime, function: Callable[[], object]) -> Future[object]:
         future = call(runtime, function)
@@ -124,7 +123,7 @@ def test_a_freeze_that_takes_too_long(tmp_path: Path, monkeypatch: pytest.Monkey
             patch.setattr(Runtime, "call", begin)
             with pytest.raises(OutcomeUnknown, match="has not finished the operation"):
                 plane.lifecycle.force_bootstrap(archive, RestoreOptions())
-            go_on.set()
+            proceed.set()
         assert (
             plane._runtime.call(lambda: plane._data_dir.read_marker("frozen")).result(WAIT_S)
             is None
@@ -134,9 +133,10 @@ def test_a_freeze_that_takes_too_long(tmp_path: Path, monkeypatch: pytest.Monkey
         assert _generation(plane) == 2
 
 
-def test_a_freeze_without_room(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Where the log cannot be synced nothing is frozen, and it can be tried again."""
-    archive, config = _lonely(tmp_path)
+def test_freeze_on_a_full_disk_can_be_retried(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    archive, config = _prepare_isolated_node(tmp_path)
     monkeypatch.setattr(probing, "probe_peers", lambda *_: [])
 
     def full(_: RaftLog) -> None:
@@ -153,14 +153,14 @@ def test_a_freeze_without_room(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
 
 
 def _generation(plane: ControlPlane) -> int:
-    """What CURRENT names; the status may not have been published yet."""
+    """Return the generation in CURRENT, which may be ahead of the published status."""
     header = plane._data_dir.header
     assert header is not None
     return header.generation
 
 
-def _lonely(tmp_path: Path) -> tuple[Path, Config]:
-    """An archive, and the configuration of a node with data whose two peers are not there."""
+def _prepare_isolated_node(tmp_path: Path) -> tuple[Path, Config]:
+    """Return an archive and the configuration of a node whose two peers are down."""
     node = StoppedNode(tmp_path / "data").begin().fill()
     archive = node.save(tmp_path / "snap.tar.gz")
     key_file = tmp_path / "backup.key"

@@ -1,5 +1,4 @@
-"""Two operators who restore different archives at once: one is done, the other is told, and the
-state is one of the archives and nothing of the other."""
+"""Tests that only one of two concurrent restores takes effect."""
 
 from __future__ import annotations
 
@@ -38,17 +37,16 @@ def key_file(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def saved(node: StoppedNode, archive: Path) -> Rows:
-    """The rows of `archive`; the node has others since, which are in later.tar.gz."""
+    """Return the rows of `archive`, after saving a later state to later.tar.gz."""
     found = rows(node.view())
     life_after_the_snapshot(node)
     node.save(archive.with_name("later.tar.gz"))
     return found
 
 
-def test_into_a_stopped_folder(
+def test_second_offline_restore_finds_the_directory_in_use(
     node: StoppedNode, archive: Path, saved: Rows, key_file: Path
 ) -> None:
-    """While the first reads the plan the second is told which process has the folder."""
     before = rows(node.view())
     with offline.open_restore(archive, node.local(), PLAIN, probe=nobody, clock=LATER) as first:
         words = ("snapshot", "restore", archive.with_name("later.tar.gz"), "--data-dir", node.path)
@@ -60,16 +58,15 @@ def test_into_a_stopped_folder(
     assert rows(node.view()) == saved != before
 
 
-def test_into_a_running_cluster(
+def test_second_online_restore_is_refused(
     node: StoppedNode, archive: Path, saved: Rows, key_file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """While the rows of the first lie beside the present ones, the second is refused."""
-    sent, go_on, publish = Event(), Event(), RunningClusterTarget.publish
+    sent, proceed, publish = Event(), Event(), RunningClusterTarget.publish
 
     def slow(target: RunningClusterTarget, plan: RestorePlan) -> None:
         publish(target, plan)
         sent.set()
-        assert go_on.wait(WAIT_S)
+        assert proceed.wait(WAIT_S)
 
     monkeypatch.setattr(RunningClusterTarget, "publish", slow)
     options = RestoreOptions(confirm_cluster=node.cluster_id, by="root")
@@ -84,6 +81,6 @@ def test_into_a_running_cluster(
             with pytest.raises(CommandRejected, match="another restore into this cluster"):
                 plane.lifecycle.restore_online(archive.with_name("later.tar.gz"), options, ROOT)
         finally:
-            go_on.set()
+            proceed.set()
         first.result(WAIT_S)
         assert {k: r for k, r in rows(plane.view()).items() if k[0] != "backups"} == saved

@@ -1,4 +1,4 @@
-"""The way back from a restore: what it brings, when there is none, and that it is one way only."""
+"""Tests for undoing a restore."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from heroctl_core.recovery.restore import find_replaced_generation
 
 @pytest.fixture
 def restored(tmp_path: Path) -> StoppedNode:
-    """A node that went back to a snapshot; what it had before is in `former`."""
+    """Return a node that was restored to an earlier snapshot."""
     node = StoppedNode(tmp_path / "data").begin().fill()
     archive = node.save(tmp_path / "snap.tar.gz")
     life_after_the_snapshot(node)
@@ -43,9 +43,7 @@ def undo(node: StoppedNode, *, stop_before: str = "") -> RestoreReport:
         return opened.execute(step)
 
 
-def test_the_former_rows_are_back_in_a_new_generation(tmp_path: Path) -> None:
-    """All of them, secrets too; revision and epoch go on, and the receipt says that it was an
-    undo. What was restored is in a safety copy."""
+def test_undo_restores_the_former_rows_in_a_new_generation(tmp_path: Path) -> None:
     node = StoppedNode(tmp_path / "data").begin().fill()
     archive = node.save(tmp_path / "snap.tar.gz")
     life_after_the_snapshot(node)
@@ -64,17 +62,14 @@ def test_the_former_rows_are_back_in_a_new_generation(tmp_path: Path) -> None:
     assert report.safety_copy.exists()
 
 
-def test_it_is_done_once(restored: StoppedNode) -> None:
-    """A second one does not bring the restored state back by accident."""
+def test_second_undo_is_refused(restored: StoppedNode) -> None:
     undo(restored)
     with pytest.raises(RecoveryError, match="already undone at 2026-") as caught:
         undo(restored)
     assert "safety copy" in str(caught.value.hint)
 
 
-def test_killed_at_the_end_it_is_only_finished(restored: StoppedNode) -> None:
-    """After the switch the receipt is missing: the same command writes it, before the switch it
-    begins anew."""
+def test_interrupted_undo_is_finished_by_a_rerun(restored: StoppedNode) -> None:
     for step, finished in (("switch", False), ("receipt", True)):
         with pytest.raises(KeyboardInterrupt):
             undo(restored, stop_before=step)
@@ -83,8 +78,7 @@ def test_killed_at_the_end_it_is_only_finished(restored: StoppedNode) -> None:
     assert read_json(restored.path / "receipt.json")["generation"] == 3
 
 
-def test_the_former_generation_is_not_kept_for_ever(restored: StoppedNode) -> None:
-    """Then the hint is the safety copy, which exists."""
+def test_deleted_generation_hints_at_the_safety_copy(restored: StoppedNode) -> None:
     (former,) = (restored.path / "generations").glob("1-*")
     shutil.rmtree(former)
     with pytest.raises(RecoveryError, match=f"{former.name}, which the restore replaced") as caught:
@@ -92,15 +86,14 @@ def test_the_former_generation_is_not_kept_for_ever(restored: StoppedNode) -> No
     assert Path(str(caught.value.hint).rpartition(" ")[2]).exists()
 
 
-def test_what_was_restored_online_since_is_not_jumped_over(
+def test_undo_does_not_skip_a_later_online_restore(
     node: StoppedNode, archive: Path, tmp_path: Path
 ) -> None:
-    """The newest restore replaced no generation; one before it did, maybe long ago."""
     key_file = tmp_path / "backup.key"
     key_file.write_bytes(b64encode(b"k" * 32) + b"\n")
     key_file.chmod(0o600)
     new = StoppedNode(tmp_path / "new")
-    for _ in range(2):  # the second one replaces what the first one made
+    for _ in range(2):  # The second restore replaces the first.
         restore(archive, replace(new.local(), cluster_name=Cluster().name))
     with ControlPlane.open(data_dir=new.path, key_file=key_file) as plane:
         plane.lifecycle.restore_online(archive, RestoreOptions(), OPERATOR)
@@ -122,8 +115,7 @@ PRESENT = TargetFacts("node-1", "m", "prod", "c", lineage=((1, "a"), (2, "b")), 
         ({**RECEIPT, "undo": True}, "already undone at then"),
     ],
 )
-def test_nothing_to_undo(receipt: Mapping[str, Any], words: str) -> None:
-    """The newest restore must be that of the present generation, and have replaced something."""
+def test_undo_without_a_matching_receipt_is_refused(receipt: Mapping[str, Any], words: str) -> None:
     assert find_replaced_generation(PRESENT) == "1-a"
     with pytest.raises(RecoveryError, match=words):
         find_replaced_generation(replace(PRESENT, receipt=receipt))
