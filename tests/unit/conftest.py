@@ -1,4 +1,4 @@
-"""Processes that are killed in the middle, and what a power cut could undo, without one."""
+"""Fixtures that kill a process mid-operation and track what a power cut could undo."""
 
 from __future__ import annotations
 
@@ -19,8 +19,10 @@ _FILE_OPERATIONS: Final = (
 
 @dataclass
 class Names:
-    """Folders in which a name was made, moved or dropped since they were synced: a power cut may
-    undo that. `at_current` has one such set for each time that CURRENT was changed."""
+    """The directories whose entries changed since they were last synced.
+
+    `at_current` has a copy of that set for each change of CURRENT.
+    """
 
     unsynced: set[Path] = field(default_factory=set)
     at_current: list[set[Path]] = field(default_factory=list)
@@ -28,7 +30,7 @@ class Names:
 
 @pytest.fixture
 def names(monkeypatch: pytest.MonkeyPatch) -> Names:
-    """Watches the real calls of this process from now on."""
+    """Track this process's renames, deletions and directory syncs."""
     names = Names()
 
     def watched(call: Callable[..., object], *, touched: int) -> Callable[..., object]:
@@ -53,21 +55,23 @@ def names(monkeypatch: pytest.MonkeyPatch) -> Names:
 
 
 class Killed(Protocol):
-    """True when the action was killed, False when it came to its end."""
+    """A callable that runs an action and returns whether it was killed."""
 
     def __call__(self, action: Callable[[], object], at: int = -1) -> bool: ...
 
 
 @pytest.fixture
 def killed() -> Killed:
-    """Runs an action in a process of its own, which gets SIGKILL before its file operation number
-    `at`; without one the action has to do that itself."""
+    """Return a function that forks an action and kills it before file operation `at`.
+
+    Without `at`, the action has to kill itself.
+    """
     return _killed
 
 
 def _killed(action: Callable[[], object], at: int = -1) -> bool:
     child = os.fork()
-    if child == 0:  # nothing may return from here
+    if child == 0:  # The child must never return.
         try:
             _die_at(at)
             action()

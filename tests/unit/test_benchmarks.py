@@ -1,4 +1,4 @@
-"""The benchmarks are there to be run by name; none is run here, for times are no tests."""
+"""Tests that the benchmarks exist and are well-formed, without running them."""
 
 from __future__ import annotations
 
@@ -11,23 +11,21 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 NAMES = sorted(path.stem for path in (ROOT / "benchmarks").glob("bench_*.py"))
-ASKED_FOR = {
+REQUIRED = {
     *("bench_commits", "bench_etcd", "bench_failover", "bench_growth", "bench_pause"),
     *("bench_library", "bench_restore", "bench_snapshot", "bench_startup"),
 }
 
 
-def test_the_benchmarks_that_the_goals_need_are_there() -> None:
+def test_required_benchmarks_exist() -> None:
     """Each goal of benchmarks/README.md has a benchmark that measures it."""
-    assert set(NAMES) >= ASKED_FOR
+    assert set(NAMES) >= REQUIRED
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_a_benchmark_says_its_question_and_runs_by_name(
+def test_benchmark_has_a_question_a_main_and_unique_keys(
     name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It imports, the first line of its docstring is the question, and main takes as_json; every
-    goal that it shows is a number."""
     monkeypatch.setattr(sys, "path", [str(ROOT), *sys.path])
     module = import_module(f"benchmarks.{name}")
     question = (module.__doc__ or "").partition("\n")[0]

@@ -1,4 +1,4 @@
-"""A client by the addresses of several nodes: it goes on where the first one does not help."""
+"""Tests for client failover between several nodes."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ NO_LEADER = build_problem_response(503, reason="no_leader")
 
 @pytest.fixture
 def frozen(monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
-    """The address of a node that stands still: the kernel takes connections for it."""
+    """Provide the address of a frozen node, whose kernel still accepts connections."""
     monkeypatch.setattr("heroctl_core.client.retry.FIRST_BYTE_TIMEOUT_S", 0.1)
     with socket.create_server(("127.0.0.1", 0)) as listener:
         yield f"127.0.0.1:{listener.getsockname()[1]}"
@@ -33,7 +33,7 @@ def frozen(monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
 
 @pytest.fixture
 def node() -> Iterator[Callable[..., ScriptedNode]]:
-    """Makes scripted nodes."""
+    """Return a factory of scripted nodes."""
     made: list[ScriptedNode] = []
 
     def make(*scripts: bytes | None) -> ScriptedNode:
@@ -45,34 +45,34 @@ def node() -> Iterator[Callable[..., ScriptedNode]]:
         each.close()
 
 
-def test_a_frozen_node_is_left(frozen: str, node: Callable[..., ScriptedNode]) -> None:
-    """For reads and for writes, which keep their request id; the next call begins where the last
-    one was answered."""
-    there = node(OK, OK)
-    with connect_to_first_reachable([frozen, there.address]) as client:
+def test_client_fails_over_from_a_frozen_node(
+    frozen: str, node: Callable[..., ScriptedNode]
+) -> None:
+    server = node(OK, OK)
+    with connect_to_first_reachable([frozen, server.address]) as client:
         assert client.request("PUT", "/v1/jobs/web", body={}, request_id="ab" * 16).body == {
             "revision": 1
         }
-        assert client.address == there.address
-    assert b"Idempotency-Key: " + b"ab" * 16 in there.requests[0]
-    with connect_to_first_reachable([frozen, there.address]) as client:
+        assert client.address == server.address
+    assert b"Idempotency-Key: " + b"ab" * 16 in server.requests[0]
+    with connect_to_first_reachable([frozen, server.address]) as client:
         assert client.get("/v1/jobs").body == {"revision": 1}
 
 
 @pytest.mark.parametrize("answer", [READ_ONLY, NO_LEADER])
-def test_a_node_that_is_cut_off_is_left(answer: bytes, node: Callable[..., ScriptedNode]) -> None:
-    """It certainly did nothing, so also a write whose answer must not get lost goes on."""
+def test_client_fails_over_from_a_node_without_quorum(
+    answer: bytes, node: Callable[..., ScriptedNode]
+) -> None:
+    """That node did nothing, so even a non-retryable write may be sent to the next."""
     for method in ("POST", "PUT"):  # A PUT creates a token, so it is not safe to repeat.
         first, second = node(answer), node(OK)
         with connect_to_first_reachable([first.address, second.address]) as client:
             assert client.request(method, "/v1/acl/tokens/ci").body == {"revision": 1}
 
 
-def test_what_may_be_done_already_is_repeated_by_its_id_only(
+def test_possibly_applied_write_fails_over_only_with_a_request_id(
     frozen: str, node: Callable[..., ScriptedNode]
 ) -> None:
-    """Nobody else is asked for a write without one. When the others refuse, the first may still
-    have done it."""
     second = node(READ_ONLY)
     with (
         connect_to_first_reachable([frozen, second.address], timeout_s=0.1) as client,
@@ -87,12 +87,12 @@ def test_what_may_be_done_already_is_repeated_by_its_id_only(
         assert client.address == second.address
 
 
-def test_the_socket_of_a_node_is_another_caller(frozen: str) -> None:
-    """Its request ids are not those of a token: the write would be done twice."""
+def test_write_does_not_fail_over_from_tcp_to_a_socket(frozen: str) -> None:
+    """Request ids are scoped to the caller, so the write could be applied twice."""
     with connect_to_first_reachable([frozen, "unix:/none"]) as client:
         with pytest.raises(OutcomeUnknown, match="did not respond") as caught:
             client.request("PUT", "/v1/jobs/web", body={})
-        assert "unix:" not in str(caught.value)  # it was not even tried
+        assert "unix:" not in str(caught.value)  # It was not tried.
 
 
 @pytest.mark.parametrize(
@@ -102,10 +102,9 @@ def test_the_socket_of_a_node_is_another_caller(frozen: str) -> None:
         (build_problem_response(429, reason="overloaded"), Overloaded),
     ],
 )
-def test_an_answer_is_an_answer(
+def test_rejection_and_overload_do_not_cause_failover(
     answer: bytes, error: type[HeroctlError], node: Callable[..., ScriptedNode]
 ) -> None:
-    """A refusal is the cluster's, and who asks too often is not to ask the others."""
     first, second = node(*[answer] * (CLI_OVERLOAD_RETRIES + 1)), node(OK)
     with (
         connect_to_first_reachable([first.address, second.address]) as client,
@@ -115,8 +114,9 @@ def test_an_answer_is_an_answer(
     assert second.requests == []
 
 
-def test_without_any_the_error_says_most(frozen: str, node: Callable[..., ScriptedNode]) -> None:
-    """What a node said; that node is asked next, for its copy. With silence all are named."""
+def test_error_is_the_most_informative_one_when_all_fail(
+    frozen: str, node: Callable[..., ScriptedNode]
+) -> None:
     second = node(READ_ONLY, OK)
     with connect_to_first_reachable([frozen, second.address]) as client:
         with pytest.raises(ReadOnly):
@@ -129,10 +129,7 @@ def test_without_any_the_error_says_most(frozen: str, node: Callable[..., Script
         client.get("/v1/jobs")
 
 
-def test_a_stream_begins_at_a_node_that_is_ready(
-    frozen: str, node: Callable[..., ScriptedNode]
-) -> None:
-    """It could not go on at another one."""
+def test_stream_starts_at_a_ready_node(frozen: str, node: Callable[..., ScriptedNode]) -> None:
     event = b'event: put\nid: 1.1\ndata: {"name": "web"}\n\n'
     second = node(OK, b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\n" + event)
     with connect_to_first_reachable([frozen, second.address]) as client:

@@ -1,4 +1,4 @@
-"""Packers are used again: nothing of one value may be left for the next."""
+"""Tests that reused packers carry no state from one value to the next."""
 
 from __future__ import annotations
 
@@ -8,16 +8,14 @@ from heroctl_core import limits
 from heroctl_core.base.codec import pack
 
 
-def test_a_value_that_cannot_be_packed_leaves_nothing_behind() -> None:
-    """It fails in the middle, when the begin is packed already."""
+def test_failed_pack_leaves_no_partial_data() -> None:
     for _ in range(2):
         with pytest.raises(TypeError, match="object"):
             pack(["begin", object()])
         assert pack(1) == b"\x01"
 
 
-def test_large_and_small_values_take_turns() -> None:
-    """A packer that had to grow for one is not kept."""
+def test_large_and_small_values_can_alternate() -> None:
     large = bytes(limits.MIB)
     assert pack(large)[5:] == large
     assert pack([1, "a"]) == b"\x92\x01\xa1a"

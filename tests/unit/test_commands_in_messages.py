@@ -1,4 +1,4 @@
-"""A command in a message can be copied as it stands, whatever the path in it."""
+"""Tests that commands in messages can be pasted into a shell, whatever paths they contain."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ import heroctl_core
 from heroctl_cli.main import COMMANDS
 from heroctl_core.base.formatting import quote_last_argument, shell_quote
 
-# Text in front of a value: of a command that has begun, or of an option in the middle of a text.
+# This matches the text before a value that is part of a command or follows an option.
 _IN_COMMAND = re.compile(
     rf"(?:^|[\s(:;])(?:heroctl (?:{'|'.join(COMMANDS)})|chmod|chown|mv|cp|rm|\.) ([^.;:,()]* )?$"
-    r"|^(?!-).*\s--?[a-z][a-z-]* $"  # a message that begins with an option speaks of it
+    r"|^(?!-).*\s--?[a-z][a-z-]* $"  # A message that starts with an option describes it.
 )
 
 
 def bare_values(source: str) -> Iterator[tuple[int, str]]:
-    """Line and text of the values in commands that did not go through shell_quote()."""
+    """Yield the line and text of each command value that is not shell-quoted."""
     tree = ast.parse(source)
-    quoted = {  # names for what shell_quote() gave
+    quoted = {  # These names hold results of shell_quote().
         name.id
         for node in ast.walk(tree)
         if isinstance(node, ast.Assign) and shell_quote.__name__ in ast.unparse(node.value)
@@ -54,7 +54,6 @@ def _is_quoted(value: ast.expr, quoted: set[str]) -> bool:
 
 
 def test_every_value_in_a_command_is_quoted() -> None:
-    """One function writes them all."""
     folders = [Path(package.__path__[0]) for package in (heroctl_core, heroctl_cli)]
     found = [
         f"{path}:{line}: {text}"
@@ -78,16 +77,14 @@ def test_every_value_in_a_command_is_quoted() -> None:
         ('f"--since {since} is after --until {until}"', False),
     ],
 )
-def test_a_bare_value_in_a_command_is_found(source: str, is_found: bool) -> None:
-    """So that the test above can fail."""
+def test_unquoted_value_in_a_command_is_detected(source: str, is_found: bool) -> None:
     assert bool(list(bare_values(source))) is is_found
 
 
 @pytest.mark.parametrize(
     "name", ["plain.key", "my keys/it's", "-x", "~", "$HOME", "a\nb", "größe", "a\u00a0b", "\udcff"]
 )
-def test_a_shell_takes_the_path_as_it_is(name: str) -> None:
-    """Every name that a file can have; what cannot be seen is written in numbers."""
+def test_quoted_path_round_trips_through_bash(name: str) -> None:
     word = shell_quote(Path(name))
     done = subprocess.run(["bash", "-c", f"printf %s {word}"], capture_output=True, check=True)
     assert Path(done.stdout.decode(errors="surrogateescape")) == Path(name)

@@ -1,4 +1,4 @@
-"""What comes along with an install: named in the manual, and loaded no sooner than needed."""
+"""Tests that dependencies are pinned, documented and imported only when needed."""
 
 from __future__ import annotations
 
@@ -26,20 +26,19 @@ def test_pysyncobj_is_pinned_to_the_tested_version() -> None:
 
 
 def dependencies() -> list[str]:
-    """Their names, in the order of pyproject.toml."""
+    """Return the dependency names in the order of pyproject.toml."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     return [re.split(r"[^\w-]", line)[0] for line in project["dependencies"]]
 
 
-def test_the_manual_says_what_each_is_for() -> None:
-    """The same libraries in the same order."""
+def test_manual_lists_every_dependency_in_order() -> None:
     page = (ROOT / "docs/how-to/install.md").read_text(encoding="utf-8")
     table = page.partition("## Dependencies")[2]
     assert re.findall(r"^\| ([\w-]+) \| [\d.]+ \| \S", table, re.MULTILINE) == dependencies()
 
 
-def test_an_embedded_node_loads_three(tmp_path: Path) -> None:
-    """The first ones; whoever adds another makes every program that embeds a node start later."""
+def test_embedded_node_imports_only_three_dependencies(tmp_path: Path) -> None:
+    """Each additional one slows the start of every program that embeds a node."""
     command = [sys.executable, "-c", EMBEDDED]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=True)
     importable = {{"PyYAML": "yaml", "Jinja2": "jinja2"}.get(name, name) for name in dependencies()}

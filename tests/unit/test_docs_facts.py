@@ -80,7 +80,7 @@ def test_engine_page_lists_exactly_the_overrides() -> None:
     )
 
 
-def test_cures_name_only_private_names_that_the_engine_uses() -> None:
+def test_workarounds_name_only_private_names_that_the_engine_uses() -> None:
     rows = re.findall(
         r"^\| \d+ \|.*\| (.*) \|$", read_page("explanation/pysyncobj.md"), re.MULTILINE
     )

@@ -1,4 +1,4 @@
-"""What is made from the code is up to date: the reference, and the sample of server.yaml."""
+"""Check that the generated reference and the sample server.yaml are up to date."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ ROOT = Path(__file__).parents[2]
 SAMPLE = (ROOT / "examples" / "deploy" / "server.yaml").read_text(encoding="utf-8")
 
 
-def test_the_reference_is_what_the_code_says() -> None:
-    """Who changes a command or a key runs scripts/make_reference.py."""
+def test_reference_is_up_to_date() -> None:
+    """Run scripts/make_reference.py after changing a command or a key."""
     script = ROOT / "scripts" / "make_reference.py"
     done = subprocess.run([sys.executable, script, "--check"], capture_output=True, text=True,
                           check=False, cwd=ROOT)  # fmt: skip
@@ -35,23 +35,21 @@ def load(tmp_path: Path, text: str) -> LoadedConfig:
     return load_with_origins(path)
 
 
-def test_the_sample_is_a_configuration_of_defaults(tmp_path: Path) -> None:
-    """As it is installed: one node, the usual key file, no warning."""
+def test_sample_loads_with_defaults_and_no_warnings(tmp_path: Path) -> None:
     loaded = load(tmp_path, SAMPLE)
     assert loaded.warnings == ()
     assert loaded.config.backup.encryption_key_file == (Path("/etc/heroctl/backup.key"),)
     assert loaded.config.cluster == Config().cluster and loaded.config.raft == Config().raft
 
 
-def everything() -> str:
-    """The sample with every key in effect."""
+def uncomment_sample() -> str:
+    """Return the sample with every key enabled."""
     return re.sub("^#", "", SAMPLE.partition("\n\n")[2], flags=re.MULTILINE)
 
 
-def test_the_json_schema_knows_right_from_wrong() -> None:
-    """As an editor uses it: both forms of the sample pass; a wrong word, key or type does not."""
+def test_json_schema_accepts_the_sample_and_rejects_errors() -> None:
     schema = jsonschema_rs.validator_for(build_json_schema())
-    for text in (SAMPLE, everything()):
+    for text in (SAMPLE, uncomment_sample()):
         schema.validate(read_documents(text, name="sample")[0].value)
     for wrong in ({"log": {"level": "loud"}}, {"logs": {}}, {"limits": {"api_threads": "4"}}):
         assert not schema.is_valid(wrong), wrong
@@ -64,9 +62,8 @@ def test_the_json_schema_knows_right_from_wrong() -> None:
         "access_key_id_file|secret_access_key_file|url_file",
     ],
 )
-def test_every_line_of_the_sample_can_be_used(tmp_path: Path, others: str) -> None:
-    """With the # taken away it is accepted, but for keys that exclude others."""
-    text = re.sub(f"^ +({others}): .*\n", "", everything(), flags=re.MULTILINE)
+def test_every_line_of_the_sample_can_be_enabled(tmp_path: Path, others: str) -> None:
+    text = re.sub(f"^ +({others}): .*\n", "", uncomment_sample(), flags=re.MULTILINE)
     loaded = load(tmp_path, text)
     assert not loaded.warnings
     assert loaded.config.backup.storage[0].bucket == "heroctl-backups"

@@ -1,5 +1,7 @@
-"""Each message with which a restore can end has an entry in docs/how-to/troubleshooting.md or
-docs/reference/errors.md. The messages are read from the code."""
+"""Check that every restore error message is documented.
+
+The entries are in docs/how-to/troubleshooting.md or docs/reference/errors.md.
+"""
 
 from __future__ import annotations
 
@@ -33,9 +35,8 @@ CODE = [
 ]
 TROUBLESHOOTING = (ROOT / "docs/how-to/troubleshooting.md").read_text("utf-8")
 BY_REASON = re.sub(r"\s+", " ", (ROOT / "docs/reference/errors.md").read_text("utf-8"))
-GAP = "\0"  # what is only known when it is said
-# What neither a file, an option nor a neighbour can cause: the pages are for operators, who could
-# only report it.
+GAP = "\0"  # This stands for a runtime value.
+# Only a bug can cause these messages, so the pages for operators omit them.
 DEFECTS = [
     "the data directory is not open",
     "has no section",
@@ -47,11 +48,11 @@ DEFECTS = [
     "a row of ... comes twice",
     "these changes cannot be stored",
 ]
-BEHIND_REASON = {"CommandRejected", "RuleViolation"}  # their message is the second argument
+MESSAGE_IS_SECOND = {"CommandRejected", "RuleViolation"}  # their message is the second argument
 
 
 def text_of(node: ast.expr) -> str:
-    """The text of an expression, with a GAP for each part that the code does not say."""
+    """Return the text of an expression, with GAP for each non-constant part."""
     match node:
         case ast.Constant(value=str(text)):
             return text
@@ -63,7 +64,7 @@ def text_of(node: ast.expr) -> str:
 
 
 def messages() -> Iterator[tuple[str, str, str]]:
-    """Place, class and text of each error and each refusal that is made there."""
+    """Yield the location, class and text of each error and refusal in CODE."""
     for path in sorted(CODE):
         for node in ast.walk(ast.parse(path.read_text("utf-8"))):
             match node:
@@ -71,25 +72,24 @@ def messages() -> Iterator[tuple[str, str, str]]:
                     kind = getattr(errors, name, None)
                     is_error = isinstance(kind, type) and issubclass(kind, HeroctlError)
                     if is_error or name in ("RestoreRefusal", "Refusal", "RuleViolation"):
-                        message = args[name in BEHIND_REASON]
+                        message = args[name in MESSAGE_IS_SECOND]
                         yield f"{path.name}:{node.lineno}", name, text_of(message)
 
 
 def entries() -> list[str]:
-    """What the pages quote: in the first column of the table for the night, and in the lists."""
+    """Return the messages that the two pages quote."""
     firsts = " ".join(re.findall(r"^\| (.+?) \| ", TROUBLESHOOTING, re.MULTILINE))
     return re.findall(r"`([^`]+)`", firsts) + re.findall(r"(?<!\*)\*([^*]+)\*(?!\*)", BY_REASON)
 
 
-def is_told(entry: str, message: str) -> bool:
-    """Whether an entry quotes a message; `...` stands for what the code does not say."""
-    pieces = [re.escape(piece.strip()) for piece in entry.split("...") if piece.strip()]
-    return bool(pieces) and re.search(".*".join(pieces), message, re.DOTALL) is not None
+def entry_matches(entry: str, message: str) -> bool:
+    """Return whether an entry quotes a message, where `...` matches any text."""
+    fragments = [re.escape(fragment.strip()) for fragment in entry.split("...") if fragment.strip()]
+    return bool(fragments) and re.search(".*".join(fragments), message, re.DOTALL) is not None
 
 
 def test_every_message_has_an_entry() -> None:
-    """What is damaged has one for all, by its exit code: nobody can do anything else about a bad
-    member than about a bad chunk. A message that only hands on another one is found there."""
+    """All damage errors share one entry, because the remedy is the same."""
     quoted = [*entries(), *DEFECTS]
     assert "anything else with exit code 7" in TROUBLESHOOTING
     missing = [
@@ -97,13 +97,12 @@ def test_every_message_has_an_entry() -> None:
         for place, kind, message in messages()
         if kind not in ("Damaged", "Truncated")
         and message.strip(GAP)
-        and not any(is_told(entry, message) for entry in quoted)
+        and not any(entry_matches(entry, message) for entry in quoted)
     ]
     assert not missing, "\n".join(["write entries for:", *missing])
 
 
 @pytest.mark.parametrize("defect", DEFECTS)
-def test_a_defect_is_in_the_code_and_not_on_the_pages(defect: str) -> None:
-    """So the list excuses nothing that an operator can meet, and nothing that is gone."""
-    assert any(is_told(defect, message) for _, _, message in messages())
+def test_exempt_message_exists_and_is_undocumented(defect: str) -> None:
+    assert any(entry_matches(defect, message) for _, _, message in messages())
     assert defect not in TROUBLESHOOTING + BY_REASON

@@ -1,5 +1,4 @@
-"""The Python in the documents runs as it stands there, and prints what stands below it; a server
-takes what they show of its configuration."""
+"""Check that the Python snippets and configurations in the documentation work."""
 
 from __future__ import annotations
 
@@ -18,7 +17,7 @@ from heroctl_core.config.model import Config
 
 ROOT = Path(__file__).parents[2]
 PAGES = sorted([ROOT / "README.md", *(ROOT / "docs").rglob("*.md")])
-# ```python run, then at once, if there is one, the ```text that it prints.
+# A ```python run block may be followed directly by a ```text block with its output.
 SNIPPET = re.compile(
     r"^```python run\n(.*?)^```\n(?:\n```text\n(.*?)^```$)?", re.DOTALL | re.MULTILINE
 )
@@ -27,7 +26,7 @@ Snippet = tuple[str, str]
 
 
 def snippets(text: str) -> list[Snippet]:
-    """Code and expected output ("" when none is shown) of every runnable block of a page."""
+    """Return the code and expected output, or "", of each runnable block of a page."""
     return SNIPPET.findall(text)
 
 
@@ -39,8 +38,7 @@ FOUND = {
 
 
 @pytest.mark.parametrize("name", FOUND)
-def test_a_snippet_runs(name: str, tmp_path: Path) -> None:
-    """In a fresh interpreter and an empty folder."""
+def test_snippet_runs_and_prints_its_documented_output(name: str, tmp_path: Path) -> None:
     code, expected = FOUND[name]
     done = subprocess.run(
         [sys.executable, "-c", code], cwd=tmp_path, capture_output=True, text=True, timeout=60
@@ -51,7 +49,7 @@ def test_a_snippet_runs(name: str, tmp_path: Path) -> None:
 
 
 def configurations() -> dict[str, str]:
-    """Every block of YAML that has nothing but keys of server.yaml, by its page."""
+    """Return each YAML block that has only keys of server.yaml, by page."""
     found = {}
     for page in PAGES:
         blocks = re.findall(
@@ -64,10 +62,9 @@ def configurations() -> dict[str, str]:
 
 
 @pytest.mark.parametrize("name", configurations())
-def test_a_configuration_is_accepted(
+def test_documented_configuration_is_accepted(
     name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As `heroctl config check` judges it, wherever the files are that it names."""
     block = configurations()[name]
     for variable in re.findall(r"\$\{(\w+)\}", block):
         monkeypatch.setenv(variable, "https://example.org")
@@ -78,8 +75,8 @@ def test_a_configuration_is_accepted(
     assert load(path).cluster.name
 
 
-def test_the_exchange_of_a_key_keeps_the_cluster_together(tmp_path: Path) -> None:
-    """Nodes refuse who wraps the keyring by another key, and they are restarted one by one."""
+def test_key_change_example_keeps_the_old_secrets_key(tmp_path: Path) -> None:
+    """Nodes restart one by one and refuse peers that use another secrets key."""
     (block,) = (text for text in configurations().values() if "encryption_key_file: [" in text)
     path = tmp_path / "server.yaml"
     path.write_text(block)
@@ -88,8 +85,7 @@ def test_the_exchange_of_a_key_keeps_the_cluster_together(tmp_path: Path) -> Non
     assert config.secrets.key_file == old
 
 
-def test_the_example_of_an_extension_runs(tmp_path: Path) -> None:
-    """The one in its docstring."""
+def test_extension_docstring_example_runs(tmp_path: Path) -> None:
     shown = re.search(r"```python\n(.*?)```", inspect.getdoc(Extension) or "", re.DOTALL)
     assert shown is not None
     done = subprocess.run(
@@ -98,8 +94,7 @@ def test_the_example_of_an_extension_runs(tmp_path: Path) -> None:
     assert (done.stdout, done.stderr) == ("b'on'\n", "")
 
 
-def test_the_snippet_of_the_readme_runs_again(tmp_path: Path) -> None:
-    """Who tries it runs it twice, in the same folder."""
+def test_readme_snippet_runs_twice(tmp_path: Path) -> None:
     code, _ = FOUND["README.md-1"]
     for _ in range(2):
         done = subprocess.run(
@@ -109,12 +104,10 @@ def test_the_snippet_of_the_readme_runs_again(tmp_path: Path) -> None:
 
 
 def test_every_marked_block_is_found() -> None:
-    """No marked block escapes the pattern, and there are some."""
     marked = sum(page.read_text(encoding="utf-8").count("```python run") for page in PAGES)
     assert marked == len(FOUND) > 3
 
 
-def test_output_belongs_to_the_block_before_it() -> None:
-    """A text block is expected output only when nothing stands between."""
+def test_output_belongs_to_the_block_directly_before_it() -> None:
     page = "```python run\nprint(1)\n```\n\n```text\n1\n```\n\n```python run\npass\n```\n\nso:\n"
     assert snippets(page) == [("print(1)\n", "1\n"), ("pass\n", "")]

@@ -1,4 +1,4 @@
-"""What every error has in common."""
+"""Tests for the hints that every error carries."""
 
 from __future__ import annotations
 
@@ -11,27 +11,30 @@ from heroctl_core import Conflict, Denied, Invalid, LockHeld, NotFound, TooLarge
 from heroctl_core.errors import CommandRejected, NoLeader, UsageError
 
 
-def shown(error: BaseException) -> str:
+def format_traceback(error: BaseException) -> str:
     return "".join(traceback.format_exception(error))
 
 
-def test_a_traceback_shows_the_hint() -> None:
-    """A service that does not catch an error has nothing else to go by."""
-    assert shown(UsageError("no", hint="say yes")).endswith("UsageError: no\nhint: say yes\n")
-    assert shown(NoLeader("none")).endswith(f"NoLeader: none\nhint: {NoLeader.default_hint}\n")
-    assert shown(UsageError("no")).endswith("UsageError: no\n")
+def test_traceback_shows_the_hint() -> None:
+    assert format_traceback(UsageError("no", hint="say yes")).endswith(
+        "UsageError: no\nhint: say yes\n"
+    )
+    assert format_traceback(NoLeader("none")).endswith(
+        f"NoLeader: none\nhint: {NoLeader.default_hint}\n"
+    )
+    assert format_traceback(UsageError("no")).endswith("UsageError: no\n")
 
 
 def test_a_traceback_shows_the_last_hint_only() -> None:
     error = UsageError("no", hint="say yes")
     error.hint = "ask again"
-    assert shown(error).endswith("UsageError: no\nhint: ask again\n")
+    assert format_traceback(error).endswith("UsageError: no\nhint: ask again\n")
 
 
-def test_a_hint_survives_the_way_to_another_process() -> None:
+def test_hint_survives_pickling() -> None:
     error = pickle.loads(pickle.dumps(CommandRejected("denied", "no", hint="ask")))
     assert (error.reason, error.hint) == ("denied", "ask")
-    assert shown(error).endswith("hint: ask\n")
+    assert format_traceback(error).endswith("hint: ask\n")
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""The example catalogue has a known size, hangs together, and has no real secret in it."""
+"""Tests that the example catalog is consistent and contains no real secret."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ END = "2026-04-26T03:00:00Z"
 
 @pytest.fixture(scope="module")
 def catalogue() -> dict[str, list[dict[str, Any]]]:
-    """Kind → its documents, over all files."""
+    """Return the documents of all files by kind."""
     found: dict[str, list[dict[str, Any]]] = {}
     for path in sorted((ROOT / "examples" / "catalogue").glob("*.yaml")):
         for value in parse_values(path.read_text(encoding="utf-8"), name=path.name):
@@ -36,19 +36,17 @@ def catalogue() -> dict[str, list[dict[str, Any]]]:
 
 @pytest.fixture(scope="module")
 def metrics() -> list[dict[str, Any]]:
-    """The generated metric documents."""
-    return [json.loads(line) for line in made(seed="1").splitlines() if line != "---"]
+    """Return the generated metric documents."""
+    return [json.loads(line) for line in generate_metrics(seed="1").splitlines() if line != "---"]
 
 
-def made(*, seed: str, end: str = END) -> str:
-    """The text that scripts/make_metrics.py prints in an interpreter with that hash seed."""
+def generate_metrics(*, seed: str, end: str = END) -> str:
+    """Return the output of scripts/make_metrics.py under the given hash seed."""
     command = [sys.executable, str(MAKE_METRICS), "--end", end]
     return subprocess.check_output(command, text=True, env={"PYTHONHASHSEED": seed})
 
 
-def test_it_has_a_known_size(catalogue: dict[str, list[dict[str, Any]]]) -> None:
-    """47 jobs, 23 secrets, 12 ACL rules, 4 nodes: what the docs show as the output of `snapshot
-    save`."""
+def test_counts_match_the_documentation(catalogue: dict[str, list[dict[str, Any]]]) -> None:
     counts = {kind: len(documents) for kind, documents in catalogue.items()}
     rules = sum(len(policy["rules"]) for policy in catalogue["policy"])
     assert (counts["job"], counts["secret"], rules, counts["node"]) == (47, 23, 12, 4)
@@ -56,12 +54,13 @@ def test_it_has_a_known_size(catalogue: dict[str, list[dict[str, Any]]]) -> None
     assert counts["token"] == 5
 
 
-def test_a_node_takes_every_document(tmp_path: Path, metrics: list[dict[str, Any]]) -> None:
-    """All files and the generated metrics, in one call, through command line and API."""
+def test_node_accepts_every_document(tmp_path: Path, metrics: list[dict[str, Any]]) -> None:
     folder = tmp_path / "catalogue"
     shutil.copytree(ROOT / "examples" / "catalogue", folder)
     now = datetime.now(UTC).replace(minute=0, second=0)
-    (folder / "metrics.yaml").write_text(made(seed="1", end=f"{now:%Y-%m-%dT%H:%M:%SZ}"))
+    (folder / "metrics.yaml").write_text(
+        generate_metrics(seed="1", end=f"{now:%Y-%m-%dT%H:%M:%SZ}")
+    )
     with serve(tmp_path) as served:
         heroctl = [sys.executable, "-m", "heroctl_cli", "apply", "-o", "json", "-f", str(folder)]
         environment = {**os.environ, "HEROCTL_DATA_DIR": str(tmp_path)}
@@ -75,14 +74,12 @@ def test_a_node_takes_every_document(tmp_path: Path, metrics: list[dict[str, Any
 
 
 def test_names_are_unique(catalogue: dict[str, list[dict[str, Any]]]) -> None:
-    """No file overwrites what another one puts."""
     for kind, documents in catalogue.items():
         most = Counter(document["name"] for document in documents).most_common(1)[0]
         assert most[1] == 1, (kind, most)
 
 
-def test_what_is_referred_to_exists(catalogue: dict[str, list[dict[str, Any]]]) -> None:
-    """Jobs use secrets that are there, all of them; ingress leads to jobs, tokens to policies."""
+def test_references_resolve(catalogue: dict[str, list[dict[str, Any]]]) -> None:
     names = {kind: {document["name"] for document in rows} for kind, rows in catalogue.items()}
     used = {name for job in catalogue["job"] for name in job["spec"].get("secrets", {}).values()}
     assert used == names["secret"]
@@ -90,15 +87,13 @@ def test_what_is_referred_to_exists(catalogue: dict[str, list[dict[str, Any]]]) 
     assert {policy for row in catalogue["token"] for policy in row["policies"]} <= names["policy"]
 
 
-def test_every_secret_says_that_it_is_fake(catalogue: dict[str, list[dict[str, Any]]]) -> None:
-    """Nobody can take a value of the example for a real one."""
+def test_every_secret_is_marked_as_fake(catalogue: dict[str, list[dict[str, Any]]]) -> None:
     for document in catalogue["secret"]:
         value = document.get("value") or base64.b64decode(document["value_base64"]).decode()
         assert "fake" in value, document["name"]
 
 
-def test_metrics_are_seven_full_days(metrics: list[dict[str, Any]]) -> None:
-    """Twelve series, one sample a minute for seven days, without a gap, up to the given end."""
+def test_metrics_cover_seven_full_days(metrics: list[dict[str, Any]]) -> None:
     series: dict[str, list[dict[str, Any]]] = {}
     for document in metrics:
         series.setdefault(f"{document['series']} {document['labels']}", []).append(document)
@@ -110,6 +105,5 @@ def test_metrics_are_seven_full_days(metrics: list[dict[str, Any]]) -> None:
         assert all(document["step_s"] == 60 for document in documents)
 
 
-def test_metrics_are_the_same_every_time() -> None:
-    """The same end gives the same bytes, whatever the interpreter's hash seed."""
-    assert made(seed="1") == made(seed="2")
+def test_metrics_are_deterministic() -> None:
+    assert generate_metrics(seed="1") == generate_metrics(seed="2")

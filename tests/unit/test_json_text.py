@@ -1,4 +1,4 @@
-"""JSON is read strictly, and each mistake is told in our words with its place."""
+"""Tests for strict JSON parsing and its error positions."""
 
 from __future__ import annotations
 
@@ -23,10 +23,7 @@ VALUES = st.recursive(
 
 
 @given(VALUES, st.sampled_from([None, 2, "\t"]))
-def test_every_value_is_read_and_found_at_its_place(
-    value: object, indent: int | str | None
-) -> None:
-    """The walk for places meets the same keys and values as JSON's own reader."""
+def test_every_value_is_parsed_and_located(value: object, indent: int | str | None) -> None:
     text = json.dumps(value, indent=indent, allow_nan=False)
     assert load(text) == value
     found = find_positions(text)
@@ -67,8 +64,9 @@ def test_every_value_is_read_and_found_at_its_place(
         ("[" * 100_000, (1, 33), "nested deeper than 32 levels"),
     ],
 )
-def test_a_mistake_has_its_place(text: str, place: tuple[int, int], said: str) -> None:
-    """None of them is a word of the library."""
+def test_syntax_error_has_position_and_explanation(
+    text: str, place: tuple[int, int], said: str
+) -> None:
     with pytest.raises(TextParseError) as caught:
         load(text)
     assert (caught.value.line, caught.value.column) == place, caught.value

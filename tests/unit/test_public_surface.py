@@ -1,6 +1,6 @@
-"""Names that programs rely on stay: what counts as lost from the list of them.
+"""Tests for detecting breaking changes in the public surface.
 
-That the code still has every name of docs/reference/surface.txt is held by test_docs_reference.
+test_docs_reference checks that the code still has every name in docs/reference/surface.txt.
 """
 
 from __future__ import annotations
@@ -32,8 +32,7 @@ PUT = "python put(name, spec, *, labels=, expect=)"
         "python put(name, spec, ttl_s=, *, labels=, expect=)",
     ],
 )
-def test_a_function_may_take_more(now: str) -> None:
-    """Another optional argument, place or default breaks no call."""
+def test_compatible_signature_change_is_accepted(now: str) -> None:
     assert lost([PUT], [now, "python get(name)"]) == []
 
 
@@ -50,13 +49,11 @@ def test_a_function_may_take_more(now: str) -> None:
         "python put",
     ],
 )
-def test_a_call_that_fitted_must_fit(now: str) -> None:
-    """A lost name, place or default is told, and so is an argument that everybody has to pass."""
+def test_incompatible_signature_change_is_reported(now: str) -> None:
     assert lost([PUT], [now]) == [PUT]
 
 
-def test_a_line_without_arguments_is_there_or_not() -> None:
-    """Commands, requests, keys and codes have no arguments to compare."""
+def test_missing_plain_entry_is_reported() -> None:
     before = [
         "command heroctl job put --expect",
         "error Busy busy exit 12 http 409",

@@ -1,4 +1,4 @@
-"""One rule for what a file with one secret says, whoever wrote it."""
+"""Tests for reading a file that contains one secret."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from heroctl_core.errors import FileFault
 SECRET = "wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY"
 
 
-def written(folder: Path, data: bytes, mode: int = 0o600) -> Path:
+def write_secret_file(folder: Path, data: bytes, mode: int = 0o600) -> Path:
     path = folder / "s3.secret"
     path.write_bytes(data)
     path.chmod(mode)
@@ -30,9 +30,8 @@ def written(folder: Path, data: bytes, mode: int = 0o600) -> Path:
         f"{SECRET}\r\n".encode("utf-16"),
     ],
 )
-def test_what_editors_and_shells_add_is_no_part_of_a_secret(tmp_path: Path, data: bytes) -> None:
-    """Neither a byte order mark, nor line ends, nor the encoding of PowerShell."""
-    assert read_secret(written(tmp_path, data)) == SECRET
+def test_whitespace_bom_and_encoding_are_stripped(tmp_path: Path, data: bytes) -> None:
+    assert read_secret(write_secret_file(tmp_path, data)) == SECRET
 
 
 @pytest.mark.parametrize(
@@ -46,27 +45,33 @@ def test_what_editors_and_shells_add_is_no_part_of_a_secret(tmp_path: Path, data
         (f"{SECRET}\u200b\n", r"has U\+200B \(zero width space\)"),
     ],
 )
-def test_what_is_no_secret_is_named(tmp_path: Path, text: str, said: str) -> None:
-    """Else a store or a node says `denied`, and nobody looks at the file. No message shows it."""
-    path = written(tmp_path, text.encode())
+def test_invalid_secret_file_is_named_without_its_content(
+    tmp_path: Path, text: str, said: str
+) -> None:
+    path = write_secret_file(tmp_path, text.encode())
     with pytest.raises(FileFault, match=said) as caught:
         read_secret(path)
     assert str(path) in str(caught.value)
     assert SECRET[:8] not in str(caught.value) + str(caught.value.hint)
 
 
-def test_a_password_has_the_characters_that_somebody_chose(tmp_path: Path) -> None:
-    """Also quotes at both ends."""
-    assert read_secret(written(tmp_path, b"'n0 qu0te'\n"), allow_any_text=True) == "'n0 qu0te'"
+def test_password_may_contain_quotes(tmp_path: Path) -> None:
+    assert (
+        read_secret(write_secret_file(tmp_path, b"'n0 qu0te'\n"), allow_any_text=True)
+        == "'n0 qu0te'"
+    )
 
 
-def test_systemd_hands_in_every_secret(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """By the name of the file, and also when the configuration names the folder of the credentials
-    itself. Elsewhere the same mode is refused."""
+def test_systemd_credential_takes_precedence_and_may_be_group_readable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     own, credentials = tmp_path / "own", tmp_path / "credentials"
     own.mkdir()
     credentials.mkdir()
-    path, handed_in = written(own, b"own", 0o440), written(credentials, b"handed in", 0o440)
+    path, handed_in = (
+        write_secret_file(own, b"own", 0o440),
+        write_secret_file(credentials, b"handed in", 0o440),
+    )
     assert is_secret_file_exposed(path)
     with pytest.raises(FileFault, match="mode 0440"):
         read_secret(path)
