@@ -64,10 +64,10 @@ def test_node_accepts_every_document(tmp_path: Path, metrics: list[dict[str, Any
     with serve(tmp_path) as served:
         heroctl = [sys.executable, "-m", "heroctl_cli", "apply", "-o", "json", "-f", str(folder)]
         environment = {**os.environ, "HEROCTL_DATA_DIR": str(tmp_path)}
-        told = json.loads(subprocess.check_output(heroctl, text=True, env=environment))
+        result = json.loads(subprocess.check_output(heroctl, text=True, env=environment))
         rules = [rule for policy in served.node.acl.list_policies() for rule in policy.rules]
     assert len(rules) == 12
-    assert Counter(change["kind"] for change in told["changes"]) == {
+    assert Counter(change["kind"] for change in result["changes"]) == {
         "node": 4, "policy": 6, "token": 5, "job": 47, "secret": 23, "ingress": 9,
         "metrics": len(metrics),
     }  # fmt: skip

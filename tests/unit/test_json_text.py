@@ -38,7 +38,7 @@ def test_every_value_is_parsed_and_located(value: object, indent: int | str | No
 
 
 @pytest.mark.parametrize(
-    ("text", "place", "said"),
+    ("text", "place", "expected"),
     [
         ('{"a": 1,}', (1, 8), "trailing comma after the last item"),
         ("[1,\n 2 ,\n]", (2, 4), "trailing comma after the last item"),
@@ -65,9 +65,9 @@ def test_every_value_is_parsed_and_located(value: object, indent: int | str | No
     ],
 )
 def test_syntax_error_has_position_and_explanation(
-    text: str, place: tuple[int, int], said: str
+    text: str, place: tuple[int, int], expected: str
 ) -> None:
     with pytest.raises(TextParseError) as caught:
         load(text)
     assert (caught.value.line, caught.value.column) == place, caught.value
-    assert said in caught.value.problem
+    assert expected in caught.value.problem

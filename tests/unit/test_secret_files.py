@@ -35,7 +35,7 @@ def test_whitespace_bom_and_encoding_are_stripped(tmp_path: Path, data: bytes) -
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "expected"),
     [
         ("", "is empty"),
         (" \r\n", "is empty"),
@@ -46,10 +46,10 @@ def test_whitespace_bom_and_encoding_are_stripped(tmp_path: Path, data: bytes) -
     ],
 )
 def test_invalid_secret_file_is_named_without_its_content(
-    tmp_path: Path, text: str, said: str
+    tmp_path: Path, text: str, expected: str
 ) -> None:
     path = write_secret_file(tmp_path, text.encode())
-    with pytest.raises(FileFault, match=said) as caught:
+    with pytest.raises(FileFault, match=expected) as caught:
         read_secret(path)
     assert str(path) in str(caught.value)
     assert SECRET[:8] not in str(caught.value) + str(caught.value.hint)

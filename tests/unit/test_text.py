@@ -19,7 +19,7 @@ def test_common_encodings_are_decoded(encoding: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("data", "place", "said"),
+    ("data", "place", "expected"),
     [
         (b"a: 1\nb: J\xf6rg", (2, 5), "contains a byte that is not valid UTF-8: save it as UTF-8"),
         ("ä: ".encode() + b"\xff", (1, 4), "not valid UTF-8"),
@@ -28,11 +28,11 @@ def test_common_encodings_are_decoded(encoding: str) -> None:
     ],
 )
 def test_undecodable_bytes_are_reported_with_their_position(
-    data: bytes, place: tuple[int, int], said: str
+    data: bytes, place: tuple[int, int], expected: str
 ) -> None:
     with pytest.raises(TextParseError) as caught:
         decode(data)
-    assert (caught.value.line, caught.value.column) == place and said in caught.value.problem
+    assert (caught.value.line, caught.value.column) == place and expected in caught.value.problem
 
 
 @pytest.mark.parametrize("data", [b"\xe4\x00hya", "\xe4 a".encode("utf-16-be")[:-1]])

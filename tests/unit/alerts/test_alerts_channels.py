@@ -44,9 +44,13 @@ def web(url: str, kind: str = "webhook", **keys: Path) -> NotificationChannel:
 def test_webhook_payload_is_json_with_stable_keys() -> None:
     with run_webhook_receiver() as receiver:
         web(receiver.url).send(MESSAGE)
-    (told,) = receiver.payloads
-    assert (told["cluster"], told["node"], told["time"]) == ("prod", "n1", "2026-09-21T14:14:20Z")
-    begins, ended = told["alerts"]
+    (payload,) = receiver.payloads
+    assert (payload["cluster"], payload["node"], payload["time"]) == (
+        "prod",
+        "n1",
+        "2026-09-21T14:14:20Z",
+    )
+    begins, ended = payload["alerts"]
     assert begins == {
         "event": "begins", "name": "backup_overdue", "subject": "", "severity": "critical",
         "text": "no snapshot for <49> hours Bcc: x", "action": "look",
@@ -110,9 +114,9 @@ def test_only_a_success_status_counts_as_delivered(status: int) -> None:
 
 
 def test_retry_after_header_is_parsed_and_capped() -> None:
-    for told, seconds in (("30", 30), ("999999", 3_600), ("Wed, 23 Dec 2026 19:00:00 GMT", 0)):
+    for header, seconds in (("30", 30), ("999999", 3_600), ("Wed, 23 Dec 2026 19:00:00 GMT", 0)):
         with (
-            run_webhook_receiver(429, {"Retry-After": told}) as receiver,
+            run_webhook_receiver(429, {"Retry-After": header}) as receiver,
             pytest.raises(ChannelError) as caught,
         ):
             web(receiver.url, "slack").send(MESSAGE)
@@ -190,7 +194,7 @@ def test_apprise_splits_a_long_message() -> None:
         url = receiver.url.replace("http://", "json://")
         web(url, "apprise").send(replace(MESSAGE, notices=notices))
     assert len(receiver.bodies) > 1
-    text = "".join(told["message"] for told in receiver.payloads)
+    text = "".join(payload["message"] for payload in receiver.payloads)
     assert all(f"disk {number} " in text for number in range(100))
 
 

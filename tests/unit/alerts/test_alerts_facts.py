@@ -173,14 +173,14 @@ def test_inconclusive_restore_test_alert_names_the_retry_time(
     watched: Watched,
 ) -> None:
     undecided = RestoreTest(NOW_MS, NOW_MS, Verdict.ERROR, error="staging: no answer")
-    for verdict, told in (
+    for verdict, expected in (
         (Verdict.ERROR, "was inconclusive and will be retried by 2026-09-21T14:28:20Z: staging:"),
         (Verdict.CANNOT_TEST, "could not be run: staging:"),
     ):
         test = replace(undecided, verdict=verdict)
         watched.backups.change(TEST_PREFIX + undecided.name, lambda _, test=test: test)
         [alert] = evaluate_rules(watched.facts())
-        assert told in alert.text
+        assert expected in alert.text
 
 
 def test_removed_destination_raises_no_alert(watched: Watched) -> None:

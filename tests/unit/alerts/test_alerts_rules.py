@@ -187,13 +187,13 @@ def test_failed_or_overdue_restore_test_is_an_alert() -> None:
     passed = RestoreTest(NOW_MS - DAY_MS, NOW_MS - DAY_MS, Verdict.PASSED)
     tests = RestoreTestFacts(max_age_ms=62 * DAY_MS, ended=(passed,))
     assert not names(replace(CALM, tests=tests))
-    for verdict, told in (
+    for verdict, expected in (
         (Verdict.FAILED, "failed: 3 jobs"),
         (Verdict.CANNOT_TEST, "could not be run: 3 jobs"),
     ):
         last = RestoreTest(NOW_MS, NOW_MS, verdict, error="3 jobs are missing")
         (alert,) = evaluate_rules(replace(CALM, tests=replace(tests, ended=(last, passed))))
-        assert alert.name == "restore_test_failed" and told in alert.text
+        assert alert.name == "restore_test_failed" and expected in alert.text
     for ended in ((), (replace(passed, ended_ms=NOW_MS - 63 * DAY_MS),)):
         overdue = replace(CALM, tests=replace(tests, ended=ended))
         assert names(overdue) == {("restore_test_overdue", "")}

@@ -112,8 +112,8 @@ def test_starting_node_waits_a_minute_for_leader_contact(
     watching.evaluate()
     watching.evaluate()
     # A channel from another test may still be logging.
-    told = [record.message for record in caplog.records if "alert channel" not in record.message]
-    assert told == ["state_differs: n2 had another state"]
+    result = [record.message for record in caplog.records if "alert channel" not in record.message]
+    assert result == ["state_differs: n2 had another state"]
     assert list(tmp_path.iterdir()) == []
 
 

@@ -51,8 +51,8 @@ def test_healthy_destination_passes_and_is_left_unchanged(tmp_path: Path) -> Non
     archive(storage, tmp_path, "a" * 16)
     found = check_destination(storage, ["a" * 16], SystemClock())
     assert not levels(found, "fail") + levels(found, "warn")
-    told = " ".join(levels(found, "ok"))
-    assert "MB/s up" in told and "1 backup" in told and "delete works" in told
+    expected = " ".join(levels(found, "ok"))
+    assert "MB/s up" in expected and "1 backup" in expected and "delete works" in expected
     assert len(list(storage.list())) == 1
 
 

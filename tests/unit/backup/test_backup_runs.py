@@ -168,8 +168,8 @@ def test_rolled_back_state_is_not_uploaded_until_accepted(node: BackedUp) -> Non
     newest = node.newest
     ahead = newest.name.replace(f"-r{newest.revision}-", f"-r{newest.revision + 900}-")
     source = node.folder / newest.name
-    told = {**build_metadata(outline(source)), "revision": str(newest.revision + 900)}
-    node.stores["near"].put(ahead, source, told)
+    metadata = {**build_metadata(outline(source)), "revision": str(newest.revision + 900)}
+    node.stores["near"].put(ahead, source, metadata)
     node.stores["far"].put(ahead, source, {})  # A name without metadata blocks nothing.
     node.clock.advance(DAY_MS / 1000)
     node.planner.run_due()

@@ -21,7 +21,7 @@ def permissions(served: ServedNode) -> None:
 
 
 @pytest.mark.parametrize(
-    ("words", "code", "said"),
+    ("words", "code", "expected"),
     [
         (("ci", "write", "job/web"), 0, "yes: rule 1 of policy deploy allows it\n"),
         (("ci", "read", "node/n1"), 0, "yes: rule 1 of policy read-all allows it\n"),
@@ -33,11 +33,11 @@ def permissions(served: ServedNode) -> None:
     ],
 )
 def test_deciding_rule_is_named(
-    served: ServedNode, cli: Any, words: tuple[str, ...], code: int, said: str
+    served: ServedNode, cli: Any, words: tuple[str, ...], code: int, expected: str
 ) -> None:
     """Deny overrides allow, and the exit code is that of a denied request."""
     done = cli("acl", "can", *words)
-    assert (done.code, done.out) == (code, said)
+    assert (done.code, done.out) == (code, expected)
 
 
 def test_json_output_has_the_decision_fields(served: ServedNode, cli: Any) -> None:
@@ -51,7 +51,7 @@ def test_json_output_has_the_decision_fields(served: ServedNode, cli: Any) -> No
 
 
 @pytest.mark.parametrize(
-    ("words", "code", "said"),
+    ("words", "code", "expected"),
     [
         (("ghost", "read", "job/web"), 6, "token ghost does not exist"),
         (("ci", "cook", "job/web"), 2, "'cook' is not one of *, delete, list, read"),
@@ -64,11 +64,11 @@ def test_json_output_has_the_decision_fields(served: ServedNode, cli: Any) -> No
     ],
 )
 def test_invalid_query_reports_the_allowed_values(
-    served: ServedNode, cli: Any, words: tuple[str, ...], code: int, said: str
+    served: ServedNode, cli: Any, words: tuple[str, ...], code: int, expected: str
 ) -> None:
     done = cli("acl", "can", *words)
     assert (done.code, done.out) == (code, "")
-    assert said in done.err
+    assert expected in done.err
 
 
 @pytest.mark.parametrize(

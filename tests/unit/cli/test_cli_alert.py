@@ -89,8 +89,8 @@ def test_acknowledged_alert_shows_who_acknowledged_it(
 
 
 def test_commands_suggested_by_alerts_exist(cli: Cli) -> None:
-    told = " ".join(command for rule in RULES for command in rule.commands)
-    for words in re.findall(r"heroctl ([a-z]+(?: [a-z][a-z-]*)?)(?: (--[a-z]+))?", told):
+    expected = " ".join(command for rule in RULES for command in rule.commands)
+    for words in re.findall(r"heroctl ([a-z]+(?: [a-z][a-z-]*)?)(?: (--[a-z]+))?", expected):
         command, option = words
         done = cli(*command.split(), "--help")
         assert done.code == 0 and option in done.out, words

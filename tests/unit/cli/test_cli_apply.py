@@ -88,12 +88,12 @@ def test_invalid_or_oversized_stdin_is_a_usage_error(
     cli: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "TEXT_BYTES", 100)
-    for stdin, told in (
+    for stdin, expected in (
         (b"a: \xff", "stdin:1:4: contains a byte that is not valid UTF-8"),
         (b" " * 101, "more than 100 bytes"),
     ):
         done = cli("apply", "-f", "-", stdin=stdin)
-        assert done.code == 2 and "stdin" in done.err and told in done.err
+        assert done.code == 2 and "stdin" in done.err and expected in done.err
 
 
 def test_dry_run_shows_changed_fields_and_hides_secrets(
@@ -226,10 +226,10 @@ def test_json_progress_reports_every_phase(cli: Callable[..., Any], served: Serv
     many = "---\n".join(JOB.format(f"j{n}") for n in range(3))
     done = cli("apply", "--progress", "json", "-f", "-", stdin=many)
     lines = [json.loads(line) for line in done.err.splitlines() if line.startswith("{")]
-    told = {line["what"]: line for line in lines}
-    assert list(told) == ["read", "compare", "check", "write"]
-    assert told.pop("read")["done_documents"] == 3
-    assert {(line["done_rows"], line["total_rows"]) for line in told.values()} == {(3, 3)}
+    result = {line["what"]: line for line in lines}
+    assert list(result) == ["read", "compare", "check", "write"]
+    assert result.pop("read")["done_documents"] == 3
+    assert {(line["done_rows"], line["total_rows"]) for line in result.values()} == {(3, 3)}
 
 
 @pytest.mark.parametrize("size", [2, 1000])
@@ -277,14 +277,14 @@ def test_errors_in_all_files_are_reported_before_any_write(
     folder = write("d/e.yaml", "kind: node\nname: NO\n").parent
     done = cli("apply", "-f", folder)
     assert done.code == 2
-    for said in (
+    for expected in (
         "a.yaml:1: kind is missing; allowed: node, policy",
         "b.yml:1: kind is 'jbo'; did you mean job?; allowed",
         "b.yml:4: job: name is ''",
         "b.yml:7: must be a mapping",
         "e.yaml:2:7: name: NO is ambiguous",
     ):
-        assert said in done.err, done.err
+        assert expected in done.err, done.err
     assert served.node.replicator.machine.revision == 0
 
 

@@ -65,8 +65,8 @@ def test_large_transaction_is_summarized_in_the_table(served: ServedNode, cli: A
     shown = [re.split(r" {2,}", line)[4] for line in lines[1:]]
     assert shown == ["put 200 jobs, put 1 node", "delete job job-0, delete job job-1"]
     assert max(map(len, lines)) < 100
-    told = json.loads(cli("audit", "tail", "-o", "json").out)
-    assert len(told[0]["what"]) == 201
+    result = json.loads(cli("audit", "tail", "-o", "json").out)
+    assert len(result[0]["what"]) == 201
 
 
 def test_follow_streams_records_until_interrupted(served: ServedNode) -> None:

@@ -118,7 +118,7 @@ def test_zsh_and_fish_have_completion_scripts(
 
 
 @pytest.mark.parametrize(
-    ("words", "said"),
+    ("words", "expected"),
     [
         (["jbo"], "Did you mean 'job'?"),
         (["job", "get", "wbe"], "hint: did you mean web?"),
@@ -129,12 +129,12 @@ def test_zsh_and_fish_have_completion_scripts(
     ],
 )
 def test_typo_gets_a_suggestion(
-    served: ServedNode, cli: Callable[..., Any], words: list[str], said: str
+    served: ServedNode, cli: Callable[..., Any], words: list[str], expected: str
 ) -> None:
     served.node.jobs.put("web", {})
     served.token()
     done = cli(*words)
-    assert done.code in (2, 6) and said in done.err, done.err
+    assert done.code in (2, 6) and expected in done.err, done.err
 
 
 def test_permission_error_names_the_callers_policies(

@@ -113,7 +113,7 @@ def test_offline_restore_rejects_context_and_address(
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "expected"),
     [
         ("contexts: {a: {addr: 'x:1'}}", "context 'nope' is not in"),
         ("contexts:\n  a: {adr: x}", ".yaml:2: context a needs addr"),
@@ -132,8 +132,8 @@ def test_context_errors_name_the_configuration_file(
     cli: Callable[..., Any],
     write: Callable[..., Path],
     text: str,
-    said: str,
+    expected: str,
 ) -> None:
     path = write("home/heroctl/config.yaml", text)
     done = cli("job", "list", "--context", "nope")
-    assert done.code == 2 and said in done.err and str(path) in done.err, done.err
+    assert done.code == 2 and expected in done.err and str(path) in done.err, done.err

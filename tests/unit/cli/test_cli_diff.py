@@ -35,9 +35,9 @@ def test_diff_against_live_lists_fields_and_hides_secrets(
         "job: 1 removed, 1 changed",
         "secret: 1 changed",
     ]
-    told = json.loads(cli("snapshot", "diff", "live", path, *with_key, "-o", "json").out)
-    assert told["counts"]["job"] == {"added": 1, "removed": 0, "changed": 1}
-    assert told["changes"][1]["fields"] == {"spec.image": ["web:2", "web:1"]}
+    result = json.loads(cli("snapshot", "diff", "live", path, *with_key, "-o", "json").out)
+    assert result["counts"]["job"] == {"added": 1, "removed": 0, "changed": 1}
+    assert result["changes"][1]["fields"] == {"spec.image": ["web:2", "web:1"]}
     assert cli("snapshot", "diff", path, "live").code == 8
 
 

@@ -86,10 +86,15 @@ def test_invalid_edit_is_kept(
     served: ServedNode, cli: Callable[..., Any], editor: Callable[[str], None], tmp_path: Path
 ) -> None:
     served.node.jobs.put("web", {"n": 1})
-    for script, said in (("s/web/wob/", "one document, for job web"), ("s/n:/[/", ":4:3: this [")):
+    for script, expected in (
+        ("s/web/wob/", "one document, for job web"),
+        ("s/n:/[/", ":4:3: this ["),
+    ):
         editor(f'sed -i {script} "$1"')
         done = cli("job", "edit", "web")
-        assert done.code == 2 and said in done.err and "your edits are saved" in done.err, done.err
+        assert done.code == 2 and expected in done.err and "your edits are saved" in done.err, (
+            done.err
+        )
     assert len(list_leftover_files(tmp_path)) == 2
 
 

@@ -102,7 +102,7 @@ def rename_with_suffix(suffix: str) -> Callable[[Path], None]:
 
 
 @pytest.mark.parametrize(
-    ("spoil", "told"),
+    ("spoil", "expected"),
     [
         (truncate_file, "cart.yaml (empty)"),
         (make_dangling_link, "cart.yaml (no such file or directory)"),
@@ -119,13 +119,13 @@ def test_resource_in_a_skipped_file_is_not_pruned(
     served: ServedNode,
     shop: Path,
     spoil: Callable[[Path], None],
-    told: str,
+    expected: str,
 ) -> None:
     spoil(shop / "deep/cart.yaml")
     (shop / "new.yaml").write_text(JOB.format("new"))
     done = cli("apply", "-f", shop, "--prune", "shop", "--yes")
     assert (done.code, done.out) == (0, "created: 1 job\nunchanged: 1 job\n"), done.err
-    assert f"2 files read, 1 skipped: {shop}/deep/{told}" in done.err
+    assert f"2 files read, 1 skipped: {shop}/deep/{expected}" in done.err
     assert f"keep    job cart: it may be in {shop}/deep/cart" in done.err
     assert list_job_names(served) == ["cart", "new", "web"]
     shutil.rmtree(shop / "deep")
@@ -153,7 +153,7 @@ def test_non_document_files_do_not_block_pruning(
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "expected"),
     [
         ("kind: Kustomization\nresources: [web.yaml]\n", "kind is 'Kustomization'; allowed: node"),
         ("replicas: 3\n", "kind is missing; allowed: node"),
@@ -161,14 +161,14 @@ def test_non_document_files_do_not_block_pruning(
     ],
 )
 def test_invalid_document_file_aborts_the_apply(
-    cli: Callable[..., Any], served: ServedNode, shop: Path, text: str, said: str
+    cli: Callable[..., Any], served: ServedNode, shop: Path, text: str, expected: str
 ) -> None:
     """It may be a damaged member of the set, so nothing is written or deleted."""
     shutil.rmtree(shop / "deep")
     (shop / "values.yaml").write_text(text)
     (shop / "new.yaml").write_text(JOB.format("new"))
     done = cli("apply", "-f", shop, "--prune", "shop", "--yes")
-    assert done.code == 2 and f"{shop}/values.yaml:1" in done.err and said in done.err, done.err
+    assert done.code == 2 and f"{shop}/values.yaml:1" in done.err and expected in done.err, done.err
     assert list_job_names(served) == ["cart", "web"]
 
 

@@ -68,13 +68,13 @@ def test_level_applies_only_to_heroctl_loggers(capfd: pytest.CaptureFixture[str]
     """Libraries at `debug` would log tokens and signatures."""
     logs.log_to_stderr()
     library = logging.getLogger("botocore.auth")
-    for level, told in (("debug", "dw"), ("error", "")):
+    for level, expected in (("debug", "dw"), ("error", "")):
         logs.apply_log_config(Log(level=level), node="n1")
         LOGGER.debug("d")
         LOGGER.warning("w")
         library.debug("Authorization: AWS4-HMAC-SHA256")
         err = capfd.readouterr().err
-        assert "".join(line[-1] for line in err.splitlines()) == told
+        assert "".join(line[-1] for line in err.splitlines()) == expected
 
 
 @pytest.mark.parametrize("form", ["text", "json"])

@@ -50,8 +50,8 @@ def test_metrics_are_aggregated_by_step_and_graphed(
     values = [(hour_ms - hours * 3_600_000, hours) for hours in (1, 2, 4, 5, 30)]
     served.node.metrics.append("load", values)
     highest = ("--step", "1h", "--aggregate", "max", "--since", "8h", "--until", "90m")
-    told = json.loads(cli("metrics", "get", "load", *highest, "-o", "json").out)
-    assert [value for _, value in told["items"][0]["samples"]][:3] == [5, 4, 2]
+    result = json.loads(cli("metrics", "get", "load", *highest, "-o", "json").out)
+    assert [value for _, value in result["items"][0]["samples"]][:3] == [5, 4, 2]
     graph = cli("metrics", "graph", "load", "--since", "12h").out.splitlines()
     assert re.search(r"█ +▆ +▃ +▁ +1 +5 +1$", graph[1]), graph
     assert cli("metrics", "graph", "load", "--since", "long").code == 2
@@ -59,8 +59,8 @@ def test_metrics_are_aggregated_by_step_and_graphed(
     served.node.metrics.append("spikes", minutes)  # These samples fall into one step.
     spikes = ("metrics", "graph", "spikes", "--since", "7d")
     assert re.search(r" 1 +9 +3$", cli(*spikes).out.strip())
-    [told] = json.loads(cli(*spikes, "-o", "json").out)["items"]
-    assert [told["meta"][name] for name in ("min", "max", "value")] == [1, 9, 3]
+    [result] = json.loads(cli(*spikes, "-o", "json").out)["items"]
+    assert [result["meta"][name] for name in ("min", "max", "value")] == [1, 9, 3]
     assert cli("metrics", "get", "load", "--step", "1w").code == 2
 
 
@@ -120,6 +120,6 @@ def test_metrics_are_deleted_by_name_and_labels(
     assert [each.labels["node"] for each in served.node.metrics.list()] == ["n2", "n3"]
     again = cli("metrics", "delete", "cpu", *labels, "--yes")
     assert again.code == 6 and "cpu" in again.err
-    told = json.loads(cli("metrics", "delete", "cpu", "--yes", "-o", "json").out)
-    assert told == {"kind": "metrics", "name": "cpu", "revision": 5}
+    result = json.loads(cli("metrics", "delete", "cpu", "--yes", "-o", "json").out)
+    assert result == {"kind": "metrics", "name": "cpu", "revision": 5}
     assert served.node.metrics.list() == []

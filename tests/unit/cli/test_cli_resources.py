@@ -27,7 +27,7 @@ DOCUMENTS = {
 
 
 @pytest.mark.parametrize(
-    ("words", "told"),
+    ("words", "expected"),
     [
         ("job list", "no jobs yet; to create some, run: heroctl job put -f FILE"),
         ("job list --selector team=shop", "no matching jobs"),
@@ -44,10 +44,10 @@ DOCUMENTS = {
     ],
 )
 def test_empty_list_prints_a_hint_on_stderr(
-    cli: Callable[..., Any], served: ServedNode, words: str, told: str
+    cli: Callable[..., Any], served: ServedNode, words: str, expected: str
 ) -> None:
     done = cli(*words.split())
-    assert (done.code, done.out, done.err) == (0, "", f"{told}\n")
+    assert (done.code, done.out, done.err) == (0, "", f"{expected}\n")
     done = cli(*words.split(), "-o", "json")
     assert (done.code, done.out, done.err) == (0, "[]\n", "")
 
@@ -185,7 +185,7 @@ def test_one_invalid_document_prevents_all_writes(
 
 
 @pytest.mark.parametrize(
-    ("words", "said"),
+    ("words", "expected"),
     [(["apply"], "not written: 2 tokens"), (["acl", "token", "put"], "(1 document written)")],
 )
 def test_writes_before_a_rejection_are_reported(
@@ -193,7 +193,7 @@ def test_writes_before_a_rejection_are_reported(
     served: ServedNode,
     late: Callable[..., None],
     words: list[str],
-    said: str,
+    expected: str,
 ) -> None:
     """A new token is shown only once, so it must be printed even if a later document fails."""
     for policy in ("p", "gone"):
@@ -205,14 +205,14 @@ def test_writes_before_a_rejection_are_reported(
     )
     done = cli(*words, "-f", "-", "-o", "json", stdin=text)
     assert done.code == 2
-    assert "stdin:6: token b: " in done.err and said in done.err
+    assert "stdin:6: token b: " in done.err and expected in done.err
     (token,) = re.findall(r"heroctl_\w+_[\w-]+", done.out)
     assert served.node.acl.authenticate(token).name == "a"
     json.loads(done.out)
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "expected"),
     [
         ("kind: secret\nname: x\nvalue: y", "kind is secret; this command accepts only job"),
         ("", "contains no documents"),
@@ -225,10 +225,10 @@ def test_writes_before_a_rejection_are_reported(
     ],
 )
 def test_invalid_document_is_rejected_without_a_node(
-    cli: Callable[..., Any], text: str, said: str
+    cli: Callable[..., Any], text: str, expected: str
 ) -> None:
     done = cli("job", "put", "-f", "-", stdin=text)
-    assert done.code == 2 and said in done.err, done.err
+    assert done.code == 2 and expected in done.err, done.err
     assert len(done.err.splitlines()) == 1, done.err
     assert cli("job", "put", "-f", "/no/such/file").code == 2
 
@@ -261,7 +261,7 @@ def test_secret_accepts_line_wrapped_base64(served: ServedNode, cli: Any) -> Non
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "expected"),
     [
         ("Kind: job\nname: a", "stdin:1: unknown key Kind; did you mean kind?"),
         ("kind: Job\nname: a", "stdin:1: kind is 'Job'; did you mean job?; allowed: node"),
@@ -270,10 +270,10 @@ def test_secret_accepts_line_wrapped_base64(served: ServedNode, cli: Any) -> Non
     ],
 )
 def test_misspelled_key_or_kind_gets_a_suggestion(
-    cli: Callable[..., Any], text: str, said: str
+    cli: Callable[..., Any], text: str, expected: str
 ) -> None:
     done = cli("job", "put", "-f", "-", stdin=text)
-    assert done.code == 2 and said in done.err, done.err
+    assert done.code == 2 and expected in done.err, done.err
 
 
 def test_token_may_have_a_trailing_newline_but_not_quotes(

@@ -72,10 +72,10 @@ def test_before_restores_the_preceding_revision(
         *("--yes", "--confirm-cluster", "shop"),
     )
     assert done.code == 0, done.err
-    told = json.loads(done.out)
-    assert told["archive_revision"] == wanted
-    assert told["made_of"]["behind_hole"] == 0
-    assert "change segments up to revision" in told["evidence"]["archive"]
+    result = json.loads(done.out)
+    assert result["archive_revision"] == wanted
+    assert result["made_of"]["behind_hole"] == 0
+    assert "change segments up to revision" in result["evidence"]["archive"]
 
 
 def test_at_includes_changes_up_to_that_time(

@@ -94,8 +94,8 @@ def test_several_objects_are_restored_in_one_transaction(
         "setting shop/limits: nothing was changed",
         f"ingress shop: restored, revision {revision}",
     ], done.err
-    told = json.loads(restore_object("ingress/shop", "job/team/web", "-o", "json").out)
-    assert [each["action"] for each in told] == ["unchanged", "unchanged"]
+    result = json.loads(restore_object("ingress/shop", "job/team/web", "-o", "json").out)
+    assert [each["action"] for each in result] == ["unchanged", "unchanged"]
 
 
 def test_missing_object_exits_6_and_invalid_kind_exits_2(restore_object: Any) -> None:

@@ -149,9 +149,9 @@ def test_non_interactive_restore_needs_yes_and_cluster_name(
 def test_verbose_prints_the_plan_before_the_restore(capsys: pytest.CaptureFixture[str]) -> None:
     """A script's log then shows what was about to be lost, even if the restore never ends."""
     restores.confirm_restore(PLAN, yes=True, confirm_cluster="prod")
-    told = capsys.readouterr()
-    assert told.out == ""
-    assert "jobs: 2 lost because not in the archive (a, b)" in told.err
+    result = capsys.readouterr()
+    assert result.out == ""
+    assert "jobs: 2 lost because not in the archive (a, b)" in result.err
 
 
 def test_foreign_archive_is_confirmed_by_cluster_id(monkeypatch: pytest.MonkeyPatch) -> None:

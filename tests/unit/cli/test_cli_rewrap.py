@@ -65,8 +65,8 @@ def test_all_archives_are_rewrapped_for_the_first_key(
     assert steps[-1]["done_bytes"] == steps[-1]["total_bytes"] > 0
     for name in renamed.values():
         assert cli("snapshot", "verify", tmp_path / "near" / name).code == 0
-        told = cli("snapshot", "inspect", tmp_path / "near" / name)
-        assert KEY.key_id not in told.out and "new.key" in told.out
+        result = cli("snapshot", "inspect", tmp_path / "near" / name)
+        assert KEY.key_id not in result.out and "new.key" in result.out
     again = cli("snapshot", "rewrap", "--dest", "all")
     assert "near: 0 archives rewrapped" in again.out and again.err == ""
 

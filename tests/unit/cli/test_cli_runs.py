@@ -65,12 +65,12 @@ def test_stalled_upload_ends_the_wait_with_exit_10(
     done = run_backup(cli, served, lambda node, run: finish_run(node, run, far=CopyState.PENDING))
     assert done.code == 10
     assert done.out.startswith("backup saved: a\n")
-    told = (
+    expected = (
         "error: the backup was saved, but not stored at far: node n1, which has the snapshot "
         "file, is "
         "unreachable\n"
     )
-    assert told in done.err
+    assert expected in done.err
 
 
 def test_run_that_never_starts_exits_4(
@@ -98,10 +98,10 @@ def test_interrupt_ends_the_wait_but_not_the_backup(served: ServedNode) -> None:
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True, env=os.environ) as process:
         wait_for_run(served.node)
         process.send_signal(signal.SIGINT)
-        _, told = process.communicate(timeout=20)
+        _, result = process.communicate(timeout=20)
     assert process.returncode == 130
-    assert told.startswith("error: interrupted\n")
-    assert "a backup that has already started will continue: see heroctl backup status" in told
+    assert result.startswith("error: interrupted\n")
+    assert "a backup that has already started will continue: see heroctl backup status" in result
 
 
 def test_run_waits_for_the_backup_in_progress_and_then_makes_its_own(

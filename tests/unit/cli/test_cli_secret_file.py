@@ -28,7 +28,7 @@ def test_file_is_stored_byte_for_byte_and_metadata_is_kept(
 
 
 @pytest.mark.parametrize(
-    ("words", "said"),
+    ("words", "expected"),
     [
         ("db", "NAME and --from-file must be given together"),
         ("--from-file {file}", "NAME and --from-file must be given together"),
@@ -39,10 +39,10 @@ def test_file_is_stored_byte_for_byte_and_metadata_is_kept(
     ],
 )
 def test_invalid_arguments_are_rejected(
-    served: ServedNode, cli: Any, tmp_path: Path, words: str, said: str
+    served: ServedNode, cli: Any, tmp_path: Path, words: str, expected: str
 ) -> None:
     file = tmp_path / "f"
     file.write_text("value: x")
     done = cli("secret", "put", *words.format(file=file).split())
-    assert done.code != 0 and said in done.err, done.err
+    assert done.code != 0 and expected in done.err, done.err
     assert served.node.secrets.list() == []

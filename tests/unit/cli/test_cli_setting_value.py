@@ -30,7 +30,7 @@ def test_value_is_parsed_as_json_or_stored_as_text(served: ServedNode, cli: Any)
 
 
 @pytest.mark.parametrize(
-    ("words", "said"),
+    ("words", "expected"),
     [
         (["limit"], "heroctl setting put NAME VALUE, or: heroctl setting put -f FILE"),
         ([], "NAME and VALUE must be given together"),
@@ -44,8 +44,8 @@ def test_value_is_parsed_as_json_or_stored_as_text(served: ServedNode, cli: Any)
     ],
 )
 def test_ambiguous_arguments_are_rejected_with_a_hint(
-    served: ServedNode, cli: Any, words: list[str], said: str
+    served: ServedNode, cli: Any, words: list[str], expected: str
 ) -> None:
     done = cli("setting", "put", *words)
-    assert done.code != 0 and said in done.err, done.err
+    assert done.code != 0 and expected in done.err, done.err
     assert served.node.settings.list() == []

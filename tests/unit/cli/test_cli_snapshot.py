@@ -81,11 +81,11 @@ def test_save_needs_no_key_and_prints_exact_numbers_in_json(
     cli: Callable[..., Any], filled: ServedNode, tmp_path: Path
 ) -> None:
     path = tmp_path / "snap.tar.gz"
-    told = json.loads(cli("snapshot", "save", path, "-o", "json").out)
-    assert told["size_bytes"] == path.stat().st_size
-    assert told["counts"] == {"jobs": 2, "secrets": 1, "acl_rules": 3, "nodes": 1}
-    assert (told["file"], told["stale"]) == (str(path), False)
-    assert set(told) == {
+    result = json.loads(cli("snapshot", "save", path, "-o", "json").out)
+    assert result["size_bytes"] == path.stat().st_size
+    assert result["counts"] == {"jobs": 2, "secrets": 1, "acl_rules": 3, "nodes": 1}
+    assert (result["file"], result["stale"]) == (str(path), False)
+    assert set(result) == {
         "file", "size_bytes", "sha256", "revision", "stale", "counts", "duration_s", "warning",
     }  # fmt: skip
 
@@ -171,20 +171,24 @@ def test_download_with_a_different_digest_is_rejected(
     cli: Callable[..., Any], filled: ServedNode, tmp_path: Path
 ) -> None:
     path = tmp_path / "s"
-    told = json.loads(cli("snapshot", "save", path, "-o", "json").out)
+    result = json.loads(cli("snapshot", "save", path, "-o", "json").out)
     with path.open("rb") as file:
-        saves.verify_download(Download(told["size_bytes"], told["sha256"], {}), file.fileno())
+        saves.verify_download(Download(result["size_bytes"], result["sha256"], {}), file.fileno())
         with pytest.raises(Damaged, match="the node sent 0000"):
-            saves.verify_download(Download(told["size_bytes"], "00" * 32, {}), file.fileno())
+            saves.verify_download(Download(result["size_bytes"], "00" * 32, {}), file.fileno())
 
 
 def test_inspect_needs_no_key(cli: Callable[..., Any], filled: ServedNode, tmp_path: Path) -> None:
     path = tmp_path / "s"
     cli("snapshot", "save", path)
     before = (path.read_bytes(), path.stat().st_mtime_ns)
-    told = json.loads(cli("snapshot", "inspect", path, "-o", "json").out)
-    assert (told["cluster"], told["encrypted"], told["key_ids"]) == ("memory", True, [KEY.key_id])
-    assert told["sections"]["jobs"] == 2
+    result = json.loads(cli("snapshot", "inspect", path, "-o", "json").out)
+    assert (result["cluster"], result["encrypted"], result["key_ids"]) == (
+        "memory",
+        True,
+        [KEY.key_id],
+    )
+    assert result["sections"]["jobs"] == 2
     none = cli("snapshot", "inspect", tmp_path / "none")
     assert none.code == 2 and f"{tmp_path / 'none'}: no such file or directory" in none.err
     shown = cli("snapshot", "inspect", path).out
@@ -200,8 +204,8 @@ def test_inspect_names_the_matching_key_file(
     cli("snapshot", "save", path)
     cli("key", "generate", other)
     flags = ("--key-file", other, "--key-file", key_file)
-    told = json.loads(cli("snapshot", "inspect", path, "-o", "json", *flags).out)
-    assert told["key_files"] == {KEY.key_id: str(key_file)}
+    result = json.loads(cli("snapshot", "inspect", path, "-o", "json", *flags).out)
+    assert result["key_files"] == {KEY.key_id: str(key_file)}
     assert f"{KEY.key_id} ({key_file})" in cli("snapshot", "inspect", path, *flags).out
     done = cli("snapshot", "inspect", path, "--key-file", tmp_path / "none.key")
     assert f"{KEY.key_id} (no local key file)" in done.out
@@ -249,8 +253,8 @@ def test_inspect_and_verify_read_from_stdin(
         ("snapshot", "inspect", "-"),
         ("snapshot", "verify", "-", "--key-file", key_file),
     )
-    told = json.loads(cli(*inspect, "-o", "json", stdin=content).out)
-    assert told == json.loads(cli("snapshot", "inspect", path, "-o", "json").out)
+    result = json.loads(cli(*inspect, "-o", "json", stdin=content).out)
+    assert result == json.loads(cli("snapshot", "inspect", path, "-o", "json").out)
     done = cli(*verify, stdin=content)
     assert done.code == 0 and done.out.startswith("stdin: ok, "), done.err
     damaged = bytearray(content)
@@ -322,10 +326,10 @@ def test_recipient_has_the_key_id_and_no_key_material(
 ) -> None:
     path = tmp_path / "k"
     cli("key", "generate", path)
-    told = json.loads(cli("key", "recipient", path, "-o", "json").out)
-    assert cli("key", "recipient", path).out.strip() == told["recipient"]
-    assert Recipient.parse(told["recipient"]).key_id == told["key_id"]
-    assert path.read_text().strip() not in str(told)
+    result = json.loads(cli("key", "recipient", path, "-o", "json").out)
+    assert cli("key", "recipient", path).out.strip() == result["recipient"]
+    assert Recipient.parse(result["recipient"]).key_id == result["key_id"]
+    assert path.read_text().strip() not in str(result)
 
 
 @pytest.mark.parametrize("name", ["CURRENT", "lock", "generations/1-r/log/1", "link"])

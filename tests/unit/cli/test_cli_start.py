@@ -97,7 +97,7 @@ def test_help_lists_every_exit_code(cli: Callable[..., Any]) -> None:
 
 
 @pytest.mark.parametrize(
-    ("words", "said"),
+    ("words", "expected"),
     [
         (["jobs"], "no such command 'jobs'"),
         ([], "error: a command is missing; allowed: acl, alert, "),
@@ -117,11 +117,11 @@ def test_help_lists_every_exit_code(cli: Callable[..., Any]) -> None:
     ],
 )
 def test_invalid_command_line_is_a_usage_error(
-    cli: Callable[..., Any], words: list[str], said: str
+    cli: Callable[..., Any], words: list[str], expected: str
 ) -> None:
     done = cli(*words)
     assert (done.code, done.out) == (2, "")
-    assert said in done.err.lower() or said in done.err
+    assert expected in done.err.lower() or expected in done.err
     assert done.err.startswith("error: ") and "--help" in done.err
 
 
@@ -129,12 +129,12 @@ def test_errors_are_json_with_json_output(
     cli: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for words in (["-o", "json"], ["--output=json"]):
-        told = json.loads(cli("job", "get", *words).err)
-        assert set(told) == {"type", "code", "reason", "message", "hint"}
-        assert (told["type"], told["code"], told["reason"]) == ("error", 2, "usage")
+        result = json.loads(cli("job", "get", *words).err)
+        assert set(result) == {"type", "code", "reason", "message", "hint"}
+        assert (result["type"], result["code"], result["reason"]) == ("error", 2, "usage")
     monkeypatch.setenv("HEROCTL_OUTPUT", "json")
-    told = json.loads(cli("status").err)
-    assert (told["code"], told["reason"]) == (3, "unreachable")
+    result = json.loads(cli("status").err)
+    assert (result["code"], result["reason"]) == (3, "unreachable")
     monkeypatch.setenv("HEROCTL_OUTPUT", "xml")
     assert "allowed: table, json, yaml" in cli("version").err
 

@@ -138,8 +138,8 @@ def test_prune_deletes_oldest_first_and_clears_the_warning(
     done = cli("snapshot", "prune", "--yes")
     assert done.code == 0
     assert done.out == "far: 3 backups deleted\n"
-    told = [line.split()[2].rstrip(":") for line in done.err.splitlines()]
-    assert told == names[:3:-1]
+    result = [line.split()[2].rstrip(":") for line in done.err.splitlines()]
+    assert result == names[:3:-1]
     assert list_far_objects(served) == names[:4]
     assert cli("snapshot", "prune", "--yes").out == "far: 0 backups deleted\n"
     assert "warning" not in cli("backup", "status").err
@@ -268,17 +268,19 @@ def test_status_exits_10_when_3_2_1_does_not_hold(
     add_copy(served, "near")
     done = cli("backup", "status", "-o", "json")
     assert done.code == 0
-    told = json.loads(done.out)
-    assert told["holds"] is True
-    assert told["snapshots"][0]["copies"] == dict.fromkeys(["near", "far", "local@memory"], "ok")
+    result = json.loads(done.out)
+    assert result["holds"] is True
+    assert result["snapshots"][0]["copies"] == dict.fromkeys(["near", "far", "local@memory"], "ok")
 
 
 def test_status_shows_the_last_restore_test(cli: Cli, served: ServedNode, names: list[str]) -> None:
     assert "restore test" not in cli("backup", "status").out
     test = RestoreTest(0, 1, Verdict.FAILED, names[0], error="acl: nobody may manage the cluster")
     served.node.backups.change(TEST_PREFIX + test.name, lambda _: test)
-    told = "last restore test: 1970-01-01T00:00:00Z, failed: acl: nobody may manage the cluster\n"
-    assert told in cli("backup", "status").out
+    expected = (
+        "last restore test: 1970-01-01T00:00:00Z, failed: acl: nobody may manage the cluster\n"
+    )
+    assert expected in cli("backup", "status").out
 
 
 def test_status_warns_when_automatic_backups_are_off(
@@ -383,8 +385,8 @@ def test_node_fetches_the_archive_for_a_restore(served: ServedNode, tmp_path: Pa
     name = build_archive_record(found).name
     node.far.put(name, path, build_metadata(found))
     where = f"/v1/backup/restore/{name}?dry_run=1"
-    told = served.client().request("POST", where, body={}).body
-    assert told == {"sha256": sha256(path.read_bytes()).hexdigest(), "dry_run": True}
+    metadata = served.client().request("POST", where, body={}).body
+    assert metadata == {"sha256": sha256(path.read_bytes()).hexdigest(), "dry_run": True}
     assert [*node.spool_dir.iterdir()] == []
     node.far.delete(name)
     with pytest.raises(ObjectMissing, match="was not found at far"):

@@ -86,8 +86,8 @@ def test_paused_task_can_be_resumed(cli: Cli, served: ServedNode, start_task: Be
     assert (paused.code, "heroctl task resume" in paused.out) == (0, True)
     assert "paused by local:0" in cli("task", "list").out
     assert cli("task", "resume", "invoices").out == "task invoices: resumed\n"
-    [told] = json.loads(cli("task", "list", "-o", "json").out)
-    assert told["paused_by"] is None
+    [result] = json.loads(cli("task", "list", "-o", "json").out)
+    assert result["paused_by"] is None
 
 
 def test_task_can_be_deleted_only_when_no_process_serves_it(

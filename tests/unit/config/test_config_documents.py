@@ -43,7 +43,7 @@ def test_dump_escapes_bidirectional_control_characters() -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "told"),
+    ("text", "expected"),
     [
         ("name: pay-*\xa0", r"f:1:7: name: contains U\+00A0 \(no-break space\): quote this, or"),
         ("name: \u201cpay-*\u201d", r"f:1:7: name: contains U\+201C"),
@@ -53,9 +53,9 @@ def test_dump_escapes_bidirectional_control_characters() -> None:
         ("value: geheim\xa0", r"value: contains U\+00A0"),
     ],
 )
-def test_unquoted_lookalike_characters_are_rejected(text: str, told: str) -> None:
+def test_unquoted_lookalike_characters_are_rejected(text: str, expected: str) -> None:
     """A deny rule for `pay-*` plus a no-break space would deny nothing. Secrets are not quoted."""
-    with pytest.raises(ConfigError, match=told) as caught:
+    with pytest.raises(ConfigError, match=expected) as caught:
         list(parse_values(text, name="f"))
     assert "geheim" not in str(caught.value)
 
@@ -103,7 +103,7 @@ def test_unquoted_time_is_accepted_only_in_time_fields() -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "told"),
+    ("text", "expected"),
     [
         (
             "a: yes",
@@ -115,10 +115,10 @@ def test_unquoted_time_is_accepted_only_in_time_fields() -> None:
         ("a: 2027-01-01", 'YAML reads it as a date: quote this, as in "2027-01-01"'),
     ],
 )
-def test_quoting_hint_shows_the_value_unless_it_is_secret(text: str, told: str) -> None:
+def test_quoting_hint_shows_the_value_unless_it_is_secret(text: str, expected: str) -> None:
     with pytest.raises(ConfigError) as caught:
         list(parse_values(text, name="f"))
-    assert str(caught.value).endswith(told)
+    assert str(caught.value).endswith(expected)
 
 
 @pytest.mark.parametrize(
@@ -188,7 +188,7 @@ def test_unreadable_file_gets_a_one_line_error(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "told"),
+    ("text", "expected"),
     [
         (
             "runtime: 3.10",
@@ -201,11 +201,11 @@ def test_unreadable_file_gets_a_one_line_error(tmp_path: Path) -> None:
         ("value: 1.10", "f:1:8: value: the value would become another number: quote this"),
     ],
 )
-def test_number_that_would_change_its_spelling_is_rejected(text: str, told: str) -> None:
+def test_number_that_would_change_its_spelling_is_rejected(text: str, expected: str) -> None:
     """It may be a version or a date, and version 3.10 is not version 3.1."""
     with pytest.raises(ConfigError) as caught:
         list(parse_values(text, name="f"))
-    assert told in str(caught.value)
+    assert expected in str(caught.value)
 
 
 def test_metric_values_and_dumped_numbers_are_accepted() -> None:

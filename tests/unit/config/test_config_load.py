@@ -95,7 +95,7 @@ def test_all_errors_are_listed_in_file_order(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "place", "said"),
+    ("text", "place", "expected"),
     [
         ("bakup: {}", "1:1", "unknown key; did you mean backup?; allowed: cluster, node,"),
         ("data_dir: /srv", "1:1", "unknown key; did you mean node.data_dir?; allowed: cluster,"),
@@ -146,10 +146,10 @@ def test_all_errors_are_listed_in_file_order(tmp_path: Path) -> None:
     ],
 )
 def test_error_has_position_and_allowed_values(
-    tmp_path: Path, text: str, place: str, said: str
+    tmp_path: Path, text: str, place: str, expected: str
 ) -> None:
     line = mistakes(tmp_path, text)[0]
-    assert line.startswith(f"{place}: ") and said in line, line
+    assert line.startswith(f"{place}: ") and expected in line, line
 
 
 def test_own_peer_entry_becomes_the_advertised_address(tmp_path: Path) -> None:
@@ -195,13 +195,15 @@ def test_variable_is_converted_to_the_type_of_its_key(
 def test_invalid_variable_is_named_in_the_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for value, said in (
+    for value, expected in (
         ("[", "is '['; allowed: a whole number, without quotes"),
         ("0", "is 0; allowed: 1 or more"),
     ):
         monkeypatch.setenv("HERO_TEST", value)
         (line,) = mistakes(tmp_path, "backup:\n  retention_days: ${HERO_TEST}")
-        assert line == f"2:19: backup.retention_days: {said} (from environment variable HERO_TEST)"
+        assert (
+            line == f"2:19: backup.retention_days: {expected} (from environment variable HERO_TEST)"
+        )
 
 
 def test_missing_file_hints_at_the_config_flag(tmp_path: Path) -> None:
@@ -217,9 +219,9 @@ def test_continuous_backup_is_enabled_by_its_block(tmp_path: Path) -> None:
 
     assert loaded("enabled: true").config.backup.continuous is None
     assert loaded("continuous: {}").config.backup.continuous == model.Continuous(60, 7)
-    told = "backup.continuous does nothing without backup.enabled: true"
-    assert told in loaded("continuous: {every_s: 10, keep_days: 2}").warnings
-    assert told not in loaded("enabled: true, continuous: {every_s: 1}").warnings
+    expected = "backup.continuous does nothing without backup.enabled: true"
+    assert expected in loaded("continuous: {every_s: 10, keep_days: 2}").warnings
+    assert expected not in loaded("enabled: true, continuous: {every_s: 1}").warnings
     (line,) = mistakes(tmp_path, "backup: {continuous: {every_s: 0}}")
     assert "backup.continuous.every_s: is 0; allowed: 1 or more" in line
 

@@ -30,7 +30,7 @@ def test_loopback_listeners_are_allowed(tmp_path: Path, address: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("address", "said"),
+    ("address", "expected"),
     [
         ("https://10.1.0.1:7100", None),
         ("https://staging.example.org:7100", None),
@@ -45,18 +45,18 @@ def test_loopback_listeners_are_allowed(tmp_path: Path, address: str) -> None:
     ],
 )
 def test_cluster_address_must_use_tls_or_loopback(
-    tmp_path: Path, address: str, said: str | None
+    tmp_path: Path, address: str, expected: str | None
 ) -> None:
     text = f"clusters: {{staging: {{addr: '{address}'}}}}"
-    if said is None:
+    if expected is None:
         assert load.load(write(tmp_path, text)).clusters["staging"].addr == address
     else:
         (line,) = mistakes(tmp_path, text)
-        assert "clusters.staging.addr" in line and said in line, line
+        assert "clusters.staging.addr" in line and expected in line, line
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "expected"),
     [
         ("cluster: {bootstrap_expect: 3}\nraft: {peers: {b: '127.0.0.1:2'}}", "1:29: cluster.boot"),
         ("raft: {peers: {b: '127.0.0.1:2', c: '127.0.0.1:2'}}", "of two nodes, b and c"),
@@ -68,9 +68,9 @@ def test_cluster_address_must_use_tls_or_loopback(
         ("node: {name: a}\nraft: {advertise: '127.0.0.1:9', peers: {a: '127.0.0.1:8'}}", "a is at"),
     ],
 )
-def test_inconsistent_values_are_rejected(tmp_path: Path, text: str, said: str) -> None:
+def test_inconsistent_values_are_rejected(tmp_path: Path, text: str, expected: str) -> None:
     (line,) = mistakes(tmp_path, text)
-    assert said in line, line
+    assert expected in line, line
 
 
 @pytest.mark.parametrize(
@@ -113,7 +113,7 @@ def test_backups_without_key_or_storage_cause_warnings(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("schedule", "days", "told"),
+    ("schedule", "days", "expected"),
     [
         ("0 3 * * *", 2, False),
         ("0 3 * * *", 1, True),
@@ -123,11 +123,11 @@ def test_backups_without_key_or_storage_cause_warnings(tmp_path: Path) -> None:
     ],
 )
 def test_retention_shorter_than_two_intervals_warns(
-    tmp_path: Path, schedule: str, days: int, *, told: bool
+    tmp_path: Path, schedule: str, days: int, *, expected: bool
 ) -> None:
     text = f"backup: {{enabled: true, schedule: {schedule}, retention_days: {days}}}"
     warnings = load.load_with_origins(write(tmp_path, text)).warnings
-    assert any("only backup.keep_at_least (3) keeps them" in line for line in warnings) is told
+    assert any("only backup.keep_at_least (3) keeps them" in line for line in warnings) is expected
 
 
 @pytest.mark.parametrize("milliseconds", [99, 60_001])
@@ -140,7 +140,7 @@ def test_model_rejects_election_timeout_out_of_range(
 
 
 @pytest.mark.parametrize(
-    ("channel", "told"),
+    ("channel", "expected"),
     [
         ("type: webhook, url: nonsense", "https:// or http://"),
         ("type: slack, url: 'ftp://hooks.example.org/s3cret'", "https:// or http://"),
@@ -149,14 +149,14 @@ def test_model_rejects_election_timeout_out_of_range(
     ],
 )
 def test_invalid_channel_url_is_rejected_without_echoing_it(
-    tmp_path: Path, channel: str, told: str
+    tmp_path: Path, channel: str, expected: str
 ) -> None:
     (line,) = mistakes(tmp_path, f"alerts: [{{name: chat, {channel}}}]")
-    assert told in line and "nonsense" not in line and "s3cret" not in line
+    assert expected in line and "nonsense" not in line and "s3cret" not in line
 
 
 @pytest.mark.parametrize(
-    ("storage", "told"),
+    ("storage", "expected"),
     [
         ("type: local", "needs the key path"),
         ("type: local, path: /srv, prefix: prod/", "type local does not accept prefix"),
@@ -176,13 +176,13 @@ def test_invalid_channel_url_is_rejected_without_echoing_it(
         ("type: s3, bucket: abc, region: 'us-east-2 '", "allowed: letters, digits and '-'"),
     ],
 )
-def test_invalid_destination_is_rejected(tmp_path: Path, storage: str, told: str) -> None:
+def test_invalid_destination_is_rejected(tmp_path: Path, storage: str, expected: str) -> None:
     (line,) = mistakes(tmp_path, f"backup: {{storage: {{{storage}}}}}")
-    assert told in line
+    assert expected in line
 
 
 @pytest.mark.parametrize(
-    ("second", "told"),
+    ("second", "expected"),
     [
         ("{type: local, name: near, path: /mnt/b}", "near is the name of two destinations"),
         ("{type: local, name: far, path: /mnt/a}", "near and far are the same location"),
@@ -193,9 +193,9 @@ def test_invalid_destination_is_rejected(tmp_path: Path, storage: str, told: str
     ],
 )
 def test_duplicate_destination_name_or_location_is_rejected(
-    tmp_path: Path, second: str, told: str
+    tmp_path: Path, second: str, expected: str
 ) -> None:
     """Otherwise one destination would hide the failure of the other."""
     first = "{type: local, name: near, path: /mnt/a}"
     (line,) = mistakes(tmp_path, f"backup:\n  storage: [{first}, {second}]")
-    assert line.startswith("2:") and told in line
+    assert line.startswith("2:") and expected in line

@@ -103,8 +103,8 @@ def test_changed_secret_is_reported_but_hidden() -> None:
     assert diff_configs(storage("hush"), storage("hush")) == []
     changed = diff_configs(storage("hush"), storage("other"))
     assert [c.key for c in changed] == ["backup.storage[0].secret_access_key"]
-    told = [to_json_value(value) for _, value in flatten_config(storage("hush"))]
-    assert "hush" not in repr((changed, told)) and "(hidden)" in told
+    result = [to_json_value(value) for _, value in flatten_config(storage("hush"))]
+    assert "hush" not in repr((changed, result)) and "(hidden)" in result
 
 
 def test_flattened_keys_use_the_names_in_the_file() -> None:

@@ -69,8 +69,8 @@ def test_syntax_error_has_position_and_advice(
     monkeypatch.setattr(yaml_text, "_PARSER", parser)
     with pytest.raises(ConfigError) as caught:
         list(parse_values(text + "\n", name="f"))
-    place, said = TEXTS[text] or ("1:4", "needs quotes")
-    assert str(caught.value).startswith(f"f:{place}") and said in str(caught.value)
+    place, expected = TEXTS[text] or ("1:4", "needs quotes")
+    assert str(caught.value).startswith(f"f:{place}") and expected in str(caught.value)
 
 
 def test_duplicate_block_does_not_suggest_a_document_separator() -> None:

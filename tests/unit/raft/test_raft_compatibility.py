@@ -223,8 +223,8 @@ def test_rejection_from_a_non_leader_is_ignored(newer: None) -> None:
         node.schemas.update(a=NEWER, b=NEWER, c=NEWER)
     sent = submit(bench, "b")
     bench.run_iteration("b")
-    told = encode_rejection(REQUEST_ID, NotApplied("no"))
-    assert bench.nodes["b"].receive("c", ["told", FORWARDED_WRITE, told]) is None
+    result = encode_rejection(REQUEST_ID, NotApplied("no"))
+    assert bench.nodes["b"].receive("c", ["told", FORWARDED_WRITE, result]) is None
     bench.run(0.1)
     assert sent.exception(0) is None
 

@@ -109,19 +109,19 @@ def test_hello_round_trips() -> None:
 
 
 def test_older_hello_gets_defaults_for_newer_fields() -> None:
-    said = to_wire(ME)
+    wire_value = to_wire(ME)
     for name in NEWER:
-        del said[name]
-    assert parse_hello(said) == replace(ME, release="", seals=False, schema=1)
+        del wire_value[name]
+    assert parse_hello(wire_value) == replace(ME, release="", seals=False, schema=1)
 
 
 def test_newer_hello_is_accepted_if_protocols_overlap() -> None:
-    said = to_wire(ME) | {"protocol": 7, "schema": 5, "release": "9.0", "mood": ["good"]}
-    assert parse_hello(said) == replace(ME, protocol=7, schema=5, release="9.0")
+    wire_value = to_wire(ME) | {"protocol": 7, "schema": 5, "release": "9.0", "mood": ["good"]}
+    assert parse_hello(wire_value) == replace(ME, protocol=7, schema=5, release="9.0")
     with pytest.raises(ValueError, match="the peer speaks protocol 5 to 7, this node speaks 3"):
-        parse_hello(said | {"oldest_protocol": 5})
+        parse_hello(wire_value | {"oldest_protocol": 5})
     with pytest.raises(ValueError, match="the peer speaks protocol 1, this node speaks 3"):
-        parse_hello(said | {"protocol": 1, "oldest_protocol": 1})
+        parse_hello(wire_value | {"protocol": 1, "oldest_protocol": 1})
 
 
 def test_greeting_is_accepted_if_protocols_overlap() -> None:

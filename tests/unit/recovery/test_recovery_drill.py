@@ -58,10 +58,10 @@ def test_acl_without_an_administrator_token_passes() -> None:
 
 def test_missing_or_differing_rows_fail_the_check() -> None:
     view = build_small_state().view()
-    for expected, told in (
+    for expected, expected_text in (
         ((2, 0), "restored 1 row, but the archive has 2"),
         ((1, 0), "differ from those"),
     ):
         (found,) = check_state(view, {"jobs": expected}, KEYRING, SAVED_MS)
         assert not found.passed
-        assert told in found.told
+        assert expected_text in found.told

@@ -75,8 +75,8 @@ def test_inconclusive_test_is_retried_with_backoff() -> None:
     ]
     assert find_due_test_ms(MONTHLY, tests, backups, FOURTH + 99 + DAY_MS - 1) is None
     assert find_due_test_ms(MONTHLY, tests, backups, FOURTH + 99 + DAY_MS) == FOURTH
-    told = replace(tests[0], started_ms=FOURTH + 100, verdict=Verdict.CANNOT_TEST)
-    assert find_due_test_ms(MONTHLY, [told, *tests], backups, FOURTH + 9 * DAY_MS) is None
+    result = replace(tests[0], started_ms=FOURTH + 100, verdict=Verdict.CANNOT_TEST)
+    assert find_due_test_ms(MONTHLY, [result, *tests], backups, FOURTH + 9 * DAY_MS) is None
 
 
 def test_future_end_time_does_not_delay_the_retry() -> None:
@@ -147,7 +147,7 @@ class Target:
 
 
 @pytest.mark.parametrize(
-    ("stored", "target", "verdict", "told"),
+    ("stored", "target", "verdict", "expected"),
     [
         (CONTENT, Target(), Verdict.PASSED, None),
         (CONTENT, Target((Check("acl", False, "bad"),)), Verdict.FAILED, "acl: bad"),
@@ -158,7 +158,7 @@ class Target:
     ],
 )
 def test_verdict_fails_only_for_faults_of_the_backup(
-    tmp_path: Path, stored: bytes | None, target: Target, verdict: Verdict, told: str | None
+    tmp_path: Path, stored: bytes | None, target: Target, verdict: Verdict, expected: str | None
 ) -> None:
     clock, keyring, kept = ManualClock(FOURTH), Keyring.create(), archive(near=CopyState.OK)
     replicator = InMemoryReplicator(clock)
@@ -176,7 +176,7 @@ def test_verdict_fails_only_for_faults_of_the_backup(
         FOURTH, FOURTH
     )
     assert done.verdict is verdict
-    assert (done.error or "").startswith(told or "")
+    assert (done.error or "").startswith(expected or "")
     assert backups.restore_tests() == [done]
     assert (done.archive, done.destination, done.target) == (kept.name, "near", "elsewhere")
     assert list(spool.iterdir()) == []
@@ -222,7 +222,7 @@ def test_verdict_is_recorded_after_a_leader_returns(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("stored", "state", "told"),
+    ("stored", "state", "expected"),
     [
         (CONTENT, CopyState.OK, None),
         (b"an Archive", CopyState.PENDING, "damaged: "),
@@ -230,7 +230,7 @@ def test_verdict_is_recorded_after_a_leader_returns(tmp_path: Path) -> None:
     ],
 )
 def test_bad_copy_is_marked_in_the_records(
-    tmp_path: Path, stored: bytes | None, state: CopyState, told: str | None
+    tmp_path: Path, stored: bytes | None, state: CopyState, expected: str | None
 ) -> None:
     clock, keyring, kept = ManualClock(FOURTH), Keyring.create(), archive(near=CopyState.OK)
     replicator, near = InMemoryReplicator(clock), MemoryStorage("near")
@@ -242,7 +242,9 @@ def test_bad_copy_is_marked_in_the_records(
     RestoreTestRunner(replicator, backups, [near], Target(), tmp_path, clock, "n1").run(FOURTH)
     copy = backups.archives()[0].copies["near"]
     assert copy.state is state
-    assert (copy.error or "").startswith(told or "") and (copy.error is None) is (told is None)
+    assert (copy.error or "").startswith(expected or "") and (copy.error is None) is (
+        expected is None
+    )
 
 
 def test_old_archive_under_a_newer_name_fails(tmp_path: Path) -> None:

@@ -163,8 +163,8 @@ def test_late_writes_are_counted_and_in_the_safety_copy(
         with open_archive(Path(report["safety_copy"]), [KEY]) as copy:
             assert "last" in dict(copy.records("jobs"))
         assert report["restore_id"] in report["report"]
-        told = json.loads(Path(report["report"]).read_text())
-        assert "last" in told["facts"]["jobs lost, changed, returned"]
+        result = json.loads(Path(report["report"]).read_text())
+        assert "last" in result["facts"]["jobs lost, changed, returned"]
         ids.add(report["restore_id"])
     assert len(ids) == 2
 

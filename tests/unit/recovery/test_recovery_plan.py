@@ -169,10 +169,10 @@ def test_longer_lineage_is_continued_and_a_fork_keeps_the_local_one(
     )
     assert restore_plan.lineage == expected
     assert restore_plan.refusals == ()
-    told = any(
+    result = any(
         "a restore that is not in this data directory's" in text for text in restore_plan.warnings
     )
-    assert told == (expected[-1][0] == 5)
+    assert result == (expected[-1][0] == 5)
 
 
 def test_generation_is_above_those_of_receipt_and_peers() -> None:

@@ -21,12 +21,12 @@ def test_restore_stores_a_private_report_in_every_format(node: StoppedNode, arch
     assert path is not None
     assert path.parent == node.path / "reports"
     assert path.name == f"2026-05-28T212640Z-{report.plan.restore_id}.json"
-    told = json.loads(path.read_text())
-    assert told == report.evidence().to_json()
-    assert told["facts"]["jobs lost, changed, returned"] == "1 (new), 1 (web), 1 (db)"
+    result = json.loads(path.read_text())
+    assert result == report.evidence().to_json()
+    assert result["facts"]["jobs lost, changed, returned"] == "1 (new), 1 (web), 1 (db)"
     for suffix in RENDERERS:
         file = path.with_suffix(suffix)
-        assert file.read_text() == render_report(told, suffix)
+        assert file.read_text() == render_report(result, suffix)
         assert file.stat().st_mode & 0o777 == 0o600
 
 

@@ -83,11 +83,11 @@ def test_recipe_prints_every_record_in_order(recipe: Path, workshop: Workshop) -
 
 @pytest.mark.parametrize("path", sorted(RELEASES.glob("*.tar.gz")), ids=lambda path: path.stem)
 def test_recipe_reads_archives_of_every_release(recipe: Path, path: Path, tmp_path: Path) -> None:
-    told, key = json.loads(path.with_name(f"{path.name[:-7]}.json").read_text()), tmp_path / "key"
-    key.write_text(told["backup_key"])
+    result, key = json.loads(path.with_name(f"{path.name[:-7]}.json").read_text()), tmp_path / "key"
+    key.write_text(result["backup_key"])
     done = run_script(recipe, path, key)
     secrets = rows_in(done, "secrets")
-    assert {name: row["value"] for name, row in secrets.items()} == told["secrets"]
+    assert {name: row["value"] for name, row in secrets.items()} == result["secrets"]
     assert {row["history"][0]["value"] for row in secrets.values()} == {"an older value"}
     web = rows_in(done, "jobs")["web"]
     assert web["spec"] == {"image": "shop/web:2.14", "replicas": 2} and web["status"]
