@@ -31,7 +31,10 @@ TESTS = {
     "pysyncobj": ["contract/test_contract_pysyncobj_private_names.py"],
     "msgpack": ["unit/test_codec.py", "vectors/test_vectors_dump.py"],
     "cryptography": ["unit/crypto"],
-    "PyYAML": ["unit/config/test_config_yaml_mistakes.py", "unit/config/test_config_yaml_plain.py"],
+    "PyYAML": [
+        "unit/config/test_config_yaml_errors.py",
+        "unit/config/test_config_yaml_fast_path.py",
+    ],
     "httptools": ["unit/server/test_server_http.py", "unit/client/test_client_wire.py"],
     "click": [
         f"unit/cli/test_cli_{name}.py"
@@ -40,7 +43,7 @@ TESTS = {
     "zstandard": ["vectors/test_vectors_archive.py", "unit/snapshot/test_snapshot_archive.py"],
     "croniter": ["unit/backup/test_backup_schedule.py"],
     "tzdata": ["unit/backup/test_backup_schedule.py"],
-    "boto3": ["contract/test_contract_storage.py", "unit/backup/test_backup_s3_answers.py"],
+    "boto3": ["contract/test_contract_storage.py", "unit/backup/test_backup_s3_errors.py"],
     "Jinja2": ["unit/console/test_console_pages.py"],
     "apprise": ["unit/alerts/test_alerts_channels.py"],
 }

@@ -198,19 +198,19 @@ def test_key_without_a_confirmed_copy_warns(
 
 def test_backups_without_an_alert_channel_warn(tmp_path: Path) -> None:
 
-    def told(backup: Backup, *channels: AlertChannel) -> list[tuple[str, str]]:
+    def find_alert_findings(backup: Backup, *channels: AlertChannel) -> list[tuple[str, str]]:
         found = examine_backup_setup(
             Config(node=Node(data_dir=tmp_path), backup=backup, alerts=channels)
         )
         return [(finding.level, finding.action) for finding in found if finding.subject == "alerts"]
 
-    [(level, action)] = told(Backup(enabled=True))
+    [(level, action)] = find_alert_findings(Backup(enabled=True))
     assert level == "warn"
     written = tmp_path / "server.yaml"
     written.write_text(action[action.index("alerts:") :])
     [channel] = load(written).alerts
-    assert told(Backup(enabled=True), channel) == [("ok", "")]
-    assert told(Backup()) == []
+    assert find_alert_findings(Backup(enabled=True), channel) == [("ok", "")]
+    assert find_alert_findings(Backup()) == []
 
 
 def test_failing_alert_channel_is_reported(tmp_path: Path) -> None:

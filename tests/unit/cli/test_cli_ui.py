@@ -1,4 +1,4 @@
-"""How `heroctl ui` opens a browser."""
+"""Tests for how `heroctl ui` opens a browser."""
 
 from __future__ import annotations
 

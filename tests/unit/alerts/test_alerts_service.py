@@ -10,7 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from test_alerts_teller import NOW_MS, Channel
+from test_alerts_notifier import NOW_MS, Channel
 
 from heroctl_core.alerts.alerts import Alerts
 from heroctl_core.alerts.facts import AlertFacts
