@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 from meetings import G1, G2, G2_TWIN, G3, NEWER, OLD, OLD_SERVING, hello, situation
-from test_raft_rules import BACK, FOUNDING, JOINING, LEAVING, SUPERSEDED
+from test_raft_rules import BOOTSTRAPPING, JOINING, LEAVING, RESUMING, SUPERSEDED
 
 from heroctl_core.raft.generations import rules
 from heroctl_core.raft.generations.rules import RuleInputs, StepKind, decide_next_step
@@ -209,6 +209,6 @@ def test_removed_member_stops(name: str) -> None:
 
 
 def test_tables_cover_every_step_kind() -> None:
-    tables = (FOUNDING, JOINING, SUPERSEDED, LEAVING, BACK, CONTEST, START, REMOVED)
+    tables = (BOOTSTRAPPING, JOINING, SUPERSEDED, LEAVING, RESUMING, CONTEST, START, REMOVED)
     reached = {decide_next_step(row[0]).kind for table in tables for row in table.values()}
     assert reached == set(rules.StepKind)
