@@ -256,7 +256,7 @@ class ControlPlane(NodeCoordination):
         return BackupRepository.open(
             self.config,
             keys=self._keys.backup,
-            locate=self.continuous_backup.locate,
+            locate=self._node_backups.locate_for_recovery,
             spool_dir=self._data_dir.spool,
         )
 

@@ -179,9 +179,11 @@ class Scheduler:
         destinations: Sequence[DestinationTasks],
         closing: threading.Event,
         counters: BackupCounters,
+        request_check: Callable[[], None] = lambda: None,
     ) -> None:
         """Create the threads. Setting `closing` cancels the tasks in progress."""
         self.counters = counters
+        self._request_check = request_check
         self._planner = planner
         self._closing = closing
         self._changed = {destination.name: threading.Event() for destination in destinations}
@@ -209,12 +211,20 @@ class Scheduler:
         A transfer that is still in progress stops at its next byte and resumes after a restart.
         """
         self._closing.set()
-        for changed in self._changed.values():
-            changed.set()
+        self._wake_destinations()
         deadline_s = time.monotonic() + _CLOSE_TIMEOUT_S
         for thread in self._threads:
             if thread.is_alive():
                 thread.join(max(0.0, deadline_s - time.monotonic()))
+
+    def request_timeline_check(self) -> None:
+        """Make a destination thread check for conflicting timelines now. This does not block."""
+        self._request_check()
+        self._wake_destinations()
+
+    def _wake_destinations(self) -> None:
+        for changed in self._changed.values():
+            changed.set()
 
     def _run_planner(self) -> None:
         """Run the planner every second, and wake the destination threads when a record changes.
@@ -227,8 +237,7 @@ class Scheduler:
             _call_logging_errors(self._planner.run_due)
             if seen != (fingerprint := self._planner.records_fingerprint):
                 seen = fingerprint
-                for changed in self._changed.values():
-                    changed.set()
+                self._wake_destinations()
 
     def _run_destination_tasks(self, destination: DestinationTasks) -> None:
         changed = self._changed[destination.name]

@@ -1,7 +1,8 @@
 """Keep the leader's timeline the one that `restore --latest` selects, or raise an alert.
 
 Before a snapshot, the leader records which other timelines a restore or `--accept-older` has given
-up. After each snapshot and every hour, it applies the selection rule to what is stored.
+up. After each snapshot, every hour and on a recovery request, it applies the selection rule to what
+is stored.
 """
 
 from __future__ import annotations
@@ -51,6 +52,7 @@ class TimelineMonitor:
         self._advance = advance
         self._node = node
         self._lock = threading.Lock()
+        self._is_check_requested = False
         self._checked_snapshot: str | None = None
         self._next_check_s = self._next_request_s = 0.0
 
@@ -111,14 +113,20 @@ class TimelineMonitor:
         record = {"timeline": own_id, "epoch": epoch, "replaces": newest}
         self._backups.change(REPLACES, lambda _: record)
 
+    def request_check(self) -> None:
+        """Make the next `check_due` run the check. This does not block."""
+        self._is_check_requested = True
+
     def check_due(self) -> None:
-        """Check for a conflict if an hour has passed or there is a new snapshot."""
+        """Check for a conflict on request, after a new snapshot, or if an hour has passed."""
         with self._lock:
             if not is_active_leader(self._replicator):
                 return
             newest = next((archive.name for archive in self._backups.archives()), None)
             now_s = self._clock.monotonic_s()
-            if newest != self._checked_snapshot or now_s >= self._next_check_s:
+            is_due = newest != self._checked_snapshot or now_s >= self._next_check_s
+            if is_due or self._is_check_requested:
+                self._is_check_requested = False
                 self._check()
                 self._checked_snapshot, self._next_check_s = newest, now_s + CHECK_EVERY_S
 

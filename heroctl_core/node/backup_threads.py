@@ -104,7 +104,11 @@ def open_scheduler(
     # The local backup directory is included because archives found there after a restore must be
     # read once.
     return Scheduler(
-        planner, [build_destination(entry) for entry in (local, *storages)], closing, tally
+        planner,
+        [build_destination(entry) for entry in (local, *storages)],
+        closing,
+        tally,
+        monitor.request_check,
     )
 
 

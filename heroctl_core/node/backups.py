@@ -26,6 +26,7 @@ from .keys import NodeKeys
 if TYPE_CHECKING:
     from ..backup.continuous.flush import ContinuousBackup
     from ..backup.continuous.service import ContinuousBackupService
+    from ..backup.position import ClusterPosition
     from ..backup.save import SnapshotSaver
     from ..backup.scheduler import Scheduler
     from ..backup.timeline_monitor import Advance
@@ -146,6 +147,16 @@ class NodeBackups:
         return ContinuousBackup(
             self._replicator, self._backups, lambda: self._continuous, self._clock
         )
+
+    def locate_for_recovery(self, flush: bool) -> ClusterPosition:
+        """Return the cluster's position for a recovery request, flushing first if `flush` is set.
+
+        A leader also checks its timeline, so that a conflict which refuses the request raises an
+        alert. The check runs in the background, because a slow listing must not delay a restore.
+        """
+        if self._scheduler is not None:
+            self._scheduler.request_timeline_check()
+        return self.open_continuous_backup().locate(flush)
 
     def begin_restore_test(self) -> None:
         """Start a restore test if one is due. The leader calls this periodically."""

@@ -16,18 +16,27 @@ from typing import Final, Self
 from ..backup.catalog import Catalog, Location, filter_locations, open_locations
 from ..backup.names import SegmentName
 from ..backup.position import ClusterPosition
-from ..backup.segments import SegmentStore, filter_following, get_segment_timeline
+from ..backup.segments import SegmentStore, Warn, filter_following, get_segment_timeline
+from ..backup.storage.base import ProgressCallback
 from ..backup.storage.sources import fetch_first_intact
-from ..backup.timelines import Point, Query, group_timelines, has_started
+from ..backup.timelines import (
+    Lineage,
+    Point,
+    Query,
+    find_abandoned,
+    group_timelines,
+    has_started,
+    list_ancestry,
+)
 from ..base.clock import rfc3339
-from ..base.files import AtomicFile
+from ..base.files import AtomicFile, wrap_os_errors
 from ..base.formatting import format_count
 from ..catalogue.reads import check_type
 from ..config.model import Config
 from ..crypto.keys import BackupKey, load_key_file
-from ..errors import NoKey, RecoveryError, UsageError, WrongKey
+from ..errors import NoKey, RecoveryError, StorageDenied, UsageError, WrongKey
 from ..snapshot.archive import Outline, open_archive, outline
-from .chain import RecoveryTarget
+from .chain import RecoveryTarget, sort_for_replay
 from .downloads import DownloadedSnapshot, Downloader, Reporter, copy_archive, temporary_directory
 from .facts import StoredEnds
 from .replay import Replay, SegmentSource, load_state, measure_clock_offset
@@ -253,6 +262,37 @@ class BackupRepository:
         unknown destination.
         """
         return describe_timelines(self.open_catalog(destination), self._keys)
+
+    def find_abandoned_snapshots(self, cluster_id: str, lineage: Lineage) -> set[str]:
+        """Return the names of the cluster's snapshots that are not in the history of `lineage`.
+
+        A rehearsal or an old partition stored them. A snapshot without a readable manifest is not
+        included.
+        """
+        points = [p for p in self.open_catalog().snapshot_points if p.cluster_id == cluster_id]
+        abandoned = find_abandoned(points, list_ancestry(cluster_id, lineage))
+        return {point.snapshot for point in abandoned if point.snapshot is not None}
+
+    def fetch_segments(
+        self, snapshot: Path, directory: Path, progress: ProgressCallback, warn: Warn
+    ) -> int:
+        """Download the change segments after `snapshot` into `directory`, and return their number.
+
+        Raises:
+            StorageError: A destination did not answer. A denied listing is not an error, because
+                credentials need not allow it without continuous backup.
+        """
+        stored = Catalog(self._locations, self._cluster, self._keys, warn).segments
+        header = outline(snapshot).manifest.header
+        listed = stored.list_after(header.cluster_id, header.revision)
+        for failure in stored.errors:
+            if not isinstance(failure, StorageDenied):
+                raise failure
+        if names := filter_following(listed, header):
+            with wrap_os_errors(directory.parent):
+                directory.mkdir()
+            stored.copy(sort_for_replay(names), directory, progress)
+        return len(names)
 
     def verify(
         self, destination: str | None = None, reporter: Reporter | None = None

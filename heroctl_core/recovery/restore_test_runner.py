@@ -11,16 +11,14 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from ..backup.catalog import Catalog, Location
+from ..backup.catalog import Location
 from ..backup.destination_contents import is_copy_stored
 from ..backup.names import parse_archive_name
 from ..backup.object_metadata import matches_object_name
 from ..backup.restore_test_history import choose_destination
 from ..backup.run import format_error_for_record, record_copy
 from ..backup.scheduling import next_test_retry_ms
-from ..backup.segments import SegmentStore, filter_following
 from ..backup.storage.base import BackupStorage
-from ..backup.timelines import find_abandoned, list_ancestry
 from ..base.clock import Clock, is_future_dated
 from ..base.files import wrap_os_errors
 from ..base.formatting import format_count
@@ -40,7 +38,7 @@ from ..errors import (
 )
 from ..raft.interface import Replicator
 from ..snapshot.archive import outline
-from .chain import sort_for_replay
+from .repository import BackupRepository
 from .target import RestoreTestTarget, SegmentReplayer
 
 _RECORD_RETRY_S: Final = 1.0
@@ -173,25 +171,25 @@ class RestoreTestRunner:
 
         The records also list what a rehearsal or an old partition stored there. A snapshot without
         a readable manifest remains a candidate, so that the test reports the damage, whereas
-        `BackupRepository` would skip it.
+        a restore would skip it.
         """
         status = self._replicator.status()
         lineage = tuple((each.number, each.restore_id) for each in status.lineage)
-        location = Location(self._storages[destination])
         clusters = {
             parsed.cluster for each in archives if (parsed := parse_archive_name(each.name))
         }
-        points = [
-            point
-            for cluster in clusters
-            for point in Catalog([location], cluster, ()).snapshot_points
-            if point.cluster_id == status.cluster_id
-        ]
-        ancestry = list_ancestry(status.cluster_id, lineage)
-        abandoned = {point.snapshot for point in find_abandoned(points, ancestry)}
+        abandoned: set[str] = set()
+        for cluster in clusters:
+            repository = self._open_repository(destination, cluster)
+            abandoned |= repository.find_abandoned_snapshots(status.cluster_id, lineage)
         candidates = (archive for archive in archives if archive.name not in abandoned)
         selected = select_recorded_copy(candidates, destination)
         return None if selected is None else (selected, destination)
+
+    def _open_repository(self, destination: str, cluster: str) -> BackupRepository:
+        """Return a repository of one destination, so that no other copy can hide its damage."""
+        location = Location(self._storages[destination], self._changes.get(destination))
+        return BackupRepository([location], cluster, ())
 
     def _record_verdict(self, result: RestoreTest) -> None:
         """Record the verdict, waiting for a leader, because the test may have taken hours."""
@@ -266,18 +264,10 @@ class RestoreTestRunner:
         """Replay the destination's segments onto the snapshot, and check for gaps."""
         if self._adds_changes is None or destination not in self._changes:
             return path, ()
-        stored = SegmentStore([self._changes[destination]], log.warning)
-        header = outline(path).manifest.header
-        listed = stored.list_after(header.cluster_id, header.revision)
-        for failure in stored.errors:
-            # Without continuous backup, the credentials need not allow this listing.
-            if not isinstance(failure, StorageDenied):
-                raise failure
-        if not (names := filter_following(listed, header)):
+        repository = self._open_repository(destination, outline(path).manifest.header.cluster_name)
+        directory = path.with_name("changes")
+        if not repository.fetch_segments(path, directory, self._raise_if_closing, log.warning):
             return path, ()
-        with wrap_os_errors(path.parent):
-            (directory := path.with_name("changes")).mkdir()
-        stored.copy(sort_for_replay(names), directory, self._raise_if_closing)
         newest = path.with_name("with-changes")
         try:
             origin = self._adds_changes.replay_segments(path, directory, newest)

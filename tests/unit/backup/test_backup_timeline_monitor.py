@@ -141,6 +141,15 @@ def test_takeover_of_an_idle_cluster_becomes_a_conflict_until_it_is_accepted(
     assert not leader.advances
 
 
+def test_requested_check_finds_a_conflict_before_the_hour_is_over(leader: Leader) -> None:
+    leader.back_up()
+    rehearsal = leader.plant((*leader.lineage, (2, "a" * 16)), 5000)
+    leader.clock.advance(1)
+    leader.monitor.request_check()
+    leader.monitor.check_due()
+    assert rehearsal in (leader.backups.record(CONFLICT) or {})["text"]
+
+
 def test_other_cluster_id_is_a_conflict_that_does_not_hold_retention(leader: Leader) -> None:
     leader.plant(((1, "a" * 16),), 50, OTHER_ID)
     leader.back_up()

@@ -14,6 +14,7 @@ import pytest
 
 from heroctl_cli.cluster.local_cluster import find_free_ports
 from heroctl_core import ControlPlane, RecoveryRequest, Rule, generate_key_file
+from heroctl_core.backup.timeline_monitor import TimelineMonitor
 from tests.harness.polling import wait
 
 Cli = Callable[..., Any]
@@ -194,3 +195,11 @@ def test_latest_at_one_destination_warns_if_another_has_more(
     monkeypatch.setenv("HEROCTL_CONFIG", str(tmp_path / "new.yaml"))
     command = ("snapshot", "restore", "--latest", "--dry-run", "--data-dir", new)
     assert "far has a newer state" in cli(*command, "--dest", "old").err
+
+
+def test_recovery_request_makes_the_leader_check_its_timeline(production, monkeypatch):
+    checks = []
+    monkeypatch.setattr(TimelineMonitor, "_check", lambda _: checks.append(request))
+    for request in (1, 2):  # A new snapshot could explain the first check, but not both.
+        with production.plane.repository.recover(RecoveryRequest()):
+            wait(lambda number=request: number in checks)
