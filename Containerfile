@@ -1,14 +1,14 @@
-# The image of a node: Python, HeroCtl and no shell. How to run it: docs/how-to/install.md, In containers.
+# A node image with Python and HeroCtl, and no shell. See "In containers" in docs/how-to/install.md.
 #   podman build --format docker -t heroctl .        docker build -t heroctl -f Containerfile .
-# Podman's default format has no HEALTHCHECK.
-# Both stages have the same Python, since the second one gets what was compiled for the first.
+# Podman needs --format docker, because its default format does not support HEALTHCHECK.
+# Both stages need the same Python version, because the second runs code compiled in the first.
 ARG BUILD=docker.io/library/python:3.13-trixie
 ARG RUN=gcr.io/distroless/python3-debian13:nonroot
 
 FROM ${BUILD} AS build
 COPY . /source
 RUN python3 -m pip install --target /image/opt/heroctl --constraint /source/requirements.lock /source
-# Debugging information, and what boto3 knows of four hundred services other than S3 and logins.
+# Remove debug symbols, and botocore's data for the 400 services other than S3 and authentication.
 RUN find /image -name '*.so' -exec strip --strip-unneeded {} + \
  && find /image/opt/heroctl/botocore/data -mindepth 1 -maxdepth 1 -type d \
       ! -name s3 ! -name signin ! -name 'sso*' ! -name sts -exec rm -r {} + \

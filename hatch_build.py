@@ -1,9 +1,8 @@
-"""What a build adds to pyproject.toml: its version, the README as the page of the package, and
-machine code of the modules that each write goes through.
+"""Build hooks for the version, the package description and the compiled write path.
 
-The version is a release, or that of a development build, which names its commit. A wheel that was
-built where there is a C compiler has the machine code beside the sources and is for this kind of
-machine and Python; every other one is plain Python and for all. `HEROCTL_PURE=1` asks for that.
+The version is either a release or a development version that names its commit. If a C compiler is
+available, the wheel contains compiled modules next to their sources and is specific to the platform
+and Python version. Otherwise, or with `HEROCTL_PURE=1`, it is pure Python.
 """
 
 from __future__ import annotations
@@ -42,13 +41,13 @@ COMPILED: Final = (
     ),
 )
 COMPILER: Final = ("mypy==2.4.1", "setuptools>=77")
-FLAGS: Final = ("CC", "CFLAGS", "CPPFLAGS", "LDFLAGS")  # what setuptools gives the C compiler
+FLAGS: Final = ("CC", "CFLAGS", "CPPFLAGS", "LDFLAGS")  # setuptools passes these to the compiler.
 SETUP: Final = """
 import sys
 from mypyc.build import mypycify
 from setuptools import setup
 modules = sys.argv.pop().split()
-# Nothing of the other modules is taken for granted: limits are looked up, not copied.
+# Skip the other modules, so that limits are looked up at runtime instead of being inlined.
 options = ["--follow-imports=skip", "--ignore-missing-imports", "--no-site-packages"]
 made = mypycify([*options, *modules], opt_level="3", debug_level="0", group_name="heroctl")
 setup(name="heroctl", ext_modules=made)
@@ -56,10 +55,10 @@ setup(name="heroctl", ext_modules=made)
 
 
 def version() -> str:
-    """`0.2.0` for the commit that names this release, `0.2.1.dev7+g1a2b3c4` seven commits later.
+    """Return `0.2.0` for a release commit, or `0.2.1.dev7+g1a2b3c4` seven commits later.
 
-    An unpacked sdist has no git: there hatchling takes the version from PKG-INFO. A source tree
-    without either, or a checkout that git cannot read, is told apart from the release as well.
+    For an unpacked sdist, which has no git data, hatchling reads the version from PKG-INFO. A
+    source tree with neither, or a checkout that git cannot read, gets a development version.
     """
     text = (ROOT / VERSION_FILE).read_text(encoding="utf-8")
     release = re.search(r'^RELEASE\b.*"(\d+\.\d+\.)(\d+)"', text, re.MULTILINE)
@@ -69,11 +68,13 @@ def version() -> str:
     if not (ROOT / ".git").exists():
         return unknown
     try:
-        named = _git("log", "-1", "--format=%H", "-G^RELEASE", "--", VERSION_FILE)
-        later = _git("rev-list", "--count", f"{named}..HEAD") if named else "0"
-        if later == "0" and _git("rev-parse", "--is-shallow-repository") == "false":
+        release_commit = _run_git("log", "-1", "--format=%H", "-G^RELEASE", "--", VERSION_FILE)
+        commits_since = (
+            _run_git("rev-list", "--count", f"{release_commit}..HEAD") if release_commit else "0"
+        )
+        if commits_since == "0" and _run_git("rev-parse", "--is-shallow-repository") == "false":
             return release[1] + release[2]
-        return f"{following}.dev{later}+g{_git('rev-parse', '--short=7', 'HEAD')}"
+        return f"{following}.dev{commits_since}+g{_run_git('rev-parse', '--short=7', 'HEAD')}"
     except (OSError, subprocess.CalledProcessError) as error:
         # Git is missing, or it refuses the checkout, for example one that another user owns.
         reason = (getattr(error, "stderr", None) or str(error)).partition("\n")[0]
@@ -81,24 +82,24 @@ def version() -> str:
         return unknown
 
 
-def _git(*words: str) -> str:
-    command = ["git", "-C", str(ROOT), *words]
+def _run_git(*arguments: str) -> str:
+    command = ["git", "-C", str(ROOT), *arguments]
     return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
 
 
 class WheelHook(BuildHookInterface):  # type: ignore[type-arg]
-    """Puts machine code into the wheel, and the version: nobody looks at git or metadata there."""
+    """Add compiled modules and the version, so that no runtime lookup is needed."""
 
     def dependencies(self) -> list[str]:
-        """What compiling needs, unless it was done before."""
-        return list(COMPILER) if can_compile() and not machine_code().is_dir() else []
+        """Return the build requirements for compiling, unless the result is cached."""
+        return list(COMPILER) if can_compile() and not get_compiled_dir().is_dir() else []
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
-        """Adds nothing to an editable install: its commit and its sources change."""
+        """Add the generated files, except to editable installs, whose sources change."""
         if version == "editable":
             return
-        self._folder = tempfile.TemporaryDirectory()
-        built = Path(self._folder.name) / "_built.py"
+        self._directory = tempfile.TemporaryDirectory()
+        built = Path(self._directory.name) / "_built.py"
         built.write_text(f'__version__ = "{self.metadata.version}"\n', encoding="utf-8")
         build_data["force_include"][str(built)] = "heroctl_core/_built.py"
         if not can_compile():
@@ -106,7 +107,7 @@ class WheelHook(BuildHookInterface):  # type: ignore[type-arg]
         try:
             code = compile_modules()
         except subprocess.CalledProcessError:
-            self.app.display_warning("compiling failed: this wheel is plain Python, and slower")
+            self.app.display_warning("compiling failed: this wheel is pure Python, and slower")
             return
         build_data["pure_python"], build_data["infer_tag"] = False, True
         for path in code.rglob("*.so"):
@@ -114,8 +115,10 @@ class WheelHook(BuildHookInterface):  # type: ignore[type-arg]
 
 
 def can_compile() -> bool:
-    """Whether this machine has what it takes. Not for a Python without the global lock: machine
-    code of mypyc would bring the lock back."""
+    """Check whether the modules can and should be compiled on this machine.
+
+    Free-threaded Python is excluded, because mypyc's modules would re-enable the GIL.
+    """
     compiler = shlex.split(os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc")[0]
     return (
         not os.environ.get("HEROCTL_PURE")
@@ -126,50 +129,62 @@ def can_compile() -> bool:
     )
 
 
-def machine_code() -> Path:
-    """The folder with the machine code of these sources, once it was made: further builds, of this
-    checkout or another one, take seconds."""
+def get_compiled_dir() -> Path:
+    """Return the cache directory for the compiled modules of the current sources.
+
+    Once it exists, builds of this or any other checkout take seconds.
+    """
     made_by = [sys.version, sysconfig.get_platform(), *map(os.environ.get, FLAGS)]
     digest = hashlib.sha256(repr((COMPILER, SETUP, COMPILED, made_by)).encode())
     for name in COMPILED:
         digest.update((ROOT / name).read_bytes())
-    return kept() / f"{sys.implementation.cache_tag}-{digest.hexdigest()[:16]}"
+    return ensure_cache_dir() / f"{sys.implementation.cache_tag}-{digest.hexdigest()[:16]}"
 
 
 @cache
-def kept() -> Path:
-    """Where machine code stays for further builds. Until the end of this one where there is no such
-    place: who installs a service often has no home."""
+def ensure_cache_dir() -> Path:
+    """Return the build cache directory, or a temporary one if it cannot be created.
+
+    The account that installs a service often has no home directory.
+    """
     try:
-        folder = Path(os.environ.get("XDG_CACHE_HOME") or "~/.cache").expanduser() / "heroctl-build"
-        folder.mkdir(parents=True, exist_ok=True)
-        Path(folder, "lock").touch()
+        directory = (
+            Path(os.environ.get("XDG_CACHE_HOME") or "~/.cache").expanduser() / "heroctl-build"
+        )
+        directory.mkdir(parents=True, exist_ok=True)
+        Path(directory, "lock").touch()
     except (OSError, RuntimeError):
-        folder = Path(tempfile.mkdtemp(prefix="heroctl-build-"))
-        atexit.register(shutil.rmtree, folder, ignore_errors=True)
-    return folder
+        directory = Path(tempfile.mkdtemp(prefix="heroctl-build-"))
+        atexit.register(shutil.rmtree, directory, ignore_errors=True)
+    return directory
 
 
 def compile_modules() -> Path:
-    """That folder, which is made now unless it is there: up to a minute."""
-    target = machine_code()
+    """Compile the modules unless they are cached, and return their directory.
+
+    Compiling takes up to a minute.
+    """
+    target = get_compiled_dir()
     with (
         Path(target.parent, "lock").open("w") as lock,
-        tempfile.TemporaryDirectory(dir=target.parent) as folder,
+        tempfile.TemporaryDirectory(dir=target.parent) as directory,
     ):
-        fcntl.flock(lock, fcntl.LOCK_EX)  # two builds at once would both take a minute
+        fcntl.flock(lock, fcntl.LOCK_EX)  # Concurrent builds compile only once.
         if target.is_dir():
             return target
-        shutil.copytree(ROOT / "heroctl_core", Path(folder, "heroctl_core"))
-        words = ["build_ext", "--build-lib", "made", " ".join(COMPILED)]
-        subprocess.run([sys.executable, "-c", SETUP, *words], cwd=folder, check=True)
-        Path(folder, "made").rename(target)
+        shutil.copytree(ROOT / "heroctl_core", Path(directory, "heroctl_core"))
+        arguments = ["build_ext", "--build-lib", "made", " ".join(COMPILED)]
+        subprocess.run([sys.executable, "-c", SETUP, *arguments], cwd=directory, check=True)
+        Path(directory, "made").rename(target)
         return target
 
 
-def page(readme: str, source: str | None) -> str:
-    """The README with links that work on any page: they lead to the repository at `source`, and are
-    plain words while the project has no public one. Pictures of the repository are left out."""
+def render_description(readme: str, source: str | None) -> str:
+    """Rewrite the README's relative links so that they work on a package index.
+
+    Links point to the repository at `source`, or become plain text if it is None. Images with
+    relative paths are removed.
+    """
     readme = PICTURE.sub("", readme)
     if source is None:
         return RELATIVE_LINK.sub(r"\1", readme)
@@ -177,11 +192,11 @@ def page(readme: str, source: str | None) -> str:
 
 
 class PageHook(MetadataHookInterface):
-    """Makes the README the long description; `Source` in [project.urls] says where links lead."""
+    """Use the README as the long description, with links to `Source` in [project.urls]."""
 
     def update(self, metadata: dict[str, Any]) -> None:
-        """Sets `readme`, but for an unpacked sdist, which brings the page that was made for it."""
+        """Set `readme`, unless an unpacked sdist already provides it."""
         if "readme" not in metadata:
             text = (ROOT / "README.md").read_text(encoding="utf-8")
-            text = page(text, metadata.get("urls", {}).get("Source"))
+            text = render_description(text, metadata.get("urls", {}).get("Source"))
             metadata["readme"] = {"content-type": "text/markdown", "text": text}

@@ -1,8 +1,8 @@
-"""How much a backup disturbs the node that makes it: engine, writes, memory.
+"""How a backup affects its node's event loop, write latency and memory.
 
-100 000 jobs, 20 000 secrets and 7 days of 100 metric series, then a million rows; 16 threads write
-all over the state before and while snapshots are saved. A turn is what the engine's thread does
-between two looks at the network, without its waits for the disk.
+The state has 100,000 jobs, 20,000 secrets and 7 days of 100 metric series, then a million rows. 16
+threads write across the state before and during snapshots. Event-loop iteration times exclude disk
+waits.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ import time
 from pathlib import Path
 from typing import Final
 
-from benchmarks.busy import while_writing
-from benchmarks.cluster import in_new_process, wait_until_ready
-from benchmarks.filled import CLUSTER, NEARLY_FULL, fill_folders
+from benchmarks.busy import measure_while_writing
+from benchmarks.cluster import run_in_new_process, wait_until_ready
+from benchmarks.filled import CLUSTER, NEARLY_FULL, fill_directories
 from benchmarks.memory import peak_mb, reset_peak, resident_mb
 from benchmarks.report import Line, show
 from heroctl_core.config.model import Backup, Cluster, Config, Node
@@ -25,47 +25,48 @@ from heroctl_core.interpreter import freeze_gc, let_threads_alternate
 
 WRITERS: Final = 16
 SAVES: Final = 5
-BUSY_SAVES: Final = 3  # each takes half a minute at a million rows, for it gives way to the writers
+# Each takes half a minute with a million rows, because it yields to the writers.
+BUSY_SAVES: Final = 3
 IDLE_S: Final = 5.0
 STEPS_MS: Final = (1, 2, 5, 10, 20, 50)
 SIZES: Final = {"": (100_000, 20_000, 100), "million_": (NEARLY_FULL, 0, 0)}
 LINES: Final = (
-    Line("save_s", "save 120 000 rows and 1 million samples, nothing else", "s", at_most=0.6),
+    Line("save_s", "save 120 000 rows and 1 million samples, no other load", "s", at_most=0.6),
     Line("extra_mb", "  peak memory above idle", "MB", at_most=80),
-    Line("turn_max_ms", "  the longest turn while saving and writing", "ms", at_most=5),
+    Line("turn_max_ms", "  longest iteration while saving and writing", "ms", at_most=5),
     Line("turn_before_max_ms", "  without a save", "ms"),
-    Line("p99_ratio", "  p99 of writes, of that without a save", "", at_most=2),
+    Line("p99_ratio", "  p99 of writes, relative to no save", "", at_most=2),
     Line("p99_ms", "  p99 of writes", "ms"),
-    Line("million_save_s", "save a million rows, nothing else", "s", at_most=6),
+    Line("million_save_s", "save a million rows, no other load", "s", at_most=6),
     Line("million_extra_mb", "  peak memory above idle", "MB", at_most=80),
-    Line("million_turn_max_ms", "  the longest turn while saving and writing", "ms", at_most=20),
+    Line("million_turn_max_ms", "  longest iteration while saving and writing", "ms", at_most=20),
     Line("million_turn_before_max_ms", "  without a save", "ms"),
     Line("million_p99_ms", "  p99 of writes", "ms", at_most=25),
-    Line("million_p99_ratio", "  of that without a save", ""),
+    Line("million_p99_ratio", "  relative to no save", ""),
 )
 
 
 def main(as_json: bool) -> int:
-    """Prints the figures, medians of some saves, and the histograms of the turns."""
+    """Print the medians of several saves, and histograms of the iteration times."""
     figures: dict[str, float] = {}
     notes = []
     for prefix, (jobs, secrets, series) in SIZES.items():
         with tempfile.TemporaryDirectory(prefix="heroctl-bench-") as name:
             folder, key = Path(name), Path(name, "key")
             generate_key_file(key)
-            in_new_process(_fill, folder, key, jobs, secrets, series)
-            found, taken = in_new_process(_measured, folder, key, jobs)
+            run_in_new_process(_fill, folder, key, jobs, secrets, series)
+            found, taken = run_in_new_process(_measure, folder, key, jobs)
         figures |= {prefix + key: value for key, value in found.items()}
-        notes.append(f"turns with {jobs + secrets} rows: {_histogram(taken)}")
+        notes.append(f"iterations with {jobs + secrets} rows: {_format_histogram(taken)}")
     return show((__doc__ or "").partition("\n")[0], LINES, figures, as_json=as_json, notes=notes)
 
 
 def _fill(folder: Path, key: Path, jobs: int, secrets: int, series: int) -> None:
-    fill_folders({"n": folder / "n"}, {"n": ""}, key, jobs, secrets, series, small=not secrets)
+    fill_directories({"n": folder / "n"}, {"n": ""}, key, jobs, secrets, series, small=not secrets)
 
 
-def _measured(folder: Path, key: Path, jobs: int) -> tuple[dict[str, float], list[float]]:
-    """The figures of one size, and the seconds of all turns while snapshots were saved."""
+def _measure(folder: Path, key: Path, jobs: int) -> tuple[dict[str, float], list[float]]:
+    """Return the figures for one state size, and the iteration times during saves."""
     config = Config(
         cluster=Cluster(name=CLUSTER),
         node=Node(name="n", data_dir=folder / "n"),
@@ -84,17 +85,19 @@ def _measured(folder: Path, key: Path, jobs: int) -> tuple[dict[str, float], lis
         reset_peak()
         figures = {"save_s": statistics.median(save() for _ in range(SAVES))}
         figures["extra_mb"] = peak_mb() - idle_mb
-        before, _ = while_writing(plane, jobs, lambda: time.sleep(IDLE_S), threads=WRITERS)
-        saving = [while_writing(plane, jobs, save, threads=WRITERS) for _ in range(BUSY_SAVES)]
+        before, _ = measure_while_writing(plane, jobs, lambda: time.sleep(IDLE_S), threads=WRITERS)
+        saving = [
+            measure_while_writing(plane, jobs, save, threads=WRITERS) for _ in range(BUSY_SAVES)
+        ]
         figures["turn_before_max_ms"] = before["turn_max_ms"]
-        figures["turn_max_ms"] = max(each["turn_max_ms"] for each, _ in saving)
-        figures["p99_ms"] = statistics.median(each["p99_ms"] for each, _ in saving)
+        figures["turn_max_ms"] = max(item["turn_max_ms"] for item, _ in saving)
+        figures["p99_ms"] = statistics.median(item["p99_ms"] for item, _ in saving)
         figures["p99_ratio"] = figures["p99_ms"] / before["p99_ms"]
         return figures, [turn for _, turns in saving for turn in turns]
 
 
-def _histogram(taken: list[float]) -> str:
-    """How many turns were at most so long, as in `1 ms: 5310, 2 ms: 12, longer: 1`."""
+def _format_histogram(taken: list[float]) -> str:
+    """Format iteration times as counts, such as `1 ms: 5310, 2 ms: 12, longer: 1`."""
     counts, below = [], 0
     for step in STEPS_MS:
         count = sum(turn * 1000 <= step for turn in taken)

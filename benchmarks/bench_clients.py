@@ -1,7 +1,7 @@
-"""How Client and AsyncClient compare with what people would use by hand.
+"""How Client and AsyncClient compare with general-purpose HTTP libraries.
 
-One node with TLS; each client in a fresh interpreter reads the same job, one client after the
-other, in several rounds: the machine's speed changes within seconds.
+Each client runs in a fresh interpreter and reads the same job from one node over TLS. The clients
+alternate over several rounds, because the machine's speed changes within seconds.
 """
 
 from __future__ import annotations
@@ -13,23 +13,23 @@ import tempfile
 from pathlib import Path
 from typing import Final
 
-from benchmarks.asking import ASYNC, KINDS
 from benchmarks.cluster import serving
 from benchmarks.load import medians
+from benchmarks.measure_client import ASYNC, KINDS
 from benchmarks.report import Line, show
 from heroctl_core import Client
 from heroctl_core.crypto.pki import CA_CERTIFICATE
 
 ROUNDS: Final = 5
-_ASKING: Final = Path(__file__).with_name("asking.py")
+_MEASURE_CLIENT: Final = Path(__file__).with_name("measure_client.py")
 _OURS: Final = ("Client", "AsyncClient")
 
 LINES: Final = tuple(
     Line(f"{kind}_{key}", f"{kind}: {text}", unit, at_most=150 if is_goal else None)
     for kind in KINDS
     for key, text, unit, is_goal in (
-        ("first_ms", "from import to the first answer", "ms", False),
-        ("first_cpu_ms", "CPU of that", "ms", kind in _OURS),
+        ("first_ms", "from import to the first response", "ms", False),
+        ("first_cpu_ms", "CPU until the first response", "ms", kind in _OURS),
         ("mib", "memory", "MiB", False),
         ("threads1_per_s", "1 thread", "calls/s", False),
         ("threads16_per_s", "16 threads", "calls/s", False),
@@ -41,28 +41,30 @@ LINES: Final = tuple(
 
 
 def main(as_json: bool) -> int:
-    """Prints the medians of ROUNDS rounds."""
+    """Print the medians of ROUNDS rounds."""
     notes: set[str] = set()
-    with serving(1, tls=True) as nodes, tempfile.TemporaryDirectory() as folder:
+    with serving(1, tls=True) as nodes, tempfile.TemporaryDirectory() as directory:
         [name] = nodes.names
-        token_file, ca_file = Path(folder, "token"), nodes.folder / CA_CERTIFICATE
+        token_file, ca_file = Path(directory, "token"), nodes.folder / CA_CERTIFICATE
         with Client(f"unix:{nodes.socket(name)}", fail_fast=True) as client:
             made = client.request("POST", "/v1/acl/bootstrap", body={}).body
             client.request("PUT", "/v1/jobs/web", body={"spec": {"image": "shop/web:2"}})
         token_file.write_text(made["token"])
         address = f"https://{nodes.api(name)}"
-        rounds = [_round(address, token_file, ca_file, notes) for _ in range(ROUNDS)]
+        rounds = [_measure_round(address, token_file, ca_file, notes) for _ in range(ROUNDS)]
     question = (__doc__ or "").partition("\n")[0]
     return show(question, LINES, medians(rounds), as_json=as_json, notes=sorted(notes))
 
 
-def _round(address: str, token_file: Path, ca_file: Path, notes: set[str]) -> dict[str, float]:
+def _measure_round(
+    address: str, token_file: Path, ca_file: Path, notes: set[str]
+) -> dict[str, float]:
     figures: dict[str, float] = {}
     for kind in KINDS:
-        words = [sys.executable, _ASKING, kind, address, token_file, ca_file]
-        done = subprocess.run(words, capture_output=True, text=True, check=False)
+        arguments = [sys.executable, _MEASURE_CLIENT, kind, address, token_file, ca_file]
+        done = subprocess.run(arguments, capture_output=True, text=True, check=False)
         if done.returncode:
-            notes.add(f"{kind} is left out: {done.stderr.strip().rpartition(chr(10))[2]}")
+            notes.add(f"{kind} was skipped: {done.stderr.strip().rpartition(chr(10))[2]}")
             continue
         figures |= {f"{kind}_{key}": value for key, value in json.loads(done.stdout).items()}
     return figures

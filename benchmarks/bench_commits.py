@@ -1,7 +1,7 @@
-"""How many writes a second three nodes take, with fsync, 256-byte values, through ControlPlane.
+"""How many 256-byte writes per second three nodes commit, with fsync.
 
-Two ways in: ControlPlane as an embedding service calls it, which has no network between caller and
-leader, and HTTP on keep-alive connections to the leader's unix socket. `etcd` compares.
+Writes use either ControlPlane in the leader's process, without a network hop, or keep-alive HTTP
+connections to the leader's Unix socket. The `etcd` benchmark compares them with etcd.
 """
 
 from __future__ import annotations
@@ -39,13 +39,13 @@ LINES: Final = (
 
 
 def main(as_json: bool) -> int:
-    """Prints the figures; medians of ROUNDS rounds."""
-    figures = run_on_leader(_embedded, outside=http_figures)
+    """Print the figures; medians of ROUNDS rounds."""
+    figures = run_on_leader(_measure_embedded, outside=measure_http)
     return show((__doc__ or "").partition("\n")[0], LINES, figures, as_json=as_json)
 
 
-def _embedded(plane: ControlPlane) -> dict[str, float]:
-    """In the leader's process."""
+def _measure_embedded(plane: ControlPlane) -> dict[str, float]:
+    """Measure writes from within the leader's process."""
 
     def connect() -> Put:
         return lambda name: plane.jobs.put(name, VALUE)
@@ -61,29 +61,29 @@ def _embedded(plane: ControlPlane) -> dict[str, float]:
     return medians(rounds)
 
 
-def http_figures(path: Path) -> dict[str, float]:
-    """From this process, over the unix socket `path`."""
+def measure_http(path: Path) -> dict[str, float]:
+    """Measure HTTP writes from this process to the Unix socket at `path`."""
 
     def connect() -> Put:
-        return over_http(path)
+        return connect_http(path)
 
     blocking(connect, 1, 100)
     rounds = [blocking(connect, 1, 500) | blocking(connect, 64, 50) for _ in range(ROUNDS)]
     return prefixed("http", medians(rounds))
 
 
-def over_http(path: Path) -> Put:
-    """Writes over a keep-alive connection of its own to a node's unix socket."""
+def connect_http(path: Path) -> Put:
+    """Return a write function with its own keep-alive connection to a node's socket."""
     connection = _OverSocket(path)
     body = json.dumps({"spec": VALUE}).encode()
 
     def put(name: str) -> None:
         headers = {"Content-Type": "application/json"}
         connection.request("PUT", f"/v1/jobs/{name}", body, headers)
-        answer = connection.getresponse()
-        data = answer.read()
-        if answer.status != 200:
-            raise RuntimeError(f"the node answers {answer.status}: {data[:200]!r}")
+        response = connection.getresponse()
+        data = response.read()
+        if response.status != 200:
+            raise RuntimeError(f"the node returned {response.status}: {data[:200]!r}")
 
     return put
 

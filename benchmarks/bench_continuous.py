@@ -1,7 +1,7 @@
-"""How much a fire would take with continuous backup, and what it costs to take less.
+"""How much data a site loss costs with continuous backup, and what the backup costs.
 
-Three nodes send their changes every ten seconds to an S3 server on this machine, while a program in
-the leader's process writes at a steady rate. Then a million rows and a day of changes are restored.
+Three nodes upload changes to a local S3 server every ten seconds, while the leader's process writes
+at a steady rate. Then a million rows and a day of changes are restored.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ from typing import Any, Final
 import urllib3
 
 from benchmarks import day
-from benchmarks.cluster import in_new_process, run_on_leader
+from benchmarks.cluster import run_in_new_process, run_on_leader
 from benchmarks.filled import CLUSTER, job_name, job_spec
-from benchmarks.memory import peak_of
+from benchmarks.memory import measure_peak_mb
 from benchmarks.report import Line, show
 from heroctl_core.base.codec import pack_canonical
 from heroctl_core.config.model import Backup, Continuous, Storage
@@ -34,19 +34,19 @@ from heroctl_core.state.outcome import Stamp
 from tests.harness.s3_server import s3_server
 
 RATES: Final = (1, 10, 100, 1000)
-PIECES: Final = 2  # are sent while the program writes at one rate
+SEGMENTS: Final = 2  # The number of segments uploaded at each write rate.
 APPLIED: Final = 50_000
 ROUNDS: Final = 5
-PER_S: Final = 1  # changes, in the day that is restored
+PER_S: Final = 1  # Changes per second in the day that is restored.
 LINES: Final = (
     *(Line(f"lost_{r}_s", f"{r} writes/s: at most lost", "s", at_most=12) for r in RATES),
-    *(Line(f"cpu_{r}", f"{r} writes/s: CPU of the leader", "% of one") for r in RATES),
-    *(Line(f"plain_{r}", f"{r} writes/s: the same without", "% of one") for r in RATES),
+    *(Line(f"cpu_{r}", f"{r} writes/s: CPU of the leader", "% of a core") for r in RATES),
+    *(Line(f"plain_{r}", f"{r} writes/s: CPU without backup", "% of a core") for r in RATES),
     *(Line(f"mb_{r}", f"{r} writes/s: stored in a day", "MB") for r in RATES),
     Line("objects", "up to 100 writes/s: objects in a day", ""),
     Line("requests", "up to 100 writes/s: requests in a day", ""),
     Line("write_us", "applying one write", "us"),
-    Line("noted_us", "the same when its change is noted", "us"),
+    Line("noted_us", "applying one write, with change tracking", "us"),
     Line("restore_s", "restore: a million rows, a day of 1 change/s", "s"),
     Line("restore_cpu_s", "its CPU", "s"),
     Line("restore_mb", "its memory", "MB"),
@@ -54,68 +54,72 @@ LINES: Final = (
 
 
 def main(as_json: bool) -> int:
-    """Prints the figures."""
-    figures = in_new_process(_applying)
+    """Print the figures."""
+    figures = run_in_new_process(_measure_apply)
     with tempfile.TemporaryDirectory(prefix="heroctl-bench-") as name, s3_server(Path(name)) as far:
         backup = Backup(enabled=True, continuous=Continuous(day.EVERY_S), storage=(far.storage(),))
-        figures |= run_on_leader(partial(_sending, far.directory), backup=backup)
-        figures |= run_on_leader(_plain)
+        figures |= run_on_leader(partial(_measure_with_backup, far.directory), backup=backup)
+        figures |= run_on_leader(_measure_without_backup)
     with tempfile.TemporaryDirectory(prefix="heroctl-bench-") as name:
-        figures |= _restored(Path(name))
+        figures |= _measure_restore(Path(name))
     return show((__doc__ or "").partition("\n")[0], LINES, figures, as_json=as_json)
 
 
-def _sending(bucket: Path, plane: ControlPlane) -> dict[str, float]:
-    """In the leader's process, which asks the store for everything."""
+def _measure_with_backup(bucket: Path, plane: ControlPlane) -> dict[str, float]:
+    """Measure lag, CPU and storage use in the leader, which sends all S3 requests."""
     requests, figures = _count_requests(), dict[str, float]()
-    while _lost_s(plane) or not _pieces(bucket):  # the first snapshot is stored
+    while _read_lag_s(plane) or not _list_segment_sizes(bucket):  # Wait for the first snapshot.
         plane.jobs.put("first", {"at": time.time()})
         time.sleep(day.EVERY_S + 1)
-    first, asked, started = _pieces(bucket), next(requests), time.monotonic()
+    first, requested, started = _list_segment_sizes(bucket), next(requests), time.monotonic()
     for rate in RATES:
-        before, lost = _pieces(bucket), list[float]()
-        figures[f"cpu_{rate}"] = _write(plane, rate, lambda lost=lost: lost.append(_lost_s(plane)))
-        while _lost_s(plane):
+        before, lost = _list_segment_sizes(bucket), list[float]()
+        figures[f"cpu_{rate}"] = _write_at_rate(
+            plane, rate, lambda lost=lost: lost.append(_read_lag_s(plane))
+        )
+        while _read_lag_s(plane):
             time.sleep(0.1)
-        new_bytes = sum(_pieces(bucket).values()) - sum(before.values())
+        new_bytes = sum(_list_segment_sizes(bucket).values()) - sum(before.values())
         figures[f"lost_{rate}_s"] = max(lost)
-        figures[f"mb_{rate}"] = new_bytes / (PIECES * day.EVERY_S) * day.DAY_S / 1e6
-        if rate < RATES[-1]:  # so much is sent before the interval is over
+        figures[f"mb_{rate}"] = new_bytes / (SEGMENTS * day.EVERY_S) * day.DAY_S / 1e6
+        if rate < RATES[-1]:  # At the highest rate, segments fill up before the interval ends.
             days = (time.monotonic() - started) / day.DAY_S
-            figures["objects"] = (len(_pieces(bucket)) - len(first)) / days
-            figures["requests"] = (next(requests) - asked - 1) / days
+            figures["objects"] = (len(_list_segment_sizes(bucket)) - len(first)) / days
+            figures["requests"] = (next(requests) - requested - 1) / days
     return figures
 
 
-def _plain(plane: ControlPlane) -> dict[str, float]:
-    return {f"plain_{rate}": _write(plane, rate, lambda: None) for rate in RATES}
+def _measure_without_backup(plane: ControlPlane) -> dict[str, float]:
+    return {f"plain_{rate}": _write_at_rate(plane, rate, lambda: None) for rate in RATES}
 
 
-def _write(plane: ControlPlane, rate: int, look: Callable[[], object]) -> float:
-    """Writes for as long as PIECES take, and looks ten times a second; the CPU that this process
-    took, as a share of one in percent."""
+def _write_at_rate(plane: ControlPlane, rate: int, poll: Callable[[], object]) -> float:
+    """Write for SEGMENTS intervals, and return the CPU use in percent of one core.
+
+    `poll` is called ten times per second.
+    """
     started, cpu_s, written = time.monotonic(), time.process_time(), 0
-    while (past_s := time.monotonic() - started) < PIECES * day.EVERY_S:
+    while (past_s := time.monotonic() - started) < SEGMENTS * day.EVERY_S:
         while written < past_s * rate:
             plane.submit(plane.jobs.put_command(job_name(written % 500), job_spec(written)))
             written += 1
-        look()
+        poll()
         time.sleep(0.1)
     return 100 * (time.process_time() - cpu_s) / past_s
 
 
-def _lost_s(plane: ControlPlane) -> float:
+def _read_lag_s(plane: ControlPlane) -> float:
     outlook = plane.status().outlook
     assert outlook is not None
     return max(outlook.seconds.values(), default=float(day.DAY_S))
 
 
-def _pieces(bucket: Path) -> dict[str, int]:
+def _list_segment_sizes(bucket: Path) -> dict[str, int]:
     return {path.name: path.stat().st_size for path in bucket.glob("*/changes/*.piece")}
 
 
 def _count_requests() -> Any:
-    """From now on each request of this process counts."""
+    """Return a counter that advances with each later HTTP request of this process."""
     numbers, send = count(), urllib3.HTTPConnectionPool.urlopen
 
     def urlopen(*arguments: Any, **named: Any) -> Any:
@@ -126,8 +130,8 @@ def _count_requests() -> Any:
     return numbers
 
 
-def _applying() -> dict[str, float]:
-    """What the engine's thread pays for a write; the best of some rounds."""
+def _measure_apply() -> dict[str, float]:
+    """Measure the CPU time to apply a write, as the best of several rounds."""
     specs = [pack_canonical(job_spec(number)) for number in range(APPLIED)]
     puts = [PutJob(job_name(n % 500), spec, {}, None) for n, spec in enumerate(specs)]
     best = {"write_us": float("inf"), "noted_us": float("inf")}
@@ -147,10 +151,10 @@ def _applying() -> dict[str, float]:
     return best
 
 
-def _restored(folder: Path) -> dict[str, float]:
+def _measure_restore(folder: Path) -> dict[str, float]:
     generate_key_file(folder / "key")
     (folder / "far").mkdir()
-    in_new_process(day.fill, folder, Storage("local", "far", path=folder / "far"), PER_S)
+    run_in_new_process(day.fill, folder, Storage("local", "far", path=folder / "far"), PER_S)
     config = folder / "server.yaml"
     config.write_text(
         f"cluster: {{name: {CLUSTER}}}\n"
@@ -161,7 +165,7 @@ def _restored(folder: Path) -> dict[str, float]:
     command = ["env", f"HEROCTL_CONFIG={config}", sys.executable, "-m", "heroctl_cli"]
     command += ["snapshot", "restore", "--latest", "--yes", "--confirm-cluster", CLUSTER]
     started, before = time.monotonic(), os.times()
-    restore_mb = peak_of(command)
+    restore_mb = measure_peak_mb(command)
     taken_s, after = time.monotonic() - started, os.times()
-    cpu_s = sum(after[2:4]) - sum(before[2:4])  # of children
+    cpu_s = sum(after[2:4]) - sum(before[2:4])  # Child processes only.
     return {"restore_s": taken_s, "restore_cpu_s": cpu_s, "restore_mb": restore_mb}

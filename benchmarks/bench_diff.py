@@ -1,8 +1,8 @@
-"""How long `heroctl snapshot diff` of two archives of 100 000 rows takes.
+"""How long `heroctl snapshot diff` takes for two archives of 100,000 rows.
 
-The whole command, in its own process: both archives are decrypted and verified in full, then
-compared. Between them a thousand jobs were changed; in a second round every secret was also sealed
-anew, as by a rotation of the key, so that each must be opened on both sides.
+The command runs in its own process, and decrypts and verifies both archives before comparing them.
+They differ in a thousand jobs. In the second case, every secret is also re-encrypted, as after a
+key rotation, so each must be decrypted on both sides.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from benchmarks.filled import CLUSTER, filled_machine, job_name, secret_name
+from benchmarks.filled import CLUSTER, build_filled_machine, job_name, secret_name
 from benchmarks.report import Line, show
 from heroctl_core.backup.save import unwrap_keyring, write_view
 from heroctl_core.base.codec import pack, pack_canonical, unpack
@@ -33,28 +33,28 @@ JOBS, SECRETS, CHANGED = 80_000, 20_000, 1000
 ROUNDS: Final = 3
 LINES: Final = (
     Line("diff_s", "a thousand jobs changed, median", "s", at_most=2),
-    Line("resealed_s", "every secret sealed anew as well, median", "s", at_most=2),
+    Line("resealed_s", "every secret also re-encrypted, median", "s", at_most=2),
 )
 
 
 def main(as_json: bool) -> int:
-    """Prints the medians of ROUNDS commands each."""
+    """Print the medians of ROUNDS commands each."""
     with tempfile.TemporaryDirectory(prefix="heroctl-bench-") as name:
         folder = Path(name)
         _make_archives(folder, generate_key_file(folder / "key"))
         figures = {
-            "diff_s": _median(lambda: _diff(folder, "changed")),
-            "resealed_s": _median(lambda: _diff(folder, "resealed")),
+            "diff_s": _measure_median(lambda: _time_diff(folder, "changed")),
+            "resealed_s": _measure_median(lambda: _time_diff(folder, "resealed")),
         }
     return show((__doc__ or "").partition("\n")[0], LINES, figures, as_json=as_json)
 
 
-def _median(measure: Callable[[], float]) -> float:
+def _measure_median(measure: Callable[[], float]) -> float:
     return statistics.median(measure() for _ in range(ROUNDS))
 
 
 def _make_archives(folder: Path, key: BackupKey) -> None:
-    machine = filled_machine(folder / "key", JOBS, SECRETS)
+    machine = build_filled_machine(folder / "key", JOBS, SECRETS)
     _save(machine, folder / "before", key)
     for number in range(CHANGED):
         _apply(machine, PutJob(job_name(number), pack_canonical({"image": "another"}), {}))
@@ -86,7 +86,7 @@ def _save(machine: StateMachine, target: Path, key: BackupKey) -> None:
     write_view(target, view, head, [key], unwrap_keyring(view, [key]), target.parent, b"")
 
 
-def _diff(folder: Path, after: str) -> float:
+def _time_diff(folder: Path, after: str) -> float:
     command = (sys.executable, "-m", "heroctl_cli", "snapshot", "diff", "-o", "json")
     files = ("--key-file", folder / "key", folder / "before", folder / after)
     started = time.monotonic()

@@ -1,10 +1,10 @@
-"""How three nodes compare with three of etcd: commits, latencies, failover.
+"""How three nodes compare with three etcd nodes in throughput, latency and failover.
 
-Both sides in one run, on the same disk, with fsync and 256-byte values, TLS between the nodes with
-certificates of the same kind. Ours go through ControlPlane in the leader's process, the state
-machine included; etcd's through its JSON gateway from the same Python threads. Pipelined writes
-have no counterpart there: they are compared with what etcd's own `check perf --load=xl` reaches,
-a Go program with 1000 clients. Ours over HTTP stand beside them: the fair comparison of the edges.
+Both run on the same disk, with fsync, 256-byte values and peer TLS with the same kind of
+certificates. HeroCtl's writes use ControlPlane in the leader's process and include the state
+machine. etcd's use its JSON gateway from the same Python threads. The gateway has no pipelining, so
+pipelined writes are compared with `check perf --load=xl`, a Go program with 1000 clients. HeroCtl's
+HTTP figures are the like-for-like comparison.
 """
 
 from __future__ import annotations
@@ -17,16 +17,17 @@ from dataclasses import replace
 from typing import Final
 
 from benchmarks import bench_failover, etcd
-from benchmarks.bench_commits import http_figures
+from benchmarks.bench_commits import measure_http
 from benchmarks.cluster import keep_to_one_core, run_on_leader
 from benchmarks.load import VALUE, Put, blocking, medians, pipelined, prefixed
 from benchmarks.report import Line, show
 from heroctl_core.control_plane import ControlPlane
 
-TURNS: Final = 3  # a virtual machine changes its speed from one minute to the next
+TURNS: Final = 3  # A virtual machine's speed changes from minute to minute.
 ROUNDS: Final = 5
 PIPELINED: Final = 30_000
-CLIENTS: Final = {1: (1000, 500), 16: (300, 150), 64: (150, 75)}  # writes of each: ours, etcd's
+# Writes per client: (HeroCtl, etcd).
+CLIENTS: Final = {1: (1000, 500), 16: (300, 150), 64: (150, 75)}
 
 LINES: Final = (
     Line("pipelined_per_s", "pipelined, 2000 in flight", "commits/s"),
@@ -55,10 +56,10 @@ LINES: Final = (
 
 
 def main(as_json: bool) -> int:
-    """Prints the figures of both sides; medians of TURNS turns with ROUNDS rounds each."""
-    figures = medians([_both() for _ in range(TURNS)])
-    figures |= prefixed("failover", bench_failover.measured())
-    notes = ["our leader's process keeps to one core: docs/how-to/embedding.md, busy threads"]
+    """Print the figures of both systems, as medians of TURNS runs of ROUNDS rounds."""
+    figures = medians([_measure_both() for _ in range(TURNS)])
+    figures |= prefixed("failover", bench_failover.measure_failover())
+    notes = ["HeroCtl's leader is pinned to one core: docs/how-to/embedding.md, busy threads"]
     if etcd.program() is None:
         notes.append(etcd.MISSING)
     else:
@@ -71,35 +72,35 @@ def main(as_json: bool) -> int:
     return show((__doc__ or "").partition("\n")[0], LINES, figures, as_json=as_json, notes=notes)
 
 
-def _both() -> dict[str, float]:
-    figures = run_on_leader(_ours, outside=http_figures, tls=True)
-    return figures | (_theirs() if etcd.program() else {})
+def _measure_both() -> dict[str, float]:
+    figures = run_on_leader(_measure_heroctl, outside=measure_http, tls=True)
+    return figures | (_measure_etcd() if etcd.program() else {})
 
 
-def _ours(plane: ControlPlane) -> dict[str, float]:
+def _measure_heroctl(plane: ControlPlane) -> dict[str, float]:
     keep_to_one_core()
 
     def connect() -> Put:
         return lambda name: plane.jobs.put(name, VALUE)
 
-    rounds = _rounds(connect, ours=True)
+    rounds = _measure_rounds(connect, ours=True)
     rate = statistics.median(pipelined(plane, PIPELINED) for _ in range(ROUNDS))
     return rounds | {"pipelined_per_s": rate}
 
 
-def _theirs() -> dict[str, float]:
+def _measure_etcd() -> dict[str, float]:
     with etcd.running(3, tls=True) as cluster:
 
         def connect() -> Put:
-            return over_gateway(cluster.leader)
+            return connect_gateway(cluster.leader)
 
-        figures = _rounds(connect, ours=False)
+        figures = _measure_rounds(connect, ours=False)
         figures["check_perf_per_s"] = cluster.check_perf("xl")
     return prefixed("etcd", figures)
 
 
-def over_gateway(address: str) -> Put:
-    """Writes over a keep-alive connection of its own to etcd's JSON gateway."""
+def connect_gateway(address: str) -> Put:
+    """Return a write function with its own keep-alive connection to etcd's gateway."""
     connection = etcd.Connection(address)
     value = base64.b64encode(json.dumps(VALUE).encode()).decode()
 
@@ -110,7 +111,7 @@ def over_gateway(address: str) -> Put:
     return put
 
 
-def _rounds(connect: Callable[[], Put], *, ours: bool) -> dict[str, float]:
+def _measure_rounds(connect: Callable[[], Put], *, ours: bool) -> dict[str, float]:
     blocking(connect, 1, 200)
     rounds = []
     for _ in range(ROUNDS):

@@ -1,8 +1,8 @@
-"""How long it takes from the end of the leader until another node acknowledges a write.
+"""How long it takes after the leader dies until another node acknowledges a write.
 
-The leader of three nodes is ended with SIGKILL; writers try the two others in turn, each try for a
-tenth of a second. etcd runs the same with the same election timeout, TLS between the nodes on both
-sides. Last, a leader transfer by command, ours only.
+The leader of three nodes is killed with SIGKILL. A writer alternates between the other two, with a
+0.1 s timeout per attempt. etcd runs with the same election timeout, and both use peer TLS. A
+requested leader transfer is measured for HeroCtl only.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ _TIMEOUTS_MS: Final = (1000, 300)
 
 LINES: Final = (
     Line("ours_1000_s", "election timeout 1000 ms", "s"),
-    Line("ours_1000_worst_s", "  the longest of all", "s"),
+    Line("ours_1000_worst_s", "  worst case", "s"),
     Line("etcd_1000_s", "  etcd", "s"),
     Line("ratio_1000", "  ratio to etcd", "", at_most=1.0),
     Line("ours_300_s", "election timeout 300 ms", "s", at_most=0.6),
-    Line("ours_300_worst_s", "  the longest of all", "s"),
+    Line("ours_300_worst_s", "  worst case", "s"),
     Line("etcd_300_s", "  etcd", "s"),
     Line("ratio_300", "  ratio to etcd", "", at_most=1.0),
     Line("transfer_s", "leader transfer by command, over HTTP", "s"),
@@ -40,36 +40,36 @@ LINES: Final = (
 
 def main(*, as_json: bool) -> int:
     notes = [] if etcd.program() else [etcd.MISSING]
-    return show(__doc__.partition("\n")[0], LINES, measured(), as_json=as_json, notes=notes)
+    return show(__doc__.partition("\n")[0], LINES, measure_failover(), as_json=as_json, notes=notes)
 
 
-def measured() -> dict[str, float]:
-    """The figures of both sides; ours alone without etcd."""
+def measure_failover() -> dict[str, float]:
+    """Measure failover for HeroCtl, and for etcd if it is installed."""
     figures: dict[str, float] = {}
     for election_ms in _TIMEOUTS_MS:
         with serving(3, tls=True, election_ms=election_ms) as nodes:
-            ours = [_ours(nodes) for _ in range(_ROUNDS)]
-            figures["transfer_s"] = median(_transfer(nodes) for _ in range(_ROUNDS))
+            ours = [_time_heroctl_failover(nodes) for _ in range(_ROUNDS)]
+            figures["transfer_s"] = median(_time_transfer(nodes) for _ in range(_ROUNDS))
         figures[f"ours_{election_ms}_s"] = median(ours)
         figures[f"ours_{election_ms}_worst_s"] = max(ours)
         if etcd.program() is None:
             continue
         with etcd.running(3, tls=True, election_ms=election_ms) as others:
-            theirs = median(_theirs(others) for _ in range(_ROUNDS))
+            theirs = median(_time_etcd_failover(others) for _ in range(_ROUNDS))
         figures[f"etcd_{election_ms}_s"] = theirs
         figures[f"ratio_{election_ms}"] = median(ours) / theirs
     return figures
 
 
-def _ours(nodes: Serving) -> float:
-    """Seconds of one failover; all nodes run again afterwards."""
+def _time_heroctl_failover(nodes: Serving) -> float:
+    """Return the seconds for one failover, then restart the killed node."""
     old = nodes.leader()
     targets = [f"unix:{nodes.socket(name)}" for name in nodes.names if name != old]
     nodes.kill(old)
-    took_s = _until_written(lambda number: _write(targets[number % 2]))
+    took_s = _time_until_written(lambda number: _write(targets[number % 2]))
     nodes.start(old)
     nodes.leader()
-    time.sleep(1.0)  # it catches up
+    time.sleep(1.0)  # Let the node catch up.
     return took_s
 
 
@@ -79,8 +79,8 @@ def _write(target: str) -> None:
         client.request("PUT", "/v1/jobs/failover", body=body)
 
 
-def _transfer(nodes: Serving) -> float:
-    """Seconds of one leader transfer, as the operator waits for it."""
+def _time_transfer(nodes: Serving) -> float:
+    """Return the seconds that an operator waits for a leader transfer."""
     follower = next(name for name in nodes.names if name != nodes.leader())
     with Client(f"unix:{nodes.socket(follower)}", fail_fast=True) as client:
         started = time.perf_counter()
@@ -90,10 +90,10 @@ def _transfer(nodes: Serving) -> float:
     return took_s
 
 
-def _theirs(others: etcd.Etcd) -> float:
+def _time_etcd_failover(others: etcd.Etcd) -> float:
     old, addresses = others.leader_name(), list(others.followers().values())
     others.kill(old)
-    took_s = _until_written(lambda number: _put(addresses[number % 2]))
+    took_s = _time_until_written(lambda number: _put(addresses[number % 2]))
     others.start(old)
     time.sleep(1.0)
     others.wait()
@@ -108,19 +108,19 @@ def _put(address: str) -> None:
         connection.close()
 
 
-def _until_written(write: Callable[[int], Any]) -> float:
-    """Seconds until a try succeeds."""
+def _time_until_written(write: Callable[[int], Any]) -> float:
+    """Return the seconds until a write attempt succeeds."""
     started = time.perf_counter()
-    for number in _tries(started):
+    for number in _iter_attempts(started):
         try:
             write(number)
         except (HeroctlError, OSError, http.client.HTTPException, RuntimeError):
             continue
         return time.perf_counter() - started
-    raise TimeoutError(f"nobody took a write within {_MOST_S:g} s")
+    raise TimeoutError(f"no node accepted a write within {_MOST_S:g} s")
 
 
-def _tries(started: float) -> Iterator[int]:
+def _iter_attempts(started: float) -> Iterator[int]:
     for number in itertools.count():
         if time.perf_counter() - started > _MOST_S:
             return

@@ -1,9 +1,9 @@
-"""How commits/s, p99 and the time of commands change as the work grows.
+"""How throughput, p99 latency and command times scale with the workload.
 
-The number of rows, of members, and the size of values; commands.py has those of the commands. Each
-other line is a fresh cluster with fsync and TLS between its nodes, filled as a dump before it
-starts. Writes go to rows that are there, because a million is the limit. Pipelined, and 16
-blocking threads for the p99.
+The number of rows, the number of members and the value size vary; commands.py measures the CLI.
+Each case uses a fresh cluster with fsync and peer TLS, preloaded from a Raft snapshot. Writes
+update existing rows, because the limit is a million. Throughput is measured with pipelined writes,
+and p99 with 16 blocking threads.
 """
 
 from __future__ import annotations
@@ -24,7 +24,8 @@ from heroctl_core.control_plane import ControlPlane
 ROUNDS: Final = 3
 ROWS: Final = {"10k": 10_000, "100k": 100_000, "1m": limits.ROWS}
 MEMBERS: Final = (1, 3, 5)
-BYTES: Final = (100, 1024, 16 * limits.KIB, 190 * limits.KIB)  # a row also has its name in 192 KiB
+# The 192 KiB row limit includes the name.
+BYTES: Final = (100, 1024, 16 * limits.KIB, 190 * limits.KIB)
 PIPELINED: Final = 20_000
 _IN_FLIGHT_BYTES: Final = 4 * limits.MIB
 _ROUND_BYTES: Final = 32 * limits.MIB
@@ -41,20 +42,20 @@ LINES: Final = (
 
 
 def main(as_json: bool) -> int:
-    """Prints the figures; medians of ROUNDS rounds."""
+    """Print the figures; medians of ROUNDS rounds."""
     figures: dict[str, float] = {}
     for key, rows in ROWS.items():
-        figures |= run_on_leader(partial(_speed, prefix=f"rows_{key}"), rows=rows, tls=True)
+        figures |= run_on_leader(partial(_measure_speed, prefix=f"rows_{key}"), rows=rows, tls=True)
     for members in MEMBERS:
         figures |= run_on_leader(
-            partial(_speed, prefix=f"members_{members}"), rows=5_000, size=members, tls=True
+            partial(_measure_speed, prefix=f"members_{members}"), rows=5_000, size=members, tls=True
         )
-    figures |= run_on_leader(_sizes, rows=5_000, tls=True)
+    figures |= run_on_leader(_measure_value_sizes, rows=5_000, tls=True)
     figures |= commands.figures()
     return show((__doc__ or "").partition("\n")[0], LINES, figures, as_json=as_json)
 
 
-def _speed(plane: ControlPlane, *, prefix: str) -> dict[str, float]:
+def _measure_speed(plane: ControlPlane, *, prefix: str) -> dict[str, float]:
     def connect() -> Put:
         return lambda name: plane.jobs.put(name, VALUE)
 
@@ -63,11 +64,11 @@ def _speed(plane: ControlPlane, *, prefix: str) -> dict[str, float]:
     tails = [blocking(connect, 16, 300, name=job_name) for _ in range(ROUNDS)]
     return {
         f"{prefix}_per_s": statistics.median(rates),
-        f"{prefix}_p99_ms": statistics.median(each["clients16_p99_ms"] for each in tails),
+        f"{prefix}_p99_ms": statistics.median(item["clients16_p99_ms"] for item in tails),
     }
 
 
-def _sizes(plane: ControlPlane) -> dict[str, float]:
+def _measure_value_sizes(plane: ControlPlane) -> dict[str, float]:
     figures: dict[str, float] = {}
     for size in BYTES:
         value = {"v": random.Random(size).randbytes(size // 2).hex()}

@@ -1,6 +1,6 @@
-"""How long it takes to list and to read metric history: 1 000 series, a sample a minute, 7 days.
+"""How long it takes to list and read 7 days of 1,000 metric series, sampled each minute.
 
-The catalogue over the replicator in memory: what a read costs beside its round to the leader.
+The catalog runs on an in-memory replicator, so the times exclude the round trip to the leader.
 """
 
 from __future__ import annotations
@@ -28,24 +28,24 @@ HOUR_MS: Final = 60 * MINUTE_MS
 LINES: Final = (
     Line("list_ms", "list 1 000 series", "ms", at_most=50),
     Line("read_ms", "all samples of one series", "ms", at_most=20),
-    Line("read_hours_ms", "the same as means of an hour", "ms", at_most=20),
-    Line("bytes_per_sample", "a sample of a slow gauge, with all around it", "bytes", at_most=2),
+    Line("read_hours_ms", "one series as hourly means", "ms", at_most=20),
+    Line("bytes_per_sample", "size per sample of a slow gauge, with overhead", "bytes", at_most=2),
 )
 
 
 def main(as_json: bool) -> int:
-    """Prints the figures; medians of ROUNDS rounds."""
+    """Print the figures; medians of ROUNDS rounds."""
     clock, keyring = ManualClock(NOW_MS), Keyring.create()
     replicator = InMemoryReplicator(clock)
     metrics = Catalogue(replicator, lambda: keyring).metrics
-    metrics.append_all([("cpu", {"node": "0"}, list(_gauge()))])
-    rows = [("metrics", key, row) for key, row in _copies(replicator)]
+    metrics.append_all([("cpu", {"node": "0"}, list(_generate_gauge()))])
+    rows = [("metrics", key, row) for key, row in _replicate_series(replicator)]
     replicator.machine.load(rows, revision=limits.METRIC_SERIES, epoch=1, time_ms=NOW_MS)
     samples = limits.METRIC_SERIES * limits.METRIC_WINDOW_MS // MINUTE_MS
     figures = {
-        "list_ms": _median_ms(metrics.list),
-        "read_ms": _median_ms(lambda: metrics.get("cpu", labels={"node": "7"})),
-        "read_hours_ms": _median_ms(
+        "list_ms": _measure_median_ms(metrics.list),
+        "read_ms": _measure_median_ms(lambda: metrics.get("cpu", labels={"node": "7"})),
+        "read_hours_ms": _measure_median_ms(
             lambda: metrics.get("cpu", labels={"node": "7"}, step_ms=HOUR_MS)
         ),
         "bytes_per_sample": sum(len(key) + len(row) for _, key, row in rows) / samples,
@@ -53,15 +53,15 @@ def main(as_json: bool) -> int:
     return show((__doc__ or "").partition("\n")[0], LINES, figures, as_json=as_json)
 
 
-def _gauge() -> Iterator[tuple[int, float]]:
+def _generate_gauge() -> Iterator[tuple[int, float]]:
     source, level = random.Random(7), 400
     for time_ms in range(NOW_MS - limits.METRIC_WINDOW_MS, NOW_MS, MINUTE_MS):
         level += source.randint(-9, 9)
         yield time_ms, level / 10
 
 
-def _copies(replicator: InMemoryReplicator) -> Iterator[tuple[str, bytes]]:
-    """The rows of the one series that is there, for as many nodes as there may be series."""
+def _replicate_series(replicator: InMemoryReplicator) -> Iterator[tuple[str, bytes]]:
+    """Yield copies of the stored series' rows, up to the maximum number of series."""
     made = [
         (block_start_ms(k), unpack(row)) for k, row in replicator.machine.view().items("metrics")
     ]
@@ -71,7 +71,7 @@ def _copies(replicator: InMemoryReplicator) -> Iterator[tuple[str, bytes]]:
             yield block_key(series_key("cpu", labels), start_ms), pack({**fields, "labels": labels})
 
 
-def _median_ms(read: Callable[[], object]) -> float:
+def _measure_median_ms(read: Callable[[], object]) -> float:
     def once() -> float:
         start = time.perf_counter()
         read()

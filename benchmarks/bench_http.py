@@ -1,9 +1,10 @@
 """How the HTTP API of three nodes compares with etcd's JSON gateway.
 
-Both clusters run side by side, and each round asks one after the other: the same Python threads,
-plain HTTP on loopback, keep-alive connections to the leader, 256-byte values, fsync. Ours are asked
-with a token. The client's threads share the cores with all nodes, so only the ratios say something:
-each is the median over many short rounds, for a machine may change its speed within seconds.
+Both clusters run at the same time, and each round measures one after the other with the same Python
+threads: plain HTTP on loopback, keep-alive connections to the leader, 256-byte values and fsync.
+HeroCtl requests carry a token. Clients and nodes share the cores, so only the ratios are
+meaningful. Each is the median of many short rounds, because the machine's speed can change within
+seconds.
 """
 
 from __future__ import annotations
@@ -26,9 +27,9 @@ from benchmarks.report import Line, percentile, show
 from heroctl_core import Client
 
 ROUNDS: Final = 15
-CLIENTS: Final = {1: 100, 16: 20, 64: 8}  # writes of each
+CLIENTS: Final = {1: 100, 16: 20, 64: 8}  # Writes per client.
 TRANSACTIONS: Final = 10
-ROWS: Final = 100  # of one transaction; etcd takes at most 128
+ROWS: Final = 100  # Rows per transaction; etcd accepts at most 128.
 WATCHERS: Final = 1000
 CHANGES: Final = 10
 
@@ -56,31 +57,33 @@ LINES: Final = (
 
 
 def main(as_json: bool) -> int:
-    """Prints the figures of both sides; medians of ROUNDS rounds."""
+    """Print the figures of both sides; medians of ROUNDS rounds."""
     notes = []
     with ExitStack() as stack:
-        ours = _Ours(stack.enter_context(serving(3)))
+        ours = _HeroctlWriters(stack.enter_context(serving(3)))
         sides: dict[str, tuple[Callable[[], Put], Callable[[], Put]]] = {
             "": (ours.single, ours.transaction)
         }
         if etcd.program() is None:
             notes.append(etcd.MISSING)
         else:
-            theirs = _Theirs(stack.enter_context(etcd.running(3)))
+            theirs = _EtcdWriters(stack.enter_context(etcd.running(3)))
             sides["etcd"] = (theirs.single, theirs.transaction)
-        rounds = [_round(sides) for _ in range(ROUNDS)]
-        figures = medians(rounds) | _fan_out(ours)
+        rounds = [_measure_round(sides) for _ in range(ROUNDS)]
+        figures = medians(rounds) | _measure_fan_out(ours)
     if "etcd_rows_per_s" in figures:
         for key in (*(f"clients{clients}" for clients in CLIENTS), "rows"):
             figures[f"{key}_ratio"] = statistics.median(
-                each[f"{key}_per_s"] / each[f"etcd_{key}_per_s"] for each in rounds
+                item[f"{key}_per_s"] / item[f"etcd_{key}_per_s"] for item in rounds
             )
         figures["rows_gain"] = figures["rows_per_s"] / figures["etcd_clients1_per_s"]
     return show((__doc__ or "").partition("\n")[0], LINES, figures, as_json=as_json, notes=notes)
 
 
-def _round(sides: dict[str, tuple[Callable[[], Put], Callable[[], Put]]]) -> dict[str, float]:
-    """One round of every kind, the sides in turn."""
+def _measure_round(
+    sides: dict[str, tuple[Callable[[], Put], Callable[[], Put]]],
+) -> dict[str, float]:
+    """Run one round of every workload on each system."""
     figures: dict[str, float] = {}
     for side, (single, transaction) in sides.items():
         found: dict[str, float] = {}
@@ -93,8 +96,8 @@ def _round(sides: dict[str, tuple[Callable[[], Put], Callable[[], Put]]]) -> dic
     return figures
 
 
-class _Ours:
-    """Writers over TCP, with a token."""
+class _HeroctlWriters:
+    """HeroCtl writers that use TCP and a token."""
 
     def __init__(self, nodes: Serving) -> None:
         leader = nodes.leader()
@@ -125,16 +128,16 @@ class _Ours:
 
         def ask(method: str, path: str, body: bytes) -> None:
             connection.request(method, path, body, self.headers)
-            answer = connection.getresponse()
-            data = answer.read()
-            if answer.status != 200:
-                raise RuntimeError(f"the node answers {answer.status}: {data[:200]!r}")
+            response = connection.getresponse()
+            data = response.read()
+            if response.status != 200:
+                raise RuntimeError(f"the node returned {response.status}: {data[:200]!r}")
 
         return ask
 
 
-class _Theirs:
-    """The same over etcd's gateway."""
+class _EtcdWriters:
+    """Writers that use etcd's JSON gateway."""
 
     def __init__(self, cluster: etcd.Etcd) -> None:
         self._cluster = cluster
@@ -155,12 +158,12 @@ class _Theirs:
         return lambda name: connection.put_all((f"{name}-{i}", self._value) for i in range(ROWS))
 
 
-def _fan_out(ours: _Ours) -> dict[str, float]:
-    """From the begin of a write until each watcher has the change."""
+def _measure_fan_out(ours: _HeroctlWriters) -> dict[str, float]:
+    """Measure the time from the start of a write until each watcher receives it."""
     put = ours.single()
     host, _, port = ours.address.rpartition(":")
-    told = "".join(f"{name}: {value}\r\n" for name, value in ours.headers.items())
-    request = f"GET /v1/watch?prefix=jobs/watched HTTP/1.1\r\nHost: x\r\n{told}\r\n".encode()
+    output = "".join(f"{name}: {value}\r\n" for name, value in ours.headers.items())
+    request = f"GET /v1/watch?prefix=jobs/watched HTTP/1.1\r\nHost: x\r\n{output}\r\n".encode()
     with selectors.DefaultSelector() as waiting, ExitStack() as stack:
         for _ in range(WATCHERS):
             watcher = stack.enter_context(socket.create_connection((host, int(port)), timeout=30))
@@ -168,11 +171,11 @@ def _fan_out(ours: _Ours) -> dict[str, float]:
             while b"event: bookmark" not in watcher.recv(65536):
                 pass
             waiting.register(watcher, selectors.EVENT_READ)
-        taken = [seconds for _ in range(CHANGES) for seconds in _one_change(put, waiting)]
+        taken = [seconds for _ in range(CHANGES) for seconds in _time_one_change(put, waiting)]
     return {f"fan_out_p{p}_ms": percentile(taken, p / 100) * 1000 for p in (50, 99)}
 
 
-def _one_change(put: Put, waiting: selectors.BaseSelector) -> list[float]:
+def _time_one_change(put: Put, waiting: selectors.BaseSelector) -> list[float]:
     started = time.perf_counter()
     put("watched")
     seen: dict[Any, float] = {}

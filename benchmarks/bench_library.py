@@ -1,7 +1,7 @@
-"""How much a node costs the service that carries it: imports, first write, idle CPU, reads.
+"""How much an embedded node costs its host: imports, first write, idle CPU and reads.
 
-Each is measured in fresh processes. Idle CPU is that of the whole process while nobody calls it: of
-a node alone, and of the leader of three, which does most.
+Each figure comes from fresh processes. Idle CPU covers the whole process, for a single node and for
+the leader of three, which is the busiest member.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks.cluster import in_new_process, run_on_leader
+from benchmarks.cluster import run_in_new_process, run_on_leader
 from benchmarks.filled import job_name, small_spec
 from benchmarks.report import Line, show
 from heroctl_core.control_plane import ControlPlane
@@ -39,25 +39,27 @@ LINES: Final = (
 
 
 def main(as_json: bool) -> int:
-    """Prints the figures: medians, and of reads the best round."""
+    """Print the medians, and the best round for reads."""
     figures = {
-        "import_ms": _median(lambda: _import_ms("import heroctl_core")),
-        "import_plane_ms": _median(lambda: _import_ms("from heroctl_core import ControlPlane")),
+        "import_ms": _measure_median(lambda: _import_ms("import heroctl_core")),
+        "import_plane_ms": _measure_median(
+            lambda: _import_ms("from heroctl_core import ControlPlane")
+        ),
     }
     with tempfile.TemporaryDirectory(prefix="heroctl-bench-") as name:
         folder = Path(name)
-        writes = [in_new_process(_first_write_ms, folder / f"{i}") for i in range(ROUNDS)]
+        writes = [run_in_new_process(_first_write_ms, folder / f"{i}") for i in range(ROUNDS)]
         figures["first_write_ms"] = statistics.median(writes)
-        alone = in_new_process(_alone, folder / "alone")
+        alone = run_in_new_process(_measure_single_node, folder / "alone")
         figures |= {f"alone_{key}": value for key, value in alone.items()}
-        figures |= in_new_process(_reads, folder / "reads")
-    of_three = run_on_leader(_idle)
+        figures |= run_in_new_process(_measure_reads, folder / "reads")
+    of_three = run_on_leader(_measure_idle)
     figures |= {f"of_three_{key}": value for key, value in of_three.items()}
     return show((__doc__ or "").partition("\n")[0], LINES, figures, as_json=as_json)
 
 
-def _median(measure: Callable[[], float]) -> float:
-    """Without the first round, which only warms the file cache and the compiled bytecode."""
+def _measure_median(measure: Callable[[], float]) -> float:
+    """Return the median without the first round, which warms the file and bytecode caches."""
     return statistics.median([measure() for _ in range(ROUNDS + 1)][1:])
 
 
@@ -74,12 +76,12 @@ def _first_write_ms(folder: Path) -> float:
         return (time.perf_counter() - started) * 1000
 
 
-def _alone(folder: Path) -> dict[str, Any]:
+def _measure_single_node(folder: Path) -> dict[str, Any]:
     with ControlPlane.open(data_dir=folder) as plane:
-        return _idle(plane)
+        return _measure_idle(plane)
 
 
-def _idle(_plane: ControlPlane) -> dict[str, Any]:
+def _measure_idle(_plane: ControlPlane) -> dict[str, Any]:
     time.sleep(_SETTLE_S)
     before, began_s = resource.getrusage(resource.RUSAGE_SELF), time.perf_counter()
     time.sleep(_IDLE_S)
@@ -91,7 +93,7 @@ def _idle(_plane: ControlPlane) -> dict[str, Any]:
     }
 
 
-def _reads(folder: Path) -> dict[str, float]:
+def _measure_reads(folder: Path) -> dict[str, float]:
     names = [job_name(number) for number in range(JOBS)]
     with ControlPlane.open(data_dir=folder) as plane:
         jobs = plane.jobs
@@ -107,11 +109,14 @@ def _reads(folder: Path) -> dict[str, float]:
             for _ in plane.view().items("jobs"):
                 pass
 
-        return {"stale_reads_per_s": _best_rate(read), "rows_per_s": _best_rate(iterate)}
+        return {
+            "stale_reads_per_s": _measure_best_rate(read),
+            "rows_per_s": _measure_best_rate(iterate),
+        }
 
 
-def _best_rate(work: Callable[[], None]) -> float:
-    """Jobs a second in the best round: others take the core now and then."""
+def _measure_best_rate(work: Callable[[], None]) -> float:
+    """Return the jobs per second of the best round, to exclude other processes' load."""
     rates = []
     for _ in range(ROUNDS):
         started = time.perf_counter()

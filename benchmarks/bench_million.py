@@ -1,8 +1,8 @@
-"""How much a million rows cost one node: memory, start, the longest turn of the engine's loop.
+"""How much a million rows cost one node in memory, startup time and event-loop stalls.
 
-Jobs with values of 256 bytes in a dump, and 50 000 commands in the log behind it. A turn is what
-the engine's thread does between two looks at the network, without its waits for the disk; eight
-threads write meanwhile, and a log dump is written.
+A Raft snapshot holds jobs with 256-byte values, followed by 50,000 commands in the log. Event-loop
+iteration times exclude disk waits. They are measured while eight threads write, and while a Raft
+snapshot is written.
 """
 
 from __future__ import annotations
@@ -13,10 +13,10 @@ import time
 from pathlib import Path
 from typing import Final
 
-from benchmarks.bench_pause import log_dump
-from benchmarks.busy import VALUE, while_writing
-from benchmarks.cluster import free_addresses, in_new_process, wait_until_ready
-from benchmarks.filled import CLUSTER, NEARLY_FULL, fill_folders, job_name
+from benchmarks.bench_pause import force_raft_snapshot
+from benchmarks.busy import VALUE, measure_while_writing
+from benchmarks.cluster import free_addresses, run_in_new_process, wait_until_ready
+from benchmarks.filled import CLUSTER, NEARLY_FULL, fill_directories, job_name
 from benchmarks.load import pipelined
 from benchmarks.memory import resident_mb
 from benchmarks.report import Line, show
@@ -30,39 +30,41 @@ ROUNDS: Final = 3
 WRITERS: Final = 8
 BUSY_S: Final = 10.0
 LINES: Final = (
-    Line("ready_s", "start from dump and log, until the first write", "s", at_most=8),
+    Line("ready_s", "start from Raft snapshot and log to first write", "s", at_most=8),
     Line("row_bytes", "a row and its name, encoded", "B"),
     Line("memory_bytes", "memory for each row", "B"),
-    Line("memory_allowed", "  of what 1.5 x encoded + 400 B allow", "", at_most=1),
-    Line("turn_p99_ms", "a turn of the engine's loop, p99", "ms"),
-    Line("turn_max_ms", "the longest turn while eight threads write", "ms", at_most=20),
-    Line("dump_turn_max_ms", "the longest turn while a log dump is written", "ms", at_most=20),
+    Line("memory_allowed", "  relative to 1.5 x encoded size + 400 B", "", at_most=1),
+    Line("turn_p99_ms", "event-loop iteration, p99", "ms"),
+    Line("turn_max_ms", "longest iteration while eight threads write", "ms", at_most=20),
+    Line(
+        "dump_turn_max_ms", "longest iteration while a Raft snapshot is written", "ms", at_most=20
+    ),
 )
 
 
 def main(as_json: bool) -> int:
-    """Prints the figures: medians of ROUNDS fresh processes."""
+    """Print the figures: medians of ROUNDS fresh processes."""
     with tempfile.TemporaryDirectory(prefix="heroctl-bench-") as name:
         folder, key = Path(name), Path(name, "key")
         generate_key_file(key)
-        in_new_process(_fill, folder, key)
-        rounds = [in_new_process(_measured, folder / "node", key) for _ in range(ROUNDS)]
+        run_in_new_process(_fill, folder, key)
+        rounds = [run_in_new_process(_measure, folder / "node", key) for _ in range(ROUNDS)]
     figures = {key: statistics.median(r[key] for r in rounds) for key in rounds[0]}
     return show((__doc__ or "").partition("\n")[0], LINES, figures, as_json=as_json)
 
 
 def _fill(folder: Path, key: Path) -> None:
-    fill_folders({"node": folder / "node"}, {"node": ""}, key, NEARLY_FULL, small=True)
-    with ControlPlane.open(_config(folder / "node", key)) as plane:
+    fill_directories({"node": folder / "node"}, {"node": ""}, key, NEARLY_FULL, small=True)
+    with ControlPlane.open(_build_config(folder / "node", key)) as plane:
         wait_until_ready(plane)
         pipelined(plane, LOGGED, value=VALUE, name=job_name)
 
 
-def _measured(data_dir: Path, key: Path) -> dict[str, float]:
+def _measure(data_dir: Path, key: Path) -> dict[str, float]:
     empty_mb = resident_mb()
     started = time.perf_counter()
     let_threads_alternate()
-    with ControlPlane.open(_config(data_dir, key)) as plane:
+    with ControlPlane.open(_build_config(data_dir, key)) as plane:
         wait_until_ready(plane)
         plane.jobs.put(job_name(0), VALUE)
         figures = {"ready_s": time.perf_counter() - started}
@@ -76,14 +78,14 @@ def _measured(data_dir: Path, key: Path) -> dict[str, float]:
         figures["memory_allowed"] = figures["memory_bytes"] / (1.5 * size + 400)
         for name, work in (
             ("", lambda: time.sleep(BUSY_S)),
-            ("dump_", lambda: log_dump(plane)),
+            ("dump_", lambda: force_raft_snapshot(plane)),
         ):
-            busy, _ = while_writing(plane, NEARLY_FULL, work, threads=WRITERS)
+            busy, _ = measure_while_writing(plane, NEARLY_FULL, work, threads=WRITERS)
             figures |= {f"{name}{key}": busy[key] for key in ("turn_p99_ms", "turn_max_ms")}
     return figures
 
 
-def _config(data_dir: Path, key: Path) -> Config:
+def _build_config(data_dir: Path, key: Path) -> Config:
     return Config(
         cluster=Cluster(name=CLUSTER),
         node=Node(name="node", data_dir=data_dir),

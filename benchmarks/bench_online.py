@@ -1,7 +1,7 @@
-"""How long a write waits while an archive of a million rows replaces a running node's state.
+"""How long writes wait during an online restore of a million rows.
 
-One embedded node, its log on disk, and one thread that writes all the time. The archive is restored
-with `--online` into the nearly empty node, and then again in the place of its own million rows.
+One thread writes continuously to an embedded node with its log on disk. The archive is restored
+into the nearly empty node, and then again over the million rows.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from benchmarks.cluster import in_new_process
+from benchmarks.cluster import run_in_new_process
 from benchmarks.filled import NEARLY_FULL, job_name
 from benchmarks.report import Line, show
 from heroctl_core.backup.save import write_view
@@ -29,29 +29,29 @@ from heroctl_core.state.machine import StateMachine
 CLUSTER_ID: Final = "0" * 32
 LINES: Final = (
     Line("first_wait_ms", "into a nearly empty node: the longest write", "ms", at_most=500),
-    Line("again_wait_ms", "in the place of a million rows: the longest write", "ms", at_most=500),
-    Line("first_s", "into a nearly empty node: all of the restore", "s"),
-    Line("again_s", "in the place of a million rows: all of the restore", "s"),
+    Line("again_wait_ms", "replacing a million rows: the longest write", "ms", at_most=500),
+    Line("first_s", "into a nearly empty node: total restore time", "s"),
+    Line("again_s", "replacing a million rows: total restore time", "s"),
 )
 
 
 def main(as_json: bool) -> int:
-    """Prints the figures of one node."""
+    """Print the figures of one node."""
     with tempfile.TemporaryDirectory(prefix="heroctl-bench-") as name:
         folder = Path(name)
         generate_key_file(folder / "key")
-        in_new_process(make_archive, folder)
-        figures = in_new_process(_restore, folder)
+        run_in_new_process(make_archive, folder)
+        figures = run_in_new_process(_restore, folder)
     return show((__doc__ or "").partition("\n")[0], LINES, figures, as_json=as_json)
 
 
 def make_archive(folder: Path) -> None:
-    """Writes `folder`/archive: a million jobs of a cluster named bench, for `folder`/key."""
-    saved_machine(folder)
+    """Write `folder`/archive with a million jobs, encrypted with `folder`/key."""
+    build_and_save_machine(folder)
 
 
-def saved_machine(folder: Path) -> tuple[StateMachine, ManifestHeader]:
-    """What has these jobs, and what the archive says of itself."""
+def build_and_save_machine(folder: Path) -> tuple[StateMachine, ManifestHeader]:
+    """Write the archive, and return its state machine and manifest header."""
     spec = pack_canonical({"v": "x" * 200})
     stamp = {"created_ms": 1, "created_revision": 1, "modified_ms": 1, "revision": 1, "version": 1}
     row = pack(dict(sorted({**stamp, "labels": {}, "spec": spec}.items())))
@@ -71,7 +71,7 @@ def _restore(folder: Path) -> dict[str, float]:
     with ControlPlane.open(data_dir=folder / "node", key_file=folder / "key") as plane:
         for name in ("first", "again"):
             started = time.monotonic()
-            with _writing(plane) as waits:
+            with _time_background_writes(plane) as waits:
                 options = RestoreOptions(confirm_cluster=CLUSTER_ID)
                 plane.lifecycle.restore_online(folder / "archive", options, OPERATOR)
             figures[f"{name}_s"] = time.monotonic() - started
@@ -81,8 +81,8 @@ def _restore(folder: Path) -> dict[str, float]:
 
 
 @contextmanager
-def _writing(plane: ControlPlane) -> Iterator[list[float]]:
-    """The seconds of each write, one behind the other, until the block ends."""
+def _time_background_writes(plane: ControlPlane) -> Iterator[list[float]]:
+    """Write sequentially during the block, and yield the list of latencies in seconds."""
     waits: list[float] = []
     done = threading.Event()
 

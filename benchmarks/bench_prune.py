@@ -1,4 +1,4 @@
-"""How long retention takes to decide about 10 000 objects, without listing them."""
+"""How long it takes to plan retention for 10,000 objects, excluding the listing."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ LINES: Final = (Line("plan_s", "plan over 10 000 objects, median", "s", at_most=
 
 
 def main(as_json: bool) -> int:
-    """Prints the figure for one archive an hour, with every sort of period."""
+    """Print the time for hourly archives and a policy with every kind of period."""
     names = [
         build_archive_name(
             "prod", CLUSTER_ID, 1, OBJECTS - age, NOW_MS - age * DAY_MS // 24, "ab" * 32

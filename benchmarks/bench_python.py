@@ -1,7 +1,7 @@
-"""How much one embedded node does with this Python: CPU of a write, writers and readers in threads.
+"""How fast one embedded node is on this Python: CPU per write, threaded writes and reads.
 
-To compare two, run it with each: `PYTHON=/path/to/python HEROCTL_VENV=/some/folder scripts/bench
-python`. A write is on the disk, there is no network.
+To compare versions, run `PYTHON=/path/to/python HEROCTL_VENV=/some/directory scripts/bench python`
+with each. Writes go to disk, and there is no network.
 """
 
 from __future__ import annotations
@@ -24,64 +24,64 @@ from heroctl_core.interpreter import freeze_gc, let_threads_alternate
 
 ROUNDS: Final = 9
 PIPELINED: Final = 30_000
-WRITERS: Final = (32, 300)  # threads, and writes of each
+WRITERS: Final = (32, 300)  # Threads, and writes per thread.
 READS: Final = 100_000
 
 LINES: Final = (
     Line("pipelined_per_s", "pipelined, 2000 in flight", "commits/s"),
-    Line("pipelined_cpu_us", "  CPU of one", "us", at_most=25),
-    Line("one_core_cpu_us", "  the same when the process keeps to one core", "us", at_most=25),
+    Line("pipelined_cpu_us", "  CPU per commit", "us", at_most=25),
+    Line("one_core_cpu_us", "  CPU per commit, pinned to one core", "us", at_most=25),
     Line("writers_per_s", "32 blocking writers", "commits/s"),
-    Line("writers_cpu_us", "  CPU of one", "us"),
-    Line("writers_switches", "  times that a thread waits, for one", ""),
+    Line("writers_cpu_us", "  CPU per commit", "us"),
+    Line("writers_switches", "  context switches per commit", ""),
     Line("reads1_per_s", "stale reads, one thread", "/s"),
     Line("reads2_per_s", "stale reads, two threads together", "/s"),
 )
 
 
 def main(as_json: bool) -> int:
-    """Prints the figures; medians of ROUNDS rounds."""
+    """Print the figures; medians of ROUNDS rounds."""
     let_threads_alternate()
     with (
-        tempfile.TemporaryDirectory(prefix="heroctl-bench-") as folder,
-        ControlPlane.open(data_dir=folder) as plane,
+        tempfile.TemporaryDirectory(prefix="heroctl-bench-") as directory,
+        ControlPlane.open(data_dir=directory) as plane,
     ):
         freeze_gc()
-        figures = medians([_round(plane) for _ in range(ROUNDS)])
+        figures = medians([_measure_round(plane) for _ in range(ROUNDS)])
         keep_to_one_core()
-        figures["one_core_cpu_us"] = median(_pipelined(plane)[1] for _ in range(ROUNDS))
-    code = "plain Python" if codec.__file__.endswith(".py") else "machine code"
-    lock = "" if getattr(sys, "_is_gil_enabled", lambda: True)() else " without the global lock"
+        figures["one_core_cpu_us"] = median(_measure_pipelined(plane)[1] for _ in range(ROUNDS))
+    code = "pure Python" if codec.__file__.endswith(".py") else "compiled"
+    lock = "" if getattr(sys, "_is_gil_enabled", lambda: True)() else " without the GIL"
     notes = [f"Python {platform.python_version()}{lock}, {code}"]
     return show((__doc__ or "").partition("\n")[0], LINES, figures, as_json=as_json, notes=notes)
 
 
-def _round(plane: ControlPlane) -> dict[str, float]:
+def _measure_round(plane: ControlPlane) -> dict[str, float]:
     def connect() -> Put:
         return lambda name: plane.jobs.put(name, VALUE)
 
-    rate, cpu_us = _pipelined(plane)
+    rate, cpu_us = _measure_pipelined(plane)
     figures = {"pipelined_per_s": rate, "pipelined_cpu_us": cpu_us}
-    threads, each = WRITERS
-    cpu_s, switches = time.process_time(), _switches()
-    figures["writers_per_s"] = blocking(connect, threads, each)[f"clients{threads}_per_s"]
-    figures["writers_cpu_us"] = (time.process_time() - cpu_s) / (threads * each) * 1e6
-    figures["writers_switches"] = (_switches() - switches) / (threads * each)
-    return figures | {f"reads{n}_per_s": _reads(plane, n) for n in (1, 2)}
+    threads, item = WRITERS
+    cpu_s, switches = time.process_time(), _count_context_switches()
+    figures["writers_per_s"] = blocking(connect, threads, item)[f"clients{threads}_per_s"]
+    figures["writers_cpu_us"] = (time.process_time() - cpu_s) / (threads * item) * 1e6
+    figures["writers_switches"] = (_count_context_switches() - switches) / (threads * item)
+    return figures | {f"reads{n}_per_s": _measure_reads(plane, n) for n in (1, 2)}
 
 
-def _pipelined(plane: ControlPlane) -> tuple[float, float]:
-    """Commits a second, and microseconds of CPU for one."""
+def _measure_pipelined(plane: ControlPlane) -> tuple[float, float]:
+    """Return commits per second, and CPU microseconds per commit."""
     cpu_s = time.process_time()
     rate = pipelined(plane, PIPELINED)
     return rate, (time.process_time() - cpu_s) / PIPELINED * 1e6
 
 
-def _switches() -> int:
+def _count_context_switches() -> int:
     return resource.getrusage(resource.RUSAGE_SELF).ru_nvcsw
 
 
-def _reads(plane: ControlPlane, threads: int) -> float:
+def _measure_reads(plane: ControlPlane, threads: int) -> float:
     def read(number: int) -> None:
         name = f"job-{number}"
         for _ in range(READS // threads):

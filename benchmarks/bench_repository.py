@@ -97,7 +97,7 @@ def main(as_json: bool) -> int:
         run_minio(Path(name)) as store,
     ):
         buckets = [store.create_bucket(f"loss-{number}") for number in range(LOSS_ROUNDS)]
-        lost = [_measure_loss(Path(name, each.bucket), each) for each in buckets]
+        lost = [_measure_loss(Path(name, item.bucket), item) for item in buckets]
         figures = {"lost_max_s": max(lost), "lost_median_s": statistics.median(lost)}
         figures |= _measure_week(Path(name, "week"), store.create_bucket("week"))
     return show((__doc__ or "").partition("\n")[0], LINES, figures, as_json=as_json)
@@ -169,8 +169,10 @@ def _measure_week(directory: Path, bucket: S3Server) -> dict[str, float]:
 
 
 def _generate_history(directory: Path) -> tuple[list[str], dict[str, bytes]]:
-    """Write the snapshots to `directory`. Return the names of the segments before the last daily
-    one, and the later segments by name."""
+    """Write the snapshots to `directory`, and return the segments.
+
+    Segments before the last daily snapshot are only names; later ones map names to content.
+    """
     placeholders, segments = list[str](), dict[str, bytes]()
     key, machine = load_key_file(directory / "key"), StateMachine()
     replicator, journal = InMemoryReplicator(machine=machine), machine.ensure_journal()

@@ -1,9 +1,9 @@
-"""How long a snapshot of 100 000 jobs and 20 000 secrets takes, and how much memory beside it.
+"""How much time and memory a snapshot of 100,000 jobs and 20,000 secrets takes.
 
-Ours: ControlPlane.snapshot.save on one real node in its own process, encrypted, compressed, synced
-and read back in full; memory above the idle process, which has loaded the same rows. The other
-side: `etcdctl snapshot save` of one etcd with the same keys and values, neither compressed nor
-encrypted nor read back.
+ControlPlane.snapshot.save runs on one node in its own process, and encrypts, compresses, syncs and
+reads back the archive. Memory is relative to the idle process with the same rows. For comparison,
+`etcdctl snapshot save` saves the same keys and values from one etcd node, without compression,
+encryption or verification.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks import etcd
-from benchmarks.cluster import in_new_process, wait_until_ready
-from benchmarks.filled import CLUSTER, fill_folders, job_name, job_spec, secret_name
+from benchmarks.cluster import run_in_new_process, wait_until_ready
+from benchmarks.filled import CLUSTER, fill_directories, job_name, job_spec, secret_name
 from benchmarks.memory import peak_mb, reset_peak, resident_mb
 from benchmarks.report import Line, show
 from heroctl_core.base.codec import pack_canonical
@@ -41,22 +41,22 @@ LINES: Final = (
 
 
 def main(as_json: bool) -> int:
-    """Prints the figures of both sides."""
+    """Print the figures of both sides."""
     with tempfile.TemporaryDirectory(prefix="heroctl-bench-") as folder:
-        figures = _ours(Path(folder))
-    notes = ["ours is encrypted, compressed and read back; etcd's is none of these"]
+        figures = _measure_heroctl(Path(folder))
+    notes = ["HeroCtl encrypts, compresses and verifies its snapshot; etcd does not"]
     if etcd.program() is None:
         notes = [etcd.MISSING]
     else:
-        figures |= _theirs()
+        figures |= _measure_etcd()
     return show((__doc__ or "").partition("\n")[0], LINES, figures, as_json=as_json, notes=notes)
 
 
-def _ours(folder: Path) -> dict[str, float]:
+def _measure_heroctl(folder: Path) -> dict[str, float]:
     key = folder / "key"
     generate_key_file(key)
-    in_new_process(_fill, folder, key)
-    rounds = [in_new_process(_save, folder, key) for _ in range(PROCESSES)]
+    run_in_new_process(_fill, folder, key)
+    rounds = [run_in_new_process(_measure_saves, folder, key) for _ in range(PROCESSES)]
     saves = [save for times, *_ in rounds for save in times]
     return {
         "save_s": statistics.median(saves),
@@ -68,11 +68,11 @@ def _ours(folder: Path) -> dict[str, float]:
 
 
 def _fill(folder: Path, key: Path) -> None:
-    fill_folders({"node": folder / "node"}, {"node": ""}, key, JOBS, SECRETS)
+    fill_directories({"node": folder / "node"}, {"node": ""}, key, JOBS, SECRETS)
 
 
-def _save(folder: Path, key: Path) -> tuple[list[float], float, float, float]:
-    """Seconds of each save, megabytes above idle at the worst, idle, and of the archive."""
+def _measure_saves(folder: Path, key: Path) -> tuple[list[float], float, float, float]:
+    """Return the time of each save, and the extra, idle and archive sizes in megabytes."""
     config = Config(
         cluster=Cluster(name=CLUSTER),
         node=Node(name="node", data_dir=folder / "node"),
@@ -89,7 +89,7 @@ def _save(folder: Path, key: Path) -> tuple[list[float], float, float, float]:
         return times, peak_mb() - idle, idle, target.stat().st_size / 1e6
 
 
-def _theirs() -> dict[str, float]:
+def _measure_etcd() -> dict[str, float]:
     with etcd.running(1) as server, tempfile.TemporaryDirectory(prefix="etcd-bench-") as folder:
         connection = etcd.Connection(server.leader)
         connection.put_all(etcd_rows())
@@ -108,8 +108,8 @@ def _theirs() -> dict[str, float]:
 
 
 def etcd_rows() -> Iterator[tuple[str, bytes]]:
-    """Keys and values as long as our rows' names, specs and sealed values."""
+    """Yield etcd keys and values with the same sizes as HeroCtl's rows."""
     for number in range(JOBS):
         yield f"jobs/{job_name(number)}", pack_canonical(job_spec(number))
     for number in range(SECRETS):
-        yield f"secrets/{secret_name(number)}", bytes(85)  # as long as a sealed one
+        yield f"secrets/{secret_name(number)}", bytes(85)  # The size of a sealed secret.

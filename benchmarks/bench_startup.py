@@ -1,8 +1,8 @@
-"""How long a user waits: for --help, and for a full node to be ready.
+"""How long `--help` takes, and how long a loaded node takes to become ready.
 
-Whole processes where a user starts one, python's own start shown beside them. A node is ready when
-it has acknowledged a write, so has everything from before; its 100 000 jobs come from a dump, or
-from a log of as many commands without one.
+Commands are timed as whole processes, next to Python's own startup. A node is ready once it
+acknowledges a write, which implies that it has all earlier data. Its 100,000 jobs come either from
+a Raft snapshot or from as many commands in the log.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from concurrent.futures import Future
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks.cluster import in_new_process, wait_until_ready
-from benchmarks.filled import CLUSTER, fill_folders, job_name, small_spec
+from benchmarks.cluster import run_in_new_process, wait_until_ready
+from benchmarks.filled import CLUSTER, fill_directories, job_name, small_spec
 from benchmarks.report import Line, show
 from heroctl_core.config.model import Backup, Cluster, Config, Node
 from heroctl_core.control_plane import ControlPlane
@@ -31,21 +31,21 @@ _WINDOW: Final = 2000
 LINES: Final = (
     Line("help_ms", "heroctl --help, the whole process", "ms", at_most=150),
     Line("python_ms", "python itself (python -c pass)", "ms"),
-    Line("dump_ready_s", "a node with 100 000 jobs in a dump, first write", "s"),
+    Line("dump_ready_s", "a node with 100 000 jobs in a Raft snapshot, first write", "s"),
     Line("log_ready_s", "a node with 100 000 jobs in its log, first write", "s"),
 )
 
 
 def main(as_json: bool) -> int:
-    """Prints the figures: medians."""
-    figures = _processes()
+    """Print the figures: medians."""
+    figures = _time_processes()
     with tempfile.TemporaryDirectory(prefix="heroctl-bench-") as folder:
-        figures |= _nodes(Path(folder))
+        figures |= _time_nodes(Path(folder))
     return show((__doc__ or "").partition("\n")[0], LINES, figures, as_json=as_json)
 
 
-def _processes() -> dict[str, float]:
-    """Alternating, so that a busy moment of the machine hits all of them."""
+def _time_processes() -> dict[str, float]:
+    """Time the commands alternately, so that load on the machine affects all equally."""
     script = Path(sys.executable).with_name("heroctl")
     program = [str(script)] if script.exists() else [sys.executable, "-m", "heroctl_cli"]
     commands = {"help_ms": [*program, "--help"], "python_ms": [sys.executable, "-c", "pass"]}
@@ -59,15 +59,15 @@ def _processes() -> dict[str, float]:
     return {key: statistics.median(times[1:]) for key, times in found.items()}
 
 
-def _nodes(folder: Path) -> dict[str, float]:
+def _time_nodes(folder: Path) -> dict[str, float]:
     key = folder / "key"
     generate_key_file(key)
-    in_new_process(_fill_dump, folder, key)
-    in_new_process(_fill_log, folder, key)
+    run_in_new_process(_fill_dump, folder, key)
+    run_in_new_process(_fill_log, folder, key)
     rounds = [
         {
-            "dump_ready_s": in_new_process(_until_ready, folder / "dump", key),
-            "log_ready_s": in_new_process(_until_ready, folder / "log", key),
+            "dump_ready_s": run_in_new_process(_time_until_ready, folder / "dump", key),
+            "log_ready_s": run_in_new_process(_time_until_ready, folder / "log", key),
         }
         for _ in range(NODE_ROUNDS)
     ]
@@ -75,12 +75,12 @@ def _nodes(folder: Path) -> dict[str, float]:
 
 
 def _fill_dump(folder: Path, key: Path) -> None:
-    fill_folders({"node": folder / "dump"}, {"node": ""}, key, JOBS, small=True)
+    fill_directories({"node": folder / "dump"}, {"node": ""}, key, JOBS, small=True)
 
 
 def _fill_log(folder: Path, key: Path) -> None:
     waiting: deque[Future[Any]] = deque()
-    with ControlPlane.open(_config(folder / "log", key), bootstrap=True) as plane:
+    with ControlPlane.open(_build_config(folder / "log", key), bootstrap=True) as plane:
         wait_until_ready(plane)
         for number in range(JOBS):
             if len(waiting) >= _WINDOW:
@@ -91,12 +91,12 @@ def _fill_log(folder: Path, key: Path) -> None:
             waiting.popleft().result()
         assert plane.status().rows["jobs"] == JOBS
     dumps = list((folder / "log").glob("generations/*/dumps/*"))
-    assert not dumps, "the log was cut meanwhile: this would measure something else"
+    assert not dumps, "the log was compacted, which invalidates this measurement"
 
 
-def _until_ready(folder: Path, key: Path) -> float:
+def _time_until_ready(folder: Path, key: Path) -> float:
     started = time.perf_counter()
-    with ControlPlane.open(_config(folder, key)) as plane:
+    with ControlPlane.open(_build_config(folder, key)) as plane:
         wait_until_ready(plane)
         plane.jobs.put(job_name(0), {"image": "first"})
         taken = time.perf_counter() - started
@@ -104,7 +104,7 @@ def _until_ready(folder: Path, key: Path) -> float:
         return taken
 
 
-def _config(data_dir: Path, key: Path) -> Config:
+def _build_config(data_dir: Path, key: Path) -> Config:
     return Config(
         cluster=Cluster(name=CLUSTER),
         node=Node(name="node", data_dir=data_dir),

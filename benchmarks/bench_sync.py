@@ -1,9 +1,9 @@
-"""How long one turn's sync of the log takes under sustained load, on this disk.
+"""How long a log sync takes on this disk under sustained load.
 
-One log, as a leader fills it: in each turn one entry of 64 KiB and one fdatasync, at a steady 300
-turns a second (about what pipelined load gives), with a dump now and then, so that segments are
-made and removed all the time. The time is that of `Log.sync`, with everything that it does beside
-the fdatasync; the same fdatasync of the same bytes over preallocated ones stands below it.
+The log is filled as a leader fills it: one 64 KiB entry and one fdatasync per iteration, 300 times
+per second, which is about the pipelined rate. Periodic compaction keeps creating and deleting
+segments. The time covers all of `RaftLog.sync`, and is compared with a bare fdatasync of the same
+bytes in a preallocated file.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ from heroctl_core.raft.log.records import DumpRef
 ENTRY: Final = os.urandom(64 * KIB)
 TURNS: Final = 9_000
 TURN_S: Final = 1 / 300
-DUMP_EVERY: Final = 1_000  # turns: 62 MiB, as the engine does
+DUMP_EVERY: Final = 1_000  # Compact every 62 MiB, as the engine does.
 LINES: Final = (
-    Line("sync_p50_ms", "sync of one turn, p50", "ms"),
+    Line("sync_p50_ms", "one log sync, p50", "ms"),
     Line("sync_p99_ms", "p99", "ms"),
     Line("sync_p999_ms", "p99.9", "ms"),
     Line("sync_max_ms", "longest", "ms"),
@@ -38,23 +38,23 @@ LINES: Final = (
 
 
 def main(as_json: bool) -> int:
-    """Prints the figures of 30 s each."""
+    """Print the figures of two 30 s runs."""
     folder = Path(tempfile.mkdtemp(prefix="heroctl-sync-", dir=os.environ.get("HEROCTL_BENCH_DIR")))
     try:
-        figures = _figures("sync", _log_turns(folder / "log"))
-        figures |= _figures("bare", _bare_turns(folder / "bare"))
+        figures = _compute_percentiles("sync", _time_log_syncs(folder / "log"))
+        figures |= _compute_percentiles("bare", _time_bare_syncs(folder / "bare"))
     finally:
         shutil.rmtree(folder)
     question = (__doc__ or "").partition("\n")[0]
-    return show(question, LINES, figures, as_json=as_json, notes=[f"{TURNS} turns each"])
+    return show(question, LINES, figures, as_json=as_json, notes=[f"{TURNS} syncs each"])
 
 
-def _figures(name: str, times_s: list[float]) -> dict[str, float]:
+def _compute_percentiles(name: str, times_s: list[float]) -> dict[str, float]:
     shares = {"p50": 0.5, "p99": 0.99, "p999": 0.999, "max": 1.0}
     return {f"{name}_{key}_ms": percentile(times_s, at) * 1000 for key, at in shares.items()}
 
 
-def _log_turns(folder: Path) -> list[float]:
+def _time_log_syncs(folder: Path) -> list[float]:
     log = RaftLog.create(folder)
 
     def turn(number: int) -> None:
@@ -65,12 +65,12 @@ def _log_turns(folder: Path) -> list[float]:
             log.compact(DumpRef(log.last_index, 1, "0" * 64, "dump"), log.last_index - 100)
 
     try:
-        return _paced(turn)
+        return _time_at_steady_rate(turn)
     finally:
         log.close()
 
 
-def _bare_turns(path: Path) -> list[float]:
+def _time_bare_syncs(path: Path) -> list[float]:
     fd = os.open(path, os.O_RDWR | os.O_CREAT)
     os.posix_fallocate(fd, 0, SEGMENT_BYTES)
     os.pwrite(fd, bytes(SEGMENT_BYTES), 0)
@@ -82,12 +82,12 @@ def _bare_turns(path: Path) -> list[float]:
         os.fdatasync(fd)
 
     try:
-        return _paced(turn)
+        return _time_at_steady_rate(turn)
     finally:
         os.close(fd)
 
 
-def _paced(turn: Callable[[int], None]) -> list[float]:
+def _time_at_steady_rate(turn: Callable[[int], None]) -> list[float]:
     times_s: list[float] = []
     due_s = time.perf_counter()
     for number in range(TURNS):

@@ -1,8 +1,7 @@
-"""How long a copy takes to an S3 server, beside boto3's own upload of the same file.
+"""How long an upload to S3 takes, compared with boto3's own upload of the same file.
 
-Both over TLS to the same rclone on this machine: once as fast as it goes, once through a proxy that
-lets only so many bytes by, as a network does. Ours also sends a digest of each part, and could go
-on after a cut.
+Both use TLS to the same local rclone server, first through a proxy that limits bandwidth and then
+directly. HeroCtl also sends a digest of each part, and can resume after an interruption.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ ROUNDS: Final = 5
 LINES: Final = (
     Line("upload_s", "upload of 100 MB over 400 Mbit/s, median", "s"),
     Line("boto3_upload_s", "boto3: upload_file, median", "s"),
-    Line("ratio", "ours to boto3's", "times", at_most=1.15),
+    Line("ratio", "HeroCtl / boto3", "times", at_most=1.15),
     Line("loopback_s", "the same without a limit, median", "s"),
     Line("boto3_loopback_s", "boto3: upload_file, median", "s"),
     Line("extra_mb", "peak memory above idle while uploading", "MB", at_most=80),
@@ -41,11 +40,11 @@ LINES: Final = (
 
 
 def main(as_json: bool) -> int:
-    """Prints the figures of both sides."""
+    """Print the figures of both sides."""
     with tempfile.TemporaryDirectory(prefix="heroctl-bench-") as name:
         source = Path(name, "source")
         source.write_bytes(os.urandom(SIZE_BYTES))
-        with s3_server(Path(name)) as server, _network(server) as limited:
+        with s3_server(Path(name)) as server, _limit_bandwidth(server) as limited:
             slow, boto3_slow, extra_mb = _compare(limited, source)
             fast, boto3_fast, _ = _compare(server, source)
     figures = {
@@ -60,8 +59,8 @@ def main(as_json: bool) -> int:
 
 
 def _compare(server: S3Server, source: Path) -> tuple[float, float, float]:
-    """Median seconds of our upload and of boto3's, by turns, and megabytes that ours took."""
-    storage, plain = S3Storage(server.storage()), _plain(server)
+    """Return the median seconds of both uploads, and HeroCtl's extra memory in megabytes."""
+    storage, plain = S3Storage(server.storage()), _create_boto3_client(server)
     list(storage.list())  # loads boto3 and connects
     idle = resident_mb()
     reset_peak()
@@ -70,14 +69,14 @@ def _compare(server: S3Server, source: Path) -> tuple[float, float, float]:
     plain.upload_file(str(source), server.bucket, "prod/warm")
     ours, theirs = [], []
     for number in range(ROUNDS):
-        ours.append(_timed(lambda n=number: storage.put(f"ours-{n}", source, {})))
+        ours.append(_time_call(lambda n=number: storage.put(f"ours-{n}", source, {})))
         key = f"prod/theirs-{number}"
-        theirs.append(_timed(lambda k=key: plain.upload_file(str(source), server.bucket, k)))
+        theirs.append(_time_call(lambda k=key: plain.upload_file(str(source), server.bucket, k)))
     return statistics.median(ours), statistics.median(theirs), extra_mb
 
 
-def _plain(server: S3Server):  # type: ignore[no-untyped-def]
-    """boto3 with what it needs to work at all with a server that is not AWS."""
+def _create_boto3_client(server: S3Server):  # type: ignore[no-untyped-def]
+    """Create a boto3 client with the minimum settings for a server other than AWS."""
     return boto3.client(
         "s3",
         endpoint_url=server.endpoint_url,
@@ -92,15 +91,15 @@ def _plain(server: S3Server):  # type: ignore[no-untyped-def]
     )
 
 
-def _timed(call: Callable[[], object]) -> float:
+def _time_call(call: Callable[[], object]) -> float:
     started = time.perf_counter()
     call()
     return time.perf_counter() - started
 
 
 @contextmanager
-def _network(server: S3Server) -> Iterator[S3Server]:
-    """The way to `server` over which all connections together send NETWORK_BYTES_S."""
+def _limit_bandwidth(server: S3Server) -> Iterator[S3Server]:
+    """Yield `server` behind a proxy that limits total traffic to NETWORK_BYTES_S."""
     host, _, port = server.endpoint_url.removeprefix("https://").partition(":")
     loop = asyncio.new_event_loop()
     free_at = 0.0

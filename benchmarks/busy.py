@@ -1,7 +1,7 @@
-"""A node that is busy: threads that write without a break, and how long its engine's turns are.
+"""Keep a node busy with writer threads, and time its event-loop iterations.
 
-What is measured must not be disturbed by measuring: the times are in arrays, which Python's
-collector does not look through, and are sorted only when nobody writes any more.
+To avoid disturbing the measurement, times are stored in arrays, which the garbage collector does
+not scan, and are sorted only after the writers stop.
 """
 
 from __future__ import annotations
@@ -21,11 +21,14 @@ VALUE: Final = {"v": "y" * 250}
 _SETTLE_S: Final = 1.0
 
 
-def while_writing(
+def measure_while_writing(
     plane: ControlPlane, jobs: int, work: Callable[[], object], *, threads: int
 ) -> tuple[dict[str, float], array[float]]:
-    """Runs `work` while so many threads write jobs all over the state. The figures of the writes
-    that began meanwhile, and the seconds of each of the engine's turns."""
+    """Run `work` while `threads` threads update jobs across the state.
+
+    Return the figures of the writes that started meanwhile, and the seconds of each event-loop
+    iteration.
+    """
     is_over = False
 
     def write(number: int) -> tuple[array[float], array[float]]:
@@ -42,14 +45,14 @@ def while_writing(
         writers = [pool.submit(write, number) for number in range(threads)]
         try:
             time.sleep(_SETTLE_S)
-            with turns(plane) as taken:
+            with time_iterations(plane) as taken:
                 started = time.perf_counter()
                 work()
                 ended = time.perf_counter()
         finally:
             is_over = True
     writes = [zip(*writer.result(), strict=True) for writer in writers]
-    took = [took for each in writes for begun, took in each if started <= begun <= ended]
+    took = [took for item in writes for begun, took in item if started <= begun <= ended]
     return {
         "p50_ms": percentile(took, 0.5) * 1000,
         "p99_ms": percentile(took, 0.99) * 1000,
@@ -62,9 +65,8 @@ def while_writing(
 
 
 @contextmanager
-def turns(plane: ControlPlane) -> Iterator[array[float]]:
-    """The seconds of each turn of the engine's loop in the `with` block: what its thread does
-    between two looks at the network, without its waits for the disk."""
+def time_iterations(plane: ControlPlane) -> Iterator[array[float]]:
+    """Record the seconds of each event-loop iteration in the block, excluding disk waits."""
     node = plane._runtime.node
     assert node is not None
     disk, waited_s, taken, is_over = node.log._disk, 0.0, array("d"), False
@@ -74,7 +76,7 @@ def turns(plane: ControlPlane) -> Iterator[array[float]]:
         nonlocal waited_s
         waited_s, started = 0.0, time.perf_counter()
         due_s = whole_turn()
-        if not is_over:  # or some of its waits were not seen
+        if not is_over:  # Otherwise, some of its waits were not timed.
             taken.append(time.perf_counter() - started - waited_s)
         return due_s
 
@@ -88,7 +90,7 @@ def turns(plane: ControlPlane) -> Iterator[array[float]]:
 
         return run
 
-    waits = ("write", "sync_data", "create", "sync", "rename", "sync_folder")
+    waits = ("write", "sync_data", "create", "sync", "rename", "sync_directory")
     for name in waits:
         setattr(disk, name, timed(getattr(disk, name)))
     node.run_iteration = turn  # type: ignore[method-assign]

@@ -16,7 +16,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
-from benchmarks.filled import CLUSTER, fill_folders
+from benchmarks.filled import CLUSTER, fill_directories
 from heroctl_core import Client
 from heroctl_core.config.model import Api, Backup, Cluster, Config, Log, Node, Raft, Tls
 from heroctl_core.config.values import to_json_tree
@@ -32,7 +32,7 @@ Workload = Callable[[ControlPlane], dict[str, Any]]
 TIMEOUT_S: Final = 900
 
 
-def in_new_process(work: Callable[..., T], *arguments: Any) -> T:
+def run_in_new_process(work: Callable[..., T], *arguments: Any) -> T:
     """What `work` gave in a fresh Python process; a module's function, so that it can go there."""
     context = multiprocessing.get_context("spawn")
     with ProcessPoolExecutor(1, mp_context=context) as pool:
@@ -68,7 +68,7 @@ def run_on_leader(
     with tempfile.TemporaryDirectory(prefix="heroctl-bench-") as folder:
         configs = _configs(Path(folder), size, tls=tls, backup=backup)
         if rows:
-            in_new_process(
+            run_in_new_process(
                 _fill, [(c.node.name, c.node.data_dir, c.raft.listen) for c in configs],
                 Path(folder, "key"), rows,
             )  # fmt: skip
@@ -112,7 +112,7 @@ class Serving:
             (folder / f"{name}.yaml").write_text(dump(to_json_tree(quiet)))
 
     def start(self, *names: str) -> None:
-        """Starts the named nodes, or all."""
+        """Start the named nodes, or all."""
         for name in names or self.names:
             words = ["server", "--bootstrap", "--config", self.folder / f"{name}.yaml"]
             self._processes[name] = subprocess.Popen([sys.executable, "-m", "heroctl_cli", *words])
@@ -212,7 +212,7 @@ def _certificate(folder: Path, name: str) -> Tls:
 def _fill(nodes: list[tuple[str, Path, str]], key_file: Path, rows: int) -> None:
     folders = {name: path for name, path, _ in nodes}
     addresses = {name: address for name, _, address in nodes}
-    fill_folders(folders, addresses, key_file, rows, small=True)
+    fill_directories(folders, addresses, key_file, rows, small=True)
 
 
 def _node(config: Config, workload: Workload, results: Any, done: Any) -> None:

@@ -43,7 +43,7 @@ LINES: Final = (
     *(Line(f"json_{k}_mb", f"its memory, {n:,} jobs", "MB") for k, n in _SIZES.items()),
     *(Line(f"yaml_{k}_s", f"job list -o yaml, {n:,} jobs", "s") for k, n in _SIZES.items()),
     Line("graph_s", f"metrics graph of a day, {SERIES} series", "s"),
-    Line("prune_s", f"snapshot prune --yes, {COPIES:,} copies in a folder", "s"),
+    Line("prune_s", f"snapshot prune --yes, {COPIES:,} copies in a directory", "s"),
 )
 
 

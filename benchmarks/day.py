@@ -1,4 +1,4 @@
-"""A destination with a snapshot of a million rows, and the changes of a day that followed it."""
+"""Fill a destination with a snapshot of a million rows and a day of later changes."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
-from benchmarks.bench_online import saved_machine
+from benchmarks.bench_online import build_and_save_machine
 from benchmarks.filled import NEARLY_FULL, job_name, job_spec
 from heroctl_core.backup.continuous.segment_writer import build_segment, capture_changes
 from heroctl_core.backup.names import build_segment_name
@@ -30,9 +30,12 @@ DAY_S: Final = 24 * 3600
 
 
 def fill(folder: Path, storage: Storage, per_s: int) -> int:
-    """Stores both, with so many changes a second, for `folder`/key; the newest revision."""
+    """Store the snapshot and `per_s` changes per second, and return the last revision.
+
+    Both are encrypted with `folder`/key.
+    """
     key = load_key_file(folder / "key")
-    machine, head = saved_machine(folder)
+    machine, head = build_and_save_machine(folder)
     found = outline(folder / "archive")
     open_storage(storage).put(
         build_archive_record(found).name, folder / "archive", build_metadata(found)
@@ -47,8 +50,8 @@ def fill(folder: Path, storage: Storage, per_s: int) -> int:
             envelope = Envelope(os.urandom(16), now_ms, "bench", "local", put)
             outcome = machine.apply(encode(envelope), Stamp(1, now_ms))
             assert isinstance(outcome, Applied), outcome
-        piece = build_segment(capture_changes(replicator, journal, before))
-        own = replace(piece.head, cluster_id=head.cluster_id, lineage=head.lineage)
-        data = encode_segment(replace(piece, head=own), None, [key], lambda _: None)
+        segment = build_segment(capture_changes(replicator, journal, before))
+        own = replace(segment.head, cluster_id=head.cluster_id, lineage=head.lineage)
+        data = encode_segment(replace(segment, head=own), None, [key], lambda _: None)
         changes.put_bytes(build_segment_name(own, sha256(data).hexdigest()), data)
     return machine.revision

@@ -1,7 +1,7 @@
-"""Data folders that already hold a catalogue, made by real commands and loaded as a dump.
+"""Create data directories with a preloaded catalog, built by real commands.
 
-Filling a node with a million rows through its log takes minutes; a folder whose log begins with a
-dump is what a node has anyway after such a time.
+Writing a million rows through the log takes minutes. The state is therefore stored as a Raft
+snapshot, which a long-running node would have anyway.
 """
 
 from __future__ import annotations
@@ -28,23 +28,23 @@ from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Applied, Stamp
 
 CLUSTER: Final = "bench"
-NEARLY_FULL: Final = ROWS - 1000  # a million; the node needs room for metrics of its own
+NEARLY_FULL: Final = ROWS - 1000  # Leave room for the node's own metrics.
 _HOUR_MS: Final = 3600 * 1000
-_INDEX, _TERM = 2, 1  # where the log begins, behind the anchor of an empty one
+_INDEX, _TERM = 2, 1  # The log starts just after the anchor of an empty log.
 
 
 def job_name(number: int) -> str:
-    """The name of one job."""
+    """Return the name of the job with this number."""
     return f"team-{number % 50}.service-{number}"
 
 
 def secret_name(number: int) -> str:
-    """The name of one secret."""
+    """Return the name of the secret with this number."""
     return f"team-{number % 50}.password-{number}"
 
 
 def job_spec(number: int) -> dict[str, Any]:
-    """A spec as people write them, about 400 bytes; the same for the same number."""
+    """Return a realistic spec of about 400 bytes, determined by `number`."""
     rng = random.Random(number)
     return {
         "image": f"registry.example.org/team-{number % 50}/service-{number % 997}:"
@@ -64,16 +64,16 @@ def job_spec(number: int) -> dict[str, Any]:
 
 
 def small_spec(number: int) -> dict[str, Any]:
-    """A spec of 256 bytes, half of which no compressor can make smaller."""
+    """Return a 256-byte spec, half of which is incompressible."""
     return {"v": random.Random(number).randbytes(62).hex() + "x" * 126}
 
 
-def filled_machine(
+def build_filled_machine(
     key_file: Path, jobs: int, secrets: int, series: int = 0, *, small: bool = False
 ) -> StateMachine:
-    """A machine that has applied the commands of so many jobs, secrets and series of metrics."""
+    """Return a state machine with the given numbers of jobs, secrets and metric series."""
     machine = StateMachine()
-    apply = _Applying(machine)
+    apply = _CommandApplier(machine)
     if secrets:
         keyring = Keyring.create()
         apply(PutKeyring(keyring.wrap(load_key_file(key_file)), None))
@@ -85,15 +85,15 @@ def filled_machine(
         spec = small_spec(number) if small else job_spec(number)
         apply(PutJob(job_name(number), pack_canonical(spec), {"team": f"t{number % 50}"}, None))
     for number in range(series):
-        for hours in _gauge_by_hour(number):
+        for hours in _generate_gauge_hours(number):
             apply(AppendMetrics([["cpu", {"node": str(number)}, hours]]))
     return machine
 
 
-def _gauge_by_hour(number: int) -> Iterator[list[list[float]]]:
-    """Seven days of a slowly changing value, a sample a minute."""
+def _generate_gauge_hours(number: int) -> Iterator[list[list[float]]]:
+    """Yield seven days of a slowly changing value, one hour of samples at a time."""
     rng, level = random.Random(number), 400
-    end_ms = (time.time_ns() // 1_000_000 // _HOUR_MS - 25) * _HOUR_MS  # a day ago, as all rows
+    end_ms = (time.time_ns() // 1_000_000 // _HOUR_MS - 25) * _HOUR_MS  # A day ago, like all rows.
     for start_ms in range(end_ms - 167 * _HOUR_MS, end_ms, _HOUR_MS):
         hour: list[list[float]] = []
         for time_ms in range(start_ms, start_ms + _HOUR_MS, _HOUR_MS // 60):
@@ -102,7 +102,7 @@ def _gauge_by_hour(number: int) -> Iterator[list[list[float]]]:
         yield hour
 
 
-class _Applying:
+class _CommandApplier:
     def __init__(self, machine: StateMachine) -> None:
         self._machine = machine
         self._start_ms = time.time_ns() // 1_000_000 - 24 * 3600 * 1000
@@ -115,7 +115,7 @@ class _Applying:
         assert isinstance(outcome, Applied), outcome
 
 
-def fill_folders(
+def fill_directories(
     folders: Mapping[str, Path],
     addresses: Mapping[str, str],
     key_file: Path,
@@ -125,8 +125,8 @@ def fill_folders(
     *,
     small: bool = False,
 ) -> None:
-    """Makes a cluster of the named nodes whose logs begin with a dump of so many rows."""
-    machine = filled_machine(key_file, jobs, secrets, series, small=small)
+    """Create a cluster's data directories, with the rows in an initial Raft snapshot."""
+    machine = build_filled_machine(key_file, jobs, secrets, series, small=small)
     opened = {
         name: DataDirectory.open(path, node_name=name, cluster_name=CLUSTER)
         for name, path in folders.items()
@@ -141,18 +141,18 @@ def fill_folders(
         term=_TERM,
         configuration=header.members.encode(),
         state=machine.dump(),
-        pause=_never,
+        pause=_skip_pause,
     )
-    for folder in opened.values():
-        if folder is not first:
-            folder.adopt_generation(header.to_value())
+    for directory in opened.values():
+        if directory is not first:
+            directory.adopt_generation(header.to_value())
             written = first.generation_directory / "dumps" / ref.name
-            shutil.copy(written, folder.generation_directory / "dumps" / ref.name)
-        shutil.rmtree(folder.generation_directory / "log")
-        log = folder.generation_directory / "log"
+            shutil.copy(written, directory.generation_directory / "dumps" / ref.name)
+        shutil.rmtree(directory.generation_directory / "log")
+        log = directory.generation_directory / "log"
         RaftLog.create(log, anchor_index=_INDEX, anchor_term=_TERM, dump=ref).close()
-        folder.close()
+        directory.close()
 
 
-def _never() -> None:
-    """No pause: nobody else runs."""
+def _skip_pause() -> None:
+    """Do nothing, because there is no other thread to yield to."""

@@ -1,7 +1,7 @@
-"""Starts a node on a folder and writes a job: `python -m benchmarks.first_write DATA_DIR KEY_FILE`.
+"""Start a node and write a job: `python -m benchmarks.first_write DATA_DIR KEY_FILE`.
 
-Prints when the write was acknowledged, by the clock that all processes share, and the rows of each
-kind. A process of its own that imports nothing else: its start is part of what is measured.
+It prints the system-wide monotonic time of the acknowledgment, and the row counts. The module
+imports nothing else, because its startup is part of the measurement.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from heroctl_core.control_plane import ControlPlane
 
 
 def main() -> None:
-    """The arguments are those of the command line."""
+    """Run with the data directory and key file from the command line."""
     data_dir, key = map(Path, sys.argv[1:])
     config = Config(
         cluster=Cluster(name="bench"),

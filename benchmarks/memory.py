@@ -1,4 +1,4 @@
-"""How much memory a process holds, as the kernel counts it; Linux only."""
+"""Read a process's memory use from the Linux kernel."""
 
 from __future__ import annotations
 
@@ -10,32 +10,32 @@ from pathlib import Path
 
 
 def resident_mb(pid: int | str = "self") -> float:
-    """Megabytes (10^6) that are in memory now."""
-    return _field(pid, "VmRSS")
+    """Return the current resident memory in megabytes (10^6 bytes)."""
+    return _read_status_mb(pid, "VmRSS")
 
 
 def peak_mb(pid: int | str = "self") -> float:
-    """The most megabytes since the start of the process, or since `reset_peak`."""
-    return _field(pid, "VmHWM")
+    """Return the peak megabytes since the process started or `reset_peak` was called."""
+    return _read_status_mb(pid, "VmHWM")
 
 
-def peak_of(command: Sequence[str | Path]) -> float:
-    """The most megabytes that a command held, which has to succeed."""
-    with tempfile.TemporaryFile() as told:
-        process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=told)
+def measure_peak_mb(command: Sequence[str | Path]) -> float:
+    """Run a command, which must succeed, and return its peak memory in megabytes."""
+    with tempfile.TemporaryFile() as output:
+        process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=output)
         _, status, usage = os.wait4(process.pid, 0)
         process.returncode = os.waitstatus_to_exitcode(status)
-        told.seek(0)
-        assert process.returncode == 0, told.read().decode()
+        output.seek(0)
+        assert process.returncode == 0, output.read().decode()
     return usage.ru_maxrss * 1024 / 1e6
 
 
 def reset_peak(pid: int | str = "self") -> None:
-    """The peak counts anew from here (proc(5), clear_refs)."""
+    """Reset the peak memory counter (see clear_refs in proc(5))."""
     Path(f"/proc/{pid}/clear_refs").write_text("5")
 
 
-def _field(pid: int | str, name: str) -> float:
+def _read_status_mb(pid: int | str, name: str) -> float:
     for line in Path(f"/proc/{pid}/status").read_text().splitlines():
         key, _, value = line.partition(":")
         if key == name:

@@ -1,4 +1,4 @@
-"""Prints figures beside the goals that they have to reach, as text or as one JSON object."""
+"""Print figures next to their goals, as text or as one JSON object."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import Any
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """One figure: its key, what it is, its unit, and a goal that it must stay below or above."""
+    """A figure's key, label, unit and optional upper or lower goal."""
 
     key: str
     text: str
@@ -29,28 +29,29 @@ def show(
     as_json: bool,
     notes: Iterable[str] = (),
 ) -> int:
-    """Prints the figures that have a line; the exit code is 0, for a missed goal is no failure."""
+    """Print the figures listed in `lines`. Return 0, even if a goal is missed."""
     notes = list(notes)
     figures = {line.key: figures[line.key] for line in lines if line.key in figures}
     if as_json:
-        print(json.dumps(_tree(question, lines, figures, notes), indent=2))
+        print(json.dumps(_build_json(question, lines, figures, notes), indent=2))
         return 0
     print(question)
     for line in lines:
         if line.key in figures:
             value = figures[line.key]
-            print(f"  {line.text:<52} {_number(value):>10} {line.unit:<9} {_goal(line, value)}")
+            number, goal = _format_number(value), _format_goal(line, value)
+            print(f"  {line.text:<52} {number:>10} {line.unit:<9} {goal}")
     for note in notes:
         print(f"  note: {note}")
     return 0
 
 
 def percentile(values: Sequence[float], share: float) -> float:
-    """The value below which `share` of the values lie."""
+    """Return the value below which `share` of the values lie."""
     return sorted(values)[min(len(values) - 1, int(len(values) * share))]
 
 
-def _tree(
+def _build_json(
     question: str, lines: Sequence[Line], figures: Mapping[str, float], notes: list[str]
 ) -> dict[str, Any]:
     goals = {line.key: line for line in lines}
@@ -71,17 +72,17 @@ def _tree(
     return {"question": question, "machine": machine, "figures": shown, "notes": notes}
 
 
-def _number(value: float) -> str:
+def _format_number(value: float) -> str:
     if value >= 1000:
         return f"{value:,.0f}"
     return f"{value:.1f}" if value >= 10 else f"{value:.2f}"
 
 
-def _goal(line: Line, value: float) -> str:
+def _format_goal(line: Line, value: float) -> str:
     if line.at_most is not None:
-        is_reached, words = value <= line.at_most, f"at most {line.at_most:g}"
+        is_reached, arguments = value <= line.at_most, f"at most {line.at_most:g}"
     elif line.at_least is not None:
-        is_reached, words = value >= line.at_least, f"at least {line.at_least:,g}"
+        is_reached, arguments = value >= line.at_least, f"at least {line.at_least:,g}"
     else:
         return ""
-    return f"goal {words}: {'reached' if is_reached else 'missed'}"
+    return f"goal {arguments}: {'reached' if is_reached else 'missed'}"

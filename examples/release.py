@@ -1,4 +1,4 @@
-"""Brings another image to a job: python3 release.py web shop/web:3"""
+"""Update the image of a job: python3 release.py web shop/web:3"""
 
 import sys
 

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Makes heroctl_core/client/blocking from heroctl_core/client/aio: the same calls without async.
+"""Generate heroctl_core/client/blocking from heroctl_core/client/aio by removing async.
 
-What differs in more than words is in the modules of OWN, which each of the two has for itself. Run
-it after every change there; a test compares.
+The modules in HANDWRITTEN differ by more than keywords, so each package has its own. Run this
+script after every change in aio/; a test checks that the result is current.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Final
 
 CLIENT: Final = Path(__file__).resolve().parents[1] / "heroctl_core" / "client"
-OWN: Final = ("backend.py", "coordination.py")
-WORDS: Final = {
+HANDWRITTEN: Final = ("backend.py", "coordination.py")
+REPLACEMENTS: Final = {
     r"async (def|for|with) ": r"\1 ",
     r"\bawait ": "",
     r"\bAwaitable\[(\w+)\]": r"\1",
@@ -28,31 +28,33 @@ WORDS: Final = {
 }
 
 
-def blocking(source: str, name: str) -> str:
-    """The module without async."""
-    for pattern, word in WORDS.items():
-        source = re.sub(pattern, word, source)
+def convert_to_blocking(source: str, name: str) -> str:
+    """Convert the source of an async module to its blocking equivalent."""
+    for pattern, replacement in REPLACEMENTS.items():
+        source = re.sub(pattern, replacement, source)
     return f"# Made by scripts/make_blocking.py of aio/{name}\n{source}"
 
 
-def made() -> dict[Path, str]:
-    """Each module of the blocking client, as it must be."""
+def generate_modules() -> dict[Path, str]:
+    """Return the expected text of each generated module, by path."""
     texts = {
-        CLIENT / "blocking" / path.name: blocking(path.read_text(encoding="utf-8"), path.name)
+        CLIENT / "blocking" / path.name: convert_to_blocking(
+            path.read_text(encoding="utf-8"), path.name
+        )
         for path in sorted((CLIENT / "aio").glob("*.py"))
-        if path.name not in OWN
+        if path.name not in HANDWRITTEN
     }
-    return {path: _formatted(text, path) for path, text in texts.items()}
+    return {path: _format_source(text, path) for path, text in texts.items()}
 
 
-def _formatted(text: str, path: Path) -> str:
+def _format_source(text: str, path: Path) -> str:
     ruff = Path(sys.executable).with_name("ruff")
-    for order in (["check", "--select", "I", "--fix-only", "--quiet"], ["format"]):
-        command = [str(ruff), *order, "--stdin-filename", str(path), "-"]
+    for arguments in (["check", "--select", "I", "--fix-only", "--quiet"], ["format"]):
+        command = [str(ruff), *arguments, "--stdin-filename", str(path), "-"]
         text = subprocess.run(command, input=text, text=True, stdout=-1, check=True).stdout
     return text
 
 
 if __name__ == "__main__":
-    for path, text in made().items():
+    for path, text in generate_modules().items():
         path.write_text(text, encoding="utf-8")

@@ -1,8 +1,8 @@
-"""Prints seven days of metric history as documents for `heroctl metrics put -f -`.
+"""Print seven days of metric history as documents for `heroctl metrics put -f -`.
 
-Twelve series of the example catalogue, one sample a minute. The same end gives the same text, to
-the byte: the wave of day and night and the noise on it depend on the minute only. One document is
-one day of one series, as one line of JSON.
+There are twelve series for the example catalog, with one sample per minute. The same end time gives
+identical output, because the daily cycle and the noise depend only on the minute. Each document is
+one line of JSON with one day of one series.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ DAYS = 7
 
 @dataclass(frozen=True, slots=True)
 class Series:
-    """One series: its mean, how far day and night pull it from there, and the size of its noise."""
+    """A synthetic series with a mean, a daily amplitude (`swing`) and a noise level."""
 
     name: str
     labels: dict[str, str]
@@ -30,8 +30,8 @@ class Series:
     swing: float
     noise: float
 
-    def value(self, minute: int) -> float:
-        """The sample at a minute since 1970, never below zero, with two decimals at most."""
+    def compute_sample(self, minute: int) -> float:
+        """Return the non-negative sample for a minute since 1970, rounded to two decimals."""
         hours = (minute % MINUTES_A_DAY) / 60
         wave = math.sin((hours - 8) / 24 * 2 * math.pi)
         digest = sha256(f"{self.name} {self.labels} {minute}".encode()).digest()
@@ -55,8 +55,8 @@ SERIES = (
 )
 
 
-def documents(end: datetime, days: int = DAYS) -> Iterator[dict[str, object]]:
-    """The documents of all series, oldest day first; the last sample is a minute before `end`."""
+def generate_documents(end: datetime, days: int = DAYS) -> Iterator[dict[str, object]]:
+    """Yield the documents of all series, oldest day first, up to a minute before `end`."""
     first = end - timedelta(days=days)
     for day in range(days):
         start = first + timedelta(days=day)
@@ -68,25 +68,28 @@ def documents(end: datetime, days: int = DAYS) -> Iterator[dict[str, object]]:
                 "labels": series.labels,
                 "start": start.strftime("%Y-%m-%dT%H:%M:%SZ"),
                 "step_s": 60,
-                "values": [series.value(minute + i) for i in range(MINUTES_A_DAY)],
+                "values": [series.compute_sample(minute + i) for i in range(MINUTES_A_DAY)],
             }
 
 
-def _end(text: str) -> datetime:
+def _parse_end_time(text: str) -> datetime:
     moment = datetime.fromisoformat(text)
     if moment.tzinfo is None:
-        raise argparse.ArgumentTypeError("say the time zone, as in 2026-04-26T03:00:00Z")
+        raise argparse.ArgumentTypeError("include the time zone, as in 2026-04-26T03:00:00Z")
     return moment.astimezone(UTC).replace(second=0, microsecond=0)
 
 
 def main() -> int:
-    """The exit code; the documents go to stdout, separated as YAML separates documents."""
-    parser = argparse.ArgumentParser(description="prints seven days of metric history")
+    """Print the documents to stdout as a YAML stream, and return the exit code."""
+    parser = argparse.ArgumentParser(description="Print seven days of metric history.")
     parser.add_argument(
-        "--end", type=_end, metavar="TIME", help="the end of the seven days (default: now)"
+        "--end",
+        type=_parse_end_time,
+        metavar="TIME",
+        help="the end of the seven days (default: now)",
     )
-    end = parser.parse_args().end or _end(datetime.now(UTC).isoformat())
-    for document in documents(end):
+    end = parser.parse_args().end or _parse_end_time(datetime.now(UTC).isoformat())
+    for document in generate_documents(end):
         sys.stdout.write(f"---\n{json.dumps(document, separators=(', ', ': '))}\n")
     return 0
 

@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""Writes what is made from the code: docs/reference/ and the sample of server.yaml.
+"""Generate docs/reference/ and the sample server.yaml from the code.
 
-It writes nothing while the code lacks a public name that docs/reference/surface.txt has.
+Nothing is written if the code lacks a public name that docs/reference/surface.txt lists.
 
-scripts/make_reference.py            writes the files
-scripts/make_reference.py --check    names those that are out of date, and exits with 1
+scripts/make_reference.py            write the files
+scripts/make_reference.py --check    list the outdated files, and exit with 1 if there are any
 """
 
 from __future__ import annotations
@@ -32,13 +32,15 @@ from heroctl_core.server.routes import ROUTES
 ROOT: Final = Path(__file__).resolve().parents[1]
 WIDTH: Final = 100
 SURFACE: Final = "docs/reference/surface.txt"
-MADE: Final = "<!-- Made by scripts/make_reference.py: change the code, not this page. -->"
+GENERATED_NOTE: Final = (
+    "<!-- Made by scripts/make_reference.py: change the code, not this page. -->"
+)
 
-# What a new installation says itself; every other key stands there as a comment.
-SAID: Final = {"cluster", "cluster.name", "backup", "backup.encryption_key_file"}
+# The keys that a new installation sets. All other keys are commented out in the sample.
+ACTIVE_KEYS: Final = {"cluster", "cluster.name", "backup", "backup.encryption_key_file"}
 LISTS: Final = {"alerts"}
-TIME: Final = re.compile(r"(start: |expires: )\S+")  # in examples, which --help makes for today
-NAMED: Final = {"clusters": "staging-cluster"}
+TIME: Final = re.compile(r"(start: |expires: )\S+")  # The --help examples use today's date.
+EXAMPLE_NAMES: Final = {"clusters": "staging-cluster"}
 
 SAMPLE_HEAD: Final = """\
 # The configuration of one HeroCtl node. Every key is listed with its default or an example. To set
@@ -65,7 +67,7 @@ def list_restart_keys() -> str:
 
 CONFIGURATION_HEAD: Final = f"""\
 # server.yaml
-{MADE}
+{GENERATED_NOTE}
 
 `/etc/heroctl/server.yaml`, or the file that `--config` or `HEROCTL_CONFIG` names.
 [examples/deploy/server.yaml](../../examples/deploy/server.yaml) lists all keys in one file.
@@ -87,7 +89,7 @@ Run scripts/make_reference.py instead. Each entry is a prefix, and `?` marks the
 '''
 API_HEAD: Final = f"""\
 # HTTP API operations
-{MADE}
+{GENERATED_NOTE}
 
 [http.md](http.md) explains requests, tokens and errors. Every node serves the full description,
 with all schemas, in OpenAPI 3.1 at `/v1/openapi.json`. A request marked ○ needs no token. Required
@@ -97,9 +99,9 @@ its [`Idempotency-Key`](http.md#idempotent-retries).
 
 COMMANDS_HEAD: Final = f"""\
 # Commands
-{MADE}
+{GENERATED_NOTE}
 
-What `--help` says of every command. [Exit codes](errors.md#exit-codes) have a table.
+The `--help` text of every command. See also the [exit codes](errors.md#exit-codes).
 """
 
 
@@ -112,19 +114,19 @@ def format_sample_value(key: Key) -> str:
     return str(default) if plain else json.dumps(default)
 
 
-def sample() -> str:
+def render_sample_config() -> str:
     """Render examples/deploy/server.yaml."""
     lines = [SAMPLE_HEAD]
     for key, declared in KEYS.items():
         *outer, name = key.split(".")
-        depth = len(outer) + sum(block in NAMED for block in outer)
+        depth = len(outer) + sum(block in EXAMPLE_NAMES for block in outer)
         item = outer and outer[-1] in LISTS
         first = item and name == "type"
         indent = "  " * depth + ("- " if first else "  " if item else "")
         text = f"{indent}{name}:" + (
             "" if declared.is_block else f" {format_sample_value(declared)}"
         )
-        mark = "" if key in SAID else "#"
+        mark = "" if key in ACTIVE_KEYS else "#"
         if not outer:
             lines.append("")
         comment = f"##{' ' * len(indent)} "
@@ -133,8 +135,8 @@ def sample() -> str:
             description, WIDTH, initial_indent=comment, subsequent_indent=comment
         )
         lines.append(mark + text)
-        if key in NAMED:
-            lines.append(f"{mark}  {NAMED[key]}:")
+        if key in EXAMPLE_NAMES:
+            lines.append(f"{mark}  {EXAMPLE_NAMES[key]}:")
     return "\n".join(lines).replace("\n\n\n", "\n\n") + "\n"
 
 
@@ -147,7 +149,7 @@ def describe_allowed(key: Key) -> str:
     return "`true`, `false`" if key.type is bool else ""
 
 
-def configuration() -> str:
+def render_configuration() -> str:
     """Render docs/reference/configuration.md."""
     lines = [CONFIGURATION_HEAD]
     for block in (name for name in KEYS if "." not in name):
@@ -176,10 +178,10 @@ def row(name: str, key: Key) -> str:
     return "".join(f"| {cell} " if cell else "| " for cell in cells) + "|"
 
 
-def helps(command: click.Command, context: click.Context) -> Iterator[tuple[str, str]]:
-    """The words and the help of a command, and of every command in a group."""
+def iter_help_texts(command: click.Command, context: click.Context) -> Iterator[tuple[str, str]]:
+    """Yield the full name and help text of a command and all its subcommands."""
     if not isinstance(command, click.Group) or any(
-        isinstance(each, click.Argument) for each in command.params
+        isinstance(parameter, click.Argument) for parameter in command.params
     ):
         yield context.command_path, command.get_help(context)
     if not isinstance(command, click.Group):
@@ -187,24 +189,25 @@ def helps(command: click.Command, context: click.Context) -> Iterator[tuple[str,
     for name in command.list_commands(context):
         inner = command.get_command(context, name)
         assert inner is not None
-        yield from helps(inner, click.Context(inner, info_name=name, parent=context))
+        yield from iter_help_texts(inner, click.Context(inner, info_name=name, parent=context))
 
 
-def commands() -> str:
-    """docs/reference/commands.md."""
+def render_commands() -> str:
+    """Render docs/reference/commands.md."""
     top = click.Context(heroctl, info_name="heroctl", terminal_width=WIDTH, max_content_width=WIDTH)
-    told = (
-        (words, TIME.sub(r"\1YYYY-MM-DDThh:mm:ssZ", text)) for words, text in helps(heroctl, top)
+    texts = (
+        (path, TIME.sub(r"\1YYYY-MM-DDThh:mm:ssZ", text))
+        for path, text in iter_help_texts(heroctl, top)
     )
-    pages = [f"## {words}\n```text\n{text}\n```\n" for words, text in told]
+    pages = [f"## {path}\n```text\n{text}\n```\n" for path, text in texts]
     return "\n".join([COMMANDS_HEAD, *pages])
 
 
-def api() -> str:
+def render_api() -> str:
     """Render docs/reference/api.md."""
     lines = [
         API_HEAD,
-        "| Request | What it does | Query | Body | Headers | Retry |",
+        "| Request | Description | Query | Body | Headers | Retry |",
         "|---" * 6 + "|",
     ]
     for route in ROUTES:
@@ -257,46 +260,46 @@ def render_request_rules() -> str:
     )
 
 
-def python() -> str:
-    """docs/reference/python.md."""
-    return f"# Python API\n{MADE}\n\n{python_page()}\n"
+def render_python() -> str:
+    """Render docs/reference/python.md."""
+    return f"# Python API\n{GENERATED_NOTE}\n\n{python_page()}\n"
 
 
-def public_names() -> str:
-    """docs/reference/surface.txt."""
+def render_public_names() -> str:
+    """Render docs/reference/surface.txt."""
     return "\n".join([*surface(), ""])
 
 
 FILES: Final = {
     "heroctl_core/client/request_rules.py": render_request_rules,
-    SURFACE: public_names,
-    "docs/reference/api.md": api,
-    "docs/reference/commands.md": commands,
-    "docs/reference/configuration.md": configuration,
-    "docs/reference/python.md": python,
-    "examples/deploy/server.yaml": sample,
+    SURFACE: render_public_names,
+    "docs/reference/api.md": render_api,
+    "docs/reference/commands.md": render_commands,
+    "docs/reference/configuration.md": render_configuration,
+    "docs/reference/python.md": render_python,
+    "examples/deploy/server.yaml": render_sample_config,
 }
 
 
 def main(arguments: list[str]) -> int:
-    """1 when a public name is gone, or --check found a file that is out of date."""
-    made = {name: make() for name, make in FILES.items()}
+    """Return 1 if a public name was removed or --check found an outdated file."""
+    rendered = {name: make() for name, make in FILES.items()}
     promised = (ROOT / SURFACE).read_text(encoding="utf-8").splitlines()
-    if gone := lost(promised, made[SURFACE].splitlines()):
+    if removed := lost(promised, rendered[SURFACE].splitlines()):
         print("programs rely on these names; keep each, at least as an alias:", file=sys.stderr)
-        print(*gone, sep="\n", file=sys.stderr)
+        print(*removed, sep="\n", file=sys.stderr)
         return 1
-    old = []
-    for name, text in made.items():
+    outdated = []
+    for name, text in rendered.items():
         path = ROOT / name
         if path.exists() and path.read_text(encoding="utf-8") == text:
             continue
-        old.append(name)
+        outdated.append(name)
         if "--check" not in arguments:
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_text(text, encoding="utf-8")
-    if "--check" in arguments and old:
-        print(f"out of date: {', '.join(old)}; run scripts/make_reference.py", file=sys.stderr)
+    if "--check" in arguments and outdated:
+        print(f"out of date: {', '.join(outdated)}; run scripts/make_reference.py", file=sys.stderr)
         return 1
     return 0
 

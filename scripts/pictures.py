@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
-"""Makes the pictures of the console in docs/pictures/: scripts/pictures.py
+"""Generate the console screenshots in docs/pictures/.
 
-They show three real nodes with the catalogue of examples/, which are started again and again, each
-time a day later. Only their restore tests are invented. Needs what scripts/test --system installs.
+They show three real nodes with the example catalog. The nodes are restarted repeatedly, each time
+with the clock a day later. Only the restore tests are synthetic. The script needs the tools that
+scripts/test --system installs.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ from tests.harness.backup_history import seed_restore_tests  # noqa: E402
 from tests.harness.browser import launch_chromium  # noqa: E402
 from tests.harness.skewed_clock import SkewedClocks  # noqa: E402
 
-FOLDER = ROOT / "docs/pictures"
+DIRECTORY = ROOT / "docs/pictures"
 PICTURES: dict[str, tuple[str, Any, int]] = {  # name: page, colours, height
     "console": ("/overview", "light", 780),
     "console-backups": ("/backups", "light", 780),
@@ -49,46 +50,48 @@ CHANGES: tuple[dict[str, object], ...] = (
 
 
 def main() -> None:
-    """Lets a cluster live for some days, and takes its pictures."""
-    FOLDER.mkdir(exist_ok=True)
+    """Simulate several days of cluster activity, then take the screenshots."""
+    DIRECTORY.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory() as name:
-        folder = Path(name)
-        clocks = SkewedClocks(folder / "clocks", ["nodes"])
-        with _cluster(folder) as cluster:
+        directory = Path(name)
+        clocks = SkewedClocks(directory / "clocks", ["nodes"])
+        with _create_cluster(directory) as cluster:
             for node in cluster.nodes.values():
                 node.env.update(clocks.env("nodes"))
-            _live(cluster, clocks)
+            _simulate_days(cluster, clocks)
             cluster.stop("node-3")
             with ControlPlane.open(cluster.nodes["node-3"].config_file) as plane:
-                _remember(plane)
+                _seed_history(plane)
                 address, token = cluster.nodes["node-1"].api, cluster.token_file.read_text().strip()
                 with web.serve_console(
                     lambda: Client(address, token=token, fail_fast=True)
                 ) as link:
-                    _take(link)
+                    _take_screenshots(link)
 
 
-def _cluster(folder: Path) -> LocalCluster:
-    """Three nodes with a backup each night to two places."""
-    places = []
-    for name, more in (("near", {}), ("far", {"medium": "object store", "offsite": True})):
-        (folder / name).mkdir()
-        places.append({"name": name, "type": "local", "path": str(folder / name), **more})
+def _create_cluster(directory: Path) -> LocalCluster:
+    """Create three nodes that back up to two destinations every night."""
+    destinations = []
+    for name, options in (("near", {}), ("far", {"medium": "object store", "offsite": True})):
+        (directory / name).mkdir()
+        destinations.append(
+            {"name": name, "type": "local", "path": str(directory / name), **options}
+        )
     backup = {
         "enabled": True,
         "continuous": {"every_s": 10},
         "schedule": "0 3 * * *",
-        "storage": places,
+        "storage": destinations,
     }
-    return LocalCluster(folder / "cluster", name="marigold", blocks={"backup": backup})
+    return LocalCluster(directory / "cluster", name="marigold", blocks={"backup": backup})
 
 
-def _live(cluster: LocalCluster, clocks: SkewedClocks) -> None:
-    """The last five days: somebody changes a job on each of them, and at three comes a backup."""
+def _simulate_days(cluster: LocalCluster, clocks: SkewedClocks) -> None:
+    """Simulate the last five days, each with a job change and a backup at 03:00."""
     now_s = time.time()
     night_s = (now_s - 3 * HOUR_S) // DAY_S * DAY_S + 3 * HOUR_S
 
-    def restart(time_s: float) -> None:  # while it runs, a cluster does not believe such a jump
+    def restart(time_s: float) -> None:  # A running cluster would reject the clock jump.
         cluster.stop()
         clocks.set("nodes", time_s - now_s)
         cluster.start()
@@ -102,31 +105,33 @@ def _live(cluster: LocalCluster, clocks: SkewedClocks) -> None:
     with cluster.nodes["node-1"].client() as client:
         ana = client.request("PUT", "/v1/acl/tokens/ana", body={"policies": ["operator"]})
     for ago, change in zip(range(4, -1, -1), CHANGES, strict=True):
-        _change(
+        _update_job(
             Client(cluster.nodes["node-1"].api, token=ana.body["token"], fail_fast=True), change
         )
         restart(night_s - ago * DAY_S + 1)
         due = rfc3339(int(night_s - ago * DAY_S) * 1000)
-        cluster.wait(partial(_has_run, cluster, due), f"the backup of {due} is made")
+        cluster.wait(partial(_is_backup_done, cluster, due), f"the backup of {due} is made")
     restart(now_s)
 
 
-def _has_run(cluster: LocalCluster, due: str) -> bool:
+def _is_backup_done(cluster: LocalCluster, due: str) -> bool:
     with cluster.nodes["node-1"].client() as client:
         runs = client.get("/v1/backup/runs").body["items"]
-    return any(each["scheduled_at"] == due and each["state"] == "done" for each in runs)
+    return any(
+        run_record["scheduled_at"] == due and run_record["state"] == "done" for run_record in runs
+    )
 
 
-def _change(client: Client, fields: dict[str, object]) -> None:
-    """Another version of pay-api."""
+def _update_job(client: Client, fields: dict[str, object]) -> None:
+    """Write a new version of the job pay-api."""
     with client:
         job = client.get("/v1/jobs/pay-api").body
         spec = {**job["spec"], **fields}
         client.request("PUT", "/v1/jobs/pay-api", body={"spec": spec, "labels": job["labels"]})
 
 
-def _remember(plane: ControlPlane) -> None:
-    """What agents tell of the jobs, and what nobody can wait for: a year of restore tests."""
+def _seed_history(plane: ControlPlane) -> None:
+    """Add job statuses, as agents would report them, and a year of restore tests."""
     for job in plane.jobs.list():
         wanted = job.spec.get("replicas")
         if wanted and "schedule" not in job.spec:
@@ -137,7 +142,7 @@ def _remember(plane: ControlPlane) -> None:
     seed_restore_tests(SimpleNamespace(replicator=clock, backups=plane.backups))  # type: ignore[arg-type]
 
 
-def _take(link: str) -> None:
+def _take_screenshots(link: str) -> None:
     with launch_chromium() as browser:
         context = browser.new_context(viewport={"width": WIDTH, "height": 900})
         context.new_page().goto(link)
@@ -147,15 +152,15 @@ def _take(link: str) -> None:
                 viewport={"width": WIDTH, "height": height}, color_scheme=scheme
             ).new_page()
             page.context.add_cookies(cookies)
-            page.route("**/console.css", _with_font)
+            page.route("**/console.css", _serve_css_with_font)
             page.goto(link.partition("/?")[0] + path)
             if name == "console-backups":
-                page.get_by_text("Data loss").wait_for()  # a node has worked it out
-            page.screenshot(path=FOLDER / f"{name}.png")
+                page.get_by_text("Data loss").wait_for()  # Wait for the computed backup lag.
+            page.screenshot(path=DIRECTORY / f"{name}.png")
 
 
-def _with_font(route: Route) -> None:
-    """The style sheet with a typeface as desktops have it: a bare Debian has none."""
+def _serve_css_with_font(route: Route) -> None:
+    """Serve the style sheet with a desktop font, which a minimal Debian lacks."""
     sheet = route.fetch()
     text = sheet.text().replace("--sans: system-ui", "--sans: Inter, system-ui")
     route.fulfill(response=sheet, body=text)

@@ -1,5 +1,5 @@
-# Who may do what: six policies with twelve rules in all, and the tokens that use them.
-# A token's own secret is printed once, when the token is made; none is kept here.
+# Access control: six policies with twelve rules in total, and the tokens that use them.
+# A token's secret is printed once, when the token is created, and is not stored here.
 kind: policy
 name: viewers
 rules:

@@ -1,4 +1,4 @@
-# Where traffic from outside goes.
+# Routes for external traffic.
 kind: ingress
 name: shop
 host: shop.marigold-tea.example

@@ -1,4 +1,4 @@
-# Team customer care.
+# Jobs of the customer care team.
 kind: job
 name: care-desk
 labels: {team: care, tier: front}

@@ -1,4 +1,4 @@
-# Team data: numbers for the Monday meeting.
+# Jobs of the data team: analytics and reports.
 kind: job
 name: data-warehouse
 labels: {team: data, tier: store}

@@ -1,4 +1,4 @@
-# Team fulfilment: from the paid order to the parcel at the door.
+# Jobs of the fulfilment team: from payment to delivery.
 kind: job
 name: ship-orders
 labels: {team: fulfilment, tier: back}

@@ -1,4 +1,4 @@
-# Team payments: card data lives in pay-vault and nowhere else.
+# Jobs of the payments team. Card data is stored only in pay-vault.
 kind: job
 name: pay-api
 labels: {team: payments, tier: back, pci: in-scope}

@@ -1,4 +1,4 @@
-# Team platform: what the others stand on.
+# Jobs of the platform team: shared infrastructure.
 kind: job
 name: ops-proxy
 labels: {team: platform, tier: front}

@@ -1,4 +1,4 @@
-# Team shop: what customers see.
+# Jobs of the shop team: customer-facing services.
 kind: job
 name: shop-web
 labels: {team: shop, tier: front}

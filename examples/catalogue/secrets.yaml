@@ -1,5 +1,5 @@
-# Every value in this file is made up and starts with "fake". Put your own in from standard input,
-# so that none is ever written to a file:  heroctl secret put -f -
+# Every value in this file is made up and starts with "fake". Pass real secrets on standard input,
+# so that they are never written to a file:  heroctl secret put -f -
 kind: secret
 name: shop-db-password
 value: "fake: reads-like-a-password-1"

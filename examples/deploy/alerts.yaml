@@ -1,5 +1,5 @@
-# Rules for Prometheus: what is worth an alarm, and what to do then. What the names mean:
-# docs/how-to/monitoring.md. One Prometheus may watch several clusters: each has its label `cluster`.
+# Prometheus alerting rules. docs/how-to/monitoring.md describes the metrics.
+# One Prometheus can monitor several clusters, which the `cluster` label distinguishes.
 groups:
   - name: heroctl
     rules:
@@ -8,49 +8,49 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: The cluster, or the node {{ $labels.instance }}, takes no writes
-          description: Bring the missing nodes back; lost for good, see docs/how-to/runbooks.md
+          summary: The cluster, or the node {{ $labels.instance }}, is not accepting writes
+          description: Restart the missing nodes. If they are permanently lost, see docs/how-to/runbooks.md
       - alert: HeroCtlNodeMissing
         expr: up{job="heroctl"} == 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
-          description: Start it (systemctl start heroctl-server), or see its journal
+          summary: "{{ $labels.instance }} is not responding"
+          description: Start it (systemctl start heroctl-server), or check its journal
       - alert: HeroCtlSlowWrites
         expr: histogram_quantile(0.99, sum by (cluster, le) (rate(heroctl_raft_commit_seconds_bucket[5m]))) > 0.5
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: One write of a hundred takes more than half a second
-          description: Look at the disks of the nodes, and at the network between them
+          summary: More than 1% of writes take more than half a second
+          description: Check the nodes' disks and the network between them
       - alert: HeroCtlClockWrong
         expr: abs(heroctl_clock_ahead_seconds) > 60
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The clock of {{ $labels.instance }} is {{ $value }} s from those of the others
-          description: Set it on that machine, as with timedatectl set-ntp true
+          summary: The clock of {{ $labels.instance }} differs from the other nodes by {{ $value }} s
+          description: Correct that machine's clock, for example with timedatectl set-ntp true
       - alert: HeroCtlTimeAhead
         expr: max by (cluster) (heroctl_state_ahead_seconds) > 180
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: Tokens expire early, because a clock was wrong
-          description: docs/reference/errors.md has the way back, under "A clock was wrong"
+          description: See "A clock was wrong" in docs/reference/errors.md
       - alert: HeroCtlCertificateExpires
         expr: heroctl_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}
         annotations:
-          summary: The {{ $labels.kind }} certificate of {{ $labels.instance }} has less than 14 days
-          description: heroctl tls issue makes another one; put it in place of the old one
+          summary: The {{ $labels.kind }} certificate of {{ $labels.instance }} expires in less than 14 days
+          description: Create a new certificate with heroctl tls issue, and replace the old one
 
-  # Silence is what they listen for: they fire too when nobody is left who could report a failure.
-  # A destination that never had a copy has the time 0. The folders of nodes (local@NODE) count only
-  # where there is no destination: they burn with the cluster.
+  # These rules detect the absence of success, so they also fire when no node is left to report a failure.
+  # A destination that never had a copy reports the time 0. Node directories (local@NODE) count only
+  # if there is no destination, because they are lost with the cluster.
   - name: heroctl-backups
     rules:
-      - alert: HeroCtlBackupOverdue  # two days: for one backup a day
+      - alert: HeroCtlBackupOverdue  # two days, assuming daily backups
         expr: >
           time() - (
             max by (cluster) (heroctl_backup_last_success_timestamp_seconds{dest!~"local@.*"})
@@ -62,16 +62,16 @@ groups:
         for: 1h
         labels: {severity: critical}
         annotations:
-          summary: No snapshot of the last two days is at any destination
-          description: heroctl backup status says what was tried, heroctl backup run makes one now
+          summary: No destination has a snapshot from the last two days
+          description: Check recent attempts with heroctl backup status, or take a snapshot with heroctl backup run
       - alert: HeroCtlCopyOverdue
         expr: time() - max by (cluster, dest) (heroctl_backup_last_success_timestamp_seconds{dest!~"local@.*"}) > 2 * 86400
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: No snapshot of the last two days is at {{ $labels.dest }}
-          description: heroctl backup doctor says why; then heroctl backup run
-      - alert: HeroCtlRestoreTestOverdue  # two months: for one test a month
+          summary: Destination {{ $labels.dest }} has no snapshot from the last two days
+          description: Find the cause with heroctl backup doctor, then run heroctl backup run
+      - alert: HeroCtlRestoreTestOverdue  # two months, assuming monthly tests
         expr: >
           time() - max by (cluster) (heroctl_restore_test_last_success_timestamp_seconds) > 62 * 86400
           or count by (cluster) (up{job="heroctl"})
@@ -80,21 +80,21 @@ groups:
         for: 1h
         labels: {severity: critical}
         annotations:
-          summary: No restore test passed for two months, so nobody knows what the backups are worth
-          description: heroctl backup test --run makes one now; its checks say what is wrong
+          summary: No restore test has passed for two months, so the backups may not be restorable
+          description: Run heroctl backup test --run, and read its failed checks
 
-  # What HeroCtl tells over its own channels too: docs/how-to/monitoring.md says what to do about each.
+  # Alerts that HeroCtl also sends to its own channels. docs/how-to/monitoring.md explains each one.
   - name: heroctl-own
     rules:
-      - alert: HeroCtlAlert  # with the severity that HeroCtl gives it
+      - alert: HeroCtlAlert  # keeps the severity that HeroCtl assigns
         expr: max by (cluster, name, severity) (heroctl_alerts) > 0
         for: 1m
         annotations:
-          summary: HeroCtl has the alert {{ $labels.name }}
-          description: heroctl status has its text, and what to do
+          summary: The HeroCtl alert {{ $labels.name }} is firing
+          description: Run heroctl status for details and the next step
       - alert: HeroCtlAlertNotDelivered
         expr: increase(heroctl_alert_failures_total[15m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: The channel {{ $labels.channel }} did not take an alert of {{ $labels.instance }}
-          description: heroctl alert test says why
+          summary: The channel {{ $labels.channel }} did not accept an alert from {{ $labels.instance }}
+          description: Find the cause with heroctl alert test

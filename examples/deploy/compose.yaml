@@ -1,5 +1,5 @@
-# Three nodes in containers of one machine, to see how a cluster goes. In earnest each node has a machine of its own, or
-# what holds for one disk holds for all. The secrets are made as docs/how-to/install.md says, In containers.
+# A three-node demo cluster on one machine. In production, give each node its own machine, so that one disk failure
+# cannot affect them all. To create the secrets, see "In containers" in docs/how-to/install.md.
 name: heroctl
 
 x-node: &node

@@ -1,4 +1,4 @@
-# Three nodes as a StatefulSet. The Secret `heroctl` and the image: docs/how-to/install.md, In containers.
+# Three nodes as a StatefulSet. For the Secret `heroctl` and the image, see "In containers" in docs/how-to/install.md.
 apiVersion: v1
 kind: ConfigMap
 metadata: {name: heroctl, labels: {app: heroctl}}
@@ -20,14 +20,14 @@ data:
       storage:
         type: s3
         name: far
-        bucket: heroctl-backups  # yours, outside this Kubernetes cluster
+        bucket: heroctl-backups  # use your own bucket, outside this Kubernetes cluster
         region: us-east-2
         prefix: shop/
         offsite: true
         access_key_id_file: /run/secrets/s3.id
         secret_access_key_file: /run/secrets/s3.secret
 ---
-# For clients: it leads only to nodes that are ready.
+# The service for clients. It routes only to nodes that are ready.
 apiVersion: v1
 kind: Service
 metadata: {name: heroctl-api, labels: {app: heroctl}}
@@ -35,7 +35,7 @@ spec:
   selector: {app: heroctl}
   ports: [{name: api, port: 7100}]
 ---
-# For the nodes: it gives each pod a name.
+# The headless service for peers. It gives each pod a DNS name.
 apiVersion: v1
 kind: Service
 metadata: {name: heroctl, labels: {app: heroctl}}
@@ -80,7 +80,7 @@ spec:
               labelSelector: {matchLabels: {app: heroctl}}
       containers:
         - name: heroctl
-          image: registry.example.org/heroctl  # yours
+          image: registry.example.org/heroctl  # use your own image
           env:
             - name: HEROCTL_NODE
               valueFrom: {fieldRef: {fieldPath: metadata.name}}

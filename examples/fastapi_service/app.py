@@ -1,4 +1,4 @@
-"""A FastAPI service with a node inside it: run `uvicorn app:app`."""
+"""A FastAPI service with an embedded node. Run `uvicorn app:app`."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -13,7 +13,7 @@ from heroctl_core import CommandRejected, ControlPlane, HeroctlError, Rejected
 
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
-    """The node lives as long as the service, also when that ends with SIGTERM or an exception."""
+    """Open the node, and close it when the service stops, even on SIGTERM or an error."""
     with ControlPlane.open(data_dir="state") as plane:
         app.state.plane = plane
         yield
@@ -23,15 +23,15 @@ app = FastAPI(lifespan=lifespan)
 
 
 @app.get("/jobs/{name}")
-def get(name: str, request: Request) -> dict[str, Any]:
-    """A plain function may wait: FastAPI runs it on a thread."""
+def get_job(name: str, request: Request) -> dict[str, Any]:
+    """Return the job. Blocking is safe, because FastAPI runs this function on a thread."""
     plane: ControlPlane = request.app.state.plane
     return plane.jobs.get(name).to_json()
 
 
 @app.put("/jobs/{name}")
-async def put(name: str, spec: dict[str, Any], request: Request) -> dict[str, int]:
-    """A coroutine awaits the future of the write."""
+async def put_job(name: str, spec: dict[str, Any], request: Request) -> dict[str, int]:
+    """Store the job by awaiting the write's future, without blocking the event loop."""
     plane: ControlPlane = request.app.state.plane
     outcome = await asyncio.wrap_future(plane.submit(plane.jobs.put_command(name, spec)))
     if isinstance(outcome, Rejected):
@@ -40,7 +40,7 @@ async def put(name: str, spec: dict[str, Any], request: Request) -> dict[str, in
 
 
 @app.exception_handler(HeroctlError)
-def explain(_request: Request, error: HeroctlError) -> JSONResponse:
-    """What the caller may do now."""
+def handle_error(_request: Request, error: HeroctlError) -> JSONResponse:
+    """Convert a HeroCtl error to a JSON response with its hint."""
     body = {"error": str(error), "hint": error.hint}
     return JSONResponse(body, status_code=error.http_status)

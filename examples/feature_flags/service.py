@@ -1,8 +1,10 @@
-"""A small HTTP service that carries its own replicated feature flags. See README.md.
+"""A small HTTP service that replicates its own feature flags. See README.md.
 
-GET /flags                  all of them        GET /flags/NAME?user=U     on for this user?
-PUT /flags/NAME             a percentage       DELETE /flags/NAME
-GET /changes                what changes, as server-sent events
+GET /flags                list all flags
+GET /flags/NAME?user=U    check whether a flag is on for a user
+PUT /flags/NAME           set the percentage
+DELETE /flags/NAME        delete the flag
+GET /changes              stream changes as server-sent events
 """
 
 import asyncio
@@ -19,20 +21,20 @@ PLANE = web.AppKey("plane", ControlPlane)
 routes = web.RouteTableDef()
 
 
-async def node(app: web.Application) -> AsyncIterator[None]:
-    """Opens the node with the service and closes it in the end, whatever ended the service."""
+async def run_node(app: web.Application) -> AsyncIterator[None]:
+    """Open the node at startup, and close it however the service stops."""
     app[PLANE] = await asyncio.to_thread(ControlPlane.open, "node.yaml", extensions=[FLAGS])
     yield
     await asyncio.to_thread(app[PLANE].close)
 
 
 async def end_watches(app: web.Application) -> None:
-    """Who watches would keep the service from stopping."""
+    """Close all watches, because open streams would block the shutdown."""
     app[PLANE].watches.close()
 
 
-async def write(request: web.Request, percent: object) -> web.Response:
-    """One write, on a quorum when it is answered; no thread waits for it."""
+async def write_flag(request: web.Request, percent: object) -> web.Response:
+    """Commit one write on a quorum, without blocking a thread."""
     plane, payload = request.app[PLANE], json.dumps([request.match_info["name"], percent])
     command = plane.extensions["flags"].call_command(payload.encode())
     outcome = await asyncio.wrap_future(plane.submit(command))
@@ -42,33 +44,33 @@ async def write(request: web.Request, percent: object) -> web.Response:
 
 
 @routes.put("/flags/{name}")
-async def put(request: web.Request) -> web.Response:
-    return await write(request, await request.json())
+async def put_flag(request: web.Request) -> web.Response:
+    return await write_flag(request, await request.json())
 
 
 @routes.delete("/flags/{name}")
-async def delete(request: web.Request) -> web.Response:
-    return await write(request, None)
+async def delete_flag(request: web.Request) -> web.Response:
+    return await write_flag(request, None)
 
 
 @routes.get("/flags/{name}")
-async def get(request: web.Request) -> web.Response:
-    """From this node's own copy, in microseconds, also while there is no quorum."""
+async def get_flag(request: web.Request) -> web.Response:
+    """Read the flag from this node's memory, which works even without a quorum."""
     name, user = request.match_info["name"], request.query.get("user", "")
     row = request.app[PLANE].extensions["flags"].get(name, consistency="stale")
     return web.json_response({"on": is_on(row, name, user)})
 
 
 @routes.get("/flags")
-async def list_all(request: web.Request) -> web.Response:
-    """Everything that was acknowledged anywhere, at one revision."""
+async def list_flags(request: web.Request) -> web.Response:
+    """Return all flags at one revision that includes every acknowledged write."""
     view = await asyncio.to_thread(request.app[PLANE].view)
     return web.json_response({name: json.loads(row) for name, row in view.by_name("ext-flags")})
 
 
 @routes.get("/changes")
-async def changes(request: web.Request) -> web.StreamResponse:
-    """Each change as it is applied on this node, until the client goes or the service ends."""
+async def stream_changes(request: web.Request) -> web.StreamResponse:
+    """Stream this node's changes until the client disconnects or the service stops."""
     headers = {"Content-Type": "text/event-stream", "X-Accel-Buffering": "no"}  # for nginx
     response = web.StreamResponse(headers=headers)
     loop, filled = asyncio.get_running_loop(), asyncio.Event()
@@ -77,23 +79,23 @@ async def changes(request: web.Request) -> web.StreamResponse:
         loop.call_soon_threadsafe(filled.set)
 
     with request.app[PLANE].watches.open("ext-flags/", notify=notify) as watch:
-        await response.prepare(request)  # who has the answer misses nothing from then on
+        await response.prepare(request)  # The client misses no change after these headers.
         while True:
             filled.clear()
             try:
                 for change in watch.take():
                     line = f"event: {change.action}\nid: {change.cursor}\ndata: {change.name}\n\n"
                     await response.write(line.encode())
-            except NodeFault:  # the service ends
+            except NodeFault:  # The service is stopping.
                 return response
             await filled.wait()
 
 
 @web.middleware
-async def errors(
+async def handle_errors(
     request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
 ) -> web.StreamResponse:
-    """Each error says what the caller may do now."""
+    """Convert errors to JSON responses with their hints."""
     try:
         return await handler(request)
     except HeroctlError as error:
@@ -104,8 +106,8 @@ async def errors(
 
 
 if __name__ == "__main__":
-    app = web.Application(middlewares=[errors])
+    app = web.Application(middlewares=[handle_errors])
     app.add_routes(routes)
-    app.cleanup_ctx.append(node)
+    app.cleanup_ctx.append(run_node)
     app.on_shutdown.append(end_watches)
     web.run_app(app, host="127.0.0.1", port=int(sys.argv[1]))  # ends with SIGTERM and Ctrl-C

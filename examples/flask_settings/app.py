@@ -5,13 +5,14 @@ from flask import Flask
 from heroctl_core import Client
 
 app = Flask(__name__)
-settings = Client().settings.follow()  # once, before gunicorn forks: each worker goes on by itself
+# Load the cache once, before gunicorn forks. Each worker then keeps its own copy current.
+settings = Client().settings.follow()
 
 
-@app.get("/order/<int:pieces>")
-def order(pieces: int) -> tuple[str, int]:
-    """Reads the limit in this process: no request waits for the cluster."""
-    limit = settings["shop/most-pieces"].value
-    if pieces > limit:
-        return f"at most {limit} pieces\n", 400
-    return f"ordered: {pieces}\n", 200
+@app.get("/order/<int:quantity>")
+def place_order(quantity: int) -> tuple[str, int]:
+    """Check the order against the cached limit, without waiting for the cluster."""
+    limit = settings["shop/max-items"].value
+    if quantity > limit:
+        return f"at most {limit} items\n", 400
+    return f"ordered: {quantity}\n", 200

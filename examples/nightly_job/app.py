@@ -17,7 +17,7 @@ SECONDS_EACH = float(os.environ.get("SECONDS_EACH", "3"))  # a real invoice take
 
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
-    """The node lives as long as the service. Each process has the same task, and one runs it."""
+    """Open the node and register the task. Only one of the processes runs it."""
     plane = app.state.plane = await asyncio.to_thread(ControlPlane.open, "node.yaml")
 
     @plane.task("invoices", "0 3 1 * *", zone="Europe/Berlin", on_lost="again", max_s=3600)
@@ -29,32 +29,33 @@ async def lifespan(app: FastAPI) -> AsyncIterator[None]:
 
 
 def write_invoices(plane: ControlPlane, run: ActiveRun) -> None:
-    """May begin anew after a crash, so each invoice has a name that can be taken once."""
+    """Write each invoice under a unique name, so that a retry cannot duplicate it."""
     for customer in CUSTOMERS:
         time.sleep(SECONDS_EACH)
         name = f"invoices/{run.due:%Y-%m-%d %H:%M}/{customer}"
-        made = plane.settings.put_command(name, {"by": plane.status().node}, expect=0)
+        command = plane.settings.put_command(name, {"by": plane.status().node}, expect=0)
         try:
-            plane.transaction([made], under=run.lock)
+            plane.transaction([command], under=run.lock)
         except CommandRejected as error:
             if error.reason != "conflict":
                 raise
-            run.check()  # it was written before the crash, unless another process has the task
+            # The invoice predates the crash, unless another process now holds the task.
+            run.check()
 
 
 app = FastAPI(lifespan=lifespan)
 
 
 @app.get("/invoices")
-def get(request: Request) -> dict[str, Any]:
-    """Which process wrote which invoice."""
+def list_invoices(request: Request) -> dict[str, Any]:
+    """Return the node that wrote each invoice."""
     plane: ControlPlane = request.app.state.plane
-    return {each.name: each.value["by"] for each in plane.settings.list("invoices/")}
+    return {invoice.name: invoice.value["by"] for invoice in plane.settings.list("invoices/")}
 
 
 @app.post("/invoices")
 def run_now(request: Request) -> dict[str, Any]:
-    """Runs the job without waiting for the night, in the process that has it."""
+    """Start the job immediately, in the process that holds the task."""
     plane: ControlPlane = request.app.state.plane
     plane.tasks.run("invoices")
     return {"process": plane.tasks.get("invoices").process}

@@ -1,1 +1,1 @@
-"""What scripts/main_job.py shows: the screen, the picture of the state."""
+"""Helpers for the demos that scripts/run and scripts/rebuild start."""

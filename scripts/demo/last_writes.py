@@ -1,4 +1,4 @@
-"""People write until the moment in which everything is destroyed: what is missing afterwards."""
+"""Write until the cluster is destroyed, and report which writes the restore lacks."""
 
 from __future__ import annotations
 
@@ -15,44 +15,49 @@ from tests.harness.write_record import (
     read_restored_revision,
 )
 
-from .screen import StoryFailed, say
+from .screen import DemoFailed, say
 
-WRITING_S = 17.0  # some changes are stored by then, others wait
+WRITING_S = 17.0  # By then, some changes are uploaded and others are pending.
 
 
 @dataclass(frozen=True, slots=True)
 class LastWrites:
-    """Every write, and when no node was left, by time.monotonic()."""
+    """All writes, and the monotonic time at which the nodes were killed."""
 
     written: list[Write]
-    burned_s: float
+    killed_at_s: float
 
-    def tell(self, cluster: LocalCluster) -> None:
-        """What the state that was restored on the first node lacks; StoryFailed when that is more
-        than was promised."""
+    def report_loss(self, cluster: LocalCluster) -> None:
+        """Print the writes that are missing from the first node's restored state.
+
+        Raises:
+            DemoFailed: The loss exceeds the backup interval plus the upload time.
+        """
         first_node = next(iter(cluster.nodes.values()))
         acknowledged = [write for write in self.written if write.revision is not None]
         lost = find_lost_writes(acknowledged, read_restored_revision(first_node.data_dir))
-        say(f"{len(acknowledged):,} writes were acknowledged until the end")
+        say(f"{len(acknowledged):,} writes were acknowledged before the site was lost")
         if not lost:
-            say("none is missing")
+            say("no write was lost")
             return
-        lost_s = self.burned_s - min(write.at_s for write in lost)
+        lost_s = self.killed_at_s - min(write.at_s for write in lost)
         first, last = lost[0], lost[-1]
-        say(f"missing are those of the last {lost_s:.1f} s: {len(lost):,} writes,")
+        say(f"lost in the last {lost_s:.1f} s: {len(lost):,} writes,")
         say(f"from {first.job} at revision {first.revision} to {last.job} at {last.revision}")
         if lost_s > EVERY_S + UPLOAD_S:
-            raise StoryFailed(f"{lost_s:.1f} s are lost, {EVERY_S} and the upload are promised")
+            raise DemoFailed(
+                f"{lost_s:.1f} s of writes were lost; the limit is {EVERY_S} s plus the upload time"
+            )
 
 
-def write_until_the_end(cluster: LocalCluster) -> LastWrites:
-    """Lets people write at every node for a while, then kills all nodes at once."""
-    say(f"people write at every node, for {WRITING_S:.0f} s")
+def write_until_killed(cluster: LocalCluster) -> LastWrites:
+    """Write to every node for a while, then kill all nodes at once."""
+    say(f"clients write to every node for {WRITING_S:.0f} s")
     writers = Writers([node.client for node in cluster.nodes.values()], pause_s=0.01)
     writers.start()
     time.sleep(WRITING_S)
-    told = cluster.status(cluster.wait_leader())["exposure"]["text"]
-    say(f"{writers.acknowledged:,} writes later heroctl status says: {told}")
-    burned_s = time.monotonic()
+    lag = cluster.status(cluster.wait_leader())["exposure"]["text"]
+    say(f"after {writers.acknowledged:,} writes, heroctl status says: {lag}")
+    killed_at_s = time.monotonic()
     cluster.kill()
-    return LastWrites(writers.stop(), burned_s)
+    return LastWrites(writers.stop(), killed_at_s)

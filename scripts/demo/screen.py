@@ -1,4 +1,4 @@
-"""What a person sees: titles, commands as one would type them, and how long things took."""
+"""Terminal output of the demos: headings, commands and timings."""
 
 from __future__ import annotations
 
@@ -16,72 +16,72 @@ from types import FrameType
 COLOUR = sys.stdout.isatty() and "NO_COLOR" not in os.environ
 
 
-class StoryFailed(Exception):
-    """Something in the story is not as it should be."""
+class DemoFailed(Exception):
+    """A step of the demo failed or gave a wrong result."""
 
 
-def _paint(text: str, code: str) -> str:
+def _colorize(text: str, code: str) -> str:
     return f"\033[{code}m{text}\033[0m" if COLOUR else text
 
 
-def title(text: str) -> None:
-    """Begins a chapter."""
-    print(f"\n{_paint(text, '1;36')}", flush=True)
+def print_heading(text: str) -> None:
+    """Print a section heading."""
+    print(f"\n{_colorize(text, '1;36')}", flush=True)
 
 
 def say(text: str) -> None:
-    """One line of the story."""
+    """Print one line of commentary."""
     print(f"  {text}", flush=True)
 
 
-def typed(text: str) -> None:
-    """A command line as a person would type it."""
-    print(f"  {_paint('$', '2')} {_paint(text, '1')}", flush=True)
+def print_command(text: str) -> None:
+    """Print a command as if it were print_command at a shell prompt."""
+    print(f"  {_colorize('$', '2')} {_colorize(text, '1')}", flush=True)
 
 
-def short(path: Path) -> str:
-    """A path as short as it can be typed from here."""
+def shorten_path(path: Path) -> str:
+    """Return the path relative to the working directory, if it is inside it."""
     here = Path.cwd()
     return str(path.relative_to(here)) if path.is_relative_to(here) else str(path)
 
 
 class Stopwatch:
-    """Remembers how long each step took, for the table at the end."""
+    """The duration of each step, for the table at the end."""
 
     def __init__(self) -> None:
         self.rows: list[tuple[str, float]] = []
 
     @contextmanager
-    def step(self, name: str) -> Iterator[None]:
-        """Measures the block and prints its time."""
+    def time_step(self, name: str) -> Iterator[None]:
+        """Time the block and print its duration."""
         started = time.monotonic()
         yield
-        took = time.monotonic() - started
-        self.rows.append((name, took))
-        say(_paint(f"({name}: {took:.1f} s)", "2"))
+        duration_s = time.monotonic() - started
+        self.rows.append((name, duration_s))
+        say(_colorize(f"({name}: {duration_s:.1f} s)", "2"))
 
-    def table(self) -> None:
-        """All steps and their times."""
-        for name, took in self.rows:
-            say(f"{name:<58} {took:6.1f} s")
+    def print_table(self) -> None:
+        """Print all steps and their durations."""
+        for name, duration_s in self.rows:
+            say(f"{name:<58} {duration_s:6.1f} s")
 
 
 def run(
     program: Path,
-    words: Sequence[str | Path],
+    arguments: Sequence[str | Path],
     environment: Mapping[str, str],
     *,
     stdin: str | None = None,
     shown: str | None = None,
     last_line_only: bool = False,
 ) -> None:
-    """Shows a command, runs it, and shows what it prints. StoryFailed when it fails.
+    """Print a command, run it and print its output. Raise DemoFailed if it fails.
 
-    `shown` is what to show instead, when the input comes from another command.
+    `shown` replaces the printed command, for example to show a pipeline.
     """
-    typed(shown or shlex.join([program.name, *map(_word, words)]))
-    done = subprocess.run(
-        [program, *words],
+    print_command(shown or shlex.join([program.name, *map(_format_argument, arguments)]))
+    result = subprocess.run(
+        [program, *arguments],
         env={**os.environ, **environment},
         input=stdin,
         stdin=subprocess.DEVNULL if stdin is None else None,
@@ -89,26 +89,26 @@ def run(
         text=True,
         check=False,
     )
-    lines = (done.stdout + done.stderr).splitlines()
-    for line in lines[-1:] if last_line_only and not done.returncode else lines:
+    lines = (result.stdout + result.stderr).splitlines()
+    for line in lines[-1:] if last_line_only and not result.returncode else lines:
         print(f"    {line}", flush=True)
-    if done.returncode:
-        what = " ".join(map(_word, words[:2]))
-        raise StoryFailed(f"{program.name} {what} ended with exit code {done.returncode}")
+    if result.returncode:
+        command = " ".join(map(_format_argument, arguments[:2]))
+        raise DemoFailed(f"{program.name} {command} failed with exit code {result.returncode}")
 
 
-def _word(word: str | Path) -> str:
-    return short(word) if isinstance(word, Path) else word
+def _format_argument(word: str | Path) -> str:
+    return shorten_path(word) if isinstance(word, Path) else word
 
 
-def ended(story: Callable[[], None]) -> int:
-    """Tells it: 0 when it came to its end, 1 with a reason when not, 130 after Ctrl-C."""
+def run_to_exit_code(demo: Callable[[], None]) -> int:
+    """Run a demo, and return 0 on success, 1 on failure, or 130 after Ctrl-C."""
     signal.signal(signal.SIGTERM, _interrupt)
     for name in [name for name in os.environ if name.startswith("HEROCTL_")]:
-        del os.environ[name]  # whatever cluster they name, it is not this one
+        del os.environ[name]  # These variables refer to some other cluster.
     try:
-        story()
-    except StoryFailed as error:
+        demo()
+    except DemoFailed as error:
         print(f"\nerror: {error}", file=sys.stderr)
         return 1
     except KeyboardInterrupt:

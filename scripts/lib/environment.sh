@@ -1,8 +1,8 @@
-# Makes the project's own Python environment in .venv, or $HEROCTL_VENV, and puts it first on PATH.
-# To be sourced.
+# Source this file to create the project's virtual environment, in .venv or $HEROCTL_VENV, and to put
+# it first on PATH.
 #
-# The first time takes up to a minute; after that only a hash is compared. The environment is made
-# again when pyproject.toml, requirements.lock or the Python that it was made with has changed.
+# The first run takes up to a minute; later runs only compare a hash. The environment is rebuilt
+# when pyproject.toml, requirements.lock or the Python version changes.
 
 set -euo pipefail
 
@@ -11,16 +11,16 @@ venv=${HEROCTL_VENV:-$root/.venv}
 
 source "$root/scripts/lib/python.sh"
 
-stamp_of() {
+hash_inputs() {
   { "$1" --version; cat "$root/pyproject.toml" "$root/requirements.lock"; } | sha256sum
 }
 
 make_environment() {
   local python=$1
-  say "making $venv with $("$python" --version) (once; up to a minute)"
+  say "creating $venv with $("$python" --version) (once; up to a minute)"
   rm -rf "$venv"
   "$python" -m venv "$venv"
-  run_pip --upgrade 'pip>=25.1' # the first that knows --group
+  run_pip --upgrade 'pip>=25.1' # the first version that supports --group
   say "installing heroctl and its development tools"
   HEROCTL_PURE=1 run_pip --constraint "$root/requirements.lock" --group "$root/pyproject.toml:dev" --editable "$root"
 }
@@ -28,8 +28,8 @@ make_environment() {
 ensure_environment() {
   local python wanted
   python=$(find_python)
-  wanted=$(stamp_of "$python")
-  # Two scripts that start at once must not build the same folder.
+  wanted=$(hash_inputs "$python")
+  # Two scripts that start at the same time must not build the same directory.
   exec 9<"$root/pyproject.toml"
   flock 9
   if [ ! -x "$venv/bin/heroctl" ] || [ "$(cat "$venv/stamp" 2>/dev/null)" != "$wanted" ]; then
@@ -41,15 +41,15 @@ ensure_environment() {
   cd "$root"
 }
 
-# Has Python run HeroCtl as users get it, with machine code, in place of the checkout's sources.
+# Make Python import the compiled wheel that users install, instead of the checkout's sources.
 use_wheel() {
-  say "building what users get (half a minute when base/codec.py or state/ has changed)"
+  say "building the wheel (takes half a minute if base/codec.py or state/ has changed)"
   "$venv/bin/uv" pip install --quiet --no-deps --compile-bytecode --reinstall-package heroctl \
     --python "$venv/bin/python" --target "$venv/wheel" "$root"
-  export PYTHONPATH=$venv/wheel PYTHONSAFEPATH=1 # else -m heroctl_cli is that of the checkout
+  export PYTHONPATH=$venv/wheel PYTHONSAFEPATH=1 # otherwise -m heroctl_cli runs the checkout
 }
 
 ensure_environment
 
-# Where it is set, each process compiles HeroCtl's modules anew: half of a node's start.
+# With this variable set, every process recompiles HeroCtl's modules, which is half of a node's startup time.
 unset PYTHONDONTWRITEBYTECODE

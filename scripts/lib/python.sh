@@ -1,4 +1,4 @@
-# Finds a Python and installs into an environment of it, $venv. To be sourced.
+# Source this file for helpers that find a Python and install packages into the environment $venv.
 
 say() { printf '==> %s\n' "$*" >&2; }
 
@@ -8,24 +8,24 @@ fail() {
   exit 1
 }
 
-# Prints the first Python of 3.11 or newer that can make environments. The distribution's comes
-# first: it is built with the compiler's optimisations, which those of version switchers often are
-# not, and what it runs takes a quarter less time. A name that is only a switcher's empty shim fails
-# to run and is passed over; root's own is no use to the server's user.
+# Print the first Python 3.11 or newer that can create virtual environments. The distribution's comes
+# first: unlike many builds from version managers, it has compiler optimizations and needs a quarter
+# less time. An empty shim of a version manager fails to run and is skipped. The server's user cannot
+# use a Python that is private to root.
 find_python() {
   local candidate
   for candidate in ${PYTHON:-/usr/bin/python3 python3.14 python3.13 python3.12 python3.11 python3}; do
     if "$candidate" -c 'import ensurepip, sys, venv; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then
-      # Not the path of an active .venv: that one may be about to be made anew.
+      # Resolve the path, because an active .venv may be about to be rebuilt.
       "$candidate" -c 'import os, sys; print(os.path.realpath(sys.executable))'
       return
     fi
   done
   fail "no Python 3.11 or newer with its venv module found${PYTHON:+ at PYTHON=$PYTHON}; python3 is $(python3 --version 2>&1 || true)" \
-    "on Debian and Ubuntu: apt-get install python3-venv; or name one: PYTHON=/path/to/python3.11 $0"
+    "on Debian and Ubuntu: apt-get install python3-venv; or choose one: PYTHON=/path/to/python3.11 $0"
 }
 
-# Runs pip and shows how far it is; its own words come only when it fails.
+# Run pip, and show its output only if it fails.
 run_pip() {
   local log=$venv/pip.log
   if "$venv/bin/python" -m pip install --retries 2 --disable-pip-version-check "$@" >"$log" 2>&1; then
@@ -33,8 +33,8 @@ run_pip() {
   fi
   grep -v '^  ' "$log" | tail -n 15 >&2
   if grep -qE 'No matching distribution|Could not find a version|NewConnectionError|Max retries' "$log"; then
-    fail "pip found no package index that has what is needed" \
-      "the first run needs one; PIP_INDEX_URL names another than the usual one (all of pip's words: $log)"
+    fail "pip found no package index with the required packages" \
+      "the first run needs an index; set PIP_INDEX_URL to use a different one (pip's output is in $log)"
   fi
-  fail "pip could not install the dependencies" "all of pip's words are in $log"
+  fail "pip could not install the dependencies" "pip's output is in $log"
 }

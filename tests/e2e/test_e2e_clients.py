@@ -99,7 +99,7 @@ def test_programs_beside_a_cluster(cluster: LocalCluster, tmp_path: Path) -> Non
     assert re.fullmatch(r"web has shop/web:3 since revision \d+\n", told)
 
     with Client() as cp:
-        cp.settings.put("shop/most-pieces", 10)
+        cp.settings.put("shop/max-items", 10)
     gunicorn = service(tmp_path / "flask_settings", "gunicorn", "--bind", "{address}")
     uvicorn = service(tmp_path / "fastapi_client", "uvicorn", "app:app", "--port", "{1}")
     program = subprocess.Popen(
@@ -118,7 +118,7 @@ def test_programs_beside_a_cluster(cluster: LocalCluster, tmp_path: Path) -> Non
 
     with program, gunicorn as flask, uvicorn as fastapi, ThreadPoolExecutor() as pool:
         try:
-            assert asked(f"{flask}/order/12") == (400, "at most 10 pieces\n")
+            assert asked(f"{flask}/order/12") == (400, "at most 10 items\n")
             assert program.stdout is not None
             assert program.stdout.readline() == "begun\n"
             asking = [
@@ -131,7 +131,7 @@ def test_programs_beside_a_cluster(cluster: LocalCluster, tmp_path: Path) -> Non
                 cluster.start(name)
                 cluster.wait_ready(name)
             with Client() as cp:
-                cp.settings.put("shop/most-pieces", 20)
+                cp.settings.put("shop/max-items", 20)
         finally:
             ended.set()
             told, errors = program.communicate(timeout=DEADLINE_S)

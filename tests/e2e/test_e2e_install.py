@@ -164,21 +164,23 @@ def test_links_lead_to_the_repository(source: str | None, shown: str) -> None:
     """As soon as the project names a public one as `Source`; until then they are plain words. A
     picture of the repository is left out."""
     text = "![a](docs/a.png)\n\nsee [limits](docs/reference/limits.md#x) and [it](https://a.b)"
-    assert in_a_build(f"print(hatch_build.page({text!r}, {source!r}))") == shown
+    assert in_a_build(f"print(hatch_build.render_description({text!r}, {source!r}))") == shown
 
 
 def test_a_build_needs_no_home() -> None:
     """Nor any other place that lasts, as for the user of a service or of a container."""
     nowhere = "import os; os.environ['XDG_CACHE_HOME'] = '/dev/null/none'"
-    folder = "folder = hatch_build.machine_code().parent; print(folder.is_dir(), folder)"
+    folder = "folder = hatch_build.get_compiled_dir().parent; print(folder.is_dir(), folder)"
     was_there, path = in_a_build(f"{nowhere}; {folder}").split()
     assert (was_there, Path(path).exists()) == ("True", False)
 
 
 def test_machine_code_for_one_processor_is_not_taken_for_another() -> None:
     """What was compiled before is used again only if the compiler would be asked for the same."""
-    first = "import os; first = hatch_build.machine_code(); os.environ['CFLAGS'] = '-march=native'"
-    assert in_a_build(f"{first}; print(first == hatch_build.machine_code())") == "False"
+    first = (
+        "import os; first = hatch_build.get_compiled_dir(); os.environ['CFLAGS'] = '-march=native'"
+    )
+    assert in_a_build(f"{first}; print(first == hatch_build.get_compiled_dir())") == "False"
 
 
 def in_a_build(code: str) -> str:

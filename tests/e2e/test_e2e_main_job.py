@@ -38,7 +38,7 @@ def test_the_save_prints_what_the_guide_promises(story: str) -> None:
 
 def test_everything_is_as_before_on_every_node_after_all_restores(story: str) -> None:
     """Nine comparisons, each over all rows: 47 + 23 + 6 + 5 + 9 + 4 + 12."""
-    names = re.findall(r"(node-\d): all 106 rows are as before", story)
+    names = re.findall(r"(node-\d): all 106 rows match", story)
     assert names == 3 * ["node-1", "node-2", "node-3"]
     assert "12 metric series with 120,960 samples" in story
 
@@ -47,8 +47,8 @@ def test_a_fire_under_writes_takes_seconds(story: str) -> None:
     """The story ends with an error when it takes more than was promised. Of the writes that came
     before, hundreds are there that no snapshot has."""
     assert "heroctl status says: if the site were lost now, you would lose" in story
-    acknowledged = re.search(r"([\d,]+) writes were acknowledged until the end", story)
-    lost = re.search(r"missing are those of the last \d+\.\d s: ([\d,]+) writes", story)
+    acknowledged = re.search(r"([\d,]+) writes were acknowledged before the site was lost", story)
+    lost = re.search(r"lost in the last \d+\.\d s: ([\d,]+) writes", story)
     assert acknowledged and lost
     written, missing = (int(found[1].replace(",", "")) for found in (acknowledged, lost))
     assert 0 < missing < written
@@ -56,8 +56,8 @@ def test_a_fire_under_writes_takes_seconds(story: str) -> None:
 
 def test_the_times_are_printed(story: str) -> None:
     """The table at the end has a time for each step of both restores."""
-    table = story.split("How long it took")[1]
-    for step in ("snapshot save", "worst day: restore", "ordinary restore: restore"):
+    table = story.split("Timings")[1]
+    for step in ("snapshot save", "disk loss: restore", "ordinary restore: restore"):
         assert re.search(rf"{re.escape(step)}.* \d+\.\d s$", table, re.MULTILINE), step
 
 

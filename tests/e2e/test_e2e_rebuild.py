@@ -16,7 +16,7 @@ def test_a_cluster_is_built_anew_from_the_bucket_and_the_key() -> None:
     of what was written until the end all but the last seconds. Each part has its time, and the new
     cluster is backed up again."""
     done = subprocess.run(
-        [sys.executable, ROOT / "scripts" / "burned.py", "--jobs", "50"],
+        [sys.executable, ROOT / "scripts" / "rebuild_demo.py", "--jobs", "50"],
         capture_output=True,
         text=True,
         check=False,
@@ -24,11 +24,11 @@ def test_a_cluster_is_built_anew_from_the_bucket_and_the_key() -> None:
         env=os.environ | {"PYTHONPATH": str(ROOT)},
     )
     assert done.returncode == 0, done.stdout + done.stderr
-    assert re.findall(r"(new-\d): all 244 rows are as before", done.stdout) == [
+    assert re.findall(r"(new-\d): all 244 rows match", done.stdout) == [
         *("new-1", "new-2", "new-3")
     ]
     assert re.search(r"made of +snapshot of \S+Z \+ \d+ change segments?, no gaps\n", done.stdout)
-    assert re.search(r"missing are those of the last \d+\.\d s: ", done.stdout)
+    assert re.search(r"lost in the last \d+\.\d s: ", done.stdout)
     assert "node new-1, generation 2: serving" in done.stdout
     assert re.search(r"heroctl-\S+-g2-\S+ .* far=ok", done.stdout)
-    assert re.search(r"from nothing to three nodes +\d+\.\d s\n", done.stdout)
+    assert re.search(r"total time until three nodes are running +\d+\.\d s\n", done.stdout)

@@ -20,4 +20,4 @@ def test_the_main_job_needs_nothing_but_loopback(tmp_path: Path) -> None:
     command = ["unshare", "--net", "sh", "-ec", script, "sh", *story]
     done = subprocess.run(command, capture_output=True, text=True, timeout=500, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
-    assert done.stdout.count("rows are as before") == 9
+    assert done.stdout.count("rows match") == 9

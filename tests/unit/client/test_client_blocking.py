@@ -5,11 +5,11 @@ from __future__ import annotations
 import ast
 from pathlib import Path
 
-from scripts.make_blocking import blocking, made
+from scripts.make_blocking import convert_to_blocking, generate_modules
 
 
 def test_generated_client_is_up_to_date() -> None:
-    old = [path.name for path, text in made().items() if path.read_text() != text]
+    old = [path.name for path, text in generate_modules().items() if path.read_text() != text]
     assert not old, "run scripts/make_blocking.py"
 
 
@@ -21,4 +21,6 @@ def test_blocking_client_does_not_import_asyncio() -> None:
 
 
 def test_generator_removes_async_and_await() -> None:
-    assert blocking("async def f():\n    await g()\n", "a.py").endswith("def f():\n    g()\n")
+    assert convert_to_blocking("async def f():\n    await g()\n", "a.py").endswith(
+        "def f():\n    g()\n"
+    )

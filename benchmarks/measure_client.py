@@ -1,7 +1,7 @@
-"""One client in a fresh interpreter: `asking.py KIND ADDRESS TOKEN_FILE CA_FILE` prints figures.
+"""Measure one client in a fresh interpreter: `measure_client.py KIND ADDRESS TOKEN_FILE CA_FILE`.
 
-Each kind is what somebody would write by hand with that library: kept connections, the token, the
-authority, a JSON body that is decoded. Nothing is imported before the clock runs.
+Each kind is typical code for that library, with persistent connections, a token, a CA and JSON
+decoding. No library is imported before the timer starts.
 """
 
 import json
@@ -10,24 +10,24 @@ import sys
 import time
 
 PATH = "/v1/jobs/web"
-SECONDS = 1.0  # of each measurement
-PAGES_OF_MIB = 256
+SECONDS = 1.0  # The duration of each measurement.
+PAGES_PER_MIB = 256
 
 
-def usage():
+def read_cpu_and_memory():
     used = resource.getrusage(resource.RUSAGE_SELF)
     with open("/proc/self/statm") as file:
         pages = int(file.read().split()[1])
-    return used.ru_utime + used.ru_stime, pages / PAGES_OF_MIB
+    return used.ru_utime + used.ru_stime, pages / PAGES_PER_MIB
 
 
-def heroctl(address, token, ca):
+def connect_heroctl(address, token, ca):
     from heroctl_core import Client
 
     return Client(address, token=token, ca_file=ca).jobs.get, "web"
 
 
-def old_way(address, token, ca):
+def connect_http_client(address, token, ca):
     import http.client
     import ssl
     import threading
@@ -44,7 +44,7 @@ def old_way(address, token, ca):
     return get, PATH
 
 
-def urllib3(address, token, ca):
+def connect_urllib3(address, token, ca):
     import urllib3
 
     pool = urllib3.PoolManager(maxsize=16, ca_certs=ca)
@@ -52,7 +52,7 @@ def urllib3(address, token, ca):
     return lambda path: pool.request("GET", address + path, headers=headers).json(), PATH
 
 
-def httpx(address, token, ca):
+def connect_httpx(address, token, ca):
     import ssl
 
     import httpx
@@ -64,13 +64,13 @@ def httpx(address, token, ca):
     return lambda path: client.get(path).json(), PATH
 
 
-def heroctl_async(address, token, ca):
+def connect_heroctl_async(address, token, ca):
     from heroctl_core import AsyncClient
 
     return AsyncClient(address, token=token, ca_file=ca).jobs.get, "web"
 
 
-def httpx_async(address, token, ca):
+def connect_httpx_async(address, token, ca):
     import ssl
 
     import httpx
@@ -86,7 +86,7 @@ def httpx_async(address, token, ca):
     return get, PATH
 
 
-def aiohttp(address, token, ca):
+def connect_aiohttp(address, token, ca):
     import ssl
 
     import aiohttp
@@ -98,14 +98,14 @@ def aiohttp(address, token, ca):
             connector = aiohttp.TCPConnector(ssl=context, limit=16)
             headers = {"Authorization": f"Bearer {token}"}
             sessions.append(aiohttp.ClientSession(address, connector=connector, headers=headers))
-        async with sessions[0].get(path) as answer:
-            return await answer.json()
+        async with sessions[0].get(path) as response:
+            return await response.json()
 
     return get, PATH
 
 
-def with_threads(get, what, count):
-    """Calls a second of so many threads, and CPU of one call."""
+def measure_threads(get, what, count):
+    """Return the calls per second of `count` threads, and the CPU microseconds per call."""
     from concurrent.futures import ThreadPoolExecutor
 
     def work(_):
@@ -116,32 +116,32 @@ def with_threads(get, what, count):
         return done
 
     with ThreadPoolExecutor(count) as pool:
-        cpu, until = usage()[0], time.perf_counter() + SECONDS
+        cpu, until = read_cpu_and_memory()[0], time.perf_counter() + SECONDS
         done = sum(pool.map(work, range(count)))
-    return done / SECONDS, (usage()[0] - cpu) / done * 1e6
+    return done / SECONDS, (read_cpu_and_memory()[0] - cpu) / done * 1e6
 
 
 def main(kind, address, token_file, ca):
     with open(token_file) as file:
         token = file.read().strip()
-    (cpu, memory), begun = usage(), time.perf_counter()
+    (cpu, memory), begun = read_cpu_and_memory(), time.perf_counter()
     get, what = KINDS[kind](address, token, ca)
     if kind not in ASYNC:
         get(what)
         figures = {"first_ms": (time.perf_counter() - begun) * 1000}
-        figures["first_cpu_ms"] = (usage()[0] - cpu) * 1000
-        figures["mib"] = usage()[1] - memory
-        figures["threads1_per_s"], figures["cpu_us"] = with_threads(get, what, 1)
-        figures["threads16_per_s"], _ = with_threads(get, what, 16)
+        figures["first_cpu_ms"] = (read_cpu_and_memory()[0] - cpu) * 1000
+        figures["mib"] = read_cpu_and_memory()[1] - memory
+        figures["threads1_per_s"], figures["cpu_us"] = measure_threads(get, what, 1)
+        figures["threads16_per_s"], _ = measure_threads(get, what, 16)
         return figures
     import asyncio
 
     async def run():
         await get(what)
         figures = {"first_ms": (time.perf_counter() - begun) * 1000}
-        figures["first_cpu_ms"] = (usage()[0] - cpu) * 1000
-        figures["mib"] = usage()[1] - memory
-        used, until = usage()[0], time.perf_counter() + SECONDS
+        figures["first_cpu_ms"] = (read_cpu_and_memory()[0] - cpu) * 1000
+        figures["mib"] = read_cpu_and_memory()[1] - memory
+        used, until = read_cpu_and_memory()[0], time.perf_counter() + SECONDS
 
         async def work():
             done = 0
@@ -152,16 +152,26 @@ def main(kind, address, token_file, ca):
 
         done = sum(await asyncio.gather(*(work() for _ in range(100))))
         figures["tasks100_per_s"] = done / SECONDS
-        figures["cpu_us"] = (usage()[0] - used) / done * 1e6
+        figures["cpu_us"] = (read_cpu_and_memory()[0] - used) / done * 1e6
         return figures
 
     return asyncio.run(run())
 
 
-ASYNC = {"AsyncClient": heroctl_async, "httpx, async": httpx_async, "aiohttp": aiohttp}
-KINDS = {"Client": heroctl, "http.client": old_way, "urllib3": urllib3, "httpx": httpx, **ASYNC}
+ASYNC = {
+    "AsyncClient": connect_heroctl_async,
+    "httpx, async": connect_httpx_async,
+    "aiohttp": connect_aiohttp,
+}
+KINDS = {
+    "Client": connect_heroctl,
+    "http.client": connect_http_client,
+    "urllib3": connect_urllib3,
+    "httpx": connect_httpx,
+    **ASYNC,
+}
 
 if __name__ == "__main__":
     print(json.dumps(main(*sys.argv[1:])))
     sys.stdout.flush()
-    sys.stderr.close()  # sessions that nobody closes say so
+    sys.stderr.close()  # Suppress the warnings about unclosed sessions.
