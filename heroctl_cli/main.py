@@ -16,6 +16,7 @@ import click
 from heroctl_core.base.redaction import HIDDEN
 from heroctl_core.errors import HeroctlError, Interrupted, UsageError
 from heroctl_core.interpreter import suspend_gc
+from heroctl_core.kinds import KINDS
 
 from .terminal import output, streams
 
@@ -42,13 +43,18 @@ COMMANDS: Final[dict[str, tuple[str, str]]] = {
     "node": ("node", "Manage the machines registered in the catalog."),
     "secret": ("secret", "Manage encrypted secrets."),
     "server": ("server", "Run one node of a cluster."),
-    "setting": ("setting", "Manage configuration values for your services."),
     "snapshot": ("snapshot", "Save, inspect, verify and restore snapshots."),
     "status": ("status", "Show the cluster's health, members and recovery point."),
     "task": ("task", "Manage scheduled tasks (cluster-wide cron)."),
     "tls": ("tls", "Create a certificate authority and node certificates."),
     "ui": ("ui", "Open the web console."),
     "version": ("version", "Show version information."),
+    # These have no module. The summary is the first sentence of the help.
+    **{
+        name: ("", kind.command_help.split(".")[0] + ".")
+        for name, kind in KINDS.items()
+        if kind.command_help
+    },
 }
 _COMMON_OPTIONS: Final = ("--addr", "--context", "--output", "-o")
 _OPTION_AWAITING_VALUE: Final = "heroctl.open"
@@ -88,6 +94,10 @@ class LazyGroup(click.Group):
         if cmd_name not in COMMANDS:
             return None
         with suspend_gc():
+            if not COMMANDS[cmd_name][0]:
+                from .resource import build_standard_group
+
+                return build_standard_group(cmd_name)
             module = importlib.import_module(f"heroctl_cli.commands.{COMMANDS[cmd_name][0]}")
         command: click.Command = module.command
         return command

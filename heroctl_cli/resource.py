@@ -32,6 +32,7 @@ from heroctl_core.errors import (
     UsageError,
     WatchEnded,
 )
+from heroctl_core.kinds import KINDS
 
 from .cluster import connection
 from .cluster.names import add_name_argument
@@ -52,48 +53,6 @@ Columns = Mapping[str, str | Callable[[dict[str, Any]], object]]
 RECONNECT_TIMEOUT_S: Final = 60.0  # A watch fails if no node responds for this long.
 _RECONNECT_DELAY_S: Final = 0.5
 _EXAMPLE_TIME_OFFSETS_S: Final = {"AN_HOUR_AGO": -3600, "IN_A_YEAR": 365 * 86_400}
-_EXAMPLE_DOCUMENTS: Final = {
-    "node": """\
-name: node-1
-address: 10.20.0.11
-labels: {hall: a}
-resources: {cpu: 16, memory_mb: 65536}""",
-    "policy": """\
-name: shop-deployers
-rules:
-  - {resource: job, name: "shop-*", actions: [read, write]}
-  - {resource: job, name: shop-db, actions: [write], effect: deny}""",
-    "role": """\
-name: deployers
-policies: [shop-deployers]""",
-    "token": """\
-name: ci
-policies: [shop-deployers]
-expires: IN_A_YEAR""",
-    "job": """\
-name: shop-web
-labels: {team: shop}
-spec: {image: "shop/web:2.14", replicas: 2}""",
-    "secret": """\
-name: db-password
-value: "correct horse battery staple"
-metadata: {owner: shop}""",
-    "setting": """\
-name: shop/limits
-value: {orders_per_minute: 120, express: true}""",
-    "ingress": """\
-name: shop
-host: shop.example.org
-path: /
-job: shop-web
-port: 8080""",
-    "metrics": """\
-series: cpu
-labels: {node: node-1}
-start: AN_HOUR_AGO
-step_s: 60
-values: [1.0, 2.5]""",
-}
 
 
 def build_resource_group(kind: str, summary: str, columns: Columns) -> click.Group:
@@ -111,9 +70,17 @@ def build_resource_group(kind: str, summary: str, columns: Columns) -> click.Gro
         build_watch_command,
     )
     commands = [_build_list_command(kind, columns), *(build(kind) for build in builders)]
-    if kind in reading.VERSIONED_KINDS:
+    if KINDS[kind].is_versioned:
         commands += [_build_history_command(kind, columns), _build_revert_command(kind)]
     return click.Group(name=kind, help=summary, commands=commands)
+
+
+def build_standard_group(kind: str) -> click.Group:
+    """Build the command group of a kind that has no module of its own."""
+    declared = KINDS[kind]
+    return build_resource_group(
+        kind, declared.command_help, {f.upper(): f for f in declared.fields}
+    )
 
 
 def _build_list_command(kind: str, columns: Columns) -> click.Command:
@@ -214,7 +181,7 @@ def _build_get_command(kind: str) -> click.Command:
     if kind == "secret":
         help_text = "Print only the raw value, for use in a pipe or file."
         run_get.params.append(click.Option(["--value", "only_value"], is_flag=True, help=help_text))
-    if kind in reading.VERSIONED_KINDS:
+    if KINDS[kind].is_versioned:
         run_get.params.append(
             build_version_option("Print version N instead of the current version.")
         )
@@ -439,7 +406,7 @@ def _format_change(change: dict[str, Any]) -> str:
 
 def build_example_epilog(kind: str) -> str:
     """Return an example document of `kind`, formatted as a help epilog."""
-    text = _EXAMPLE_DOCUMENTS[kind]
+    text = KINDS[kind].example
     for placeholder, offset_s in _EXAMPLE_TIME_OFFSETS_S.items():
         text = text.replace(placeholder, rfc3339(int(time.time() + offset_s) * 1000))
     indented = text.replace("\n", "\n  ")

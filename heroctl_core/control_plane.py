@@ -356,13 +356,15 @@ class ControlPlane(NodeCoordination):
         from .base.file_limit import accept_failures
         from .base.files import runs_in_systemd_unit
         from .base.log_handler import count_dropped_lines, list_drop_warnings
+        from .kinds import EXTRA_SECTIONS
         from .node.keys import get_tls_status
         from .server.status import Status
-        from .state.rows import KINDS
+        from .state.rows import KINDS, LOCKS
 
         machine = self._runtime.machine
         tables = {kind: kind for kind in KINDS}
-        tables |= {service.collection: service.table for service in (self.settings, self.locks)}
+        tables |= {kind.collection: table for table, kind in EXTRA_SECTIONS.items() if kind.example}
+        tables[LOCKS] = LOCKS
         tables |= {service.table: service.table for service in self.extensions.values()}
         return Status(
             cluster=self.config.cluster.name,

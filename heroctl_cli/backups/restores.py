@@ -18,6 +18,7 @@ import click
 from heroctl_core.base.files import write_atomic
 from heroctl_core.base.formatting import format_age, format_count, format_row_counts, shell_quote
 from heroctl_core.errors import RecoveryError, UsageError
+from heroctl_core.kinds import EXTRA_SECTIONS
 
 from ..terminal import output
 
@@ -29,7 +30,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 # Display names for the sections that are compared by row instead of by object.
 _SECTION_LABELS: Final = {
     "metrics": "metrics (six-hour blocks)",
-    "ext-heroctl-settings": "settings",
+    **{table: kind.plural for table, kind in EXTRA_SECTIONS.items()},
 }
 _INCLUDED: Final = {  # These are always plural, because scripts parse the line.
     "jobs": "jobs",
@@ -37,7 +38,7 @@ _INCLUDED: Final = {  # These are always plural, because scripts parse the line.
     "acl_rules": "acl rules",
     "nodes": "nodes",
 }
-_INCLUDED_IF_ANY: Final = {"ext-heroctl-settings": "setting", "ext-heroctl-tasks": "task"}
+_INCLUDED_IF_ANY: Final = {table: kind.name for table, kind in EXTRA_SECTIONS.items()}
 _VERBOSE: Final = "heroctl.restore.verbose"
 _REHEARSAL: Final = "rehearsal: this cluster never writes to a destination or sends alerts"
 _BRIEF_FACTS: Final = ("archive", "saved", "state", "made of", "age", "restores")

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from heroctl_core.base.formatting import format_age, shell_quote
 from heroctl_core.errors import HeroctlError
+from heroctl_core.kinds import EXTRA_SECTIONS
 
 from .cluster import ClusterApi
 from .copies import BackupRow
@@ -20,12 +21,11 @@ _PREVIEW_TTL_MS: Final = 10 * 60_000  # A preview is cached for this long.
 _KINDS: Final = {
     "jobs": ("job", "jobs"),
     "secrets": ("secret", "secrets"),
-    "ext-heroctl-settings": ("setting", "settings"),
+    **{table: (kind.name, kind.plural) for table, kind in EXTRA_SECTIONS.items()},
     "ingress": ("route", "routes"),
     "nodes": ("machine", "machines"),
     "acl_rules": ("ACL rule", "ACL rules"),
     "acl": ("ACL entry", "ACL entries"),
-    "ext-heroctl-tasks": ("task", "tasks"),
 }
 _EFFECT_LABELS: Final = {"dropped": "lost", "changed": "rolled back", "returned": "restored"}
 

@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from heroctl_core import Client, build_path, limits
 from heroctl_core.errors import ArchiveError, CommandRejected, HeroctlError
+from heroctl_core.kinds import TRANSACTIONAL_KINDS
 
 from ..cluster.rows import BatchReadResult, ProgressCallback, RowKey, ignore_progress, read_rows
 from . import checks, owned, reading
@@ -23,7 +24,6 @@ from .plan import PlanStep, plan_step, sort_by_dependency
 from .reading import ResourceDocument
 from .records import SetRecord, SetRecordUpdater
 
-_TRANSACTIONAL_KINDS: Final = frozenset({"node", "job", "secret", "setting", "ingress"})
 # The rows of one transaction span at most this many parts of the set's record.
 _RECORD_PARTS_PER_TRANSACTION: Final = 2
 _OPERATION_PREFIX: Final = re.compile(r"operation (\d+): ")
@@ -128,11 +128,11 @@ def execute_plan(
     """
     writes = select_write_steps(steps)
     updater = SetRecordUpdater(record, steps) if record else None
-    transactional = [step for step in writes if step.kind in _TRANSACTIONAL_KINDS]
+    transactional = [step for step in writes if step.kind in TRANSACTIONAL_KINDS]
     batch_size = limits.TRANSACTION_OPERATIONS - _RECORD_PARTS_PER_TRANSACTION * bool(updater)
     try:
         for step in writes:
-            if step.kind not in _TRANSACTIONAL_KINDS:
+            if step.kind not in TRANSACTIONAL_KINDS:
                 _write_step(client, step, result)
                 if updater:
                     updater.mark_written([step], result.rows[step.kind, step.name])

@@ -15,7 +15,7 @@ from typing import Any, Final, TypeVar
 
 import click
 
-from heroctl_core import build_path
+from heroctl_core import build_path, kinds
 from heroctl_core.base.formatting import describe_type, did_you_mean, format_count
 from heroctl_core.base.redaction import HIDDEN
 from heroctl_core.errors import ConfigError
@@ -25,37 +25,13 @@ from .directories import SkippedPath, find_document_files, summarize_files
 
 F = TypeVar("F", bound=Callable[..., Any])
 
-# The kinds are in dependency order: a token refers to roles and policies, and a route to a job.
-KINDS: Final = ("node", "policy", "role", "token", "job", "secret", "setting", "ingress", "metrics")
-PLURALS: Final = {
-    "node": "nodes",
-    "policy": "policies",
-    "role": "roles",
-    "token": "tokens",
-    "job": "jobs",
-    "secret": "secrets",
-    "setting": "settings",
-    "ingress": "ingress routes",
-    "metrics": "metric series",
-    "lock": "locks",
-}
-_COLLECTIONS: Final = {
-    "node": ("nodes",),
-    "policy": ("acl", "policies"),
-    "role": ("acl", "roles"),
-    "token": ("acl", "tokens"),
-    "job": ("jobs",),
-    "secret": ("secrets",),
-    "setting": ("settings",),
-    "ingress": ("ingress",),
-    "metrics": ("metrics",),
-    "member": ("cluster", "members"),
-    "task": ("tasks",),
-    "lock": ("locks",),
+KINDS: Final = tuple(kinds.DOCUMENT_KINDS)  # They are in dependency order.
+PLURALS: Final = {name: kind.plural for name, kind in kinds.KINDS.items()}
+_COLLECTIONS: Final = {"member": ("cluster", "members")} | {
+    name: kind.path for name, kind in kinds.KINDS.items()
 }
 _REQUIRED_KEYS: Final = frozenset({"kind", "name", "series"})
 LABELED_KINDS: Final = ("job", "node")
-VERSIONED_KINDS: Final = ("job", "secret", "setting")
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from ..kinds import KINDS
 from .access_control.authorization import OPERATOR, Actor
 
 if TYPE_CHECKING:
@@ -11,24 +12,19 @@ if TYPE_CHECKING:
 
     from ..state.commands import Command
     from ..state.outcome import Outcome
-    from .catalogue import Catalogue
+    from .catalogue import Catalogue, ResourceServices
+else:
+    ResourceServices = object  # It has only annotations, and importing it would load every service.
 
 
-class CatalogueParts:
+class CatalogueParts(ResourceServices):
     """A mixin that exposes each service of a catalogue under the same attribute name."""
 
     def __init__(self, catalogue: Catalogue) -> None:
         self._catalogue = catalogue
-        self.jobs = catalogue.jobs
-        self.secrets = catalogue.secrets
-        self.settings = catalogue.settings
-        self.acl = catalogue.acl
-        self.ingress = catalogue.ingress
-        self.nodes = catalogue.nodes
-        self.metrics = catalogue.metrics
-        self.locks = catalogue.locks
+        for kind in KINDS.values():
+            setattr(self, kind.path[0], getattr(catalogue, kind.path[0]))
         self.leases = catalogue.leases
-        self.tasks = catalogue.tasks
         self.members = catalogue.members
         self.backups = catalogue.backups
         self.audit = catalogue.audit

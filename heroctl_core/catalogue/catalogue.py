@@ -44,7 +44,21 @@ if TYPE_CHECKING:
     from ..state.machine import View
 
 
-class Catalogue:
+class ResourceServices:
+    """The service of each kind of row. A catalogue creates them, and its node exposes them."""
+
+    jobs: Jobs
+    secrets: Secrets
+    settings: Settings
+    acl: Acl
+    ingress: Ingress
+    nodes: Nodes
+    metrics: Metrics
+    locks: Locks
+    tasks: Tasks
+
+
+class Catalogue(ResourceServices):
     """All resource services of a node: jobs, secrets, settings, ACLs and the rest. Thread-safe.
 
     `seals` returns the current keyring. It is called for each secret, so a restored keyring takes

@@ -16,7 +16,6 @@ from ..state.commands import Command
 from ..state.lock_commands import BreakLock, DropLocks, TakeLock
 from ..state.locks import TTL_MS
 from ..state.outcome import Outcome
-from ..state.rows import LOCKS
 from ..values.rows import HeldLock as HeldLock
 from ..values.rows import Written
 from ..values.value import build_row_value
@@ -29,12 +28,10 @@ from .writes import CommandWriter, document_write
 _GRACE_S: Final = 1.0
 
 
-class Locks(ReadOnlyResource[HeldLock]):
+class Locks(ReadOnlyResource[HeldLock], kind="lock"):
     """The locks that are currently held: get, list and break them. Thread-safe."""
 
-    noun = right = "lock"
-    table, value = LOCKS, HeldLock
-    collection = "locks"
+    value = HeldLock
 
     def __init__(self, writer: CommandWriter, reader: StateReader, replicator: Replicator) -> None:
         super().__init__(writer, reader)

@@ -102,10 +102,15 @@ def _build_encoding_error(noun: str, name: str) -> CommandRejected:
 
 
 _CHECKS: Final[dict[int, Callable[[list[Any]], None]]] = {
+    # This default applies to the puts that have no entry below.
+    **{
+        command.kind: partial(_check_document, f"{kind.encoded_field} of {kind.name}", False)
+        for command, kind in c.ROW_COMMANDS.items()
+        if kind.encoded_field in command.__match_args__
+    },
     c.NoteTask.kind: _check_task,
     c.PutJob.kind: partial(_check_document, "spec of job", True),
     c.PutJobStatus.kind: partial(_check_document, "status of job", True),
-    c.PutSetting.kind: partial(_check_document, "value of setting", False),
     c.PutTask.kind: _check_task,
     c.Transaction.kind: _check_transaction,
     PutBackupRecord.kind: _check_backup_record,

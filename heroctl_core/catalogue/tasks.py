@@ -19,7 +19,6 @@ from ..base.formatting import quote_last_argument
 from ..errors import CommandRejected, OutcomeUnknown, RecoveryError
 from ..raft.interface import Replicator
 from ..state.commands import DeleteTask, NoteTask, PutTask
-from ..state.extensions import TASKS
 from ..state.rows import LOCKS
 from ..state.tasks import TASK_LOCK_PREFIX
 from ..tasks.records import TaskRecord
@@ -47,12 +46,10 @@ _UNREADABLE: Final[str | None] = "its record cannot be decoded by this release"
 _MAX_ATTEMPTS: Final = 5  # Concurrent writers may update the same record.
 
 
-class Tasks(Resource[Task]):
+class Tasks(Resource[Task], kind="task"):
     """The scheduled tasks: get, list, trigger, pause and delete them. Thread-safe."""
 
-    noun = right = "task"
-    table, deletion, value = TASKS, DeleteTask, Task
-    collection = "tasks"
+    deletion, value = DeleteTask, Task
 
     def __init__(self, writer: CommandWriter, reader: StateReader, replicator: Replicator) -> None:
         super().__init__(writer, reader)

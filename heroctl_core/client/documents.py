@@ -16,15 +16,12 @@ from ..errors import CommandRejected
 from ..tasks.records import parse_task_run
 from ..values.permissions import Policy, Role, Token, parse_stored_rules
 from ..values.rows import (
+    VALUE_TYPES,
     Change,
     ExtensionRow,
     HeldLock,
-    IngressRoute,
-    Job,
     MetricSeries,
-    Node,
     Secret,
-    Setting,
 )
 from ..values.tasks import Task, TaskRun
 from ..values.value import T, V, build_dataclass, build_row_value
@@ -123,15 +120,10 @@ def format_time_ms(time_ms: int) -> str:
 
 
 _KINDS: Final[Mapping[str, type[Any]]] = {
-    "job": Job,
-    "secret": Secret,
-    "setting": Setting,
-    "ingress": IngressRoute,
-    "node": Node,
+    **VALUE_TYPES,
     "policy": Policy,
     "role": Role,
     "token": Token,
-    "lock": HeldLock,
     "task": Task,
 }
 _UNIX_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)

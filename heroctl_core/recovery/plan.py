@@ -17,10 +17,11 @@ from ..base.clock import is_future_dated, rfc3339
 from ..base.deprecation import DeprecatedAlias
 from ..base.formatting import format_age
 from ..errors import CommandRejected
+from ..kinds import EXTRA_SECTIONS
 from ..raft.members.membership import EMPTY, Configuration
 from ..raft.network.handshake import Lineage, extends_lineage
 from ..snapshot.manifest import ManifestHeader
-from ..state.extensions import SETTINGS, is_extension
+from ..state.extensions import is_extension
 from .facts import (
     METRICS,
     ArchiveFacts,
@@ -439,7 +440,7 @@ def check_losses_unchanged(confirmed: RestorePlan, losses: Sequence[Loss]) -> No
     before, now = _index_non_metric_losses(confirmed.losses), _index_non_metric_losses(losses)
     kinds = sorted(before.keys() | now.keys(), key=lambda kind: (is_extension(kind), kind))
     changed = [
-        "settings" if kind == SETTINGS else kind
+        EXTRA_SECTIONS[kind].plural if kind in EXTRA_SECTIONS else kind
         for kind in kinds
         if before.get(kind) != now.get(kind)
     ]

@@ -24,10 +24,10 @@ from ..catalogue.resources.base import Resource
 from ..catalogue.writes import unwrap_outcome
 from ..crypto.sealed import Keyring
 from ..errors import ArchiveError, CommandRejected, HeroctlError, NodeFault
+from ..kinds import DOCUMENT_KINDS, TRANSACTIONAL_KINDS
 from ..raft.interface import AdminOperation, Member, NodeHeartbeats, RaftStatus, Renewal, Waiter
 from ..state.command_kinds import to_operation
 from ..state.commands import Command, Expectation, Transaction
-from ..state.extensions import SETTINGS
 from ..state.machine import Row, StateMachine, View
 from ..state.outcome import Outcome, Stamp
 from . import documents, resource_routes, series, wire
@@ -42,7 +42,7 @@ from .wire import ApiCall, ApiReply
 
 T = TypeVar("T")
 
-_TRANSACTION_KINDS: Final = ("job", "secret", "setting", "ingress", "node")
+_TRANSACTION_KINDS: Final = tuple(kind for kind in KINDS if kind in TRANSACTIONAL_KINDS)
 
 
 def _describe_operation(kind: str, title: str, *actions: str) -> Schema:
@@ -133,14 +133,11 @@ def _require_choice(
     return word
 
 
-_ACL_KINDS: Final = ("policy", "role", "token")
+_ACL_KINDS: Final = tuple(name for name, kind in DOCUMENT_KINDS.items() if kind.table == "acl")
 # Tables whose rows can be validated without reading other rows.
-_INDEPENDENT_TABLES: Final = (
-    ("jobs", "job"),
-    ("secrets", "secret"),
-    (SETTINGS, "setting"),
-    ("nodes", "node"),
-)
+_INDEPENDENT_TABLES: Final = [
+    (k.table, name) for name, k in TRANSACTIONAL_KINDS.items() if name != "ingress"
+]
 
 
 @operation("POST /v1/transaction", retry=Retry.WITH_KEY, body="transaction")

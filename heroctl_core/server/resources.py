@@ -6,8 +6,10 @@ The catalogue checks the permissions.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from operator import attrgetter
 from typing import Annotated, Any, Final
 
+from .. import kinds
 from ..catalogue.access_control.acl import ANONYMOUS
 from ..catalogue.access_control.authorization import Actor
 from ..catalogue.resources.base import Resource
@@ -48,19 +50,18 @@ _LACKS_COPIES: Final = flag("only jobs whose status has fewer `running` than `re
 
 
 def _resource(
-    path: str,
-    get_service: ServiceGetter,
     *,
     filters: Mapping[str, Query] = _FILTERS,
     returns: object = WRITTEN,
     retry: Retry = Retry.WITH_KEY,
-    is_versioned: bool = False,
     is_nonblocking: bool = False,
 ) -> Callable[[Handler], list[Route]]:
     """Declare all operations of a kind of resource, given its function `put_KIND`."""
 
     def declare(function: Handler) -> list[Route]:
         kind = function.__name__.removeprefix("put_")
+        declared = kinds.KINDS[kind]
+        path, get_service = "/v1/" + "/".join(declared.path), attrgetter(".".join(declared.path))
         request, body = f"PUT {path}/{{name:.+}}", Document(kind, f"{kind.title()}Document")
         put = operation(
             request, returns=returns, retry=retry, body=body, is_nonblocking=is_nonblocking
@@ -72,7 +73,7 @@ def _resource(
         list_all, get = declare_reads(kind, path, get_service, document, query)
         delete = declare_delete(kind, path, get_service, is_nonblocking=is_nonblocking)
         get, *versions = (
-            declare_versions(kind, path, get_service, document) if is_versioned else [get]
+            declare_versions(kind, path, get_service, document) if declared.is_versioned else [get]
         )
         return [list_all, get, put, delete, *versions]
 
@@ -80,10 +81,7 @@ def _resource(
 
 
 @_resource(
-    "/v1/jobs",
-    lambda node: node.jobs,
     filters={**_LABEL_FILTERS, "lacks_copies": _LACKS_COPIES},
-    is_versioned=True,
     is_nonblocking=True,
 )
 def put_job(
@@ -105,7 +103,7 @@ def put_job_status(node: ApiNode, name: str, *, status: Json) -> Command:
 
 
 # Writing a secret can block while it waits for the keyring.
-@_resource("/v1/secrets", lambda node: node.secrets, is_versioned=True)
+@_resource()
 def put_secret(
     node: ApiNode,
     actor: Actor,
@@ -121,7 +119,7 @@ def put_secret(
     return node.secrets.put_command(name, data, metadata=metadata, expect=expect, actor=actor)
 
 
-@_resource("/v1/settings", lambda node: node.settings, is_versioned=True, is_nonblocking=True)
+@_resource(is_nonblocking=True)
 def put_setting(node: ApiNode, name: str, expect: int | None, *, value: Any) -> Command:
     """Create or update a setting."""
     return node.settings.put_command(name, value, expect=expect)
@@ -134,7 +132,7 @@ _Rules = list[Annotated[Json, _RULE]]
 
 
 # ACL writes can block while they wait for current rows.
-@_resource("/v1/acl/policies", lambda node: node.acl.policies)
+@_resource()
 def put_policy(
     node: ApiNode, actor: Actor, name: str, expect: int | None, call: ApiCall, *, rules: _Rules
 ) -> Json:
@@ -146,7 +144,7 @@ def put_policy(
     return written.to_json() | warnings
 
 
-@_resource("/v1/acl/roles", lambda node: node.acl.roles)
+@_resource()
 def put_role(
     node: ApiNode,
     actor: Actor,
@@ -167,8 +165,6 @@ _FIRST_TOKEN: Final = Schema({"revision": int, "accessor token": str}, title="Fi
 
 
 @_resource(
-    "/v1/acl/tokens",
-    lambda node: node.acl.tokens,
     filters={},  # Tokens are not stored by name.
     returns=Schema({"revision": int, "accessor token?": str}, title="TokenWritten"),
     retry=Retry.MANUAL,  # A new token's secret is returned only once, so a retry cannot recover it.
@@ -196,7 +192,7 @@ def put_token(
     return build_write_reply(written)
 
 
-@_resource("/v1/ingress", lambda node: node.ingress, is_nonblocking=True)
+@_resource(is_nonblocking=True)
 def put_ingress(
     node: ApiNode,
     name: str,
@@ -217,7 +213,7 @@ def put_ingress(
     )
 
 
-@_resource("/v1/nodes", lambda node: node.nodes, filters=_LABEL_FILTERS, is_nonblocking=True)
+@_resource(filters=_LABEL_FILTERS, is_nonblocking=True)
 def put_node(
     node: ApiNode,
     name: str,

@@ -16,7 +16,8 @@ from ..base.codec import shard_for_key, unpack
 from ..base.json_text import ValuePair, diff_fields, replace_non_json
 from ..crypto.sealed import Keyring
 from ..errors import Damaged
-from ..state.extensions import SETTINGS, TASKS, is_application_table
+from ..kinds import DOCUMENT_KINDS, KINDS
+from ..state.extensions import is_application_table
 from ..state.rows import describe_row
 from .manifest import DIGESTS
 from .sections import Record
@@ -30,17 +31,13 @@ _METADATA_FIELDS: Final = (
     *("created_ms", "created_revision", "modified_ms", "version", "history"),
     *("status", "status_ms", "state", "state_ms", "ttl_s"),
 )
-_ENCODED_FIELDS: Final = {"jobs": "spec", SETTINGS: "value", TASKS: "record"}
+_ENCODED_FIELDS: Final = {k.table: k.encoded_field for k in KINDS.values() if k.encoded_field}
 _SECRET_FIELDS: Final = ("value", "secret_hash")
 # Maps each kind, as the command line names it, to its table and key prefix.
 KIND_TABLES: Final = {
-    "ingress": ("ingress", ""),
-    "job": ("jobs", ""),
-    "node": ("nodes", ""),
-    "policy": ("acl", "policy/"),
-    "role": ("acl", "role/"),
-    "secret": ("secrets", ""),
-    "setting": (SETTINGS, ""),
+    name: (kind.table, kind.prefix)
+    for name, kind in sorted(DOCUMENT_KINDS.items())
+    if name not in ("metrics", "token")  # A document cannot recreate their rows.
 }
 
 
@@ -143,7 +140,8 @@ def _compare_rows(
         except (AttributeError, KeyError, TypeError, ValueError) as error:
             message = f"{describe_row(kind, key)}: its row cannot be read: {error!r:.200}"
             raise Damaged(message) from error
-        if fields := diff_fields(before, after, hidden=() if kind == SETTINGS else _SECRET_FIELDS):
+        hidden = () if _ENCODED_FIELDS.get(kind) == "value" else _SECRET_FIELDS
+        if fields := diff_fields(before, after, hidden=hidden):
             yield ObjectChange("changed", noun, name, fields)
 
 

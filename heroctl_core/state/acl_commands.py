@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 from dataclasses import field
-from typing import Any, Final
+from typing import Any
 
 from .commands import Command, Deletion, command
-
-# Nodes that know only command version 2 reject rules for these resources.
-RESOURCES_ADDED_IN_V3: Final = frozenset({"lock", "setting", "task"})
 
 
 @command(5)

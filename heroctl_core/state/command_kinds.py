@@ -9,30 +9,20 @@ from typing import Any, Final
 from . import acl_commands, cluster_commands, commands, lock_commands
 from .commands import (
     EXPECT,
+    ROW_COMMANDS,
     CallExtension,
     Command,
+    Deletion,
     Expectation,
-    PutIngress,
-    PutJob,
     PutJobStatus,
-    PutNode,
-    PutSecret,
-    PutSetting,
-    PutTask,
-    RevertJob,
-    RevertSecret,
-    RevertSetting,
     Transaction,
 )
 
 # The commands with which a caller can fill the state. All others shrink it, have their own bound,
 # or are needed to recover a full cluster.
-_GROWING_COMMANDS: Final = frozenset(
-    {
-        *(CallExtension, PutIngress, PutJob, PutJobStatus, PutNode, PutSecret),
-        *(PutSetting, PutTask, RevertJob, RevertSecret, RevertSetting),
-    }
-)
+_GROWING_COMMANDS: Final = {CallExtension, PutJobStatus} | {
+    command for command in ROW_COMMANDS if not issubclass(command, Deletion)
+}
 KINDS: Final[dict[int, type[Command]]] = {
     member.kind: member
     for module in (commands, acl_commands, cluster_commands, lock_commands)

@@ -11,6 +11,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar, dataclass_transform
 
+from ..kinds import KINDS, Kind
+
 EXPECT: Final = 0  # used instead of a command kind for an Expectation in a Transaction
 
 
@@ -30,18 +32,23 @@ class Command:
 
 
 C = TypeVar("C", bound=Command)
+ROW_COMMANDS: Final[dict[type[Command], Kind]] = {}  # `command` fills this in.
 
 
 @dataclass_transform(frozen_default=True)
-def command(kind: int) -> Callable[[type[C]], type[C]]:
+def command(kind: int, row_kind: str | None = None) -> Callable[[type[C]], type[C]]:
     """Return a decorator that turns a class into a frozen command dataclass.
 
-    `kind` identifies the command in the Raft log and must never be reused.
+    `kind` identifies the command in the Raft log and must never be reused. `row_kind` names the
+    kind of row that a plain put, deletion or reversion writes; its permission and its default rule
+    follow from that.
     """
 
     def decorate(cls: type[C]) -> type[C]:
         command_class = dataclass(frozen=True, slots=True)(cls)
         command_class.kind = kind
+        if row_kind is not None:
+            ROW_COMMANDS[command_class] = KINDS[row_kind]
         return command_class
 
     return decorate
@@ -55,7 +62,16 @@ class Deletion(Command):
     expect: int | None = None
 
 
-@command(1)
+@dataclass(frozen=True, slots=True)
+class Reversion(Command):
+    """The base class of commands that revert a row to `version`, by default the previous one."""
+
+    name: str
+    version: int | None = None
+    expect: int | None = None
+
+
+@command(1, "job")
 class PutJob(Command):
     """Write a job; `spec` is canonical msgpack."""
 
@@ -65,18 +81,14 @@ class PutJob(Command):
     expect: int | None = None
 
 
-@command(2)
+@command(2, "job")
 class DeleteJob(Deletion):
     """Delete a job that no ingress route refers to."""
 
 
-@command(21)
-class RevertJob(Command):
-    """Revert a job to an earlier version, or to the previous one if `version` is None."""
-
-    name: str
-    version: int | None = None
-    expect: int | None = None
+@command(21, "job")
+class RevertJob(Reversion):
+    """Revert a job."""
 
 
 @command(18)
@@ -87,7 +99,7 @@ class PutJobStatus(Command):
     status: bytes
 
 
-@command(3)
+@command(3, "secret")
 class PutSecret(Command):
     """Write a secret; `sealed` is its encrypted value."""
 
@@ -97,18 +109,14 @@ class PutSecret(Command):
     expect: int | None = None
 
 
-@command(4)
+@command(4, "secret")
 class DeleteSecret(Deletion):
     """Delete a secret."""
 
 
-@command(22)
-class RevertSecret(Command):
-    """Revert a secret to an earlier version, or to the previous one if `version` is None."""
-
-    name: str
-    version: int | None = None
-    expect: int | None = None
+@command(22, "secret")
+class RevertSecret(Reversion):
+    """Revert a secret."""
 
 
 @command(20)
@@ -120,7 +128,7 @@ class ResealSecret(Command):
     expect: int | None = None
 
 
-@command(40)
+@command(40, "setting")
 class PutSetting(Command):
     """Write a setting; `value` is canonical msgpack."""
 
@@ -129,21 +137,17 @@ class PutSetting(Command):
     expect: int | None = None
 
 
-@command(41)
+@command(41, "setting")
 class DeleteSetting(Deletion):
     """Delete a setting."""
 
 
-@command(42)
-class RevertSetting(Command):
-    """Revert a setting to an earlier version, or to the previous one if `version` is None."""
-
-    name: str
-    version: int | None = None
-    expect: int | None = None
+@command(42, "setting")
+class RevertSetting(Reversion):
+    """Revert a setting."""
 
 
-@command(43)
+@command(43, "task")
 class PutTask(Command):
     """Write the record of a scheduled task at a user's request."""
 
@@ -165,7 +169,7 @@ class NoteTask(Command):
     fence: int | None = None
 
 
-@command(45)
+@command(45, "task")
 class DeleteTask(Deletion):
     """Delete a scheduled task."""
 
@@ -187,7 +191,7 @@ class CloseKeyring(Command):
     expect: int | None = None
 
 
-@command(9)
+@command(9, "ingress")
 class PutIngress(Command):
     """Write an ingress route; `spec` has host, path, job, port and tls."""
 
@@ -196,12 +200,12 @@ class PutIngress(Command):
     expect: int | None = None
 
 
-@command(10)
+@command(10, "ingress")
 class DeleteIngress(Deletion):
     """Delete an ingress route."""
 
 
-@command(11)
+@command(11, "node")
 class PutNode(Command):
     """Write a catalog node."""
 
@@ -212,7 +216,7 @@ class PutNode(Command):
     expect: int | None = None
 
 
-@command(12)
+@command(12, "node")
 class DeleteNode(Deletion):
     """Delete a catalog node."""
 

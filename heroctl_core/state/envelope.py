@@ -10,7 +10,8 @@ from dataclasses import dataclass
 from typing import Any, Final, TypeGuard
 
 from ..base.codec import pack, unpack
-from .acl_commands import RESOURCES_ADDED_IN_V3, PutPolicy, PutToken
+from ..kinds import TRANSACTIONAL_KINDS
+from .acl_commands import PutPolicy, PutToken
 from .cluster_commands import (
     AbortRestore,
     CommitRestore,
@@ -96,7 +97,24 @@ def encode_parts(
 V2_KINDS: Final = range(1, 37)
 # The tables that an expectation may name in a transaction of command version 2.
 V2_EXPECTATION_TABLES: Final = frozenset({"ingress", "jobs", "nodes", "secrets"})
+EXPECTATION_TABLES: Final = frozenset({"locks", *(k.table for k in TRANSACTIONAL_KINDS.values())})
+RESOURCES_ADDED_IN_V3: Final = frozenset({"lock", "setting", "task"})
+# The resources and actions of policy rules that older command versions do not know.
+UNKNOWN_IN_VERSION: Final = {
+    1: RESOURCES_ADDED_IN_V3 | {"backup", "extension", "status"},
+    2: RESOURCES_ADDED_IN_V3,
+}
 _MAY_NEED_VERSION_3: Final = {PutPolicy.kind, Transaction.kind} | set(KINDS).difference(V2_KINDS)
+
+
+def is_kind_in_version(kind: int, version: int) -> bool:
+    """Check whether nodes that write this command version know a command of this release."""
+    return version >= 3 or kind in V2_KINDS
+
+
+def get_expectation_tables(version: int) -> frozenset[str]:
+    """Return the tables that an expectation may name in a transaction of this command version."""
+    return EXPECTATION_TABLES if version >= 3 else V2_EXPECTATION_TABLES
 
 
 def _required_version(kind: int, body: list[Any]) -> int:

@@ -18,15 +18,16 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
+from ..kinds import EXTRA_SECTIONS, KINDS
 from .table_view import TableView
 
 PREFIX: Final = "ext-"
 # Built-in tables beyond the standard sections of an archive. They are named like extension tables
 # so that older nodes and all readers of the format preserve their rows, but ordinary commands write
 # them.
-SETTINGS: Final = "ext-heroctl-settings"
-TASKS: Final = "ext-heroctl-tasks"
-BUILTIN_SECTIONS: Final = (SETTINGS, TASKS)
+BUILTIN_SECTIONS: Final = tuple(EXTRA_SECTIONS)
+SETTINGS: Final = KINDS["setting"].table
+TASKS: Final = KINDS["task"].table
 _NAME: Final = re.compile(r"[a-z0-9][a-z0-9-]{0,62}")
 
 

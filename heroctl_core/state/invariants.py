@@ -9,10 +9,10 @@ import math
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from .. import limits
+from .. import kinds, limits
 from ..base.codec import pack, unpack
 from . import metrics
-from .extensions import BUILTIN_SECTIONS, SETTINGS, TASKS
+from .extensions import BUILTIN_SECTIONS
 from .machine import View
 from .names import find_name_error
 from .permissions import POLICY_PREFIX, ROLE_PREFIX, TOKEN_PREFIX
@@ -24,32 +24,17 @@ Fields = dict[str, Any]
 _PLAIN_TYPES: Final = frozenset({str, bytes, bool, type(None)})
 
 _METADATA_FIELDS: Final = {"created_ms", "created_revision", "modified_ms", "revision", "version"}
+# By table, or by kind in the table that the access control kinds share.
+_ROW_TYPES: Final = {k.name if k.prefix else k.table: k for k in kinds.KINDS.values()}
 _FIELDS: Final = {
     BACKUPS: _METADATA_FIELDS | {"record"},
-    "ingress": _METADATA_FIELDS | {"host", "job", "path", "port", "tls"},
-    "jobs": _METADATA_FIELDS | {"labels", "spec"},
     "keyring": _METADATA_FIELDS | {"wrapped"},
-    LOCKS: _METADATA_FIELDS | {"holder", "lease", "note", "ttl_ms"},
-    "metrics": _METADATA_FIELDS
-    | {"count", "labels", "last_ms", "last_units", "points", "scale", "series", "step_ms"},
-    "nodes": _METADATA_FIELDS | {"address", "labels", "resources"},
-    "policy": _METADATA_FIELDS | {"rules"},
-    "role": _METADATA_FIELDS | {"policies"},
-    "secrets": _METADATA_FIELDS | {"metadata", "sealed"},
-    SETTINGS: _METADATA_FIELDS | {"value"},
-    TASKS: _METADATA_FIELDS | {"record"},
-    "token": _METADATA_FIELDS | {"expires_ms", "name", "policies", "secret_hash"},
+    **{row_type: _METADATA_FIELDS.union(kind.fields) for row_type, kind in _ROW_TYPES.items()},
 }
 # Fields that a row may omit.
-_OPTIONAL: Final = {
-    "jobs": {"history", "status", "status_ms"},
-    "keyring": {"data_key"},
-    LOCKS: {"broken_ms"},
-    "metrics": {"last", "rise"},
-    "nodes": {"state", "state_ms", "ttl_s"},
-    "secrets": {"history"},
-    SETTINGS: {"history"},
-    "token": {"roles"},
+_OPTIONAL: Final = {"keyring": {"data_key"}} | {
+    row_type: {*kind.optional_fields, *(["history"] if kind.is_versioned else [])}
+    for row_type, kind in _ROW_TYPES.items()
 }
 # The rules accept any unsigned 64-bit integer in these fields, and release 0.5.0 proposed them.
 _UNSIGNED: Final = {"acl": "expires_ms", "nodes": "ttl_s"}
@@ -245,15 +230,13 @@ def _find_name_violations(name: str) -> Iterator[str]:
 
 
 _CHECKS: Final[dict[str, Callable[[View, str, Fields], Iterator[str]]]] = {
+    **{k.table: _find_document_violations for k in kinds.KINDS.values() if k.encoded_field},
     "ingress": _find_ingress_violations,
-    "jobs": _find_document_violations,
     LOCKS: _find_key_violations,
     "metrics": _find_metric_violations,
     "nodes": _find_key_violations,
     "policy": _find_policy_violations,
     "role": _find_role_violations,
     "secrets": _find_secret_violations,
-    SETTINGS: _find_document_violations,
-    TASKS: _find_document_violations,
     "token": _find_token_violations,
 }

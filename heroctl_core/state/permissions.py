@@ -15,8 +15,8 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final
 
-from .acl_commands import RESOURCES_ADDED_IN_V3
-from .envelope import VERSION
+from ..kinds import KINDS
+from .envelope import UNKNOWN_IN_VERSION, VERSION
 from .rows import RuleViolation, StateRows, decode_row, quote_field, require_text
 
 POLICY_PREFIX: Final = "policy/"
@@ -24,21 +24,11 @@ ROLE_PREFIX: Final = "role/"
 TOKEN_PREFIX: Final = "token/"  # noqa: S105 – a key prefix, not a password
 
 RESOURCES: Final = frozenset(
-    {
-        *("*", "acl", "backup", "extension", "ingress", "job", "metrics", "node", "operator"),
-        *("secret", "snapshot"),
-    }
-    | RESOURCES_ADDED_IN_V3
+    {"*", "backup", "extension", "operator", "snapshot", *(k.resource for k in KINDS.values())}
 )
 ACTIONS: Final = frozenset({"*", "delete", "list", "read", "restore", "save", "status", "write"})
 EFFECTS: Final = frozenset({"allow", "deny"})
 
-# The resources and actions that older command versions do not know.
-_ADDED_IN_VERSION_2: Final = frozenset({"backup", "extension", "status"})
-_UNKNOWN_IN_VERSION: Final = {
-    1: _ADDED_IN_VERSION_2 | RESOURCES_ADDED_IN_V3,
-    2: RESOURCES_ADDED_IN_V3,
-}
 _FIELDS: Final = {"actions", "effect", "name", "resource"}
 Rule = dict[str, Any]
 
@@ -58,7 +48,7 @@ def validate_policy_rule(context: str, rule: object, version: int = VERSION) -> 
     actions = rule["actions"]
     if type(actions) is not list or not actions:
         raise RuleViolation("invalid", f"{context}: actions must be a list that is not empty")
-    unknown = _UNKNOWN_IN_VERSION.get(version, frozenset())
+    unknown = UNKNOWN_IN_VERSION.get(version, frozenset())
     for action in actions:
         _check_choice(f"{context}: action", action, ACTIONS - unknown)
     _check_choice(f"{context}: resource", rule["resource"], RESOURCES - unknown)

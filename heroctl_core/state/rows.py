@@ -11,13 +11,13 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final
 
-from .. import limits
+from .. import kinds, limits
 from ..base.codec import pack, unpack
 from ..base.quoting import quote
 from ..errors import StateDefect
 from .envelope import VERSION
 from .events import TABLES_WITHOUT_EVENTS, Event
-from .extensions import BUILTIN_SECTIONS, SETTINGS, TASKS, Extension
+from .extensions import BUILTIN_SECTIONS, Extension
 from .names import find_name_error, has_hidden_characters
 from .tables import STAGED, Table
 
@@ -26,14 +26,8 @@ KINDS: Final = ("keyring", "jobs", "secrets", "acl", "ingress", "nodes", "metric
 BACKUPS: Final = "backups"  # These records describe archives, so archives do not contain them.
 LOCKS: Final = "locks"  # Lock holders are live processes, which a restore cannot bring back.
 NOT_ARCHIVED: Final = (BACKUPS, LOCKS)  # Archives omit these, and a restore keeps them.
-_NOUNS: Final = {
-    BACKUPS: "backup record",
-    "jobs": "job",
-    LOCKS: "lock",
-    "secrets": "secret",
-    "nodes": "node",
-    SETTINGS: "setting",
-    TASKS: "task",
+_NOUNS: Final = {kind.table: kind.name for kind in kinds.KINDS.values()} | {
+    BACKUPS: "backup record"
 }
 
 Lease = tuple[str, int, bool]  # the lock's name, its TTL in milliseconds, whether it is broken
@@ -143,8 +137,8 @@ class StateRows:
     )
 
     def __init__(self, *, revision: int = 0, epoch: int = 1, time_ms: int = 0) -> None:
-        kinds = (*KINDS, *BUILTIN_SECTIONS, *NOT_ARCHIVED)
-        self.tables: dict[str, Table] = {kind: Table(kind) for kind in kinds}
+        names = (*KINDS, *BUILTIN_SECTIONS, *NOT_ARCHIVED)
+        self.tables: dict[str, Table] = {name: Table(name) for name in names}
         self.revision = revision
         self.epoch = epoch
         self.events: list[Event] = []  # the changes made by the current command

@@ -11,6 +11,7 @@ from typing import Any, Final
 from .. import limits
 from ..base.codec import pack
 from ..errors import REJECT_REASONS, StateDefect
+from ..kinds import Kind
 from . import acl, backups, ingress, locks, metrics, secrets, staging, tasks, versions
 from . import acl_commands as grants
 from . import cluster_commands as cluster
@@ -19,11 +20,9 @@ from . import lock_commands as lock_kinds
 from .audit import apply_audit_only
 from .command_kinds import FIELD_COUNTS
 from .commands import EXPECT
-from .envelope import V2_EXPECTATION_TABLES, V2_KINDS
+from .envelope import get_expectation_tables, is_kind_in_version
 from .extensions import (
     PREFIX,
-    SETTINGS,
-    TASKS,
     CallStamp,
     Extension,
     Refusal,
@@ -32,7 +31,6 @@ from .extensions import (
 )
 from .rows import (
     BACKUPS,
-    LOCKS,
     RuleViolation,
     StateRows,
     check_name,
@@ -46,7 +44,6 @@ from .rows import (
 Rule = Callable[[StateRows, list[Any]], None]
 RowAddress = tuple[str, str]  # table and key
 
-EXPECTED_TABLES: Final = V2_EXPECTATION_TABLES | {SETTINGS, LOCKS}
 STATES: Final = ("ready", "lost")
 _HEARTBEAT_FIELDS: Final = ("state", "state_ms", "ttl_s")
 
@@ -278,7 +275,7 @@ def _apply_operation(
         _check_expectation(rows, body, written)
         return
     rule = rules.get(kind) if type(kind) is int else None
-    if rule is None or (rows.command_version < 3 and kind not in V2_KINDS):
+    if rule is None or not is_kind_in_version(kind, rows.command_version):
         quoted = quote_field(kind)
         raise RuleViolation(
             "invalid", f"a command of kind {quoted} cannot be part of a transaction"
@@ -297,7 +294,7 @@ def _apply_operation(
 
 def _check_expectation(rows: StateRows, body: list[Any], written: set[RowAddress]) -> None:
     """Reject the transaction unless a row is at the given revision, or absent if that is 0."""
-    allowed_tables = V2_EXPECTATION_TABLES if rows.command_version < 3 else EXPECTED_TABLES
+    allowed_tables = get_expectation_tables(rows.command_version)
     if (
         len(body) != 3
         or type(body[0]) is not str
@@ -312,11 +309,12 @@ def _check_expectation(rows: StateRows, body: list[Any], written: set[RowAddress
     rows.get_row(table, key, revision)
 
 
-def put_setting(rows: StateRows, body: list[Any]) -> None:
-    """Write a setting. The body is [name, value, expect]."""
+def _put_value(kind: Kind, rows: StateRows, body: list[Any]) -> None:
+    """Write a versioned row with one encoded field. The body is [name, value, expect]."""
     name, value, expect = body
-    check_name("setting", name)
-    versions.put(rows, SETTINGS, name, {"value": require_bytes("value", value)}, expect)
+    check_name(kind.name, name)
+    fields = {kind.encoded_field: require_bytes(kind.encoded_field, value)}
+    versions.put(rows, kind.table, name, fields, expect)
 
 
 def _build_delete_rule(table: str, noun: str) -> Rule:
@@ -324,29 +322,42 @@ def _build_delete_rule(table: str, noun: str) -> Rule:
     return lambda rows, body: rows.apply_deletion(table, noun, body)
 
 
-def _build_revert_rule(table: str, noun: str) -> Rule:
-    """Build the rule that reverts a row. Its body is [name, version, expect]."""
-    return lambda rows, body: versions.revert(rows, table, noun, body)
+def _build_default_rule(command: type[c.Command], kind: Kind) -> Rule:
+    """Build the rule of a command that needs no checks beyond those of every row."""
+    if issubclass(command, c.Deletion):
+        return _build_delete_rule(kind.table, kind.name)
+    if issubclass(command, c.Reversion):
+        return lambda rows, body: versions.revert(rows, kind.table, kind.name, body)
+    is_single_value = kind.is_versioned and kind.fields == (kind.encoded_field,)
+    if is_single_value and command.__match_args__ == ("name", kind.encoded_field, "expect"):
+        return partial(_put_value, kind)
+    raise TypeError(f"{command.__name__} needs a rule of its own")
 
 
 def _build_acl_delete_rule(noun: str) -> Rule:
     return lambda rows, body: acl.delete_if_unused(rows, noun, body)
 
 
-_TRANSACTION_RULES: Final[dict[type[c.Command], Rule]] = {
+_CUSTOM_ROW_RULES: Final[dict[type[c.Command], Rule]] = {
     c.PutJob: put_job,
     c.DeleteJob: delete_job,
     c.PutSecret: secrets.put_secret,
-    c.DeleteSecret: _build_delete_rule("secrets", "secret"),
     c.PutIngress: ingress.put_ingress,
     c.DeleteIngress: ingress.delete_ingress,
     c.PutNode: put_node,
-    c.DeleteNode: _build_delete_rule("nodes", "node"),
-    c.PutSetting: put_setting,
-    c.DeleteSetting: _build_delete_rule(SETTINGS, "setting"),
+    c.PutTask: tasks.put_task,
+}
+_ROW_RULES: Final = {
+    command: _CUSTOM_ROW_RULES.get(command) or _build_default_rule(command, kind)
+    for command, kind in c.ROW_COMMANDS.items()
+}
+_TRANSACTION_RULES: Final = {
+    command: _ROW_RULES[command]
+    for command, kind in c.ROW_COMMANDS.items()
+    if kind.is_transactional and not issubclass(command, c.Reversion)
 }
 _RULES: Final[dict[type[c.Command], Rule]] = {
-    **_TRANSACTION_RULES,
+    **_ROW_RULES,
     grants.PutPolicy: acl.put_policy,
     grants.DeletePolicy: _build_acl_delete_rule("policy"),
     grants.PutToken: acl.put_token,
@@ -358,12 +369,7 @@ _RULES: Final[dict[type[c.Command], Rule]] = {
     c.PutJobStatus: put_job_status,
     c.CloseKeyring: secrets.restrict_keyring,
     c.ResealSecret: secrets.reseal_secret,
-    c.RevertJob: _build_revert_rule("jobs", "job"),
-    c.RevertSecret: _build_revert_rule("secrets", "secret"),
-    c.RevertSetting: _build_revert_rule(SETTINGS, "setting"),
-    c.PutTask: tasks.put_task,
     c.NoteTask: tasks.put_task_as_holder,
-    c.DeleteTask: _build_delete_rule(TASKS, "task"),
     grants.PutRole: acl.put_role,
     grants.DeleteRole: _build_acl_delete_rule("role"),
     grants.Bootstrap: acl.bootstrap,

@@ -20,9 +20,9 @@ from ..base.formatting import describe_type
 from ..errors import CommandRejected
 from . import commands as c
 from .command_kinds import KINDS
+from .envelope import EXPECTATION_TABLES
 from .extensions import is_extension_name
 from .names import find_name_error
-from .rules import EXPECTED_TABLES
 
 INT_MAX: Final = 2**63 - 1  # The largest integer that a row may hold.
 _ENCODED_INT_MIN: Final = -(2**63)
@@ -353,7 +353,7 @@ def _check_operation(operation: Any) -> None:
         fields.check(body)
     except _Mismatch as mismatch:
         raise _build_rejection(mismatch, kind, body) from None
-    if kind == c.EXPECT and body[0] not in EXPECTED_TABLES:
+    if kind == c.EXPECT and body[0] not in EXPECTATION_TABLES:
         raise _invalid_error("an expectation must be a table, a name and a revision")
 
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import base64
 from dataclasses import dataclass, field
-from typing import Any, Literal
+from typing import Any, Final, Literal
 
 from ..state.points import Sample
 from .value import serialize_value
@@ -337,3 +337,14 @@ class NodeStatus:
     epoch: int = 0
     is_paused: bool = False
     rows: dict[str, int] = field(default_factory=dict)
+
+
+# The classes of this module by kind, for decoding the events of a watch.
+VALUE_TYPES: Final[dict[str, type]] = {
+    "job": Job,
+    "secret": Secret,
+    "setting": Setting,
+    "ingress": IngressRoute,
+    "node": Node,
+    "lock": HeldLock,
+}

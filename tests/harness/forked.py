@@ -25,7 +25,7 @@ _FORK_SERVER: Final = multiprocessing.get_context("forkserver")
 _FORK_SERVER.set_forkserver_preload(
     [
         __name__,
-        *(f"heroctl_cli.commands.{module}" for module, _ in COMMANDS.values()),
+        *(f"heroctl_cli.commands.{module}" for module, _ in COMMANDS.values() if module),
         # The modules that a node imports when it starts.
         *("heroctl_core.alerts.alerts", "heroctl_core.node.hooks", "heroctl_core.node.opening"),
         "heroctl_core.server.http.api_server",

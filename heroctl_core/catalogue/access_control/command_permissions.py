@@ -5,29 +5,26 @@ from __future__ import annotations
 from typing import Any, Final
 
 from ...errors import CommandRejected
+from ...kinds import KINDS
 from ...state import acl_commands as acl
 from ...state import cluster_commands as cluster
 from ...state import commands as c
 from ...state import lock_commands as locks
 from ...state.command_kinds import from_operation
 from ...state.commands import Command
-from ...state.extensions import SETTINGS
+from ...state.envelope import EXPECTATION_TABLES
 from ...state.rows import LOCKS
 from .authorization import Actor, check_actor
 
 _REQUIRED_PERMISSIONS: Final[dict[type[Command], tuple[str, str]]] = {
-    c.PutJob: ("write", "job"),
-    c.DeleteJob: ("delete", "job"),
-    c.PutSecret: ("write", "secret"),
-    c.DeleteSecret: ("delete", "secret"),
+    **{
+        command: ("delete" if issubclass(command, c.Deletion) else "write", kind.resource)
+        for command, kind in c.ROW_COMMANDS.items()
+    },
     acl.PutPolicy: ("write", "acl"),
     acl.DeletePolicy: ("delete", "acl"),
     acl.PutToken: ("write", "acl"),
     acl.DeleteToken: ("delete", "acl"),
-    c.PutIngress: ("write", "ingress"),
-    c.DeleteIngress: ("delete", "ingress"),
-    c.PutNode: ("write", "node"),
-    c.DeleteNode: ("delete", "node"),
     c.AppendMetrics: ("write", "metrics"),
     c.ExpireMetrics: ("delete", "metrics"),
     c.PutKeyring: ("write", "operator"),
@@ -35,14 +32,7 @@ _REQUIRED_PERMISSIONS: Final[dict[type[Command], tuple[str, str]]] = {
     c.PutJobStatus: ("status", "job"),
     c.CloseKeyring: ("write", "operator"),
     c.ResealSecret: ("write", "operator"),
-    c.RevertJob: ("write", "job"),
-    c.RevertSecret: ("write", "secret"),
-    c.PutSetting: ("write", "setting"),
-    c.DeleteSetting: ("delete", "setting"),
-    c.RevertSetting: ("write", "setting"),
-    c.PutTask: ("write", "task"),
     c.NoteTask: ("write", "task"),
-    c.DeleteTask: ("delete", "task"),
     acl.PutRole: ("write", "acl"),
     acl.DeleteRole: ("delete", "acl"),
     acl.Bootstrap: ("*", "*"),
@@ -68,14 +58,7 @@ _CLUSTER_WIDE_COMMANDS: Final = (
 )
 
 # The resource type of each table that an expectation may refer to.
-_RESOURCES: Final = {
-    "ingress": "ingress",
-    "jobs": "job",
-    "nodes": "node",
-    "secrets": "secret",
-    SETTINGS: "setting",
-    LOCKS: "lock",
-}
+_RESOURCES: Final = {k.table: k.resource for k in KINDS.values() if k.table in EXPECTATION_TABLES}
 
 
 def check_command(actor: Actor, command: Command, token_name: str | None = None) -> None:

@@ -10,7 +10,7 @@ from ...base.quoting import as_text
 from ...state.acl_commands import DeletePolicy, DeleteRole, PutPolicy, PutRole
 from ...state.commands import Command
 from ...state.names import find_name_error
-from ...state.permissions import ACTIONS, POLICY_PREFIX, ROLE_PREFIX
+from ...state.permissions import ACTIONS
 from ...values.permissions import Policy, Rule, parse_stored_rules
 from ...values.permissions import Role as Role
 from ...values.rows import Written
@@ -35,8 +35,6 @@ _RULE_FIELDS: Final = _REQUIRED_FIELDS | {"effect"}
 class AclResource(Resource[V]):
     """The base class of the policy, role and token services."""
 
-    right, table = "acl", "acl"
-
     def _write(self, command: Command, actor: Actor, request_id: bytes | str | None) -> Written:
         # The checks in grants.py use this node's rows, which must be current.
         if not actor.operator:
@@ -44,10 +42,9 @@ class AclResource(Resource[V]):
         return super()._write(command, actor, request_id)
 
 
-class Policies(AclResource[Policy]):
+class Policies(AclResource[Policy], kind="policy"):
     """Access policies. One that a role or token uses cannot be deleted. Thread-safe."""
 
-    noun, collection, prefix = "policy", "policies", POLICY_PREFIX
     deletion, value = DeletePolicy, Policy
 
     @staticmethod
@@ -107,10 +104,9 @@ class Policies(AclResource[Policy]):
         )
 
 
-class Roles(AclResource[Role]):
+class Roles(AclResource[Role], kind="role"):
     """Roles, which group policies. One that a token uses cannot be deleted. Thread-safe."""
 
-    noun, collection, prefix = "role", "roles", ROLE_PREFIX
     deletion, value = DeleteRole, Role
 
     @staticmethod

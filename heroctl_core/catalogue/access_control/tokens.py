@@ -44,13 +44,12 @@ SECRET_BYTES: Final = 32
 _DELETE_BATCH_SIZE: Final = 500  # Batching keeps the number of log entries low.
 
 
-class Tokens(AclResource[Token]):
+class Tokens(AclResource[Token], kind="token"):
     """Access tokens. Thread-safe.
 
     A deleted token stops working on each node as soon as that node applies the deletion.
     """
 
-    noun, collection, prefix = "token", "tokens", TOKEN_PREFIX
     keyed_by_name = False
     deletion, value = DeleteToken, Token
 

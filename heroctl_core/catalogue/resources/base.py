@@ -16,6 +16,7 @@ from ...base.quoting import as_text
 from ...base.text import find_character_error
 from ...cache.blocking_cache import LocalCopy
 from ...errors import CommandRejected, UsageError
+from ...kinds import KINDS
 from ...state.acl_commands import DeleteToken
 from ...state.commands import Command, Deletion, Expectation
 from ...values.rows import Written
@@ -47,6 +48,14 @@ class ReadOnlyResource(Generic[V]):
     keyed_by_name: ClassVar[bool] = True
     value: type[V]
     followers: LocalCacheFactory  # Set by the catalogue.
+
+    def __init_subclass__(cls, kind: str | None = None) -> None:
+        """Take the names above from the registry if the subclass serves a `kind`."""
+        super().__init_subclass__()
+        if kind is not None:
+            declared = KINDS[kind]
+            cls.noun, cls.right, cls.table = kind, declared.resource, declared.table
+            cls.collection, cls.prefix = declared.collection, declared.prefix
 
     def __init__(self, writer: CommandWriter, reader: StateReader) -> None:
         self._writer = writer

@@ -12,10 +12,9 @@ from ..writes import document_write
 from .base import Resource
 
 
-class Ingress(Resource[IngressRoute]):
+class Ingress(Resource[IngressRoute], kind="ingress"):
     """Ingress routes: put, get, list and delete them. Thread-safe."""
 
-    noun = right = table = collection = "ingress"
     deletion, value = DeleteIngress, IngressRoute
 
     @staticmethod

@@ -35,13 +35,11 @@ def is_missing_replicas(fields: Fields) -> bool:
     return type(running) is int and type(desired) is int and running < desired
 
 
-class Jobs(Versioned[Job]):
+class Jobs(Versioned[Job], kind="job"):
     """Job definitions. A job that an ingress route uses cannot be deleted. Thread-safe."""
 
-    noun = right = "job"
-    table, deletion, value = "jobs", DeleteJob, Job
+    deletion, value = DeleteJob, Job
     reversion = RevertJob
-    collection = "jobs"
 
     @staticmethod
     def put_command(

@@ -26,15 +26,13 @@ from .base import Resource
 _TIMEOUT_S: Final = 12.0  # The engine times out every request to the leader after 10 s.
 
 
-class Nodes(Resource[Node]):
+class Nodes(Resource[Node], kind="node"):
     """The machines in the catalogue, and their heartbeats. Thread-safe.
 
     `get` and `list` ask the leader for the latest heartbeats, which can take another 12 s.
     """
 
-    noun = right = "node"
-    table, deletion, value = "nodes", DeleteNode, Node
-    collection = "nodes"
+    deletion, value = DeleteNode, Node
 
     def __init__(self, writer: CommandWriter, reader: StateReader, replicator: Replicator) -> None:
         super().__init__(writer, reader)

@@ -24,13 +24,11 @@ from ..writes import CommandWriter, document_write
 from .versions import Versioned
 
 
-class Secrets(Versioned[Secret]):
+class Secrets(Versioned[Secret], kind="secret"):
     """Encrypted secrets: put, get, list and delete them. Lists omit the values. Thread-safe."""
 
-    noun = right = "secret"
-    table, deletion, value = "secrets", DeleteSecret, Secret
+    deletion, value = DeleteSecret, Secret
     reversion = RevertSecret
-    collection = "secrets"
 
     def __init__(
         self, writer: CommandWriter, reader: StateReader, seals: Callable[[], Keyring]

@@ -6,7 +6,6 @@ from typing import Any
 
 from ...base.quoting import as_text
 from ...state.commands import Command, DeleteSetting, PutSetting, RevertSetting
-from ...state.extensions import SETTINGS
 from ...values.rows import Setting as Setting
 from ...values.rows import Written
 from ...values.value import build_row_value
@@ -17,13 +16,11 @@ from ..writes import document_write
 from .versions import Versioned
 
 
-class Settings(Versioned[Setting]):
+class Settings(Versioned[Setting], kind="setting"):
     """Configuration values: put, get, list and delete them. Thread-safe."""
 
-    noun = right = "setting"
-    table, deletion, value = SETTINGS, DeleteSetting, Setting
+    deletion, value = DeleteSetting, Setting
     reversion = RevertSetting
-    collection = "settings"
 
     @staticmethod
     def put_command(name: str, value: Any, *, expect: int | None = None) -> Command:

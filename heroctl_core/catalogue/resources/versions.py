@@ -8,8 +8,7 @@ from typing import ClassVar
 from ...base.codec import unpack
 from ...base.quoting import as_text, quote
 from ...errors import CommandRejected
-from ...state import commands as c
-from ...state.commands import Command
+from ...state.commands import Command, Reversion
 from ...state.versions import HISTORY
 from ...values.rows import Written
 from ...values.value import V
@@ -23,7 +22,7 @@ from .base import Resource
 class Versioned(Resource[V]):
     """A resource type that keeps the most recent versions of each row. Thread-safe."""
 
-    reversion: ClassVar[type[c.RevertJob | c.RevertSecret | c.RevertSetting]]
+    reversion: ClassVar[type[Reversion]]
 
     @document_read
     def get(

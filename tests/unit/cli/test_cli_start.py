@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib
 import json
 import os
 import re
@@ -45,8 +44,8 @@ def test_help_imports_only_click_and_the_standard_library() -> None:
 
 @pytest.mark.parametrize("name", sorted(main.COMMANDS))
 def test_every_command_exists_and_has_help(name: str) -> None:
-    module, summary = main.COMMANDS[name]
-    command = importlib.import_module(f"heroctl_cli.commands.{module}").command
+    _, summary = main.COMMANDS[name]
+    command = main.heroctl.get_command(click.Context(main.heroctl), name)
     assert isinstance(command, click.Command) and command.name == name
     assert summary.endswith(".")
     for each in _walk_commands(command):
