@@ -5,9 +5,10 @@ from __future__ import annotations
 import ast
 import re
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
+from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 
 import pytest
@@ -40,8 +41,16 @@ OFFLINE_CLI = (
 LOCK_RUNNER_CLI = ("commands.lock", "commands.task", "terminal.under_lock")
 # The rest of the CLI imports the public names, and these helpers, which never contact a node.
 CLI_HELPERS = (
-    *("base", "base.*", "errors", "interpreter", "limits", "client.discovery", "backup.names"),
-    *("config.documents", "config.yaml_*", "catalogue.resources.selectors"),
+    *("base", "base.*", "errors", "interpreter", "kinds", "limits", "client.discovery"),
+    *("backup.names", "config.documents", "config.yaml_*", "catalogue.resources.selectors"),
+)
+
+# Each of these builds one object from parts in its package, which may refer back to it.
+OWNERS_OF_PARTS = (
+    "raft.node",
+    "server.http.connection",
+    "client.aio.client",
+    "client.blocking.client",
 )
 
 # The modules that may import each library, at module level or inside a function.
@@ -216,6 +225,33 @@ def test_every_module_follows_the_import_rules() -> None:
         )
     ]
     assert not violations, "\n" + "\n".join(violations)
+
+
+def find_cycle(graph: Mapping[str, set[str]]) -> list[str]:
+    """Return one import cycle in `graph` as a list of modules, or an empty list."""
+    try:
+        TopologicalSorter(graph).prepare()
+    except CycleError as error:
+        return list(reversed(error.args[1]))
+    return []
+
+
+def test_modules_have_no_import_cycle() -> None:
+    """Imports inside functions and under TYPE_CHECKING count too."""
+    known = read_sources()
+    graph = {
+        module: {
+            item.target
+            for item in iter_imports(module, source, set(known), is_package=path.stem == "__init__")
+            if item.is_internal
+        }
+        for module, (path, source) in known.items()
+    }
+    for owner in OWNERS_OF_PARTS:
+        for module, targets in graph.items():
+            if module.startswith(owner.rpartition(".")[0] + "."):
+                targets.discard(owner)
+    assert find_cycle(graph) == []
 
 
 def test_every_package_is_a_layer() -> None:

@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from itertools import groupby
 from operator import itemgetter
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from ... import limits
 from ...base.deprecation import DeprecatedAlias
@@ -23,12 +23,22 @@ from ...state.events import Event
 from ...values.rows import Change as Change
 from ..access_control.authorization import Actor, build_token_expired_error
 from ..values import invalid_input
-
-if TYPE_CHECKING:
-    from .registry import Watches
-
+from .subjects import WatchableCollections
 
 EMPTY_RANGE: Final = ("-", "")  # A key range that contains no rows.
+
+
+class WatchRegistry(Protocol):
+    """The part of `Watches` that a single watch uses."""
+
+    collections: WatchableCollections
+    time_ms: Callable[[], int]
+    epoch: int
+    position: int
+    closed: HeroctlError
+
+    def forget(self, watch: Watch) -> None: ...
+    def schedule_notification(self, watch: Watch) -> None: ...
 
 
 class Watch:
@@ -38,7 +48,11 @@ class Watch:
     """
 
     def __init__(
-        self, hub: Watches, place: tuple[str, str], actor: Actor, notify: Callable[[], None] | None
+        self,
+        hub: WatchRegistry,
+        place: tuple[str, str],
+        actor: Actor,
+        notify: Callable[[], None] | None,
     ) -> None:
         self.place = place  # A table and a key prefix; ("", "") covers everything.
         self._registry = hub

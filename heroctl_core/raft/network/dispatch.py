@@ -6,20 +6,28 @@ the engine thread.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from ...base.clock import Clock
+from ..generations.actions import GenerationActions
+from ..node import RaftNode
 from .authentication import Greeting
 from .handshake import ITSELF, Hello, PeerClassification, Relation
 
-if TYPE_CHECKING:
-    from ..runtime import Runtime
+
+class DispatchTarget(Protocol):
+    """The part of the runtime that handles transport events."""
+
+    generations: GenerationActions
+    node: RaftNode | None
+
+    def schedule_generation_check(self) -> None: ...
 
 
 class TransportDispatcher:
     """Receives the events of `Transport.poll` for one runtime."""
 
-    def __init__(self, target: Runtime, clock: Clock) -> None:
+    def __init__(self, target: DispatchTarget, clock: Clock) -> None:
         self._runtime = target
         self._clock = clock
 
