@@ -21,6 +21,7 @@ HISTORY_BYTES: Final = 16 * KIB  # all previous versions of a row; the latest is
 SHARDS: Final = 64  # about 16,000 rows each when the state is full
 LOCKS: Final = 20_000  # held at once; the leader checks each one every second
 TASKS: Final = 10_000  # checked before proposing, so it can be exceeded slightly
+TASK_RETRIES: Final = 100  # of one failed run
 CRON_BYTES: Final = KIB  # over twice the size of a line that lists every value of every field
 LOCK_WAITERS: Final = 10_000  # waiters whose queue position the leader remembers
 METRIC_SERIES: Final = 1_000

@@ -144,9 +144,33 @@ def anywhere(node: ControlPlane, client: Client) -> int:
 """
 
 
+# Strict mypy reports an ignore comment that is not needed, so each marked line must be an error.
+TASK_PROGRAM = """
+from datetime import timedelta
+from heroctl_core import ActiveRun, AsyncClient, Client, ControlPlane
+
+def plain(run: ActiveRun) -> int:
+    return run.attempt
+
+async def coroutine() -> None: ...
+
+def declare(node: ControlPlane, client: Client, aio: AsyncClient) -> None:
+    node.task("a", every=timedelta(seconds=30), retries=3)(plain)
+    client.task("a", "@daily", on_lost="again")(lambda: client.settings.put("a", 1))
+    aio.task("a", "@daily", on_lost="again")(coroutine)
+    node.task("a", "@daily", on_lost="agian")  # type: ignore[arg-type]
+    aio.task("a", "@daily", on_lost="agian")  # type: ignore[arg-type]
+    aio.task("a", "@daily", retrys=3)  # type: ignore[call-arg]
+    node.task("a", "@daily")(coroutine)  # type: ignore[type-var]
+    client.task("a", "@daily")(coroutine)  # type: ignore[type-var]
+    aio.task("a", "@daily")(plain)  # type: ignore[type-var]
+"""
+
+
 def test_documentation_examples_pass_mypy(tmp_path: Path) -> None:
     """Each code block in the docs, and a program that uses exported types, passes strict mypy."""
     (tmp_path / "program.py").write_text(PROGRAM)
+    (tmp_path / "task_program.py").write_text(TASK_PROGRAM)
     pages = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
     for page in pages:
         for number, code in enumerate(PYTHON.findall(page.read_text(encoding="utf-8")), 1):

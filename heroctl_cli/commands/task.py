@@ -8,19 +8,25 @@ import subprocess
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from datetime import datetime, timedelta
 from functools import partial
 from typing import Any, Final
 
 import click
 
 from heroctl_core import Client, build_path
+from heroctl_core.base.clock import parse_duration_s
 from heroctl_core.base.formatting import quote_last_argument
+from heroctl_core.base.schedule import find_cron_error
 from heroctl_core.client.remote_locks import RemoteLocks, RemoteTasks
+from heroctl_core.client.threads import start_in_thread
 from heroctl_core.errors import HeroctlError, Interrupted, NotApplied, OutcomeUnknown
 from heroctl_core.locks.election import Election
 from heroctl_core.locks.session import LockSession
-from heroctl_core.tasks.runner import ActiveRun, TaskRunner
-from heroctl_core.tasks.scheduling import TaskHolder, build_plan
+from heroctl_core.tasks.declaration import check_time_limits, declare_plan
+from heroctl_core.tasks.runner import ActiveRun, TaskRunner, stop_runners
+from heroctl_core.tasks.scheduling import TaskHolder
+from heroctl_core.values.tasks import DEFAULT_BACKOFF_S, DEFAULT_GRACE_S
 
 from ..cluster import connection
 from ..cluster.names import add_name_argument
@@ -125,9 +131,11 @@ def _wait_for_manual_run(client: Client, name: str, due_at: str) -> dict[str, An
         run = next((r for r in task["runs"] if r["by"] and r["due_at"] == due_at), None)
         if run is None:
             raise HeroctlError(f"the run requested at {due_at} is no longer in the task's history")
-        if run["state"] not in ("requested", "running"):
+        is_retried = run is task["runs"][0] and run["state"] == "failed"
+        is_retried = is_retried and run.get("backoff_s") is not None
+        if run["state"] not in ("requested", "running") and not is_retried:
             return dict(run)
-        if run["state"] == "requested" and not task["process"] and time.monotonic() > deadline_s:
+        if run["state"] != "running" and not task["process"] and time.monotonic() > deadline_s:
             raise NotApplied(
                 f"no process serves task {name}: it will run as soon as one does",
                 hint="start the service that defines it, or run heroctl task serve",
@@ -169,15 +177,30 @@ def _delete_task(addr: str | None, name: str, *, yes: bool) -> None:
     output.print_result(result, text=lambda: output.print_line(f"task {name}: deleted"))
 
 
+def _parse_interval(text: str) -> timedelta:
+    if (seconds := parse_duration_s(text)) is None:
+        raise ValueError(f"{text!r} is not a duration such as 30s, 5m, 2h or 7d")
+    return timedelta(seconds=seconds)
+
+
 @click.command(
     "serve",
-    help="Run a command on a cron schedule, on one machine at a time. In the command's "
-    "environment, HEROCTL_TASK_DUE is the scheduled time and HEROCTL_LOCK_FENCE is a fencing "
-    "token.",
+    help="Run a command on a schedule, on one machine at a time. CRON is a cron expression or "
+    "@hourly, @daily, @weekly, @monthly or @yearly; omit it with --every or --at. In the "
+    "command's environment, HEROCTL_TASK_DUE is the scheduled time and HEROCTL_LOCK_FENCE is a "
+    "fencing token.",
 )
 @click.argument("name")
-@click.argument("cron")
-@click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
+@click.argument("cron", required=False)
+@click.argument("command", nargs=-1, type=click.UNPROCESSED)
+@click.option(
+    "--every", type=_parse_interval, metavar="DURATION",
+    help="Run at a fixed interval, such as 30s, 5m, 2h or 7d.",
+)  # fmt: skip
+@click.option(
+    "--at", type=datetime.fromisoformat, metavar="TIME",
+    help="Run once, at a time such as 2027-01-01T03:00:00Z.",
+)  # fmt: skip
 @click.option("--zone", default="UTC", show_default=True, help="The time zone of CRON.")
 @click.option(
     "--late", type=click.IntRange(min=0), metavar="SECONDS",
@@ -191,16 +214,31 @@ def _delete_task(addr: str | None, name: str, *, yes: bool) -> None:
     "--max", "max_s", type=click.FloatRange(min=1), metavar="SECONDS",
     help="Stop a run that takes longer than this.",
 )  # fmt: skip
+@click.option("--retries", default=0, show_default=True, help="How often to retry a failed run.")
+@click.option(
+    "--backoff", "backoff_s", default=DEFAULT_BACKOFF_S, show_default=True, metavar="SECONDS",
+    help="The delay before the first retry. It doubles each time.",
+)  # fmt: skip
+@click.option(
+    "--grace", "grace_s", default=DEFAULT_GRACE_S, show_default=True, metavar="SECONDS",
+    help="How long a run may continue after SIGTERM or Ctrl-C. A second signal stops it.",
+)  # fmt: skip
 @connection.add_connection_options
 def _serve_task(
     addr: str | None,
     name: str,
-    cron: str,
+    cron: str | None,
     command: tuple[str, ...],
+    *,
+    every: timedelta | None,
+    at: datetime | None,
     zone: str,
     late: int | None,
     on_lost: str,
     max_s: float | None,
+    retries: int,
+    backoff_s: float,
+    grace_s: float,
 ) -> None:
     """Serve a scheduled task until a signal arrives.
 
@@ -208,7 +246,15 @@ def _serve_task(
     HEROCTL_LOCK_FENCE increases with each machine that takes over the task.
     """
     context, process = click.get_current_context(), connection.get_process_name()
-    plan, calls = build_plan(cron, zone, late, on_lost), connection.connect(addr)._calls
+    # With --every or --at, the word after the name starts the command, unless it is a schedule.
+    has_option = every is not None or at is not None
+    if has_option and cron and not cron.startswith("@") and find_cron_error(cron):
+        cron, command = None, (cron, *command)
+    if not command:
+        raise click.UsageError("Missing argument 'COMMAND...'.")
+    plan = declare_plan(cron, every, at, zone, late, on_lost, retries, backoff_s)
+    check_time_limits(max_s, grace_s)
+    calls = connection.connect(addr)._calls
 
     def execute_run(run: ActiveRun) -> None:
         with context.scope(cleanup=False):
@@ -216,7 +262,7 @@ def _serve_task(
                 raise HeroctlError(f"{command[0]} exited with code {code}")
 
     locks = RemoteLocks(calls)
-    runner = TaskRunner(name, execute_run, plan, max_s, RemoteTasks(calls), process)
+    runner = TaskRunner(name, execute_run, plan, max_s, RemoteTasks(calls), process, grace_s)
     # These two calls change nothing. They report invalid arguments and missing permissions
     # immediately.
     locks.renew({_NO_LEASE: runner.lock}, ()).result()
@@ -228,6 +274,11 @@ def _serve_task(
     output.print_notice(f"task {name}: {plan.schedule.describe()}; press Ctrl-C to stop serving it")
     while signals.wait_for_signal(signal_queue, _SIGNAL_WAIT_S) is None:
         pass
+    stopping = start_in_thread(lambda: stop_runners([runner]))
+    stopping.add_done_callback(lambda _: signal_queue.put(0))
+    if signals.wait_for_signal(signal_queue, 1.0) is None:
+        output.print_notice(f"task {name}: the run may finish; press Ctrl-C again to stop it")
+        signal_queue.get()
     election.close()
     session.close()
     locks.close()

@@ -6,7 +6,7 @@ from typing import Final
 
 from ..base.clock import rfc3339
 from ..base.formatting import format_age
-from ..values.tasks import TaskRun, TaskRunState
+from ..values.tasks import Task, TaskRun, TaskRunState
 from .alert import AlertProblem, ProblemsBySubject
 from .facts import AlertFacts
 
@@ -36,7 +36,8 @@ def _find_last_finished_run(runs: tuple[TaskRun, ...]) -> TaskRun | None:
     is_retrying = finished is not None and any(
         r.state in _UNFINISHED_STATES and r.due_ms == finished.due_ms for r in runs
     )
-    return None if is_retrying else finished
+    is_in_backoff = bool(runs) and runs[0].retry_ms is not None
+    return None if is_retrying or is_in_backoff else finished
 
 
 def find_overdue_tasks(facts: AlertFacts) -> ProblemsBySubject:
@@ -69,8 +70,8 @@ def _is_running(runs: tuple[TaskRun, ...]) -> bool:
 
 
 def find_unheld_tasks(facts: AlertFacts) -> ProblemsBySubject:
-    """Report unpaused tasks that no process has held for at least UNHELD_S."""
-    paused = {task.name for task in facts.tasks if task.paused_by is not None}
+    """Report tasks with work ahead that no process has held for at least UNHELD_S."""
+    resting = {task.name for task in facts.tasks if task.paused_by is not None or _is_over(task)}
     return {
         name: AlertProblem(
             f"no process has held task {name} for {format_age(int(seconds))}",
@@ -78,5 +79,11 @@ def find_unheld_tasks(facts: AlertFacts) -> ProblemsBySubject:
             facts.now_ms - int(seconds * 1000),
         )
         for name, seconds in facts.unheld.items()
-        if seconds >= UNHELD_S and name not in paused
+        if seconds >= UNHELD_S and name not in resting
     }
+
+
+def _is_over(task: Task) -> bool:
+    """Check whether a one-time task has had its run, including all retries."""
+    is_open = any(run.state in _UNFINISHED_STATES or run.retry_ms for run in task.runs[:1])
+    return task.next_ms is None and task.problem is None and not is_open

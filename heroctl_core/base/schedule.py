@@ -27,6 +27,7 @@ from .. import limits
 
 _ALLOWED_FORMAT: Final = 'five fields as in "0 3 * * *" (minute, hour, day, month, weekday)'
 _FIELDS: Final = ("minute", "hour", "day", "month", "weekday")
+_FIELD_SIZES: Final = (60, 24, 31, 12, 7)
 _WEEKDAY: Final = 4
 _WEEKDAYS: Final = (
     *("Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday"),
@@ -60,6 +61,17 @@ def find_cron_error(line: str) -> str | None:
         _build_croniter(line).get_next(float)
     except CroniterBadDateError:
         return "never fires"
+    return None
+
+
+def find_step_error(line: str) -> str | None:
+    """Return why a step of a valid expression cannot mean what it says, or None.
+
+    A step starts again with each hour, day or month, so `*/90 * * * *` would run hourly.
+    """
+    for name, size, field in zip(_FIELDS, _FIELD_SIZES, line.split(), strict=True):
+        if any(int(step) > size for step in re.findall("/([0-9]+)", field)):
+            return f"has a step above {size} in its {name} field, which cron cannot count"
     return None
 
 
@@ -116,6 +128,10 @@ class Schedule:
             if hour.startswith("*")
             else self.iter_due_after(time_ms)
         )
+
+    def find_next_due_ms(self, time_ms: int) -> int:
+        """Return the first time that `iter_with_repeated_hour` yields."""
+        return next(self.iter_with_repeated_hour(time_ms))
 
     def _iter_wall_clock_matches(self, time_ms: int, hour: str) -> Iterator[int]:
         """Yield every time after `time_ms` at which the wall clock matches, including repeats."""

@@ -5,23 +5,46 @@ The implementations are imported on first use.
 
 from __future__ import annotations
 
-import inspect
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Sized
 from functools import cached_property
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Literal, Protocol, TypeVar
 
-from ..base.clock import is_seconds
+from ..base.files import register_fork_cleanup
 from ..base.quoting import quote
 from ..errors import UsageError
+from ..values.tasks import DEFAULT_BACKOFF_S, DEFAULT_GRACE_S
 
 if TYPE_CHECKING:
+    from datetime import datetime, timedelta, timezone
+    from zoneinfo import ZoneInfo
+
     from ..locks.election import Election
     from ..locks.lock import Lock
     from ..locks.session import LockService, LockSession
-    from ..tasks.runner import ActiveRun, TaskService
+    from ..tasks.runner import ActiveRun, TaskRunner, TaskService
 
-W = TypeVar("W", bound="Callable[[ActiveRun], object]")
+
+class _Dataclass(Protocol):
+    __dataclass_fields__: ClassVar[dict[str, Any]]
+
+
+# A task's result is ignored. Types cannot express "not a coroutine", so this lists the usual ones.
+_Result = float | Sized | _Dataclass | None
+W = TypeVar("W", bound="Callable[[ActiveRun], _Result] | Callable[[], _Result]")
+
+
+class _ForkReset:
+    """Makes a forked child forget its parent's identity, locks, elections and tasks."""
+
+    def __init__(self, attributes: dict[str, Any]) -> None:
+        self._attributes = attributes
+        register_fork_cleanup(self)
+
+    def reset_after_fork(self) -> None:
+        """Drop the cached attributes, so that the child creates its own."""
+        for name in ("_holder_name", "_lock_session", "_elections", "_task_runners"):
+            self._attributes.pop(name, None)
 
 
 class CoordinationMixin:
@@ -36,6 +59,7 @@ class CoordinationMixin:
         import getpass
         import socket
 
+        self._fork_reset = _ForkReset(vars(self))
         return f"{getpass.getuser()}@{socket.gethostname()}, pid {os.getpid()}"
 
     @cached_property
@@ -49,8 +73,8 @@ class CoordinationMixin:
         return []
 
     @cached_property
-    def _task_names(self) -> set[str]:
-        return set()
+    def _task_runners(self) -> dict[str, TaskRunner]:
+        return {}
 
     def lock(
         self, name: str, *, ttl_s: float = 15.0, wait_s: float | None = None, note: str = ""
@@ -93,12 +117,14 @@ class CoordinationMixin:
 
         Raises:
             Invalid: The name is not valid.
-            UsageError: `work` is not callable.
+            UsageError: `work` is not a synchronous function.
         """
         if not callable(work):
             raise UsageError(f"work is {quote(work)}, not a function")
         from ..locks.election import Election
+        from ..locks.work import adapt_blocking_work
 
+        work = adapt_blocking_work(f"election {quote(name)}", work)
         election = Election(self._lock_session, name, work)
         self._elections.append(election)
         return election
@@ -106,17 +132,22 @@ class CoordinationMixin:
     def task(
         self,
         name: str,
-        cron: str,
+        cron: str | None = None,
         *,
-        zone: str = "UTC",
+        every: timedelta | None = None,
+        at: datetime | None = None,
+        zone: str | ZoneInfo | timezone = "UTC",
         late_s: int | None = None,
-        on_lost: str = "leave",
+        on_lost: Literal["leave", "again"] = "leave",
+        retries: int = 0,
+        backoff_s: float = DEFAULT_BACKOFF_S,
         max_s: float | None = None,
+        grace_s: float = DEFAULT_GRACE_S,
     ) -> Callable[[W], W]:
-        """Return a decorator that runs a function on a cron schedule, once across the cluster.
+        """Return a decorator that runs a function on a schedule, once across the cluster.
 
         One of the processes that register the task calls the function in a thread, with an
-        ActiveRun.
+        ActiveRun if it takes an argument. Pass exactly one of `cron`, `every` and `at`.
 
         ```python
         @cp.task("invoices", "0 3 * * *", zone="Europe/Berlin")
@@ -126,47 +157,49 @@ class CoordinationMixin:
 
         Args:
             name: The name of the task.
-            cron: The schedule, as a cron expression.
-            zone: The time zone of the schedule.
+            cron: A cron expression, or "@hourly", "@daily", "@weekly", "@monthly" or "@yearly".
+            every: An interval of whole seconds. Runs are due at its multiples since 1970.
+            at: The time of a single run, with a time zone. A time in the past is due immediately.
+            zone: The time zone of `cron` and of `run.due`.
             late_s: How late a run may start, or None for no limit. One run catches up on all the
                 times that were missed.
             on_lost: What happens to a run whose process dies. "leave" does not repeat it, so
                 nothing is done twice. "again" restarts it in the next process.
+            retries: How often a failed run is attempted again, unless a newer run starts first.
+            backoff_s: The delay before the first retry. It doubles each time, up to an hour.
             max_s: A run that takes longer than this counts as failed, and its `check()` raises.
+            grace_s: How long `close()` lets a run in progress continue before it loses its lock.
 
         Raises:
-            Invalid: The name or the schedule is not valid.
-            UsageError: `max_s` is not valid, the function is a coroutine function, or this process
-                has already registered the task.
+            Invalid: The name, the schedule or an option is not valid.
+            UsageError: `max_s` or `grace_s` is not valid, the function is a coroutine function or
+                needs more arguments, or this process has already registered the task.
         """
+        from ..locks.work import adapt_blocking_work
+        from ..tasks.declaration import check_time_limits, declare_plan  # This loads croniter.
         from ..tasks.runner import TaskRunner
-        from ..tasks.scheduling import build_plan  # Imported late: it loads croniter.
         from .values import check_new_name
 
         check_new_name("task", name)
-        plan = build_plan(cron, zone, late_s, on_lost)
-        if max_s is not None and not (is_seconds(max_s) and max_s > 0):
-            raise UsageError(f"max_s is {quote(max_s)}, not a number of seconds")
+        plan = declare_plan(cron, every, at, zone, late_s, on_lost, retries, backoff_s)
+        check_time_limits(max_s, grace_s)
 
         def register(work: W) -> W:
-            if not callable(work) or inspect.iscoroutinefunction(work):
-                raise UsageError(
-                    f"task {name}: {quote(work)} is not a synchronous function",
-                    hint="wrap a coroutine function: lambda run: asyncio.run(work(run))",
-                )
-            if name in self._task_names:
+            call, service = adapt_blocking_work(f"task {name}", work), self._get_task_service()
+            runner = TaskRunner(name, call, plan, max_s, service, self._holder_name, grace_s)
+            if self._task_runners.setdefault(name, runner) is not runner:
                 raise UsageError(f"task {name} is already registered in this process")
-            self._task_names.add(name)
-            runner = TaskRunner(
-                name, work, plan, max_s, self._get_task_service(), self._holder_name
-            )
             self.elect(runner.lock, runner.run_while_held)
             return work
 
         return register
 
     def _close_locks(self) -> None:
-        """Close all elections and stop renewing locks, while the cluster is still reachable."""
+        """Let task runs finish, close all elections and stop renewing, while still connected."""
+        if self._task_runners:
+            from ..tasks.runner import stop_runners
+
+            stop_runners(list(self._task_runners.values()))
         if "_lock_session" in vars(self):
             from ..locks.election import close_all
 

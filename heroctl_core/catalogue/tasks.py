@@ -10,6 +10,7 @@ from __future__ import annotations
 import builtins
 from collections.abc import Callable
 from dataclasses import replace
+from time import monotonic, sleep
 from typing import TYPE_CHECKING, Final
 
 from .. import limits
@@ -22,6 +23,7 @@ from ..state.commands import DeleteTask, NoteTask, PutTask
 from ..state.rows import LOCKS
 from ..state.tasks import TASK_LOCK_PREFIX
 from ..tasks.records import TaskRecord
+from ..tasks.waiting import POLL_INTERVAL_S, RunWaiter
 from ..values.rows import Written
 from ..values.tasks import Task as Task
 from ..values.tasks import TaskRun, TaskRunState
@@ -111,6 +113,41 @@ class Tasks(Resource[Task], kind="task"):
             message = f"task {name} ran, but ten later runs have displaced the result"
             raise CommandRejected("request_expired", message)
         return run
+
+    def run_and_wait(
+        self, name: str, *, timeout_s: float = 60.0, actor: Actor = OPERATOR
+    ) -> TaskRun:
+        """Run a task now, in the process that holds it, and wait for the result.
+
+        The wait includes retries. A task that was declared a moment ago gets five seconds to
+        appear in the cluster.
+
+        Args:
+            name: The name of the task.
+            timeout_s: How long to wait for the result.
+            actor: The caller whose permissions are checked.
+
+        Returns:
+            The last attempt. A failure does not raise, so check its `state` and `error`.
+
+        Raises:
+            NotFound: The task does not exist.
+            Denied: The caller may not read and write the task.
+            OutcomeUnknown: The run has not finished within `timeout_s`. It is not cancelled.
+        """
+        waiter, requested = RunWaiter(timeout_s, monotonic()), None
+        while requested is None:
+            try:
+                requested = self.run(name, actor=actor)
+            except CommandRejected as error:
+                if not waiter.may_still_register(error, monotonic()):
+                    raise
+                sleep(POLL_INTERVAL_S)
+        while not (
+            result := waiter.find_result(self.get(name, actor=actor), requested, monotonic())
+        ):
+            sleep(POLL_INTERVAL_S)
+        return result
 
     @document_write
     def pause(self, name: str, *, actor: Actor = OPERATOR) -> None:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Collection, Mapping
 from concurrent.futures import Future
 from typing import Any, Final, TypeVar
 
 from ..base.files import register_fork_cleanup
 from ..base.thread_pool import DaemonThreadPool
-from ..errors import UsageError
+from ..errors import CommandRejected, NotApplied, UsageError
 from ..raft.interface import Renewal, Waiter
 from ..tasks.records import parse_task_run
 from ..tasks.scheduling import TaskHolder, TaskPlan
@@ -19,6 +20,7 @@ from .wire import build_call, build_path, new_request_id
 T = TypeVar("T")
 
 REQUEST_TIMEOUT_S: Final = 5.0
+_OLD_NODE_ERROR: Final = re.compile(r"cron is .@|unknown field (backoff_s|retries)")
 _THREADS: Final = 4  # A renewal that hangs must not delay the next one.
 
 
@@ -98,7 +100,7 @@ class RemoteTasks:
 
     def claim(self, name: str, plan: TaskPlan, holder: TaskHolder) -> TaskRun | None:
         """Claim the task's next due run, or return None if none is due."""
-        body = {
+        body: dict[str, object] = {
             "cron": plan.schedule.line,
             "zone": plan.schedule.timezone,
             "late_s": plan.late_s,
@@ -106,7 +108,16 @@ class RemoteTasks:
             "runner": holder.runner,
             "fence": holder.fence,
         }
-        run = self._send_write(build_path("task-claim", name), body)["run"]
+        if plan.retries:
+            body |= {"retries": plan.retries, "backoff_s": plan.backoff_s}
+        try:
+            run = self._send_write(build_path("task-claim", name), body)["run"]
+        except CommandRejected as error:
+            # The plan has been validated here, so only an older node finds it invalid.
+            if error.reason != "invalid" or not _OLD_NODE_ERROR.search(error.message):
+                raise
+            message = f"task {name} waits for an upgrade: the node lacks every, at and retries"
+            raise NotApplied(message, hint="upgrade the nodes") from error
         return None if run is None else parse_task_run(run)
 
     def record_end(self, name: str, run: TaskRun, state: TaskRunState, error: str | None) -> None:

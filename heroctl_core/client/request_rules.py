@@ -12,7 +12,8 @@ REPEATABLE_WRITES = (
     "DELETE /v1/nodes/", "PUT /v1/node-heartbeat/", "POST /v1/keyring/rotate?", "POST /v1/metrics?",
     "DELETE /v1/metrics/", "POST /v1/transaction?", "POST /v1/check?", "PUT /v1/locks/",
     "DELETE /v1/locks/", "POST /v1/lock-renewals?", "DELETE /v1/lock-leases/",
-    "POST /v1/backup/runs?", "DELETE /v1/tasks/", "POST /v1/extensions/",
+    "POST /v1/backup/runs?", "DELETE /v1/tasks/", "POST /v1/task-claim/", "POST /v1/task-end/",
+    "POST /v1/extensions/",
 )  # fmt: skip
 NODE_BOUND_REQUESTS = (
     "POST /v1/restore?", "GET /v1/status?", "POST /v1/cluster/resume?", "POST /v1/cluster/yield?",

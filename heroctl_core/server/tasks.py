@@ -9,7 +9,7 @@ from typing import Annotated, Final, Literal
 
 from ..catalogue.access_control.authorization import Actor
 from ..tasks.records import serialize_run
-from ..values.tasks import TaskRun, TaskRunState
+from ..values.tasks import DEFAULT_BACKOFF_S, TaskRun, TaskRunState
 from . import documents
 from .declaration import IGNORED, operation
 from .node_interface import ApiNode
@@ -26,6 +26,7 @@ _RUN: Final = Schema(
         "runner": str,
         "fence attempt": int,
         "by error": str | None,
+        "backoff_s": float | None,
     },
     title="TaskRun",
 )
@@ -68,7 +69,12 @@ def pause_task(node: ApiNode, actor: Actor, name: str, *, paused: bool) -> Json:
     return {"paused": paused}
 
 
-@operation("POST /v1/task-claim/{name:.+}", body="claim", returns={"run": any_of(_CLAIMED, None)})
+@operation(
+    "POST /v1/task-claim/{name:.+}",
+    retry=Retry.SAFE,
+    body="claim",
+    returns={"run": any_of(_CLAIMED, None)},
+)
 def claim_task(
     node: ApiNode,
     actor: Actor,
@@ -80,18 +86,20 @@ def claim_task(
     zone: Annotated[str | None, str] = None,
     late_s: int | None = None,
     on_lost: Annotated[str | None, choice("leave", "again")] = None,
+    retries: int = 0,
+    backoff_s: float = DEFAULT_BACKOFF_S,
 ) -> Json:
     """Claim the due run for the holder of the task's lock. `run` is null if none is due."""
     from ..tasks.scheduling import TaskHolder, build_plan  # This loads croniter.
 
-    plan = build_plan(cron, zone, late_s, on_lost)
+    plan = build_plan(cron, zone, late_s, on_lost, retries, backoff_s)
     if fence < 1:
         raise documents.make_invalid_error("claim: fence must be the revision of the lock")
     claimed = node.tasks.claim(name, plan, TaskHolder(runner, fence), actor=actor)
     return {"run": None if claimed is None else serialize_run(claimed)}
 
 
-@operation("POST /v1/task-end/{name:.+}", body="end", returns={})
+@operation("POST /v1/task-end/{name:.+}", retry=Retry.SAFE, body="end", returns={})
 def end_task(
     node: ApiNode,
     actor: Actor,

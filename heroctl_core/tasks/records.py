@@ -16,6 +16,10 @@ from ..values.tasks import TaskRunState as TaskRunState
 from ..values.value import build_dataclass
 
 RUNS_KEPT: Final = 10  # The number of runs that are kept for each task.
+# A node of release 0.5.0 cannot list tasks or evaluate alerts if a stored `cron` is not a cron
+# expression. Other schedules are therefore stored in the field `schedule`, which it ignores, and
+# `cron` is this rare time. If such a node rewrites the record, only the placeholder remains.
+PLACEHOLDER_CRON: Final = "59 23 29 2 *"
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,12 +60,16 @@ class TaskRecord:
 
     def to_bytes(self) -> bytes:
         """Encode the record for storage."""
-        return pack_canonical({**asdict(self), "runs": [serialize_run(run) for run in self.runs]})
+        fields = {**asdict(self), "runs": [serialize_run(run) for run in self.runs]}
+        if self.cron.startswith("@"):
+            fields |= {"cron": PLACEHOLDER_CRON, "schedule": self.cron}
+        return pack_canonical(fields)
 
     @classmethod
     def from_bytes(cls, data: bytes) -> TaskRecord:
         """Decode a stored record, ignoring fields that a newer release has added."""
         fields = unpack(data)
+        fields["cron"] = fields.get("schedule", fields["cron"])
         asked = tuple(map(tuple, fields.get("asked", ())))  # Older releases lack this field.
         return build_dataclass(
             cls, {**fields, "runs": tuple(map(parse_task_run, fields["runs"])), "asked": asked}
@@ -70,7 +78,10 @@ class TaskRecord:
 
 def serialize_run(run: TaskRun) -> dict[str, Any]:
     """Convert a run to the dict that is stored in records and sent to clients."""
-    return {**asdict(run), "state": run.state.value}
+    fields = {**asdict(run), "state": run.state.value}
+    if run.backoff_s is None:
+        del fields["backoff_s"]
+    return fields
 
 
 def parse_task_run(fields: Mapping[str, Any]) -> TaskRun:

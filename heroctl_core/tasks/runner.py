@@ -8,7 +8,7 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from datetime import datetime
 from typing import Final, Protocol
 from zoneinfo import ZoneInfo
@@ -23,10 +23,12 @@ from ..errors import (
 )
 from ..locks.lock import Lock
 from ..state.tasks import TASK_LOCK_PREFIX
-from ..values.tasks import TaskRun, TaskRunState
+from ..values.tasks import DEFAULT_GRACE_S, TaskRun, TaskRunState
 from .scheduling import TaskHolder, TaskPlan
 
 _POLL_INTERVAL_S: Final = 1.0
+_ABANDON_AFTER_S: Final = 15.0  # By then the lock has expired, and any process may take the task.
+_MAX_ABANDONED_RUNS: Final = 10  # Each one keeps a thread.
 
 log = logging.getLogger("heroctl.tasks")
 
@@ -48,7 +50,7 @@ class ActiveRun:
             request.
         fence: The fencing token, which increases with each process that holds the task. Have the
             storage reject lower values, as `cp.transaction(parts, under=run.lock)` does.
-        attempt: 1 for the first attempt, 2 after the first process was lost, and so on.
+        attempt: 1 for the first attempt, 2 after a failure or a lost process, and so on.
         lock: The task's lock.
     """
 
@@ -57,6 +59,9 @@ class ActiveRun:
         self.fence = run.fence
         self.attempt = run.attempt
         self.lock = lock
+
+    def __repr__(self) -> str:
+        return f"ActiveRun(due={self.due.isoformat()}, attempt={self.attempt}, fence={self.fence})"
 
     def check(self) -> None:
         """Verify that the run may continue. Call this before each step that must not run twice.
@@ -81,24 +86,47 @@ class TaskRunner:
         max_s: float | None,
         service: TaskService,
         runner: str,
+        grace_s: float = DEFAULT_GRACE_S,
     ) -> None:
         """Create the runner. `runner` is a human-readable description of this process."""
         self.lock = TASK_LOCK_PREFIX + name  # The holder of this lock runs the task.
         self._name, self._work, self._plan, self._max_s = name, work, plan, max_s
         self._service, self._runner = service, runner
         self._last_error = ""  # Why the last claim failed.
+        self._grace_s = grace_s
+        self._is_stopping = False
+        self._busy = threading.Lock()  # Held from a claim until the result is recorded.
+        self._thread: threading.Thread | None = None  # The thread of the latest run.
+        self._abandoned: list[threading.Thread] = []
 
     def run_while_held(self, lock: Lock) -> None:
         """Execute due runs for as long as the lock is held.
 
-        If the lock is lost during a run, this returns only after the run has ended, so that this
-        process cannot reacquire the task before then.
+        If the lock is lost during a run, this returns only after the run has ended or was abandoned
+        for exceeding `max_s`, so that this process cannot reacquire the task before then.
         """
         holder = TaskHolder(self._runner, lock.fence)
         while lock.is_held:
-            if (run := self._try_claim(holder)) is not None:
-                self._execute_run(run, lock)
+            with self._busy:
+                if self._is_stopping:
+                    return
+                if (run := self._try_claim(holder)) is not None:
+                    self._execute_run(run, lock)
             lock.lost.wait(_POLL_INTERVAL_S)
+
+    def stop(self) -> None:
+        """Start no further runs. A run in progress continues."""
+        self._is_stopping = True
+
+    def wait_for_run(self, stopped_s: float) -> None:
+        """Block until no run is in progress, at most until `grace_s` after `stopped_s`."""
+        if self._thread is threading.current_thread():
+            return  # The task's own function is shutting the process down.
+        left_s = max(0.0, stopped_s + self._grace_s - time.monotonic())
+        if self._busy.acquire(timeout=min(left_s, threading.TIMEOUT_MAX)):
+            self._busy.release()
+        elif self._thread is not None and self._thread.is_alive():
+            log.warning("task %s did not finish within grace_s=%g", self._name, self._grace_s)
 
     def _try_claim(self, holder: TaskHolder) -> TaskRun | None:
         try:
@@ -115,7 +143,7 @@ class TaskRunner:
         """Call the task's function in a new thread, and record the result."""
         active = ActiveRun(run, self._plan.schedule.timezone, lock)
         results: list[str | None] = []
-        thread = threading.Thread(
+        self._thread = thread = threading.Thread(
             target=self._call_work,
             args=(active, results),
             name=f"heroctl-task-{self._name}",
@@ -131,13 +159,22 @@ class TaskRunner:
         thread.join(None if self._max_s is None else min(self._max_s, threading.TIMEOUT_MAX))
         if thread.is_alive():
             reason = f"the run took longer than {self._max_s:g} s"
-            lock.lose(
-                reason
-            )  # This run may hang forever, so let another process take the next one.
+            # This run may hang forever, so let another process take the next one.
+            lock.lose(reason)
             self._record_result(run, reason, lock)
-            thread.join()
+            self._abandon_run(thread)
         elif results:
             self._record_result(run, results[0], lock)
+
+    def _abandon_run(self, thread: threading.Thread) -> None:
+        """Give a timed-out run a moment to end, then leave it behind: threads cannot be killed."""
+        thread.join(_ABANDON_AFTER_S)
+        if thread.is_alive():
+            log.warning("task %s: abandoning a run that ignores its time limit", self._name)
+        self._abandoned = [other for other in (*self._abandoned, thread) if other.is_alive()]
+        if len(self._abandoned) >= _MAX_ABANDONED_RUNS:
+            log.error("task %s: too many runs hang; this process waits for the oldest", self._name)
+            self._abandoned[0].join()
 
     def _call_work(self, active: ActiveRun, results: list[str | None]) -> None:
         """Call the task's function, and append its error message, or None, to `results`.
@@ -179,3 +216,12 @@ class TaskRunner:
                     "could not record that task %s ended as %s: %s", self._name, state, failure
                 )
                 return lock.lose(failure.message)
+
+
+def stop_runners(runners: Collection[TaskRunner]) -> None:
+    """Start no further runs, and give those in progress their grace periods in parallel."""
+    stopped_s = time.monotonic()
+    for runner in runners:
+        runner.stop()
+    for runner in runners:
+        runner.wait_for_run(stopped_s)

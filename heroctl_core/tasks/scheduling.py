@@ -12,18 +12,20 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 from functools import lru_cache
-from typing import Final
+from typing import Any, Final
 
 from .. import limits
-from ..base.clock import is_future_dated
+from ..base.clock import is_future_dated, is_seconds
 from ..base.quoting import quote
-from ..base.schedule import Schedule, find_cron_error, find_timezone_error
+from ..base.schedule import find_cron_error, find_timezone_error
 from ..errors import CommandRejected
-from ..values.tasks import TaskRun, TaskRunState
-from .records import RUNS_KEPT, TaskRecord
+from ..values.tasks import DEFAULT_BACKOFF_S, TaskRun, TaskRunState
+from .records import PLACEHOLDER_CRON, RUNS_KEPT, TaskRecord
+from .schedules import OneTimeSchedule, TaskSchedule, find_schedule_error, parse_schedule
 
 ON_TIME_MS: Final = 60_000  # Failing over to another process takes less than this.
 MAX_ATTEMPTS: Final = 3  # The run itself may be what crashes one process after another.
+MAX_BACKOFF_S: Final = 3600.0
 _FAST_CLOCK_ACTOR: Final = "a clock that was ahead"
 
 
@@ -32,17 +34,33 @@ class TaskPlan:
     """The schedule and options with which a process registered a task.
 
     `late_s` is how late a missed time may still run, or None for no limit. `is_repeated` says
-    whether a run is restarted after its process was lost.
+    whether a run is restarted after its process was lost. A failed run is attempted up to `retries`
+    more times, first after `backoff_s`.
     """
 
-    schedule: Schedule
+    schedule: TaskSchedule
     late_s: int | None = None
     is_repeated: bool = False
+    retries: int = 0
+    backoff_s: float = DEFAULT_BACKOFF_S
+
+    def compute_backoff_s(self, attempt: int) -> float | None:
+        """Return the delay after a failure of `attempt`, or None if it is the last one."""
+        if attempt > self.retries:
+            return None
+        return min(self.backoff_s * 2.0 ** (attempt - 1), MAX_BACKOFF_S)
 
 
-def build_plan(cron: object, zone: object, late_s: object, on_lost: object) -> TaskPlan:
-    """Validate the arguments of `task` and return a plan, or raise CommandRejected."""
-    if not isinstance(cron, str) or (problem := find_cron_error(cron)):
+def build_plan(
+    cron: object,
+    zone: object,
+    late_s: object,
+    on_lost: object,
+    retries: object = 0,
+    backoff_s: Any = DEFAULT_BACKOFF_S,
+) -> TaskPlan:
+    """Validate a stored schedule and its options and return a plan, or raise CommandRejected."""
+    if not isinstance(cron, str) or (problem := find_schedule_error(cron)):
         problem = problem if isinstance(cron, str) else "is not text"
         raise CommandRejected("invalid", f"cron is {quote(cron)}: it {problem}")
     if not isinstance(zone, str) or (problem := find_timezone_error(zone)):
@@ -53,7 +71,13 @@ def build_plan(cron: object, zone: object, late_s: object, on_lost: object) -> T
         )
     if on_lost not in ("leave", "again"):
         raise CommandRejected("invalid", f"on_lost is {quote(on_lost)}; allowed: leave, again")
-    return TaskPlan(Schedule(cron, zone), late_s, on_lost == "again")
+    if type(retries) is not int or not 0 <= retries <= limits.TASK_RETRIES:
+        allowed = f"0 to {limits.TASK_RETRIES}"
+        raise CommandRejected("invalid", f"retries is {quote(retries)}; allowed: {allowed}")
+    if not is_seconds(backoff_s) or backoff_s > MAX_BACKOFF_S:
+        allowed = f"0 to {MAX_BACKOFF_S:g} seconds"
+        raise CommandRejected("invalid", f"backoff_s is {quote(backoff_s)}; allowed: {allowed}")
+    return TaskPlan(parse_schedule(cron, zone), late_s, on_lost == "again", retries, backoff_s)
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +99,9 @@ def claim_next_run(
     """
     line, zone = plan.schedule.line, plan.schedule.timezone
     if record is None:
-        return TaskRecord(line, zone, now_ms, now_ms, epoch)
+        return _open_single_time(TaskRecord(line, zone, now_ms, now_ms, epoch), plan)
+    if record.cron == PLACEHOLDER_CRON and line.startswith("@"):
+        record = replace(record, cron=line)  # A node of release 0.5.0 dropped the schedule.
     if is_future_dated(record.noted_ms, now_ms):
         record = _undo_clock_error(record, now_ms)
     if (record.cron, record.zone) != (line, zone) and (problem := find_problem(record)):
@@ -86,11 +112,23 @@ def claim_next_run(
     if record.epoch != epoch:
         record = replace(_settle_after_restore(record, now_ms), epoch=epoch)
     if (record.cron, record.zone) != (line, zone):
+        is_new_line = record.cron != line
         reason = f'its schedule was changed to "{line}" ({zone})'
         record = replace(
             _settle_due_times(record, now_ms, TaskRunState.MISSED, reason), cron=line, zone=zone
         )
+        record = _open_single_time(record, plan) if is_new_line else record
     return _start_next_run(record, plan, holder, now_ms)
+
+
+def _open_single_time(record: TaskRecord, plan: TaskPlan) -> TaskRecord:
+    """Make a newly declared single time due even if it has passed, unless it is in the history."""
+    schedule = plan.schedule
+    if not isinstance(schedule, OneTimeSchedule):
+        return record
+    if any(run.due_ms == schedule.due_ms and run.has_begun for run in record.runs):
+        return record
+    return replace(record, settled_ms=min(record.settled_ms, schedule.due_ms - 1))
 
 
 def record_run_result(record: TaskRecord, run: TaskRun) -> TaskRecord:
@@ -140,8 +178,8 @@ def resume_schedule(record: TaskRecord, now_ms: int) -> TaskRecord:
     return replace(record, paused_by=None, settled_ms=now_ms, noted_ms=now_ms)
 
 
-def get_next_due_ms(record: TaskRecord) -> int:
-    """Return the first due time that is not settled. If it is in the past, it was missed."""
+def get_next_due_ms(record: TaskRecord) -> int | None:
+    """Return the first due time that is not settled, if any. One in the past was missed."""
     return _compute_next_due_ms(record.cron, record.zone, record.settled_ms)
 
 
@@ -159,16 +197,19 @@ def find_problem(record: TaskRecord) -> str | None:
 
 
 @lru_cache(maxsize=2 * limits.TASKS)  # With fewer entries than tasks, every lookup would miss.
-def _compute_next_due_ms(line: str, zone: str, time_ms: int) -> int:
+def _compute_next_due_ms(line: str, zone: str, time_ms: int) -> int | None:
     """Return the first due time after `time_ms`. Cached, as each holder asks every second."""
-    return next(Schedule(line, zone).iter_with_repeated_hour(time_ms))
+    return parse_schedule(line, zone).find_next_due_ms(time_ms)
 
 
 def _start_next_run(
     record: TaskRecord, plan: TaskPlan, holder: TaskHolder, now_ms: int
 ) -> TaskRecord:
     """Return the record with the run that should start now, if there is one."""
-    new = TaskRun(now_ms, now_ms, now_ms, runner=holder.runner, fence=holder.fence)
+    backoff_s = plan.compute_backoff_s(1)
+    new = TaskRun(
+        now_ms, now_ms, now_ms, runner=holder.runner, fence=holder.fence, backoff_s=backoff_s
+    )
     lost = next((run for run in record.runs if run.state is TaskRunState.RUNNING), None)
     if lost is not None and lost.fence == holder.fence:
         return record
@@ -177,15 +218,17 @@ def _start_next_run(
         record = record_run_result(
             record, replace(lost, state=TaskRunState.LOST, ended_ms=now_ms, error=reason)
         )
-        if plan.is_repeated and lost.attempt < MAX_ATTEMPTS and record.paused_by is None:
-            retry = replace(new, due_ms=lost.due_ms, first_ms=lost.first_ms, by=lost.by)
-            return _add_run(record, replace(retry, attempt=lost.attempt + 1), noted_ms=now_ms)
+        has_attempts_left = lost.attempt < MAX_ATTEMPTS + plan.retries
+        if plan.is_repeated and has_attempts_left and record.paused_by is None:
+            return _start_next_attempt(record, plan, lost, new)
     if (manual_run := record.requested) is not None:
         rest = tuple(run for run in record.runs if run is not manual_run)
         new = replace(new, due_ms=manual_run.due_ms, first_ms=manual_run.due_ms, by=manual_run.by)
         return _add_run(replace(record, runs=rest), new, noted_ms=now_ms)
     if record.paused_by is not None or (due := _find_due_range(record, now_ms)) is None:
-        return record
+        retry_ms = _get_retry_ms(record)
+        is_retry_due = retry_ms is not None and retry_ms <= now_ms
+        return _start_next_attempt(record, plan, record.runs[0], new) if is_retry_due else record
     first_ms, due_ms = due
     if plan.late_s is None or now_ms - due_ms <= max(plan.late_s * 1000, ON_TIME_MS):
         new = replace(new, due_ms=due_ms, first_ms=first_ms)
@@ -193,6 +236,23 @@ def _start_next_run(
     return _settle_due_times(
         record, now_ms, TaskRunState.MISSED, "no process could start it in time"
     )
+
+
+def _get_retry_ms(record: TaskRecord) -> int | None:
+    """Return when the newest run is retried, or None. A pause holds back only scheduled runs."""
+    if not record.runs or (record.paused_by is not None and record.runs[0].by is None):
+        return None
+    return record.runs[0].retry_ms
+
+
+def _start_next_attempt(
+    record: TaskRecord, plan: TaskPlan, previous: TaskRun, new: TaskRun
+) -> TaskRecord:
+    """Return the record with `new` added as the attempt that follows `previous`."""
+    attempt = previous.attempt + 1
+    new = replace(new, due_ms=previous.due_ms, first_ms=previous.first_ms, by=previous.by)
+    new = replace(new, attempt=attempt, backoff_s=plan.compute_backoff_s(attempt))
+    return _add_run(record, new, noted_ms=new.noted_ms)
 
 
 def _settle_after_restore(record: TaskRecord, now_ms: int) -> TaskRecord:
@@ -203,6 +263,7 @@ def _settle_after_restore(record: TaskRecord, now_ms: int) -> TaskRecord:
         replace(run, state=TaskRunState.UNKNOWN, error=reason) if run.state in open_states else run
         for run in record.runs
     )
+    runs = tuple(replace(run, backoff_s=None) for run in runs)  # The retry may have run, too.
     return _settle_due_times(replace(record, runs=runs), now_ms, TaskRunState.UNKNOWN, reason)
 
 
@@ -242,14 +303,14 @@ def _settle_due_times(
 
 def _find_due_range(record: TaskRecord, now_ms: int) -> tuple[int, int] | None:
     """Return the first and the latest unsettled due time, or None if nothing is due."""
-    first_ms, schedule = get_next_due_ms(record), Schedule(record.cron, record.zone)
-    if first_ms > now_ms:
+    first_ms, schedule = get_next_due_ms(record), parse_schedule(record.cron, record.zone)
+    if first_ms is None or first_ms > now_ms:
         return None
     # Bisect, because a task may have missed a year of minutes. None is due in (end_ms, now_ms].
     newest_ms, end_ms = first_ms, now_ms
-    while (following_ms := next(schedule.iter_with_repeated_hour(newest_ms))) <= now_ms:
+    while (following_ms := schedule.find_next_due_ms(newest_ms)) and following_ms <= now_ms:
         middle_ms = (following_ms + end_ms) // 2
-        if (later_ms := next(schedule.iter_with_repeated_hour(middle_ms))) <= now_ms:
+        if (later_ms := schedule.find_next_due_ms(middle_ms)) and later_ms <= now_ms:
             newest_ms = later_ms
         else:
             newest_ms, end_ms = following_ms, middle_ms

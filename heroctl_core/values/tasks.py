@@ -9,7 +9,10 @@ from typing import Any, Final
 from ..base.clock import format_timestamp, rfc3339_ms
 from .value import serialize_value
 
-# The formatter of each timestamp. Scheduled times are whole minutes, so they omit milliseconds.
+DEFAULT_BACKOFF_S: Final = 10.0
+DEFAULT_GRACE_S: Final = 20.0  # Kubernetes kills a process 30 seconds after SIGTERM.
+
+# The formatter of each timestamp. Scheduled times are whole seconds, so they omit milliseconds.
 _TIME_FORMATTERS: Final = {
     "due": format_timestamp,
     "first": format_timestamp,
@@ -48,6 +51,7 @@ class TaskRun:
         attempt: The attempt number, starting at 1.
         by: The actor who requested a manual run, or None for a scheduled run.
         error: The error message, or None.
+        backoff_s: The delay before the next attempt if this one fails, or None if none follows.
     """
 
     due_ms: int
@@ -60,11 +64,19 @@ class TaskRun:
     attempt: int = 1
     by: str | None = None
     error: str | None = None
+    backoff_s: float | None = None
 
     @property
     def has_begun(self) -> bool:
         """Whether the run started, and so may have done some or all of its work."""
         return self.fence > 0
+
+    @property
+    def retry_ms(self) -> int | None:
+        """When this failed attempt is retried, unless a newer run comes first; otherwise None."""
+        if self.state is not TaskRunState.FAILED or self.backoff_s is None:
+            return None
+        return (self.ended_ms or 0) + round(self.backoff_s * 1000)
 
     def to_json(self) -> dict[str, Any]:
         """Return the run as the JSON object that the API and the command line show."""
@@ -81,10 +93,11 @@ class Task:
 
     Attributes:
         name: The name of the task.
-        cron: The cron expression.
+        cron: The schedule: a cron expression, `@every 30s`, or `@at` and a time.
         zone: The time zone of the cron expression.
         next_ms: The next due time, in Unix milliseconds. A time in the past means that the run was
-            missed or is waiting for the previous run to end. If it is None, see `problem`.
+            missed or is waiting for the previous run to end. It is None after the time of a
+            one-time task, or if there is a `problem`.
         process: The process that holds the task. If it is None, the task does not run.
         paused_by: The actor who paused the task, or None if it is not paused.
         done_ms: The end of the last successful run in Unix milliseconds, or 0 if there was none.

@@ -70,7 +70,7 @@ def build_dataclass(kind: type[T], stored: Mapping[str, Any]) -> T:
 
 @cache
 def _field_types(kind: type[Any]) -> dict[str, tuple[type, ...]]:
-    scalars = {"int": int, "str": str, "None": type(None)}
+    scalars = {"int": int, "float": float, "str": str, "None": type(None)}
     return {
         field.name: tuple(scalars.get(name, object) for name in str(field.type).split(" | "))
         for field in fields(kind)

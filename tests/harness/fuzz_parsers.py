@@ -97,7 +97,8 @@ def check_schedule(cron_and_zone: tuple[str, str]) -> None:
     except CommandRejected:
         return
     now_ms = 1_800_000_000_000
-    assert next(plan.schedule.iter_with_repeated_hour(now_ms)) > now_ms
+    due_ms = plan.schedule.find_next_due_ms(now_ms)
+    assert due_ms is None or due_ms > now_ms
 
 
 def check_scalars(text: str) -> None:

@@ -113,6 +113,8 @@ def _build_next_run_cell(task: Mapping[str, Any], status: Mapping[str, Any]) -> 
     """Return the cell that shows when the task runs next, or why it will not run."""
     if task["paused_by"]:
         return Cell(f"paused by {task['paused_by']}")
+    if task["next_at"] is None and not task.get("problem"):
+        return Cell("no further run")
     reasons = {
         "on hold: no quorum": not status["has_quorum"],
         "on hold: cluster paused": status["is_paused"],

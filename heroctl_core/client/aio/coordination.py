@@ -6,26 +6,44 @@ Threads renew the locks, so an event loop that is busy for seconds does not lose
 from __future__ import annotations
 
 import asyncio
+import inspect
 import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future, wait
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
+from typing import TYPE_CHECKING, Final, Literal, Self, TypedDict, TypeVar, Unpack
 
-from ...errors import UsageError
+from ...errors import LockLost, UsageError
 from ..blocking.calls import ClientTransport
 from ..threads import start_in_thread
 
 if TYPE_CHECKING:
+    from datetime import datetime, timedelta, timezone
+    from zoneinfo import ZoneInfo
+
     from ...locks.election import Election
     from ...locks.lock import Lock
     from ...tasks.runner import ActiveRun
     from ..blocking.coordination import ClientCoordination as Threads
 
 T = TypeVar("T")
-W = TypeVar("W", bound="Callable[[ActiveRun], Awaitable[object]]")
+W = TypeVar("W", bound="Callable[[ActiveRun], Awaitable[object]] | Callable[[], Awaitable[object]]")
 
 _LOCK_CHECK_INTERVAL_S: Final = 0.25  # How often running work checks whether its lock was lost.
+
+
+class _TaskOptions(TypedDict, total=False):
+    """The keyword arguments of `ControlPlane.task`."""
+
+    every: timedelta | None
+    at: datetime | None
+    zone: str | ZoneInfo | timezone
+    late_s: int | None
+    on_lost: Literal["leave", "again"]
+    retries: int
+    backoff_s: float
+    max_s: float | None
+    grace_s: float
 
 
 class AsyncLock:
@@ -138,29 +156,35 @@ class ClientCoordination:
 
         return AsyncElection(self._blocking.elect(name, run_as_leader))
 
-    def task(self, name: str, cron: str, **how: Any) -> Callable[[W], W]:
-        """Return a decorator that runs a coroutine on a cron schedule, once across the cluster.
+    def task(
+        self, name: str, cron: str | None = None, **how: Unpack[_TaskOptions]
+    ) -> Callable[[W], W]:
+        """Return a decorator that runs a coroutine on a schedule, once across the cluster.
 
-        The coroutine is cancelled if this process loses the task.
+        The coroutine is cancelled if this process loses the task. A cancelled run counts as lost.
 
         Args:
             name: The name of the task.
-            cron: The schedule, as a cron expression.
-            **how: The options of `ControlPlane.task`: `zone`, `late_s`, `on_lost` and `max_s`.
+            cron: A cron expression, or "@hourly", "@daily", "@weekly", "@monthly" or "@yearly".
+            **how: The options of `ControlPlane.task`: `every`, `at`, `zone`, `late_s`, `on_lost`,
+                `retries`, `backoff_s`, `max_s` and `grace_s`.
 
         Raises:
-            Invalid: The name or the schedule is not valid.
+            Invalid: The name, the schedule or an option is not valid.
             UsageError: The decorated function is not a coroutine function.
         """
-        loop = asyncio.get_running_loop()
+        from ...locks.work import adapt_arguments
+
+        loop, register_blocking = asyncio.get_running_loop(), self._blocking.task(name, cron, **how)
 
         def register(work: W) -> W:
             _check_coroutine_function(work)
+            call = adapt_arguments(f"task {name}", work)
 
             def run_task(active: ActiveRun) -> None:
-                _run_while_held(loop, active.lock, lambda: work(active))
+                _run_while_held(loop, active.lock, lambda: call(active))
 
-            self._blocking.task(name, cron, **how)(run_task)
+            register_blocking(run_task)
             return work
 
         return register
@@ -170,15 +194,19 @@ class ClientCoordination:
             await _await_in_thread(self._blocking._end_coordination)
 
 
-def _check_coroutine_function(work: object) -> None:
-    if not asyncio.iscoroutinefunction(work):
+def _check_coroutine_function(work: Callable[..., object]) -> None:
+    if not asyncio.iscoroutinefunction(inspect.unwrap(work, stop=asyncio.iscoroutinefunction)):
         raise UsageError(f"work is {work!r}, not a coroutine function")
 
 
 def _run_while_held(
     loop: asyncio.AbstractEventLoop, lock: Lock, work: Callable[[], Awaitable[object]]
 ) -> None:
-    """Run `work` on the loop and block until it ends, cancelling it if the lock is lost."""
+    """Run `work` on the loop and block until it ends, cancelling it if the lock is lost.
+
+    Raises:
+        LockLost: The work was cancelled, so the lock is given up for another process to continue.
+    """
 
     async def await_work() -> None:
         await work()
@@ -187,8 +215,10 @@ def _run_while_held(
     while not wait([running], _LOCK_CHECK_INTERVAL_S).done:
         if not lock.is_held:
             running.cancel()
-    if not running.cancelled():
-        running.result()
+    if running.cancelled():
+        lock.lose("its work was cancelled")
+        raise LockLost(f"the work under lock {lock.name} was cancelled")
+    running.result()
 
 
 async def _await_in_thread(function: Callable[[], T]) -> T:

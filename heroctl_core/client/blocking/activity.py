@@ -5,16 +5,20 @@ from __future__ import annotations
 
 import builtins
 from collections.abc import Iterable, Mapping, Sequence
+from time import monotonic
 from typing import Any
 
 from ...base.quoting import quote
 from ...catalogue.reads import check_page
 from ...catalogue.values import check_name, check_type, invalid_input, validate_text_map
+from ...errors import CommandRejected
 from ...state.points import Sample
+from ...tasks.waiting import POLL_INTERVAL_S, RunWaiter
 from ...values.rows import HeldLock, MetricSeries, Written
 from ...values.tasks import Task, TaskRun
 from ..documents import format_time_ms, parse_run_document, parse_series, to_plain_json
 from ..wire import build_path
+from .backend import sleep
 from .resources import (
     Consistency,
     RemoteCollection,
@@ -88,6 +92,36 @@ class Tasks(RemoteResource[Task]):
         path = build_path("task-run", check_name("task", name))
         response = self._request("POST", path, body={}, request_id=request_id)
         return parse_run_document(response.body)
+
+    def run_and_wait(self, name: str, *, timeout_s: float = 60.0) -> TaskRun:
+        """Run a task now, in the process that holds it, and wait for the result.
+
+        The wait includes retries. A task that was declared a moment ago gets five seconds to
+        appear in the cluster.
+
+        Args:
+            name: The name of the task.
+            timeout_s: How long to wait for the result.
+
+        Returns:
+            The last attempt. A failure does not raise, so check its `state` and `error`.
+
+        Raises:
+            NotFound: The task does not exist.
+            Denied: The caller may not read and write the task.
+            OutcomeUnknown: The run has not finished within `timeout_s`. It is not cancelled.
+        """
+        waiter, requested = RunWaiter(timeout_s, monotonic()), None
+        while requested is None:
+            try:
+                requested = self.run(name)
+            except CommandRejected as error:
+                if not waiter.may_still_register(error, monotonic()):
+                    raise
+                sleep(POLL_INTERVAL_S)
+        while not (result := waiter.find_result(self.get(name), requested, monotonic())):
+            sleep(POLL_INTERVAL_S)
+        return result
 
     def pause(self, name: str) -> None:
         """Stop starting scheduled runs of a task until `resume`. A run in progress continues.

@@ -74,3 +74,15 @@ def test_task_without_a_process_alerts_after_a_delay(tmp_path: Path) -> None:
     assert watched.names_after(1) == {"task_without_process"}
     watched.catalogue.submit(lock).result()
     assert watched.names_after(1) == set()
+
+
+def test_failed_run_is_not_reported_while_a_retry_is_pending() -> None:
+    failed = task(FAILED)
+    pending = replace(failed, runs=(replace(failed.runs[0], backoff_s=5.0),))
+    assert names(replace(CALM, tasks=(pending,))) == set()
+
+
+def test_finished_one_time_task_needs_no_process() -> None:
+    facts = replace(CALM, tasks=(task(DONE),), unheld={"mails": UNHELD_S})
+    assert names(facts)
+    assert names(replace(facts, tasks=(replace(task(DONE), next_ms=None),))) == set()

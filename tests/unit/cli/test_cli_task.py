@@ -175,3 +175,35 @@ def test_serve_reports_bad_schedule_and_permissions_immediately(
     served.node.acl.put_policy("test", [lock])
     denied = cli(*words)
     assert denied.code == 5 and "may not write task mails" in denied.err
+
+
+@pytest.mark.usefixtures("cli")
+def test_serve_retries_and_lets_the_run_finish_after_sigterm(served: ServedNode) -> None:
+    """The first attempt fails. The second sends SIGTERM and ends once `serve` has noticed it."""
+    script = 'read word; [ "$word" = stop ] || exit 3; kill -TERM $PPID; read word'
+    options = ("--at", "2001-01-01T00:00:00Z", "--retries", "1", "--backoff", "0")
+    words = ("task", "serve", "once", *options, "--", "sh", "-c", script)
+    pipes = {"stdin": subprocess.PIPE, "stderr": subprocess.PIPE}
+    command = [sys.executable, "-m", "heroctl_cli", *words]
+    with subprocess.Popen(command, text=True, **pipes) as process:
+        print("fail\nstop", file=process.stdin, flush=True)
+        assert any("the run may finish" in line for line in process.stderr)
+        process.communicate("end\n", timeout=30)
+    assert process.returncode == 0
+    assert [run.state for run in served.node.tasks.get("once").runs] == ["done", "failed"]
+
+
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        (("--every", "soon", "true"), "not a duration"),
+        (("--every", "0s", "true"), "from one second"),
+        (("--every", "30s"), "Missing argument"),
+        (("@daily", "--every", "30s", "true"), "exactly one of"),
+        (("--at", "2027-01-01T03:00", "true"), "with a time zone"),
+        (("*/90 * * * *", "true"), "--every"),
+    ],
+)
+def test_serve_rejects_an_invalid_schedule(cli: Cli, words: tuple[str, ...], message: str) -> None:
+    result = cli("task", "serve", "mails", *words)
+    assert result.code == 2 and message in result.err

@@ -23,6 +23,8 @@ HARMLESS = {  # Repeating these has no further effect.
     ("PUT", "/v1/node-heartbeat/{name:.+}"),
     ("POST", "/v1/check"),
     ("POST", "/v1/lock-renewals"),
+    ("POST", "/v1/task-claim/{name:.+}"),
+    ("POST", "/v1/task-end/{name:.+}"),
 }
 # A token's text is only in the first response, and a node of the previous release ignores the
 # idempotency key of a task run.

@@ -1,0 +1,67 @@
+"""Check and call the functions that users pass to the blocking `elect` and `task`."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from ..base.quoting import quote
+from ..errors import UsageError
+
+
+def adapt_blocking_work(label: str, work: Callable[..., object]) -> Callable[[Any], None]:
+    """Return a function that runs `work` to its end, passing it one argument if it takes one.
+
+    Raises:
+        UsageError: Calling `work` would fail or would not run its body.
+    """
+    is_lazy = inspect.isgeneratorfunction(work) or inspect.isasyncgenfunction(work)
+    if not callable(work) or inspect.iscoroutinefunction(work) or is_lazy:
+        raise UsageError(
+            f"{label}: {quote(work)} is not a synchronous function",
+            hint="for a coroutine function, use AsyncClient or: lambda x: asyncio.run(work(x))",
+        )
+    call = adapt_arguments(label, work)
+
+    def run_to_end(argument: object) -> None:
+        # A decorator can hide what kind of function it wraps, so the result is checked as well.
+        result = call(argument)
+        if inspect.isawaitable(result):
+            import asyncio
+
+            asyncio.run(_await(result))
+        elif inspect.isgenerator(result) or inspect.isasyncgen(result):
+            raise UsageError(f"{label}: the function returned a generator instead of running")
+
+    return run_to_end
+
+
+def adapt_arguments(label: str, work: Callable[..., Any]) -> Callable[[Any], Any]:
+    """Return a function of one argument that calls `work` with it, or without any if it must.
+
+    Raises:
+        UsageError: `work` needs more arguments.
+    """
+    # A decorator that takes `*args` leaves the decision to the function that it wraps.
+    for is_unwrapped in (False, True):
+        takes_none = _accepts(work, 0) and _accepts(work, 0, is_unwrapped=is_unwrapped)
+        if takes_none and not _accepts(work, 1, is_unwrapped=is_unwrapped):
+            return lambda _: work()
+    if not _accepts(work, 1):
+        raise UsageError(f"{label}: {quote(work)} must take one argument or none")
+    return work
+
+
+def _accepts(function: Callable[..., object], count: int, *, is_unwrapped: bool = False) -> bool:
+    try:
+        inspect.signature(function, follow_wrapped=is_unwrapped).bind(*[None] * count)
+    except TypeError:
+        return False
+    except ValueError:
+        pass  # Some built-in functions have no signature.
+    return True
+
+
+async def _await(awaitable: Awaitable[object]) -> None:
+    await awaitable

@@ -1,0 +1,92 @@
+"""Validate what a program or the command line declares about a task. This module does no I/O.
+
+These checks are stricter than `build_plan`, which must also accept the tasks of older programs.
+"""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+from typing import Final
+from zoneinfo import ZoneInfo
+
+from ..base.clock import is_seconds
+from ..base.quoting import quote
+from ..base.schedule import find_cron_error, find_step_error
+from ..errors import CommandRejected, UsageError
+from .schedules import IntervalSchedule, OneTimeSchedule
+from .scheduling import TaskPlan, build_plan
+
+_NICKNAMES: Final = {
+    "@hourly": "0 * * * *",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@weekly": "0 0 * * 0",
+    "@monthly": "0 0 1 * *",
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+}
+_SECOND: Final = timedelta(seconds=1)
+_TEN_YEARS: Final = timedelta(days=3650)
+_EARLIEST, _LATEST = datetime(2000, 1, 1, tzinfo=UTC), datetime(2999, 1, 1, tzinfo=UTC)
+_INTERVAL_HINT: Final = "for a fixed interval, use every=timedelta(...), or --every in a shell"
+
+
+def declare_plan(
+    cron: object,
+    every: object,
+    at: object,
+    zone: object,
+    late_s: object,
+    on_lost: object,
+    retries: object,
+    backoff_s: object,
+) -> TaskPlan:
+    """Return the plan for the arguments of `task`, or raise CommandRejected (`invalid`)."""
+    if sum(value is not None for value in (cron, every, at)) != 1:
+        raise CommandRejected("invalid", "a task needs exactly one of cron, every and at")
+    if every is not None:
+        line = _format_interval(every)
+    else:
+        line = _expand_cron(cron) if at is None else _format_single_time(at)
+    zone = zone.key if isinstance(zone, ZoneInfo) and zone.key else zone
+    return build_plan(line, "UTC" if zone is UTC else zone, late_s, on_lost, retries, backoff_s)
+
+
+def check_time_limits(max_s: object, grace_s: object) -> None:
+    """Raise UsageError unless both time limits of a run are valid."""
+    if max_s is not None and not (is_seconds(max_s) and max_s):
+        raise UsageError(f"max_s is {quote(max_s)}, not a number of seconds")
+    if not is_seconds(grace_s):
+        raise UsageError(f"grace_s is {quote(grace_s)}, not a number of seconds")
+
+
+def _expand_cron(cron: object) -> str:
+    if not isinstance(cron, str):
+        raise CommandRejected("invalid", f"cron is {quote(cron)}: it is not text")
+    line = _NICKNAMES.get(cron, cron)
+    if line.startswith("@"):
+        problem: str | None = f"is not one of {', '.join(_NICKNAMES)}"
+    elif find_cron_error(line):
+        return line  # `build_plan` reports it.
+    else:
+        problem = find_step_error(line)
+    if problem:
+        raise CommandRejected(
+            "invalid", f"cron is {quote(cron)}: it {problem}", hint=_INTERVAL_HINT
+        )
+    return line
+
+
+def _format_interval(every: object) -> str:
+    if isinstance(every, timedelta) and not every % _SECOND and _SECOND <= every <= _TEN_YEARS:
+        return IntervalSchedule(every // _SECOND).line
+    allowed = "a timedelta of whole seconds, from one second to ten years"
+    raise CommandRejected("invalid", f"every is {quote(every)}; allowed: {allowed}")
+
+
+def _format_single_time(at: object) -> str:
+    if isinstance(at, datetime) and at.utcoffset() is not None and _EARLIEST <= at < _LATEST:
+        return OneTimeSchedule(round(at.timestamp() * 1000)).line
+    shown = at.isoformat() if isinstance(at, datetime) else quote(at)
+    allowed = "a datetime with a time zone, in the years 2000 to 2998"
+    raise CommandRejected("invalid", f"at is {shown}; allowed: {allowed}")

@@ -1,0 +1,169 @@
+"""The life cycle of tasks in the clients: declaration, retries, shutdown and forks."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import subprocess
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+import pytest
+
+from heroctl_core import (
+    ActiveRun,
+    AsyncClient,
+    Client,
+    NotFound,
+    OutcomeUnknown,
+    TaskRunState,
+    UsageError,
+)
+from heroctl_core.locks import election
+from heroctl_core.tasks import runner
+from tests.harness.memory_node import ServedNode, serve
+from tests.harness.polling import wait
+
+WAIT_S = 30
+
+
+@pytest.fixture(scope="module")
+def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedNode]:
+    with serve(tmp_path_factory.mktemp("node")) as node:
+        node.token()
+        yield node
+
+
+@pytest.fixture
+def cp(served: ServedNode) -> Iterator[Client]:
+    with Client(f"unix:{served.socket}") as client:
+        yield client
+
+
+@pytest.fixture(autouse=True)
+def _poll_quickly(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(runner, "_POLL_INTERVAL_S", 0.02)
+    monkeypatch.setattr(election, "_PAUSE_S", 0.02)
+
+
+def decorated(function: Callable[..., Any]) -> Callable[..., Any]:
+    @functools.wraps(function)
+    def call(*args: object) -> Any:
+        return function(*args)
+
+    return call
+
+
+def test_run_and_wait_returns_the_last_attempt(cp: Client, served: ServedNode) -> None:
+    @cp.task("flaky", every=timedelta(days=3650), retries=2, backoff_s=0)
+    def flaky(run: ActiveRun) -> None:
+        if run.attempt < 3:
+            raise ValueError("not yet")
+
+    for tasks in (cp.tasks, served.node.tasks):
+        result = tasks.run_and_wait("flaky")
+        assert (result.state, result.attempt) == (TaskRunState.DONE, 3)
+    assert cp.tasks.get("flaky").runs[1].error == "ValueError: not yet"
+    with pytest.raises(NotFound):
+        cp.tasks.run_and_wait("missing", timeout_s=0)
+    cp.close()
+    with pytest.raises(OutcomeUnknown, match="has not finished"):
+        served.node.tasks.run_and_wait("flaky", timeout_s=0)
+
+
+def test_one_time_task_without_a_parameter_runs(cp: Client) -> None:
+    cp.task("once", at=datetime(2001, 1, 1, tzinfo=UTC))(lambda: None)
+    wait(lambda: cp.tasks.get("once").done_ms)
+    task = cp.tasks.get("once")
+    assert (task.cron, task.next_ms, task.problem) == ("@at 2001-01-01T00:00:00Z", None, None)
+
+
+def test_coroutine_behind_a_decorator_is_run(cp: Client) -> None:
+    calls = []
+
+    async def work() -> None:
+        calls.append("ran")
+
+    cp.task("hidden", "@yearly")(decorated(work))
+    assert cp.tasks.run_and_wait("hidden").state is TaskRunState.DONE
+    assert calls == ["ran"]
+    cp.elect("hidden", decorated(work))
+    wait(lambda: len(calls) > 1)
+    with pytest.raises(UsageError, match="not a synchronous function"):
+        cp.elect("plain", work)
+    with pytest.raises(UsageError, match="one argument or none"):
+        cp.task("greedy", "@yearly")(lambda run, other: None)
+
+
+@pytest.mark.parametrize(("grace_s", "expected"), [(WAIT_S, "done"), (0, "running")])
+def test_close_lets_a_run_finish_within_its_grace_period(
+    cp: Client, served: ServedNode, grace_s: float, expected: str
+) -> None:
+    name, started = f"grace-{grace_s}", threading.Event()
+
+    @cp.task(name, at=datetime(2001, 1, 1, tzinfo=UTC), grace_s=grace_s)
+    def work(run: ActiveRun) -> None:
+        started.set()
+        wait(lambda: cp._task_runners[name]._is_stopping)
+        run.lock.lost.wait(0.2 if grace_s else WAIT_S)
+        run.check()
+
+    assert started.wait(WAIT_S)
+    cp.close()
+    assert served.node.tasks.get(name).runs[0].state == expected
+
+
+def test_hanging_run_does_not_block_the_only_process(
+    cp: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(runner, "_ABANDON_AFTER_S", 0.0)
+    may_end = threading.Event()
+    cp.task("hangs", "@yearly", max_s=0.5, retries=1, backoff_s=0)(
+        lambda run: run.attempt > 1 or may_end.wait()
+    )
+    result = cp.tasks.run_and_wait("hangs", timeout_s=WAIT_S)
+    may_end.set()
+    assert (result.state, result.attempt) == (TaskRunState.DONE, 2)
+
+
+def test_cancelled_run_is_lost_and_repeated(served: ServedNode) -> None:
+    async def main() -> None:
+        async with AsyncClient(f"unix:{served.socket}") as cp:
+            with pytest.raises(TypeError, match="retrys"):
+                cp.task("cancelled", "@yearly", retrys=1)
+
+            @cp.task("cancelled", "@yearly", on_lost="again")
+            @decorated
+            async def work(run: ActiveRun) -> None:
+                if run.attempt == 1:
+                    asyncio.current_task().cancel()
+                    await asyncio.Event().wait()
+
+            await cp.tasks.run_and_wait("cancelled")
+
+    asyncio.run(main())
+    assert [run.state for run in served.node.tasks.get("cancelled").runs] == ["done", "lost"]
+
+
+FORKING_PROGRAM = """
+import os, sys
+from heroctl_core import Client
+cp = Client(sys.argv[1])
+cp.task("forked", "@yearly")(lambda: None)
+cp.tasks.run_and_wait("forked")
+if os.fork() == 0:
+    cp.task("forked", "@yearly")(lambda: None)
+    with cp.lock("child"):
+        print(cp.locks.get("child").holder.endswith(f"pid {os.getpid()}"), flush=True)
+    os._exit(0)
+os.wait()
+"""
+
+
+def test_forked_child_has_its_own_identity_and_tasks(served: ServedNode) -> None:
+    command = [sys.executable, "-c", FORKING_PROGRAM, f"unix:{served.socket}"]
+    process = subprocess.run(command, capture_output=True, text=True, timeout=60)
+    assert process.stdout == "True\n", process.stderr

@@ -1,0 +1,136 @@
+"""Intervals, single times and retries: declaration, scheduling and the stored record."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from typing import Any
+from zoneinfo import ZoneInfo
+
+import pytest
+
+from heroctl_core import Invalid
+from heroctl_core.base.codec import pack_canonical, unpack
+from heroctl_core.base.schedule import Schedule, find_cron_error
+from heroctl_core.tasks.declaration import declare_plan
+from heroctl_core.tasks.records import TaskRecord, TaskRunState
+from heroctl_core.tasks.scheduling import (
+    TaskHolder,
+    TaskPlan,
+    build_plan,
+    claim_next_run,
+    get_next_due_ms,
+    record_run_result,
+    request_manual_run,
+)
+
+START = datetime(2027, 1, 1, tzinfo=UTC)
+START_MS = int(START.timestamp()) * 1000
+HOLDER = TaskHolder("n1", 5)
+DONE, FAILED = TaskRunState.DONE, TaskRunState.FAILED
+
+
+def declare(**options: Any) -> TaskPlan:
+    defaults = {"zone": "UTC", "on_lost": "leave", "retries": 0, "backoff_s": 5}
+    return declare_plan(**dict.fromkeys(("cron", "every", "at", "late_s")) | defaults | options)
+
+
+def live(
+    plan: TaskPlan, seconds: range, state: TaskRunState = DONE, record: TaskRecord | None = None
+) -> tuple[TaskRecord, list[tuple[int, int]]]:
+    """Claim once a second, and return the record and the second and attempt of each run."""
+    started = []
+    for second in seconds:
+        now_ms = START_MS + second * 1000
+        record = claim_next_run(record, plan, HOLDER, now_ms, 1)
+        if run := record.find_active_run(HOLDER.fence):
+            started.append((second, run.attempt))
+            record = record_run_result(record, replace(run, state=state, ended_ms=now_ms))
+        record = TaskRecord.from_bytes(record.to_bytes())
+    assert record is not None
+    return record, started
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ({}, "exactly one of"),
+        ({"cron": "@daily", "at": START}, "exactly one of"),
+        ({"cron": "*/90 * * * *"}, "step above 60"),
+        ({"cron": "0 0-23/48 * * *"}, "step above 24"),
+        ({"cron": "@reboot"}, "not one of @hourly"),
+        ({"every": 30}, "a timedelta of whole seconds"),
+        ({"every": timedelta()}, "from one second"),
+        ({"every": timedelta(seconds=1.5)}, "whole seconds"),
+        ({"at": START.replace(tzinfo=None)}, "with a time zone"),
+        ({"cron": "@daily", "retries": -1}, "retries is -1"),
+        ({"cron": "@daily", "backoff_s": float("nan")}, "backoff_s is nan"),
+    ],
+)
+def test_misuse_is_rejected_at_declaration(options: dict[str, Any], message: str) -> None:
+    with pytest.raises(Invalid, match=message):
+        declare(**options)
+
+
+def test_nicknames_and_zone_objects_become_ordinary_schedules() -> None:
+    plan = declare(cron="@hourly", zone=ZoneInfo("Europe/Berlin"))
+    assert plan.schedule == Schedule("0 * * * *", "Europe/Berlin")
+
+
+def test_oversized_step_of_an_older_program_still_runs() -> None:
+    plan = build_plan("*/90 * * * *", "UTC", None, "leave")
+    assert live(plan, range(0, 7300, 100))[1] == [(3600, 1), (7200, 1)]
+
+
+def test_interval_keeps_its_rhythm_and_catches_up_once() -> None:
+    plan = declare(every=timedelta(seconds=30))
+    record, started = live(plan, range(7, 70))
+    assert started == [(30, 1), (60, 1)]
+    assert live(plan, range(1000, 1030), record=record)[1] == [(1000, 1), (1020, 1)]
+
+
+@pytest.mark.parametrize(("offset_s", "second"), [(20, 20), (-86_400, 1)])
+def test_single_time_runs_once_even_if_it_has_passed(offset_s: int, second: int) -> None:
+    plan = declare(at=START + timedelta(seconds=offset_s))
+    record, started = live(plan, range(40))
+    assert (started, get_next_due_ms(record)) == ([(second, 1)], None)
+    # A rolling update may bring back the schedule after another one was in effect.
+    record, _ = live(declare(cron="@yearly"), range(40, 42), record=record)
+    assert live(plan, range(42, 50), record=record)[1] == []
+
+
+def test_retries_back_off_and_end() -> None:
+    plan = declare(at=START + timedelta(seconds=1), retries=3)
+    assert live(plan, range(200), FAILED)[1] == [(1, 1), (6, 2), (16, 3), (36, 4)]
+    assert live(plan, range(200), DONE)[1] == [(1, 1)]
+
+
+def test_next_scheduled_run_replaces_a_pending_retry() -> None:
+    plan = declare(every=timedelta(seconds=30), retries=3)
+    assert live(plan, range(66), FAILED)[1] == [(30, 1), (35, 2), (45, 3), (60, 1), (65, 2)]
+
+
+def test_pause_holds_back_retries_except_those_of_a_manual_run() -> None:
+    plan = declare(every=timedelta(seconds=30), retries=1)
+    record, _ = live(plan, range(31), FAILED)
+    record, started = live(plan, range(31, 40), FAILED, replace(record, paused_by="ann"))
+    assert started == []
+    record = request_manual_run(record, "ann", START_MS + 40_000)
+    assert live(plan, range(40, 70), FAILED, record)[1] == [(40, 1), (45, 2)]
+
+
+def test_restore_cancels_a_pending_retry() -> None:
+    plan = declare(at=START + timedelta(seconds=1), retries=3)
+    record, _ = live(plan, range(3), FAILED)
+    assert live(plan, range(3, 30), FAILED, replace(record, epoch=0))[1] == []
+
+
+def test_older_node_sees_a_cron_expression_and_may_rewrite_the_record() -> None:
+    plan = declare(at=START + timedelta(seconds=5))
+    record, _ = live(plan, range(3))
+    for seconds, expected in ((range(9, 12), [(9, 1)]), (range(12, 20), [])):
+        fields = unpack(record.to_bytes())
+        assert find_cron_error(fields["cron"]) is None
+        del fields["schedule"]  # Release 0.5.0 drops the fields that it does not know.
+        record, started = live(plan, seconds, DONE, TaskRecord.from_bytes(pack_canonical(fields)))
+        assert (started, record.cron) == (expected, "@at 2027-01-01T00:00:05Z")
