@@ -8,7 +8,6 @@ from urllib.parse import quote, urlencode
 
 from heroctl_core.base.formatting import format_age
 from heroctl_core.base.schedule import Schedule, find_cron_error
-from heroctl_core.tasks.schedules import find_schedule_error, parse_schedule
 
 _DAY_MS = 86_400_000
 _UNBREAKABLE_PART = re.compile(r"(?:^|(?<= ))(?:--?\w[^ ]* (?!-)[^ ]+|[^ ]*)")
@@ -40,8 +39,6 @@ def describe_cron(line: str, zone: str) -> str:
 
     The time zone is only displayed, so this machine does not need to know it.
     """
-    if line.startswith("@"):  # An interval or a single time does not depend on the zone.
-        return line if find_schedule_error(line) else parse_schedule(line).describe()
     description = (
         line if find_cron_error(line) else Schedule(line).describe().removesuffix(" (UTC)")
     )

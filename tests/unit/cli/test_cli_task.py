@@ -198,7 +198,7 @@ def test_serve_retries_and_lets_the_run_finish_after_sigterm(served: ServedNode)
     [
         (("--every", "soon", "true"), "not a duration"),
         (("--every", "0s", "true"), "from one second"),
-        (("--every", "30s"), "Missing argument"),
+        (("--every", "30s"), "missing argument"),
         (("@daily", "--every", "30s", "true"), "exactly one of"),
         (("--at", "2027-01-01T03:00", "true"), "with a time zone"),
         (("*/90 * * * *", "true"), "--every"),
