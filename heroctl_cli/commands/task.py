@@ -249,7 +249,7 @@ def _serve_task(
     # With --every or --at, the word after the name starts the command, unless it is a schedule.
     has_option = every is not None or at is not None
     if has_option and cron and not cron.startswith("@") and find_cron_error(cron):
-        cron, command = None, (cron, *command)
+        command, cron = (cron, *command), None
     if not command:
         raise click.UsageError("Missing argument 'COMMAND...'.")
     plan = declare_plan(cron, every, at, zone, late, on_lost, retries, backoff_s)
