@@ -54,7 +54,9 @@ if TYPE_CHECKING:
     from .catalogue.watching.watch import Watch
     from .catalogue.writes import new_request_id
     from .client.aio.client import AsyncClient
+    from .client.aio.watching import Watch as AsyncWatch
     from .client.blocking.client import Client
+    from .client.blocking.watching import Watch as ClientWatch
     from .client.documents import Part, RemoteRestoreReport
     from .client.wire import Answer, Download, ServerSentEvent, build_path, parse_problem
     from .cluster import Cluster
@@ -125,6 +127,7 @@ if TYPE_CHECKING:
     from .state.points import Sample
     from .state.table_view import TableView
     from .tasks.runner import ActiveRun
+    from .typed_extension import AsyncTypedTable, TypedExtension, TypedTable
     from .values.permissions import Decision, Policy, Role, Rule, Token, TokenWritten
     from .values.rows import (
         Change,
@@ -186,6 +189,8 @@ _MODULE_BY_NAME: Final = {
         "catalogue.writes": "new_request_id",
         "client.aio.client": "AsyncClient",
         "client.blocking.client": "Client",
+        "client.aio.watching": "AsyncWatch",
+        "client.blocking.watching": "ClientWatch",
         "client.documents": "Part RemoteRestoreReport",
         "client.wire": "Answer Download ServerSentEvent build_path parse_problem",
         "cluster": "Cluster",
@@ -226,6 +231,7 @@ _MODULE_BY_NAME: Final = {
         "state.points": "Sample",
         "state.table_view": "TableView",
         "tasks.runner": "ActiveRun",
+        "typed_extension": "AsyncTypedTable TypedExtension TypedTable",
         "values.permissions": "Decision Policy Role Rule Token TokenWritten",
         "values.rows": (
             "Change ExtensionRow HeldLock IngressRoute Job MetricSeries Node NodeStatus Secret "
@@ -238,11 +244,13 @@ _MODULE_BY_NAME: Final = {
 }
 # Exported names that differ from the name in the defining module.
 _ORIGINAL_NAMES: Final = {
+    "AsyncWatch": "Watch",
     "BackupArchive": "Archive",
     "BackupCopy": "Copy",
     "BackupCopyState": "CopyState",
     "BackupRun": "Run",
     "BackupRunState": "RunState",
+    "ClientWatch": "Watch",
     "FindingLevel": "Level",
     "PrunedArchive": "Pruned",
     "RestoreTestVerdict": "Verdict",
@@ -254,10 +262,12 @@ _ORIGINAL_NAMES: Final = {
 # fmt: off
 __all__ = [
     "OPERATOR", "Acknowledgement", "Acl", "ActiveRun", "Actor", "Alert", "Alerts", "Answer",
-    "Applied", "ArchiveError", "ArchiveFacts", "AsyncClient", "AsyncLocalCopy", "AuditLog",
+    "Applied", "ArchiveError", "ArchiveFacts", "AsyncClient", "AsyncLocalCopy", "AsyncTypedTable",
+    "AsyncWatch", "AuditLog",
     "AuditRecord", "BackupArchive", "BackupCopy", "BackupCopyState", "BackupKey",
     "BackupRepository", "BackupRun", "BackupRunState", "Backups", "Busy", "CallStamp", "Change",
-    "Check", "Client", "Cluster", "ClusterPosition", "Command", "CommandRejected", "CommitTimes",
+    "Check", "Client", "ClientWatch", "Cluster", "ClusterPosition", "Command", "CommandRejected",
+    "CommitTimes",
     "Compacted", "Config", "ConfigError", "Conflict", "Consistency", "ContinuousBackup",
     "ControlPlane",
     "Damaged", "Decision", "Delivery", "Denied", "Doctor", "Download",
@@ -284,7 +294,7 @@ __all__ = [
     "TaskRunState", "Tasks",
     "TimelineReport",
     "TlsStatus", "Token", "TokenWritten", "Tokens", "TooLarge", "Truncated",
-    "Unreachable", "UnsupportedVersion", "UsageError",
+    "TypedExtension", "TypedTable", "Unreachable", "UnsupportedVersion", "UsageError",
     "VerificationReport",
     "View", "Watch", "WatchEnded", "Watches",
     "Written", "WrongKey", "__version__", "build_path",

@@ -216,7 +216,7 @@ class ControlPlane(NodeCoordination):
         """The service that saves the state to an archive and restores it."""
         from .node.snapshots import Snapshots
 
-        return Snapshots(self._snapshot_saver, self.lifecycle)
+        return Snapshots(self._snapshot_saver, self.lifecycle, self._data_dir.spool)
 
     @cached_property
     def _snapshot_saver(self) -> Saving:
@@ -484,6 +484,9 @@ class ControlPlane(NodeCoordination):
         self._reseal_task.close()
         self.alerts.close()
         self._data_dir.close()
+
+    def __repr__(self) -> str:
+        return f"<ControlPlane {self.config.node.name} of cluster {self.config.cluster.name}>"
 
     def __enter__(self) -> Self:
         return self

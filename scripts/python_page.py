@@ -48,7 +48,7 @@ TOPICS: Final = {
     "Restores and restore tests": "recovery node.restore_test_host",
     "Status, members and alerts": "server raft alerts catalogue.members catalogue.rotation",
     "Embedding and extensions": "control_plane config node base interpreter version "
-    "state.extensions state.table_view catalogue.extensions",
+    "state.extensions state.table_view catalogue.extensions typed_extension",
     "Errors": "errors",
 }
 # Classes that a program reaches as attributes of a control plane.
@@ -196,6 +196,8 @@ def fields(of: Any) -> str:
     written = [part for part in definition.body if isinstance(part, ast.AnnAssign | ast.Assign)]
     written = [part for part in written if not ast.unparse(part).startswith("_")]
     written = [part for part in written if "DeprecatedAlias(" not in ast.unparse(part)]
+    if not written:  # It only inherits fields.
+        return ""
     lines = source.splitlines()[written[0].lineno - 1 : written[-1].end_lineno]
     if of.__module__ == "heroctl_core.config.model":
         lines = [format_option(part) for part in written]

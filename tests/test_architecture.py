@@ -20,9 +20,10 @@ ROOT = Path(__file__).resolve().parents[1]
 LAYERS = (
     *("base", "state", "values", "crypto", "config", "snapshot", "raft", "locks", "tasks"),
     *("cache", "catalogue", "backup", "alerts", "client", "recovery", "server", "node", "top"),
+    "testing",
     "heroctl_cli",
 )
-TOP = {"heroctl_core", "cluster", "control_plane", "scratch_process"}
+TOP = {"heroctl_core", "cluster", "control_plane", "scratch_process", "typed_extension"}
 # These layers use the engine only through its interface, so that it can be replaced in tests.
 ENGINE_INTERFACE_LAYERS = {"catalogue", "backup", "alerts", "server"}
 ENGINE_INTERFACE = {"raft.interface", "raft.members.membership"}
@@ -65,6 +66,7 @@ ADAPTERS: dict[str, tuple[str, ...]] = {
     "jinja2": ("heroctl_cli.console.rendering",),
     "msgpack": ("base.codec",),
     "pysyncobj": ("raft.pysyncobj_adapter",),
+    "pytest": ("testing.fixtures",),
     "yaml": ("config.yaml_text",),
     "zstandard": ("snapshot.sections",),
 }

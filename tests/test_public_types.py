@@ -112,7 +112,7 @@ from types import MappingProxyType
 from typing import Literal, assert_type
 
 from heroctl_core import (
-    Change, Client, Cluster, ControlPlane, ExtensionTable, Jobs, Snapshot, Snapshots, Written
+    Change, Client, Cluster, ControlPlane, ExtensionTable, Job, Jobs, Snapshot, Snapshots, Written
 )
 
 def react(change: Change, table: ExtensionTable) -> Written:
@@ -138,6 +138,10 @@ def release(cp: Cluster) -> int:
     assert_type([cp.alerts.list()[0].text, *cp.status().warnings], list[str])
     cp.extensions["flags"].call(b"on", request_id=bytes(16))
     return written.revision if cp.status().has_quorum else jobs["web"].revision
+
+def read(cp: Cluster) -> None:
+    assert_type(cp.jobs.get("web"), Job)
+    assert_type(cp.jobs.get("web", default=None), Job | None)
 
 def anywhere(node: ControlPlane, client: Client) -> int:
     return release(node) + release(client)

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
+from functools import partial
 from typing import Self, TypeVar
 
+from .contents import OnChange
 from .follower import CacheSource
 from .mapping import CachedRows
 
@@ -38,9 +41,14 @@ class AsyncLocalCopy(CachedRows[T]):
         self.close()
 
 
-async def open_cache(noun: str, source: CacheSource[T]) -> AsyncLocalCopy[T]:
+async def open_cache(
+    noun: str, source: CacheSource[T], on_change: OnChange[T] | None
+) -> AsyncLocalCopy[T]:
     """Create a cache and wait for its initial rows, or raise the error that prevented that."""
-    copy = AsyncLocalCopy(noun, source)
+    if on_change is not None:
+        schedule: Callable[..., object] = asyncio.get_running_loop().call_soon_threadsafe
+        on_change = partial(schedule, on_change)
+    copy = AsyncLocalCopy(noun, source, on_change)
     try:
         for seconds in copy._follower.load_initial_rows():
             await asyncio.sleep(seconds)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from types import TracebackType
 from typing import Self, TypeVar
 
+from .contents import OnChange
 from .follower import CacheSource
 from .mapping import CachedRows
 
@@ -18,8 +19,8 @@ class LocalCopy(CachedRows[T]):
     stale the rows may be. If the caller loses permission to see the rows, reads raise
     Denied until it is restored.
 
-    The cache is thread-safe, and one that a Client created resumes automatically after a fork. End
-    it with `close()` or a `with` block.
+    The values are read-only. The cache is thread-safe, and one that a Client created resumes
+    automatically after a fork. End it with `close()` or a `with` block.
     """
 
     def wait(self, revision: int, timeout_s: float = 5.0) -> None:
@@ -47,9 +48,9 @@ class LocalCopy(CachedRows[T]):
         self.close()
 
 
-def open_cache(noun: str, source: CacheSource[T]) -> LocalCopy[T]:
+def open_cache(noun: str, source: CacheSource[T], on_change: OnChange[T] | None) -> LocalCopy[T]:
     """Create a cache and wait for its initial rows, or raise the error that prevented that."""
-    copy = LocalCopy(noun, source)
+    copy = LocalCopy(noun, source, on_change)
     try:
         for seconds in copy._follower.load_initial_rows():
             copy._follower.pause(seconds)

@@ -6,13 +6,20 @@ stream in order, and any thread may read `rows`.
 
 from __future__ import annotations
 
+import logging
 import math
+from collections.abc import Callable, Iterable
 from typing import Generic, TypeVar
 
 from ..base.clock import seconds_since_boot
 from ..errors import HeroctlError
+from .frozen import freeze
 
 T = TypeVar("T")
+
+OnChange = Callable[[str, T | None], object]  # It receives a name and its new value, or None.
+
+log = logging.getLogger("heroctl.copies")
 
 
 class CacheContents(Generic[T]):
@@ -22,7 +29,9 @@ class CacheContents(Generic[T]):
     several changes are applied to a copy, which then replaces the old dict.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, on_change: OnChange[T] | None = None) -> None:
+        self._on_change = on_change
+        self._is_loaded = False  # Whether the first load, which is not reported, is complete.
         self.rows: dict[str, T] = {}  # Read-only. Fetch it once for related reads.
         self.cursor: str | None = None  # None until the first load is complete.
         self.refused: HeroctlError | None = None  # Why the rows may not be read.
@@ -71,6 +80,7 @@ class CacheContents(Generic[T]):
         A revision becomes visible with its last change, which is the one whose cursor has reached
         it.
         """
+        value = freeze(value)
         if self._reloading is not None:
             if value is not None:
                 self._reloading[name] = value
@@ -86,7 +96,12 @@ class CacheContents(Generic[T]):
         for example while more changes are on their way.
         """
         if self._reloading is not None:
-            self.rows, self._reloading, self.refused = self._reloading, None, None
+            old, new = self.rows, self._reloading
+            self.rows, self._reloading, self.refused = new, None, None
+            if self._is_loaded and self._on_change is not None:
+                names = sorted(name for name in old | new if old.get(name) != new.get(name))
+                self._report_changes((name, new.get(name)) for name in names)
+            self._is_loaded = True
         self._commit_pending(cursor)
         self.is_current |= age_s < math.inf
         self._as_of_s = max(self._as_of_s, seconds_since_boot() - age_s)
@@ -100,9 +115,19 @@ class CacheContents(Generic[T]):
                 else:
                     rows[name] = value
             self.rows = rows
+            self._report_changes(self._pending)
             self._pending.clear()
         # Set this last: if a fork interrupts the update, the changes are sent again.
         self.cursor = cursor
+
+    def _report_changes(self, changes: Iterable[tuple[str, T | None]]) -> None:
+        if self._on_change is None:
+            return
+        for name, value in changes:
+            try:
+                self._on_change(name, value)
+            except Exception:  # A faulty callback must not make the cache stale.
+                log.exception("the on_change callback failed for %s", name)
 
 
 def _parse_revision(cursor: str) -> int:

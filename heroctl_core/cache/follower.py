@@ -11,7 +11,7 @@ from typing import Final, Generic, Protocol, TypeVar
 from ..base.clock import seconds_since_boot
 from ..base.files import register_fork_cleanup
 from ..errors import CommandRejected, HeroctlError, NodeFault, NotApplied, UsageError
-from .contents import CacheContents
+from .contents import CacheContents, OnChange
 
 T = TypeVar("T")
 
@@ -53,10 +53,12 @@ class CacheUpdater(Generic[T]):
     the number of seconds for the caller to sleep.
     """
 
-    def __init__(self, noun: str, source: CacheSource[T]) -> None:
+    def __init__(
+        self, noun: str, source: CacheSource[T], on_change: OnChange[T] | None = None
+    ) -> None:
         self._noun = noun
         self._source = source
-        self._contents: CacheContents[T] = CacheContents()
+        self._contents: CacheContents[T] = CacheContents(on_change)
         self._fatal_error: HeroctlError | None = None  # Why the cache can no longer be read.
         self._stream_error: HeroctlError | None = None  # Why the stream last broke.
         self.reset_after_fork()

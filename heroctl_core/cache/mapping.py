@@ -2,13 +2,33 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import ItemsView, Iterator, KeysView, Mapping, ValuesView
 from typing import TypeVar
 
+from ..base.quoting import quote
 from ..errors import UsageError
+from .contents import OnChange
 from .follower import CacheSource, CacheUpdater
 
 T = TypeVar("T")
+
+
+def check_follow_arguments(prefix: object, on_change: object) -> None:
+    """Raise UsageError unless `prefix` is text and `on_change` is None or a plain function."""
+    if not isinstance(prefix, str):
+        raise UsageError(f"prefix is {quote(prefix)}, not text")
+    if on_change is not None and not callable(on_change):
+        raise UsageError(f"on_change is {quote(on_change)}, not a function")
+    if inspect.iscoroutinefunction(on_change):
+        raise UsageError("on_change is an async function", hint="pass a plain function")
+    try:
+        if on_change is not None:
+            inspect.signature(on_change).bind("name", "value")
+    except TypeError:
+        raise UsageError("on_change must accept two arguments: name and value") from None
+    except ValueError:
+        pass  # Some built-in functions, such as print, have no signature.
 
 
 class CachedRows(Mapping[str, T]):
@@ -18,9 +38,11 @@ class CachedRows(Mapping[str, T]):
     `dict(copy.items())` to keep one.
     """
 
-    def __init__(self, noun: str, source: CacheSource[T]) -> None:
+    def __init__(
+        self, noun: str, source: CacheSource[T], on_change: OnChange[T] | None = None
+    ) -> None:
         self._noun = noun
-        self._follower = CacheUpdater(noun, source)
+        self._follower = CacheUpdater(noun, source, on_change)
         self._get_contents = self._follower.get_contents
 
     def close(self) -> None:

@@ -147,12 +147,22 @@ class ExtensionTable:
             self.table, prefix, after, limit, consistency, self.decode_row
         )
 
-    def follow(self) -> LocalCopy[bytes]:
+    def follow(
+        self, prefix: str = "", *, on_change: Callable[[str, bytes | None], object] | None = None
+    ) -> LocalCopy[bytes]:
         """Return a local cache of all rows by key, which is updated in the background.
 
         This blocks until the rows have been loaded. Close the cache when you are done.
+
+        Args:
+            prefix: Include only the keys that start with this prefix.
+            on_change: A function that receives the key and the new value, or None for a deletion,
+                of each later change. It runs on the cache's thread and delays further updates.
         """
-        return self.followers.follow(self, lambda row: row.row)
+        return self.followers.follow(self, lambda row: row.row, prefix, on_change)
+
+    def __repr__(self) -> str:
+        return f"<ExtensionTable {self.table}>"
 
     def may_see(self, actor: Actor, _key: str, _row: bytes) -> bool:
         """Return whether `actor` may watch the extension. This covers all of its rows."""

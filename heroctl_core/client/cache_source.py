@@ -29,11 +29,9 @@ _MAX_LAG_S: Final = 10.0  # Switch to another node if this one is further behind
 class HttpCacheSource(Generic[T]):
     """The `CacheSource` that reads one collection from the watch endpoint."""
 
-    def __init__(
-        self, calls: ClientTransport, collection: str, parse: Callable[[Document], T]
-    ) -> None:
+    def __init__(self, calls: ClientTransport, prefix: str, parse: Callable[[Document], T]) -> None:
         self._calls = calls
-        self._collection = collection
+        self._prefix = prefix
         self._parse = parse
         # The stream and the process that owns it.
         self._active_stream: tuple[object, EventStream] | None = None
@@ -57,7 +55,7 @@ class HttpCacheSource(Generic[T]):
             stream.close()
 
     def _open_stream(self, cursor: str | None) -> EventStream:
-        query = {"prefix": f"{self._collection}/", "rows": 1, "since": cursor}
+        query = {"prefix": self._prefix, "rows": 1, "since": cursor}
         nodes = self._calls.nodes
         try:
             return self._calls.open_event_stream(

@@ -113,7 +113,7 @@ class Answer:
             stale.
     """
 
-    body: Any
+    body: Any = field(repr=False)  # It may contain a secret or a new token.
     revision: int | None
     generation: int | None
     leader: str | None

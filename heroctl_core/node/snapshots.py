@@ -7,11 +7,13 @@ confirmation is an argument here.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
 from ..backup.save import Snapshot
 from ..backup.save import SnapshotSaver as Saving
+from ..base.file_objects import check_binary_file, copy_to_temporary_file
 from ..catalogue.access_control.authorization import OPERATOR, Actor, check_permission
 from ..catalogue.values import validate_confirm_cluster
 from ..config.model import Config
@@ -30,7 +32,8 @@ class Snapshots:
     All methods are thread-safe and do their work on the calling thread.
     """
 
-    def __init__(self, saving: Saving, lifecycle: Lifecycle) -> None:
+    def __init__(self, saving: Saving, lifecycle: Lifecycle, spool_dir: Path | None = None) -> None:
+        self._spool_dir = spool_dir
         self._saving = saving
         self._lifecycle = lifecycle
 
@@ -63,11 +66,12 @@ class Snapshots:
             FileFault: `target` cannot be written, or it exists and `overwrite` is not set.
             NotApplied: The `before_save` hook of an extension failed.
         """
+        check_binary_file("target", target)
         return self._saving.save(target, encrypted=encrypted, overwrite=overwrite, actor=actor)
 
     def restore(
         self,
-        source: Path | str,
+        source: Path | str | BinaryIO,
         *,
         confirm_cluster: str,
         expect_sha256: str | None = None,
@@ -83,7 +87,7 @@ class Snapshots:
         This blocks until the restored state is being served.
 
         Args:
-            source: The path of the archive.
+            source: The path of the archive, or an open binary file, which is read to its end.
             confirm_cluster: The name of this cluster. For an archive of another cluster, give at
                 least the first eight characters of that cluster's id instead.
             expect_sha256: Refuse the archive unless it has this SHA-256 checksum.
@@ -117,18 +121,18 @@ class Snapshots:
             by=actor.name,
             without=tuple(without),
         )
-        archive = parse_path_argument("source", source)
-        if force_bootstrap:
-            actor.check_operator("a running node changes its generation")
-            report = self._lifecycle.force_bootstrap(archive, options)
-        else:
-            report = self._lifecycle.restore_online(archive, options, actor)
+        with _as_archive_path(source, self._spool_dir) as archive:
+            if force_bootstrap:
+                actor.check_operator("a running node changes its generation")
+                report = self._lifecycle.force_bootstrap(archive, options)
+            else:
+                report = self._lifecycle.restore_online(archive, options, actor)
         assert not isinstance(report, DryRunResult), "only a dry run has no report"
         return report
 
 
 def restore(
-    source: Path | str,
+    source: Path | str | BinaryIO,
     config: str | Path | Config | None = None,
     *,
     data_dir: Path | str | None = None,
@@ -148,7 +152,7 @@ def restore(
     or the same `data_dir` and `key_file`, serves the restored state.
 
     Args:
-        source: The path of the archive.
+        source: The path of the archive, or an open binary file, which is read to its end.
         config: The node's configuration, or the path of its server.yaml.
         data_dir: The data directory of a node without a configuration.
         key_file: The backup key file of a node without a configuration.
@@ -191,13 +195,24 @@ def restore(
         without=tuple(without),
     )
     name, keys, clock = resolved_config.cluster.name, local.load_all_keys(), SystemClock()
-    with open_restore(
-        parse_path_argument("source", source),
-        local,
-        options,
-        probe=lambda addresses: probe_peers(addresses, name, keys, resolved_config, clock),
-    ) as opened:
+    with (
+        _as_archive_path(source, None) as archive,
+        open_restore(
+            archive,
+            local,
+            options,
+            probe=lambda addresses: probe_peers(addresses, name, keys, resolved_config, clock),
+        ) as opened,
+    ):
         return opened.execute()
+
+
+def _as_archive_path(
+    source: Path | str | BinaryIO, spool_dir: Path | None
+) -> AbstractContextManager[Path]:
+    if hasattr(source, "read"):
+        return copy_to_temporary_file(source, spool_dir)
+    return nullcontext(parse_path_argument("source", source))
 
 
 def _describe_stopped_node(config: Config, *, alone: bool) -> LocalSettings:

@@ -10,7 +10,7 @@ import heapq
 import zlib
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Final
 
@@ -83,11 +83,11 @@ class TableView:
     """
 
     kind: str
-    parts: list[Part]
+    parts: list[Part] = field(repr=False)
     count: int
     fingerprint: int
     version: int = 0
-    orders: list[SortedKeys] | None = None
+    orders: list[SortedKeys] | None = field(default=None, repr=False)
     stands_still: bool = True
 
     def get(self, key: str) -> bytes | None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import MISSING, fields
 from functools import cache
-from typing import Any, ClassVar, Protocol, TypeVar
+from typing import Any, ClassVar, Final, Protocol, TypeVar
 
 
 class RowValue(Protocol):
@@ -20,6 +20,15 @@ class RowValue(Protocol):
 
 T = TypeVar("T")
 V = TypeVar("V", bound=RowValue)
+D = TypeVar("D")  # The type of the `default` argument of `get`.
+
+
+class _NoDefault:
+    def __repr__(self) -> str:
+        return "NO_DEFAULT"
+
+
+NO_DEFAULT: Final[object] = _NoDefault()  # Without a default, `get` raises NotFound.
 
 
 def build_row_value(kind: type[V], row: Mapping[str, Any]) -> V:

@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import inspect
 import io
+import json
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from copy import deepcopy
 from dataclasses import replace
 from operator import attrgetter
 from pathlib import Path
@@ -25,6 +27,7 @@ from heroctl_core import (
     LockLost,
     NodeStatus,
     Refusal,
+    TypedExtension,
     UsageError,
     errors,
     generate_key_file,
@@ -470,7 +473,8 @@ def test_snapshot_is_saved_and_restored(cp: Any, node: ControlPlane, tmp_path: P
     assert (saved.sha256, saved.counts["jobs"], saved.stale) == (outline(file).sha256, 1, False)
     with pytest.raises(UsageError, match="exists"):
         cp.snapshot.save(file)
-    assert cp.snapshot.save(stream := io.BytesIO()).size_bytes == len(stream.getvalue())
+    stream = io.BytesIO()
+    assert cp.snapshot.save(stream).size_bytes == len(stream.getvalue())
     cp.jobs.put("lost", {})
     with pytest.raises(UsageError, match="confirm_cluster is None"):
         cp.snapshot.restore(file, confirm_cluster=None)
@@ -479,6 +483,10 @@ def test_snapshot_is_saved_and_restored(cp: Any, node: ControlPlane, tmp_path: P
     assert report.safety_copy.exists()
     assert report.to_json()["receipt"] == report.receipt
     assert report.to_json()["archive_sha256"] == saved.sha256
+    cp.jobs.delete("kept")
+    stream.seek(0)
+    cp.snapshot.restore(stream, confirm_cluster=node.status().cluster)
+    assert [job.name for job in cp.jobs.list()] == ["kept"]
 
 
 def test_key_rotation_reports_its_progress(cp: Any) -> None:
@@ -487,3 +495,87 @@ def test_key_rotation_reports_its_progress(cp: Any) -> None:
     assert cp.rotation.begin().secrets == 1
     progress = cp.rotation.progress()
     assert (progress.secrets, progress.is_done) == (1, False)
+
+
+def test_get_returns_the_default_only_for_a_missing_resource(cp: Any) -> None:
+    for kind in (cp.jobs, cp.secrets, cp.settings, cp.nodes, cp.locks, cp.tasks, cp.acl.tokens):
+        assert kind.get("missing", default=None) is None
+    cp.secrets.put("db", b"fake")
+    assert cp.secrets.get("db", default=None).value == b"fake"
+    assert cp.secrets.get("db", version=7, default="gone") == "gone"
+    with expect_rejection("invalid"):
+        cp.jobs.get(5, default=None)
+
+
+def test_cache_follows_a_prefix_and_reports_later_changes(cp: Any) -> None:
+    cp.settings.put("shop/old", 0)
+    seen: list[tuple[str, object]] = []
+
+    def record(name: str, setting: Any) -> None:
+        seen.append((name, setting and setting.value))
+        raise RuntimeError("a faulty callback does not stop the cache")
+
+    with cp.settings.follow("shop/", on_change=record) as copy:
+        cp.settings.put("other", 1)
+        cp.settings.put("shop/new", 2)
+        copy.wait(cp.settings.delete("shop/old").revision, 60)
+        cp.status()  # This lets the event loop of the asyncio client run the callbacks.
+        assert seen == [("shop/new", 2), ("shop/old", None)]
+        assert list(copy.keys()) == ["shop/new"]
+
+
+def test_follow_refuses_unusable_arguments(cp: Any) -> None:
+    async def coroutine(name: str, value: object) -> None: ...
+
+    for on_change in (coroutine, "text", lambda change: None):
+        with pytest.raises(UsageError, match="on_change"):
+            cp.settings.follow(on_change=on_change)
+    with pytest.raises(UsageError, match="prefix"):
+        cp.settings.follow(print)
+
+
+def test_cached_values_are_read_only_but_can_be_copied_and_written(cp: Any) -> None:
+    spec = {"ports": [{"number": 80}]}
+    cp.jobs.put("web", spec, labels={"team": "shop"})
+    with cp.jobs.follow() as copy:
+        job = copy["web"]
+    for change in (job.labels.clear, job.spec["ports"].pop, job.spec["ports"][0].popitem):
+        with pytest.raises(TypeError, match="read-only"):
+            change()
+    deepcopy(job).spec["ports"].append(443)
+    cp.jobs.put("twin", job.spec, labels=job.labels)
+    assert cp.jobs.get("twin").spec == json.loads(json.dumps(job.spec)) == spec
+
+
+@pytest.mark.parametrize("kind", ["client", "async client"])
+def test_closing_a_client_ends_its_watches(planes: dict[str, Any], kind: str) -> None:
+    client = planes[kind]  # A closed client connects again when it is used.
+    watch = client.within(30).watch("jobs/")
+    client.close()
+    assert watch.is_closed
+    assert list(watch) == []
+
+
+def test_reprs_identify_the_object_and_hide_secrets(planes: dict[str, Any]) -> None:
+    client, member = planes["client"], planes["member"]
+    client.secrets.put("db", "fake-password")
+    assert "fake-password" not in repr(client.get("/v1/secrets/db"))
+    client.secrets.delete("db")
+    assert repr(client.jobs) == f"<Jobs of <Client of {member.config.api.listen}>>"
+    assert len(repr(member.view())) < 10_000
+    for plane in (client, member):
+        with plane.watch("jobs/") as watch:
+            assert " at 0x" not in repr((plane, plane.jobs, plane.extensions["flags"], watch))
+
+
+def test_typed_table_converts_commands_and_rows(cp: Any) -> None:
+    typed = TypedExtension(
+        "flags", lambda *_: {}, serialize=str.encode, deserialize=lambda row: row == b"on"
+    )
+    if isinstance(cp, BlockingAdapter):
+        table, finish = typed.bind(cp._inner), cp._wrap_value
+    else:
+        table, finish = typed.bind(cp), lambda result: result
+    assert finish(table.call("dark=on")).revision > 0
+    assert (finish(table.get("dark")), finish(table.get("none"))) == (True, None)
+    assert finish(table.to_dict("da")) == {"dark": True}

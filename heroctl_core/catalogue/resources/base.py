@@ -8,19 +8,19 @@ from __future__ import annotations
 import builtins
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import ClassVar, Generic
+from typing import ClassVar, Generic, overload
 
 from ...base.codec import unpack
 from ...base.deprecation import DeprecatedAlias
 from ...base.quoting import as_text
 from ...base.text import find_character_error
 from ...cache.blocking_cache import LocalCopy
-from ...errors import CommandRejected, UsageError
+from ...errors import CommandRejected, NotFound, UsageError
 from ...kinds import KINDS
 from ...state.acl_commands import DeleteToken
 from ...state.commands import Command, Deletion, Expectation
 from ...values.rows import Written
-from ...values.value import V, build_row_value
+from ...values.value import NO_DEFAULT, D, V, build_row_value
 from ..access_control.authorization import OPERATOR, Actor, check_actor, check_permission
 from ..reads import (
     Consistency,
@@ -61,22 +61,39 @@ class ReadOnlyResource(Generic[V]):
         self._writer = writer
         self._reader = reader
 
+    @overload
+    def get(self, name: str, *, consistency: Consistency = ..., actor: Actor = ...) -> V: ...
+    @overload
+    def get(
+        self, name: str, *, default: D, consistency: Consistency = ..., actor: Actor = ...
+    ) -> V | D: ...
     @document_read
     def get(
-        self, name: str, *, consistency: Consistency = "linearizable", actor: Actor = OPERATOR
-    ) -> V:
+        self,
+        name: str,
+        *,
+        default: object = NO_DEFAULT,
+        consistency: Consistency = "linearizable",
+        actor: Actor = OPERATOR,
+    ) -> object:
         """Return the resource with the given name.
 
         Args:
             name: The name of the resource.
+            default: The result if it does not exist, instead of raising NotFound.
             consistency: "linearizable", or "stale" to read the node's local state.
             actor: The caller whose permissions are checked.
 
         Raises:
-            NotFound: It does not exist.
+            NotFound: It does not exist, and there is no `default`.
         """
-        resource = self.build_value(name, self._read_row(name, consistency, actor))
-        return self._add_live_fields([resource], consistency)[0]
+        try:
+            resource = self.build_value(name, self._read_row(name, consistency, actor))
+            return self._add_live_fields([resource], consistency)[0]
+        except NotFound:
+            if default is NO_DEFAULT:
+                raise
+            return default
 
     @document_read
     def list(
@@ -153,14 +170,24 @@ class ReadOnlyResource(Generic[V]):
         )
         return self._add_live_fields(resources, consistency)
 
-    def follow(self) -> LocalCopy[V]:
+    def follow(
+        self, prefix: str = "", *, on_change: Callable[[str, V | None], object] | None = None
+    ) -> LocalCopy[V]:
         """Return a local cache of all resources by name, which is updated in the background.
 
         Use it for resources that are read constantly. It omits secret values and, like a stale
         read, the fields that are not stored in rows. This blocks until the rows have been loaded.
         Close the cache when you are done.
+
+        Args:
+            prefix: Include only the names that start with this prefix.
+            on_change: A function that receives the name and the new value, or None for a deletion,
+                of each later change. It runs on the cache's thread and delays further updates.
         """
-        return self.followers.follow(self, lambda value: value)
+        return self.followers.follow(self, lambda value: value, prefix, on_change)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} of a ControlPlane>"
 
     def _add_live_fields(self, resources: builtins.list[V], _: Consistency) -> builtins.list[V]:
         """Add the fields that are not stored in rows. By default there are none."""

@@ -18,7 +18,7 @@ from ...state.commands import Command, DeleteSecret, PutSecret, RevertSecret
 from ...values.rows import Secret as Secret
 from ...values.rows import Written
 from ..access_control.authorization import OPERATOR, Actor, check_permission
-from ..reads import Consistency, StateReader, document_read
+from ..reads import Fields, StateReader
 from ..values import check_expect, check_new_name, invalid_input, validate_text_map
 from ..writes import CommandWriter, document_write
 from .versions import Versioned
@@ -108,27 +108,8 @@ class Secrets(Versioned[Secret], kind="secret"):
         command = self.put_command(name, value, metadata=metadata, expect=expect, actor=actor)
         return self._write(command, actor, request_id)
 
-    @document_read
-    def get(
-        self,
-        name: str,
-        *,
-        version: int | None = None,
-        consistency: Consistency = "linearizable",
-        actor: Actor = OPERATOR,
-    ) -> Secret:
-        """Return a secret with its decrypted value.
-
-        Args:
-            name: The name of the secret.
-            version: An earlier version, or None for the current one.
-            consistency: "linearizable", or "stale" to read the node's local state.
-            actor: The caller whose permissions are checked.
-
-        Raises:
-            NotFound: The secret or the version does not exist.
-        """
-        fields = self._read_version(name, version, consistency, actor)
+    def _build_full_value(self, name: str, fields: Fields) -> Secret:
+        """Build a secret with its decrypted value."""
         return replace(
             self.build_value(name, fields), value=self._get_keyring().open(name, fields["sealed"])
         )

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import builtins
-from typing import ClassVar
+from typing import ClassVar, overload
 
 from ...base.codec import unpack
 from ...base.quoting import as_text, quote
-from ...errors import CommandRejected
+from ...errors import CommandRejected, NotFound
 from ...state.commands import Command, Reversion
 from ...state.versions import HISTORY
 from ...values.rows import Written
-from ...values.value import V
+from ...values.value import NO_DEFAULT, D, V
 from ..access_control.authorization import OPERATOR, Actor
 from ..reads import Consistency, Fields, document_read
 from ..values import check_expect, check_name, invalid_input
@@ -24,27 +24,55 @@ class Versioned(Resource[V]):
 
     reversion: ClassVar[type[Reversion]]
 
+    @overload
+    def get(
+        self,
+        name: str,
+        *,
+        version: int | None = ...,
+        consistency: Consistency = ...,
+        actor: Actor = ...,
+    ) -> V: ...
+    @overload
+    def get(
+        self,
+        name: str,
+        *,
+        default: D,
+        version: int | None = ...,
+        consistency: Consistency = ...,
+        actor: Actor = ...,
+    ) -> V | D: ...
     @document_read
     def get(
         self,
         name: str,
         *,
+        default: object = NO_DEFAULT,
         version: int | None = None,
         consistency: Consistency = "linearizable",
         actor: Actor = OPERATOR,
-    ) -> V:
-        """Return the current or an earlier version of a resource.
+    ) -> object:
+        """Return the current or an earlier version of a resource. A secret includes its value.
 
         Args:
             name: The name of the resource.
+            default: The result if it does not exist, instead of raising NotFound.
             version: An earlier version, or None for the current one.
             consistency: "linearizable", or "stale" to read the node's local state.
             actor: The caller whose permissions are checked.
 
         Raises:
-            NotFound: The resource or the version does not exist.
+            NotFound: The resource or the version does not exist, and there is no `default`.
         """
-        return self.build_value(name, self._read_version(name, version, consistency, actor))
+        try:
+            return self._build_full_value(
+                name, self._read_version(name, version, consistency, actor)
+            )
+        except NotFound:
+            if default is NO_DEFAULT:
+                raise
+            return default
 
     @document_read
     def history(
@@ -114,6 +142,10 @@ class Versioned(Resource[V]):
         if expect is None:
             self._reader.wait_for_barrier("linearizable")
         return self._write(self.revert_command(name, to=to, expect=expect), actor, request_id)
+
+    def _build_full_value(self, name: str, fields: Fields) -> V:
+        """Build the resource with the fields that only `get` returns."""
+        return self.build_value(name, fields)
 
     def _read_version(
         self, name: str, version: int | None, consistency: Consistency, actor: Actor

@@ -7,7 +7,8 @@ from collections.abc import Callable
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 from ...cache.blocking_cache import LocalCopy, open_cache
-from ...cache.contents import CacheContents
+from ...cache.contents import CacheContents, OnChange
+from ...cache.mapping import check_follow_arguments
 from ...errors import NodeFault, UsageError
 from ...raft.interface import Replicator
 from .registry import Watches
@@ -31,19 +32,25 @@ class LocalCacheFactory:
         self.replicator = replicator
         self.watches = watches
 
-    def follow(self, kind: WatchableResource, shown: Callable[[Any], T]) -> LocalCopy[T]:
-        """Return a cache of all rows of `kind`, with the function `shown` applied to each."""
-        return open_cache(kind.noun, _LocalSource(self, kind, shown))
+    def follow(
+        self,
+        kind: WatchableResource,
+        shown: Callable[[Any], T],
+        prefix: str = "",
+        on_change: OnChange[T] | None = None,
+    ) -> LocalCopy[T]:
+        """Return a cache of the rows of `kind` under `prefix`, with `shown` applied to each."""
+        check_follow_arguments(prefix, on_change)
+        source = _LocalSource(self, f"{kind.collection}/{prefix}", shown)
+        return open_cache(kind.noun, source, on_change)
 
 
 class _LocalSource(Generic[T]):
     """The `CacheSource` that reads one resource type from the local node."""
 
-    def __init__(
-        self, node: LocalCacheFactory, kind: WatchableResource, convert: Callable[[Any], T]
-    ) -> None:
+    def __init__(self, node: LocalCacheFactory, prefix: str, convert: Callable[[Any], T]) -> None:
         self._node = node
-        self._kind = kind
+        self._prefix = prefix
         self._convert = convert
         self._wakeup = threading.Event()
         self._is_closed = False
@@ -68,7 +75,7 @@ class _LocalSource(Generic[T]):
         This never resumes from a cursor. Whatever ends an operator's watch also makes its cursor
         useless, and the rows are available locally anyway.
         """
-        prefix = f"{self._kind.collection}/"
+        prefix = self._prefix
         since, rows = self._node.watches.rows(prefix)
         contents.begin_reload()
         for row in rows:

@@ -154,6 +154,9 @@ class Watch:
         self.end(WatchEnded("this watch is closed"))
         self._registry.forget(self)
 
+    def __repr__(self) -> str:
+        return f"<Watch at {self.cursor}{', closed' * self.is_closed}>"
+
     def __enter__(self) -> Watch:
         return self
 

@@ -11,6 +11,7 @@ from typing import Any, BinaryIO
 
 from ...backup.position import ClusterPosition
 from ...backup.save import Snapshot
+from ...base.file_objects import check_binary_file, copy_to_temporary_file
 from ...base.files import AtomicFile, wrap_os_errors
 from ...catalogue import backup_records as records
 from ...catalogue.backup_records import Archive, Pruned, RestoreTest, RetentionHold, Run
@@ -33,6 +34,7 @@ class Snapshots(RemoteService):
         """
         if not (isinstance(target, str | Path) or hasattr(target, "write")):
             raise UsageError(f"target is {target!r}, neither a path nor a file")
+        check_binary_file("target", target)
         started_s, query = monotonic(), {"unencrypted": not encrypted or None}
         with (
             AtomicFile(target, overwrite=overwrite)
@@ -44,7 +46,7 @@ class Snapshots(RemoteService):
 
     async def restore(
         self,
-        source: Path | str,
+        source: Path | str | BinaryIO,
         *,
         confirm_cluster: str,
         expect_sha256: str | None = None,
@@ -58,9 +60,9 @@ class Snapshots(RemoteService):
 
         The node decrypts the archive with its own keys. `force_bootstrap` needs the unix socket.
         """
-        check_type("source", source, str | Path)
+        if not hasattr(source, "read"):
+            check_type("source", source, str | Path)
         query = {
-            "archive_name": str(source),
             "confirm_cluster": validate_confirm_cluster(confirm_cluster),
             "expect_sha256": expect_sha256,
             "unencrypted": not encrypted,
@@ -69,8 +71,15 @@ class Snapshots(RemoteService):
             "without": ",".join(without) or None,
         }
         route = "/v1/restore" if force_bootstrap else "/v1/snapshot"
-        with wrap_os_errors(source), Path(source).open("rb") as file:
-            body = (await self._client.upload(route, query, file, Path(source).stat().st_size)).body
+        with (
+            nullcontext(Path(source))
+            if isinstance(source, str | Path)
+            else copy_to_temporary_file(source) as path,
+            wrap_os_errors(path),
+            path.open("rb") as file,
+        ):
+            query["archive_name"] = str(source) if isinstance(source, str | Path) else path.name
+            body = (await self._client.upload(route, query, file, path.stat().st_size)).body
         safety_copy = body["safety_copy"] and Path(body["safety_copy"])
         return parse_record(RemoteRestoreReport, body, safety_copy=safety_copy, _document=body)
 

@@ -8,6 +8,7 @@ from dataclasses import replace
 from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, cast
+from weakref import WeakKeyDictionary
 
 from ...errors import UsageError
 from ...limits import FAIL_FAST_TIMEOUT_S
@@ -16,6 +17,7 @@ from ..credentials import ClientCredentials
 from ..dialing import NodeAddress
 from ..discovery import resolve_settings
 from ..retry import REQUEST_TIMEOUT_S
+from .backend import get_connection_owner
 from .calls import ClientTransport
 from .coordination import ClientCoordination
 from .endpoints import EndpointMixin
@@ -122,6 +124,7 @@ class AsyncClient(EndpointMixin, ClientCoordination):
         if ca_setting is not None:
             settings = replace(settings, tls=replace(settings.tls, named_in=ca_setting))
         targets = list(map(NodeAddress, settings.addresses))
+        self._addresses = ", ".join(target.text for target in targets)
         credentials = ClientCredentials(settings)
         self._calls = ClientTransport(
             targets, credentials, is_patient=not fail_fast, overload_retries=overload_retries
@@ -130,6 +133,8 @@ class AsyncClient(EndpointMixin, ClientCoordination):
         self._background_calls = BlockingTransport(targets, credentials)
         self._timeout_s = FAIL_FAST_TIMEOUT_S if fail_fast else REQUEST_TIMEOUT_S
         self._streaming = set()
+        # Each open watch, and the process that owns its connection.
+        self._watches: WeakKeyDictionary[Watch, object] = WeakKeyDictionary()
 
     def within(self, seconds: float) -> Self:
         """Return a client with a different timeout that shares this client's connections.
@@ -212,7 +217,9 @@ class AsyncClient(EndpointMixin, ClientCoordination):
         """
         from .watching import Watch
 
-        return await Watch(self._calls, prefix, since, self._timeout_s).begin()
+        watch = await Watch(self._calls, prefix, since, self._timeout_s).begin()
+        self._watches[watch] = get_connection_owner()
+        return watch
 
     async def status(self) -> NodeStatus:
         """Return the status of the cluster as one node sees it.
@@ -226,10 +233,18 @@ class AsyncClient(EndpointMixin, ClientCoordination):
         return build_dataclass(NodeStatus, (await self.get("/v1/status")).body)
 
     async def close(self) -> None:
-        """Stop this client's elections, tasks and lock renewals, and disconnect. Idempotent."""
+        """Stop this client's watches, elections, tasks and locks, and disconnect. Idempotent."""
         await self._end_coordination()
+        for reference in self._watches.keyrefs():  # Other threads may be opening watches.
+            watch = reference()
+            # After a fork, the parent still reads from the connection.
+            if watch is not None and self._watches.get(watch) == get_connection_owner():
+                watch.close()
         await self._calls.close()
         self._background_calls.close()
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} of {self._addresses}>"
 
     async def __aenter__(self) -> Self:
         return self

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import builtins
+from collections.abc import Callable
 
 from ...cache.async_cache import AsyncLocalCopy
 from ...catalogue.values import invalid_input
@@ -91,8 +92,16 @@ class ExtensionTable(RemoteService):
         documents = await fetch_all_pages(self._request, self._path, after, limit, query)
         return [parse_value(ExtensionRow, document) for document in documents]
 
-    async def follow(self) -> AsyncLocalCopy[bytes]:
+    async def follow(
+        self, prefix: str = "", *, on_change: Callable[[str, bytes | None], object] | None = None
+    ) -> AsyncLocalCopy[bytes]:
         """Load all rows into a local cache by key, which is updated in the background.
+
+        Args:
+            prefix: Include only the keys that start with this prefix.
+            on_change: A function that receives the key and the new value, or None for a deletion,
+                of each later change. It runs on the cache's thread, or under asyncio in the event
+                loop.
 
         Returns:
             The cache. Close it when you are done.
@@ -103,7 +112,11 @@ class ExtensionTable(RemoteService):
             Unreachable: No node responded.
         """
         return await self._follow(
-            self._section, self._section, lambda document: parse_value(ExtensionRow, document).row
+            self._section,
+            self._section,
+            lambda document: parse_value(ExtensionRow, document).row,
+            prefix,
+            on_change,
         )
 
 

@@ -5,15 +5,17 @@ from __future__ import annotations
 import builtins
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Literal, TypeVar, overload
 
 from ...base.quoting import quote
 from ...cache.async_cache import AsyncLocalCopy, open_cache
+from ...cache.contents import OnChange
+from ...cache.mapping import check_follow_arguments
 from ...catalogue.values import check_expect, check_name, check_new_name, validate_text_map
-from ...errors import CommandRejected, UsageError
+from ...errors import CommandRejected, NotFound, UsageError
 from ...state.names import find_name_error
 from ...values.rows import Written
-from ...values.value import V
+from ...values.value import NO_DEFAULT, D, V
 from ..cache_source import HttpCacheSource
 from ..documents import Document, Part, parse_value
 from ..wire import Answer, build_path
@@ -34,6 +36,9 @@ class RemoteService:
     def __init__(self, client: AsyncClient) -> None:
         self._client, self._request = client, client.request
 
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} of {self._client!r}>"
+
     async def _fetch_body(self, path: str, **query: object) -> Any:
         return (await self._request("GET", path, query=query)).body
 
@@ -41,10 +46,16 @@ class RemoteService:
         return (await self._request("POST", path, body=body)).body
 
     async def _follow(
-        self, noun: str, collection: str, parse: Callable[[Document], T]
+        self,
+        noun: str,
+        collection: str,
+        parse: Callable[[Document], T],
+        prefix: str,
+        on_change: OnChange[T] | None,
     ) -> AsyncLocalCopy[T]:
-        source = HttpCacheSource(self._client._background_calls, collection, parse)
-        return await open_cache(noun, source)
+        check_follow_arguments(prefix, on_change)
+        source = HttpCacheSource(self._client._background_calls, f"{collection}/{prefix}", parse)
+        return await open_cache(noun, source, on_change)
 
 
 class RemoteCollection(RemoteService, Generic[V]):
@@ -54,19 +65,32 @@ class RemoteCollection(RemoteService, Generic[V]):
     place: ClassVar[str]  # For example "jobs", as in /v1/jobs/web.
     value: type[V]
 
-    async def get(self, name: str, *, consistency: Consistency = "linearizable") -> V:
-        """Return the resource with the given name, or fail with `not_found`.
+    @overload
+    async def get(self, name: str, *, consistency: Consistency = ...) -> V: ...
+    @overload
+    async def get(self, name: str, *, default: D, consistency: Consistency = ...) -> V | D: ...
+    async def get(
+        self, name: str, *, default: object = NO_DEFAULT, consistency: Consistency = "linearizable"
+    ) -> object:
+        """Return the resource with the given name.
 
         Args:
             name: The name of the resource.
+            default: The result if it does not exist, instead of raising NotFound.
             consistency: "linearizable", or "stale" to read the node's local state.
 
         Raises:
-            CommandRejected: The request was refused, as Denied, Invalid or NotFound.
+            NotFound: It does not exist, and there is no `default`.
+            Denied: The caller lacks permission.
             NotApplied: The cluster has no leader or no quorum.
             Unreachable: No node responded.
         """
-        return await self._fetch_resource(name, consistency=consistency)
+        try:
+            return await self._fetch_resource(name, consistency=consistency)
+        except NotFound:
+            if default is NO_DEFAULT:
+                raise
+            return default
 
     async def list(
         self,
@@ -115,11 +139,19 @@ class RemoteCollection(RemoteService, Generic[V]):
         )
         return [parse_value(self.value, document) for document in documents]
 
-    async def follow(self) -> AsyncLocalCopy[V]:
+    async def follow(
+        self, prefix: str = "", *, on_change: Callable[[str, V | None], object] | None = None
+    ) -> AsyncLocalCopy[V]:
         """Load all visible resources into a local cache, which is updated in the background.
 
         Use it for resources that are read constantly. It omits secret values and, like a stale
         read, the fields that are not stored in rows.
+
+        Args:
+            prefix: Include only the names that start with this prefix.
+            on_change: A function that receives the name and the new value, or None for a deletion,
+                of each later change. It runs on the cache's thread, or under asyncio in the event
+                loop.
 
         Returns:
             The cache, a mapping by name. It stays open until you call its own `close()`.
@@ -130,7 +162,9 @@ class RemoteCollection(RemoteService, Generic[V]):
             Unreachable: No node responded.
         """
         collection = self.place.rpartition("/")[2]
-        return await self._follow(self.noun, collection, partial(parse_value, self.value))
+        return await self._follow(
+            self.noun, collection, partial(parse_value, self.value), prefix, on_change
+        )
 
     def expectation(self, name: str, revision: int) -> Part:
         """Build a precondition on a resource's revision.
@@ -223,22 +257,42 @@ class RemoteResource(RemoteCollection[V]):
 class RemoteVersionedResource(RemoteResource[V]):
     """A resource type that keeps the most recent versions of each row."""
 
+    @overload
     async def get(
-        self, name: str, *, version: int | None = None, consistency: Consistency = "linearizable"
-    ) -> V:
-        """Return the current or an earlier version of a resource, or fail with `not_found`.
+        self, name: str, *, version: int | None = ..., consistency: Consistency = ...
+    ) -> V: ...
+    @overload
+    async def get(
+        self, name: str, *, default: D, version: int | None = ..., consistency: Consistency = ...
+    ) -> V | D: ...
+    async def get(
+        self,
+        name: str,
+        *,
+        default: object = NO_DEFAULT,
+        version: int | None = None,
+        consistency: Consistency = "linearizable",
+    ) -> object:
+        """Return the current or an earlier version of a resource. A secret includes its value.
 
         Args:
             name: The name of the resource.
+            default: The result if it does not exist, instead of raising NotFound.
             version: An earlier version, or None for the current one.
             consistency: "linearizable", or "stale" to read the node's local state.
 
         Raises:
-            CommandRejected: The request was refused, as Denied, Invalid or NotFound.
+            NotFound: It does not exist, and there is no `default`.
+            Denied: The caller lacks permission.
             NotApplied: The cluster has no leader or no quorum.
             Unreachable: No node responded.
         """
-        return await self._fetch_resource(name, version=version, consistency=consistency)
+        try:
+            return await self._fetch_resource(name, version=version, consistency=consistency)
+        except NotFound:
+            if default is NO_DEFAULT:
+                raise
+            return default
 
     async def history(
         self, name: str, *, consistency: Consistency = "linearizable"

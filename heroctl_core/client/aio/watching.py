@@ -84,6 +84,9 @@ class Watch:
                         self._calls.nodes.mark_failed(stream.node, monotonic())
                 await sleep(random.uniform(0, _RECONNECT_JITTER_S))
 
+    def __repr__(self) -> str:
+        return f"<Watch {self._prefix!r} at {self.cursor}{', closed' * self.is_closed}>"
+
     async def __aenter__(self) -> Self:
         return self
 

@@ -9,6 +9,7 @@ from dataclasses import replace
 from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, cast
+from weakref import WeakKeyDictionary
 
 from ...errors import UsageError
 from ...limits import FAIL_FAST_TIMEOUT_S
@@ -17,6 +18,7 @@ from ..credentials import ClientCredentials
 from ..dialing import NodeAddress
 from ..discovery import resolve_settings
 from ..retry import REQUEST_TIMEOUT_S
+from .backend import get_connection_owner
 from .calls import ClientTransport
 from .coordination import ClientCoordination
 from .endpoints import EndpointMixin
@@ -123,6 +125,7 @@ class Client(EndpointMixin, ClientCoordination):
         if ca_setting is not None:
             settings = replace(settings, tls=replace(settings.tls, named_in=ca_setting))
         targets = list(map(NodeAddress, settings.addresses))
+        self._addresses = ", ".join(target.text for target in targets)
         credentials = ClientCredentials(settings)
         self._calls = ClientTransport(
             targets, credentials, is_patient=not fail_fast, overload_retries=overload_retries
@@ -131,6 +134,8 @@ class Client(EndpointMixin, ClientCoordination):
         self._background_calls = BlockingTransport(targets, credentials)
         self._timeout_s = FAIL_FAST_TIMEOUT_S if fail_fast else REQUEST_TIMEOUT_S
         self._streaming = set()
+        # Each open watch, and the process that owns its connection.
+        self._watches: WeakKeyDictionary[Watch, object] = WeakKeyDictionary()
 
     def within(self, seconds: float) -> Self:
         """Return a client with a different timeout that shares this client's connections.
@@ -213,7 +218,9 @@ class Client(EndpointMixin, ClientCoordination):
         """
         from .watching import Watch
 
-        return Watch(self._calls, prefix, since, self._timeout_s).begin()
+        watch = Watch(self._calls, prefix, since, self._timeout_s).begin()
+        self._watches[watch] = get_connection_owner()
+        return watch
 
     def status(self) -> NodeStatus:
         """Return the status of the cluster as one node sees it.
@@ -227,10 +234,18 @@ class Client(EndpointMixin, ClientCoordination):
         return build_dataclass(NodeStatus, (self.get("/v1/status")).body)
 
     def close(self) -> None:
-        """Stop this client's elections, tasks and lock renewals, and disconnect. Idempotent."""
+        """Stop this client's watches, elections, tasks and locks, and disconnect. Idempotent."""
         self._end_coordination()
+        for reference in self._watches.keyrefs():  # Other threads may be opening watches.
+            watch = reference()
+            # After a fork, the parent still reads from the connection.
+            if watch is not None and self._watches.get(watch) == get_connection_owner():
+                watch.close()
         self._calls.close()
         self._background_calls.close()
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} of {self._addresses}>"
 
     def __enter__(self) -> Self:
         return self

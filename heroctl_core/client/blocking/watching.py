@@ -85,6 +85,9 @@ class Watch:
                         self._calls.nodes.mark_failed(stream.node, monotonic())
                 sleep(random.uniform(0, _RECONNECT_JITTER_S))
 
+    def __repr__(self) -> str:
+        return f"<Watch {self._prefix!r} at {self.cursor}{', closed' * self.is_closed}>"
+
     def __enter__(self) -> Self:
         return self
 

@@ -33,3 +33,14 @@ def test_reload_after_a_denial_takes_the_age_of_its_node(
     contents.begin_reload()
     contents.advance_to("1.4", 60.0)
     assert (contents.revision, contents.age_s) == (4, 60.0)
+
+
+def test_reload_reports_only_the_differences() -> None:
+    seen: list[tuple[str, int | None]] = []
+    contents = CacheContents[int](lambda name, value: seen.append((name, value)))
+    for rows in ({"gone": 1, "same": 1, "changed": 1}, {"same": 1, "changed": 2, "new": 1}):
+        contents.begin_reload()
+        for name, value in rows.items():
+            contents.apply_change("", 5, name, value)
+        contents.advance_to("1.5", 0.0)
+    assert seen == [("changed", 2), ("gone", None), ("new", 1)]
