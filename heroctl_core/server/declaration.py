@@ -21,8 +21,10 @@ It returns a JSON object, an `ApiReply`, or a command that is then proposed for 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator, Mapping
 from inspect import Parameter, signature
+from operator import itemgetter
 from types import ModuleType, SimpleNamespace
 from typing import Any, Final, NamedTuple, get_args, get_type_hints
 
@@ -30,9 +32,9 @@ from ..catalogue.access_control.authorization import Actor
 from ..state.commands import Command
 from . import documents
 from .node_interface import ApiNode
-from .query import Query
+from .query import Query, read_query
 from .route import Retry, Route, StreamRoute
-from .schemas import NAME, WRITTEN, Json, Schema, choice, closed, to_json_schema
+from .schemas import NAME, WRITTEN, Json, Schema, choice, closed
 from .wire import ApiCall, ApiReply
 
 Handler = Callable[..., Json | ApiReply | Command]
@@ -86,19 +88,22 @@ def operation(
         fields = {n: parameters[n] for n in own if parameters[n].kind is Parameter.KEYWORD_ONLY}
         in_query = {name: get_args(types[name])[1] for name in own if name not in fields}
         all_query = {**in_query, **(query or {})}
-        readers = [
-            (name, _make_reader(name, in_query.get(name), parameter.default))
-            for name, parameter in parameters.items()
-            if name not in fields
-        ]
+        defaults = [parameters[name].default for name in in_query]
+        # `handle` lists every available argument in this order.
+        available = [*_CONTEXT, *in_query, *re.findall(r"\{(\w+)", path)]
+        positions = [available.index(name) for name in parameters if name not in fields]
+        select = itemgetter(*positions, 0, 0)  # With two more items, it always returns a tuple.
         body_schema, read_body = _declare_body(body, fields, types)
         may_be_stale = "consistency" in all_query
 
         def handle(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply | Command:
             if guard is not None:
                 guard(actor)
-            arguments = {name: read(node, actor, call) for name, read in readers}
-            result = function(**arguments, **read_body(call))
+            values: list[object] = [node, actor, call, call.request_id, call.expect]
+            if in_query:
+                values += map(_apply_default, read_query(in_query, call).values(), defaults)
+            values += call.names.values()
+            result = function(*select(values)[:-2], **read_body(call))
             if isinstance(result, dict):
                 result = ApiReply(result)
             if may_be_stale and isinstance(result, ApiReply) and call.is_stale:
@@ -113,8 +118,8 @@ def operation(
             " ".join((function.__doc__ or "").split()),
             retry or (Retry.SAFE if method == "GET" else Retry.NEVER),
             all_query,
-            body_schema.json,
-            to_json_schema(returns),
+            body_schema,
+            returns,
             is_conditional="expect" in parameters,
             **flags,
         )
@@ -128,24 +133,11 @@ def declare_stream(
     """Declare an operation that streams its request or response. `name` is the operation id."""
     method, path = request.split()
     retry = Retry.SAFE if method == "GET" else Retry.NEVER
-    response = to_json_schema(returns)
-    return Route(method, path, handler, name, handler.value, retry, query, {}, response, **flags)
+    return Route(method, path, handler, name, handler.value, retry, query, Any, returns, **flags)
 
 
-def _make_reader(
-    name: str, query: Query | None, default: object
-) -> Callable[[ApiNode, Actor, ApiCall], object]:
-    """Return a function that provides the argument for a parameter that is not a body field."""
-    if query is not None:
-        absent = None if default is Parameter.empty else default
-        return lambda _, __, call: absent if (value := query.read(call, name)) is None else value
-    return {
-        "node": lambda node, _, __: node,
-        "actor": lambda _, actor, __: actor,
-        "call": lambda _, __, call: call,
-        "request_id": lambda _, __, call: call.request_id,
-        "expect": lambda _, __, call: call.expect,
-    }.get(name, lambda _, __, call: call.names[name])
+def _apply_default(value: object, default: object) -> object:
+    return default if value is None and default is not Parameter.empty else value
 
 
 def _declare_body(
@@ -164,8 +156,14 @@ def _declare_body(
     if isinstance(body, Document):
         declared = {"kind?": choice(kind), "name?": NAME, "meta?": Any, **declared}
 
+    allowed, needed = frozenset(fields), frozenset(required)
+
     def read_fields(call: ApiCall) -> Json:
-        given = documents.validate_fields(call, kind, fields)
+        given: Json = call.body
+        if not allowed.issuperset(given):
+            documents.validate_fields(call, kind, fields)
+        elif given.keys() >= needed and None not in given.values():
+            return given  # This is the usual case, and the hot write routes depend on its speed.
         values = {name: value for name in fields if (value := given.get(name)) is not None}
         for name in required:
             if name not in values:  # Null is a value only for a field that may hold any JSON.

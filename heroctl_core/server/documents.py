@@ -124,7 +124,7 @@ def validate_fields(
 
 def refuse_fields(call: ApiCall) -> dict[str, Any]:
     """Return no fields. Raise CommandRejected if there are any, so that none is ignored."""
-    if call.body not in (None, {}):
+    if call.body is not None and call.body != {}:
         raise make_invalid_error("this request takes no fields in its body; send {}")
     return {}
 

@@ -11,8 +11,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from concurrent.futures import Future
-from dataclasses import dataclass
-from typing import Annotated, Any, Final, TypeVar, cast
+from functools import cache
+from typing import Annotated, Any, Final, NamedTuple, TypeVar, cast
 
 from .. import limits
 from ..base.formatting import describe_type
@@ -37,7 +37,7 @@ from .query import Consistency
 from .resources import KINDS
 from .route import Retry
 from .schemas import NAME, PROBLEM, Json, Schema, any_of, choice, closed, get_fields
-from .validation import compile_schema
+from .validation import Validator, compile_schema
 from .wire import ApiCall, ApiReply
 
 T = TypeVar("T")
@@ -69,11 +69,6 @@ _REFUSAL: Final = Schema(
     title="Refusal",
     description="The error of one operation",
 )
-_VALIDATORS: Final = {
-    validator.kind: validator
-    for schema in (*_WRITES, *_CHECKS)
-    if (validator := compile_schema(schema.json)) is not None
-}
 _DOCUMENT: Final = any_of(*(document for _, _, document in KINDS.values()))
 _DOCUMENTS: Final = {"items": [_DOCUMENT], "refused": [_REFUSAL], "next": int | None}
 _Writes = list[Annotated[Json, any_of(*_WRITES)]]
@@ -81,8 +76,13 @@ _Checks = list[Annotated[Json, any_of(*_CHECKS)]]
 _Reads = list[Annotated[Json, _READ]]
 
 
-@dataclass(frozen=True, slots=True)
-class BatchOperation:
+@cache
+def _build_validators() -> dict[str, Validator]:
+    validators = (compile_schema(schema.json) for schema in (*_WRITES, *_CHECKS))
+    return {validator.kind: validator for validator in validators if validator is not None}
+
+
+class BatchOperation(NamedTuple):
     """One operation of a batch. `call` is the request that its kind's own route would receive."""
 
     number: int  # The position in the batch, starting at 1.
@@ -97,7 +97,9 @@ class BatchOperation:
 
     def check_types(self) -> None:
         """Raise CommandRejected if a field's type does not match the schema of its kind."""
-        _VALIDATORS[self.kind].check({**self.call.body, "expect": self.call.expect}, self.name)
+        _build_validators()[self.kind].check(
+            {**self.call.body, "expect": self.call.expect}, self.name
+        )
 
 
 def parse_operations(
@@ -114,10 +116,10 @@ def parse_operations(
         kind = _require_choice(entry, label, "kind", kinds)
         key = "series" if kind == "metrics" else "name"
         names = {"name": documents.require_field(entry, label, key)}
-        body = {key: value for key, value in entry.items() if key not in ("action", "expect")}
-        yield BatchOperation(
-            number, action, kind, ApiCall(names, {}, body, None, entry.get("expect"))
-        )
+        body = entry.copy()
+        del body["action"]
+        expect = body.pop("expect", None)
+        yield BatchOperation(number, action, kind, ApiCall(names, {}, body, None, expect))
 
 
 def _require_choice(

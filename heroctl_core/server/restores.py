@@ -13,7 +13,6 @@ from ..base.files import wrap_os_errors
 from ..catalogue.access_control.authorization import Actor
 from ..errors import NotApplied, UsageError
 from ..recovery.facts import RestoreOptions
-from ..recovery.plan_json import PlanJson, RestoreReportJson
 from .backups import CHECK, EVIDENCE
 from .declaration import IGNORED, declare_stream, operation
 from .node_interface import ApiNode
@@ -59,20 +58,26 @@ _EXPORT_QUERY: Final = {
 }
 _UPLOAD: Final = flag("also store the snapshot at all destinations; needs `write` on `backup`")
 _SAVE_QUERY: Final = {"unencrypted": _UNENCRYPTED, "upload": _UPLOAD, "with_key": _WITH_KEY}
-# A dry run returns only the plan.
-_REPORT: Final = {
-    **get_fields(to_json_schema(RestoreReportJson), optional=True),
-    **get_fields(to_json_schema(PlanJson)),
-    "evidence?": EVIDENCE,
-    "dry_run?": bool,
-}
 _TEST_RESULT: Final = {"checks": [CHECK], "seconds": dict[str, float]}
+
+
+def _describe_report() -> Json:
+    """Return the type of a restore's response. A dry run returns only the plan."""
+    from ..recovery.plan_json import PlanJson, RestoreReportJson  # This loads the restore planner.
+
+    report = get_fields(to_json_schema(RestoreReportJson), optional=True)
+    return report | get_fields(to_json_schema(PlanJson)) | {"evidence?": EVIDENCE, "dry_run?": bool}
+
 
 TRANSFERS: Final = [
     declare_stream("GET /v1/snapshot", StreamRoute.SNAPSHOT, "get_snapshot", _SAVE_QUERY),
     declare_stream("GET /v1/backup/export", StreamRoute.EXPORT, "export_backup", _EXPORT_QUERY),
     declare_stream(
-        "POST /v1/snapshot", StreamRoute.RESTORE_ONLINE, "restore_snapshot", _ONLINE_QUERY, _REPORT
+        "POST /v1/snapshot",
+        StreamRoute.RESTORE_ONLINE,
+        "restore_snapshot",
+        _ONLINE_QUERY,
+        _describe_report,
     ),
     declare_stream("POST /v1/drill", StreamRoute.DRILL, "drill", {}, _TEST_RESULT, is_public=True),
     declare_stream(
@@ -80,7 +85,7 @@ TRANSFERS: Final = [
         StreamRoute.RESTORE,
         "force_bootstrap",
         _RESTORE_QUERY,
-        _REPORT,
+        _describe_report,
         is_bound=True,
     ),
 ]
@@ -139,7 +144,9 @@ def parse_restore_options(
     return RestoreOptions(**query, by=actor.name, file_key=file_key)
 
 
-@operation("POST /v1/backup/restore/{name}", body=IGNORED, query=_STORED_QUERY, returns=_REPORT)
+@operation(
+    "POST /v1/backup/restore/{name}", body=IGNORED, query=_STORED_QUERY, returns=_describe_report
+)
 def restore_backup(node: ApiNode, actor: Actor, name: str, call: ApiCall) -> Json:
     """Replace the running cluster's state with a stored backup, or preview it with `dry_run`.
 

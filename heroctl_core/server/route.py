@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import Enum
+from functools import cached_property
 from urllib.parse import unquote
 
 from ..catalogue.access_control.authorization import Actor
@@ -12,7 +13,7 @@ from ..errors import CommandRejected, UsageError
 from ..state.commands import Command
 from .node_interface import ApiNode
 from .query import Query
-from .schemas import JsonSchema
+from .schemas import JsonSchema, to_json_schema
 from .validation import Validator, compile_schema
 from .wire import ApiCall, ApiReply
 
@@ -39,7 +40,7 @@ class Retry(Enum):
     NEVER = "no"
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Route:
     """One method and path of the API, as `declaration.operation` builds it.
 
@@ -51,8 +52,8 @@ class Route:
         summary: The description for OpenAPI and the reference page.
         retry: Whether a client may repeat the request.
         query: The allowed query parameters.
-        body: The JSON schema of the request body.
-        response: The JSON schema of the response body.
+        takes: The type of the request body; see schemas.py.
+        returns: The type of the response body.
         is_public: The route can be called without a token.
         is_nonblocking: The handler never blocks, so it can run on the event loop.
         is_scrape: The handler runs on a dedicated thread, so that it delays no other request.
@@ -67,18 +68,29 @@ class Route:
     id: str
     summary: str
     retry: Retry
-    query: Mapping[str, Query] = field(default_factory=dict)
-    body: JsonSchema = field(default_factory=dict)
-    response: JsonSchema = field(default_factory=dict)
+    query: Mapping[str, Query]
+    takes: object
+    returns: object
     is_public: bool = False
     is_nonblocking: bool = False
     is_scrape: bool = False
     is_conditional: bool = False
     is_bound: bool = False
-    _validator: Validator | None = field(init=False, repr=False, compare=False)
 
-    def __post_init__(self) -> None:
-        object.__setattr__(self, "_validator", compile_schema(self.body))
+    # The schemas are built on first use, so that they do not delay the start of a node.
+    @cached_property
+    def body(self) -> JsonSchema:
+        """The JSON schema of the request body."""
+        return to_json_schema(self.takes)
+
+    @property
+    def response(self) -> JsonSchema:
+        """The JSON schema of the response body."""
+        return to_json_schema(self.returns)
+
+    @cached_property
+    def _validator(self) -> Validator | None:
+        return compile_schema(self.body)
 
     @property
     def template(self) -> str:
@@ -99,7 +111,7 @@ class Route:
 
     def run(self, node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply | Command:
         """Call the handler of a route that does not stream. The body's types must be checked."""
-        assert not isinstance(self.handler, StreamRoute)
+        assert callable(self.handler)
         return self.handler(node, actor, call)
 
     def check_body(self, body: object, name: str | None) -> None:

@@ -7,13 +7,15 @@ Wherever a declaration takes a type, it accepts these forms:
 - A `Schema`. In a function's signature, write it as `Annotated[python_type, schema]`.
 - `[item]` for a list, and `{"name other optional?": type}` for an object. One key may name several
   fields of the same type, and `?` marks a field that may be absent.
+- A function that returns a type, which postpones an import until the schema is needed.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from enum import EnumType
-from types import NoneType, UnionType
+from functools import cached_property
+from types import FunctionType, NoneType, UnionType
 from typing import (
     Annotated,
     Any,
@@ -36,7 +38,12 @@ class Schema:
     """A type with additional JSON Schema keywords. `schema | None` also allows null."""
 
     def __init__(self, base: object = Any, /, **keywords: object) -> None:
-        self.json: JsonSchema = {**to_json_schema(base), **keywords}
+        self._base, self._keywords = base, keywords
+
+    @cached_property
+    def json(self) -> JsonSchema:
+        """The JSON schema of the type."""
+        return {**to_json_schema(self._base), **self._keywords}
 
     def __or__(self, other: object) -> Schema:
         return any_of(self, other)
@@ -57,6 +64,8 @@ def to_json_schema(declared: Any) -> JsonSchema:
     """Return the JSON schema of a type in one of the forms that this module describes."""
     if isinstance(declared, Schema):
         return declared.json
+    if isinstance(declared, FunctionType):
+        return to_json_schema(declared())
     if isinstance(declared, list):
         return {"type": "array", "items": to_json_schema(*declared)}
     if isinstance(declared, dict):

@@ -72,14 +72,16 @@ class Validator:
                 (),
                 f"is {describe_type(value)}, not {self.expected}" + ": quote this" * can_quote,
             )
-        if kind is dict:
+        if kind is dict and (self.fields or self.entries):
             for key, item in value.items():
                 if key in self.fields:
                     # A null field counts as absent; the route decides whether it is required.
                     inner = None if item is None else self.fields[key]
                 else:
                     inner = self.entries
-                if inner is not None and (mismatch := inner._find_mismatch(item)):
+                if inner is None or (type(item) is str and str in inner.types):
+                    continue  # Most values are text, which needs no further check.
+                if mismatch := inner._find_mismatch(item):
                     return (key, *mismatch[0]), mismatch[1]
         elif kind is list and self.items is not None:
             for index, item in enumerate(value):

@@ -91,11 +91,12 @@ class HttpExchange:
 
     __slots__ = (
         *("_body", "_node_headers", "_started_s"),
-        *("actor", "id", "may_be_behind", "query", "request", "route", "status"),
+        *("actor", "id", "may_be_behind", "query", "request", "request_id", "route", "status"),
     )
 
     def __init__(self, request: IncomingRequest, node_headers: NodeStateHeaders) -> None:
         self.request = request
+        self.request_id: bytes | None = None  # From Idempotency-Key; `build_call` sets it.
         self.route = ""
         self.actor = NO_ACTOR
         self.may_be_behind = False
@@ -146,6 +147,7 @@ class HttpExchange:
     def build_call(self, names: Mapping[str, str], body: Any = None) -> wire.ApiCall:
         """Build the `ApiCall` that is passed to the route's handler."""
         get_header = self.request.headers.get
+        self.request_id = wire.parse_idempotency_key(get_header("idempotency-key"))
         # For reads, If-None-Match refers to the response instead.
         is_read = self.request.method in ("GET", "HEAD")
         return wire.ApiCall(
@@ -158,11 +160,6 @@ class HttpExchange:
             else wire.parse_expected_revision(get_header("if-match"), get_header("if-none-match")),
             may_be_behind=self.may_be_behind,
         )
-
-    @property
-    def request_id(self) -> bytes | None:
-        """The id that makes a write idempotent, or None to let the catalogue generate one."""
-        return wire.parse_idempotency_key(self.request.headers.get("idempotency-key"))
 
     @property
     def age_s(self) -> float | None:
