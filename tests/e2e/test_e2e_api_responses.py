@@ -122,14 +122,17 @@ def exercise_backups(api: Recorder, cluster: LocalCluster) -> None:
     for action in ("flush", "verify", "archives", "doctor", "tests"):
         api.write("POST", f"/v1/backup/{action}")
     cluster.wait(lambda: api.get("/v1/backup/tests")["items"], "the restore test has ended")
+    cluster.wait(
+        lambda: any(alert["name"] == "key_not_copied" for alert in api.get("/v1/status")["alerts"]),
+        "the alert about the backup key is active",
+    )
+    [alert] = (a for a in api.get("/v1/status")["alerts"] if a["name"] == "key_not_copied")
+    api.write("POST", "/v1/alerts/acknowledge", {key: alert[key] for key in ("name", "subject")})
     key_id = api.get("/v1/backup/status")["keys"][0]["key_id"]
     api.write("POST", "/v1/backup/key-copies", {"key_id": key_id})
     api.write("POST", f"/v1/backup/restore/{older}?dry_run=1")
     api.write("POST", "/v1/backup/retention/far", {"delete": []})
     api.write("DELETE", f"/v1/backup/archives/{older}?dest=far")
-    cluster.wait(lambda: api.get("/v1/status")["alerts"], "an alert is active")
-    alert = api.get("/v1/status")["alerts"][0]
-    api.write("POST", "/v1/alerts/acknowledge", {key: alert[key] for key in ("name", "subject")})
 
 
 def exercise_recovery(api: Recorder, cluster: LocalCluster, leader: str, archive: Path) -> None:
