@@ -35,7 +35,7 @@ INSIDE: Final = {
     *("drill_host", "epoch", "evaluate", "examine", "here", "keyed_by_name", "leases"),
     *("lifecycle", "look", "look_again", "may_see", "name_of", "note_end", "noun", "of_bytes"),
     *("of_row", "planned", "position", "prefix", "recognise", "reversion", "right"),
-    *("build_value", "decode_row", "get_row_name", "list_local", "record_end"),
+    *("build_value", "decode_row", "get_row_name", "list_local", "measure_idle", "record_end"),
     *("spool_dir", "stored", "table", "time_ms", "value"),
 }
 # Imports from inside that were taught once.

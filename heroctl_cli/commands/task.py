@@ -261,12 +261,12 @@ def _serve_task(
             if code := _run_task_command(run, command):
                 raise HeroctlError(f"{command[0]} exited with code {code}")
 
-    locks = RemoteLocks(calls)
-    runner = TaskRunner(name, execute_run, plan, max_s, RemoteTasks(calls), process, grace_s)
+    locks, tasks = RemoteLocks(calls), RemoteTasks(calls)
+    runner = TaskRunner(name, execute_run, plan, max_s, tasks, process, grace_s)
     # These two calls change nothing. They report invalid arguments and missing permissions
     # immediately.
     locks.renew({_NO_LEASE: runner.lock}, ()).result()
-    RemoteTasks(calls).claim(name, plan, TaskHolder(process, _NO_FENCE))
+    tasks.claim(name, plan, TaskHolder(process, _NO_FENCE))
 
     signal_queue = signals.create_signal_queue(signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
     session = LockSession(locks, process)
@@ -281,6 +281,7 @@ def _serve_task(
         signal_queue.get()
     election.close()
     session.close()
+    tasks.close()
     locks.close()
 
 

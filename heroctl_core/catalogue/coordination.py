@@ -43,7 +43,13 @@ class _ForkReset:
 
     def reset_after_fork(self) -> None:
         """Drop the cached attributes, so that the child creates its own."""
-        for name in ("_holder_name", "_lock_session", "_elections", "_task_runners"):
+        for name in (
+            "_holder_name",
+            "_lock_session",
+            "_elections",
+            "_task_runners",
+            "_remote_tasks",
+        ):
             self._attributes.pop(name, None)
 
 

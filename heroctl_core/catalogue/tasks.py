@@ -257,6 +257,32 @@ class Tasks(Resource[Task], kind="task"):
             record = _decode_record(name, row)
         return record.find_active_run(holder.fence)
 
+    def measure_idle(
+        self, name: str, plan: TaskPlan, holder: TaskHolder, *, actor: Actor = OPERATOR
+    ) -> tuple[int, float] | None:
+        """Return the revision of a task's record, and the seconds for which it needs no claim.
+
+        Args:
+            name: The name of the task.
+            plan: The schedule and options that the holder registered.
+            holder: The holder and its fencing token.
+            actor: The caller. It gets None unless it may watch the task for changes.
+
+        Returns:
+            The revision and the seconds, or None if the holder must keep claiming.
+        """
+        from ..tasks.scheduling import claim_next_run, compute_idle_s  # Loads croniter.
+
+        self._check_write("write", name, None, actor)
+        row, now_ms = self._reader.find(self.table, name, "stale"), self._reader.clock_ms()
+        if row is None or not actor.may_see(self.right, name):
+            return None
+        record, epoch = _decode_record(name, row), self._replicator.machine.epoch
+        has_work = claim_next_run(record, plan, holder, now_ms, epoch) != record
+        if has_work or record.find_active_run(holder.fence):
+            return None
+        return row["revision"], compute_idle_s(record, now_ms)
+
     def record_end(
         self,
         name: str,

@@ -15,6 +15,7 @@ from ..tasks.records import parse_task_run
 from ..tasks.scheduling import TaskHolder, TaskPlan
 from ..values.tasks import TaskRun, TaskRunState
 from .blocking.calls import ClientTransport
+from .idle_tasks import IdleTasks
 from .wire import build_call, build_path, new_request_id
 
 T = TypeVar("T")
@@ -94,12 +95,16 @@ class RemoteTasks:
 
     def __init__(self, calls: ClientTransport) -> None:
         self._calls = calls
+        self._idle = IdleTasks(calls)
+        self._fences: dict[str, int] = {}  # The fencing token of each task's latest claim.
 
     def _send_write(self, path: str, body: object) -> Any:
         return self._calls.request(build_call("POST", path, body=body), REQUEST_TIMEOUT_S).body
 
     def claim(self, name: str, plan: TaskPlan, holder: TaskHolder) -> TaskRun | None:
         """Claim the task's next due run, or return None if none is due."""
+        if self._idle.is_idle(name) and self._fences.get(name) == holder.fence:
+            return None
         body: dict[str, object] = {
             "cron": plan.schedule.line,
             "zone": plan.schedule.timezone,
@@ -111,14 +116,17 @@ class RemoteTasks:
         if plan.retries:
             body |= {"retries": plan.retries, "backoff_s": plan.backoff_s}
         try:
-            run = self._send_write(build_path("task-claim", name), body)["run"]
+            response = self._send_write(build_path("task-claim", name), body)
         except CommandRejected as error:
             # The plan has been validated here, so only an older node finds it invalid.
             if error.reason != "invalid" or not _OLD_NODE_ERROR.search(error.message):
                 raise
             message = f"task {name} waits for an upgrade: the node lacks every, at and retries"
             raise NotApplied(message, hint="upgrade the nodes") from error
-        return None if run is None else parse_task_run(run)
+        self._fences[name] = holder.fence
+        if idle := response.get("idle"):  # Nodes of release 0.5.0 do not send it.
+            self._idle.mark_idle(name, idle["revision"], idle["seconds"])
+        return None if response["run"] is None else parse_task_run(response["run"])
 
     def record_end(self, name: str, run: TaskRun, state: TaskRunState, error: str | None) -> None:
         """Record the result of a claimed run."""
@@ -130,3 +138,7 @@ class RemoteTasks:
             "error": error,
         }
         self._send_write(build_path("task-end", name), body)
+
+    def close(self) -> None:
+        """Stop watching the tasks."""
+        self._idle.close()

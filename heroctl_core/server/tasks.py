@@ -46,6 +46,7 @@ _CLAIMED: Final = {
     "due_ms first_ms noted_ms fence attempt": int,
     "ended_ms": int | None,
     "state runner": str,
+    "backoff_s": float | None,
     "by error": str | None,
 }
 
@@ -73,7 +74,10 @@ def pause_task(node: ApiNode, actor: Actor, name: str, *, paused: bool) -> Json:
     "POST /v1/task-claim/{name:.+}",
     retry=Retry.SAFE,
     body="claim",
-    returns={"run": any_of(_CLAIMED, None)},
+    returns={
+        "run": any_of(_CLAIMED, None),
+        "idle": any_of({"revision": int, "seconds": float}, None),
+    },
 )
 def claim_task(
     node: ApiNode,
@@ -89,14 +93,20 @@ def claim_task(
     retries: int = 0,
     backoff_s: float = DEFAULT_BACKOFF_S,
 ) -> Json:
-    """Claim the due run for the holder of the task's lock. `run` is null if none is due."""
+    """Claim the due run for the holder of the task's lock. `run` is null if none is due.
+
+    `idle` says for how many seconds no claim is needed, unless the task changes after `revision`.
+    """
     from ..tasks.scheduling import TaskHolder, build_plan  # This loads croniter.
 
     plan = build_plan(cron, zone, late_s, on_lost, retries, backoff_s)
     if fence < 1:
         raise documents.make_invalid_error("claim: fence must be the revision of the lock")
-    claimed = node.tasks.claim(name, plan, TaskHolder(runner, fence), actor=actor)
-    return {"run": None if claimed is None else serialize_run(claimed)}
+    holder = TaskHolder(runner, fence)
+    if claimed := node.tasks.claim(name, plan, holder, actor=actor):
+        return {"run": {"backoff_s": None, **serialize_run(claimed)}, "idle": None}
+    idle = node.tasks.measure_idle(name, plan, holder, actor=actor)
+    return {"run": None, "idle": idle and {"revision": idle[0], "seconds": idle[1]}}
 
 
 @operation("POST /v1/task-end/{name:.+}", retry=Retry.SAFE, body="end", returns={})

@@ -26,6 +26,7 @@ from .schedules import OneTimeSchedule, TaskSchedule, find_schedule_error, parse
 ON_TIME_MS: Final = 60_000  # Failing over to another process takes less than this.
 MAX_ATTEMPTS: Final = 3  # The run itself may be what crashes one process after another.
 MAX_BACKOFF_S: Final = 3600.0
+_MAX_IDLE_MS: Final = 30_000  # This bounds the delay after a missed change or a clock step.
 _FAST_CLOCK_ACTOR: Final = "a clock that was ahead"
 
 
@@ -183,6 +184,13 @@ def get_next_due_ms(record: TaskRecord) -> int | None:
     return _compute_next_due_ms(record.cron, record.zone, record.settled_ms)
 
 
+def compute_idle_s(record: TaskRecord, now_ms: int) -> float:
+    """Return how long the holder of an unchanged record can wait before its next claim."""
+    due_ms = get_next_due_ms(record) if record.paused_by is None else None
+    times = [time_ms for time_ms in (due_ms, _get_retry_ms(record)) if time_ms is not None]
+    return max(0, min([*times, now_ms + _MAX_IDLE_MS]) - now_ms) / 1000
+
+
 def find_problem(record: TaskRecord) -> str | None:
     """Return why this process cannot compute the record's due times, or None if it can."""
     if len(record.cron) > limits.CRON_BYTES:
@@ -232,7 +240,9 @@ def _start_next_run(
     first_ms, due_ms = due
     if plan.late_s is None or now_ms - due_ms <= max(plan.late_s * 1000, ON_TIME_MS):
         new = replace(new, due_ms=due_ms, first_ms=first_ms)
-        return replace(_add_run(record, new, noted_ms=now_ms), settled_ms=due_ms)
+        # After a single time long ago, a node of release 0.5.0 would find the placeholder overdue.
+        settled_ms = now_ms if isinstance(plan.schedule, OneTimeSchedule) else due_ms
+        return replace(_add_run(record, new, noted_ms=now_ms), settled_ms=settled_ms)
     return _settle_due_times(
         record, now_ms, TaskRunState.MISSED, "no process could start it in time"
     )

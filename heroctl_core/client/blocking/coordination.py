@@ -27,11 +27,17 @@ class ClientCoordination(CoordinationMixin):
         return self._remote_locks
 
     def _get_task_service(self) -> RemoteTasks:
+        return self._remote_tasks
+
+    @cached_property
+    def _remote_tasks(self) -> RemoteTasks:
         from ..remote_locks import RemoteTasks
 
         return RemoteTasks(self._background_calls)
 
     def _end_coordination(self) -> None:
         self._close_locks()
+        if "_remote_tasks" in vars(self):
+            self._remote_tasks.close()
         if "_remote_locks" in vars(self):
             self._remote_locks.close()

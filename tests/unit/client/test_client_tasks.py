@@ -22,8 +22,9 @@ from heroctl_core import (
     TaskRunState,
     UsageError,
 )
+from heroctl_core.client.remote_locks import RemoteTasks
 from heroctl_core.locks import election
-from heroctl_core.tasks import runner
+from heroctl_core.tasks import runner, scheduling
 from tests.harness.memory_node import ServedNode, serve
 from tests.harness.polling import wait
 
@@ -72,6 +73,28 @@ def test_run_and_wait_returns_the_last_attempt(cp: Client, served: ServedNode) -
     cp.close()
     with pytest.raises(OutcomeUnknown, match="has not finished"):
         served.node.tasks.run_and_wait("flaky", timeout_s=0)
+
+
+def test_idle_task_sends_no_claims_but_notices_a_manual_run(
+    cp: Client, served: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    polls, claims = [], []
+    poll, claim = RemoteTasks.claim, served.node.tasks.claim
+    monkeypatch.setattr(RemoteTasks, "claim", lambda *args: polls.append(1) or poll(*args))
+    monkeypatch.setattr(
+        served.node.tasks, "claim", lambda *args, **how: claims.append(1) or claim(*args, **how)
+    )
+    monkeypatch.setattr(scheduling, "_MAX_IDLE_MS", 10**9)
+    cp.task("idle", at=datetime(2900, 1, 1, tzinfo=UTC))(lambda: None)
+    wait(lambda: len(polls) > len(claims) + 10, WAIT_S)
+    assert cp.tasks.run_and_wait("idle", timeout_s=WAIT_S).state is TaskRunState.DONE
+
+
+def test_idle_task_wakes_up_for_its_schedule(cp: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(scheduling, "_MAX_IDLE_MS", 10**9)
+    runs: list[ActiveRun] = []
+    cp.task("ticks", every=timedelta(seconds=1))(runs.append)
+    wait(lambda: len(runs) >= 2, WAIT_S)
 
 
 def test_one_time_task_without_a_parameter_runs(cp: Client) -> None:

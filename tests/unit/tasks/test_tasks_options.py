@@ -134,3 +134,9 @@ def test_older_node_sees_a_cron_expression_and_may_rewrite_the_record() -> None:
         del fields["schedule"]  # Release 0.5.0 drops the fields that it does not know.
         record, started = live(plan, seconds, DONE, TaskRecord.from_bytes(pack_canonical(fields)))
         assert (started, record.cron) == (expected, "@at 2027-01-01T00:00:05Z")
+
+
+def test_older_node_does_not_find_a_finished_single_time_overdue() -> None:
+    record, _ = live(declare(at=datetime(2001, 1, 1, tzinfo=UTC)), range(3))
+    placeholder = unpack(record.to_bytes())["cron"]
+    assert get_next_due_ms(replace(record, cron=placeholder)) > START_MS
