@@ -94,7 +94,7 @@ class TaskRunner:
         self._service, self._runner = service, runner
         self._last_error = ""  # Why the last claim failed.
         self._grace_s = grace_s
-        self._is_stopping = False
+        self._is_stopping: Callable[[], bool] = lambda: False
         self._busy = threading.Lock()  # Held from a claim until the result is recorded.
         self._thread: threading.Thread | None = None  # The thread of the latest run.
         self._abandoned: list[threading.Thread] = []
@@ -108,15 +108,15 @@ class TaskRunner:
         holder = TaskHolder(self._runner, lock.fence)
         while lock.is_held:
             with self._busy:
-                if self._is_stopping:
+                if self._is_stopping():
                     return
                 if (run := self._try_claim(holder)) is not None:
                     self._execute_run(run, lock)
             lock.lost.wait(_POLL_INTERVAL_S)
 
-    def stop(self) -> None:
-        """Start no further runs. A run in progress continues."""
-        self._is_stopping = True
+    def stop(self, when: Callable[[], bool] = lambda: True) -> None:
+        """Start no further runs once `when` returns True. A run in progress continues."""
+        self._is_stopping = when
 
     def wait_for_run(self, stopped_s: float) -> None:
         """Block until no run is in progress, at most until `grace_s` after `stopped_s`."""

@@ -185,6 +185,7 @@ class ClientCoordination:
                 _run_while_held(loop, active.lock, lambda: call(active))
 
             register_blocking(run_task)
+            self._blocking._task_runners[name].stop(when=loop.is_closed)
             return work
 
         return register

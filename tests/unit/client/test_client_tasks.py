@@ -130,7 +130,7 @@ def test_close_lets_a_run_finish_within_its_grace_period(
     @cp.task(name, at=datetime(2001, 1, 1, tzinfo=UTC), grace_s=grace_s)
     def work(run: ActiveRun) -> None:
         started.set()
-        wait(lambda: cp._task_runners[name]._is_stopping)
+        wait(lambda: cp._task_runners[name]._is_stopping())
         run.lock.lost.wait(0.2 if grace_s else WAIT_S)
         run.check()
 
@@ -169,6 +169,22 @@ def test_cancelled_run_is_lost_and_repeated(served: ServedNode) -> None:
 
     asyncio.run(main())
     assert [run.state for run in served.node.tasks.get("cancelled").runs] == ["done", "lost"]
+
+
+def test_task_is_given_up_when_its_event_loop_has_ended(cp: Client, served: ServedNode) -> None:
+    async def main() -> AsyncClient:
+        unclosed = AsyncClient(f"unix:{served.socket}")
+        unclosed.task("orphan", "@yearly")(functools.partial(asyncio.sleep, 0))
+        return unclosed
+
+    unclosed = asyncio.run(main())
+    try:
+        cp.task("orphan", "@yearly")(lambda: None)
+        wait(lambda: cp.tasks.get("orphan"))
+        assert unclosed._blocking._task_runners["orphan"]._is_stopping()
+        assert cp.tasks.run_and_wait("orphan").state is TaskRunState.DONE
+    finally:
+        asyncio.run(unclosed.close())
 
 
 FORKING_PROGRAM = """
