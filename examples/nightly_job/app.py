@@ -9,7 +9,7 @@ from typing import Any
 
 from fastapi import FastAPI, Request
 
-from heroctl_core import ActiveRun, CommandRejected, ControlPlane
+from heroctl_core import ActiveRun, Conflict, ControlPlane
 
 CUSTOMERS = ("ann", "bob", "eve", "kim", "lea", "max")
 SECONDS_EACH = float(os.environ.get("SECONDS_EACH", "3"))  # a real invoice takes a moment
@@ -36,9 +36,7 @@ def write_invoices(plane: ControlPlane, run: ActiveRun) -> None:
         command = plane.settings.put_command(name, {"by": plane.status().node}, expect=0)
         try:
             plane.transaction([command], under=run.lock)
-        except CommandRejected as error:
-            if error.reason != "conflict":
-                raise
+        except Conflict:
             # The invoice predates the crash, unless another process now holds the task.
             run.check()
 

@@ -28,7 +28,7 @@ class _NoDefault:
         return "NO_DEFAULT"
 
 
-NO_DEFAULT: Final[object] = _NoDefault()  # Without a default, `get` raises NotFound.
+NO_DEFAULT: Final[Any] = _NoDefault()  # Without a default, `get` raises NotFound.
 
 
 def build_row_value(kind: type[V], row: Mapping[str, Any]) -> V:

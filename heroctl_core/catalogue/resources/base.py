@@ -72,10 +72,10 @@ class ReadOnlyResource(Generic[V]):
         self,
         name: str,
         *,
-        default: object = NO_DEFAULT,
+        default: D = NO_DEFAULT,
         consistency: Consistency = "linearizable",
         actor: Actor = OPERATOR,
-    ) -> object:
+    ) -> V | D:
         """Return the resource with the given name.
 
         Args:

@@ -48,11 +48,11 @@ class Versioned(Resource[V]):
         self,
         name: str,
         *,
-        default: object = NO_DEFAULT,
+        default: D = NO_DEFAULT,
         version: int | None = None,
         consistency: Consistency = "linearizable",
         actor: Actor = OPERATOR,
-    ) -> object:
+    ) -> V | D:
         """Return the current or an earlier version of a resource. A secret includes its value.
 
         Args:

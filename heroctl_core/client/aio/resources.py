@@ -70,8 +70,8 @@ class RemoteCollection(RemoteService, Generic[V]):
     @overload
     async def get(self, name: str, *, default: D, consistency: Consistency = ...) -> V | D: ...
     async def get(
-        self, name: str, *, default: object = NO_DEFAULT, consistency: Consistency = "linearizable"
-    ) -> object:
+        self, name: str, *, default: D = NO_DEFAULT, consistency: Consistency = "linearizable"
+    ) -> V | D:
         """Return the resource with the given name.
 
         Args:
@@ -269,10 +269,10 @@ class RemoteVersionedResource(RemoteResource[V]):
         self,
         name: str,
         *,
-        default: object = NO_DEFAULT,
+        default: D = NO_DEFAULT,
         version: int | None = None,
         consistency: Consistency = "linearizable",
-    ) -> object:
+    ) -> V | D:
         """Return the current or an earlier version of a resource. A secret includes its value.
 
         Args:
