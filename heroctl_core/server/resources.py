@@ -165,7 +165,7 @@ _FIRST_TOKEN: Final = Schema({"revision": int, "accessor token": str}, title="Fi
 
 
 @_resource(
-    filters={},  # Tokens are not stored by name.
+    filters={"before": BEFORE},
     returns=Schema({"revision": int, "accessor token?": str}, title="TokenWritten"),
     retry=Retry.MANUAL,  # A new token's secret is returned only once, so a retry cannot recover it.
 )

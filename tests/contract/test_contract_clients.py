@@ -579,3 +579,13 @@ def test_typed_table_converts_commands_and_rows(cp: Any) -> None:
     assert finish(table.call("dark=on")).revision > 0
     assert (finish(table.get("dark")), finish(table.get("none"))) == (True, None)
     assert finish(table.to_dict("da")) == {"dark": True}
+
+
+def test_tokens_are_paged_by_name(cp: Any) -> None:
+    """Their rows are stored by accessor, which has another order."""
+    for name in "zamb":
+        cp.acl.tokens.put(f"paged-{name}")
+    for options, expected in (({}, "abmz"), ({"before": "paged-z", "limit": 2}, "bm")):
+        assert "".join(t.name[-1] for t in cp.acl.tokens.page("paged-", **options)) == expected
+    for name in "zamb":
+        cp.acl.tokens.delete(f"paged-{name}")

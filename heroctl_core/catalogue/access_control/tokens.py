@@ -33,6 +33,7 @@ from ..reads import (
     StateReader,
     check_list_permission,
     check_page,
+    check_type,
     document_read,
 )
 from ..values import check_expect, check_name, check_new_name
@@ -204,13 +205,15 @@ class Tokens(AclResource[Token], kind="token"):
                         raise
 
     @document_read
-    def list(
+    def page(
         self,
         prefix: str = "",
         *,
         labels: Mapping[str, str] | str | None = None,
         limit: int | None = None,
         after: str | None = None,
+        before: str | None = None,
+        fits: Callable[[Fields], bool] | None = None,
         consistency: Consistency = "linearizable",
         actor: Actor = OPERATOR,
     ) -> builtins.list[Token]:
@@ -221,24 +224,34 @@ class Tokens(AclResource[Token], kind="token"):
             labels: Must be empty, because tokens have no labels.
             limit: The maximum number of results, or None for all.
             after: Return only names that sort after this one.
+            before: Return the last results that sort before this name.
+            fits: A filter that receives the fields of each row and returns whether to include it.
             consistency: "linearizable", or "stale" to read the node's local state.
             actor: The caller whose permissions are checked.
         """
         check_list_permission(actor, "acl")
         self._parse_selector(labels)
         check_page(prefix, after, limit)
+        check_type("before", before, str | None)
         view = self._reader.view(consistency)
         index = self._index_by_name(view)
         start = bisect_left(index, prefix, key=itemgetter(0))
         if after is not None:
             start = max(start, bisect_right(index, after, key=itemgetter(0)))
+        end = bisect_right(index, prefix, key=lambda entry: entry[0][: len(prefix)])
+        if before is not None:
+            end = min(end, bisect_left(index, before, key=itemgetter(0)))
+        step = 1 if before is None else -1
         tokens: builtins.list[Token] = []
-        for name, key in iter_cancellable(islice(index, start, None)):
-            if len(tokens) == limit or not name.startswith(prefix):
+        for position in iter_cancellable(range(start, end)[::step]):
+            name, key = index[position]
+            if len(tokens) == limit:
                 break
             if actor.may_see("acl", name) and (row := view.get("acl", key)) is not None:
-                tokens.append(self.build_value(name, unpack(row)))
-        return tokens
+                fields = unpack(row)
+                if fits is None or fits(fields):
+                    tokens.append(self.build_value(name, fields))
+        return tokens[::step]
 
     def _index_by_name(self, view: View) -> builtins.list[tuple[str, str]]:
         """Sort the tokens once for all pages of a list: their rows are ordered by accessor."""
