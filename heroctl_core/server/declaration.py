@@ -74,13 +74,14 @@ def operation(
         **flags: The `is_*` attributes of `Route`.
     """
     method, path = request.split()
+    in_path = re.findall(r"\{(\w+)", path)
 
     def declare(function: Handler) -> Route:
         parameters = signature(function).parameters
         own = {
             name: parameter.annotation
             for name, parameter in parameters.items()
-            if name not in _CONTEXT and f"{{{name}" not in path
+            if name not in _CONTEXT and name not in in_path
         }
         types = get_type_hints(
             SimpleNamespace(__annotations__=own), function.__globals__, include_extras=True
@@ -90,7 +91,7 @@ def operation(
         all_query = {**in_query, **(query or {})}
         defaults = [parameters[name].default for name in in_query]
         # `handle` lists every available argument in this order.
-        available = [*_CONTEXT, *in_query, *re.findall(r"\{(\w+)", path)]
+        available = [*_CONTEXT, *in_query, *in_path]
         positions = [available.index(name) for name in parameters if name not in fields]
         select = itemgetter(*positions, 0, 0)  # With two more items, it always returns a tuple.
         body_schema, read_body = _declare_body(body, fields, types)

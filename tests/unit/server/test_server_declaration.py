@@ -101,3 +101,11 @@ def test_fields_without_a_body_kind_are_a_programming_error() -> None:
 
     with pytest.raises(TypeError, match="body=KIND"):
         operation("PUT /v1/text")(put_text)
+
+
+def test_field_may_be_a_prefix_of_the_path_parameter() -> None:
+    @operation("PUT /v1/counters/{name}", body="counter")
+    def put_counter(name: str, *, n: int) -> Json:
+        return {name: n}
+
+    assert send(put_counter, {"n": 2}).body == {"a": 2}
