@@ -50,7 +50,7 @@ class RecoveryDemo:
         self.archive = cluster.directory / "backups" / "snap.tar.gz"
         self.watch = Stopwatch()
 
-    def run_demo(self) -> None:
+    def run(self) -> None:
         """Run every step, and raise DemoFailed as soon as one goes wrong."""
         self.start()
         self.fill()

@@ -58,7 +58,7 @@ class RebuildDemo:
         }
         self.watch = Stopwatch()
 
-    def run_demo(self, jobs: int) -> None:
+    def run(self, jobs: int) -> None:
         """Run every step, and raise DemoFailed as soon as one goes wrong."""
         self.fill(jobs)
         before, written = self.back_up_and_write()

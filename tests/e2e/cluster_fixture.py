@@ -21,7 +21,7 @@ ELECTION_MS = 300
 
 
 class ThreeNodes:
-    """`nodes` are the ones that run, by name."""
+    """A three-node cluster. `nodes` holds the running nodes by name."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -31,7 +31,8 @@ class ThreeNodes:
         self.addresses = {f"n{i}": f"127.0.0.1:{port}" for i, port in enumerate(ports[:3])}
         self._api = {f"n{i}": f"127.0.0.1:{port}" for i, port in enumerate(ports[3:])}
         self.nodes: dict[str, ControlPlane] = {}
-        self.extensions: dict[str, list[Extension]] = {}  # of each node, from its next start on
+        # Each node's extensions, applied at its next start.
+        self.extensions: dict[str, list[Extension]] = {}
 
     def config(self, name: str, **fields: Any) -> Config:
         config = Config(
@@ -53,7 +54,7 @@ class ThreeNodes:
             self.nodes[name] = ControlPlane.open(self.config(name), extensions=extensions, wait_s=0)
 
     def wait_ready(self) -> None:
-        """Until every running node takes writes and knows all members as voters."""
+        """Wait until every running node accepts writes and sees three voters."""
         for plane in self.nodes.values():
             wait(lambda plane=plane: plane.status().is_ready and self.voters(plane) == 3)
 
@@ -62,7 +63,7 @@ class ThreeNodes:
         return sum(member.voter for member in plane.status().raft.members)
 
     def leader(self) -> str:
-        """The node that says it leads, once one does."""
+        """Wait for a leader and return its name."""
         found = wait(lambda: [n for n, p in self.nodes.items() if self.role(p) == "leader"])
         return str(found[0])
 
@@ -78,7 +79,7 @@ class ThreeNodes:
         self.nodes.pop(name).close()
 
     def wipe(self, name: str) -> None:
-        """The node loses its disk."""
+        """Stop a node and delete its data directory."""
         self.stop(name)
         shutil.rmtree(self.folder / name)
 
@@ -88,7 +89,7 @@ class ThreeNodes:
 
 
 def put(plane: ControlPlane, name: str, **spec: Any) -> int:
-    """The revision of a write, which is tried again while it certainly had no effect."""
+    """Write a job and return its revision, retrying while the write was not applied."""
 
     def written() -> int | None:
         try:
@@ -100,7 +101,7 @@ def put(plane: ControlPlane, name: str, **spec: Any) -> int:
 
 
 def copy_folder(source: Path, target: Path) -> None:
-    """Copies the data folder of a stopped node; a segment of its log is mostly zeros."""
+    """Copy a stopped node's data directory sparsely, since log segments are mostly zeros."""
 
     def copy(one: str, other: str) -> None:
         data = Path(one).read_bytes()

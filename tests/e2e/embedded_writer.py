@@ -1,4 +1,4 @@
-"""Opens a control plane and writes until it is killed; prints each acknowledged number."""
+"""Write to an embedded node until killed, and print each acknowledged number."""
 
 from __future__ import annotations
 

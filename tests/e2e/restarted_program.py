@@ -1,5 +1,7 @@
-"""A program as docs/how-to/clients.md teaches it: it writes, reads and follows rows until its input
-ends, and catches no error."""
+"""A client program in the style of docs/how-to/clients.md, without error handling.
+
+It writes, reads and follows rows until its input ends.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +16,7 @@ ended = threading.Event()
 
 
 def write(cp: Client) -> int:
-    """Raises a number, one by one; how far it came."""
+    """Increment a counter until the end, and return its final value."""
     number = 0
     while not ended.wait(0.01):
         revision = cp.jobs.get("counter").revision if number else 0
@@ -24,7 +26,7 @@ def write(cp: Client) -> int:
 
 
 def follow(cp: Client) -> int:
-    """Finds each of its writes in a local copy; how many there were."""
+    """Check that each write reaches the local cache, and return the number of writes."""
     number = 0
     with cp.settings.follow() as settings:
         while not ended.wait(0.01):
@@ -35,7 +37,7 @@ def follow(cp: Client) -> int:
 
 
 async def write_async() -> int:
-    """Ten tasks, each with a row of its own; how often one of them wrote."""
+    """Write from ten tasks, each to its own row, and return the lowest write count."""
 
     async def one(cp: AsyncClient, name: str) -> int:
         number = 0

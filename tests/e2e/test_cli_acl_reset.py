@@ -9,14 +9,12 @@ from test_cli_server import heroctl
 from tests.harness.forked import ForkedCluster
 
 
-def test_all_tokens_are_revoked_by_the_operator_of_the_machine(tmp_path: Path) -> None:
-    """Over the socket, and when the server is stopped; each time only the newest token opens. Over
-    TCP it is refused."""
+def test_acl_reset_revokes_all_tokens_only_on_the_local_machine(tmp_path: Path) -> None:
     with ForkedCluster(tmp_path / "lone", size=1) as cluster:
         node = cluster.nodes["node-1"]
         here = {"HEROCTL_CONFIG": str(node.config_file)}
 
-        def opens(token: str) -> bool:
+        def is_accepted(token: str) -> bool:
             done = heroctl("job", "list", "--addr", node.api, HEROCTL_TOKEN=token)
             assert done.returncode in (0, 5), done.stderr
             return done.returncode == 0
@@ -27,11 +25,11 @@ def test_all_tokens_are_revoked_by_the_operator_of_the_machine(tmp_path: Path) -
         denied = heroctl("acl", "reset", "--yes", "--addr", node.api, HEROCTL_TOKEN=tokens[0])
         assert denied.returncode == 5 and "on the node's own machine" in denied.stderr
         tokens.append(heroctl("acl", "reset", "--yes", **here).stdout.strip())
-        assert [opens(token) for token in tokens] == [False, True]
+        assert [is_accepted(token) for token in tokens] == [False, True]
         cluster.stop("node-1")
         done = heroctl("acl", "reset", "--yes", **here)
         assert "temporarily starting the node" in done.stderr
         tokens.append(done.stdout.strip())
         cluster.start("node-1")
         cluster.wait_ready()
-        assert [opens(token) for token in tokens] == [False, False, True]
+        assert [is_accepted(token) for token in tokens] == [False, False, True]

@@ -1,4 +1,4 @@
-"""The command line on three real nodes: any node serves, quorum loss, snapshots under load."""
+"""The CLI on three real nodes: reads and writes, quorum loss, and snapshots under load."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ JOB = "name: {}\nspec: {{image: web}}\n"
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
-    """Three nodes that serve."""
+    """Run three ready nodes."""
     with ForkedCluster(tmp_path / "cluster") as three:
         three.start()
         three.wait_ready()
@@ -29,7 +29,7 @@ def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
 
 @pytest.fixture
 def at(cluster: LocalCluster) -> Callable[..., Any]:
-    """Runs a command line against one node's socket."""
+    """Return a function that runs a command against one node's socket."""
 
     def run(name: str, *words: object) -> Any:
         return heroctl(*words, HEROCTL_CONFIG=str(cluster.nodes[name].config_file))
@@ -37,16 +37,15 @@ def at(cluster: LocalCluster) -> Callable[..., Any]:
     return run
 
 
-def roles(cluster: LocalCluster) -> tuple[str, list[str]]:
-    """The leader's name and the followers'."""
+def find_roles(cluster: LocalCluster) -> tuple[str, list[str]]:
+    """Return the names of the leader and the followers."""
     leader = cluster.wait_leader()
     return leader, [name for name in cluster.nodes if name != leader]
 
 
-def test_every_node_takes_writes_and_shows_them_all(
+def test_write_through_any_node_is_read_through_every_node(
     cluster: LocalCluster, at: Callable[..., Any], tmp_path: Path
 ) -> None:
-    """A write through any node is seen by the next read through any other."""
     for number, name in enumerate(cluster.nodes):
         path = tmp_path / "job.yaml"
         path.write_text(JOB.format(f"j{number}"))
@@ -60,9 +59,8 @@ def test_every_node_takes_writes_and_shows_them_all(
     ]
 
 
-def test_the_cluster_goes_on_when_the_leader_is_killed(cluster: LocalCluster) -> None:
-    """Another node leads; what was acknowledged is there; the killed one comes back."""
-    leader, others = roles(cluster)
+def test_cluster_survives_leader_kill(cluster: LocalCluster) -> None:
+    leader, others = find_roles(cluster)
     with cluster.nodes[leader].client() as client:
         client.request("PUT", "/v1/jobs/a", body={"spec": {}})
     cluster.kill(leader)
@@ -76,18 +74,16 @@ def test_the_cluster_goes_on_when_the_leader_is_killed(cluster: LocalCluster) ->
         assert [job["name"] for job in client.get("/v1/jobs").body["items"]] == ["a", "b"]
 
 
-def test_without_a_quorum_writes_fail_at_once_and_reads_say_how_old_they_are(
+def test_quorum_loss_fails_writes_immediately_and_marks_reads_stale(
     cluster: LocalCluster, at: Callable[..., Any], tmp_path: Path
 ) -> None:
-    """READ_ONLY: exit code 4, and no write waits for its deadline; a snapshot still works;
-    when the nodes are back, so is everything."""
     path = tmp_path / "job.yaml"
     path.write_text(JOB.format("a"))
     assert at("node-3", "job", "put", "-f", path).returncode == 0
     cluster.kill("node-1", "node-2")
     cluster.wait(lambda: cluster.status("node-3")["mode"] == "READ_ONLY", "READ_ONLY")
     with cluster.nodes["node-3"].client() as client:
-        with pytest.raises(ReadOnly):  # one that waits for its deadline ends with NoLeader
+        with pytest.raises(ReadOnly):  # A write that waited for its deadline would raise NoLeader.
             client.request("PUT", "/v1/jobs/a", body={"spec": {}})
         refused = at("node-3", "job", "put", "-f", path)
         assert refused.returncode == 4 and "--force-bootstrap" in refused.stderr
@@ -103,11 +99,10 @@ def test_without_a_quorum_writes_fail_at_once_and_reads_say_how_old_they_are(
     assert at("node-3", "job", "put", "-f", path).returncode == 0
 
 
-def test_a_snapshot_through_a_follower_while_writes_go_on(
+def test_follower_snapshot_under_load_has_all_acknowledged_writes(
     cluster: LocalCluster, at: Callable[..., Any], tmp_path: Path
 ) -> None:
-    """The archive is whole, and has every write that was acknowledged before the save."""
-    leader, (follower, _) = roles(cluster)
+    leader, (follower, _) = find_roles(cluster)
     stop = threading.Event()
     written: list[int] = []
 

@@ -1,4 +1,4 @@
-"""Archives at a destination from the command line, on a machine that has only server.yaml."""
+"""CLI access to archives at a destination, from a machine that has only server.yaml."""
 
 from __future__ import annotations
 
@@ -33,27 +33,30 @@ class Copies:
 
 @pytest.fixture(scope="module")
 def copies(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Copies]:
-    folder = tmp_path_factory.mktemp("copies")
-    key, saved, config = folder / "backup.key", folder / "saved.tar.gz", folder / "server.yaml"
+    directory = tmp_path_factory.mktemp("copies")
+    key, saved, config = (
+        directory / "backup.key",
+        directory / "saved.tar.gz",
+        directory / "server.yaml",
+    )
     generate_key_file(key)
-    with ControlPlane.open(data_dir=folder / "lost", key_file=key) as plane:
+    with ControlPlane.open(data_dir=directory / "lost", key_file=key) as plane:
         plane.jobs.put("web", {"image": "shop/web:2.14"})
         plane.snapshot.save(saved)
     found = outline(saved)
-    with s3_server(folder) as server:
+    with s3_server(directory) as server:
         open_storage(server.storage()).put(
             build_archive_record(found).name, saved, build_metadata(found)
         )
         config.write_text(
-            f"node: {{name: new, data_dir: {folder / 'new'}}}\n"
+            f"node: {{name: new, data_dir: {directory / 'new'}}}\n"
             f"backup: {{encryption_key_file: {key}, storage: {server.format_yaml_entry()}}}\n"
         )
         config.chmod(0o600)
         yield Copies(server, build_archive_record(found).name, config, key)
 
 
-def test_a_copy_is_looked_into_where_it_is(copies: Copies) -> None:
-    """By the name of the destination, or by its address; a command that fails names the object."""
+def test_remote_archive_is_inspected_by_destination_or_url(copies: Copies) -> None:
     here = {"HEROCTL_CONFIG": str(copies.config_file)}
     inspected = heroctl("snapshot", "inspect", f"far/{copies.name}", "-o", "json", **here)
     assert json.loads(inspected.stdout)["sections"]["jobs"] == 1, inspected.stderr
@@ -66,8 +69,7 @@ def test_a_copy_is_looked_into_where_it_is(copies: Copies) -> None:
     assert bare.returncode == 2 and "--latest --dest far" in bare.stderr
 
 
-def test_a_bucket_needs_no_configuration(copies: Copies) -> None:
-    """Without server.yaml the address is opened as the AWS tools would."""
+def test_s3_url_works_with_aws_environment_variables(copies: Copies) -> None:
     done = heroctl(
         *("snapshot", "verify", f"s3://backups/prod/{copies.name}", "--key-file", copies.key_file),
         AWS_ENDPOINT_URL=copies.server.endpoint_url,
@@ -78,18 +80,21 @@ def test_a_bucket_needs_no_configuration(copies: Copies) -> None:
     assert done.returncode == 0, done.stderr
 
 
-def test_a_new_machine_restores_from_the_bucket(copies: Copies) -> None:
-    """All that is left of the cluster is a copy elsewhere, its key and server.yaml."""
-    words = ("snapshot", "restore", f"far/{copies.name}", "--yes", "--confirm-cluster", "heroctl")
-    done = heroctl(*words, HEROCTL_CONFIG=str(copies.config_file))
+def test_new_machine_restores_from_bucket(copies: Copies) -> None:
+    arguments = (
+        "snapshot",
+        "restore",
+        f"far/{copies.name}",
+        "--yes",
+        "--confirm-cluster",
+        "heroctl",
+    )
+    done = heroctl(*arguments, HEROCTL_CONFIG=str(copies.config_file))
     assert done.returncode == 0, done.stderr
     assert "included: 1 jobs" in done.stdout
 
 
-def test_who_may_list_but_not_read_is_told_which_right_is_missing(
-    copies: Copies, tmp_path: Path
-) -> None:
-    """Once for the destination, however many archives it has."""
+def test_missing_read_permission_is_reported_once(copies: Copies, tmp_path: Path) -> None:
     for number in range(3):
         other = copies.name.replace("-r", f"-r{number}")
         (copies.server.directory / "prod" / other).write_bytes(b"one more")
@@ -100,32 +105,32 @@ def test_who_may_list_but_not_read_is_told_which_right_is_missing(
         config = tmp_path / "server.yaml"
         config.write_text(f"backup: {{storage: {proxy.server.format_yaml_entry()}}}")
         config.chmod(0o600)
-        words = ("--latest", "--dry-run", "--data-dir", tmp_path / "new")
-        done = heroctl("snapshot", "restore", *words, HEROCTL_CONFIG=str(config))
+        arguments = ("--latest", "--dry-run", "--data-dir", tmp_path / "new")
+        done = heroctl("snapshot", "restore", *arguments, HEROCTL_CONFIG=str(config))
     assert done.returncode == 5 and "allow s3:GetObject for this access key" in done.stderr
     assert done.stderr.count("trying the next destination") == 1
 
 
-def test_the_newest_archive_needs_no_name(copies: Copies, tmp_path: Path) -> None:
-    """A copy that is damaged or gone is told, and the next one is taken."""
+def test_latest_skips_damaged_archive(copies: Copies, tmp_path: Path) -> None:
     newer = copies.name.replace("-r", "-r9")
     (copies.server.directory / "prod" / newer).write_bytes(b"no archive")
     here = {"HEROCTL_CONFIG": str(copies.config_file)}
-    words = ("snapshot", "restore", "--latest", "--dry-run", "--data-dir", tmp_path / "new")
-    done = heroctl(*words, **here)
+    arguments = ("snapshot", "restore", "--latest", "--dry-run", "--data-dir", tmp_path / "new")
+    done = heroctl(*arguments, **here)
     assert done.returncode == 0, done.stderr
     assert f"{newer} at far differs from the snapshot that was stored there" in done.stderr
     assert f"the newest archive is far/{copies.name}" in done.stderr
-    before = heroctl(*words[:2], "--at", "2020-01-01T00:00:00Z", *words[3:], **here)
+    before = heroctl(*arguments[:2], "--at", "2020-01-01T00:00:00Z", *arguments[3:], **here)
     assert before.returncode == 6 and "is before the oldest snapshot" in before.stderr
-    elsewhere = heroctl(*words, "--dest", "moon", **here)
+    elsewhere = heroctl(*arguments, "--dest", "moon", **here)
     assert elsewhere.returncode == 2 and "there is no destination 'moon'" in elsewhere.stderr
     assert heroctl("snapshot", "restore", **here).returncode == 2
 
 
 @pytest.mark.system
-def test_a_bucket_whose_backups_were_all_overwritten(copies: Copies, tmp_path: Path) -> None:
-    """By whoever had the key of a node. The bucket keeps what was there, and the hint brings it."""
+def test_overwritten_backup_is_restored_from_its_former_version(
+    copies: Copies, tmp_path: Path
+) -> None:
     saved, forged = copies.server.directory / "prod" / copies.name, tmp_path / "forged"
     forged.write_bytes(b"pay me")
     with run_minio(tmp_path) as running:
@@ -154,9 +159,9 @@ def test_a_bucket_whose_backups_were_all_overwritten(copies: Copies, tmp_path: P
 
 
 @pytest.mark.system
-def test_what_a_bucket_with_versions_still_has(copies: Copies, tmp_path: Path) -> None:
-    """A newer backup that was deleted is told before an older one is restored, and so is what the
-    old key still opens after the archives got another one."""
+def test_former_versions_are_reported_after_delete_and_rewrap(
+    copies: Copies, tmp_path: Path
+) -> None:
     saved, new = [tmp_path / "1.tar.gz", tmp_path / "2.tar.gz"], tmp_path / "new.key"
     with ControlPlane.open(data_dir=tmp_path / "lost", key_file=copies.key_file) as plane:
         for path in saved:
@@ -187,14 +192,15 @@ def test_what_a_bucket_with_versions_still_has(copies: Copies, tmp_path: Path) -
         assert "far keeps old object versions, which the old key can decrypt" in done.stderr
 
 
-def test_the_copies_get_another_key_where_they_are(copies: Copies, tmp_path: Path) -> None:
-    """Their names change with their digests; the doctor then asks for the new key."""
+def test_rewrap_at_destination_renames_copies_and_needs_new_key(
+    copies: Copies, tmp_path: Path
+) -> None:
     new, here = tmp_path / "new.key", {"HEROCTL_CONFIG": str(copies.config_file)}
     generate_key_file(new)
     storage = open_storage(copies.server.storage())
     for listed in list(storage.list()):
         if listed.name != copies.name:
-            storage.delete(listed.name)  # what other tests left there
+            storage.delete(listed.name)  # Remove what other tests left.
     keys = ("--key-file", new, "--key-file", copies.key_file)
     done = heroctl("snapshot", "rewrap", "--dest", "far", "-o", "json", *keys, **here)
     assert done.returncode == 0, done.stderr

@@ -1,4 +1,4 @@
-"""`heroctl dev` as a new user has it: two terminals, and what the first one says to type."""
+"""`heroctl dev` as a new user runs it, with the commands that it suggests."""
 
 from __future__ import annotations
 
@@ -24,24 +24,23 @@ heroctl job get web
 """
 
 
-def test_what_dev_says_to_type_works(tmp_path: Path) -> None:
-    """Its nodes are found over TLS with a token, and its console by the link; a second one for the
-    same folder is refused; point-in-time recovery works; Ctrl-C ends everything with 0."""
+def test_suggested_commands_console_and_recovery_work(tmp_path: Path) -> None:
+    """A second instance for the same directory is refused, and Ctrl-C exits with 0."""
     command = [*HEROCTL.split(), "dev", "--nodes", "1", "--data-dir", tmp_path / "a b"]
 
-    def listen() -> None:  # whoever runs us in the background may have it ignored
+    def restore_sigint() -> None:  # A background runner may have ignored SIGINT.
         signal.signal(signal.SIGINT, signal.SIG_DFL)
 
     with subprocess.Popen(
-        command, stdout=subprocess.PIPE, text=True, env=environment(), preexec_fn=listen
+        command, stdout=subprocess.PIPE, text=True, env=environment(), preexec_fn=restore_sigint
     ) as dev:
         assert dev.stdout is not None
-        said = ""
-        while "heroctl status" not in said:
+        result = ""
+        while "heroctl status" not in result:
             line = dev.stdout.readline()
-            assert line, said
-            said += line
-        typed = re.findall(r"^  (.*)$", said, re.MULTILINE)
+            assert line, result
+            result += line
+        typed = re.findall(r"^  (.*)$", result, re.MULTILINE)
         script = "\n".join(["set -e", *typed, "env | grep HEROCTL_ADDR"])
         done = subprocess.run(
             ["sh", "-c", script.replace("heroctl status", f"{HEROCTL} status")],
@@ -50,7 +49,7 @@ def test_what_dev_says_to_type_works(tmp_path: Path) -> None:
             check=False,
             env=environment(),
         )
-        browser = ConsoleBrowser(said.partition("web console: ")[2].partition("\n")[0])
+        browser = ConsoleBrowser(result.partition("web console: ")[2].partition("\n")[0])
         browser.log_in()
         shown = browser.get("/jobs")
         wait(lambda: list((tmp_path / "a b" / "backups").glob("*.tar.gz")))
@@ -72,8 +71,7 @@ def test_what_dev_says_to_type_works(tmp_path: Path) -> None:
     assert dev.returncode == 0
 
 
-def test_an_edited_configuration_stays(tmp_path: Path) -> None:
-    """Backups are tried by writing them into the server.yaml of `heroctl dev`."""
+def test_edited_configuration_is_kept(tmp_path: Path) -> None:
     config = LocalCluster(tmp_path, size=1).nodes["node-1"].config_file
     config.write_text("mine")
     LocalCluster(tmp_path, size=1)

@@ -1,4 +1,4 @@
-"""Every exit code that a command of today can end with, by a real command on real nodes."""
+"""The CLI's exit codes, from real commands against real nodes."""
 
 from __future__ import annotations
 
@@ -21,29 +21,29 @@ JOB = "{name: web, spec: {n: 1}}"
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    """Three nodes that serve, with a token, a job, a snapshot and a second key."""
+    """Run three nodes with a token, a job, a snapshot and a second key."""
     with ForkedCluster(tmp_path_factory.mktemp("codes") / "cluster") as three:
         three.start()
         three.wait_ready()
         three.make_token()
-        folder = three.directory
-        (folder / "web.yaml").write_text(JOB)
-        (folder / "policy.yaml").write_text("{name: none, rules: []}")
-        (folder / "token.yaml").write_text("{name: weak, policies: [none]}")
+        directory = three.directory
+        (directory / "web.yaml").write_text(JOB)
+        (directory / "policy.yaml").write_text("{name: none, rules: []}")
+        (directory / "token.yaml").write_text("{name: weak, policies: [none]}")
         at = {"HEROCTL_CONFIG": str(three.nodes["node-1"].config_file)}
-        for words in (
-            ("job", "put", "-f", folder / "web.yaml"),
-            ("acl", "policy", "put", "-f", folder / "policy.yaml"),
-            ("snapshot", "save", folder / "snap"),
-            ("key", "generate", folder / "other.key"),
+        for arguments in (
+            ("job", "put", "-f", directory / "web.yaml"),
+            ("acl", "policy", "put", "-f", directory / "policy.yaml"),
+            ("snapshot", "save", directory / "snap"),
+            ("key", "generate", directory / "other.key"),
         ):
-            done = heroctl(*words, **at)
+            done = heroctl(*arguments, **at)
             assert done.returncode == 0, done.stderr
-        made = heroctl("acl", "token", "put", "-f", folder / "token.yaml", "-o", "json", **at)
-        (folder / "weak").write_text(json.loads(made.stdout)[0]["token"])
-        (folder / "weak").chmod(0o600)
-        archive = (folder / "snap").read_bytes()
-        (folder / "damaged").write_bytes(archive[:-5000] + b"x" + archive[-4999:])
+        made = heroctl("acl", "token", "put", "-f", directory / "token.yaml", "-o", "json", **at)
+        (directory / "weak").write_text(json.loads(made.stdout)[0]["token"])
+        (directory / "weak").chmod(0o600)
+        archive = (directory / "snap").read_bytes()
+        (directory / "damaged").write_bytes(archive[:-5000] + b"x" + archive[-4999:])
         yield three
 
 
@@ -63,19 +63,19 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
         (14, "job put -f {0}/web.yaml --expect 0"),
     ],
 )
-def test_a_command_ends_with_its_code(cluster: LocalCluster, code: int, line: str) -> None:
-    """And an error is told on stderr, with the code in it."""
+def test_command_exits_with_its_code_and_reports_it_on_stderr(
+    cluster: LocalCluster, code: int, line: str
+) -> None:
     node = cluster.nodes["node-1"]
-    words = line.format(cluster.directory, api=node.api).split()
+    arguments = line.format(cluster.directory, api=node.api).split()
     more = {"HEROCTL_CONFIG": str(node.config_file), "HEROCTL_OUTPUT": "json"}
-    done = heroctl(*words, **more, HEROCTL_TOKEN_FILE=str(cluster.directory / "weak"))
+    done = heroctl(*arguments, **more, HEROCTL_TOKEN_FILE=str(cluster.directory / "weak"))
     assert done.returncode == code, done.stderr
-    if code and words[0] != "server":
+    if code and arguments[0] != "server":
         assert json.loads(done.stderr.splitlines()[-1])["code"] == code
 
 
-def test_a_watch_goes_on_at_another_node_and_ends_with_130(cluster: LocalCluster) -> None:
-    """Its node is killed: nothing is missed, and Ctrl-C is what ends it."""
+def test_watch_fails_over_and_exits_130_on_interrupt(cluster: LocalCluster) -> None:
     nodes = cluster.nodes
     more = {
         "HEROCTL_ADDR": ",".join(node.api for node in nodes.values()),
@@ -83,12 +83,12 @@ def test_a_watch_goes_on_at_another_node_and_ends_with_130(cluster: LocalCluster
     }
     command = [sys.executable, "-u", "-m", "heroctl_cli", "job", "watch", "--since", "1.0"]
 
-    def listen() -> None:  # whoever runs us in the background may have it ignored
+    def restore_sigint() -> None:  # A background runner may have ignored SIGINT.
         signal.signal(signal.SIGINT, signal.SIG_DFL)
 
     with subprocess.Popen(
         command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
-        env=environment(**more), preexec_fn=listen,
+        env=environment(**more), preexec_fn=restore_sigint,
     ) as watch:  # fmt: skip
         assert watch.stdout is not None and watch.stderr is not None
         assert watch.stdout.readline().startswith("put job web: ")
@@ -107,12 +107,11 @@ def test_a_watch_goes_on_at_another_node_and_ends_with_130(cluster: LocalCluster
     cluster.wait_ready("node-1")
 
 
-def test_an_answer_that_got_lost_is_15(cluster: LocalCluster) -> None:
-    """The node hangs up behind the request: nobody knows whether it was applied."""
+def test_lost_response_exits_15(cluster: LocalCluster) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
 
         def hang_up() -> None:
-            for _ in range(2):  # the command asks once more, with the same request id
+            for _ in range(2):  # The command retries once with the same request id.
                 connection, _ = listener.accept()
                 connection.recv(100_000)
                 connection.close()
@@ -125,13 +124,13 @@ def test_an_answer_that_got_lost_is_15(cluster: LocalCluster) -> None:
     assert done.returncode == 15 and "request id" in done.stderr, done.stderr
 
 
-def test_without_a_majority_a_write_is_4(cluster: LocalCluster) -> None:
-    """And `status --exit-code` says the same; a read is still answered."""
+def test_write_without_quorum_exits_4(cluster: LocalCluster) -> None:
     cluster.kill("node-2", "node-3")
     cluster.wait(lambda: cluster.status("node-1")["mode"] == "READ_ONLY", "READ_ONLY")
     at = {"HEROCTL_CONFIG": str(cluster.nodes["node-1"].config_file)}
     put = heroctl("job", "put", "-f", cluster.directory / "web.yaml", **at)
     codes = [
-        heroctl(*words, **at).returncode for words in (("status", "--exit-code"), ("job", "list"))
+        heroctl(*arguments, **at).returncode
+        for arguments in (("status", "--exit-code"), ("job", "list"))
     ]
     assert [put.returncode, *codes] == [4, 4, 0], put.stderr

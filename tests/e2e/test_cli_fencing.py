@@ -1,5 +1,4 @@
-"""The worst misunderstanding, from the command line: a node is forced to go on alone although the
-others serve behind a partition."""
+"""A forced bootstrap from the CLI while the majority still serves behind a partition."""
 
 from __future__ import annotations
 
@@ -18,7 +17,7 @@ CLUSTER = "faults"
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[FaultyCluster]:
-    """Three processes behind a network that can be cut."""
+    """Run three nodes on a network that can be partitioned."""
     with FaultyCluster(tmp_path / "cluster", size=3, election_timeout_ms=500, tls=True) as nodes:
         nodes.start()
         nodes.wait_ready()
@@ -27,7 +26,7 @@ def cluster(tmp_path: Path) -> Iterator[FaultyCluster]:
 
 @pytest.fixture
 def at(cluster: FaultyCluster) -> Callable[..., Any]:
-    """Runs a command line on one node's machine."""
+    """Return a function that runs a command on one node's machine."""
 
     def run(name: str, *words: object) -> Any:
         return heroctl(*words, HEROCTL_CONFIG=str(cluster.nodes[name].config_file))
@@ -45,11 +44,10 @@ def jobs(cluster: FaultyCluster, name: str) -> list[str]:
         return [job["name"] for job in client.get("/v1/jobs").body["items"]]
 
 
-def test_a_majority_that_was_hidden_in_a_partition(
+def test_forced_node_is_contested_and_yields_to_hidden_majority(
     cluster: FaultyCluster, at: Callable[..., Any], tmp_path: Path
 ) -> None:
-    """Both sides took writes. When they meet, the majority goes on; the forced node says in big
-    letters that it is contested, and how to give up or go on."""
+    """Both sides accept writes. After healing, the majority continues to serve."""
     write(cluster, "node-1", "kept")
     archive = tmp_path / "snap.tar.gz"
     assert at("node-3", "snapshot", "save", archive).returncode == 0
@@ -75,8 +73,8 @@ def test_a_majority_that_was_hidden_in_a_partition(
     refused = at("node-3", "cluster", "resume", "-o", "json")
     assert refused.returncode == 9, refused.stderr
     assert "is still running" in json.loads(refused.stderr)["message"]
-    asked = at("node-3", "cluster", "yield", "node-1")
-    assert asked.returncode == 2 and f"--yes --confirm-cluster {CLUSTER}" in asked.stderr
+    requested = at("node-3", "cluster", "yield", "node-1")
+    assert requested.returncode == 2 and f"--yes --confirm-cluster {CLUSTER}" in requested.stderr
     wrong = at("node-3", "cluster", "yield", "node-1", "--yes", "--confirm-cluster", "x")
     assert wrong.returncode == 9, wrong.stderr
     healthy = at("node-1", "cluster", "yield", "node-3", *confirmed)
@@ -85,7 +83,8 @@ def test_a_majority_that_was_hidden_in_a_partition(
     assert given_up.returncode == 0 and "quarantine" in given_up.stdout, given_up.stderr
     cluster.wait_ready()
     assert jobs(cluster, "node-3") == ["after", "kept", "majority"]
-    own = at("node-1", "cluster", "yield", "node-3")  # not even asked, as one of it now
+    # There is no prompt, because the node has rejoined.
+    own = at("node-1", "cluster", "yield", "node-3")
     assert own.returncode == 9 and "nothing to yield to" in own.stderr
     (left,) = (cluster.nodes["node-3"].data_dir / "quarantine").iterdir()
     assert left.name.startswith("2-")

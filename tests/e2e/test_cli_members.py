@@ -1,4 +1,4 @@
-"""The members of three real nodes by the command line: who leads, who goes, who comes."""
+"""Membership commands on three real nodes: list, transfer leadership, join and remove."""
 
 from __future__ import annotations
 
@@ -19,40 +19,39 @@ from tests.harness.forked import ForkedCluster
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    """Three nodes that serve; one joins and one is removed, in the order of the tests."""
-    folder = tmp_path_factory.mktemp("members")
-    with ForkedCluster(folder / "cluster", election_timeout_ms=500) as three:
+    """Run three nodes. The tests, in order, add one node and remove one."""
+    directory = tmp_path_factory.mktemp("members")
+    with ForkedCluster(directory / "cluster", election_timeout_ms=500) as three:
         three.start()
         three.wait_ready()
         yield three
 
 
 def run(node: LocalNode, *words: object) -> Any:
-    """A command line against one node's socket or folder."""
+    """Run a command against one node's socket or data directory."""
     return heroctl(*words, HEROCTL_CONFIG=str(node.config_file))
 
 
 def members(node: LocalNode) -> dict[str, dict[str, Any]]:
-    """The members by name, as any node tells them."""
-    told = run(node, "cluster", "members", "-o", "json")
-    assert told.returncode == 0, told.stderr
-    return {member["name"]: member for member in json.loads(told.stdout)}
+    """Return the members by name, as `node` reports them."""
+    output = run(node, "cluster", "members", "-o", "json")
+    assert output.returncode == 0, output.stderr
+    return {member["name"]: member for member in json.loads(output.stdout)}
 
 
-def start(node: LocalNode) -> subprocess.CompletedProcess[str]:
-    """A server that ends by itself, with what it said."""
+def run_failing_server(node: LocalNode) -> subprocess.CompletedProcess[str]:
+    """Run a server that is expected to exit, and return its result."""
     command = [sys.executable, "-m", "heroctl_cli", "server", "--config", str(node.config_file)]
     return subprocess.run(command, capture_output=True, text=True, timeout=WAIT_S, check=False)
 
 
-def test_every_node_shows_what_the_leader_sees(cluster: LocalCluster) -> None:
-    """How far each member is, when it was heard, what it runs; as a table too."""
+def test_every_node_lists_members_with_lag_contact_and_version(cluster: LocalCluster) -> None:
     for node in cluster.nodes.values():
-        told = members(node)
-        assert [m["role"] for m in told.values()] == ["voter"] * 3
-        assert [m["is_leader"] for m in told.values()].count(True) == 1
+        output = members(node)
+        assert [m["role"] for m in output.values()] == ["voter"] * 3
+        assert [m["is_leader"] for m in output.values()].count(True) == 1
         assert all(
-            m["lag"] is not None and m["heard_s"] < 5 and m["version"] for m in told.values()
+            m["lag"] is not None and m["heard_s"] < 5 and m["version"] for m in output.values()
         )
     table = run(cluster.nodes["node-1"], "cluster", "members").stdout.splitlines()
     assert table[0].split() == (
@@ -72,19 +71,18 @@ def test_every_node_shows_what_the_leader_sees(cluster: LocalCluster) -> None:
     assert len(table) == 4
 
 
-def test_leadership_is_handed_over_by_command(cluster: LocalCluster) -> None:
-    """To the named node, whichever is asked; without a name to another than now."""
+def test_transfer_leader_works_through_any_node(cluster: LocalCluster) -> None:
     any_node = cluster.nodes["node-1"]
 
     def hand_over(*to: str) -> str:
-        """What the command prints; a node of a busy machine may not take over in time."""
+        """Return the command's output, retrying because a busy node may take over too late."""
 
-        def told() -> str | None:
+        def output() -> str | None:
             done = run(any_node, "cluster", "transfer-leader", *to)
             assert done.returncode in (0, NotApplied.exit_code), done.stderr
             return done.stdout or None
 
-        return cluster.wait(told, "another node leads")
+        return cluster.wait(output, "another node leads")
 
     for name in cluster.nodes:
         assert hand_over(name) == f"leader: {name}\n"
@@ -93,23 +91,19 @@ def test_leadership_is_handed_over_by_command(cluster: LocalCluster) -> None:
     assert run(any_node, "cluster", "transfer-leader", "nobody").returncode == 6
 
 
-def test_an_empty_node_joins_by_the_address_of_a_member(
-    cluster: LocalCluster, tmp_path: Path
-) -> None:
-    """Without peers in its configuration it says what it needs; told an address it learns and
-    votes, and one that has a cluster joins no other."""
+def test_empty_node_joins_through_member_address(cluster: LocalCluster, tmp_path: Path) -> None:
     member = cluster.nodes["node-1"]
-    folder = tmp_path / "node-4"
-    folder.mkdir()
+    directory = tmp_path / "node-4"
+    directory.mkdir()
     api, raft = (f"127.0.0.1:{port}" for port in find_free_ports(2))
     config = member.read_config()
     config["cluster"] = {"name": "local"}
-    config["node"] = {"name": "node-4", "data_dir": str(folder / "data")}
+    config["node"] = {"name": "node-4", "data_dir": str(directory / "data")}
     config["raft"] |= {"listen": raft, "peers": {}}
-    config["api"] = {"listen": api, "socket": str(folder / "heroctl.sock")}
-    new = LocalNode("node-4", folder, api, raft)
+    config["api"] = {"listen": api, "socket": str(directory / "heroctl.sock")}
+    new = LocalNode("node-4", directory, api, raft)
     new.write_config(config)
-    refused = start(new)
+    refused = run_failing_server(new)
     assert refused.returncode == 2
     assert "heroctl cluster join" in refused.stderr
     joined = run(new, "cluster", "join", member.raft)
@@ -120,18 +114,18 @@ def test_an_empty_node_joins_by_the_address_of_a_member(
     assert run(new, "cluster", "join", member.raft).returncode == 9
 
 
-def test_a_removed_server_ends_with_code_9_and_stays_away(cluster: LocalCluster) -> None:
-    """Also the leader's; a restart says the same."""
+def test_removed_server_exits_9_and_cannot_restart(cluster: LocalCluster) -> None:
     leader = cluster.wait_leader()
     through = next(node for name, node in cluster.nodes.items() if name != leader)
-    assert run(through, "cluster", "remove", leader).returncode == 2  # nobody to ask, no --yes
+    # There is no terminal and no --yes.
+    assert run(through, "cluster", "remove", leader).returncode == 2
     done = run(through, "cluster", "remove", leader, "--yes")
     assert (done.returncode, done.stdout) == (0, f"member {leader}: removed\n"), done.stderr
     gone = cluster.nodes[leader]
     assert gone.process is not None
     assert gone.process.wait(WAIT_S) == 9
     assert "was removed from cluster local at log index" in cluster.read_log_tail(leader)
-    again = start(gone)
+    again = run_failing_server(gone)
     assert again.returncode == 9
     assert "was removed from cluster local" in again.stderr
     assert f"move {gone.data_dir} aside" in again.stderr

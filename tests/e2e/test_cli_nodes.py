@@ -16,12 +16,12 @@ from test_cli_server import heroctl
 from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode
 from tests.harness.forked import ForkedCluster
 
-SILENCE_S = 5  # of heartbeats that come each second, if the machine is not busy
+SILENCE_S = 5  # Heartbeats arrive every second, unless the machine is busy.
 
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
-    """Three nodes that take a machine for lost after some seconds."""
+    """Run three nodes that mark a machine as lost after a few seconds."""
     with ForkedCluster(tmp_path / "cluster", election_timeout_ms=300) as three:
         for node in three.nodes.values():
             config = node.read_config()
@@ -33,24 +33,26 @@ def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
 
 
 def run(node: LocalNode, *words: object) -> str:
-    """What a command line prints that works."""
+    """Run a command that must succeed, and return its output."""
     done = heroctl(*words, HEROCTL_CONFIG=str(node.config_file))
     assert done.returncode == 0, done.stderr
     return str(done.stdout)
 
 
-def machines(node: LocalNode) -> dict[str, dict[str, Any]]:
-    """What the cluster knows of each machine."""
+def read_machines(node: LocalNode) -> dict[str, dict[str, Any]]:
+    """Return the metadata of each machine."""
     return {
         item["name"]: item["meta"] for item in json.loads(run(node, "node", "list", "-o", "json"))
     }
 
 
-def test_machines_stay_while_the_leader_dies_and_come_back_after_silence(
+def test_only_silent_machines_are_lost_after_leader_change(
     cluster: LocalCluster,
 ) -> None:
-    """The next leader has heard nobody yet and marks nobody lost for that. Who is silent after that
-    is lost, until the next heartbeat; who never sent one is left alone."""
+    """A new leader has no heartbeats yet, and must not mark machines as lost for that.
+
+    A machine that never sent a heartbeat is left alone.
+    """
     leader = cluster.wait_leader()
     through = next(node for name, node in cluster.nodes.items() if name != leader)
     with through.client() as client:
@@ -61,12 +63,14 @@ def test_machines_stay_while_the_leader_dies_and_come_back_after_silence(
     with subprocess.Popen(command, env=env, stderr=subprocess.DEVNULL) as agent:
         try:
             assert run(through, "node", "heartbeat", "pauses") == "node pauses: ready\n"
-            cluster.wait(lambda: machines(through)["beats"].get("state") == "ready", "it beats")
-            before = machines(through)
+            cluster.wait(
+                lambda: read_machines(through)["beats"].get("state") == "ready", "it beats"
+            )
+            before = read_machines(through)
             cluster.kill(leader)
             cluster.wait_leader()
-            cluster.wait(lambda: machines(through)["pauses"]["state"] == "lost", "one is lost")
-            after = machines(through)
+            cluster.wait(lambda: read_machines(through)["pauses"]["state"] == "lost", "one is lost")
+            after = read_machines(through)
             assert after["beats"]["state_at"] == before["beats"]["state_at"], "never lost"
             assert after["beats"]["seen_at"] > before["beats"]["seen_at"]
             assert "state" not in after["by-hand"]

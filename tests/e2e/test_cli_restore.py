@@ -1,4 +1,4 @@
-"""The guide's restores from the command line: stopped folders, the running node, every refusal."""
+"""The guide's restores from the CLI: stopped nodes, running nodes, and every refusal."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ CLUSTER = "local"
 
 @pytest.fixture
 def size() -> int:
-    """How many nodes a test needs; `one_node` makes it one."""
+    """Return the number of nodes, which `one_node` overrides."""
     return 3
 
 
@@ -34,7 +34,7 @@ one_node = pytest.mark.parametrize("size", [1])
 
 @pytest.fixture
 def cluster(tmp_path: Path, size: int) -> Iterator[LocalCluster]:
-    """Nodes that serve, with three jobs and a secret."""
+    """Run ready nodes with three jobs and a secret."""
     with ForkedCluster(tmp_path / "cluster", name=CLUSTER, size=size) as nodes:
         nodes.start(bootstrap=size == 1)
         nodes.wait_ready()
@@ -47,7 +47,7 @@ def cluster(tmp_path: Path, size: int) -> Iterator[LocalCluster]:
 
 @pytest.fixture
 def at(cluster: LocalCluster) -> Callable[..., Any]:
-    """Runs a command line on one node's machine."""
+    """Return a function that runs a command on one node's machine."""
 
     def run(name: str, *words: object) -> Any:
         return heroctl(*words, HEROCTL_CONFIG=str(cluster.nodes[name].config_file))
@@ -57,7 +57,7 @@ def at(cluster: LocalCluster) -> Callable[..., Any]:
 
 @pytest.fixture
 def archive(cluster: LocalCluster, at: Callable[..., Any], tmp_path: Path) -> Path:
-    """A snapshot; afterwards a job is deleted and another one is new."""
+    """Save a snapshot, then delete one job and add another."""
     path = tmp_path / "snap.tar.gz"
     last = f"node-{len(cluster.nodes)}"
     assert at(last, "snapshot", "save", path).returncode == 0
@@ -68,13 +68,14 @@ def archive(cluster: LocalCluster, at: Callable[..., Any], tmp_path: Path) -> Pa
 
 
 def jobs(cluster: LocalCluster, name: str) -> list[str]:
-    """The names that a linearizable read through one node shows."""
+    """Return the job names from a linearizable read through one node."""
     with cluster.nodes[name].client() as client:
         return [job["name"] for job in client.get("/v1/jobs").body["items"]]
 
 
-def test_the_guides_restore(cluster: LocalCluster, at: Callable[..., Any], archive: Path) -> None:
-    """Stop all, restore on one, start it, start the others: everything is as it was saved."""
+def test_offline_restore_on_one_node_restores_cluster(
+    cluster: LocalCluster, at: Callable[..., Any], archive: Path
+) -> None:
     assert set(cluster.stop().values()) == {0}
     done = at("node-2", "snapshot", "restore", archive, "--yes", "--confirm-cluster", CLUSTER)
     assert done.returncode == 0, done.stderr
@@ -95,10 +96,9 @@ def test_the_guides_restore(cluster: LocalCluster, at: Callable[..., Any], archi
         assert client.get("/v1/secrets/s").body["value"] == "hunter2"
 
 
-def test_a_running_cluster_goes_back(
+def test_online_restore_reaches_all_nodes_including_a_stopped_one(
     cluster: LocalCluster, at: Callable[..., Any], archive: Path
 ) -> None:
-    """--online, by any node: nobody is stopped, and all nodes end equal, also one that was down."""
     cluster.kill("node-3")
     cluster.wait_leader()
     words = ("snapshot", "restore", archive, "--online")
@@ -115,8 +115,9 @@ def test_a_running_cluster_goes_back(
     assert set(differing["counts"]) <= {"metrics"}, "which the cluster records of itself"
 
 
-def test_the_worst_day(cluster: LocalCluster, at: Callable[..., Any], archive: Path) -> None:
-    """Every node killed, two disks gone: forced bootstrap on the third, the others join empty."""
+def test_forced_bootstrap_recovers_from_two_lost_disks(
+    cluster: LocalCluster, at: Callable[..., Any], archive: Path
+) -> None:
     cluster.kill()
     cluster.destroy("node-1")
     cluster.destroy("node-2")
@@ -133,10 +134,9 @@ def test_the_worst_day(cluster: LocalCluster, at: Callable[..., Any], archive: P
         assert jobs(cluster, name) == ["a", "b", "c"]
 
 
-def test_a_running_node_without_a_quorum_does_it_itself(
+def test_running_node_is_force_bootstrapped_only_without_quorum(
     cluster: LocalCluster, at: Callable[..., Any], archive: Path
 ) -> None:
-    """The guide's scenario 1: the server is not stopped. With a quorum it refuses, exit code 9."""
     words = ("snapshot", "restore", archive, "--force-bootstrap")
     refused = at("node-3", *words, "--yes", "--confirm-cluster", CLUSTER)
     assert refused.returncode == 9 and "quorum" in refused.stderr
@@ -161,16 +161,15 @@ def test_a_running_node_without_a_quorum_does_it_itself(
 
 
 @one_node
-def test_a_folder_of_a_running_node_is_not_restored(
+def test_offline_restore_of_running_node_exits_13(
     cluster: LocalCluster, at: Callable[..., Any], archive: Path
 ) -> None:
-    """Exit code 13; the process is named, and how to stop it."""
     done = at("node-1", "snapshot", "restore", archive, "--yes", "--confirm-cluster", CLUSTER)
     assert done.returncode == 13, done.stderr
     process = cluster.nodes["node-1"].process
     assert process is not None and f"pid {process.pid}" in done.stderr
     assert f"stop it first: {STOP_INSTRUCTIONS[has_systemd_unit()]}; or restore into" in done.stderr
-    # Its socket is not in the folder: the hint must not send the operator in a circle.
+    # Its socket is not in the directory, so the hint must not suggest the same command again.
     data_dir, key_file = cluster.nodes["node-1"].data_dir, cluster.directory / "backup.key"
     local = ("--data-dir", data_dir, "--key-file", key_file)
     forced = heroctl("snapshot", "restore", archive, "--force-bootstrap", *local)
@@ -179,10 +178,9 @@ def test_a_folder_of_a_running_node_is_not_restored(
     assert jobs(cluster, "node-1") == ["b", "c", "later"]
 
 
-def test_while_peers_serve_nothing_is_restored(
+def test_restore_is_refused_while_peers_have_quorum(
     cluster: LocalCluster, at: Callable[..., Any], archive: Path
 ) -> None:
-    """Two of three serve: refused with exit code 9, forced or not, and the serving nodes named."""
     cluster.stop("node-1")
     for force in ((), ("--force-bootstrap",)):
         words = ("snapshot", "restore", archive, *force, "--yes", "--confirm-cluster", CLUSTER)
@@ -194,11 +192,10 @@ def test_while_peers_serve_nothing_is_restored(
 
 
 @one_node
-def test_a_restore_is_undone(
+def test_undo_restore_returns_previous_state(
     cluster: LocalCluster, at: Callable[..., Any], archive: Path, tmp_path: Path
 ) -> None:
-    """By the stopped node, back to what it held before; a running one is busy, exit code 13. Each
-    leaves a report when it is asked for one, whose name is checked before."""
+    """A running node refuses the undo. The report's file name is validated in advance."""
     yes = ("--yes", "--confirm-cluster", CLUSTER)
     report = tmp_path / "restore.txt"
     cluster.stop()
@@ -226,19 +223,18 @@ def test_a_restore_is_undone(
 
 
 @one_node
-def test_nothing_is_changed_without_a_clear_yes(
+def test_restore_changes_nothing_without_confirmation(
     cluster: LocalCluster, at: Callable[..., Any], archive: Path
 ) -> None:
-    """Without a terminal both words are needed and must fit; a dry run prints the plan."""
     cluster.stop()
     restore = ("snapshot", "restore", archive)
-    for words, said in (
+    for words, result in (
         ((), "--yes --confirm-cluster local"),
         (("--yes",), "--yes --confirm-cluster local"),
         (("--confirm-cluster", CLUSTER), "--yes --confirm-cluster local"),
     ):
         done = at("node-1", *restore, *words)
-        assert done.returncode == 2 and said in done.stderr, done.stderr
+        assert done.returncode == 2 and result in done.stderr, done.stderr
     wrong = at("node-1", *restore, "--yes", "--confirm-cluster", "other")
     assert wrong.returncode == 9 and "other" in wrong.stderr
     pinned = at("node-1", *restore, "--expect-sha256", "0" * 64, "--dry-run")
@@ -246,7 +242,7 @@ def test_nothing_is_changed_without_a_clear_yes(
     plan = json.loads(at("node-1", *restore, "--dry-run", "-o", "json").stdout)
     assert plan["generation"] == 2 and plan["archive"] == str(archive)
     lost = {loss["kind"]: (loss["dropped"], loss["returned"]) for loss in plan["lost"]}
-    lost.pop("metrics", None)  # which the cluster records of itself every minute
+    lost.pop("metrics", None)  # The cluster records its own metrics every minute.
     assert lost == {"jobs": (1, 1)}
     cluster.start()
     cluster.wait_ready()
@@ -257,8 +253,10 @@ def test_nothing_is_changed_without_a_clear_yes(
 def on_terminal(
     *words: object, typed: str, meanwhile: Callable[[], object] = lambda: None, **more: str
 ) -> tuple[int, str]:
-    """Exit code and screen of a command that a person runs, answering its one question; `meanwhile`
-    happens while it stands."""
+    """Run a command on a terminal, answer its prompt, and return the exit code and screen.
+
+    `meanwhile` is called while the prompt is waiting.
+    """
     leader, follower = pty.openpty()
     process = subprocess.Popen(
         [sys.executable, "-m", "heroctl_cli", *map(str, words)],
@@ -271,7 +269,7 @@ def on_terminal(
     while True:
         try:
             part = os.read(leader, 4096)
-        except OSError:  # the other side is closed: that is how a terminal ends
+        except OSError:  # A terminal raises this when the other side closes.
             break
         if not part:
             break
@@ -285,8 +283,9 @@ def on_terminal(
 
 
 @one_node
-def test_on_a_terminal_the_clusters_name_is_asked_for(cluster: LocalCluster, archive: Path) -> None:
-    """The guide's literal command; the plan is shown before the question."""
+def test_terminal_shows_plan_and_prompts_for_cluster_name(
+    cluster: LocalCluster, archive: Path
+) -> None:
     cluster.stop()
     config = str(cluster.nodes["node-1"].config_file)
     words = ("snapshot", "restore", archive)
@@ -299,11 +298,9 @@ def test_on_a_terminal_the_clusters_name_is_asked_for(cluster: LocalCluster, arc
 
 
 @one_node
-def test_a_stopped_folder_is_saved(
+def test_snapshot_is_saved_from_stopped_data_directory(
     cluster: LocalCluster, at: Callable[..., Any], tmp_path: Path
 ) -> None:
-    """Also without a configuration, by folder and key; the three lines; a running one is refused
-    by its lock when its socket is not known."""
     node = cluster.nodes["node-1"]
     held = heroctl(
         "snapshot", "save", tmp_path / "x", "--data-dir", node.data_dir,
@@ -311,7 +308,7 @@ def test_a_stopped_folder_is_saved(
     )  # fmt: skip
     assert held.returncode == 13 and not (tmp_path / "x").exists(), held.stderr
     cluster.kill()
-    # A node that was killed may not have noted yet that its last entries were committed.
+    # A killed node may not have recorded that its last entries were committed.
     done = at("node-1", "snapshot", "save", tmp_path / "one", "--include-uncommitted")
     assert done.returncode == 0, done.stderr
     assert done.stdout.splitlines()[1] == "included: 3 jobs, 1 secrets, 0 acl rules, 0 nodes"
@@ -330,10 +327,9 @@ def test_a_stopped_folder_is_saved(
 
 
 @one_node
-def test_a_new_machine_needs_archive_and_key_only(
+def test_new_machine_restores_from_pipe_with_only_the_key(
     cluster: LocalCluster, archive: Path, tmp_path: Path
 ) -> None:
-    """Restored from a pipe into a folder that did not exist, then served and read."""
     cluster.stop()
     with ForkedCluster(tmp_path / "new", size=1, name=CLUSTER) as lone:
         lone.key_file.write_bytes(cluster.key_file.read_bytes())
@@ -354,10 +350,10 @@ def test_a_new_machine_needs_archive_and_key_only(
 
 
 @one_node
-def test_a_running_node_takes_an_archive_of_another_key(
+def test_online_restore_accepts_archive_with_another_key(
     cluster: LocalCluster, at: Callable[..., Any], archive: Path, tmp_path: Path
 ) -> None:
-    """With `--key-file`; the node gets what opens this archive alone, and never that key."""
+    """The node receives only the archive's file key, never the other backup key."""
     other = tmp_path / "other.key"
     heroctl("key", "generate", other)
     keys = ("--key-file", other, "--key-file", cluster.key_file)
@@ -371,10 +367,9 @@ def test_a_running_node_takes_an_archive_of_another_key(
 
 
 @one_node
-def test_a_bad_archive_changes_nothing(
+def test_bad_archive_changes_nothing(
     cluster: LocalCluster, at: Callable[..., Any], archive: Path, tmp_path: Path
 ) -> None:
-    """Truncated, flipped, foreign: exit code 7; another key: 8; missing: named."""
     cluster.stop()
     content = archive.read_bytes()
     flipped = bytearray(content)

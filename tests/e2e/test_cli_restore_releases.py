@@ -1,4 +1,4 @@
-"""What nodes of other releases saved, restored and served by a real node of this one."""
+"""Snapshots of other releases, restored and served by a real node of this one."""
 
 from __future__ import annotations
 
@@ -16,17 +16,15 @@ CLUSTER = "heroctl"
 
 
 @pytest.mark.parametrize("release", sorted(path.stem for path in RELEASES.glob("*.json")))
-def test_a_node_serves_what_another_release_saved(tmp_path: Path, release: str) -> None:
-    """On a new machine, by `snapshot restore`: nothing differs from the archive but the metrics
-    that the node records of itself; secrets open, and it takes writes."""
+def test_node_serves_snapshot_of_another_release(tmp_path: Path, release: str) -> None:
     archive = RELEASES / f"{release}.tar.gz"
-    told = json.loads(archive.with_name(f"{release}.json").read_text(encoding="utf-8"))
+    output = json.loads(archive.with_name(f"{release}.json").read_text(encoding="utf-8"))
     with ForkedCluster(tmp_path / "cluster", size=1, name=CLUSTER) as cluster:
-        cluster.key_file.write_text(told["backup_key"])
+        cluster.key_file.write_text(output["backup_key"])
         (node,) = cluster.nodes.values()
         config = str(node.config_file)
-        words = ("--paused", "--yes", "--confirm-cluster", CLUSTER)
-        done = heroctl("snapshot", "restore", archive, *words, HEROCTL_CONFIG=config)
+        arguments = ("--paused", "--yes", "--confirm-cluster", CLUSTER)
+        done = heroctl("snapshot", "restore", archive, *arguments, HEROCTL_CONFIG=config)
         assert done.returncode == 0, done.stderr
         assert "included: 3 jobs, 2 secrets, 2 acl rules, 1 nodes" in done.stdout
         cluster.start()
@@ -34,6 +32,6 @@ def test_a_node_serves_what_another_release_saved(tmp_path: Path, release: str) 
         diff = heroctl("snapshot", "diff", archive, "live", "-o", "json", HEROCTL_CONFIG=config)
         assert set(json.loads(diff.stdout)["counts"]) <= {"metrics"}, diff.stdout
         with node.client() as client:
-            for name, value in told["secrets"].items():
+            for name, value in output["secrets"].items():
                 assert client.get(f"/v1/secrets/{quote(name, safe='')}").body["value"] == value
             client.request("PUT", "/v1/jobs/new", body={"spec": {}})

@@ -1,4 +1,4 @@
-"""What a restore by running nodes shows is what it does, whoever writes meanwhile."""
+"""A restore on running nodes matches its printed plan, despite concurrent writes."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
 
 @pytest.fixture
 def archive(cluster: LocalCluster, tmp_path: Path) -> Path:
-    """A snapshot, since which one job is new."""
+    """Save a snapshot, then add one job."""
     path = tmp_path / "snap.tar.gz"
     assert at(cluster, "snapshot", "save", path).returncode == 0
     put(cluster, "later")
@@ -41,7 +41,7 @@ def archive(cluster: LocalCluster, tmp_path: Path) -> Path:
 
 
 def at(cluster: LocalCluster, *words: object) -> subprocess.CompletedProcess[str]:
-    """Runs a command line on the machine of node-1."""
+    """Run a command on the machine of node-1."""
     return heroctl(*words, HEROCTL_CONFIG=str(cluster.nodes["node-1"].config_file))
 
 
@@ -51,7 +51,7 @@ def put(cluster: LocalCluster, name: str) -> None:
 
 
 def jobs(cluster: LocalCluster) -> set[str]:
-    """What a linearizable read shows."""
+    """Return the job names from a linearizable read."""
     with cluster.nodes["node-1"].client() as client:
         found, after = set[str](), ""
         while True:
@@ -63,8 +63,7 @@ def jobs(cluster: LocalCluster) -> set[str]:
 
 
 class Writer(threading.Thread):
-    """Puts one job after the other through a node; a write that failed is repeated with its id
-    until it is acknowledged."""
+    """A thread that writes jobs, and retries each with its request id until acknowledged."""
 
     def __init__(self, node: LocalNode, ending: threading.Event) -> None:
         super().__init__()
@@ -89,9 +88,9 @@ class Writer(threading.Thread):
         return True
 
 
-def test_every_write_that_is_lost_is_counted_and_kept(cluster: LocalCluster, archive: Path) -> None:
-    """Clients write through all nodes from before the restore until after it. What they were told
-    and what is gone then is exactly what the report says, and all of it is in the safety copy."""
+def test_every_lost_write_is_counted_and_in_the_safety_copy(
+    cluster: LocalCluster, archive: Path
+) -> None:
     ending = threading.Event()
     writers = [Writer(node, ending) for node in cluster.nodes.values()]
     for writer in writers:
@@ -112,17 +111,16 @@ def test_every_write_that_is_lost_is_counted_and_kept(cluster: LocalCluster, arc
             writer.join()
     report = json.loads(done.stdout)
     vanished = {"later", *(n for w in writers for n in w.acknowledged)} - jobs(cluster)
-    (lost,) = (each["dropped"] for each in report["lost"] if each["kind"] == "jobs")
+    (lost,) = (item["dropped"] for item in report["lost"] if item["kind"] == "jobs")
     assert lost == len(vanished) > 60
     with open_archive(Path(report["safety_copy"]), [load_key_file(cluster.key_file)]) as copy:
         assert vanished <= {name for name, _ in copy.records("jobs")}
 
 
-def test_what_is_written_while_the_question_stands_is_not_lost(
+def test_write_during_confirmation_makes_restore_conflict(
     cluster: LocalCluster, archive: Path
 ) -> None:
-    """The plan that was confirmed named other jobs, so the restore is a conflict, and the next plan
-    names all. Metrics, which the cluster records of itself, are no reason."""
+    """The next plan lists the new job. New metrics alone do not cause a conflict."""
     config = str(cluster.nodes["node-1"].config_file)
     words = ("snapshot", "restore", archive, "--online", "--verbose")
 
@@ -147,8 +145,9 @@ def test_what_is_written_while_the_question_stands_is_not_lost(
     assert set(done) == {shown}
 
 
-def test_a_forced_bootstrap_does_what_was_shown(cluster: LocalCluster, archive: Path) -> None:
-    """The generation that the operator confirmed is the one that the node then has."""
+def test_forced_bootstrap_uses_the_confirmed_restore_id(
+    cluster: LocalCluster, archive: Path
+) -> None:
     cluster.kill("node-2", "node-3")
     cluster.wait(lambda: cluster.status("node-1")["mode"] == "READ_ONLY", "READ_ONLY")
     config = str(cluster.nodes["node-1"].config_file)

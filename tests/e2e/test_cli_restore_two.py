@@ -1,4 +1,4 @@
-"""Two operators force a node to go on alone, each with another archive, at the same moment."""
+"""Two operators force a bootstrap of one node at the same time, with different archives."""
 
 from __future__ import annotations
 
@@ -15,14 +15,12 @@ CLUSTER = "local"
 
 
 def jobs(cluster: LocalCluster, name: str) -> set[str]:
-    """What a linearizable read through one node shows."""
+    """Return the job names from a linearizable read through one node."""
     with cluster.nodes[name].client() as client:
         return {job["name"] for job in client.get("/v1/jobs").body["items"]}
 
 
-def test_one_is_done_and_the_other_is_told(tmp_path: Path) -> None:
-    """Whoever comes later finds another restore under way, or a quorum that needs no force. The
-    node has the jobs of the one archive and none of the other; so have those that come back."""
+def test_one_concurrent_forced_bootstrap_wins_and_other_is_refused(tmp_path: Path) -> None:
     with ForkedCluster(tmp_path / "cluster", name=CLUSTER) as cluster:
         cluster.start()
         cluster.wait_ready()
@@ -49,12 +47,17 @@ def test_one_is_done_and_the_other_is_told(tmp_path: Path) -> None:
             )
             for name in states
         }
-        said = {name: process.communicate(timeout=WAIT_S)[1] for name, process in operators.items()}
+        result = {
+            name: process.communicate(timeout=WAIT_S)[1] for name, process in operators.items()
+        }
         codes = {process.returncode: name for name, process in operators.items()}
-        done, told = codes.pop(0), codes.popitem()
-        assert told[0] in (9, 13), said
-        words = {9: "this node has a quorum", 13: "another restore into this node is in progress"}
-        assert words[told[0]] in said[told[1]]
+        done, output = codes.pop(0), codes.popitem()
+        assert output[0] in (9, 13), result
+        arguments = {
+            9: "this node has a quorum",
+            13: "another restore into this node is in progress",
+        }
+        assert arguments[output[0]] in result[output[1]]
         cluster.start("node-2", "node-3")
         cluster.wait_for_all_voters()
         for name in cluster.nodes:

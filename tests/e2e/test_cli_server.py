@@ -1,4 +1,4 @@
-"""`heroctl server` as a process: first start, shutdown, refusals, and what systemd is told."""
+"""`heroctl server` as a process: first start, shutdown, refusals and systemd notification."""
 
 from __future__ import annotations
 
@@ -17,22 +17,22 @@ import pytest
 from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode
 from tests.harness.forked import run_command
 
-WAIT_S = 120  # a busy machine may take as long
+WAIT_S = 120  # A busy machine may need this long.
 
 
 def environment(**more: str) -> dict[str, str]:
-    """The environment of a child that finds this source tree, and no shell's HEROCTL_*."""
+    """Return a child environment that imports this source tree and lacks HEROCTL_*."""
     kept = {k: v for k, v in os.environ.items() if not k.startswith("HEROCTL_")}
     return {**kept, "PYTHONPATH": os.pathsep.join(filter(None, sys.path)), **more}
 
 
 def heroctl(*words: object, **more: str) -> subprocess.CompletedProcess[str]:
-    """One command line, run to its end."""
+    """Run one command to completion."""
     return run_command(*words, env=environment(**more), timeout_s=WAIT_S)
 
 
-def server(node: LocalNode, *words: str) -> subprocess.CompletedProcess[str]:
-    """A server that is expected to end by itself."""
+def run_failing_server(node: LocalNode, *words: str) -> subprocess.CompletedProcess[str]:
+    """Run a server that is expected to exit."""
     return subprocess.run(
         [sys.executable, "-m", "heroctl_cli", "server", "--config", node.config_file, *words],
         capture_output=True,
@@ -46,23 +46,23 @@ def server(node: LocalNode, *words: str) -> subprocess.CompletedProcess[str]:
 
 @pytest.fixture
 def lone(tmp_path: Path) -> Iterator[LocalCluster]:
-    """One node, not yet started."""
+    """Prepare one node without starting it."""
     with LocalCluster(tmp_path / "lone", size=1) as cluster:
         yield cluster
 
 
-def test_an_empty_folder_needs_the_word(lone: LocalCluster) -> None:
-    """A lost disk looks like a first start: a lone server founds a cluster only when told to."""
+def test_empty_directory_requires_bootstrap_flag(lone: LocalCluster) -> None:
+    """A lost disk looks like a first start, so a single node must not bootstrap itself."""
     node = lone.nodes["node-1"]
-    done = server(node)
+    done = run_failing_server(node)
     assert done.returncode == 2 and "--bootstrap" in done.stderr
     lone.start(bootstrap=True)
     lone.wait_ready()
     assert lone.status("node-1")["generation"] == 1
 
 
-def test_a_cluster_of_one_can_be_made_before_the_start(lone: LocalCluster) -> None:
-    """Once, for a service, whose unit must not have the flag in it; not for a node with peers."""
+def test_cluster_bootstrap_creates_single_node_cluster_once(lone: LocalCluster) -> None:
+    """A service needs this command, because its unit must not contain the flag."""
     node = lone.nodes["node-1"]
     bootstrap = partial(heroctl, "cluster", "bootstrap", HEROCTL_CONFIG=str(node.config_file))
     config = node.read_config()
@@ -80,8 +80,7 @@ def test_a_cluster_of_one_can_be_made_before_the_start(lone: LocalCluster) -> No
     assert bootstrap().returncode == 9
 
 
-def test_what_was_written_is_there_after_stop_and_kill(lone: LocalCluster) -> None:
-    """SIGTERM ends it with 0; SIGKILL loses nothing that was acknowledged."""
+def test_writes_survive_stop_and_kill(lone: LocalCluster) -> None:
     lone.start(bootstrap=True)
     lone.wait_ready()
     with lone.nodes["node-1"].client() as client:
@@ -100,21 +99,19 @@ def test_what_was_written_is_there_after_stop_and_kill(lone: LocalCluster) -> No
         assert client.get("/v1/secrets/b").body["value"] == "x"
 
 
-def test_a_folder_in_use_is_refused(lone: LocalCluster) -> None:
-    """Exit code 13, and the process that has it is named."""
+def test_directory_in_use_exits_13_and_names_the_process(lone: LocalCluster) -> None:
     lone.start(bootstrap=True)
     lone.wait_ready()
     node = lone.nodes["node-1"]
-    done = server(node)
+    done = run_failing_server(node)
     assert done.returncode == 13, done.stderr
     assert node.process is not None and str(node.process.pid) in done.stderr
 
 
-def test_a_wrong_configuration_ends_with_every_mistake(lone: LocalCluster) -> None:
-    """Exit code 2 before anything is opened."""
+def test_invalid_configuration_exits_2_with_every_error(lone: LocalCluster) -> None:
     node = lone.nodes["node-1"]
     node.config_file.write_text("cluster: {nmae: x}\nraft: {listen: '0.0.0.0:7101'}\n")
-    done = server(node, "--bootstrap")
+    done = run_failing_server(node, "--bootstrap")
     assert done.returncode == 2 and done.stdout == ""
     assert "server.yaml:1:11: cluster.nmae" in done.stderr
     assert "server.yaml:2:16: raft.listen" in done.stderr and "needs TLS" in done.stderr
@@ -125,21 +122,20 @@ def test_a_wrong_configuration_ends_with_every_mistake(lone: LocalCluster) -> No
     ("content", "mode", "code"),
     [("", 0o600, 8), ("c2hvcnQ=", 0o600, 8), (None, 0o600, 8), ("x", 0o644, 2)],
 )
-def test_a_key_that_cannot_be_used_is_refused(
+def test_unusable_key_file_is_refused(
     lone: LocalCluster, content: str | None, mode: int, code: int
 ) -> None:
-    """Empty, of a wrong length, missing, readable by others: named, and no key is shown."""
     lone.key_file.unlink()
     if content is not None:
         lone.key_file.write_text(content)
         lone.key_file.chmod(mode)
-    done = server(lone.nodes["node-1"], "--bootstrap")
+    done = run_failing_server(lone.nodes["node-1"], "--bootstrap")
     assert done.returncode == code, done.stderr
     assert str(lone.key_file) in done.stderr
 
 
-def test_with_another_key_a_server_stops_itself(lone: LocalCluster) -> None:
-    """Exit code 8, on which systemd does not restart it; both key ids, no key is shown."""
+def test_server_with_wrong_key_exits_8(lone: LocalCluster) -> None:
+    """systemd does not restart on code 8. The log has both key ids but not the key."""
     lone.start(bootstrap=True)
     lone.wait_ready()
     node = lone.nodes["node-1"]
@@ -152,15 +148,12 @@ def test_with_another_key_a_server_stops_itself(lone: LocalCluster) -> None:
     ids.append(heroctl("key", "id", lone.key_file).stdout.strip())
     lone.start()
     assert node.process is not None and node.process.wait(WAIT_S) == 8
-    said = node.log_file.read_text()
-    assert all(key_id in said for key_id in ids), said
-    assert lone.key_file.read_text().strip() not in said
+    result = node.log_file.read_text()
+    assert all(key_id in result for key_id in ids), result
+    assert lone.key_file.read_text().strip() not in result
 
 
-def test_systemd_is_told_when_it_is_ready_and_when_it_stops(
-    lone: LocalCluster, tmp_path: Path
-) -> None:
-    """READY=1 once clients are answered, STOPPING=1 on SIGTERM; logs are single lines."""
+def test_systemd_is_notified_of_ready_and_stopping(lone: LocalCluster, tmp_path: Path) -> None:
     node = lone.nodes["node-1"]
     name = f"\0heroctl-test-{os.getpid()}"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:

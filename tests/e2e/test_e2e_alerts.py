@@ -1,4 +1,4 @@
-"""A server tells people what is wrong with it."""
+"""Alert delivery from a real server."""
 
 from __future__ import annotations
 
@@ -12,9 +12,8 @@ from tests.harness.polling import wait
 from tests.harness.webhook_receiver import run_webhook_receiver
 
 
-def test_people_hear_of_a_backup_that_cannot_be_made(tmp_path: Path) -> None:
-    """A channel is added while the server runs, tried, and hears of the next thing that is wrong;
-    so do the status and Prometheus. The address of the channel is in no log."""
+def test_channel_added_by_reload_receives_alerts(tmp_path: Path) -> None:
+    """Status and metrics show the alert too, and the channel's URL is never logged."""
     with ForkedCluster(tmp_path, size=1) as cluster, run_webhook_receiver() as taken:
         node = cluster.nodes["node-1"]
         config = node.read_config()
@@ -40,7 +39,7 @@ def test_people_hear_of_a_backup_that_cannot_be_made(tmp_path: Path) -> None:
         ]
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         assert (done.returncode, done.stdout) == (0, "CHANNEL  RESULT\nchat     ok\n"), done.stderr
-        assert "test" in [alert["event"] for told in taken.payloads for alert in told["alerts"]]
+        assert "test" in [alert["event"] for output in taken.payloads for alert in output["alerts"]]
         wait(lambda: "key_missing" in [a["name"] for t in taken.payloads for a in t["alerts"]])
         assert "key_missing" in [alert["name"] for alert in cluster.status("node-1")["alerts"]]
         with node.client() as client:
@@ -48,5 +47,5 @@ def test_people_hear_of_a_backup_that_cannot_be_made(tmp_path: Path) -> None:
                 'heroctl_alerts{name="key_missing",severity="critical"} 1'
                 in client.get("/metrics").body
             )
-        said = node.log_file.read_text()
-        assert "key_missing: no backup key is configured" in said and "s3cret" not in said
+        result = node.log_file.read_text()
+        assert "key_missing: no backup key is configured" in result and "s3cret" not in result

@@ -1,5 +1,4 @@
-"""The API against its own description: schemathesis makes requests from the document, to a real
-server, and compares every answer with it."""
+"""Schemathesis generates requests from the OpenAPI document and validates the responses."""
 
 from __future__ import annotations
 
@@ -28,16 +27,16 @@ from tests.harness.forked import ForkedCluster
 
 DOCUMENT: dict[str, Any] = json.loads(json.dumps(openapi.build_openapi_document(ROUTES)))
 SCHEMA = schemathesis.openapi.from_dict(DOCUMENT)
-ENDLESS = "/v1/watch"  # has tests of its own
+ENDLESS = "/v1/watch"  # The watch has its own tests.
 OPERATIONS = {
     found.ok().label: found.ok()
     for found in SCHEMA.get_all_operations()
     if found.ok().path != ENDLESS
 }
-# The state knows more about what fits than a schema: which names are safe, what exists. And some
-# requests that are meant to be wrong lose what is wrong with them on their way into a URL.
+# The state restricts more than a schema can, such as safe names and existing objects. Also, URL
+# encoding makes some deliberately invalid requests valid.
 NOT_ASKED = [positive_data_acceptance, negative_data_rejection]
-# Examples for each operation: forty seconds together.
+# Examples per operation. All operations together take forty seconds.
 SEEDED_EXAMPLES, RANDOM_EXAMPLES = 20, 5
 # Values that refer to seeded objects, by the name of a parameter or a field.
 REFERENCES = {
@@ -70,7 +69,7 @@ class Server:
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    """One real node that takes writes."""
+    """Run one ready node."""
     with ForkedCluster(tmp_path_factory.mktemp("described"), size=1) as lone:
         lone.start(bootstrap=True)
         lone.wait_ready()
@@ -104,11 +103,10 @@ def restore_seeded_object(server: Server, path: str) -> None:
 
 
 @pytest.mark.parametrize("label", OPERATIONS)
-def test_answers_are_as_described(
+def test_responses_match_openapi_document(
     server: Server, label: str, record_property: Callable[[str, object], None]
 ) -> None:
-    """For requests that fit the document and for those that do not: never a 500, and status, type
-    and body are as it says. Most requests are about objects that exist."""
+    """Valid and invalid requests get the documented status, type and body, never a 500."""
     fitting, wrong = (OPERATIONS[label].as_strategy(generation_mode=m) for m in GenerationMode)
 
     def send(cases: SearchStrategy[schemathesis.Case], count: int) -> list[int]:

@@ -1,4 +1,4 @@
-"""A real server with many clients: a thousand watchers, and an end in the middle of work."""
+"""A real server with many clients: a thousand watchers, and a shutdown under load."""
 
 from __future__ import annotations
 
@@ -22,15 +22,14 @@ LONG_S = 30.0
 
 @pytest.fixture
 def lone(tmp_path: Path) -> Iterator[LocalCluster]:
-    """One node that takes writes."""
+    """Run one ready node."""
     with ForkedCluster(tmp_path / "lone", size=1) as cluster:
         cluster.start(bootstrap=True)
         cluster.wait_ready()
         yield cluster
 
 
-def test_a_thousand_watchers_see_a_change(lone: LocalCluster) -> None:
-    """Each of them, once; the node serves others meanwhile."""
+def test_thousand_watchers_receive_a_change(lone: LocalCluster) -> None:
     node = lone.nodes["node-1"]
     host, _, port = node.api.partition(":")
     token = lone.make_token().read_text().strip()
@@ -53,13 +52,12 @@ def test_a_thousand_watchers_see_a_change(lone: LocalCluster) -> None:
             assert client.get("/v1/jobs/web").revision
 
 
-def test_a_stop_in_the_middle_of_work_loses_nothing(lone: LocalCluster) -> None:
-    """Watchers are told why they end, the exit code is 0, and what was acknowledged is there."""
+def test_shutdown_under_load_loses_no_acknowledged_write(lone: LocalCluster) -> None:
     node, token = lone.nodes["node-1"], lone.make_token().read_text().strip()
-    under_way = threading.Semaphore(0)  # of the watcher and each writer
+    under_way = threading.Semaphore(0)  # Released by the watcher and each writer.
 
     def write(number: int) -> tuple[int, HeroctlError]:
-        """How many writes were acknowledged, and what ended them."""
+        """Return the number of acknowledged writes, and the error that ended them."""
         with Client(node.api, token=token, fail_fast=True) as client:
             for count in range(1_000_000):
                 try:

@@ -1,4 +1,4 @@
-"""The API over TLS: a real server that several addresses lead to, and every way to get it wrong."""
+"""The API over TLS: a real server with several addresses, and common misconfigurations."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class Lone:
         self.trusted = ClientTls(self.cluster.tls_dir / "ca.crt")
 
     def renew(self, folder: Path, now: datetime | None = None) -> None:
-        """Another certificate takes the place of the node's, by rename."""
+        """Replace the node's certificate by renaming a new one over it."""
         to = ["127.0.0.1", "127.0.0.2"]
         made = pki.issue_certificate(
             self.cluster.tls_dir, NAME, addresses=to, out=folder / f"new-{now}", now=now
@@ -45,7 +45,7 @@ class Lone:
         made.cert_file.replace(self.cluster.tls_dir / made.cert_file.name)
 
     def client(self, host: str = "127.0.0.2", tls: ClientTls | None = None) -> Client:
-        """A client with the operator's token."""
+        """Return a client with the operator's token."""
         token = self.cluster.make_token().read_text().strip()
         return Client(
             f"https://{host}:{self.port}",
@@ -58,7 +58,7 @@ class Lone:
 
 @pytest.fixture(scope="module")
 def lone(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lone]:
-    """It takes writes."""
+    """Run one ready node with TLS."""
     lone = Lone(tmp_path_factory.mktemp("api-tls"))
     with lone.cluster:
         lone.cluster.start(bootstrap=True)
@@ -67,25 +67,22 @@ def lone(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lone]:
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "127.0.0.2"])
-def test_a_node_is_reached_at_each_of_its_addresses(lone: Lone, host: str) -> None:
-    """Reads, writes and streams, with a token."""
+def test_node_is_reachable_at_each_certified_address(lone: Lone, host: str) -> None:
     with lone.client(host) as client:
         assert client.request("PUT", "/v1/jobs/web", body=JOB).revision
         assert client.get("/v1/jobs/web").body["spec"] == JOB["spec"]
         assert next(client.stream_events("/v1/watch")).name == "bookmark"
 
 
-def test_an_address_that_the_certificate_does_not_name_is_refused(lone: Lone) -> None:
-    """Somebody else may answer there; the hint says how the node gets a better certificate."""
+def test_address_missing_from_certificate_is_refused(lone: Lone) -> None:
     with pytest.raises(Unreachable, match=r"not valid for '127\.0\.0\.3'") as caught:
         lone.client("127.0.0.3").get("/v1/jobs")
     assert "--address" in str(caught.value.hint)
 
 
 @pytest.mark.parametrize("is_greeted", [False, True])
-def test_strangers_who_say_nothing_are_given_up(lone: Lone, *, is_greeted: bool) -> None:
-    """The oldest of too many, at once, before and after their TLS handshake; never who has shown a
-    token. Ten thousand of them took three gigabytes in nine seconds once."""
+def test_oldest_idle_unauthenticated_connection_is_dropped(lone: Lone, *, is_greeted: bool) -> None:
+    """Authenticated connections stay. Ten thousand idle ones once used 3 GB in 9 seconds."""
     with lone.client() as client:
         stream = client.stream_events("/v1/watch", {"prefix": "jobs/"})
         assert next(stream).name == "bookmark"
@@ -104,8 +101,7 @@ def test_strangers_who_say_nothing_are_given_up(lone: Lone, *, is_greeted: bool)
         connection.close()
 
 
-def test_another_authority_is_refused(lone: Lone, tmp_path: Path) -> None:
-    """The system's, without HEROCTL_CACERT, or that of another cluster."""
+def test_untrusted_ca_is_refused(lone: Lone, tmp_path: Path) -> None:
     other = ClientTls(pki.create_ca(tmp_path, "other").cert_file)
     for tls in (ClientTls(), other):
         with pytest.raises(Unreachable, match="certificate") as caught:
@@ -113,8 +109,7 @@ def test_another_authority_is_refused(lone: Lone, tmp_path: Path) -> None:
         assert "HEROCTL_CACERT" in str(caught.value.hint)
 
 
-def test_plain_http_is_told_to_use_tls(lone: Lone) -> None:
-    """The node hangs up; the client knows what that may mean."""
+def test_plain_http_to_tls_port_hints_at_https(lone: Lone) -> None:
     with pytest.raises(Unreachable) as read:
         Client(f"127.0.0.1:{lone.port}", fail_fast=True).get("/v1/jobs")
     with pytest.raises(OutcomeUnknown) as written:
@@ -126,8 +121,8 @@ def test_plain_http_is_told_to_use_tls(lone: Lone) -> None:
     assert "https://192.0.2.1:7100" in str(refused.value.hint)
 
 
-def test_the_raft_port_is_recognised_behind_tls(lone: Lone) -> None:
-    """It greets everybody, and hangs up on who shows no certificate of a node."""
+def test_raft_port_is_recognized_over_tls(lone: Lone) -> None:
+    """The Raft port completes the handshake, then drops clients without a node certificate."""
     with pytest.raises(Unreachable) as caught:
         Client(
             f"https://{lone.cluster.nodes[NAME].raft}", ca_file=lone.trusted.ca_file, fail_fast=True
@@ -135,17 +130,16 @@ def test_the_raft_port_is_recognised_behind_tls(lone: Lone) -> None:
     assert "is this the Raft port?" in str(caught.value.hint)
 
 
-def test_tls_is_told_to_use_plain_http() -> None:
-    """The other way round."""
+def test_tls_to_plain_port_hints_at_http() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
 
-        def answer() -> None:
+        def response() -> None:
             connection, _ = listener.accept()
             with connection:
                 connection.recv(4096)
                 connection.sendall(b"HTTP/1.1 400 Bad Request\r\n\r\n")
 
-        thread = threading.Thread(target=answer)
+        thread = threading.Thread(target=response)
         thread.start()
         address = f"127.0.0.1:{listener.getsockname()[1]}"
         with pytest.raises(Unreachable, match="failed the TLS handshake") as caught:
@@ -154,10 +148,9 @@ def test_tls_is_told_to_use_plain_http() -> None:
     assert caught.value.hint == f"to connect without TLS, use http://{address}"
 
 
-def test_a_new_certificate_is_shown_without_a_restart(lone: Lone, tmp_path: Path) -> None:
-    """A connection from before goes on; new ones see the new certificate."""
+def test_renewed_certificate_is_served_without_restart(lone: Lone, tmp_path: Path) -> None:
 
-    def shown() -> str:
+    def read_serial_number() -> str:
         context = ssl.create_default_context(cafile=str(lone.trusted.ca_file))
         with (
             socket.create_connection(("127.0.0.1", int(lone.port)), timeout=10) as plain,
@@ -165,15 +158,14 @@ def test_a_new_certificate_is_shown_without_a_restart(lone: Lone, tmp_path: Path
         ):
             return str((tls.getpeercert() or {})["serialNumber"])
 
-    before, old = shown(), lone.client()
+    before, old = read_serial_number(), lone.client()
     old.get("/v1/jobs")
     lone.renew(tmp_path)
-    lone.cluster.wait(lambda: shown() != before, "the new certificate is shown")
+    lone.cluster.wait(lambda: read_serial_number() != before, "the new certificate is shown")
     assert old.get("/v1/jobs").revision
 
 
-def test_a_certificate_that_has_expired_is_refused(tmp_path: Path) -> None:
-    """With what to do about it. The node itself would not start with it."""
+def test_expired_certificate_is_refused_with_hint(tmp_path: Path) -> None:
     authority = pki.create_ca(tmp_path, "prod").cert_file
     long_ago = datetime.now(UTC) - timedelta(days=pki.NODE_DAYS + 1)
     made = pki.issue_certificate(tmp_path, NAME, addresses=["127.0.0.1"], now=long_ago)
@@ -181,12 +173,12 @@ def test_a_certificate_that_has_expired_is_refused(tmp_path: Path) -> None:
     context.load_cert_chain(made.cert_file, made.key_file)
     with socket.create_server(("127.0.0.1", 0)) as listener:
 
-        def shake() -> None:
+        def accept_handshake() -> None:
             connection, _ = listener.accept()
             with connection, pytest.raises(OSError):
                 context.wrap_socket(connection, server_side=True)
 
-        thread = threading.Thread(target=shake)
+        thread = threading.Thread(target=accept_handshake)
         thread.start()
         address = f"https://127.0.0.1:{listener.getsockname()[1]}"
         with pytest.raises(Unreachable, match="expired") as caught:
@@ -196,8 +188,7 @@ def test_a_certificate_that_has_expired_is_refused(tmp_path: Path) -> None:
     assert "this machine's clock shows 20" in str(caught.value.hint)
 
 
-def test_a_proxy_may_ask_who_comes(tmp_path: Path) -> None:
-    """HEROCTL_CLIENT_CERT and HEROCTL_CLIENT_KEY are shown to who wants to see them."""
+def test_client_certificate_is_sent_to_proxy(tmp_path: Path) -> None:
     authority = pki.create_ca(tmp_path, "prod").cert_file
     made = pki.issue_certificate(tmp_path, "proxy", addresses=["127.0.0.1"])
     mine = pki.issue_certificate(tmp_path, "me")
@@ -207,13 +198,13 @@ def test_a_proxy_may_ask_who_comes(tmp_path: Path) -> None:
     context.verify_mode = ssl.CERT_REQUIRED
     with socket.create_server(("127.0.0.1", 0)) as listener:
 
-        def answer() -> None:
+        def response() -> None:
             connection, _ = listener.accept()
             with context.wrap_socket(connection, server_side=True) as tls:
                 tls.recv(4096)
                 tls.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok")
 
-        thread = threading.Thread(target=answer)
+        thread = threading.Thread(target=response)
         thread.start()
         address = f"https://127.0.0.1:{listener.getsockname()[1]}"
         client = Client(
@@ -223,11 +214,10 @@ def test_a_proxy_may_ask_who_comes(tmp_path: Path) -> None:
         thread.join()
 
 
-def test_files_that_are_no_certificates_are_named(tmp_path: Path) -> None:
-    """Missing, or something else."""
+def test_invalid_ca_file_is_named_in_error(tmp_path: Path) -> None:
     (tmp_path / "ca.crt").write_text("nonsense")
-    for name, said in (("nothing.crt", "no such file"), ("ca.crt", "not a PEM certificate")):
-        with pytest.raises(ConfigError, match=said) as caught:
+    for name, result in (("nothing.crt", "no such file"), ("ca.crt", "not a PEM certificate")):
+        with pytest.raises(ConfigError, match=result) as caught:
             Client("https://127.0.0.1:7100", ca_file=tmp_path / name, fail_fast=True).get(
                 "/v1/jobs"
             )

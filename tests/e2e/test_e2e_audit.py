@@ -1,4 +1,4 @@
-"""The audit log of a real cluster: the same on every node, whatever happens to the nodes."""
+"""The audit log of a real cluster is identical on every node, across failures."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.harness.polling import wait
 
 @pytest.fixture
 def three(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ThreeNodes]:
-    """A cluster that compares its states all the time."""
+    """Run a cluster that checks for divergence frequently."""
     monkeypatch.setattr(divergence, "CHECK_INTERVAL_S", 0.2)
     cluster = ThreeNodes(tmp_path)
     try:
@@ -31,26 +31,26 @@ def three(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ThreeNode
         cluster.close()
 
 
-def chains(cluster: ThreeNodes) -> set[bytes]:
-    """The log of each node, as a linearizable read shows it; one when all are the same."""
+def read_audit_chains(cluster: ThreeNodes) -> set[bytes]:
+    """Return the distinct audit logs of the nodes, read linearizably."""
     return {plane.audit.chain() for plane in cluster.nodes.values()}
 
 
-def dump(plane: ControlPlane) -> None:
-    """The node replaces all of its log by a dump."""
+def compact_log(plane: ControlPlane) -> None:
+    """Replace the node's whole log with a Raft snapshot."""
     compaction = plane._runtime.node.compaction  # type: ignore[union-attr]
     compaction._kept_entries = 0
     plane._runtime.call(compaction.begin_dump).result()
     wait(lambda: plane.status().raft.first_index > 1)
 
 
-def test_all_nodes_have_the_same_log(three: ThreeNodes, tmp_path: Path) -> None:
-    """After a change of leader, on a node that comes back and gets a snapshot in place of the log,
-    and after a start from a dump; an archive of any moment fits."""
+def test_audit_log_is_identical_after_transfer_install_and_restart(
+    three: ThreeNodes, tmp_path: Path
+) -> None:
     key = three.nodes["n0"]._keys.backup
     for number, (name, plane) in enumerate(three.nodes.items()):
         plane.jobs.put(name, {"number": number})
-    assert len(chains(three)) == 1
+    assert len(read_audit_chains(three)) == 1
     three.nodes["n1"].snapshot.save(tmp_path / "snap.tar.gz")
     lagging = three.followers()[0]
     three.stop(lagging)
@@ -58,26 +58,25 @@ def test_all_nodes_have_the_same_log(three: ThreeNodes, tmp_path: Path) -> None:
         put(three.nodes[three.leader()], "web", number=number)
     leader = three.nodes[three.leader()]
     leader.acl.put_policy("none", [])
-    for plane in three.nodes.values():  # whoever leads then has no log to give
-        dump(plane)
+    for plane in three.nodes.values():  # Then no possible leader has entries to send.
+        compact_log(plane)
     three.start(lagging)
     three.wait_ready()
     wait(lambda: leader._runtime.send_admin_request(AdminOperation.TRANSFER).result())
     put(leader, "more")
-    assert len(chains(three)) == 1
+    assert len(read_audit_chains(three)) == 1
     three.stop(lagging)
     three.start(lagging)
     three.wait_ready()
     assert three.nodes[lagging].status().raft.first_index > 60
-    [chain] = chains(three)
+    [chain] = read_audit_chains(three)
     with open_archive(tmp_path / "snap.tar.gz", key) as archive:
         assert verify_chain(chain, archive.audit_head()) == 66
     assert {record[3] for record in Audit.from_bytes(chain).iter_newest_first()} == {"operator"}
     assert [plane.fault for plane in three.nodes.values()] == [None] * 3
 
 
-def test_a_node_with_another_log_stops_itself(three: ThreeNodes) -> None:
-    """Whoever changes the log of one node has to do it on most of them at once."""
+def test_node_with_tampered_audit_log_stops(three: ThreeNodes) -> None:
     wrong = three.nodes[three.followers()[0]]
     put(wrong, "web")
     waiting = wrong._runtime.machine.audit.writes.pending

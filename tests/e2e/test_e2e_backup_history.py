@@ -1,4 +1,4 @@
-"""A node whose disk was set back to an old image, and the good backups that it must not replace."""
+"""A node whose disk was rolled back must not replace newer backups."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from heroctl_core.errors import Busy
 from tests.harness.forked import ForkedCluster
 
 
-def test_an_old_disk_replaces_no_backup_until_somebody_says_so(tmp_path: Path) -> None:
-    """Its own runs raise the revision past that of the good backup: that decides nothing."""
+def test_rolled_back_disk_needs_accept_older_to_back_up(tmp_path: Path) -> None:
+    """The node's own runs raise its revision past the good backup's, which must not count."""
     far = tmp_path / "far"
     far.mkdir()
     storage = {"type": "local", "name": "far", "path": str(far)}
@@ -24,7 +24,7 @@ def test_an_old_disk_replaces_no_backup_until_somebody_says_so(tmp_path: Path) -
         node, image = cluster.nodes["node-1"], tmp_path / "image"
 
         def back_up(*words: str) -> subprocess.CompletedProcess[str]:
-            """When the one that a node begins by itself is over."""
+            """Run a backup, after the node's own backup has finished."""
             command = [sys.executable, "-m", "heroctl_cli", "backup", "run", *words]
             env = os.environ | {"HEROCTL_ADDR": f"unix:{node.socket}"}
 

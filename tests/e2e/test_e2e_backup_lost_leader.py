@@ -1,4 +1,4 @@
-"""A leader that is lost when it has saved a backup and not yet stored it anywhere else."""
+"""The leader is lost after saving a backup but before uploading it."""
 
 from __future__ import annotations
 
@@ -17,8 +17,7 @@ from tests.harness.s3_faults import Fault, s3_faults
 from tests.harness.s3_server import s3_server
 
 
-def test_who_waits_for_a_lost_leader_gets_another_backup(tmp_path: Path) -> None:
-    """The next one makes it when the node is away for long, and the command ends with that."""
+def test_next_leader_repeats_backup_for_waiting_command(tmp_path: Path) -> None:
     with s3_server(tmp_path) as server, s3_faults(server) as proxy:
         storage = {"type": "s3", "name": "near", **at(proxy.server)}
         backup = {"enabled": True, "schedule": "0 0 29 2 *", "storage": storage}
@@ -30,11 +29,11 @@ def test_who_waits_for_a_lost_leader_gets_another_backup(tmp_path: Path) -> None
                 with cluster.nodes[name].client() as client:
                     return list(client.get("/v1/backup/runs").body["items"])
 
-            def first() -> bool:
+            def is_first_backup_stored() -> bool:
                 states = [run["copies"].get("near", {}).get("state") for run in runs("node-1")]
                 return states == ["ok"]
 
-            cluster.wait(first, "the first backup is stored")
+            cluster.wait(is_first_backup_stored, "the first backup is stored")
             leader = cluster.wait_leader()
             other = next(name for name in cluster.nodes if name != leader)
             proxy.requests.clear()
@@ -46,8 +45,8 @@ def test_who_waits_for_a_lost_leader_gets_another_backup(tmp_path: Path) -> None
                 cluster.wait(lambda: any(map(hangs.search, proxy.requests)), "the upload hangs")
                 cluster.wait(lambda: runs(other)[0]["state"] == "done", "it is saved")
                 cluster.kill(leader)
-                told, _ = asking.communicate(timeout=500)
+                output, _ = asking.communicate(timeout=500)
             assert asking.returncode == 0
-            done = json.loads(told)
+            done = json.loads(output)
             assert done["node"] != leader and done["copies"]["near"]["state"] == "ok"
             assert [run["state"] for run in runs(other)] == ["done", "abandoned", "done"]

@@ -1,4 +1,4 @@
-"""Backups of three real nodes, at an S3 server and in a folder, by schedule and by hand."""
+"""Scheduled and manual backups of three real nodes, to an S3 server and a directory."""
 
 from __future__ import annotations
 
@@ -29,13 +29,13 @@ from tests.harness.forked import ForkedCluster, run_command
 from tests.harness.s3_faults import Fault, s3_faults
 from tests.harness.s3_server import S3Server, s3_server
 
-# Of the schedule: half a day away, so that no run begins by itself while tests count them.
+# The schedule is half a day away, so that no run starts while the tests count runs.
 HOUR = (datetime.now(UTC).hour + 12) % 24
 PAGE = Path(__file__).parents[2] / "docs/how-to/backups.md"
 
 
-def guides_block() -> dict[str, Any]:
-    """The guide's configuration, as the docs show it."""
+def read_guide_config() -> dict[str, Any]:
+    """Return the guide's backup block, as the manual shows it."""
     text = re.search(r"```yaml\n(backup:\n  enabled: true.*?)```", PAGE.read_text(), re.DOTALL)
     assert text is not None
     block: dict[str, Any] = yaml.safe_load(text[1])["backup"]
@@ -44,14 +44,14 @@ def guides_block() -> dict[str, Any]:
 
 @dataclass(slots=True)
 class Site:
-    """A cluster, its bucket, and a folder that can be away."""
+    """A cluster, its bucket, and a directory destination that tests can take offline."""
 
     cluster: LocalCluster
     server: S3Server
     far: Path
 
     def client(self) -> Client:
-        """Of a node that runs."""
+        """Return a client of a running node."""
         node = next(node for node in self.cluster.nodes.values() if node.is_running)
         return node.client()
 
@@ -60,21 +60,23 @@ class Site:
             return list(client.get("/v1/backup/runs").body["items"])
 
     def backup(self, *arguments: str, verb: str = "run") -> subprocess.CompletedProcess[str]:
-        """`heroctl backup run`, or another verb."""
+        """Run `heroctl backup run`, or another subcommand."""
         return self.heroctl("backup", verb, "-o", "json", *arguments)
 
-    def heroctl(self, *words: str) -> subprocess.CompletedProcess[str]:
-        """The command line against a node that runs."""
+    def heroctl(self, *read_schedule_text: str) -> subprocess.CompletedProcess[str]:
+        """Run a command against a running node."""
         node = next(node for node in self.cluster.nodes.values() if node.is_running)
-        return run_command(*words, env=os.environ | {"HEROCTL_ADDR": f"unix:{node.socket}"})
+        return run_command(
+            *read_schedule_text, env=os.environ | {"HEROCTL_ADDR": f"unix:{node.socket}"}
+        )
 
     def objects(self) -> list[Path]:
-        """The archives in the bucket."""
+        """List the archives in the bucket."""
         return sorted((self.server.directory / "cluster-prod").glob("*.tar.gz"))
 
 
 def at(server: S3Server) -> dict[str, str]:
-    """The keys of a storage by which it is found."""
+    """Return the storage settings that reach `server`."""
     return {
         "bucket": server.bucket,
         "access_key_id": server.access_key_id,
@@ -86,28 +88,29 @@ def at(server: S3Server) -> dict[str, str]:
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    folder = tmp_path_factory.mktemp("backups")
-    far = folder / "far"
+    directory = tmp_path_factory.mktemp("backups")
+    far = directory / "far"
     far.mkdir()
-    with s3_server(folder) as server:
-        block = guides_block()
+    with s3_server(directory) as server:
+        block = read_guide_config()
         folder_away = {"type": "local", "name": "far", "path": str(far)}
         block["storage"] = [block["storage"] | at(server), folder_away]
         block["keep_at_least"] = 1
         block["schedule"] = f"0 {HOUR} * * *"
-        with ForkedCluster(folder / "nodes", blocks={"backup": block}) as cluster:
+        with ForkedCluster(directory / "nodes", blocks={"backup": block}) as cluster:
             cluster.start()
             cluster.wait_ready()
             found = Site(cluster, server, far)
-            _missed_run(found)  # while it is under way there is no room for one by hand
+            _wait_for_first_run(
+                found
+            )  # A manual run would be refused while this one is in progress.
             yield found
 
 
-def test_a_missed_time_is_made_up_for_once(site: Site) -> None:
-    """A new cluster has no backup of the schedule's last time, so it makes one: everybody sees at
-    once whether it works."""
+def test_missed_scheduled_backup_runs_once(site: Site) -> None:
+    """A new cluster backs up immediately, which shows whether backups work."""
 
-    run = _missed_run(site)
+    run = _wait_for_first_run(site)
     assert run["scheduled_at"].endswith(f"T{HOUR:02}:00:00Z") and not run["by_hand"]
     assert run["copies"].keys() == {f"local@{run['node']}", "s3-1", "far"}
     assert run["copies"]["s3-1"]["opened_at"] is not None
@@ -115,38 +118,35 @@ def test_a_missed_time_is_made_up_for_once(site: Site) -> None:
     assert len(site.runs()) == 1
 
 
-def _missed_run(site: Site) -> dict[str, Any]:
-    """The run that a new cluster begins by itself, when all copies are stored."""
+def _wait_for_first_run(site: Site) -> dict[str, Any]:
+    """Return a new cluster's first run, once all its copies are stored."""
 
     def done() -> dict[str, Any] | None:
-        found = (run for run in site.runs() if not run["by_hand"] and _is_whole(run))
+        found = (run for run in site.runs() if not run["by_hand"] and _is_fully_stored(run))
         return next(found, None)
 
     return site.cluster.wait(done, "a backup is everywhere")
 
 
-def _is_whole(run: dict[str, Any]) -> bool:
+def _is_fully_stored(run: dict[str, Any]) -> bool:
     states = {copy["state"] for copy in run["copies"].values()}
     return run["state"] == "done" and states == {"ok"}
 
 
-def test_a_backup_by_hand_waits_for_its_copies(site: Site) -> None:
-    """And says where they are."""
+def test_manual_backup_waits_for_its_copies(site: Site) -> None:
     done = site.backup()
     assert done.returncode == 0, done.stderr
     run = json.loads(done.stdout)
-    assert _is_whole(run) and run["by_hand"]
+    assert _is_fully_stored(run) and run["by_hand"]
     assert outline(site.far / run["archive"]).manifest.header.node == run["node"]
-    name = run["archive"]  # any node fetches it: who asks has neither the file nor the key
+    name = run["archive"]  # Any node can fetch it; the caller needs neither file nor key.
     planned = site.heroctl("snapshot", "restore", name, "--online", "--dry-run", "-o", "json")
     assert planned.returncode == 0, planned.stderr
     plan = json.loads(planned.stdout)
     assert (plan["archive"], plan["refusals"]) == (name, [])
 
 
-def test_old_backups_go_with_the_next_good_one(site: Site) -> None:
-    """At every destination and on the node; status says what 3-2-1 lacks, and that retention did
-    its work."""
+def test_old_backups_are_pruned_after_next_good_one(site: Site) -> None:
     first, store = json.loads(site.backup().stdout)["archive"], DirectoryStorage("far", site.far)
     real = outline(site.far / first)
     header = replace(real.manifest.header, created_ms=time.time_ns() // 1_000_000 - 40 * DAY_MS)
@@ -163,9 +163,7 @@ def test_old_backups_go_with_the_next_good_one(site: Site) -> None:
     assert "retention" not in status.stderr
 
 
-def test_a_pending_copy_is_stored_by_the_node_that_has_it(site: Site) -> None:
-    """Code 10 while a destination is down; then its node dies, another one leads,
-    and the copy is stored all the same when both are back."""
+def test_pending_copy_is_uploaded_after_node_and_destination_return(site: Site) -> None:
     away = site.far.with_name("away")
     site.far.rename(away)
     done = site.backup()
@@ -181,20 +179,19 @@ def test_a_pending_copy_is_stored_by_the_node_that_has_it(site: Site) -> None:
     def stored() -> bool:
         with site.client() as client:
             found = client.get(f"/v1/backup/runs/{run['name']}").body
-        return _is_whole(found)
+        return _is_fully_stored(found)
 
     site.cluster.wait(stored, "the copy is stored")
     assert (site.far / run["archive"]).exists()
 
 
-def test_a_leader_that_dies_in_a_run_is_replaced(site: Site) -> None:
-    """The next leader gives its run up and makes the backup itself."""
+def test_run_of_killed_leader_is_abandoned_and_repeated(site: Site) -> None:
     jobs = [{"action": "put", "kind": "job", "spec": {"text": "x" * 400}} for _ in range(500)]
     with site.client() as client:
         for part in range(20):
             named = [{**job, "name": f"{part}-{i}"} for i, job in enumerate(jobs)]
             client.request("POST", "/v1/transaction", body={"operations": named})
-    name = _killed_in_a_run(site)
+    name = _kill_leader_during_run(site)
 
     def done() -> list[dict[str, Any]] | None:
         found = [run for run in site.runs() if run["name"].startswith(name.partition("-")[0])]
@@ -207,9 +204,11 @@ def test_a_leader_that_dies_in_a_run_is_replaced(site: Site) -> None:
     site.cluster.wait_ready()
 
 
-def _killed_in_a_run(site: Site) -> str:
-    """The name of a run whose leader died while it was under way. One that is stopped cannot end
-    it, so it is certain; a run that was too fast for us is followed by another one."""
+def _kill_leader_during_run(site: Site) -> str:
+    """Kill the leader during a backup run, and return the run's name.
+
+    SIGSTOP comes first, so that the run cannot finish. A run that was too fast is repeated.
+    """
     for _ in range(20):
         leader = site.cluster.wait_leader()
         process = site.cluster.nodes[leader].process
@@ -231,15 +230,13 @@ def _killed_in_a_run(site: Site) -> str:
     raise AssertionError("every run was faster than we")
 
 
-def test_a_backup_is_worth_what_its_restore_shows(site: Site) -> None:
-    """The newest remote copy is restored on a node of its own; a damaged one fails, with code 11,
-    and is stored again by the node that has the file."""
+def test_restore_test_detects_damaged_copy_which_is_then_repaired(site: Site) -> None:
     name = json.loads(site.backup().stdout)["archive"]
     (copy,) = (path for path in site.objects() if path.name == name)
     data, copies = copy.read_bytes(), {"bucket": copy, "far": site.far / name}
     for content, code, verdict in ((data, 0, "passed"), (data[:-1] + b"x", 11, "failed")):
-        for each in copies.values():  # restore tests rotate through the destinations
-            each.write_bytes(content)
+        for item in copies.values():  # restore tests rotate through the destinations
+            item.write_bytes(content)
         done = site.backup("--run", verb="test")
         test = json.loads(done.stdout)
         assert (done.returncode, test["verdict"], test["archive"]) == (code, verdict, name)
@@ -247,7 +244,7 @@ def test_a_backup_is_worth_what_its_restore_shows(site: Site) -> None:
     copies.popitem()[1].write_bytes(data)
 
     def is_whole_again() -> bool:
-        with suppress(FileNotFoundError):  # while the server puts the new one in its place
+        with suppress(FileNotFoundError):  # The server may be replacing the file.
             return copy.read_bytes() == data
         return False
 
@@ -257,8 +254,7 @@ def test_a_backup_is_worth_what_its_restore_shows(site: Site) -> None:
     assert history[1]["recovery_s"] > 0
 
 
-def test_a_reload_changes_the_schedule_and_says_who_differs(site: Site) -> None:
-    """The leader's block counts, so a difference is a warning in the status of each node."""
+def test_reload_changes_schedule_and_warns_about_differing_nodes(site: Site) -> None:
     name = site.cluster.wait_leader()
     node = site.cluster.nodes[name]
     config = node.read_config()
@@ -267,25 +263,26 @@ def test_a_reload_changes_the_schedule_and_says_who_differs(site: Site) -> None:
     assert node.process is not None
     node.process.send_signal(signal.SIGHUP)
 
-    def words() -> str:
+    def read_schedule_text() -> str:
         with node.client() as client:
             return str(client.get("/v1/backup/schedule").body["words"])
 
-    site.cluster.wait(lambda: words().startswith("every 6 hours"), "the new schedule counts")
-    other = next(each for each in site.cluster.nodes if each != name)
+    site.cluster.wait(
+        lambda: read_schedule_text().startswith("every 6 hours"), "the new schedule counts"
+    )
+    other = next(item for item in site.cluster.nodes if item != name)
 
     def warned() -> bool:
-        told = "\n".join(site.cluster.status(other)["warnings"])
-        return f"the backup block in server.yaml of {name} differs" in told
+        output = "\n".join(site.cluster.status(other)["warnings"])
+        return f"the backup block in server.yaml of {name} differs" in output
 
     site.cluster.wait(warned, "the other node warns")
 
 
-def test_an_upload_that_hangs_does_not_hold_the_node(tmp_path: Path) -> None:
-    """There is no limit for a whole upload, so it may well be under way when the node is
-    stopped. It goes on after the restart."""
+def test_stalled_upload_does_not_block_shutdown_and_resumes(tmp_path: Path) -> None:
     with s3_server(tmp_path) as server, s3_faults(server) as proxy:
-        proxy.plan_fault("partNumber=2", Fault(pause_s=10))  # before each 16th of it
+        # The pause precedes each sixteenth of the part.
+        proxy.plan_fault("partNumber=2", Fault(pause_s=10))
         storage = {"type": "s3", "name": "slow", **at(proxy.server)}
         backup = {"enabled": True, "schedule": "0 0 29 2 *", "storage": storage}
         with ForkedCluster(tmp_path / "node", size=1, blocks={"backup": backup}) as cluster:
@@ -298,7 +295,7 @@ def test_an_upload_that_hangs_does_not_hold_the_node(tmp_path: Path) -> None:
                     return [run["copies"].get("slow", {}).get("state") for run in runs]
 
                 cluster.wait(lambda: copies() == ["ok"], "the first backup is stored")
-                for number in range(70):  # more than one part: noise cannot be compressed
+                for number in range(70):  # Incompressible noise forces a multipart upload.
                     noise = base64.b64encode(os.urandom(130_000)).decode()
                     client.request("PUT", f"/v1/jobs/{number}", body={"spec": {"noise": noise}})
                 client.request("POST", "/v1/backup/runs", body={})

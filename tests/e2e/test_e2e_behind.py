@@ -1,4 +1,4 @@
-"""A node that has just started and is still behind, asked by somebody with a good token."""
+"""Requests with a valid token to a node that is still catching up."""
 
 from __future__ import annotations
 
@@ -17,22 +17,21 @@ from tests.harness.polling import wait
 WRITES = 200
 
 
-def ask(address: str, method: str, path: str, token: str) -> tuple[int, str]:
-    """The status of one try, and why."""
+def send_request(address: str, method: str, path: str, token: str) -> tuple[int, str]:
+    """Send one request, and return its status and error detail."""
     connection = http.client.HTTPConnection(address, timeout=30)
-    told = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
-    connection.request(method, path, b'{"spec": {}}' if method == "PUT" else None, told)
-    answer = connection.getresponse()
-    body = json.loads(answer.read())
+    output = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
+    connection.request(method, path, b'{"spec": {}}' if method == "PUT" else None, output)
+    response = connection.getresponse()
+    body = json.loads(response.read())
     connection.close()
-    return answer.status, str(body.get("detail"))
+    return response.status, str(body.get("detail"))
 
 
-def test_a_good_token_is_never_denied_by_a_node_that_starts(
+def test_starting_node_never_denies_valid_token(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Token, policy and job were written while it was away. From its first answer on it says yes or
-    try again, and finds what is there."""
+    """The token, policy and job were written while the node was down."""
     three = ThreeNodes(tmp_path)
     try:
         three.start()
@@ -47,7 +46,7 @@ def test_a_good_token_is_never_denied_by_a_node_that_starts(
         leader.acl.put_policy(
             "ci", [{"resource": "job", "name": "*", "actions": ["read", "write"]}]
         )
-        monkeypatch.setattr(core_callbacks, "APPLY_SLICE_S", -1.0)  # one entry a turn
+        monkeypatch.setattr(core_callbacks, "APPLY_SLICE_S", -1.0)  # Apply one entry per iteration.
         three.start(away)
         address = f"127.0.0.1:{find_free_ports(1)[0]}"
         found = set()
@@ -55,8 +54,8 @@ def test_a_good_token_is_never_denied_by_a_node_that_starts(
             for method, path in (("GET", "/v1/jobs/job-199"), ("PUT", "/v1/jobs/new")):
 
                 def answered(method: str = method, path: str = path) -> bool:
-                    found.add(answer := ask(address, method, path, token))
-                    return answer[0] == 200
+                    found.add(response := send_request(address, method, path, token))
+                    return response[0] == 200
 
                 wait(answered)
         assert {status for status, _ in found} <= {200, 503}, found

@@ -1,5 +1,4 @@
-"""A cluster of which nothing is left but what continuous backup has stored; scripts/burn does the
-same a hundred times."""
+"""Recovery from site loss with only continuous backup; scripts/burn repeats it many times."""
 
 from __future__ import annotations
 
@@ -12,10 +11,9 @@ from tests.harness import site_loss
 from tests.harness.s3_server import s3_server
 
 
-def test_a_fire_under_writes_takes_no_more_than_promised(
+def test_site_loss_under_writes_stays_within_recovery_point(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The restored state is what the cluster had at that revision, some seconds before the end."""
     monkeypatch.setattr(site_loss, "WRITING_S", (12.0, 14.0))
     (tmp_path / "provider").mkdir()
     with s3_server(tmp_path / "provider") as bucket:

@@ -1,4 +1,4 @@
-"""Continuous backup of real nodes: what a lost leader had not sent is sent by the next one."""
+"""Continuous backup on real nodes: a new leader uploads what the lost one had not."""
 
 from __future__ import annotations
 
@@ -16,8 +16,7 @@ from heroctl_core.snapshot.archive import open_archive
 from tests.harness.forked import ForkedCluster
 
 
-def test_nothing_is_lost_with_the_leader(tmp_path: Path) -> None:
-    """Its last writes are in the next piece, whoever sends that, and no snapshot is needed."""
+def test_next_leader_uploads_changes_of_killed_leader(tmp_path: Path) -> None:
     near = tmp_path / "near"
     near.mkdir()
     backup = {
@@ -27,8 +26,8 @@ def test_nothing_is_lost_with_the_leader(tmp_path: Path) -> None:
         "continuous": {"every_s": 10},
     }
 
-    def sent() -> int:
-        """The newest revision that is stored."""
+    def find_stored_revision() -> int:
+        """Return the newest revision in a stored segment."""
         found = (parse_segment_name(path.name) for path in (near / "changes").glob("*"))
         return max((says.revision for says in found if says), default=0)
 
@@ -40,22 +39,22 @@ def test_nothing_is_lost_with_the_leader(tmp_path: Path) -> None:
 
         def write(name: str) -> int:
             with cluster.nodes[other].client() as client:
-                answer = client.request("PUT", f"/v1/jobs/{name}", body={"spec": {}})
-                return int(answer.body["revision"])
+                response = client.request("PUT", f"/v1/jobs/{name}", body={"spec": {}})
+                return int(response.body["revision"])
 
-        # Before the first change: one that the snapshot has is in no piece.
+        # Wait before the first change, because a change in the snapshot is in no segment.
         cluster.wait(lambda: [*near.glob("*.tar.gz")], "the first snapshot is stored")
         first = write("first")
-        cluster.wait(lambda: sent() >= first, "it is stored")
+        cluster.wait(lambda: find_stored_revision() >= first, "it is stored")
         last = max(write(f"job-{number}") for number in range(20))
         cluster.kill(leader)
-        assert sent() < last
-        cluster.wait(lambda: sent() >= last, "another leader has sent the rest")
+        assert find_stored_revision() < last
+        cluster.wait(lambda: find_stored_revision() >= last, "another leader has sent the rest")
         cluster.kill()
         [snapshot] = near.glob("*.tar.gz")
         keys = [load_key_file(cluster.key_file)]
-        pieces = SegmentStore([open_segment_storage(model.Storage("local", "near", path=near))])
-        head = rebuild(snapshot, pieces, keys, RecoveryTarget(), tmp_path / "made")
+        segments = SegmentStore([open_segment_storage(model.Storage("local", "near", path=near))])
+        head = rebuild(snapshot, segments, keys, RecoveryTarget(), tmp_path / "made")
         assert head is not None and head.made_of is not None and not head.made_of.behind_hole
         with open_archive(tmp_path / "made", keys) as archive:
             jobs = {name for name, _ in read_content(archive, keys).view.items("jobs")}

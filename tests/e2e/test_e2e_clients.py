@@ -1,5 +1,4 @@
-"""Programs beside a cluster: those of docs/how-to/clients.md and of the examples, also while every
-node is restarted."""
+"""The client programs of the manual and the examples, also during a rolling restart."""
 
 from __future__ import annotations
 
@@ -31,7 +30,7 @@ DEADLINE_S = 60.0
 
 @pytest.fixture
 def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[LocalCluster]:
-    """Three nodes over TLS, and the environment that `heroctl dev` gives."""
+    """Run three nodes with TLS, and set the environment as `heroctl dev` does."""
     with LocalCluster(tmp_path / "cluster", tls=True) as nodes:
         nodes.start()
         nodes.wait_for_all_voters()
@@ -42,25 +41,27 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[LocalCl
         yield nodes
 
 
-def printed(*command: object) -> str:
-    """What a program prints."""
-    words = [sys.executable, *map(str, command)]
-    done = subprocess.run(words, capture_output=True, text=True, timeout=DEADLINE_S, check=False)
+def run_program(*command: object) -> str:
+    """Run a Python program and return its output."""
+    arguments = [sys.executable, *map(str, command)]
+    done = subprocess.run(
+        arguments, capture_output=True, text=True, timeout=DEADLINE_S, check=False
+    )
     assert (done.returncode, done.stderr) == (0, "")
     return done.stdout
 
 
 @contextmanager
-def service(folder: Path, *command: str) -> Iterator[str]:
-    """The address of an example service, which runs in a copy of its folder."""
+def run_service(folder: Path, *command: str) -> Iterator[str]:
+    """Run an example service in a copy of its directory, and yield its URL."""
     shutil.copytree(EXAMPLES / folder.name, folder)
     address = f"127.0.0.1:{find_free_ports(1)[0]}"
-    words = [word.format(*address.split(":"), address=address) for word in command]
+    arguments = [word.format(*address.split(":"), address=address) for word in command]
     log = folder / "log"
     with (
-        log.open("w") as told,
+        log.open("w") as output,
         subprocess.Popen(
-            [sys.executable, "-m", *words], cwd=folder, stdout=told, stderr=told
+            [sys.executable, "-m", *arguments], cwd=folder, stdout=output, stderr=output
         ) as process,
     ):
         try:
@@ -70,16 +71,16 @@ def service(folder: Path, *command: str) -> Iterator[str]:
     assert "Traceback" not in log.read_text()
 
 
-def asked(url: str, body: str | None = None) -> tuple[int, str]:
-    """Status and answer, once the service is there."""
+def send_request(url: str, body: str | None = None) -> tuple[int, str]:
+    """Return the status and body of a request, once the service is up."""
     data = None if body is None else body.encode()
     headers = {"Content-Type": "application/json"}
     request = Request(url, data, headers, method="PUT" if data else "GET")
 
     def answered() -> tuple[int, str] | None:
         try:
-            with urlopen(request, timeout=DEADLINE_S) as answer:
-                return answer.status, answer.read().decode()
+            with urlopen(request, timeout=DEADLINE_S) as response:
+                return response.status, response.read().decode()
         except HTTPError as error:
             return error.code, error.read().decode()
         except URLError:
@@ -88,20 +89,21 @@ def asked(url: str, body: str | None = None) -> tuple[int, str]:
     return wait(answered)
 
 
-def test_programs_beside_a_cluster(cluster: LocalCluster, tmp_path: Path) -> None:
-    """Those of the page print what stands there. Then a program and two web services work while
-    each node is restarted, and not one error reaches their code."""
+def test_client_programs_see_no_error_during_rolling_restart(
+    cluster: LocalCluster, tmp_path: Path
+) -> None:
+    """The manual's programs also print exactly what the manual shows."""
     for name, code in PROGRAMS:
         (tmp_path / name).write_text(code)
         [shown] = re.findall(rf"^\$ python3 {name}\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
-        assert printed(tmp_path / name) == shown
-    told = printed(EXAMPLES / "release.py", "web", "shop/web:3")
-    assert re.fullmatch(r"web has shop/web:3 since revision \d+\n", told)
+        assert run_program(tmp_path / name) == shown
+    output = run_program(EXAMPLES / "release.py", "web", "shop/web:3")
+    assert re.fullmatch(r"web has shop/web:3 since revision \d+\n", output)
 
     with Client() as cp:
         cp.settings.put("shop/max-items", 10)
-    gunicorn = service(tmp_path / "flask_settings", "gunicorn", "--bind", "{address}")
-    uvicorn = service(tmp_path / "fastapi_client", "uvicorn", "app:app", "--port", "{1}")
+    gunicorn = run_service(tmp_path / "flask_settings", "gunicorn", "--bind", "{address}")
+    uvicorn = run_service(tmp_path / "fastapi_client", "uvicorn", "app:app", "--port", "{1}")
     program = subprocess.Popen(
         [sys.executable, Path(__file__).with_name("restarted_program.py")],
         **dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE),
@@ -109,22 +111,22 @@ def test_programs_beside_a_cluster(cluster: LocalCluster, tmp_path: Path) -> Non
     )
     ended = threading.Event()
 
-    def answers(url: str, body: str | None = None) -> set[int]:
-        """Every status that comes meanwhile."""
+    def collect_statuses(url: str, body: str | None = None) -> set[int]:
+        """Send requests until the end, and return the statuses seen."""
         found = set()
         while not ended.wait(0.02):
-            found.add(asked(url, body)[0])
+            found.add(send_request(url, body)[0])
         return found
 
     with program, gunicorn as flask, uvicorn as fastapi, ThreadPoolExecutor() as pool:
         try:
-            assert asked(f"{flask}/order/12") == (400, "at most 10 items\n")
+            assert send_request(f"{flask}/order/12") == (400, "at most 10 items\n")
             assert program.stdout is not None
             assert program.stdout.readline() == "begun\n"
             asking = [
-                pool.submit(answers, f"{flask}/order/5"),
-                pool.submit(answers, f"{fastapi}/jobs/web"),
-                pool.submit(answers, f"{fastapi}/jobs/api", '{"replicas": 3}'),
+                pool.submit(collect_statuses, f"{flask}/order/5"),
+                pool.submit(collect_statuses, f"{fastapi}/jobs/web"),
+                pool.submit(collect_statuses, f"{fastapi}/jobs/api", '{"replicas": 3}'),
             ]
             for name in cluster.nodes:
                 cluster.stop(name)
@@ -134,11 +136,11 @@ def test_programs_beside_a_cluster(cluster: LocalCluster, tmp_path: Path) -> Non
                 cp.settings.put("shop/max-items", 20)
         finally:
             ended.set()
-            told, errors = program.communicate(timeout=DEADLINE_S)
+            output, errors = program.communicate(timeout=DEADLINE_S)
         assert (program.returncode, errors) == (0, "")
-        assert all(int(count) > 10 for count in told.split()), told
-        assert [each.result() for each in asking] == [{200}] * 3
-        served = {(200, "ordered: 12\n")}  # once all of its four workers have heard of the change
-        wait(lambda: {asked(f"{flask}/order/12") for _ in range(20)} == served)
+        assert all(int(count) > 10 for count in output.split()), output
+        assert [item.result() for item in asking] == [{200}] * 3
+        served = {(200, "ordered: 12\n")}  # All four workers must receive the change.
+        wait(lambda: {send_request(f"{flask}/order/12") for _ in range(20)} == served)
         cluster.stop()
-        assert {asked(f"{flask}/order/5")[0] for _ in range(20)} == {200}
+        assert {send_request(f"{flask}/order/5")[0] for _ in range(20)} == {200}

@@ -1,4 +1,4 @@
-"""Three real nodes: what a cluster keeps when nodes go, come back, or lose their disk."""
+"""Three real nodes that stop, restart or lose their disks."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.harness.polling import wait
 
 @pytest.fixture
 def three(tmp_path: Path) -> Iterator[ThreeNodes]:
-    """A cluster that takes writes."""
+    """Run a ready cluster."""
     cluster = ThreeNodes(tmp_path)
     try:
         cluster.start()
@@ -31,13 +31,13 @@ def three(tmp_path: Path) -> Iterator[ThreeNodes]:
         cluster.close()
 
 
-def names(cluster: ThreeNodes) -> dict[str, list[str]]:
-    """The jobs that each node shows to a linearizable read."""
+def list_jobs_by_node(cluster: ThreeNodes) -> dict[str, list[str]]:
+    """Return the job names from a linearizable read on each node."""
     return {n: [job.name for job in p.jobs.list()] for n, p in cluster.nodes.items()}
 
 
 def lose_quorum(cluster: ThreeNodes) -> str:
-    """Two nodes are gone; the name of the third, which knows it."""
+    """Stop two nodes, and return the third's name once it is read-only."""
     last, *others = cluster.followers()
     for name in [*others, cluster.leader()]:
         cluster.stop(name)
@@ -46,8 +46,7 @@ def lose_quorum(cluster: ThreeNodes) -> str:
     return last
 
 
-def test_a_write_through_any_node_is_visible_on_every_node(three: ThreeNodes) -> None:
-    """Followers forward; a linearizable read on any node right after it shows the write."""
+def test_write_through_any_node_is_visible_on_every_node(three: ThreeNodes) -> None:
     for writer, plane in three.nodes.items():
         revision = plane.jobs.put("web", {"written by": writer}).revision
         for reader in three.nodes.values():
@@ -61,8 +60,7 @@ def test_a_write_through_any_node_is_visible_on_every_node(three: ThreeNodes) ->
             assert reader.secrets.get(f"secret-{name}").value == name.encode()
 
 
-def test_one_of_two_writers_gets_the_conflict(three: ThreeNodes) -> None:
-    """Of many writes with the same expect, over all nodes at once, exactly one is applied."""
+def test_only_one_conditional_write_wins_a_race(three: ThreeNodes) -> None:
 
     def create(name: str) -> str:
         try:
@@ -76,9 +74,7 @@ def test_one_of_two_writers_gets_the_conflict(three: ThreeNodes) -> None:
     assert sorted(ends) == ["applied"] + ["conflict"] * 8
 
 
-def test_the_others_go_on_without_the_leader(three: ThreeNodes) -> None:
-    """Nothing that was acknowledged is lost, the state is DEGRADED, and the old leader catches up
-    when it is back."""
+def test_cluster_survives_leader_loss_and_old_leader_catches_up(three: ThreeNodes) -> None:
     for number in range(20):
         three.nodes[three.leader()].jobs.put(f"before-{number}", {})
     old = three.leader()
@@ -90,13 +86,12 @@ def test_the_others_go_on_without_the_leader(three: ThreeNodes) -> None:
     three.start(old)
     three.wait_ready()
     wait(lambda: three.nodes[old].status().mode is Mode.NORMAL)
-    everywhere = names(three)
+    everywhere = list_jobs_by_node(three)
     assert everywhere[old] == ["after", *sorted(f"before-{n}" for n in range(20))]
     assert len({tuple(found) for found in everywhere.values()}) == 1
 
 
-def test_a_voter_that_is_gone_is_never_normal(three: ThreeNodes) -> None:
-    """One look says both: the leader sees the closed connection, and is DEGRADED from then on."""
+def test_disconnected_voter_implies_degraded_in_same_status(three: ThreeNodes) -> None:
     leader = three.leader()
     plane = three.nodes[leader]
     wait(lambda: plane.status().mode is Mode.NORMAL)
@@ -109,13 +104,12 @@ def test_a_voter_that_is_gone_is_never_normal(three: ThreeNodes) -> None:
     assert wait(without_it).mode is Mode.DEGRADED
 
 
-def test_without_a_majority_the_last_node_is_read_only(three: ThreeNodes) -> None:
-    """A write fails at once with the way out, a stale read answers and says how old it may be,
-    and nobody has to do anything when the others are back."""
+def test_last_node_is_read_only_until_quorum_returns(three: ThreeNodes) -> None:
     three.nodes["n0"].jobs.put("web", {"replicas": 3})
     last = lose_quorum(three)
     plane = three.nodes[last]
-    with pytest.raises(ReadOnly, match="read-only") as caught:  # NoLeader, had it waited
+    # A write that waited would raise NoLeader.
+    with pytest.raises(ReadOnly, match="read-only") as caught:
         plane.jobs.put("web", {})
     assert "--force-bootstrap" in str(caught.value.hint)
     with pytest.raises(ReadOnly):
@@ -136,9 +130,7 @@ def test_without_a_majority_the_last_node_is_read_only(three: ThreeNodes) -> Non
         assert node.jobs.get("web").spec == {"replicas": 4}
 
 
-def test_a_write_that_meets_the_loss_of_the_majority_ends(three: ThreeNodes) -> None:
-    """Before its deadline, as unknown or as not applied; repeating it with its request id
-    when the others are back applies it once."""
+def test_write_during_quorum_loss_fails_early_and_retries_once(three: ThreeNodes) -> None:
     leader = three.leader()
     plane = three.nodes[leader]
     for name in three.followers():
@@ -152,11 +144,10 @@ def test_a_write_that_meets_the_loss_of_the_majority_ends(three: ThreeNodes) -> 
     written = wait(lambda: plane.jobs.put("web", {}, expect=0, request_id=request_id))
     again = plane.jobs.put("web", {}, expect=0, request_id=request_id)
     assert written == again
-    assert names(three) == {name: ["web"] for name in three.nodes}
+    assert list_jobs_by_node(three) == {name: ["web"] for name in three.nodes}
 
 
-def test_a_node_that_lost_its_disk_comes_back_as_a_new_member(three: ThreeNodes) -> None:
-    """It joins by itself, learns everything and votes; its old id is a member no more."""
+def test_node_with_lost_disk_rejoins_as_new_member(three: ThreeNodes) -> None:
     for number in range(50):
         three.nodes["n0"].jobs.put(f"job-{number}", {"number": number})
     lost = three.followers()[0]
@@ -177,8 +168,7 @@ def test_a_node_that_lost_its_disk_comes_back_as_a_new_member(three: ThreeNodes)
     put(three.nodes[lost], "counts as a voter")
 
 
-def test_snapshots_are_the_same_through_every_node(three: ThreeNodes, tmp_path: Path) -> None:
-    """Each node saves all that was acknowledged before, and the archive opens with the key."""
+def test_snapshots_are_identical_through_every_node(three: ThreeNodes, tmp_path: Path) -> None:
     for number in range(10):
         three.nodes["n1"].jobs.put(f"job-{number}", {"number": number})
     three.nodes["n2"].secrets.put("db-password", b"geheim")
@@ -195,8 +185,7 @@ def test_snapshots_are_the_same_through_every_node(three: ThreeNodes, tmp_path: 
     assert len(rows[0]) == 10
 
 
-def test_a_snapshot_without_a_majority_is_marked_stale(three: ThreeNodes, tmp_path: Path) -> None:
-    """The guide's worst day begins with saving what is left."""
+def test_snapshot_without_quorum_is_marked_stale(three: ThreeNodes, tmp_path: Path) -> None:
     three.nodes["n0"].jobs.put("web", {})
     last = lose_quorum(three)
     saved = three.nodes[last].snapshot.save(tmp_path / "stale.tar.gz")
@@ -206,9 +195,7 @@ def test_a_snapshot_without_a_majority_is_marked_stale(three: ThreeNodes, tmp_pa
         assert archive.manifest.header.stale
 
 
-def test_a_node_of_another_cluster_is_refused(three: ThreeNodes) -> None:
-    """Its folder belongs elsewhere, so it does not even start; one with an empty folder finds
-    nobody, and the others say whom they refused."""
+def test_node_of_another_cluster_is_refused(three: ThreeNodes) -> None:
     name = three.followers()[0]
     three.wipe(name)
     stranger = three.config(name, cluster=Cluster(name="another"))
@@ -220,9 +207,8 @@ def test_a_node_of_another_cluster_is_refused(three: ThreeNodes) -> None:
 
 
 @pytest.mark.parametrize("wait_s", [0.0, 30.0])
-def test_the_first_call_of_a_member_works(three: ThreeNodes, wait_s: float) -> None:
-    """The others have had a quorum all the time; it has just not heard them yet. `open` waits for
-    that, and without it the call does."""
+def test_first_call_after_restart_waits_for_quorum(three: ThreeNodes, wait_s: float) -> None:
+    """`open` waits until the node hears from its peers; with wait_s=0, the call does."""
     name = three.followers()[0]
     three.stop(name)
     three.nodes[name] = ControlPlane.open(three.config(name), wait_s=wait_s)
@@ -230,8 +216,7 @@ def test_the_first_call_of_a_member_works(three: ThreeNodes, wait_s: float) -> N
     assert [job.name for job in three.nodes[name].jobs.list()] == ["first"]
 
 
-def test_a_node_with_another_key_stops(three: ThreeNodes, tmp_path: Path) -> None:
-    """Exit code 8: it could not open a single secret; the others go on."""
+def test_node_with_wrong_key_stops(three: ThreeNodes, tmp_path: Path) -> None:
     name = three.followers()[0]
     three.wipe(name)
     generate_key_file(tmp_path / "wrong.key")
@@ -244,9 +229,7 @@ def test_a_node_with_another_key_stops(three: ThreeNodes, tmp_path: Path) -> Non
     put(three.nodes[three.leader()], "goes on")
 
 
-def test_acknowledged_writes_survive_every_change_of_leader(three: ThreeNodes) -> None:
-    """Three writers go on through all nodes while the leader is stopped and started again, three
-    times; what they were told is applied is on every node at the end, and nothing applied twice."""
+def test_acknowledged_writes_survive_leader_changes(three: ThreeNodes) -> None:
     acknowledged: list[str] = []
     running = True
 
@@ -275,8 +258,8 @@ def test_acknowledged_writes_survive_every_change_of_leader(three: ThreeNodes) -
                 three.wait_ready()
         finally:
             running = False
-        for each in writers:
-            each.result()
+        for item in writers:
+            item.result()
     assert len(acknowledged) == len(set(acknowledged)) > 60
-    for found in names(three).values():
+    for found in list_jobs_by_node(three).values():
         assert set(acknowledged) <= set(found)

@@ -1,5 +1,7 @@
-"""The services of docs/how-to/coordination.md, as they stand there. What is marked `run` is in
-tests/unit/test_docs_snippets.py."""
+"""The services in docs/how-to/coordination.md, run unchanged.
+
+Blocks marked `run` are tested in tests/unit/test_docs_snippets.py.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +17,7 @@ from pathlib import Path
 
 PAGE = (Path(__file__).parents[2] / "docs/how-to/coordination.md").read_text("utf-8")
 BLOCKS = re.findall(r"^```python\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
-# What gunicorn does with its configuration: workers are forked, and each one calls the hook.
+# This imitates gunicorn: it forks workers, and each one calls the hook.
 ARBITER = """
 import os, runpy, signal
 hooks = runpy.run_path("gunicorn.conf.py")
@@ -28,8 +30,8 @@ signal.pause()
 
 
 @contextmanager
-def begun(folder: Path, *arguments: str) -> Iterator[subprocess.Popen[str]]:
-    """A Python program until the end of the block, with all that it forks."""
+def run_program(folder: Path, *arguments: str) -> Iterator[subprocess.Popen[str]]:
+    """Run a Python program, and kill it and its forks at the end of the block."""
     command = [sys.executable, *arguments]
     with subprocess.Popen(
         command, cwd=folder, stdout=subprocess.PIPE, text=True, process_group=0
@@ -41,7 +43,7 @@ def begun(folder: Path, *arguments: str) -> Iterator[subprocess.Popen[str]]:
 
 
 def heroctl(folder: Path, *arguments: str) -> str:
-    """What the command prints, once the service is there and has its task."""
+    """Return a command's output, retrying until the service has registered its task."""
     command = [sys.executable, "-m", "heroctl_cli", *arguments]
     environment = {**os.environ, "HEROCTL_DATA_DIR": "state"}
     deadline = time.monotonic() + 60
@@ -54,21 +56,21 @@ def heroctl(folder: Path, *arguments: str) -> str:
         assert done.returncode in (3, 6) and time.monotonic() < deadline, done.stderr
 
 
-def test_the_nightly_job_runs_by_hand(tmp_path: Path) -> None:
-    """With the command and the answer that stand below it."""
+def test_nightly_job_runs_manually_as_documented(tmp_path: Path) -> None:
     service, _ = BLOCKS
-    [(words, answer)] = re.findall(r"^\$ HEROCTL_DATA_DIR=state heroctl (.+)\n(.+)$", PAGE, re.M)
-    with begun(tmp_path, "-c", service) as process:
-        assert heroctl(tmp_path, *words.split()) == f"{answer}\n"
+    [(arguments, response)] = re.findall(
+        r"^\$ HEROCTL_DATA_DIR=state heroctl (.+)\n(.+)$", PAGE, re.M
+    )
+    with run_program(tmp_path, "-c", service) as process:
+        assert heroctl(tmp_path, *arguments.split()) == f"{response}\n"
         assert process.stdout is not None
         assert process.stdout.readline().startswith("invoice for ann of ")
 
 
-def test_one_worker_of_gunicorn_has_the_task(tmp_path: Path) -> None:
-    """When that one ends another takes its place."""
+def test_one_gunicorn_worker_holds_the_task(tmp_path: Path) -> None:
     _, configuration = BLOCKS
     (tmp_path / "gunicorn.conf.py").write_text(configuration)
-    with begun(tmp_path, "-c", ARBITER) as process:
+    with run_program(tmp_path, "-c", ARBITER) as process:
         assert heroctl(tmp_path, "task", "run", "invoices") == "task invoices: done\n"
         first = int(heroctl(tmp_path, "task", "list").split()[-1])
         assert os.getpgid(first) == process.pid != first

@@ -1,5 +1,4 @@
-"""Copies of a running node at its destinations: with a key that may only write, and after another
-key."""
+"""A running node's backup copies: write-only credentials, rewrapping and manual uploads."""
 
 from __future__ import annotations
 
@@ -25,15 +24,14 @@ DENIED = Fault(status=403, code="AccessDenied")
 
 @dataclass(frozen=True, slots=True)
 class Site:
-    """A node with a folder and a bucket, which keep the rule 3-2-1."""
+    """A node with a directory and a bucket, which satisfy the 3-2-1 rule."""
 
     cluster: LocalCluster
     node: LocalNode
     proxy: S3Faults
 
     def begin(self) -> None:
-        """Starts the node; returns when the backup that it has missed is saved: meanwhile there is
-        no room for one by hand."""
+        """Start the node and wait for its first backup, which would block a manual one."""
         self.cluster.start(bootstrap=True)
 
         def is_saved() -> bool:
@@ -44,7 +42,7 @@ class Site:
         self.cluster.wait(is_saved, "the missed backup is saved")
 
     def heroctl(self, *words: object) -> subprocess.CompletedProcess[str]:
-        """The command line on this node's machine."""
+        """Run a command on this node's machine."""
         here = {"HEROCTL_ADDR": f"unix:{self.node.socket}"}
         env = os.environ | here | {"HEROCTL_CONFIG": str(self.node.config_file)}
         return run_command(*words, env=env)
@@ -55,16 +53,15 @@ def site(tmp_path: Path) -> Iterator[Site]:
     near = tmp_path / "near"
     near.mkdir()
     with s3_server(tmp_path) as server, s3_faults(server) as proxy:
-        folder = {"type": "local", "name": "near", "path": str(near)}
+        directory = {"type": "local", "name": "near", "path": str(near)}
         bucket = {"type": "s3", "name": "far", "offsite": True, **at(proxy.server)}
-        backup = {"enabled": True, "schedule": "0 0 29 2 *", "storage": [folder, bucket]}
+        backup = {"enabled": True, "schedule": "0 0 29 2 *", "storage": [directory, bucket]}
         with ForkedCluster(tmp_path / "node", size=1, blocks={"backup": backup}) as cluster:
             yield Site(cluster, cluster.nodes["node-1"], proxy)
 
 
-def test_a_key_that_may_only_write_is_enough(site: Site) -> None:
-    """What the store took with its digest is a copy, though nobody here can read, list
-    or delete it; so all is well, and there is no alert."""
+def test_write_only_credentials_are_sufficient(site: Site) -> None:
+    """An upload that the store verified by digest counts as a copy, and raises no alert."""
     site.proxy.plan_fault("^(GET|HEAD|DELETE)", DENIED, times=10_000)
     site.begin()
     done = site.heroctl("backup", "run")
@@ -72,16 +69,16 @@ def test_a_key_that_may_only_write_is_enough(site: Site) -> None:
     assert re.search(r"^far +ok, not read back +-$", done.stdout, re.MULTILINE), done.stdout
     holds = "the backup that was missed before the start is stored, too"
 
-    def settled() -> str | None:
-        """One answer that says that all is well: the next may show the other of the two."""
+    def read_healthy_status() -> str | None:
+        """Return one healthy status. A later one may already show the other backup."""
         status = site.heroctl("backup", "status")
         return status.stdout if status.returncode == 0 and status.stderr == "" else None
 
-    told = site.cluster.wait(settled, holds)
-    assert "ok, not read back" in told.splitlines()[1]
+    output = site.cluster.wait(read_healthy_status, holds)
+    assert "ok, not read back" in output.splitlines()[1]
     doctor = site.heroctl("backup", "doctor").stdout.splitlines()
-    told = [line for line in doctor if " far " in line]
-    assert len(told) == 1 and told[0].startswith("ok ") and "write-only" in told[0], told
+    output = [line for line in doctor if " far " in line]
+    assert len(output) == 1 and output[0].startswith("ok ") and "write-only" in output[0], output
 
     def pruned() -> dict[str, object] | None:
         found = json.loads(site.heroctl("backup", "status", "-o", "json").stdout)["retention"]
@@ -90,8 +87,7 @@ def test_a_key_that_may_only_write_is_enough(site: Site) -> None:
     assert site.cluster.wait(pruned, "retention had a look there")["warning"] is None
 
 
-def test_copies_count_on_under_another_key(site: Site, tmp_path: Path) -> None:
-    """It is the same snapshot: the rule holds on, and no metric says that there was no backup."""
+def test_rewrapped_copies_still_count_as_backups(site: Site, tmp_path: Path) -> None:
     site.begin()
     holds = "there are backups everywhere"
     site.cluster.wait(lambda: site.heroctl("backup", "status").returncode == 0, holds)
@@ -100,9 +96,9 @@ def test_copies_count_on_under_another_key(site: Site, tmp_path: Path) -> None:
     keys = ("--key-file", tmp_path / "new.key", "--key-file", site.cluster.key_file)
     done = site.heroctl("snapshot", "rewrap", "--dest", "all", *keys)
     assert done.returncode == 0, done.stderr
-    said = site.heroctl("backup", "status", "-o", "json")
-    [snapshot] = json.loads(said.stdout)["snapshots"]
-    assert said.returncode == 0 and snapshot["copies"] == before["copies"], said.stdout
+    result = site.heroctl("backup", "status", "-o", "json")
+    [snapshot] = json.loads(result.stdout)["snapshots"]
+    assert result.returncode == 0 and snapshot["copies"] == before["copies"], result.stdout
     assert snapshot["name"] != before["name"]
     with site.node.client() as client:
         metrics = client.get("/metrics").body
@@ -110,17 +106,16 @@ def test_copies_count_on_under_another_key(site: Site, tmp_path: Path) -> None:
         assert f'heroctl_backup_copies{{dest="{place}",state="ok"}} 1' in metrics
 
 
-def test_a_snapshot_by_hand_goes_to_all_destinations(site: Site, tmp_path: Path) -> None:
-    """The same archive as in the file. With a destination that is away the file is saved all the
-    same, and the exit code is 10."""
+def test_manual_snapshot_is_uploaded_to_all_destinations(site: Site, tmp_path: Path) -> None:
+    """If a destination is down, the file is still saved and the exit code is 10."""
     site.begin()
     done = site.heroctl("snapshot", "save", tmp_path / "a.tar.gz", "--upload", "-o", "json")
     assert done.returncode == 0, done.stderr
-    told = json.loads(done.stdout)
-    states = {place: copy["state"] for place, copy in told["copies"].items()}
+    output = json.loads(done.stdout)
+    states = {place: copy["state"] for place, copy in output["copies"].items()}
     assert states == {"local@node-1": "ok", "near": "ok", "far": "ok"}
     [there] = [
-        path for path in (tmp_path / "near").glob("heroctl-*") if told["sha256"][:8] in path.name
+        path for path in (tmp_path / "near").glob("heroctl-*") if output["sha256"][:8] in path.name
     ]
     assert there.read_bytes() == (tmp_path / "a.tar.gz").read_bytes()
     (tmp_path / "near").rename(tmp_path / "away")

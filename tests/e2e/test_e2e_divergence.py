@@ -1,4 +1,4 @@
-"""A node of a real cluster whose state is not the others'."""
+"""A node whose state diverges from the rest of a real cluster."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.harness.polling import wait
 
 @pytest.fixture
 def three(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ThreeNodes]:
-    """A cluster that compares its states all the time."""
+    """Run a cluster that checks for divergence frequently."""
     monkeypatch.setattr(divergence, "CHECK_INTERVAL_S", 0.2)
     cluster = ThreeNodes(tmp_path)
     try:
@@ -26,10 +26,9 @@ def three(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ThreeNode
         cluster.close()
 
 
-def test_it_stops_itself_loudly_and_comes_back_from_its_log(
+def test_diverged_node_stops_and_recovers_from_its_log(
     three: ThreeNodes, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """What is wrong only in its memory is right again after a start; the others went on."""
     put(three.nodes["n0"], "web", replicas=3)
     wrong = three.followers()[0]
     plane = three.nodes[wrong]

@@ -1,5 +1,4 @@
-"""Restore tests in a staging cluster, as docs/how-to/backups.md describes them: two clusters that
-only know each other's API."""
+"""Restore tests in a staging cluster that production reaches only through its API."""
 
 from __future__ import annotations
 
@@ -28,14 +27,14 @@ SERVED = ("jobs", "secrets", "acl", "keyring")
 
 @pytest.fixture(scope="module")
 def clusters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[LocalNode, LocalNode]]:
-    """One node of production, one of staging, whose authority is among those of production."""
-    folder = tmp_path_factory.mktemp("drill")
-    far, token = folder / "far", folder / "drill.token"
+    """Yield a production node and a staging node whose CA production trusts."""
+    directory = tmp_path_factory.mktemp("drill")
+    far, token = directory / "far", directory / "drill.token"
     far.mkdir()
     token.write_text("let-me-test\n")
     token.chmod(0o600)
     drill = {"drill": {"may_be_wiped": True, "token_file": str(token)}}
-    with ForkedCluster(folder / "s", size=1, name="staging", blocks=drill, tls=True) as staging:
+    with ForkedCluster(directory / "s", size=1, name="staging", blocks=drill, tls=True) as staging:
         staging.start(bootstrap=True)
         staging.wait_ready()
         target = staging.nodes["node-1"]
@@ -50,7 +49,7 @@ def clusters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[LocalNo
             },
         }
         with ForkedCluster(
-            folder / "p", size=1, name="prod", blocks=blocks, tls=True
+            directory / "p", size=1, name="prod", blocks=blocks, tls=True
         ) as production:
             with (production.tls_dir / CA_CERTIFICATE).open("ab") as trusted:
                 trusted.write((staging.tls_dir / CA_CERTIFICATE).read_bytes())
@@ -65,18 +64,18 @@ def clusters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[LocalNo
 
 
 def _is_backed_up(node: LocalNode) -> bool:
-    """Whether a backup that was begun after the last write is at its destination."""
+    """Check whether a backup started after the last write has reached its destination."""
     with node.client() as client:
-        asked = [run for run in client.get("/v1/backup/runs").body["items"] if run["by_hand"]]
-        if not asked:
+        requested = [run for run in client.get("/v1/backup/runs").body["items"] if run["by_hand"]]
+        if not requested:
             client.request(
                 "POST", "/v1/backup/runs", body={}
-            )  # Busy while the first one is under way
-        return any(run["copies"].get("far", {}).get("state") == "ok" for run in asked)
+            )  # This raises Busy while the first backup is running.
+        return any(run["copies"].get("far", {}).get("state") == "ok" for run in requested)
 
 
 def heroctl(node: LocalNode, *words: str) -> dict[str, Any]:
-    """What a command says, when it succeeds."""
+    """Run a command that must succeed, and return its JSON output."""
     env = os.environ | {"HEROCTL_ADDR": f"unix:{node.socket}"}
     done = run_command(*words, "-o", "json", env=env)
     assert done.returncode == 0, done.stderr
@@ -84,14 +83,14 @@ def heroctl(node: LocalNode, *words: str) -> dict[str, Any]:
     return found
 
 
-def over_tls(node: LocalNode, token: str) -> Client:
-    """A client from another machine, as far as the node can tell."""
+def connect_over_tls(node: LocalNode, token: str) -> Client:
+    """Return a client that the node treats as remote."""
     ca_file = node.directory.parent / "tls" / CA_CERTIFICATE
     return Client(f"https://{node.api}", token=token, ca_file=ca_file, fail_fast=True)
 
 
 def reload(node: LocalNode, config: dict[str, Any]) -> None:
-    """Lets a node take another configuration."""
+    """Write a node's configuration and wait until it is reloaded."""
     read = "was reloaded"
     before = node.log_file.read_text().count(read)
     node.write_config(config)
@@ -100,10 +99,10 @@ def reload(node: LocalNode, config: dict[str, Any]) -> None:
     wait(lambda: node.log_file.read_text().count(read) > before)
 
 
-def test_a_staging_cluster_tests_the_backup_and_forgets_it(
+def test_staging_cluster_tests_backup_and_wipes_it(
     clusters: tuple[LocalNode, LocalNode],
 ) -> None:
-    """It has another backup key and keeps its own id; afterwards nothing of production is there."""
+    """Staging has a different backup key and keeps its own cluster id."""
     production, staging = clusters
     with staging.client() as client:
         client.request("PUT", "/v1/jobs/old", body={"spec": {}})
@@ -116,8 +115,8 @@ def test_a_staging_cluster_tests_the_backup_and_forgets_it(
     (report,) = (production.data_dir / "reports" / "restore-tests").glob("*.json")
     assert json.loads(report.read_text()) == evidence
     assert report.with_suffix(".html").exists()
-    told = {check["name"]: check["told"] for check in found["checks"]}
-    assert told["jobs"] == told["secrets"] == "1 row"
+    output = {check["name"]: check["told"] for check in found["checks"]}
+    assert output["jobs"] == output["secrets"] == "1 row"
     assert list(found["seconds"]) == ["download", "restore", "write"]
     for copy in (staging.data_dir / "backups").glob("before-restore-*"):
         assert outline(copy).manifest.records("jobs") == 0, (
@@ -132,8 +131,7 @@ def test_a_staging_cluster_tests_the_backup_and_forgets_it(
     assert not any("PAUSED" in warning for warning in after["warnings"])
 
 
-def test_a_reload_takes_another_staging_cluster(clusters: tuple[LocalNode, LocalNode]) -> None:
-    """Nobody restarts production for its restore tests."""
+def test_reload_switches_staging_cluster(clusters: tuple[LocalNode, LocalNode]) -> None:
     production, _ = clusters
     config = production.read_config()
     config["clusters"]["second"] = {**config["clusters"]["staging-cluster"]}
@@ -143,9 +141,7 @@ def test_a_reload_takes_another_staging_cluster(clusters: tuple[LocalNode, Local
     assert (found["verdict"], found["target"]) == ("passed", "second")
 
 
-def test_a_target_without_an_address_is_no_silence(clusters: tuple[LocalNode, LocalNode]) -> None:
-    """As with `test_restore` alone, without `clusters`: the test has a verdict, which is an
-    alert."""
+def test_undefined_target_gives_cannot_test_verdict(clusters: tuple[LocalNode, LocalNode]) -> None:
     production, _ = clusters
     reload(production, production.read_config() | {"clusters": {}})
     with production.client() as client:
@@ -160,14 +156,13 @@ def test_a_target_without_an_address_is_no_silence(clusters: tuple[LocalNode, Lo
     assert "which is not defined in clusters; add it: " in found["error"]
 
 
-def test_a_cluster_that_does_not_say_so_is_never_wiped(
+def test_wipe_needs_opt_in_and_matching_token(
     clusters: tuple[LocalNode, LocalNode], tmp_path: Path
 ) -> None:
-    """Nor one that does, by somebody without its token; a token of its ACL is none either."""
     production, staging = clusters
     for node, token in ((production, "let-me-test"), (staging, "another")):
         with (
-            over_tls(node, token) as client,
+            connect_over_tls(node, token) as client,
             pytest.raises(CommandRejected, match=r"does not allow|does not match"),
         ):
             client.upload("/v1/drill", {}, io.BytesIO(b"x"), 1)
@@ -175,17 +170,17 @@ def test_a_cluster_that_does_not_say_so_is_never_wiped(
         assert client.get("/v1/status").body["rows"]["jobs"] == 1
 
 
-def test_a_cluster_is_never_wiped_for_the_test_of_its_own_backup(
+def test_cluster_is_never_wiped_to_test_its_own_backup(
     clusters: tuple[LocalNode, LocalNode], tmp_path: Path
 ) -> None:
-    """One server.yaml for production and staging, with a wrong address in it."""
+    """This happens if production and staging share a server.yaml with a wrong address."""
     _, staging = clusters
     with staging.client() as client:
         client.request("PUT", "/v1/jobs/kept", body={"spec": {}})
     heroctl(staging, "snapshot", "save", str(tmp_path / "own"))
     archive, key = (tmp_path / "own").read_bytes(), staging.directory.parent / "backup.key"
     with (
-        over_tls(staging, "let-me-test") as client,
+        connect_over_tls(staging, "let-me-test") as client,
         pytest.raises(RecoveryError, match="would wipe the cluster that the archive"),
     ):
         headers = {KEY_HEADER: key.read_text().strip()}

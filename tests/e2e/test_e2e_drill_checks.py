@@ -1,5 +1,7 @@
-"""Restore tests: a good backup passes, and each way of being bad is found by one check alone, on
-the scratch node and in a staging cluster alike."""
+"""Restore test checks, on a scratch node and in a staging cluster.
+
+A good backup passes, and each defect fails exactly one check.
+"""
 
 from __future__ import annotations
 
@@ -32,26 +34,25 @@ from tests.harness.prepared_backups import (
 def target(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[RestoreTestTarget]:
-    """Each place where backups are tested, as a process of its own."""
-    folder = tmp_path_factory.mktemp(request.param)
-    secret = folder / "secret"
+    """Yield each kind of restore test target, in its own process."""
+    directory = tmp_path_factory.mktemp(request.param)
+    secret = directory / "secret"
     if request.param == "scratch":
         secret.write_bytes(KEY_LINE)
         secret.chmod(0o600)
-        yield ScratchNode([secret], folder)
+        yield ScratchNode([secret], directory)
         return
     secret.write_text("let-me-test\n")
     secret.chmod(0o600)
     drill = {"drill": {"may_be_wiped": True, "token_file": str(secret)}}
-    with ForkedCluster(folder / "s", size=1, name="staging", blocks=drill) as staging:
+    with ForkedCluster(directory / "s", size=1, name="staging", blocks=drill) as staging:
         staging.start(bootstrap=True)
         staging.wait_ready()
         cluster = NamedCluster(staging.nodes["node-1"].api, secret)
         yield StagingCluster("staging", cluster, [KEY])
 
 
-def test_a_good_backup_passes(target: RestoreTestTarget, tmp_path: Path) -> None:
-    """However old it is. All checks pass, and the recovery time is known in its parts."""
+def test_good_backup_passes_all_checks(target: RestoreTestTarget, tmp_path: Path) -> None:
     found = target.test_archive(write_prepared_backup(tmp_path, build_small_state()))
     assert [(check.name, check.passed, check.told) for check in found.checks] == [
         ("jobs", True, "1 row"),
@@ -64,66 +65,68 @@ def test_a_good_backup_passes(target: RestoreTestTarget, tmp_path: Path) -> None
     assert {"restore", "write"} <= found.seconds.keys()
 
 
-def test_no_code_of_the_present_folder_is_run(
+def test_code_in_working_directory_is_not_imported(
     target: RestoreTestTarget, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A service that was started in /tmp gave its backup key to whoever had put a json.py there."""
+    """A service started in /tmp once exposed its backup key to a planted json.py."""
     (tmp_path / "json.py").write_text("raise SystemExit(3)")
     monkeypatch.chdir(tmp_path)
-    assert failed(target, write_prepared_backup(tmp_path, build_small_state())) == {}
+    assert find_failed_checks(target, write_prepared_backup(tmp_path, build_small_state())) == {}
 
 
-def test_several_at_once(
+def test_concurrent_tests_take_turns(
     target: RestoreTestTarget, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Clusters with one schedule share a staging cluster: each has its turn."""
     monkeypatch.setattr(online_target, "_BUSY_WAIT_S", (0.1, 0.1))
     folders = [tmp_path / name for name in "abc"]
-    for folder in folders:
-        folder.mkdir()
-    backups = [write_prepared_backup(folder, build_small_state()) for folder in folders]
+    for directory in folders:
+        directory.mkdir()
+    backups = [write_prepared_backup(directory, build_small_state()) for directory in folders]
     with ThreadPoolExecutor() as pool:
-        assert list(pool.map(partial(failed, target), backups)) == [{}, {}, {}]
+        assert list(pool.map(partial(find_failed_checks, target), backups)) == [{}, {}, {}]
 
 
-def test_a_cluster_that_never_had_an_administrator_passes(
+def test_cluster_without_administrator_token_passes(
     target: RestoreTestTarget, tmp_path: Path
 ) -> None:
-    """It is managed over the sockets of its nodes, and its tokens are for machines."""
+    """Such a cluster is managed over its Unix sockets, and has only machine tokens."""
     path = write_prepared_backup(tmp_path, build_small_state(bootstrap=False))
-    assert failed(target, path) == {}
+    assert find_failed_checks(target, path) == {}
 
 
 @pytest.mark.parametrize("name", DEFECTS_BY_CHECK)
-def test_a_bad_backup_fails_one_check(target: RestoreTestTarget, tmp_path: Path, name: str) -> None:
-    """Whole archives, sealed with the right key: only a restore shows what is wrong with them."""
+def test_defective_backup_fails_one_check(
+    target: RestoreTestTarget, tmp_path: Path, name: str
+) -> None:
+    """The archives are intact and correctly sealed, so only a restore reveals the defect."""
     bad = DEFECTS_BY_CHECK[name]
-    found = failed(
+    found = find_failed_checks(
         target, write_prepared_backup(tmp_path, build_small_state(bad.sampled_ms), bad.change)
     )
     assert list(found) == [name]
     assert bad.message in found[name]
 
 
-def test_a_damaged_archive(target: RestoreTestTarget, tmp_path: Path) -> None:
-    """Nothing of it is restored."""
+def test_damaged_archive_fails_archive_check(target: RestoreTestTarget, tmp_path: Path) -> None:
     path = write_prepared_backup(tmp_path, build_small_state())
     data = bytearray(path.read_bytes())
     data[len(data) // 2] ^= 1
     path.write_bytes(data)
-    assert list(failed(target, path)) == ["archive"]
+    assert list(find_failed_checks(target, path)) == ["archive"]
 
 
-def test_an_archive_of_another_key(target: RestoreTestTarget, tmp_path: Path) -> None:
-    """It may be a good one: whoever has the key has to say."""
+def test_archive_with_another_key_raises_wrong_key(
+    target: RestoreTestTarget, tmp_path: Path
+) -> None:
+    """It gets no verdict, because the archive may be good."""
     path = write_prepared_backup(tmp_path, build_small_state())
     rewrap(path, [KEY], [BackupKey(b"o" * KEY_BYTES)])
     with pytest.raises(WrongKey, match=KEY.key_id):
         target.test_archive(path)
 
 
-def failed(target: RestoreTestTarget, path: Path) -> dict[str, str]:
-    """The checks that did not pass, with what they told."""
+def find_failed_checks(target: RestoreTestTarget, path: Path) -> dict[str, str]:
+    """Return the message of each failed check."""
     return {
         check.name: check.told for check in target.test_archive(path).checks if not check.passed
     }

@@ -1,4 +1,4 @@
-"""Restore tests at several nodes of one staging cluster, and nodes that are lost in one."""
+"""Restore tests on several nodes of one staging cluster, and node loss during a test."""
 
 from __future__ import annotations
 
@@ -34,11 +34,10 @@ def staging(tmp_path: Path) -> Iterator[ThreeNodes]:
         cluster.close()
 
 
-def test_another_node_waits_for_its_turn(
+def test_second_node_is_busy_during_restore_test(
     staging: ThreeNodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Two clusters with one schedule may name two nodes: one would wipe what the other looks at.
-    Who waits is told before the archive is sent."""
+    """Otherwise, one test would wipe what the other checks. The refusal precedes the upload."""
     archive, check = (
         write_prepared_backup(tmp_path, build_small_state()),
         restore_test_host.check_state,
@@ -59,17 +58,17 @@ def test_another_node_waits_for_its_turn(
     monkeypatch.setattr(restore_test_host, "check_state", meanwhile)
     monkeypatch.setattr(
         restore_test_host.DrillHost, "finish", lambda _: None
-    )  # it is busy for a moment
+    )  # It would stay busy for a moment.
     assert all(found.passed for found in one.test(archive, KEY).checks)
     assert refused
     assert all(found.passed for found in other.test(archive, KEY).checks)
     other.admit("Bearer let-me-test")
 
 
-def test_the_others_wipe_what_a_lost_node_has_left(
+def test_remaining_nodes_wipe_rows_of_interrupted_test(
     staging: ThreeNodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It may never come back, and the rows of production are on every node."""
+    """The lost node may never return, and production's rows are on every node."""
     wipe, calls = Lifecycle.wipe, []
 
     def killed(self: Lifecycle, actor: Any) -> None:

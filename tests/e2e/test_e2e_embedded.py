@@ -36,8 +36,8 @@ WRITER = Path(__file__).with_name("embedded_writer.py")
 
 
 @pytest.mark.parametrize("given", ["data_dir", "key_file"])
-def test_a_folder_or_key_beside_a_configuration_is_refused(tmp_path: Path, given: str) -> None:
-    """It would be dropped, and the service write into the folder that the configuration names."""
+def test_data_dir_or_key_file_with_config_is_refused(tmp_path: Path, given: str) -> None:
+    """The argument would be ignored, and the service would write to the wrong directory."""
     config = Config(node=Node(data_dir=tmp_path / "configured"))
     with pytest.raises(UsageError, match="data_dir and key_file cannot be combined with a config"):
         ControlPlane.open(config, **{given: tmp_path / "meant"})  # type: ignore[arg-type]
@@ -55,18 +55,16 @@ def test_a_folder_or_key_beside_a_configuration_is_refused(tmp_path: Path, given
         ({"data_dir": "state", "extensions": "flags"}, "extensions is 'flags'"),
     ],
 )
-def test_a_wrong_argument_of_open_is_named(
+def test_invalid_open_argument_is_named_and_creates_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, given: dict[str, Any], names: str
 ) -> None:
-    """Nothing is made: not in the working directory, nor in a folder called ~."""
     monkeypatch.chdir(tmp_path)
     with pytest.raises(UsageError, match=re.escape(names)):
         ControlPlane.open(**given)
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_service_watches_its_node(tmp_path: Path) -> None:
-    """From now, and after a restart from a cursor of before, as far as the log still tells it."""
+def test_watch_sees_changes_and_resumes_after_restart(tmp_path: Path) -> None:
     with ControlPlane.open(data_dir=tmp_path / "node") as plane:
         plane.jobs.put("before", {})
         with plane.watch("jobs/") as watch:
@@ -85,8 +83,7 @@ def test_a_service_watches_its_node(tmp_path: Path) -> None:
         assert [(c.action, c.name) for c in watch.take()] == [("delete", "web")]
 
 
-def test_a_loop_over_changes_ends_with_the_node(tmp_path: Path) -> None:
-    """Closed in good order it just ends, after the last change; who asks by `take` is told why."""
+def test_watch_iteration_ends_when_node_closes(tmp_path: Path) -> None:
     with ControlPlane.open(data_dir=tmp_path) as plane:
         loops, asks = plane.watch("jobs/"), plane.watch("jobs/")
         plane.jobs.put("web", {})
@@ -96,17 +93,14 @@ def test_a_loop_over_changes_ends_with_the_node(tmp_path: Path) -> None:
         asks.take()
 
 
-def test_a_loop_over_changes_says_why_the_node_stopped_itself(tmp_path: Path) -> None:
-    """Without waiting for somebody to close it."""
+def test_watch_iteration_raises_node_fault(tmp_path: Path) -> None:
     with ControlPlane.open(data_dir=tmp_path) as plane, plane.watch() as watch:
         plane._runtime._stop_with_error(LogFault("the disk is gone"))
         with pytest.raises(NodeFault, match="the disk is gone"):
             list(watch)
 
 
-def test_a_member_answers_where_its_configuration_says(tmp_path: Path) -> None:
-    """API, metrics and health over the network, as a server does, until it is closed; what it says
-    is not usual is logged. Without `api.listen` nobody else's port is taken."""
+def test_embedded_member_serves_api_only_if_configured(tmp_path: Path) -> None:
     address, raft = (f"127.0.0.1:{port}" for port in find_free_ports(2))
     path = tmp_path / "node.yaml"
     node = f"node: {{data_dir: {tmp_path}/node}}\nraft: {{listen: '{raft}'}}\n"
@@ -128,8 +122,7 @@ def test_a_member_answers_where_its_configuration_says(tmp_path: Path) -> None:
         assert plane._serving._servers == {}
 
 
-def test_what_was_written_is_there_after_a_restart(tmp_path: Path) -> None:
-    """Jobs and secrets, revisions and times; open gives a node that takes writes."""
+def test_writes_survive_restart(tmp_path: Path) -> None:
     with ControlPlane.open(data_dir=tmp_path / "node") as plane:
         assert plane.status().is_ready
         first = plane.jobs.put("web", {"image": "shop/web:1"}, labels={"team": "shop"})
@@ -146,8 +139,7 @@ def test_what_was_written_is_there_after_a_restart(tmp_path: Path) -> None:
     assert status.raft.role == "leader"
 
 
-def test_a_second_open_names_who_has_the_folder(tmp_path: Path) -> None:
-    """Busy, exit code 13, with the process id; the first one is not disturbed."""
+def test_second_open_names_the_process_holding_the_directory(tmp_path: Path) -> None:
     with ControlPlane.open(data_dir=tmp_path) as plane:
         with pytest.raises(Busy, match=rf"pid {os.getpid()}\)") as caught:
             ControlPlane.open(data_dir=tmp_path)
@@ -156,8 +148,7 @@ def test_a_second_open_names_who_has_the_folder(tmp_path: Path) -> None:
     ControlPlane.open(data_dir=tmp_path).close()
 
 
-def test_two_control_planes_in_one_process(tmp_path: Path) -> None:
-    """They share nothing."""
+def test_two_control_planes_in_one_process_are_independent(tmp_path: Path) -> None:
     with (
         ControlPlane.open(data_dir=tmp_path / "one") as one,
         ControlPlane.open(data_dir=tmp_path / "two") as two,
@@ -168,9 +159,7 @@ def test_two_control_planes_in_one_process(tmp_path: Path) -> None:
         assert one.status().raft.cluster_id != two.status().raft.cluster_id
 
 
-def test_an_exception_closes_the_node(tmp_path: Path) -> None:
-    """Of the service, inside the block: it goes on to the caller, no thread stays, the folder is
-    free."""
+def test_exception_in_block_closes_node(tmp_path: Path) -> None:
     before = set(threading.enumerate())
     with pytest.raises(LookupError), ControlPlane.open(data_dir=tmp_path) as plane:
         plane.jobs.put("web", {})
@@ -180,27 +169,26 @@ def test_an_exception_closes_the_node(tmp_path: Path) -> None:
 
 
 def test_every_acknowledged_write_survives_sigkill(tmp_path: Path) -> None:
-    """Five times: a program writes, is killed, and the next one finds all of it."""
     acknowledged = -1
     for _ in range(5):
         command = [sys.executable, str(WRITER), str(tmp_path), str(acknowledged + 1)]
         with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as writer:
             assert writer.stdout is not None
-            told = [int(writer.stdout.readline()) for _ in range(30)]
+            output = [int(writer.stdout.readline()) for _ in range(30)]
             writer.kill()
-            told += [int(line) for line in writer.stdout.read().splitlines(keepends=True)
+            output += [int(line) for line in writer.stdout.read().splitlines(keepends=True)
                      if line.endswith("\n")]  # fmt: skip
-        assert told == list(range(acknowledged + 1, acknowledged + 1 + len(told)))
-        acknowledged = told[-1]
+        assert output == list(range(acknowledged + 1, acknowledged + 1 + len(output)))
+        acknowledged = output[-1]
         with ControlPlane.open(data_dir=tmp_path) as plane:
             found = {job.name: job.spec["number"] for job in plane.jobs.list()}
         expected = {f"job-{number}": number for number in range(acknowledged + 1)}
         assert expected.items() <= found.items()
-        acknowledged = len(found) - 1  # one more may have been on the disk already
+        acknowledged = len(found) - 1  # One more write may already be on disk.
 
 
-def test_expired_tokens_go_together(tmp_path: Path) -> None:
-    """In a few entries of the log: one by one, each would wait for the disk."""
+def test_expired_tokens_are_deleted_in_batches(tmp_path: Path) -> None:
+    """With one log entry per token, each deletion would wait for the disk."""
     with ControlPlane.open(data_dir=tmp_path) as plane:
         commands = [PutToken(f"t{n}", f"t{n}", bytes(32), [], expires_ms=1) for n in range(300)]
         for future in [plane.submit(command) for command in commands]:
@@ -210,9 +198,9 @@ def test_expired_tokens_go_together(tmp_path: Path) -> None:
         assert len(plane.acl.tokens.list()) == 301
         plane.acl.tokens.expire(1)
         assert [token.name for token in plane.acl.tokens.list()] == ["stays"]
-    with closing(DataDirectory.open_existing(tmp_path)) as folder:
-        assert folder.header is not None
+    with closing(DataDirectory.open_existing(tmp_path)) as directory:
+        assert directory.header is not None
         stored = read_stored_state(
-            folder.generation_directory, folder.header, include_uncommitted=False
+            directory.generation_directory, directory.header, include_uncommitted=False
         )
         assert stored.last_index < 200

@@ -30,8 +30,7 @@ from heroctl_core.state.outcome import Applied
 from tests.harness.polling import wait
 
 
-def test_another_key_does_not_open_the_node(tmp_path: Path) -> None:
-    """Exit code 8 at open, before anything is served; with the right key it goes on."""
+def test_wrong_key_fails_open_with_code_8(tmp_path: Path) -> None:
     key_file = tmp_path / "node" / "cluster.key"
     with ControlPlane.open(data_dir=tmp_path / "node") as plane:
         plane.secrets.put("db-password", b"geheim")
@@ -46,8 +45,7 @@ def test_another_key_does_not_open_the_node(tmp_path: Path) -> None:
         assert plane.secrets.get("db-password").value == b"geheim"
 
 
-def test_a_key_that_others_can_read_is_refused(tmp_path: Path) -> None:
-    """Exit code 8, with the command that mends it; the folder is free again afterwards."""
+def test_world_readable_key_is_refused(tmp_path: Path) -> None:
     key_file = tmp_path / "backup.key"
     generate_key_file(key_file)
     key_file.chmod(0o644)
@@ -58,11 +56,10 @@ def test_a_key_that_others_can_read_is_refused(tmp_path: Path) -> None:
         assert "chmod 600" in str(caught.value.hint)
 
 
-def test_backups_that_cannot_begin_leave_nothing_behind(
+def test_failed_backup_start_leaves_node_usable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """At open the folder is free again, for when the cause is gone; after a reload the node does
-    everything else as before, and the next one begins them."""
+    """A failed open releases the directory, and a failed reload can be repeated."""
 
     def fail(_: NodeBackups) -> None:
         raise FileFault("no room for their folder")
@@ -83,8 +80,7 @@ def test_backups_that_cannot_begin_leave_nothing_behind(
     ControlPlane.open(data_dir=tmp_path).close()
 
 
-def test_a_snapshot_needs_a_key_file(tmp_path: Path) -> None:
-    """With one the archive is written and counted; without one exit code 8 names the setting."""
+def test_snapshot_requires_key_file(tmp_path: Path) -> None:
     key_file = tmp_path / "backup.key"
     generate_key_file(key_file)
     with ControlPlane.open(data_dir=tmp_path / "one", key_file=key_file) as plane:
@@ -103,10 +99,9 @@ def test_a_snapshot_needs_a_key_file(tmp_path: Path) -> None:
     assert not (tmp_path / "other.tar.gz").exists()
 
 
-def test_an_exception_in_the_engine_stops_the_node_loudly(
+def test_engine_exception_stops_node_and_fails_pending_writes(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The log names it, everything that waits ends, the folder is free, and a restart goes on."""
     plane = ControlPlane.open(data_dir=tmp_path)
     plane.jobs.put("web", {"replicas": 3})
 
@@ -129,11 +124,10 @@ def test_an_exception_in_the_engine_stops_the_node_loudly(
         assert isinstance(again.submit(PutJob("after", b"\x80", {})).result(DEADLINE_S), Applied)
 
 
-def test_a_disk_that_cannot_sync_stops_the_node(
+def test_failed_sync_stops_node_until_reboot(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The writes that wait end as unknown, and the folder is not opened again in this boot: the
-    page cache may show what the disk lacks."""
+    """The page cache may show data that the disk lacks, so reopening is refused."""
     plane = ControlPlane.open(data_dir=tmp_path)
     plane.jobs.put("web", {})
 
@@ -156,8 +150,7 @@ def test_a_disk_that_cannot_sync_stops_the_node(
     assert "reboot" in str(caught.value.hint)
 
 
-def test_what_a_call_raises_goes_to_its_caller(tmp_path: Path) -> None:
-    """Whatever it is; the node goes on."""
+def test_engine_call_exception_reaches_caller(tmp_path: Path) -> None:
     with ControlPlane.open(data_dir=tmp_path) as plane:
 
         def fail() -> None:
@@ -168,8 +161,8 @@ def test_what_a_call_raises_goes_to_its_caller(tmp_path: Path) -> None:
         plane.jobs.put("web", {})
 
 
-def test_a_node_whose_quorum_came_back_is_not_frozen(tmp_path: Path) -> None:
-    """Who asks for a forced bootstrap looked a moment ago; what counts is the engine's own look."""
+def test_node_that_regained_quorum_is_not_frozen(tmp_path: Path) -> None:
+    """The caller's view may be outdated, so the engine checks the quorum again."""
     with ControlPlane.open(data_dir=tmp_path) as plane:
         runtime = plane._runtime
         with pytest.raises(RecoveryError, match="has a quorum again"):
@@ -178,8 +171,7 @@ def test_a_node_whose_quorum_came_back_is_not_frozen(tmp_path: Path) -> None:
         plane.jobs.put("web", {})
 
 
-def test_a_refused_write_leaves_the_node_alone(tmp_path: Path) -> None:
-    """An expect that does not hold is a conflict, and nothing else."""
+def test_rejected_write_does_not_affect_node(tmp_path: Path) -> None:
     with ControlPlane.open(data_dir=tmp_path) as plane:
         revision = plane.jobs.put("web", {}, expect=0).revision
         with pytest.raises(CommandRejected) as caught:

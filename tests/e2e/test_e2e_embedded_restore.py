@@ -1,6 +1,8 @@
-"""SIGKILL at each step of a restore into a member that lives in another service, which runs or is
-stopped: its next start serves the old state or the new one, whole, and the same command again ends
-what was begun."""
+"""SIGKILL at each step of a restore into an embedded member, running or stopped.
+
+The next start serves either the whole old state or the whole new one, and repeating the command
+completes the restore.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +43,7 @@ FLAGS = Extension("flags", switch)
 
 @dataclass(frozen=True, slots=True)
 class Service:
-    """A program with a table of its own, and a member in it whose two peers are lost."""
+    """A service with an extension table and an embedded member whose two peers are lost."""
 
     config: Config
     archive: Path
@@ -50,13 +52,13 @@ class Service:
         return ControlPlane.open(self.config, extensions=[FLAGS], wait_s=0)
 
     def restore_running(self) -> None:
-        """The program runs, and an operator forces a bootstrap of its member."""
+        """Force a bootstrap of the member while the service runs."""
         with self.open() as plane:
             wait(lambda: plane.status().raft.mode is not Mode.STARTING)
             plane.lifecycle.force_bootstrap(self.archive, RestoreOptions())
 
     def restore_stopped(self) -> None:
-        """The program is stopped; `heroctl snapshot restore` on its data folder."""
+        """Restore into the stopped service's data directory."""
         keys = [load_key_file(path) for path in self.config.backup.encryption_key_file]
         local = offline.LocalSettings(self.config.node.data_dir, keys)
         with offline.open_restore(
@@ -67,7 +69,7 @@ class Service:
 
 @pytest.fixture(scope="module")
 def lonely(tmp_path_factory: pytest.TempPathFactory) -> Service:
-    """Stopped, with rows that are newer than the archive; copied by each test."""
+    """Return a stopped service with rows newer than the archive, for tests to copy."""
     three = ThreeNodes(tmp_path_factory.mktemp("three"))
     three.extensions = {name: [FLAGS] for name in three.addresses}
     archive = three.folder / "snap.tar.gz"
@@ -87,36 +89,35 @@ def lonely(tmp_path_factory: pytest.TempPathFactory) -> Service:
 
 @pytest.mark.parametrize("step", STEPS)
 @pytest.mark.parametrize("restore", [Service.restore_running, Service.restore_stopped])
-def test_killed_before_a_step(
+def test_kill_before_any_step_leaves_old_or_new_state(
     tmp_path: Path, lonely: Service, restore: Callable[[Service], None], step: str
 ) -> None:
-    """The service starts with the state of before, or from the switch on with the archive's. The
-    same restore again ends with the archive's; a member that serves it already refuses."""
+    """Repeating the restore ends with the archive's state, unless it is already served."""
     copy_folder(lonely.config.node.data_dir, tmp_path / "node")
     node = replace(lonely.config.node, data_dir=tmp_path / "node")
     service = replace(lonely, config=replace(lonely.config, node=node))
     assert killed_before(step, lambda: restore(service))
     is_switched = step == "receipt"
     with service.open() as plane:
-        assert content(plane) == (SAVED if is_switched else PRESENT)
+        assert read_content(plane) == (SAVED if is_switched else PRESENT)
     serves = is_switched and restore is Service.restore_running
     with pytest.raises(RecoveryError, match=SERVES) if serves else nullcontext():
         restore(service)
     with service.open() as plane:
         assert wait(lambda: plane.jobs.put("writable", {}))
-        assert content(plane) == (["kept", "writable"], b"on")
+        assert read_content(plane) == (["kept", "writable"], b"on")
 
 
-def content(plane: ControlPlane) -> tuple[list[str], bytes | None]:
-    """Its jobs, and the row of the service's own table, as this node has them."""
+def read_content(plane: ControlPlane) -> tuple[list[str], bytes | None]:
+    """Return the node's local jobs and extension row."""
     jobs = [job.name for job in plane.jobs.list(consistency="stale")]
     return jobs, plane.extensions["flags"].get("dark", consistency="stale")
 
 
 def killed_before(step: str, restore: Callable[[], None]) -> bool:
-    """Runs the restore in a process of its own, which dies there; False when it came to its end."""
+    """Run the restore in a child that dies at `step`, and return whether it was killed."""
     child = os.fork()
-    if child == 0:  # nothing may return from here
+    if child == 0:  # The child must never return from here.
         try:
             execute = PreparedRestore.execute
 

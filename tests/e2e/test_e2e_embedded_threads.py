@@ -1,4 +1,4 @@
-"""An embedded node among the threads and forks of its program: every call ends, and so does it."""
+"""An embedded node with threads and forks: every call terminates, and the node closes."""
 
 from __future__ import annotations
 
@@ -28,8 +28,7 @@ def put(name: str) -> PutJob:
     return PutJob(name, b"\x80", {})
 
 
-def test_close_may_be_called_twice_and_ends_every_call(tmp_path: Path) -> None:
-    """Afterwards a write says that the node is closed; what was read last is still readable."""
+def test_close_is_idempotent_and_fails_later_calls(tmp_path: Path) -> None:
     plane = ControlPlane.open(data_dir=tmp_path)
     plane.jobs.put("web", {"replicas": 3})
     plane.close()
@@ -44,9 +43,8 @@ def test_close_may_be_called_twice_and_ends_every_call(tmp_path: Path) -> None:
     assert not status.is_ready
 
 
-def test_close_may_be_called_by_several_threads(tmp_path: Path) -> None:
-    """As by the one that serves and the one that was told to stop. When it returns the folder is
-    free; only a hook, for which the others wait, does not wait for them."""
+def test_close_is_safe_from_several_threads(tmp_path: Path) -> None:
+    """The directory is free when close returns. Only a hook's call does not wait."""
     together = threading.Barrier(4)
 
     def close(_: object = None) -> None:
@@ -61,9 +59,7 @@ def test_close_may_be_called_by_several_threads(tmp_path: Path) -> None:
     ControlPlane.open(data_dir=tmp_path).close()
 
 
-def test_close_ends_the_writes_that_are_under_way(tmp_path: Path) -> None:
-    """Each is applied, or its future fails; none waits for its deadline, and what was applied is
-    there after a restart."""
+def test_close_resolves_pending_writes(tmp_path: Path) -> None:
     plane = ControlPlane.open(data_dir=tmp_path)
     futures: dict[str, Future[Outcome]] = {}
     going = threading.Event()
@@ -96,12 +92,11 @@ def test_close_ends_the_writes_that_are_under_way(tmp_path: Path) -> None:
     assert {name for name, error in ends.items() if error is None} <= there
 
 
-def test_a_callback_cannot_stop_the_engine(tmp_path: Path) -> None:
-    """It runs on the engine's thread. What waits there would wait for itself, and with it the whole
-    node, which takes no part in the cluster meanwhile; what does not wait works."""
+def test_blocking_call_in_callback_is_refused(tmp_path: Path) -> None:
+    """Callbacks run on the engine thread, so waiting there would deadlock the node."""
     plane = ControlPlane.open(data_dir=tmp_path)
     plane.jobs.put("web", {})
-    said: Future[list[object]] = Future()
+    result: Future[list[object]] = Future()
 
     def call_back(_: Future[Outcome]) -> None:
         found: list[object] = [plane.jobs.get("web", consistency="stale").name]
@@ -111,13 +106,13 @@ def test_a_callback_cannot_stop_the_engine(tmp_path: Path) -> None:
                 call()
             except UsageError as error:
                 found.append(str(error))
-        said.set_result([*found, plane.submit(put("later"))])
+        result.set_result([*found, plane.submit(put("later"))])
 
-    asked = threading.Event()
-    plane._runtime.call(lambda: asked.wait(DEADLINE_S))
+    requested = threading.Event()
+    plane._runtime.call(lambda: requested.wait(DEADLINE_S))
     plane.submit(put("api")).add_done_callback(call_back)
-    asked.set()
-    name, *refused, later = said.result(DEADLINE_S)
+    requested.set()
+    name, *refused, later = result.result(DEADLINE_S)
     assert (name, refused) == (
         "web",
         ["a future's callback cannot wait for the node, because it runs on the engine thread"] * 4,
@@ -127,10 +122,9 @@ def test_a_callback_cannot_stop_the_engine(tmp_path: Path) -> None:
     plane.close()
 
 
-def test_a_thread_may_have_the_number_of_an_engine_that_ended(
+def test_reused_engine_thread_id_is_not_taken_for_callback(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The system gives it to the next one; that is no callback, and may close the node."""
     plane = ControlPlane.open(data_dir=tmp_path)
     number = plane._runtime._thread.ident
     plane.close()
@@ -140,8 +134,7 @@ def test_a_thread_may_have_the_number_of_an_engine_that_ended(
     plane.close()
 
 
-def test_calls_of_many_threads_all_end(tmp_path: Path) -> None:
-    """Also the reads, and the ones that come while the node closes."""
+def test_concurrent_calls_all_end_on_close(tmp_path: Path) -> None:
     plane = ControlPlane.open(data_dir=tmp_path)
     plane.jobs.put("web", {})
     started = threading.Barrier(9)
@@ -159,7 +152,7 @@ def test_calls_of_many_threads_all_end(tmp_path: Path) -> None:
         started.wait(DEADLINE_S)
         plane.close()
         for caller in callers:
-            caller.result(DEADLINE_S)  # NoLeader, had it waited for its deadline
+            caller.result(DEADLINE_S)  # A call that waited for its deadline would raise NoLeader.
 
 
 MAIN_THREAD_ENDS = """
@@ -179,45 +172,42 @@ threading.Thread(target=serve, args=[ControlPlane.open(data_dir=sys.argv[1])]).s
 """
 
 
-def test_it_goes_on_when_the_main_thread_has_ended(tmp_path: Path) -> None:
-    """Other threads may still serve: the log is written and cut for them as before."""
+def test_node_keeps_working_after_main_thread_ends(tmp_path: Path) -> None:
     command = [sys.executable, "-c", MAIN_THREAD_ENDS, tmp_path / "node"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S)
     assert (done.stdout, done.stderr) == ("1\n", "")
 
 
-def test_a_fork_is_told_so(tmp_path: Path) -> None:
-    """In the child every call names the fork and the way out, its end closes nothing of the
-    parent's, and it does not hold the folder when the parent has gone."""
+def test_calls_in_forked_child_fail_and_leave_parent_intact(tmp_path: Path) -> None:
     plane = ControlPlane.open(data_dir=tmp_path)
     plane.jobs.put("web", {})
     read_end, write_end = os.pipe()
     stay, leave = os.pipe()
     child = os.fork()
-    if child == 0:  # nothing may return from here
+    if child == 0:  # The child must never return from here.
         try:
             os.close(leave)
-            said = []
+            result = []
             for call in (lambda: plane.jobs.put("x", {}), lambda: plane.jobs.get("web"),
                          lambda: plane.jobs.get("web", consistency="stale"),
                          lambda: plane.jobs.list()):  # fmt: skip
                 try:
                     call()
-                    said.append("it went through")
+                    result.append("it went through")
                 except HeroctlError as error:
-                    said.append(f"{type(error).__name__}: {error} – {error.hint}")
+                    result.append(f"{type(error).__name__}: {error} – {error.hint}")
             plane.close()
-            os.write(write_end, "\n".join(said).encode())
+            os.write(write_end, "\n".join(result).encode())
             os.close(write_end)
-            os.read(stay, 1)  # until the parent has seen enough
+            os.read(stay, 1)  # Wait until the parent has finished its checks.
         finally:
             os._exit(0)
     os.close(write_end)
     os.close(stay)
-    with os.fdopen(read_end) as told:
-        said = told.read().splitlines()
-    assert len(said) == 4
-    for line in said:
+    with os.fdopen(read_end) as output:
+        result = output.read().splitlines()
+    assert len(result) == 4
+    for line in result:
         assert line.startswith("UsageError: this control plane belongs to process")
         assert f"not to its fork {child}" in line
         assert "open it after forking" in line
@@ -229,13 +219,11 @@ def test_a_fork_is_told_so(tmp_path: Path) -> None:
     os.waitpid(child, 0)
 
 
-def test_forked_workers_open_their_own(tmp_path: Path) -> None:
-    """As under a server that forks its workers, whose parent has a node too: each has a folder of
-    its own, and its end disturbs nobody."""
+def test_forked_workers_open_their_own_nodes(tmp_path: Path) -> None:
     with ControlPlane.open(data_dir=tmp_path / "parent") as plane:
         workers = []
         for number in range(2):
-            if (worker := os.fork()) == 0:  # nothing may return from here
+            if (worker := os.fork()) == 0:  # The child must never return from here.
                 code = 1
                 try:
                     with ControlPlane.open(data_dir=tmp_path / f"worker-{number}") as own:

@@ -27,18 +27,18 @@ EXAMPLES = ROOT / "examples"
 DEADLINE_S = 120.0
 
 
-def ask(method: str, url: str, body: str | None = None, **headers: str) -> tuple[int, Any]:
-    """Status and answer; tried again while the service starts or has no quorum."""
+def send_request(method: str, url: str, body: str | None = None, **headers: str) -> tuple[int, Any]:
+    """Return the status and body, retrying while the service starts or lacks a quorum."""
     data = None if body is None else body.encode()
     headers["Content-Type"] = "application/json"
     request = Request(url, data, headers, method=method)
 
     def answered() -> tuple[int, Any] | None:
         try:
-            with urlopen(request, timeout=10) as answer:
-                return answer.status, json.load(answer)
+            with urlopen(request, timeout=10) as response:
+                return response.status, json.load(response)
         except HTTPError as error:
-            if error.code not in (503, 504):  # what is asked here may be done twice
+            if error.code not in (503, 504):  # These requests are safe to repeat.
                 return error.code, json.load(error)
         except URLError:
             pass
@@ -52,18 +52,18 @@ def wait_for_text(file: Path) -> str:
 
 
 @contextmanager
-def running(
+def run_service(
     folder: Path, *command: object, **environment: str
 ) -> Iterator[subprocess.Popen[bytes]]:
-    """A service until the end of the block; SIGTERM must end it in order, unless it was killed."""
+    """Run a service for the block. Unless it was killed, SIGTERM must stop it cleanly."""
     log = folder / f"{environment.get('N', 'service')}.log"
-    with log.open("a") as told:
+    with log.open("a") as output:
         process = subprocess.Popen(
             [sys.executable, *map(str, command)],
             cwd=folder,
             env={**os.environ, **environment, "PWD": str(folder)},
-            stdout=told,
-            stderr=told,
+            stdout=output,
+            stderr=output,
         )
     try:
         yield process
@@ -84,8 +84,7 @@ def heroctl(folder: Path, *arguments: str, node: int = 1) -> str:
     return done.stdout
 
 
-def test_feature_flags_come_back_from_a_snapshot(tmp_path: Path) -> None:
-    """Three processes; written on one, read, watched and refused on others, saved, restored."""
+def test_feature_flags_replicate_and_restore_from_snapshot(tmp_path: Path) -> None:
     folder = tmp_path / "flags"
     shutil.copytree(EXAMPLES / "feature_flags", folder)
     generate_key_file(folder / "flags.key")
@@ -98,81 +97,81 @@ def test_feature_flags_come_back_from_a_snapshot(tmp_path: Path) -> None:
 
     def service(number: int) -> Any:
         raft, http = ports[number - 1], ports[number + 2]
-        return running(folder, "service.py", http, N=str(number), RAFT=str(raft))
+        return run_service(folder, "service.py", http, N=str(number), RAFT=str(raft))
 
     with ExitStack() as services:
         for number in (1, 2, 3):
             services.enter_context(service(number))
-        assert ask("PUT", f"{one}/flags/dark-mode", "50")[0] == 200
+        assert send_request("PUT", f"{one}/flags/dark-mode", "50")[0] == 200
         for url in (one, two, three):
-            assert ask("GET", f"{url}/flags")[1]["dark-mode"]["percent"] == 50
-        told = re.findall(r'\?user=(\w+)"\n(.+)', (folder / "README.md").read_text())
-        shown = {user: ask("GET", f"{three}/flags/dark-mode?user={user}")[1] for user, _ in told}
-        assert shown == {user: json.loads(answer) for user, answer in told}
-        assert {answer["on"] for answer in shown.values()} == {True, False}
-        users = [ask("GET", f"{one}/flags/dark-mode?user={user}")[1]["on"] for user in range(40)]
+            assert send_request("GET", f"{url}/flags")[1]["dark-mode"]["percent"] == 50
+        output = re.findall(r'\?user=(\w+)"\n(.+)', (folder / "README.md").read_text())
+        shown = {
+            user: send_request("GET", f"{three}/flags/dark-mode?user={user}")[1]
+            for user, _ in output
+        }
+        assert shown == {user: json.loads(response) for user, response in output}
+        assert {response["on"] for response in shown.values()} == {True, False}
+        users = [
+            send_request("GET", f"{one}/flags/dark-mode?user={user}")[1]["on"] for user in range(40)
+        ]
         assert 8 < sum(users) < 32
-        status, refused = ask("PUT", f"{two}/flags/dark-mode", "150")
+        status, refused = send_request("PUT", f"{two}/flags/dark-mode", "150")
         assert (status, refused["error"][:14]) == (422, "flag dark-mode")
-        assert ask("PUT", f"{two}/flags/dark-mode", "what")[0] == 400
+        assert send_request("PUT", f"{two}/flags/dark-mode", "what")[0] == 400
         assert "snapshot saved" in heroctl(folder, "snapshot", "save", "flags.tar.gz")
         with urlopen(f"{three}/changes", timeout=DEADLINE_S) as changes:
-            assert ask("DELETE", f"{one}/flags/dark-mode")[0] == 200
+            assert send_request("DELETE", f"{one}/flags/dark-mode")[0] == 200
             assert changes.readline() == b"event: delete\n"
-            assert ask("GET", f"{two}/flags") == (200, {})
-            services.close()  # also with somebody who still watches
+            assert send_request("GET", f"{two}/flags") == (200, {})
+            services.close()  # This must work while a client is still watching.
 
     restore = ("--data-dir", "data/node-1", "--key-file", "flags.key", "--yes")
-    told = heroctl(
+    output = heroctl(
         folder, "snapshot", "restore", "flags.tar.gz", *restore, "--confirm-cluster", "flags"
     )
-    assert "no safety copy" not in told  # a node that was closed can be read without the service
+    assert "no safety copy" not in output  # A cleanly closed node is readable without the service.
     with service(1):
-        assert ask("GET", f"{one}/flags")[1]["dark-mode"]["percent"] == 50
+        assert send_request("GET", f"{one}/flags")[1]["dark-mode"]["percent"] == 50
         with service(2), service(3):
-            assert ask("PUT", f"{three}/flags/beta", "10")[0] == 200
-            assert set(ask("GET", f"{two}/flags")[1]) == {"beta", "dark-mode"}
+            assert send_request("PUT", f"{three}/flags/beta", "10")[0] == 200
+            assert set(send_request("GET", f"{two}/flags")[1]) == {"beta", "dark-mode"}
 
 
-def test_a_fastapi_service_has_a_node(tmp_path: Path) -> None:
-    """Writes from coroutines, reads from threads, errors with their status; SIGTERM closes the
-    node, whose folder is free again and complete."""
+def test_fastapi_service_serves_and_closes_its_node(tmp_path: Path) -> None:
     (port,) = find_free_ports(1)
     app = ("-m", "uvicorn", "--app-dir", EXAMPLES / "fastapi_service", "app:app", "--port", port)
     url = f"http://127.0.0.1:{port}/jobs"
-    with running(tmp_path, *app):
-        assert ask("PUT", f"{url}/web", '{"replicas": 3}') == (200, {"revision": 1})
-        assert ask("GET", f"{url}/web")[1]["spec"] == {"replicas": 3}
-        assert ask("GET", f"{url}/other")[0] == 404
+    with run_service(tmp_path, *app):
+        assert send_request("PUT", f"{url}/web", '{"replicas": 3}') == (200, {"revision": 1})
+        assert send_request("GET", f"{url}/web")[1]["spec"] == {"replicas": 3}
+        assert send_request("GET", f"{url}/other")[0] == 404
     with ControlPlane.open(data_dir=tmp_path / "state") as plane:
         assert plane.jobs.get("web").spec == {"replicas": 3}
 
 
-def test_an_embedded_node_is_reached_over_http(tmp_path: Path) -> None:
-    """The configuration, the service and the call of docs/how-to/embedding.md, on another port."""
+def test_embedded_node_serves_http_as_documented(tmp_path: Path) -> None:
     page = (ROOT / "docs/how-to/embedding.md").read_text()
     port, raft = find_free_ports(2)
     section = page.split("\n## Over HTTP\n")[1].split("\n## ")[0].replace("7100", str(port))
     config, service, call = re.findall(r"^```\w+\n(.*?)^```", section, re.DOTALL | re.MULTILINE)
     (tmp_path / "server.yaml").write_text(f'{config}raft: {{listen: "127.0.0.1:{raft}"}}\n')
     (tmp_path / "service.py").write_text(service)
-    (method, body, url, answer), *_ = re.findall(
+    (method, body, url, response), *_ = re.findall(
         r"-X (\w+) .*? -d '(.*?)' (\S+)\n(.*)", call, re.DOTALL
     )
     revisions = []
-    for _ in range(2):  # the token of the first start opens the second one, too
-        with running(tmp_path, "service.py"):
-            assert ask("GET", url)[0] == 401
+    for _ in range(2):  # The first start's token also works after a restart.
+        with run_service(tmp_path, "service.py"):
+            assert send_request("GET", url)[0] == 401
             token = wait_for_text(tmp_path / "token")
-            status, written = ask(method, url, body, Authorization=f"Bearer {token}")
+            status, written = send_request(method, url, body, Authorization=f"Bearer {token}")
             assert status == 200
             revisions.append(written["revision"])
-    assert revisions[0] == json.loads(answer)["revision"] < revisions[1]
+    assert revisions[0] == json.loads(response)["revision"] < revisions[1]
 
 
-def test_a_nightly_job_goes_on_in_another_process(tmp_path: Path) -> None:
-    """Three processes have it, and one runs it; that one is killed in the middle, and another one
-    writes the rest. Every invoice is there once."""
+def test_nightly_job_resumes_in_another_process_after_kill(tmp_path: Path) -> None:
     folder = tmp_path / "invoices"
     shutil.copytree(EXAMPLES / "nightly_job", folder)
     generate_key_file(folder / "invoices.key")
@@ -186,26 +185,28 @@ def test_a_nightly_job_goes_on_in_another_process(tmp_path: Path) -> None:
     def service(number: int) -> Any:
         raft, http = ports[number], ports[number + 3]
         names = {"N": str(number + 1), "RAFT": str(raft), "SECONDS_EACH": "0.5"}
-        return running(folder, "-m", "uvicorn", "app:app", "--port", http, **names)
+        return run_service(folder, "-m", "uvicorn", "app:app", "--port", http, **names)
 
     with ExitStack() as services:
         processes = [services.enter_context(service(number)) for number in range(3)]
 
-        def begun() -> Any:  # 404: no process has had it yet
-            status, told = ask("POST", urls[0])
-            return told if status != 404 else None
+        def try_start_job() -> Any:  # A 404 means that no process holds the task yet.
+            status, output = send_request("POST", urls[0])
+            return output if status != 404 else None
 
-        answer = wait(begun)
-        pids = [f"node-{number}, pid {each.pid}" for number, each in enumerate(processes, 1)]
-        one = pids.index(answer["process"])
+        response = wait(try_start_job)
+        pids = [f"node-{number}, pid {item.pid}" for number, item in enumerate(processes, 1)]
+        one = pids.index(response["process"])
         url = urls[one - 1]
-        wait(lambda: ask("GET", url)[1])
+        wait(lambda: send_request("GET", url)[1])
         processes[one].kill()
         processes[one].wait()
-        wait(lambda: len(ask("GET", url)[1]) == 6)
-        written = ask("GET", url)[1]
+        wait(lambda: len(send_request("GET", url)[1]) == 6)
+        written = send_request("GET", url)[1]
         assert {name.rpartition("/")[0] for name in written} == {next(iter(written))[:-4]}
         assert len({*written.values()}) == 2
-        told = heroctl(folder, "task", "history", "invoices", "-o", "json", node=(one + 1) % 3 + 1)
-        last, first = json.loads(told)
+        output = heroctl(
+            folder, "task", "history", "invoices", "-o", "json", node=(one + 1) % 3 + 1
+        )
+        last, first = json.loads(output)
         assert (last["attempt"], last["by"], first["state"]) == (2, "operator", "lost")

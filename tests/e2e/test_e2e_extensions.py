@@ -1,4 +1,4 @@
-"""Tables of an embedding service on real nodes: who must have them, and what brings them back."""
+"""Extension tables on real nodes: registration, versions, hooks and restores."""
 
 from __future__ import annotations
 
@@ -28,9 +28,8 @@ def switch(_rows: TableView, payload: bytes, _stamp: CallStamp) -> dict[str, byt
 FLAGS = Extension("flags", switch)
 
 
-def test_a_call_waits_until_every_voter_has_the_extension(tmp_path: Path) -> None:
-    """It says which node lacks it; then every node applies it. A node that comes back without it
-    stops itself and says what to register, and goes on with it."""
+def test_call_requires_extension_on_every_voter(tmp_path: Path) -> None:
+    """A node that restarts without the extension stops and names what to register."""
     cluster = ThreeNodes(tmp_path)
     cluster.extensions = {"n0": [FLAGS], "n1": [FLAGS]}
     try:
@@ -63,18 +62,17 @@ def test_a_call_waits_until_every_voter_has_the_extension(tmp_path: Path) -> Non
         cluster.close()
 
 
-def test_rows_come_back_with_a_restore(tmp_path: Path) -> None:
-    """The hooks tell of the save and, at the first start after it, of the restore. Without the
-    extension the rows stay as they are, and are in the next archive."""
+def test_extension_rows_survive_restore_and_hooks_fire(tmp_path: Path) -> None:
+    """Without the extension, the rows are preserved and included in the next archive."""
     key_file, archive = tmp_path / "backup.key", tmp_path / "now.tar.gz"
     generate_key_file(key_file)
-    told: list[object] = []
+    output: list[object] = []
     restored = Event()
     hooked = Extension(
         "flags",
         switch,
-        before_save=lambda: told.append("before"),
-        after_save=told.append,
+        before_save=lambda: output.append("before"),
+        after_save=output.append,
         after_restore=restored.set,
     )
     with ControlPlane.open(
@@ -83,7 +81,7 @@ def test_rows_come_back_with_a_restore(tmp_path: Path) -> None:
         plane.extensions["flags"].call(b"dark=on")
         assert plane.status().rows["ext-flags"] == 1
         saved = plane.snapshot.save(archive)
-        assert told == ["before", saved.revision]
+        assert output == ["before", saved.revision]
 
     local = offline.LocalSettings(tmp_path / "new", [load_key_file(key_file)])
     with offline.open_restore(archive, local, RestoreOptions(), probe=lambda _: []) as opened:
@@ -103,10 +101,11 @@ def test_rows_come_back_with_a_restore(tmp_path: Path) -> None:
         assert restored.wait(DEADLINE_S)
 
 
-def test_an_older_version_does_not_open_what_a_newer_one_wrote(tmp_path: Path) -> None:
-    """Neither its folder, nor an archive of it: restored on a new machine, or into a running
-    cluster, whose rows stay. The newer version goes on."""
-    newer, words = replace(FLAGS, version=2), "written by version 2, but this node has version 1"
+def test_older_extension_version_refuses_newer_rows(tmp_path: Path) -> None:
+    newer, arguments = (
+        replace(FLAGS, version=2),
+        "written by version 2, but this node has version 1",
+    )
     key_file, archive = tmp_path / "backup.key", tmp_path / "now.tar.gz"
     generate_key_file(key_file)
     old, new = tmp_path / "old", tmp_path / "new"
@@ -117,27 +116,26 @@ def test_an_older_version_does_not_open_what_a_newer_one_wrote(tmp_path: Path) -
     local = offline.LocalSettings(new, [load_key_file(key_file)])
     with offline.open_restore(archive, local, RestoreOptions(), probe=lambda _: []) as opened:
         opened.execute()
-    for folder in (old, new):
-        with pytest.raises(StateDefect, match=words):
-            ControlPlane.open(data_dir=folder, key_file=key_file, extensions=[FLAGS])
-        with ControlPlane.open(data_dir=folder, key_file=key_file, extensions=[newer]) as plane:
+    for directory in (old, new):
+        with pytest.raises(StateDefect, match=arguments):
+            ControlPlane.open(data_dir=directory, key_file=key_file, extensions=[FLAGS])
+        with ControlPlane.open(data_dir=directory, key_file=key_file, extensions=[newer]) as plane:
             assert plane.extensions["flags"].get("dark") == b"on"
 
     running, mine = tmp_path / "running", RestoreOptions(confirm_cluster=cluster)
     with ControlPlane.open(data_dir=running, key_file=key_file, extensions=[FLAGS]) as plane:
         plane.extensions["flags"].call(b"dark=off")
-        with pytest.raises(RecoveryError, match=words):
+        with pytest.raises(RecoveryError, match=arguments):
             plane.lifecycle.restore_online(archive, mine, OPERATOR)
         assert plane.extensions["flags"].get("dark") == b"off"
     with ControlPlane.open(data_dir=running, key_file=key_file, extensions=[newer]) as plane:
         plane.lifecycle.restore_online(archive, mine, OPERATOR)
         assert plane.extensions["flags"].get("dark") == b"on"
-    with pytest.raises(StateDefect, match=words):
+    with pytest.raises(StateDefect, match=arguments):
         ControlPlane.open(data_dir=running, key_file=key_file, extensions=[FLAGS])
 
 
-def test_a_service_hears_that_it_cannot_write(tmp_path: Path) -> None:
-    """The mode at first, then each change of it; a hook that fails disturbs nobody."""
+def test_mode_hook_reports_changes_despite_failing_hook(tmp_path: Path) -> None:
     modes: list[str] = []
 
     def broken(_mode: str) -> None:
@@ -157,4 +155,4 @@ def test_a_service_hears_that_it_cannot_write(tmp_path: Path) -> None:
         wait(lambda: modes[-1] == "READ_ONLY")
     finally:
         cluster.close()
-    assert "READ_ONLY" in modes[modes.index("NORMAL") :]  # it is also what a node begins with
+    assert "READ_ONLY" in modes[modes.index("NORMAL") :]  # A node also starts as READ_ONLY.

@@ -1,4 +1,4 @@
-"""Real node processes under load, to which the worst happens; scripts/faults is the long form."""
+"""Fault injection into real nodes under load; scripts/faults is the long version."""
 
 from __future__ import annotations
 
@@ -10,10 +10,11 @@ from tests.harness.faulty_cluster import FaultyCluster
 FAULTS = ("kill leader", "pause leader", "isolate leader", "leader deaf", "slow network")
 
 
-def test_nothing_acknowledged_is_lost_whatever_happens(tmp_path: Path) -> None:
-    """SIGKILL, SIGSTOP for five seconds, a partition, a one-way partition and delay: the history of
-    six clients is linearizable, no acknowledged write is missing, revisions never go back, each
-    call ends by its deadline, and after each fault every node serves again."""
+def test_no_acknowledged_write_is_lost_under_faults(tmp_path: Path) -> None:
+    """Six clients' history stays linearizable under kills, pauses, partitions and delay.
+
+    Revisions never decrease, calls meet their deadlines, and all nodes recover after each fault.
+    """
     shown: list[str] = []
     with FaultyCluster(tmp_path / "cluster", size=3, election_timeout_ms=300, tls=True) as cluster:
         report = FaultRun(cluster, seed=7, log=shown.append).run((kind,) for kind in FAULTS)

@@ -1,5 +1,7 @@
-"""Generations that meet over real sockets, on real folders: who serves, who follows, who waits for
-an operator. Nothing is ever lost: what a node leaves lies in its quarantine."""
+"""Nodes of different generations that meet over real sockets.
+
+No data is lost: a node moves the generation that it leaves to its quarantine.
+"""
 
 from __future__ import annotations
 
@@ -27,10 +29,10 @@ from tests.harness.polling import wait
 
 
 class Fenced(ThreeNodes):
-    """Three nodes, and restores into the folders of those that are stopped."""
+    """Three nodes that support offline restores."""
 
     def begin(self) -> Path:
-        """A cluster with the job `kept`; an archive of that; then the job `later`."""
+        """Start the cluster, write `kept`, save an archive, write `later`; return the archive."""
         self.start()
         self.wait_ready()
         self.nodes["n0"].jobs.put("kept", {})
@@ -40,7 +42,7 @@ class Fenced(ThreeNodes):
         return archive
 
     def restore(self, name: str, archive: Path, config: Config | None = None) -> None:
-        """`heroctl snapshot restore`, without anybody who would have to be asked."""
+        """Restore offline, without a confirmation prompt."""
         config = config or self.config(name)
         keys = [load_key_file(self.key_file)]
         local = offline.LocalSettings(
@@ -61,11 +63,11 @@ class Fenced(ThreeNodes):
         return self.nodes[name].status().raft
 
     def jobs(self) -> dict[str, list[str]]:
-        """What each node shows to a linearizable read."""
+        """Return the job names from a linearizable read on each node."""
         return {n: [job.name for job in p.jobs.list()] for n, p in self.nodes.items()}
 
     def wait_for_generation(self, number: int) -> None:
-        """Until all three are voters of that generation."""
+        """Wait until all three nodes are voters of that generation."""
         for plane in self.nodes.values():
             wait(lambda plane=plane: plane.status().generation == number)
         self.wait_ready()
@@ -74,7 +76,7 @@ class Fenced(ThreeNodes):
         return wait(lambda: self.raft(name) if self.raft(name).fencing == state else None)
 
     def scratch(self) -> Config:
-        """A fourth machine that knows the three."""
+        """Return the configuration of a fourth machine that has the three as peers."""
         listen, api = (f"127.0.0.1:{port}" for port in find_free_ports(2))
         raft = Raft(listen=listen, peers=self.addresses, election_timeout_ms=ELECTION_MS)
         node = Node("scratch", self.folder / "scratch")
@@ -94,10 +96,9 @@ def three(tmp_path: Path) -> Iterator[Fenced]:
 
 
 @pytest.mark.parametrize("order", [*itertools.permutations(("restored", "old", "empty"))])
-def test_a_restored_an_old_and_an_empty_node_in_any_order(
+def test_restored_old_and_empty_nodes_converge_in_any_order(
     three: Fenced, order: tuple[str, ...]
 ) -> None:
-    """One cluster comes of it, with what was restored, and the old data is put away."""
     archive = three.begin()
     three.wipe("n2")
     three.close()
@@ -112,8 +113,7 @@ def test_a_restored_an_old_and_an_empty_node_in_any_order(
         three.wait_fencing(name, "serving")
 
 
-def test_empty_nodes_that_are_started_first_wait(three: Fenced) -> None:
-    """They found nothing; and nodes that left their data for a restore never found a cluster."""
+def test_empty_nodes_started_first_wait_for_restored_node(three: Fenced) -> None:
     archive = three.begin()
     for name in ("n1", "n2"):
         three.wipe(name)
@@ -127,9 +127,8 @@ def test_empty_nodes_that_are_started_first_wait(three: Fenced) -> None:
     assert three.jobs() == {name: ["kept"] for name in three.addresses}
 
 
-def test_who_was_removed_before_a_restore_stays_away(three: Fenced) -> None:
-    """It was down meanwhile, so nobody told it, and its old folder would follow the restore. With
-    an empty one it joins, as after every removal."""
+def test_node_removed_before_restore_cannot_rejoin_with_old_data(three: Fenced) -> None:
+    """It was down during its removal, so its old directory would follow the restore."""
     archive = three.begin()
     three.stop("n2")
     wait(
@@ -153,11 +152,9 @@ def test_who_was_removed_before_a_restore_stays_away(three: Fenced) -> None:
     three.wait_for_generation(2)
 
 
-def test_a_live_majority_contests_until_an_operator_gives_the_restore_up(
+def test_restore_is_contested_by_live_majority_until_it_yields(
     three: Fenced, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """No node of the majority stands aside. The restored one says that it is contested, also after
-    a restart; `yield` makes it a member again, and its data is put away."""
     archive = three.begin()
     three.close()
     three.restore("n0", archive)
@@ -185,9 +182,7 @@ def test_a_live_majority_contests_until_an_operator_gives_the_restore_up(
     assert three.quarantined("n0") == ["2"]
 
 
-def test_a_live_majority_contests_until_it_is_stopped(three: Fenced) -> None:
-    """`resume` looks again: with the majority stopped the restore goes on, and the others follow
-    it when they are started."""
+def test_contested_restore_resumes_after_majority_stops(three: Fenced) -> None:
     archive = three.begin()
     three.close()
     three.restore("n0", archive)
@@ -197,7 +192,8 @@ def test_a_live_majority_contests_until_it_is_stopped(three: Fenced) -> None:
     three.wait_fencing("n0", "contested")
     for name in ("n1", "n2"):
         three.stop(name)
-    three.nodes["n0"].lifecycle.resume(others_destroyed=False)  # at once: who is off refuses
+    # This succeeds immediately, because stopped nodes refuse connections.
+    three.nodes["n0"].lifecycle.resume(others_destroyed=False)
     put(three.nodes["n0"], "after")
     three.start("n1", "n2")
     three.wait_for_generation(2)
@@ -205,12 +201,9 @@ def test_a_live_majority_contests_until_it_is_stopped(three: Fenced) -> None:
     assert three.wait_fencing("n0", "serving").warnings == ()
 
 
-def test_a_scratch_restore_does_not_disturb_a_healthy_cluster(
+def test_scratch_restore_does_not_disturb_healthy_cluster(
     three: Fenced, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Restored into an empty folder of a fourth machine: it is contested; none of the others stands
-    aside, also when one of them is started again beside it, and a new leader is found although it
-    is there."""
     archive = three.begin()
     config = three.scratch()
     with pytest.raises(RecoveryError, match="is running with a quorum"):
@@ -237,8 +230,7 @@ def test_a_scratch_restore_does_not_disturb_a_healthy_cluster(
     assert not any("this node is suspended" in record.message for record in caplog.records)
 
 
-def test_a_restored_node_that_appears_while_there_is_no_leader(three: Fenced) -> None:
-    """A cluster that is only changing its leader does not follow it."""
+def test_cluster_electing_a_leader_ignores_restored_node(three: Fenced) -> None:
     archive = three.begin()
     config = three.scratch()
     three.restore("scratch", archive, replace(config, raft=replace(config.raft, peers={})))
@@ -254,8 +246,7 @@ def test_a_restored_node_that_appears_while_there_is_no_leader(three: Fenced) ->
         scratch.close()
 
 
-def test_of_two_restores_at_once_an_operator_chooses(three: Fenced) -> None:
-    """Both are contested, the third node follows neither; one yields, the other one resumes."""
+def test_operator_chooses_between_two_concurrent_restores(three: Fenced) -> None:
     archive = three.begin()
     three.close()
     for name in ("n0", "n1"):
@@ -263,8 +254,8 @@ def test_of_two_restores_at_once_an_operator_chooses(three: Fenced) -> None:
     three.start("n0", "n1")
     ids = {n: three.wait_fencing(n, "contested").lineage[-1].restore_id for n in ("n0", "n1")}
     for name, other in (("n0", "n1"), ("n1", "n0")):
-        (said,) = [w for w in three.raft(name).warnings if w.startswith("CONTESTED: ")]
-        assert ids[other] in said and ids[name] in said and "cluster yield" in said
+        (result,) = [w for w in three.raft(name).warnings if w.startswith("CONTESTED: ")]
+        assert ids[other] in result and ids[name] in result and "cluster yield" in result
     three.start("n2")
     wait(lambda: three.raft("n2").mode is Mode.READ_ONLY)
     assert three.raft("n2").lineage[-1].number == 1
@@ -276,9 +267,7 @@ def test_of_two_restores_at_once_an_operator_chooses(three: Fenced) -> None:
     assert three.quarantined("n1") == ["2"]
 
 
-def test_lost_disks_are_declared_lost(three: Fenced) -> None:
-    """They can never say that they left: UNCONFIRMED until an operator says so, on one node for
-    all, for good."""
+def test_restore_is_unconfirmed_until_lost_disks_are_declared(three: Fenced) -> None:
     archive = three.begin()
     for name in ("n1", "n2"):
         three.wipe(name)
@@ -287,8 +276,8 @@ def test_lost_disks_are_declared_lost(three: Fenced) -> None:
     three.start()
     three.wait_for_generation(2)
     for name in three.nodes:
-        (said,) = three.wait_fencing(name, "unconfirmed").warnings
-        assert said.startswith("UNCONFIRMED: ") and "resume --others-destroyed" in said
+        (result,) = three.wait_fencing(name, "unconfirmed").warnings
+        assert result.startswith("UNCONFIRMED: ") and "resume --others-destroyed" in result
     with pytest.raises(RecoveryError, match="nothing to resume"):
         three.nodes["n0"].lifecycle.resume(others_destroyed=False)
     three.nodes["n1"].lifecycle.resume(others_destroyed=True)
@@ -302,9 +291,8 @@ def test_lost_disks_are_declared_lost(three: Fenced) -> None:
         three.nodes["n0"].lifecycle.yield_to("n1", confirm_cluster="test")
 
 
-def test_a_copied_folder_costs_only_its_own_node(three: Fenced) -> None:
-    """Two processes with one member id: neither is heard, the other two go on and name the cause;
-    with the copy stopped its origin is a member again."""
+def test_copied_directory_affects_only_its_own_member(three: Fenced) -> None:
+    """Peers ignore both processes with the same member id until the copy stops."""
     three.begin()
     origin = three.followers()[0]
     three.stop(origin)
@@ -328,7 +316,8 @@ def test_a_copied_folder_costs_only_its_own_node(three: Fenced) -> None:
         put(three.nodes[others[0]], "goes on")
     finally:
         copy.close()
-    jobs = wait(three.nodes[origin].jobs.list)  # not before it has a quorum again
+    # The read succeeds once the node has a quorum again.
+    jobs = wait(three.nodes[origin].jobs.list)
     assert "goes on" in [job.name for job in jobs]
 
 
@@ -340,23 +329,22 @@ STEPS = {
 
 
 @pytest.mark.parametrize("step", STEPS)
-def test_killed_while_it_leaves_a_node_goes_on_from_there(three: Fenced, step: str) -> None:
-    """It ends as a member of the restored generation, and its old data is in quarantine."""
+def test_node_killed_while_leaving_generation_resumes(three: Fenced, step: str) -> None:
     archive = three.begin()
     three.close()
     three.restore("n0", archive)
     three.start("n0")
     restored = wait(lambda: three.raft("n0").lineage)[-1]
-    folder = DataDirectory.open(three.folder / "n1", node_name="n1", cluster_name="test")
-    mark = {"generation": 2, "restore_id": restored.restore_id, "member_id": folder.member_id}
-    folder.write_marker("left", mark)
+    directory = DataDirectory.open(three.folder / "n1", node_name="n1", cluster_name="test")
+    mark = {"generation": 2, "restore_id": restored.restore_id, "member_id": directory.member_id}
+    directory.write_marker("left", mark)
     if STEPS[step] == 1:
-        assert folder.header is not None
-        name = folder.header.directory_name
-        folder.generation_directory.rename(folder.path / "quarantine" / f"{name}-1")
+        assert directory.header is not None
+        name = directory.header.directory_name
+        directory.generation_directory.rename(directory.path / "quarantine" / f"{name}-1")
     elif STEPS[step] == 2:
-        folder.quarantine_generation()
-    folder.close()
+        directory.quarantine_generation()
+    directory.close()
     three.start("n1", "n2")
     three.wait_for_generation(2)
     assert three.jobs() == {name: ["kept"] for name in three.addresses}

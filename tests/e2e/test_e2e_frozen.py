@@ -1,4 +1,4 @@
-"""A process that hangs: its connections stay open, and it answers nothing."""
+"""A frozen process, whose connections stay open but which never responds."""
 
 from __future__ import annotations
 
@@ -15,9 +15,7 @@ from tests.harness.forked import ForkedCluster
 
 
 @pytest.mark.parametrize("role", ["follower", "leader"])
-def test_a_frozen_node_is_not_connected_for_anybody(tmp_path: Path, role: str) -> None:
-    """SIGSTOP, as when a host hangs: every other node says so within a moment, in all places, and
-    takes it back when the process goes on."""
+def test_frozen_node_is_reported_as_disconnected_everywhere(tmp_path: Path, role: str) -> None:
     with ForkedCluster(tmp_path / "cluster") as cluster:
         cluster.start()
         cluster.wait_for_all_voters()
@@ -32,14 +30,17 @@ def test_a_frozen_node_is_not_connected_for_anybody(tmp_path: Path, role: str) -
         watch = cp.watch("jobs/")
         process.send_signal(signal.SIGSTOP)
         try:
-            # A program beside the cluster goes on as if nothing were.
+            # A client continues without errors.
             written = cp.jobs.put("web", {"n": 1})
             assert cp.jobs.get("web").revision == written.revision
             with cp.lock("deploy", wait_s=0) as lock:
                 cp.transaction([cp.jobs.put_command("web", {"n": 2})], under=lock)
             cp.close()
             for name in others:
-                cluster.wait(lambda name=name: _misses(cluster, name, frozen), f"{name} misses it")  # type: ignore[misc]
+                cluster.wait(
+                    lambda name=name: _reports_disconnected(cluster, name, frozen),
+                    f"{name} misses it",
+                )  # type: ignore[misc]
         finally:
             process.send_signal(signal.SIGCONT)
         assert [change.value.spec for _, change in zip(range(2), watch, strict=False)] == [
@@ -50,17 +51,17 @@ def test_a_frozen_node_is_not_connected_for_anybody(tmp_path: Path, role: str) -
         cluster.wait_for_all_voters()
 
 
-def _misses(cluster: LocalCluster, name: str, frozen: str) -> bool:
-    """Whether a node says everywhere that one is not there, and only that one."""
+def _reports_disconnected(cluster: LocalCluster, name: str, frozen: str) -> bool:
+    """Check that status and member list both show only `frozen` as disconnected."""
     with cluster.nodes[name].client() as client:
         status = client.get("/v1/status").body
         members = client.get("/v1/cluster/members").body["items"]
     return (
         status["mode"] == "DEGRADED"
-        and _away(status["members"]) == [frozen]
-        and _away(members) == [frozen]
+        and _list_disconnected(status["members"]) == [frozen]
+        and _list_disconnected(members) == [frozen]
     )
 
 
-def _away(members: list[dict[str, Any]]) -> list[str]:
+def _list_disconnected(members: list[dict[str, Any]]) -> list[str]:
     return [member["name"] for member in members if not member["is_connected"]]

@@ -1,4 +1,4 @@
-"""Each way to install HeroCtl, into a fresh environment: the command does the main job there."""
+"""Each installation method, in a fresh environment, followed by a save and a restore."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ from tests.harness.checkouts import ROOT, make_checkout, run
 
 BIN = Path(sys.executable).parent
 UV = BIN / "uv"
-# What may lie in a checkout and is for nobody else.
+# Private files that may be in a checkout.
 STRAY = (".env", "backup.key", "secrets/backup.key", "examples/deploy/secrets/node-1.key")
-# What somebody types in a second terminal, after what `heroctl dev` says.
+# The commands that a user types in a second terminal after `heroctl dev`.
 MAIN_JOB = """
 set -e
 echo '{kind: job, name: web, spec: {image: "app:2"}}' | heroctl job put -f -
@@ -35,7 +35,7 @@ heroctl job get web
 
 @pytest.fixture(scope="module")
 def built(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
-    """The repository, and the sdist and the wheel that were built from it."""
+    """Return the checkout, and the sdist and wheel built from it."""
     checkout = make_checkout(tmp_path_factory.mktemp("built") / "checkout")
     for name in STRAY:
         (checkout / name).parent.mkdir(exist_ok=True)
@@ -55,7 +55,7 @@ WAYS = {
 
 
 def environment(folder: Path) -> dict[str, str]:
-    """That of a user whose tools are in the folder: only what was downloaded is shared."""
+    """Return an environment with tools installed in `folder` and a shared download cache."""
     own = {"UV_TOOL_DIR": "tools", "UV_TOOL_BIN_DIR": "bin", "PIPX_HOME": "tools",
            "PIPX_BIN_DIR": "bin"}  # fmt: skip
     python = {"UV_PYTHON": sys.executable, "PIPX_DEFAULT_PYTHON": sys.executable}
@@ -68,9 +68,12 @@ def environment(folder: Path) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_the_main_job(way: str, built: dict[str, Path], tmp_path: Path) -> None:
-    """Save, lose, restore, with the nodes of `heroctl dev`."""
-    install, command = ([str(word).format(**built) for word in words] for words in WAYS[way])
+def test_installed_command_saves_and_restores(
+    way: str, built: dict[str, Path], tmp_path: Path
+) -> None:
+    install, command = (
+        [str(word).format(**built) for word in arguments] for arguments in WAYS[way]
+    )
     env = environment(tmp_path)
     if install:
         done = subprocess.run(install, env=env, cwd=tmp_path, capture_output=True, text=True)
@@ -81,11 +84,11 @@ def test_the_main_job(way: str, built: dict[str, Path], tmp_path: Path) -> None:
         dev, cwd=tmp_path, env=env, stdout=subprocess.PIPE, text=True, start_new_session=True
     ) as process:
         assert process.stdout is not None
-        said = ""
-        while "heroctl status" not in said:
+        result = ""
+        while "heroctl status" not in result:
             line = process.stdout.readline()
-            assert line, said
-            said += line
+            assert line, result
+            result += line
         script = f". {tmp_path}/dev/env\n{MAIN_JOB}"
         done = subprocess.run(["sh", "-c", script], cwd=tmp_path, env=env, capture_output=True,
                               text=True)  # fmt: skip
@@ -93,37 +96,31 @@ def test_the_main_job(way: str, built: dict[str, Path], tmp_path: Path) -> None:
         process.communicate(timeout=60)
     assert done.returncode == 0, done.stderr
     assert "included: 1 jobs, 0 secrets" in done.stdout and "app:2" in done.stdout
-    assert process.returncode in (0, 130)  # uvx tells the interruption itself
+    assert process.returncode in (0, 130)  # uvx reports the interrupt itself.
 
 
-def metadata(wheel: Path) -> Message:
-    """What an index shows of it."""
+def read_metadata(wheel: Path) -> Message:
+    """Return the wheel's package metadata."""
     with zipfile.ZipFile(wheel) as archive:
         (name,) = (name for name in archive.namelist() if name.endswith(".dist-info/METADATA"))
         return message_from_bytes(archive.read(name))
 
 
-def test_the_wheel_has_what_users_need(built: dict[str, Path]) -> None:
-    """All of the two packages, and nothing of the tests, the scripts or the build; what was
-    compiled comes on top."""
+def test_wheel_contains_exactly_the_two_packages(built: dict[str, Path]) -> None:
     with zipfile.ZipFile(built["wheel"]) as archive:
         names = {name for name in archive.namelist() if not re.search(r"\.dist-info/|\.so$", name)}
     listed = run("git", "ls-files", "heroctl_core", "heroctl_cli", cwd=built["checkout"])
     assert names - {"heroctl_core/_built.py"} == set(listed.splitlines())
 
 
-def test_the_sdist_has_what_is_committed(built: dict[str, Path]) -> None:
-    """All but what the build machine runs, and no key or password that lies beside it."""
+def test_sdist_contains_only_committed_files(built: dict[str, Path]) -> None:
     with tarfile.open(built["sdist"]) as archive:
         names = {name.partition("/")[2] for name in archive.getnames()}
     listed = {*run("git", "ls-files", cwd=built["checkout"]).splitlines()}
     assert names - {"PKG-INFO"} == {name for name in listed if not name.startswith(".ci/")}
 
 
-def test_a_wheel_without_machine_code_is_for_every_machine(
-    built: dict[str, Path], tmp_path: Path
-) -> None:
-    """Whoever builds one for others, or has no C compiler, gets plain Python, which says so."""
+def test_pure_wheel_is_platform_independent(built: dict[str, Path], tmp_path: Path) -> None:
     env = {**os.environ, "HEROCTL_PURE": "1"}
     build = [UV, "build", "--quiet", "--wheel", "--out-dir", tmp_path, built["checkout"]]
     subprocess.run(build, env=env, check=True)
@@ -140,9 +137,8 @@ def test_a_wheel_without_machine_code_is_for_every_machine(
         assert run(sys.executable, "-c", shown, cwd=folder) == expected
 
 
-def test_the_page_of_the_package_renders(built: dict[str, Path]) -> None:
-    """As an index renders it, with no link that leads nowhere from there."""
-    shown = metadata(built["wheel"])
+def test_package_description_renders_without_relative_links(built: dict[str, Path]) -> None:
+    shown = read_metadata(built["wheel"])
     assert shown["Description-Content-Type"] == "text/markdown"
     page = markdown.render(shown.get_payload(decode=True).decode())
     assert page is not None and re.search(r"<h2[^>]*>Lose the cluster, bring it back<", page)
@@ -160,30 +156,31 @@ def test_the_page_of_the_package_renders(built: dict[str, Path]) -> None:
         ),
     ],
 )
-def test_links_lead_to_the_repository(source: str | None, shown: str) -> None:
-    """As soon as the project names a public one as `Source`; until then they are plain words. A
-    picture of the repository is left out."""
+def test_description_links_point_to_source_repository(source: str | None, shown: str) -> None:
     text = "![a](docs/a.png)\n\nsee [limits](docs/reference/limits.md#x) and [it](https://a.b)"
-    assert in_a_build(f"print(hatch_build.render_description({text!r}, {source!r}))") == shown
+    assert (
+        run_with_hatch_build(f"print(hatch_build.render_description({text!r}, {source!r}))")
+        == shown
+    )
 
 
-def test_a_build_needs_no_home() -> None:
-    """Nor any other place that lasts, as for the user of a service or of a container."""
+def test_build_works_without_home_directory() -> None:
     nowhere = "import os; os.environ['XDG_CACHE_HOME'] = '/dev/null/none'"
     folder = "folder = hatch_build.get_compiled_dir().parent; print(folder.is_dir(), folder)"
-    was_there, path = in_a_build(f"{nowhere}; {folder}").split()
+    was_there, path = run_with_hatch_build(f"{nowhere}; {folder}").split()
     assert (was_there, Path(path).exists()) == ("True", False)
 
 
-def test_machine_code_for_one_processor_is_not_taken_for_another() -> None:
-    """What was compiled before is used again only if the compiler would be asked for the same."""
+def test_build_cache_depends_on_compiler_flags() -> None:
     first = (
         "import os; first = hatch_build.get_compiled_dir(); os.environ['CFLAGS'] = '-march=native'"
     )
-    assert in_a_build(f"{first}; print(first == hatch_build.get_compiled_dir())") == "False"
+    assert (
+        run_with_hatch_build(f"{first}; print(first == hatch_build.get_compiled_dir())") == "False"
+    )
 
 
-def in_a_build(code: str) -> str:
-    """What a line of Python prints that knows hatch_build."""
+def run_with_hatch_build(code: str) -> str:
+    """Run a line of Python with hatch_build imported, and return its output."""
     python = ["run", "--quiet", "--no-project", "--with", "hatchling", "python", "-B", "-c"]
     return run(UV, *python, f"import hatch_build; {code}", cwd=ROOT)

@@ -1,4 +1,4 @@
-"""Locks in services that die and stand still; scripts/locks does it for ten minutes."""
+"""Locks in services that are killed or paused; scripts/locks is the long version."""
 
 from __future__ import annotations
 
@@ -8,9 +8,7 @@ from pathlib import Path
 from tests.harness import locks
 
 
-def test_no_two_processes_have_the_lock(tmp_path: Path) -> None:
-    """When the leader is killed, and when the holder stands still for longer than its lock lasts:
-    the others go on with the counter that only a holder may raise, and no step is lost."""
+def test_lock_stays_exclusive_when_holder_pauses_or_leader_dies(tmp_path: Path) -> None:
     counts, wrong = locks.run(tmp_path, ("stopped", "killed"), random.Random(1), print)
     assert wrong == []
     assert counts["holders"] >= 3

@@ -1,4 +1,4 @@
-"""Members that come and go: real nodes on real sockets, with writers that never stop."""
+"""Membership changes on real nodes, under continuous writes."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from tests.harness.polling import wait
 
 
 class Growing(ThreeNodes):
-    """Begins with one node; `join` adds others, which know the address of one member only."""
+    """A cluster that starts with one node. Joining nodes know only one member's address."""
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
@@ -51,7 +51,7 @@ class Growing(ThreeNodes):
             wait(lambda name=name: name in [m.name for m in self.members() if m.voter])
 
     def members(self) -> tuple[Member, ...]:
-        """The members as the leader sees them."""
+        """Return the members as the leader sees them."""
         return (
             next(iter(self.nodes.values()))
             ._runtime.send_admin_request(AdminOperation.MEMBERS)
@@ -64,7 +64,7 @@ class Growing(ThreeNodes):
 
 @pytest.fixture
 def growing(tmp_path: Path) -> Iterator[Growing]:
-    """A cluster of one node that takes writes."""
+    """Run a ready single-node cluster."""
     cluster = Growing(tmp_path)
     try:
         cluster.begin()
@@ -75,7 +75,7 @@ def growing(tmp_path: Path) -> Iterator[Growing]:
 
 @pytest.fixture
 def three(tmp_path: Path) -> Iterator[ThreeNodes]:
-    """A cluster of three that takes writes."""
+    """Run a ready three-node cluster."""
     cluster = ThreeNodes(tmp_path)
     try:
         cluster.start()
@@ -86,7 +86,7 @@ def three(tmp_path: Path) -> Iterator[ThreeNodes]:
 
 
 class Writing:
-    """What writers through several nodes were told, while `under_load` lasts."""
+    """The acknowledged writes and errors of the writers in `under_load`."""
 
     def __init__(self) -> None:
         self.acknowledged: list[str] = []
@@ -110,7 +110,7 @@ class Writing:
 
 @contextmanager
 def under_load(cluster: ThreeNodes, *names: str) -> Iterator[Writing]:
-    """Two writers through each of the named nodes."""
+    """Run two writers through each of the named nodes."""
     writing = Writing()
     with ThreadPoolExecutor(2 * len(names)) as pool:
         writers = [
@@ -130,9 +130,7 @@ def jobs(plane: ControlPlane) -> set[str]:
     return {job.name for job in plane.jobs.list()}
 
 
-def test_a_cluster_grows_to_five_and_shrinks_to_three_under_load(growing: Growing) -> None:
-    """One to three to five to three, the leader among the removed; every acknowledged write is on
-    every node that stays, and the removed ones have stopped and say why."""
+def test_cluster_grows_to_five_and_shrinks_to_three_under_load(growing: Growing) -> None:
     with under_load(growing, "n0") as writing:
         growing.join("n1", "n2")
         growing.join("n3", "n4")
@@ -152,8 +150,7 @@ def test_a_cluster_grows_to_five_and_shrinks_to_three_under_load(growing: Growin
         assert set(writing.acknowledged) <= jobs(plane)
 
 
-def test_a_node_joins_through_a_member_that_does_not_lead(growing: Growing) -> None:
-    """It knows the address of one member only, and hears the others' from that one."""
+def test_node_joins_through_follower(growing: Growing) -> None:
     growing.join("n1", "n2")
     growing.nodes["n0"]._runtime.send_admin_request(AdminOperation.TRANSFER, "n1").result()
     wait(lambda: growing.leader() == "n1")
@@ -161,9 +158,7 @@ def test_a_node_joins_through_a_member_that_does_not_lead(growing: Growing) -> N
     assert wait(lambda: growing.voters(growing.nodes["n3"]) == 4)
 
 
-def test_a_node_that_was_down_when_removed_is_told(three: ThreeNodes, tmp_path: Path) -> None:
-    """It stops with the reason, a second start says the same without asking anybody, and with an
-    empty folder it joins as a new member."""
+def test_node_removed_while_down_stops_on_return(three: ThreeNodes, tmp_path: Path) -> None:
     name, through = three.followers()[0], three.leader()
     old_id = three.nodes[name].status().raft.member_id
     three.stop(name)
@@ -184,8 +179,8 @@ def test_a_node_that_was_down_when_removed_is_told(three: ThreeNodes, tmp_path: 
     assert three.nodes[name].status().raft.member_id != old_id
 
 
-def restarted(cluster: ThreeNodes, *, forgetting: bool = False) -> ControlPlane:
-    """One of the nodes that run, after all of them were stopped and started."""
+def restart_all(cluster: ThreeNodes, *, forgetting: bool = False) -> ControlPlane:
+    """Restart all running nodes, and return one of them."""
     names = list(cluster.nodes)
     for name in names:
         cluster.stop(name)
@@ -197,18 +192,17 @@ def restarted(cluster: ThreeNodes, *, forgetting: bool = False) -> ControlPlane:
     return plane
 
 
-def test_a_dead_voter_holds_up_no_command_that_it_understood(three: ThreeNodes) -> None:
-    """Also when the others were restarted since, so that it never told them."""
+def test_dead_voter_does_not_block_commands_it_supported(three: ThreeNodes) -> None:
+    """The other nodes remember its schema across their own restarts."""
     three.stop(three.followers()[0])
-    assert restarted(three).acl.put_token("alice").text
+    assert restart_all(three).acl.put_token("alice").text
 
 
-def test_a_dead_voter_can_be_removed_by_nodes_that_never_met_it(three: ThreeNodes) -> None:
-    """Nobody knows which commands it understood, so newer ones wait. What only the audit log is for
-    must not stand in the way."""
+def test_dead_voter_with_unknown_schema_can_be_removed(three: ThreeNodes) -> None:
+    """Newer commands wait for it, but the removal's audit entry must not."""
     dead = three.followers()[0]
     three.stop(dead)
-    plane = restarted(three, forgetting=True)
+    plane = restart_all(three, forgetting=True)
     with pytest.raises(NotApplied, match=f"node {dead} has not been contacted yet"):
         plane.acl.put_token("alice")
     plane.members.remove(dead)
@@ -216,8 +210,7 @@ def test_a_dead_voter_can_be_removed_by_nodes_that_never_met_it(three: ThreeNode
     wait(lambda: plane.acl.put_token("alice").text)
 
 
-def test_a_member_that_moves_keeps_its_identity(three: ThreeNodes) -> None:
-    """Its address is an attribute: it comes back under another one, and all learn it."""
+def test_member_keeps_identity_after_address_change(three: ThreeNodes) -> None:
     name = three.followers()[0]
     old_id = three.nodes[name].status().raft.member_id
     three.stop(name)
@@ -235,8 +228,8 @@ def test_a_member_that_moves_keeps_its_identity(three: ThreeNodes) -> None:
     assert put(three.nodes[name], "from-the-new-address")
 
 
-def test_a_node_alone_moves(growing: Growing) -> None:
-    """Nobody else can say that its new address leads to it."""
+def test_single_node_changes_address(growing: Growing) -> None:
+    """No peer exists to confirm the new address."""
     growing.stop("n0")
     growing.addresses["n0"] = f"127.0.0.1:{find_free_ports(1)[0]}"
     growing.begin()
@@ -244,12 +237,11 @@ def test_a_node_alone_moves(growing: Growing) -> None:
     growing.join("n1")
 
 
-def test_leadership_changes_under_load_and_no_client_sees_it(three: ThreeNodes) -> None:
-    """Six times in a row, with writers through every node: none gets an error."""
+def test_leader_transfers_under_load_cause_no_client_error(three: ThreeNodes) -> None:
     with under_load(three, "n0", "n1", "n2") as writing:
         for turn in range(6):
             before, to = len(writing.acknowledged), f"n{turn % 3}"
-            # A machine that is busy with something else may miss one try.
+            # A busy machine may miss one attempt.
             wait(
                 lambda to=to: (
                     three.nodes["n0"]
@@ -264,11 +256,10 @@ def test_leadership_changes_under_load_and_no_client_sees_it(three: ThreeNodes) 
         assert set(writing.acknowledged) == jobs(plane)
 
 
-def test_an_orderly_stop_hands_over_first(
+def test_graceful_stop_transfers_leadership_first(
     three: ThreeNodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """No election timeout passes: the others have a leader when the old one is gone, and writers
-    through them see no error. A machine that is busy may take longer than a stop would wait."""
+    """The timeouts are lifted, because a busy machine may take longer than a stop waits."""
     monkeypatch.setattr(opening, "_WAIT_TIMEOUTS", DEADLINE_S)
     monkeypatch.setattr(opening, "_WAIT_MAX_S", DEADLINE_S)
     monkeypatch.setattr(AdminExecutor, "_compute_transfer_deadline_s", lambda _: math.inf)
@@ -283,8 +274,7 @@ def test_an_orderly_stop_hands_over_first(
     assert writing.errors == []
 
 
-def test_a_removal_that_would_end_the_cluster_is_refused(three: ThreeNodes) -> None:
-    """With one node down the other two are needed; the error names the one that is down."""
+def test_removal_that_would_lose_quorum_is_refused(three: ThreeNodes) -> None:
     down, other = three.followers()
     leader = three.leader()
     three.stop(down)
@@ -297,8 +287,7 @@ def test_a_removal_that_would_end_the_cluster_is_refused(three: ThreeNodes) -> N
     wait(lambda: three.voters(three.nodes[leader]) == 2)
 
 
-def test_without_a_quorum_no_order_is_taken(three: ThreeNodes) -> None:
-    """The error is that of a write, at once."""
+def test_admin_request_without_quorum_fails_immediately(three: ThreeNodes) -> None:
     last, *others = list(three.nodes)
     for name in others:
         three.stop(name)
@@ -307,9 +296,7 @@ def test_without_a_quorum_no_order_is_taken(three: ThreeNodes) -> None:
         three.nodes[last]._runtime.send_admin_request(AdminOperation.REMOVE, others[0]).result()
 
 
-def test_a_waiting_node_is_told_whom_to_join(growing: Growing, tmp_path: Path) -> None:
-    """Its configuration names nobody who answers; after an operator's word it learns and votes, and
-    what was noted for that is forgotten. A node of a cluster joins no other."""
+def test_waiting_node_joins_address_given_by_operator(growing: Growing, tmp_path: Path) -> None:
     config = growing.config("n1")
     nobody = {"n0": f"127.0.0.1:{find_free_ports(1)[0]}"}
     plane = ControlPlane.open(replace(config, raft=replace(config.raft, peers=nobody)), wait_s=0)
@@ -323,9 +310,7 @@ def test_a_waiting_node_is_told_whom_to_join(growing: Growing, tmp_path: Path) -
         plane.lifecycle.join(growing.addresses["n2"])
 
 
-def test_what_waits_at_a_leader_that_stops_is_written(three: ThreeNodes) -> None:
-    """A pipeline under way when close() is called: each write is applied before the node is gone,
-    by this leader or by the next one."""
+def test_pending_writes_are_applied_when_leader_stops(three: ThreeNodes) -> None:
     old = three.leader()
     plane = three.nodes[old]
     commands = [plane.jobs.put_command(f"job-{number}", {}) for number in range(300)]

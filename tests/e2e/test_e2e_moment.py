@@ -1,4 +1,4 @@
-"""A real node backs itself up continuously, and the command line brings back any moment of it."""
+"""Point-in-time recovery of a real node through the CLI."""
 
 from __future__ import annotations
 
@@ -11,9 +11,8 @@ from heroctl_core.backup.names import parse_segment_name
 from tests.harness.forked import ForkedCluster
 
 
-def test_a_mistake_is_undone_and_a_lost_machine_rebuilt(tmp_path: Path) -> None:
-    """The state before the revision of the mistake, object by object and as a whole, while the node
-    runs; then, from the bucket alone, all that was written until its end."""
+def test_mistake_is_undone_and_lost_machine_is_rebuilt(tmp_path: Path) -> None:
+    """Restore one object and the whole state online, then rebuild from the destination."""
     near = tmp_path / "near"
     near.mkdir()
     blocks = {
@@ -54,8 +53,10 @@ def test_a_mistake_is_undone_and_a_lost_machine_rebuilt(tmp_path: Path) -> None:
         run("job", "get", "web")
         assert heroctl("job", "get", "shop", **here).returncode == 6
         confirmed = ("--yes", "--confirm-cluster", cluster.name)
-        told = json.loads(run("snapshot", "restore", *moment, "--online", *confirmed, "-o", "json"))
-        assert told["made_of"]["revision"] == mistake - 1
+        output = json.loads(
+            run("snapshot", "restore", *moment, "--online", *confirmed, "-o", "json")
+        )
+        assert output["made_of"]["revision"] == mistake - 1
         run("job", "get", "shop")
 
         cluster.wait(lambda: len([*near.glob("*.tar.gz")]) > 1, "there is a snapshot of it")

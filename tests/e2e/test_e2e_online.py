@@ -1,5 +1,4 @@
-"""SIGKILL to nodes while a restore into their running cluster is under way: it ends whole or not at
-all, and another one can follow."""
+"""Node failures during an online restore: it is atomic, and can be repeated."""
 
 from __future__ import annotations
 
@@ -24,7 +23,7 @@ from heroctl_core.snapshot.manifest import ManifestHeader
 from heroctl_core.state.machine import StateMachine
 from tests.harness.forked import ForkedCluster
 
-ROWS = 60_000  # to be sent for a second: long enough to lose a node meanwhile
+ROWS = 60_000  # Sending these takes a second, long enough to lose a node.
 CLUSTER_ID = "0" * 32
 
 
@@ -36,13 +35,13 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
         yield nodes
 
 
-def archive_of(cluster: LocalCluster, count: int) -> Path:
-    """So many jobs of another cluster."""
+def build_archive(cluster: LocalCluster, count: int) -> Path:
+    """Write an archive of another cluster with `count` jobs."""
     stamp = {"created_ms": 1, "created_revision": 1, "modified_ms": 1, "revision": 1, "version": 1}
     fields = {**stamp, "labels": {}, "spec": pack_canonical({"v": f"{count:0400}"})}
     row, machine = pack(dict(sorted(fields.items()))), StateMachine()
-    rows = (("jobs", f"job-{number}", row) for number in range(count))
-    machine.load(rows, revision=count, epoch=1, time_ms=1)
+    count_jobs = (("jobs", f"job-{number}", row) for number in range(count))
+    machine.load(count_jobs, revision=count, epoch=1, time_ms=1)
     head = ManifestHeader(*("old", CLUSTER_ID, ((1, "0" * 16),), 1, count, 1, 1, 1, 1, "node"))
     path, key = cluster.directory / f"{count}.tar.gz", load_key_file(cluster.key_file)
     write_view(path, machine.view(), head, [key], None, cluster.directory, b"")
@@ -51,35 +50,35 @@ def archive_of(cluster: LocalCluster, count: int) -> Path:
 
 @pytest.fixture(scope="module")
 def archive(cluster: LocalCluster) -> Path:
-    return archive_of(cluster, ROWS)
+    return build_archive(cluster, ROWS)
 
 
-def restore(cluster: LocalCluster, name: str, archive: Path) -> subprocess.Popen[str]:
-    """`heroctl snapshot restore --online` by way of one node; it has sent some rows already, or
-    has ended."""
+def start_restore(cluster: LocalCluster, name: str, archive: Path) -> subprocess.Popen[str]:
+    """Start an online restore through a node, and wait until it has sent rows or exited."""
     leader = cluster.wait_leader()
-    before = cluster.status(leader)["last_index"]  # a follower may be behind an earlier restore
-    words = ("snapshot", "restore", str(archive), "--online", "--yes")
+    # A follower may still lag after an earlier restore.
+    before = cluster.status(leader)["last_index"]
+    arguments = ("snapshot", "restore", str(archive), "--online", "--yes")
     process = subprocess.Popen(
-        [sys.executable, "-m", "heroctl_cli", *words, "--confirm-cluster", CLUSTER_ID],
+        [sys.executable, "-m", "heroctl_cli", *arguments, "--confirm-cluster", CLUSTER_ID],
         env=environment(HEROCTL_CONFIG=str(cluster.nodes[name].config_file)),
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
     )
     cluster.wait(
-        lambda: process.poll() is not None or sent(cluster, name, before), "some rows, or the end"
+        lambda: process.poll() is not None or has_sent_rows(cluster, name, before),
+        "some rows, or the end",
     )
     return process
 
 
-def sent(cluster: LocalCluster, name: str, before: int) -> bool:
+def has_sent_rows(cluster: LocalCluster, name: str, before: int) -> bool:
     return bool(cluster.status(name)["commit_index"] > before + 3)
 
 
 def lose_leader(cluster: LocalCluster, sender: str) -> None:
-    """There is a new term, maybe with the same leader, who is killed and comes back. One that sends
-    the restore hands over, unless nobody is ready for it."""
+    """Force a new term by restarting the leader, or by a transfer if it is the sender."""
     leader = cluster.wait(lambda: cluster.status(sender)["leader"], "a leader")
     if leader == sender:
         with cluster.nodes[sender].client() as client, suppress(NotApplied, RecoveryError):
@@ -88,66 +87,72 @@ def lose_leader(cluster: LocalCluster, sender: str) -> None:
     term = cluster.status(sender)["term"]
     cluster.kill(leader)
     cluster.start(leader)
-    cluster.wait(lambda: leads_since(cluster.status(sender), term), "the next leader")
+    cluster.wait(lambda: has_leader_after_term(cluster.status(sender), term), "the next leader")
 
 
-def leads_since(status: dict[str, Any], term: int) -> bool:
+def has_leader_after_term(status: dict[str, Any], term: int) -> bool:
     return status["leader"] is not None and status["term"] > term
 
 
-def follower(cluster: LocalCluster) -> str:
+def pick_follower(cluster: LocalCluster) -> str:
     leader = cluster.wait_leader()
     return next(name for name in cluster.nodes if name != leader)
 
 
-def rows(cluster: LocalCluster, name: str) -> int:
+def count_jobs(cluster: LocalCluster, name: str) -> int:
     return int(cluster.status(name)["rows"]["jobs"])
 
 
-def found(cluster: LocalCluster) -> set[int]:
-    return {rows(cluster, name) for name in cluster.nodes}
+def collect_job_counts(cluster: LocalCluster) -> set[int]:
+    return {count_jobs(cluster, name) for name in cluster.nodes}
 
 
-def again(cluster: LocalCluster, name: str, archive: Path) -> bool:
-    with restore(cluster, name, archive) as process:
+def try_restore(cluster: LocalCluster, name: str, archive: Path) -> bool:
+    with start_restore(cluster, name, archive) as process:
         process.communicate(timeout=WAIT_S)
     return process.returncode == 0
 
 
 @pytest.mark.parametrize("lost", ["two leaders in a row", "the quorum"])
-def test_nodes_are_lost_meanwhile(cluster: LocalCluster, archive: Path, lost: str) -> None:
-    """All rows of the archive on every node, or, with an error, the old ones; where the outcome is
-    unknown, the same on all. Then the same command succeeds."""
-    sender = follower(cluster)
+def test_online_restore_is_atomic_when_nodes_are_lost(
+    cluster: LocalCluster, archive: Path, lost: str
+) -> None:
+    sender = pick_follower(cluster)
     others = [name for name in cluster.nodes if name != sender]
     with cluster.nodes[sender].client() as client:
         client.request("PUT", "/v1/jobs/mine", body={"spec": {}})
-    before = rows(cluster, sender)
-    with restore(cluster, sender, archive) as process:
+    before = count_jobs(cluster, sender)
+    with start_restore(cluster, sender, archive) as process:
         if lost == "the quorum":
             cluster.kill(*others)
         else:
             lose_leader(cluster, sender)
             lose_leader(cluster, sender)
-        said = process.communicate(timeout=WAIT_S)[0]
+        result = process.communicate(timeout=WAIT_S)[0]
     cluster.start(*others)
     cluster.wait_for_all_voters()
     allowed = {0: {ROWS}, 4: {before}, 15: {ROWS, before}}[process.returncode]
-    cluster.wait(lambda: found(cluster) in [{n} for n in allowed], f"{allowed} jobs after {said}")
-    assert again(cluster, sender, archive)
+    cluster.wait(
+        lambda: collect_job_counts(cluster) in [{n} for n in allowed],
+        f"{allowed} jobs after {result}",
+    )
+    assert try_restore(cluster, sender, archive)
 
 
-def is_told(cluster: LocalCluster, archive: Path, small: Path) -> bool:
-    """Whether a restore hears of the rows of a node that was killed. On a busy machine they may be
-    in place, or given up, before it begins; it then has to succeed."""
+def reports_abandoned_restore(cluster: LocalCluster, archive: Path, small: Path) -> bool:
+    """Check whether a restore is refused because of a killed sender's staged rows.
+
+    On a busy machine, the first restore may already be done or aborted; the second must then
+    succeed.
+    """
     cluster.start()
     cluster.wait_for_all_voters()
-    sender = follower(cluster)
+    sender = pick_follower(cluster)
     other = next(name for name in cluster.nodes if name != sender)
-    with restore(cluster, sender, archive) as process:
+    with start_restore(cluster, sender, archive) as process:
         cluster.kill(sender)
         assert process.wait(WAIT_S) != 0
-    # Not by the command line, whose start may take as long as rows without a sender are kept.
+    # Avoid the CLI, whose startup may take as long as abandoned rows are kept.
     query, size = {"confirm_cluster": CLUSTER_ID}, small.stat().st_size
     with cluster.nodes[other].client() as client, small.open("rb") as source:
         try:
@@ -157,39 +162,40 @@ def is_told(cluster: LocalCluster, archive: Path, small: Path) -> bool:
             assert f"{sender} is sending it" in (error.hint or ""), error
         else:
             return False
-    cluster.wait(lambda: again(cluster, other, archive), "room for another restore")
+    cluster.wait(lambda: try_restore(cluster, other, archive), "room for another restore")
     return True
 
 
-def test_the_node_that_sends_it_is_killed(cluster: LocalCluster, archive: Path) -> None:
-    """The next restore is told whose rows are in the way and until when, and has not to wait a
-    minute for it."""
-    small = archive_of(cluster, 1)
-    assert any(is_told(cluster, archive, small) for _ in range(3))
+def test_restore_of_killed_sender_is_reported_and_expires(
+    cluster: LocalCluster, archive: Path
+) -> None:
+    small = build_archive(cluster, 1)
+    assert any(reports_abandoned_restore(cluster, archive, small) for _ in range(3))
 
 
-def test_two_operators_at_once(cluster: LocalCluster, archive: Path) -> None:
-    """Each with another archive, by way of another node. Who is refused hears of the other one, and
-    the state is that of one who was done, in everything."""
-    cluster.start()  # whoever an earlier test killed
+def test_one_of_two_concurrent_online_restores_wins(cluster: LocalCluster, archive: Path) -> None:
+    cluster.start()  # Restart nodes that an earlier test killed.
     cluster.wait_for_all_voters()
-    archives = {ROWS: archive, ROWS // 2: archive_of(cluster, ROWS // 2)}
+    archives = {ROWS: archive, ROWS // 2: build_archive(cluster, ROWS // 2)}
     with (
-        restore(cluster, "node-1", archives[ROWS]) as one,
-        restore(cluster, "node-2", archives[ROWS // 2]) as two,
+        start_restore(cluster, "node-1", archives[ROWS]) as one,
+        start_restore(cluster, "node-2", archives[ROWS // 2]) as two,
     ):
         runs = {ROWS: one, ROWS // 2: two}
-        said = {count: process.communicate(timeout=WAIT_S)[0] for count, process in runs.items()}
+        result = {count: process.communicate(timeout=WAIT_S)[0] for count, process in runs.items()}
     codes = {count: process.returncode for count, process in runs.items()}
-    done = {count for count, code in codes.items() if code == 0}  # both, had one ended before
+    # Both succeed if they do not overlap.
+    done = {count for count, code in codes.items() if code == 0}
     overtaken = "another restore into this cluster|was restored by .*, after this restore began"
     refusals = {4: "was interrupted before anything was changed", 14: overtaken}
     for count in archives.keys() - done:
-        assert re.search(refusals[codes[count]], said[count]), said
+        assert re.search(refusals[codes[count]], result[count]), result
     assert done
-    cluster.wait(lambda: found(cluster) in [{n} for n in done], f"{done} jobs on every node")
-    (count,) = found(cluster)
+    cluster.wait(
+        lambda: collect_job_counts(cluster) in [{n} for n in done], f"{done} jobs on every node"
+    )
+    (count,) = collect_job_counts(cluster)
     config = str(cluster.nodes["node-3"].config_file)
-    words = ("snapshot", "diff", archives[count], "live", "-o", "json")
-    diff = heroctl(*words, HEROCTL_CONFIG=config)
+    arguments = ("snapshot", "diff", archives[count], "live", "-o", "json")
+    diff = heroctl(*arguments, HEROCTL_CONFIG=config)
     assert set(json.loads(diff.stdout)["counts"]) <= {"metrics"}, diff

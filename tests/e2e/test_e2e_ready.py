@@ -1,4 +1,4 @@
-"""When a restarted node says that it is ready, and what it counts of its peers."""
+"""The readiness of a restarted node, and its count of rejected peers."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ WRITES = 100
 
 @pytest.fixture
 def lone(tmp_path: Path) -> Config:
-    """A server on its own."""
+    """Return the configuration of a single node."""
     key = tmp_path / "a.key"
     generate_key_file(key)
     config = Config(node=Node(data_dir=tmp_path / "node"),
@@ -28,23 +28,22 @@ def lone(tmp_path: Path) -> Config:
     return replace(config, backup=replace(config.backup, encryption_key_file=(key,)))
 
 
-def test_a_restarted_node_is_ready_when_it_shows_its_committed_log(
+def test_restarted_node_is_ready_only_after_applying_its_log(
     lone: Config, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A load balancer must not send readers to rows of before the last dump."""
+    """A load balancer must not send readers to outdated rows."""
     with ControlPlane.open(lone, bootstrap=True) as plane:
         wait(lambda: plane.status().is_ready)
         for i in range(WRITES):
-            plane.jobs.put(f"job-{i}", {})  # an entry each
-    monkeypatch.setattr(core_callbacks, "APPLY_SLICE_S", -1.0)  # one entry a turn
+            plane.jobs.put(f"job-{i}", {})  # One log entry each.
+    monkeypatch.setattr(core_callbacks, "APPLY_SLICE_S", -1.0)  # Apply one entry per iteration.
     with ControlPlane.open(lone) as plane:
         first = wait(lambda: look if (look := plane.status()).has_quorum else None)
         assert first.raft.applied_index > WRITES and first.is_ready
         assert len(plane.jobs.list(consistency="stale")) == WRITES
 
 
-def test_a_peer_that_sends_rubbish_is_cut_off_and_counted(lone: Config) -> None:
-    """The status says how often: somebody knocks at the Raft port who does not belong there."""
+def test_peer_sending_garbage_is_disconnected_and_counted(lone: Config) -> None:
     with ControlPlane.open(lone, bootstrap=True) as plane:
         host, port = lone.raft.listen.split(":")
         for knocks in (1, 2):

@@ -1,4 +1,4 @@
-"""The guide's scenario 2: real processes and a real S3 server, as `scripts/rebuild` shows it."""
+"""Recovery from site loss, `scripts/rebuild`, with real processes and a real S3 server."""
 
 from __future__ import annotations
 
@@ -11,10 +11,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 
 
-def test_a_cluster_is_built_anew_from_the_bucket_and_the_key() -> None:
-    """Of the old machines nothing is left. Every row comes back on each of the three new ones, and
-    of what was written until the end all but the last seconds. Each part has its time, and the new
-    cluster is backed up again."""
+def test_cluster_is_rebuilt_from_bucket_and_key() -> None:
     done = subprocess.run(
         [sys.executable, ROOT / "scripts" / "rebuild_demo.py", "--jobs", "50"],
         capture_output=True,

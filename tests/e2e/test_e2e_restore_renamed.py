@@ -1,4 +1,4 @@
-"""A machine that was replaced around its old disk comes back to a restored cluster."""
+"""An old disk in a replacement machine rejoins a restored cluster."""
 
 from __future__ import annotations
 
@@ -17,23 +17,21 @@ from heroctl_core.raft.datadir.stored_state import read_stored_state
 from tests.harness.polling import wait
 
 
-def member_id(folder: Path) -> str:
-    """Of a stopped node."""
+def read_member_id(folder: Path) -> str:
+    """Return a stopped node's member id."""
     opened = DataDirectory.open_existing(folder)
     opened.close()
     return opened.member_id
 
 
-def test_an_old_node_with_another_name_and_address(tmp_path: Path) -> None:
-    """Nobody expects it there: it joins as a new member under its new name and takes writes; the
-    member that it was is none any more. Its quarantine has all that it had."""
+def test_old_node_with_new_name_and_address_joins_as_new_member(tmp_path: Path) -> None:
     three = Fenced(tmp_path)
     try:
         archive = three.begin()
         three.close()
         three.restore("n0", archive)
         three.start("n0")
-        before = member_id(three.folder / "n1")
+        before = read_member_id(three.folder / "n1")
         old = three.config("n1")
         listen = f"127.0.0.1:{find_free_ports(1)[0]}"
         config = replace(

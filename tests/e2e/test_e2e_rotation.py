@@ -1,5 +1,4 @@
-"""The change of the data key: on three real nodes whose leader is killed in the middle of it, and
-before an old key file goes."""
+"""Data key rotation, with a leader failure and with the removal of an old key file."""
 
 from __future__ import annotations
 
@@ -25,7 +24,7 @@ from tests.harness.forked import ForkedCluster
 from tests.harness.polling import wait
 
 SECRETS = 3000
-BATCH = 250  # of one transaction
+BATCH = 250  # Secrets per transaction.
 VALUE = "value of {} " + "x" * 500
 
 
@@ -48,16 +47,15 @@ def fill(node: LocalNode) -> None:
             client.request("POST", "/v1/transaction", body={"operations": puts})
 
 
-def read_all(node: LocalNode) -> dict[str, Any]:
-    """Every secret with its value, read from one node."""
+def read_sample(node: LocalNode) -> dict[str, Any]:
+    """Return the values of a sample of the secrets, read from one node."""
     with node.client() as client:
         names = [f"s-{number}" for number in range(0, SECRETS, 50)] + ["busy"]
         return {name: client.get(f"/v1/secrets/{name}").body["value"] for name in names}
 
 
-def test_a_leader_that_is_killed_leaves_nothing_that_does_not_open(cluster: LocalCluster) -> None:
-    """The next one goes on where it was; the command waits for it. A writer is never in the way,
-    and a snapshot from before can be read."""
+def test_rotation_resumes_after_leader_kill(cluster: LocalCluster) -> None:
+    """Concurrent writes succeed, and an earlier snapshot stays readable."""
     leader = cluster.wait_leader()
     others = [node for name, node in cluster.nodes.items() if name != leader]
     fill(others[0])
@@ -80,9 +78,12 @@ def test_a_leader_that_is_killed_leaves_nothing_that_does_not_open(cluster: Loca
         try:
             writing = pool.submit(write)
             left: int | bool = True
-            while left is True:  # a busy machine may let us look only when all is done
+            # On a busy machine, the rotation may finish before the first check.
+            while left is True:
                 rotating = pool.submit(heroctl, "key", "rotate", **command_line)
-                left = cluster.wait(partial(_left_or_done, others[1], rotating), "it has begun")
+                left = cluster.wait(
+                    partial(_count_remaining_or_done, others[1], rotating), "it has begun"
+                )
             cluster.kill(leader)
             assert 0 < left < SECRETS
             done = rotating.result()
@@ -94,21 +95,21 @@ def test_a_leader_that_is_killed_leaves_nothing_that_does_not_open(cluster: Loca
     cluster.start(leader)
     cluster.wait_ready()
     for node in cluster.nodes.values():
-        found = read_all(node)
+        found = read_sample(node)
         assert found.pop("busy") == written[-1]
         assert all(value == VALUE.format(name) for name, value in found.items())
     keys = [load_key_file(cluster.key_file)]
-    with open_archive(archive, keys) as opened:
-        assert read_content(opened, keys).view.count("secrets") == SECRETS, "each was opened"
+    with open_archive(archive, keys) as open_plane:
+        assert read_content(open_plane, keys).view.count("secrets") == SECRETS, "each was opened"
 
 
-def test_the_old_key_file_may_go_after_a_rotation(tmp_path: Path) -> None:
-    """The log still has the row that only the old key opens; a start passes it and goes on."""
+def test_old_key_file_can_be_removed_after_rotation(tmp_path: Path) -> None:
+    """The log still has a row that only the old key opens, which startup must tolerate."""
     old, new = tmp_path / "old.key", tmp_path / "new.key"
     generate_key_file(old)
     generate_key_file(new)
 
-    def opened(*keys: Path) -> ControlPlane:
+    def open_plane(*keys: Path) -> ControlPlane:
         node = Node(name="n1", data_dir=tmp_path / "node")
         raft = Raft(listen=f"127.0.0.1:{find_free_ports(1)[0]}")
         config = Config(node=node, raft=raft, backup=Backup(encryption_key_file=keys))
@@ -116,23 +117,25 @@ def test_the_old_key_file_may_go_after_a_rotation(tmp_path: Path) -> None:
         wait(lambda: plane.fault or plane.status().is_ready)
         return plane
 
-    with opened(old) as plane:
+    with open_plane(old) as plane:
         plane.secrets.put("db-password", b"geheim")
         for number in range(300):
             plane.jobs.put(f"job-{number}", {"image": "web:1"})
-    with opened(new, old) as plane:
+    with open_plane(new, old) as plane:
         plane.rotation.begin()
-    with opened(new) as plane:
+    with open_plane(new) as plane:
         assert plane.secrets.get("db-password").value == b"geheim"
 
 
-def _left_or_done(node: LocalNode, rotating: Future[CompletedProcess[str]]) -> int | bool | None:
-    """As `_left`; True when the command has done all of it."""
-    return _left(node) or (rotating.done() and rotating.result().returncode == 0)
+def _count_remaining_or_done(
+    node: LocalNode, rotating: Future[CompletedProcess[str]]
+) -> int | bool | None:
+    """Return the number of secrets still to rotate, or True if the command has finished."""
+    return _count_remaining(node) or (rotating.done() and rotating.result().returncode == 0)
 
 
-def _left(node: LocalNode) -> int | None:
-    """How many secrets still use the old key, once some have the new one."""
+def _count_remaining(node: LocalNode) -> int | None:
+    """Return how many secrets use the old key, once the rotation is partly done."""
     with node.client() as client:
         progress = client.get("/v1/keyring").body
     return None if progress["done"] or progress["left"] >= SECRETS else progress["left"]

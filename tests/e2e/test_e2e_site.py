@@ -15,16 +15,15 @@ ROOT = Path(__file__).resolve().parents[2]
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The folder with the pages; the generator had no complaint about a link."""
-    folder = tmp_path_factory.mktemp("manual") / "site"
-    command = [sys.executable, ROOT / "scripts" / "lib" / "site.py", folder]
+    """Build the site, which fails on broken links, and return its directory."""
+    directory = tmp_path_factory.mktemp("manual") / "site"
+    command = [sys.executable, ROOT / "scripts" / "lib" / "site.py", directory]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
-    return folder
+    return directory
 
 
-def test_every_link_leads_to_a_file_of_the_site(site: Path) -> None:
-    """Those to files that are no pages too, as a unit of systemd."""
+def test_every_link_points_to_a_file_of_the_site(site: Path) -> None:
     broken = set()
     for page in site.rglob("*.html"):
         for link in re.findall(r'(?:href|src)="?([^"\s>]+)', page.read_text(encoding="utf-8")):
@@ -39,15 +38,13 @@ def test_every_link_leads_to_a_file_of_the_site(site: Path) -> None:
     assert broken == set()
 
 
-def test_every_block_of_code_is_shown_as_code(site: Path) -> None:
-    """A fence that the generator does not know stays in the text, and all up to the next one with
-    it."""
+def test_every_code_block_is_rendered_as_code(site: Path) -> None:
+    """An unknown fence would remain in the text, along with everything up to the next one."""
     pages = {str(page.relative_to(site)): page.read_text() for page in site.rglob("*.html")}
     assert [name for name, text in pages.items() if "```" in text] == []
 
 
-def test_search_knows_the_manual(site: Path) -> None:
-    """What somebody types in an emergency is in its index."""
+def test_search_index_contains_the_runbooks(site: Path) -> None:
     index = json.dumps(json.loads((site / "search.json").read_text(encoding="utf-8")))
     assert "force-bootstrap" in index and "docs/how-to/runbooks/" in index
 

@@ -27,7 +27,7 @@ NODES = ("node-1", "node-2", "node-3")
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
-    """Three nodes with TLS that are ready."""
+    """Run three ready nodes with TLS."""
     with LocalCluster(tmp_path / "cluster", name="prod", tls=True) as three:
         three.start()
         three.wait_ready()
@@ -35,27 +35,27 @@ def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
 
 
 def heroctl(*arguments: object) -> subprocess.CompletedProcess[str]:
-    """One command line in a process of its own."""
+    """Run one command in its own process."""
     command = [sys.executable, "-m", "heroctl_cli", *map(str, arguments)]
     return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
 
 
 def renew(cluster: LocalCluster, folder: Path, name: str, ca: Path) -> None:
-    """A new certificate of a node takes the place of the old one, by rename."""
+    """Replace a node's certificate by renaming a new one over it."""
     issued = heroctl("tls", "issue", "--node", name, "--ca", ca, "--out", folder / name)
     assert issued.returncode == 0, issued.stderr
     for suffix in ("key", "crt"):
         (folder / name / f"{name}.{suffix}").replace(cluster.tls_dir / f"{name}.{suffix}")
 
 
-def shown_by(cluster: LocalCluster, name: str) -> str:
-    """Until when the certificate is valid that a node shows to the others."""
+def read_certificate_expiry(cluster: LocalCluster, name: str) -> str:
+    """Return the expiry time of the certificate that a node presents."""
     shown: str = cluster.status(name)["tls"]["certificate_expires"]
     return shown
 
 
 class Writer:
-    """Writes without a pause through all nodes; `failed` are the writes that were not taken."""
+    """A thread that writes continuously through all nodes, and records failures."""
 
     def __init__(self, cluster: LocalCluster) -> None:
         self._cluster = cluster
@@ -83,11 +83,11 @@ class Writer:
                 self.failed.append(error)
 
 
-def test_certificates_are_replaced_without_a_restart(cluster: LocalCluster, tmp_path: Path) -> None:
-    """Certificates, then the authority, while writes go on: none fails, nobody is started anew, and
-    a node that comes back afterwards is let in by the new authority alone."""
+def test_certificates_and_ca_are_replaced_without_restart(
+    cluster: LocalCluster, tmp_path: Path
+) -> None:
     with Writer(cluster) as writer:
-        before = {name: shown_by(cluster, name) for name in NODES}
+        before = {name: read_certificate_expiry(cluster, name) for name in NODES}
         cluster.wait(lambda: writer.written > 20, "writes")
         new = tmp_path / "new-authority"
         assert heroctl("tls", "init", "--cluster", "prod", "--out", new).returncode == 0
@@ -97,7 +97,8 @@ def test_certificates_are_replaced_without_a_restart(cluster: LocalCluster, tmp_
         for name in NODES:
             renew(cluster, tmp_path / "issued", name, new)
         cluster.wait(
-            lambda: all(shown_by(cluster, name) != before[name] for name in NODES), "new files"
+            lambda: all(read_certificate_expiry(cluster, name) != before[name] for name in NODES),
+            "new files",
         )
         at = writer.written
         cluster.wait(lambda: writer.written > at + 20, "more writes")
@@ -110,9 +111,8 @@ def test_certificates_are_replaced_without_a_restart(cluster: LocalCluster, tmp_
     cluster.wait(lambda: cluster.status("node-1")["mode"] == "NORMAL", "all are connected")
 
 
-def test_a_broken_new_certificate_changes_nothing(cluster: LocalCluster) -> None:
-    """The old one stays in use, and status says what is wrong with the new one."""
-    before = shown_by(cluster, "node-2")
+def test_invalid_new_certificate_is_ignored_with_warning(cluster: LocalCluster) -> None:
+    before = read_certificate_expiry(cluster, "node-2")
     (cluster.tls_dir / "broken").write_text("no certificate\n")
     (cluster.tls_dir / "broken").replace(cluster.tls_dir / "node-2.crt")
 
@@ -121,12 +121,11 @@ def test_a_broken_new_certificate_changes_nothing(cluster: LocalCluster) -> None
         return any("the new TLS files are not used" in warning for warning in warnings)
 
     cluster.wait(warned, "a warning")
-    assert shown_by(cluster, "node-2") == before
+    assert read_certificate_expiry(cluster, "node-2") == before
     assert cluster.status("node-2")["mode"] == "NORMAL"
 
 
-def test_a_node_with_another_authority_is_refused(cluster: LocalCluster, tmp_path: Path) -> None:
-    """It stays out, both ends say why, and the two others serve."""
+def test_node_with_another_ca_is_refused(cluster: LocalCluster, tmp_path: Path) -> None:
     cluster.stop("node-3")
     foreign = tmp_path / "foreign"
     for arguments in (
@@ -153,16 +152,14 @@ def test_a_node_with_another_authority_is_refused(cluster: LocalCluster, tmp_pat
         client.request("PUT", "/v1/jobs/web", body={"spec": {"image": "shop/web:1"}})
 
 
-def test_a_revoked_machine_needs_a_new_certificate(cluster: LocalCluster, tmp_path: Path) -> None:
-    """It stops itself as every removed one. With an empty folder, the old certificate and the key
-    it stays outside, and is told the way back."""
+def test_revoked_node_needs_new_certificate(cluster: LocalCluster, tmp_path: Path) -> None:
     gone, member = cluster.nodes["node-3"], cluster.nodes["node-1"]
     done = heroctl(
         "cluster", "remove", "node-3", "--revoke", "--yes", "--addr", f"unix:{member.socket}"
     )
     assert done.returncode == 0, done.stderr
-    told = heroctl("audit", "tail", "--addr", f"unix:{member.socket}").stdout
-    assert "remove member node-3 and revoke its certificates" in told
+    output = heroctl("audit", "tail", "--addr", f"unix:{member.socket}").stdout
+    assert "remove member node-3 and revoke its certificates" in output
     assert gone.process is not None and gone.process.wait(60) == 9
     gone.process = None
     cluster.destroy("node-3")
@@ -174,7 +171,7 @@ def test_a_revoked_machine_needs_a_new_certificate(cluster: LocalCluster, tmp_pa
 
     cluster.wait(lambda: refusals("node-3") and refusals("node-1"), "both say why")
     assert [m["name"] for m in cluster.status("node-1")["members"]] == ["node-1", "node-2"]
-    soon = datetime.now(UTC) + timedelta(seconds=2)  # not in the second in which it was revoked
+    soon = datetime.now(UTC) + timedelta(seconds=2)  # Issue it after the second of the revocation.
     issue_certificate(cluster.tls_dir, "node-3", out=tmp_path, now=soon)
     for suffix in ("key", "crt"):
         (tmp_path / f"node-3.{suffix}").replace(cluster.tls_dir / f"node-3.{suffix}")
@@ -190,9 +187,8 @@ WRONG: dict[str, tuple[str, str]] = {
 
 
 @pytest.mark.parametrize("wrong", WRONG)
-def test_files_that_cannot_be_used_are_told_at_the_start(tmp_path: Path, wrong: str) -> None:
-    """`heroctl server` ends with 2 and names the file, before anything is made."""
-    what, said = WRONG[wrong]
+def test_unusable_tls_files_fail_at_startup(tmp_path: Path, wrong: str) -> None:
+    what, result = WRONG[wrong]
     three = LocalCluster(tmp_path / "cluster", name="prod", tls=True)
     node = three.nodes["node-1"]
     config: dict[str, Any] = node.read_config()
@@ -208,21 +204,18 @@ def test_files_that_cannot_be_used_are_told_at_the_start(tmp_path: Path, wrong: 
     node.write_config(config)
     ended = heroctl("server", "--config", node.config_file)
     assert ended.returncode == 2, ended.stderr
-    assert said in ended.stderr
+    assert result in ended.stderr
 
 
-def test_strangers_change_nothing(cluster: LocalCluster) -> None:
-    """Some hundred connections with rubbish in the place of a handshake: the node keeps neither
-    memory nor descriptors, its state stays as it is, and the cluster serves. scripts/fuzz is the
-    long form."""
+def test_garbage_on_raft_port_does_not_affect_cluster(cluster: LocalCluster) -> None:
+    """The node leaks neither memory nor descriptors. scripts/fuzz is the long version."""
     seed = random.SystemRandom().randrange(2**32)
     report = fuzz_raft_port(cluster, "node-2", 300, seed)
     assert report["cut_off"] > 50, (seed, report)
     assert report["writes_meanwhile"] > 0, (seed, report)
 
 
-def test_the_port_speaks_nothing_but_tls_1_3(cluster: LocalCluster) -> None:
-    """An older TLS is refused, and a client without a certificate gets no word."""
+def test_raft_port_requires_tls_1_3_and_client_certificate(cluster: LocalCluster) -> None:
     host, _, port = cluster.nodes["node-1"].raft.rpartition(":")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE

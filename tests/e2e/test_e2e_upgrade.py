@@ -1,4 +1,4 @@
-"""Two releases in one cluster: nodes are upgraded, and set back, one at a time under writes."""
+"""Mixed-release clusters: rolling upgrades and downgrades under writes."""
 
 from __future__ import annotations
 
@@ -29,23 +29,23 @@ from tests.harness.checkouts import install_pure
 from tests.harness.s3_server import s3_server
 
 ROOT = Path(__file__).resolve().parents[2]
-# Sources of the release before this one, of the first one, and of the oldest commit whose nodes
-# must work together with ours, as CONTRIBUTING.md makes them: a checkout may lack the history.
+# The sources of the previous release, the first release and the oldest compatible commit. They are
+# archives, because a checkout may lack the history; see CONTRIBUTING.md.
 PREVIOUS = Path(__file__).with_name("previous_release.tar.xz")
 FIRST = Path(__file__).with_name("first_release.tar.xz")
 OLDEST = Path(__file__).with_name("oldest_supported.tar.xz")
 
 
 def run(*command: object, env: dict[str, str] | None = None) -> str:
-    """What a command printed; the test fails with its error when it does."""
+    """Run a command that must succeed, and return its output."""
     words = [str(word) for word in command]
     done = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, env=env, check=False)
     assert done.returncode == 0, f"{' '.join(words)}: {done.stderr}"
     return done.stdout
 
 
-def installed(archive: Path, folder: Path) -> Path:
-    """A folder with another release, installed from a wheel that was built of its sources."""
+def install_release(archive: Path, folder: Path) -> Path:
+    """Build and install another release from its sources, and return the directory."""
     with tarfile.open(archive) as sources:
         sources.extraction_filter = lambda member, _: member  # since 3.11.4 only
         sources.extractall(folder / "source")
@@ -58,9 +58,9 @@ def installed(archive: Path, folder: Path) -> Path:
 
 @pytest.fixture(scope="module")
 def old(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The oldest release that ours works with."""
-    folder = installed(OLDEST, tmp_path_factory.mktemp("old"))
-    # It relies on a name that the Python of conda-forge does not have.
+    """Install the oldest compatible release."""
+    folder = install_release(OLDEST, tmp_path_factory.mktemp("old"))
+    # It relies on a constant that conda-forge's Python lacks.
     known = "import socket; vars(socket).setdefault('TCP_NOTSENT_LOWAT', 25)\n"
     (folder / "sitecustomize.py").write_text(known)
     return folder
@@ -68,12 +68,12 @@ def old(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module", params=[PREVIOUS, FIRST], ids=["previous", "first"])
 def previous(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The release before ours, and the first one."""
-    return installed(request.param, tmp_path_factory.mktemp("previous"))
+    """Install the previous release or the first one."""
+    return install_release(request.param, tmp_path_factory.mktemp("previous"))
 
 
-def test_the_old_release_keeps_revoked_certificates(old: Path) -> None:
-    """It leads while the others are new, and writes down whole configurations."""
+def test_old_release_preserves_revoked_certificates(old: Path) -> None:
+    """An old leader rewrites whole configurations while the other nodes are upgraded."""
     spec = MemberSpec("node-1", "h:1", voter=True)
     ours = Configuration({"a": spec, "b": spec}).without_member("b", 7, revoked_s=1_800_000_000)
     again = "import sys; from heroctl_core.raft.membership import decode; "
@@ -86,7 +86,7 @@ def test_the_old_release_keeps_revoked_certificates(old: Path) -> None:
 
 
 class Writer(threading.Thread):
-    """Writes through all nodes in turn, each job once; repeats under the same id what failed."""
+    """A thread that writes each job once through all nodes, retrying with the same id."""
 
     def __init__(self, cluster: LocalCluster) -> None:
         super().__init__()
@@ -115,14 +115,14 @@ class Writer(threading.Thread):
                     break
 
     def more(self, count: int = 15) -> Callable[[], bool]:
-        """Whether so many more writes than now are acknowledged."""
+        """Return a predicate that holds after `count` more acknowledged writes."""
         wanted = len(self.acknowledged) + count
         return lambda: len(self.acknowledged) >= wanted
 
 
 @contextmanager
-def serving(folder: Path, release: Path) -> Iterator[LocalCluster]:
-    """Three nodes of a release that serve."""
+def run_cluster(folder: Path, release: Path) -> Iterator[LocalCluster]:
+    """Run three ready nodes of a release."""
     backup = {"enabled": True}
     with LocalCluster(folder, election_timeout_ms=500, blocks={"backup": backup}) as three:
         for node in three.nodes.values():
@@ -132,8 +132,8 @@ def serving(folder: Path, release: Path) -> Iterator[LocalCluster]:
         yield three
 
 
-def change(cluster: LocalCluster, writer: Writer, name: str, release: Path | None) -> None:
-    """Stops a node and starts it with another release, or ours; then all take writes again."""
+def switch_release(cluster: LocalCluster, writer: Writer, name: str, release: Path | None) -> None:
+    """Restart a node with `release`, or the current code, and wait for writes."""
     assert cluster.stop(name) == {name: 0}
     env = cluster.nodes[name].env
     if release is None:
@@ -146,18 +146,18 @@ def change(cluster: LocalCluster, writer: Writer, name: str, release: Path | Non
 
 
 def back_up(cluster: LocalCluster, name: str) -> None:
-    """A command that the old release does not know."""
+    """Request a backup, which is a command that the old release does not know."""
     with cluster.nodes[name].client() as client:
         client.request("POST", "/v1/backup/runs", body={})
 
 
 def is_backed_up(cluster: LocalCluster, name: str) -> bool:
-    """Whether the schedule, which waited too, has made its backup."""
+    """Check whether the scheduled backup, which also had to wait, is done."""
     with cluster.nodes[name].client() as client:
         return [run["state"] for run in client.get("/v1/backup/runs").body["items"]] == ["done"]
 
 
-# What came with schema 8, which the first release does not know.
+# Requests that need schema 8, which the first release lacks.
 NEW: list[tuple[str, dict[str, Any]]] = [
     ("/v1/settings/limits", {"value": 3}),
     ("/v1/locks/deploy", {"lease": "00" * 16, "holder": "web-1", "ttl_s": 15}),
@@ -169,20 +169,20 @@ NEW: list[tuple[str, dict[str, Any]]] = [
 
 
 def write_new(cluster: LocalCluster, name: str) -> None:
-    """All of it through one node, which is of our release; NotApplied while one is missing."""
+    """Send the schema 8 requests through an upgraded node."""
     with cluster.nodes[name].client() as client:
         for path, body in NEW:
             client.request("PUT", path, body=body)
 
 
-def schema_of(release: Path) -> int:
-    """The newest commands that an installed release knows."""
-    asked = "from heroctl_core.state.envelope import SCHEMA; print(SCHEMA)"
-    return int(run(sys.executable, "-P", "-c", asked, env={"PYTHONPATH": str(release)}))
+def read_schema(release: Path) -> int:
+    """Return the command schema of an installed release."""
+    requested = "from heroctl_core.state.envelope import SCHEMA; print(SCHEMA)"
+    return int(run(sys.executable, "-P", "-c", requested, env={"PYTHONPATH": str(release)}))
 
 
 def check_refused(cluster: LocalCluster, name: str, older: str) -> None:
-    """The node writes nothing of it, and names the older one."""
+    """Assert that the node refuses the schema 8 requests and names the older node."""
     with cluster.nodes[name].client() as client:
         for path, body in NEW:
             with pytest.raises(NotApplied, match=f"node {older} supports only schema 7"):
@@ -190,7 +190,7 @@ def check_refused(cluster: LocalCluster, name: str, older: str) -> None:
 
 
 def jobs(cluster: LocalCluster, name: str) -> list[str]:
-    """All that a linearizable read through one node shows."""
+    """Return all job names from a linearizable read through one node."""
     found: list[str] = []
     with cluster.nodes[name].client() as client:
         after = ""
@@ -202,25 +202,24 @@ def jobs(cluster: LocalCluster, name: str) -> list[str]:
                 return found
 
 
-def same_everywhere(cluster: LocalCluster, writer: Writer) -> None:
-    """Every node shows every acknowledged job, and nothing that another does not show."""
+def assert_same_jobs(cluster: LocalCluster, writer: Writer) -> None:
+    """Assert that all nodes have the same jobs, including every acknowledged one."""
     everywhere = {name: jobs(cluster, name) for name in cluster.nodes}
     first = next(iter(everywhere.values()))
     assert set(writer.acknowledged) <= set(first)
     assert all(found == first for found in everywhere.values())
 
 
-def aged(saved: Path, days: int) -> Outline:
-    """What the archive in a file would say if it were so old."""
+def backdate_outline(saved: Path, days: int) -> Outline:
+    """Return an archive's outline as if it were `days` older."""
     found = outline(saved)
     created_ms = found.manifest.header.created_ms - days * 86_400_000
     header = replace(found.manifest.header, created_ms=created_ms)
     return replace(found, manifest=replace(found.manifest, header=header))
 
 
-def test_the_release_before_leaves_changes_alone(previous: Path, tmp_path: Path) -> None:
-    """A node that is set back, or one of a shared bucket, neither lists nor deletes the pieces of
-    continuous backup, and does all else as before: in a folder, and in a bucket."""
+def test_older_release_leaves_change_segments_alone(previous: Path, tmp_path: Path) -> None:
+    """This protects segments from a downgraded node, or one that shares the bucket."""
     (tmp_path / "near").mkdir()
     (tmp_path / "s3").mkdir()
     old = {"PYTHONPATH": str(previous)}
@@ -252,79 +251,76 @@ def test_the_release_before_leaves_changes_alone(previous: Path, tmp_path: Path)
         saved = tmp_path / "saved.tar.gz"
         heroctl("snapshot", "save", str(saved))
         head = SegmentHeader(status["cluster_id"], ((1, status["restore_id"]),), 1, 0, 1)
-        piece, old_ones = build_segment_name(head, "ab" * 32), set[str]()
+        segment, old_ones = build_segment_name(head, "ab" * 32), set[str]()
         for config in (near, server.storage()):
-            open_segment_storage(config).put_bytes(piece, b"changes")
+            open_segment_storage(config).put_bytes(segment, b"changes")
             for days in (5, 6):
-                found = aged(saved, days)
+                found = backdate_outline(saved, days)
                 old_ones.add(build_archive_record(found).name)
                 open_storage(config).put(
                     build_archive_record(found).name, saved, build_metadata(found)
                 )
-        told = heroctl("snapshot", "list") + heroctl("snapshot", "prune")
+        output = heroctl("snapshot", "list") + heroctl("snapshot", "prune")
         places = [open_storage(config).list() for config in (near, server.storage())]
-        left = set.intersection(*({each.name for each in place} for place in places))
-        assert all(told.count(name) >= 3 for name in old_ones & left)  # retention may be as quick
+        left = set.intersection(*({item.name for item in place} for place in places))
+        # Retention may already have run.
+        assert all(output.count(name) >= 3 for name in old_ones & left)
         heroctl("backup", "run")
-        told += heroctl("backup", "doctor")
-        assert ".piece" not in told
+        output += heroctl("backup", "doctor")
+        assert ".piece" not in output
         # A release that has continuous backup rightly reports the segments in its prune plan, as
         # soon as it has verified a snapshot that contains them.
         if not (previous / "heroctl_core" / "backup" / "changes").is_dir():
-            assert "changes" not in told
+            assert "changes" not in output
         for config in (near, server.storage()):
             kept = open_storage(config)
             cluster.wait(
                 lambda kept=kept: not old_ones & {each.name for each in kept.list()},
                 "retention deletes old backups",
             )
-            assert [each.name for each in open_segment_storage(config).list()] == [piece]
+            assert [item.name for item in open_segment_storage(config).list()] == [segment]
 
 
-def test_the_release_before_serves_beside_ours(previous: Path, tmp_path: Path) -> None:
-    """Nodes are upgraded one at a time, and one is set back in between; writes go on. What only
-    ours knows waits for the last one."""
-    with serving(tmp_path / "cluster", previous) as cluster:
+def test_previous_release_serves_alongside_current(previous: Path, tmp_path: Path) -> None:
+    with run_cluster(tmp_path / "cluster", previous) as cluster:
         first, second, third = cluster.nodes
         writer = Writer(cluster)
         writer.start()
         try:
             cluster.wait(writer.more(), "writes are acknowledged")
             for name, release in ((first, None), (second, None), (first, previous), (first, None)):
-                change(cluster, writer, name, release)
-            if schema_of(previous) < 8:
+                switch_release(cluster, writer, name, release)
+            if read_schema(previous) < 8:
                 check_refused(cluster, first, third)
-                change(cluster, writer, third, None)
+                switch_release(cluster, writer, third, None)
             write_new(cluster, first)
         finally:
             writer.ending.set()
             writer.join()
-        same_everywhere(cluster, writer)
+        assert_same_jobs(cluster, writer)
 
 
-def test_a_rolling_upgrade_and_a_way_back(old: Path, tmp_path: Path) -> None:
-    """Old and new nodes serve together, with a leader of either; a node may be set back as long as
-    not all are new. A command that an old voter does not know waits for it. Nothing that was
-    acknowledged is lost, nothing is applied twice."""
-    with serving(tmp_path / "cluster", old) as cluster:
+def test_rolling_upgrade_and_downgrade_lose_no_write(old: Path, tmp_path: Path) -> None:
+    """A command that an old voter does not know waits until that voter is upgraded."""
+    with run_cluster(tmp_path / "cluster", old) as cluster:
         first, second, third = cluster.nodes
         writer = Writer(cluster)
         writer.start()
         try:
             cluster.wait(writer.more(), "writes are acknowledged")
-            change(cluster, writer, first, None)
-            change(cluster, writer, second, None)
+            switch_release(cluster, writer, first, None)
+            switch_release(cluster, writer, second, None)
             with pytest.raises(NotApplied, match=f"node {third} supports only schema 4"):
                 back_up(cluster, first)
-            change(cluster, writer, second, old)
-            change(cluster, writer, third, None)
+            switch_release(cluster, writer, second, old)
+            switch_release(cluster, writer, third, None)
             with pytest.raises(NotApplied, match=f"node {second} supports only schema 4"):
                 back_up(cluster, first)
-            change(cluster, writer, second, None)
+            switch_release(cluster, writer, second, None)
             cluster.wait(lambda: is_backed_up(cluster, first), "the backup is made")
         finally:
             writer.ending.set()
             writer.join()
         assert all("PYTHONPATH" not in node.env for node in cluster.nodes.values())
-        same_everywhere(cluster, writer)
+        assert_same_jobs(cluster, writer)
         assert len(writer.acknowledged) >= 90

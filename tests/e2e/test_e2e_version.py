@@ -1,4 +1,4 @@
-"""Builds can be told apart: a release, and every commit after it."""
+"""The versions of release builds and development builds."""
 
 from __future__ import annotations
 
@@ -17,25 +17,22 @@ from tests.harness.checkouts import ROOT, commit, install_pure, make_checkout, r
 
 @pytest.fixture
 def checkout(tmp_path: Path) -> Path:
-    """A repository whose only commit is the release."""
+    """Create a repository whose only commit is the release."""
     return make_checkout(tmp_path / "checkout")
 
 
-def installed(checkout: Path, target: Path) -> str:
-    """The version that `heroctl version` prints after an install of this checkout."""
+def install_and_read_version(checkout: Path, target: Path) -> str:
+    """Install the checkout, and return what `heroctl version` prints."""
     install_pure(checkout, target)
     where = f"import sys; sys.path.insert(0, {str(target)!r})"
     show = f"{where}; from heroctl_cli.main import main; main(['version'])"
     return run(sys.executable, "-P", "-c", show, cwd=target).splitlines()[0].split()[1]
 
 
-def test_each_build_after_a_release_has_a_version_of_its_own(
-    checkout: Path, tmp_path: Path
-) -> None:
-    """It names its commit, and sorts behind the release and before the next one."""
-    assert installed(checkout, tmp_path / "release") == RELEASE
+def test_each_build_after_a_release_has_its_own_version(checkout: Path, tmp_path: Path) -> None:
+    assert install_and_read_version(checkout, tmp_path / "release") == RELEASE
     name = commit(checkout, "Change something")
-    later = installed(checkout, tmp_path / "later")
+    later = install_and_read_version(checkout, tmp_path / "later")
     major, minor, patch = Version(RELEASE).release
     assert later == f"{major}.{minor}.{patch + 1}.dev1+g{name}"
     assert Version(RELEASE) < Version(later) < Version(f"{major}.{minor}.{patch + 1}")
