@@ -2,6 +2,7 @@
 
 Three nodes each, on the same disk, with TLS between them. Ours are taken in the leader's process,
 etcd's through its JSON gateway from the same Python threads, each with one lease for all its locks.
+Handoff is also measured through `Client`, on the leader's unix socket, with one client per waiter.
 A held lock writes nothing; what ten thousand of them cost the leader is the CPU of its process,
 which renews all of them every three seconds with one message.
 """
@@ -13,7 +14,10 @@ import os
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from functools import partial
+from pathlib import Path
 from statistics import median
 from typing import Any, Final
 
@@ -21,6 +25,7 @@ from benchmarks import etcd
 from benchmarks.cluster import keep_to_one_core, run_on_leader
 from benchmarks.load import prefixed
 from benchmarks.report import Line, show
+from heroctl_core import Client
 from heroctl_core.control_plane import ControlPlane
 
 CLIENTS: Final = {1: 200, 16: 60}  # locks that each takes and releases, in a round
@@ -29,6 +34,7 @@ TTL_S: Final = 5
 HELD: Final = 10_000
 IDLE_S: Final = 12.0
 WAITING: Final = 200
+QUEUE_UP_S: Final = 3.0  # Time for all waiters to join the queue before the first release.
 
 LINES: Final = (
     Line("clients16_per_s", "16 clients take and release", "locks/s"),
@@ -40,7 +46,10 @@ LINES: Final = (
     Line("dead_s", f"a dead holder's lock, ttl {TTL_S} s, is another's after", "s"),
     Line("etcd_dead_s", "etcd: the same", "s"),
     Line("hand_over_ms", f"{WAITING} wait for one lock: from one to the next", "ms"),
+    Line("client_hand_over_ms", "the same through Client", "ms"),
     Line("etcd_hand_over_ms", "etcd: the same", "ms"),
+    Line("hand_over_ratio", "handoff, embedded / etcd", "", at_most=1),
+    Line("client_hand_over_ratio", "handoff, Client / etcd", "", at_most=1),
     Line("idle_percent", "CPU of the idle leader", "%"),
     Line("held_percent", f"the same with {HELD:,} held locks".replace(",", " "), "%", at_most=2),
 )
@@ -50,7 +59,7 @@ Take = Callable[[str], AbstractContextManager[object]]
 
 def main(as_json: bool) -> int:
     """Prints the figures of both sides."""
-    figures = run_on_leader(_ours, tls=True)
+    figures = run_on_leader(_ours, tls=True, outside=_measure_clients)
     notes = []
     if etcd.program() is None:
         notes.append(etcd.MISSING)
@@ -59,6 +68,8 @@ def main(as_json: bool) -> int:
             theirs = _contended(lambda: _gateway(cluster.leader))
             theirs["dead_s"] = _their_dead(cluster.leader)
         figures |= prefixed("etcd", theirs)
+        for key in ("hand_over", "client_hand_over"):
+            figures[f"{key}_ratio"] = figures[f"{key}_ms"] / figures["etcd_hand_over_ms"]
         for clients in CLIENTS:
             key = f"clients{clients}"
             figures[f"{key}_ratio"] = figures[f"{key}_per_s"] / figures[f"etcd_{key}_per_s"]
@@ -105,12 +116,36 @@ def _contended(connect: Callable[[], Take]) -> dict[str, float]:
         rounds = [_together(connect, clients, work) for _ in range(ROUNDS)]
         figures[f"clients{clients}_per_s"] = clients * count / median(rounds)
 
-    def one(take: Take, _client: int) -> None:
-        with take("shared"):
-            pass
-
-    figures["hand_over_ms"] = 1000 * _together(connect, WAITING, one) / WAITING
+    figures["hand_over_ms"] = _measure_handoff_ms(connect)
     return figures
+
+
+def _measure_clients(socket: Path) -> dict[str, Any]:
+    with ExitStack() as stack:
+
+        def connect() -> Take:
+            return partial(stack.enter_context(Client(f"unix:{socket}")).lock, wait_s=60)
+
+        return {"client_hand_over_ms": _measure_handoff_ms(connect)}
+
+
+def _measure_handoff_ms(connect: Callable[[], Take]) -> float:
+    """Return the mean time from one holder to the next, as the median of several rounds."""
+    first, *others = (connect() for _ in range(WAITING + 1))
+
+    def acquire(take: Take) -> float:
+        with take("shared"):
+            return time.monotonic()
+
+    def run_round() -> float:
+        with ThreadPoolExecutor(WAITING) as pool:
+            with first("shared"):
+                waiters = [pool.submit(acquire, take) for take in others]
+                time.sleep(QUEUE_UP_S)
+                released_s = time.monotonic()
+            return 1000 * (max(waiter.result() for waiter in waiters) - released_s) / WAITING
+
+    return median(run_round() for _ in range(ROUNDS))
 
 
 def _together(

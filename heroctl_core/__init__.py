@@ -54,6 +54,8 @@ if TYPE_CHECKING:
     from .catalogue.watching.watch import Watch
     from .catalogue.writes import new_request_id
     from .client.aio.client import AsyncClient
+    from .client.aio.groups import AsyncGroups, AsyncMembership
+    from .client.aio.locks import AsyncLock
     from .client.aio.watching import Watch as AsyncWatch
     from .client.blocking.client import Client
     from .client.blocking.watching import Watch as ClientWatch
@@ -103,6 +105,7 @@ if TYPE_CHECKING:
     )
     from .interpreter import let_threads_alternate
     from .locks.election import Election
+    from .locks.groups import GroupMember, Groups, Membership
     from .locks.lock import Lock
     from .node.doctor import Doctor
     from .node.lifecycle import Lifecycle
@@ -210,6 +213,9 @@ _MODULE_BY_NAME: Final = {
         ),
         "interpreter": "let_threads_alternate",
         "locks.election": "Election",
+        "locks.groups": "GroupMember Groups Membership",
+        "client.aio.groups": "AsyncGroups AsyncMembership",
+        "client.aio.locks": "AsyncLock",
         "locks.lock": "Lock",
         "node.doctor": "Doctor",
         "node.restore_test_host": "DrillHost",
@@ -262,44 +268,32 @@ _ORIGINAL_NAMES: Final = {
 # fmt: off
 __all__ = [
     "OPERATOR", "Acknowledgement", "Acl", "ActiveRun", "Actor", "Alert", "Alerts", "Answer",
-    "Applied", "ArchiveError", "ArchiveFacts", "AsyncClient", "AsyncLocalCopy", "AsyncTypedTable",
-    "AsyncWatch", "AuditLog",
-    "AuditRecord", "BackupArchive", "BackupCopy", "BackupCopyState", "BackupKey",
-    "BackupRepository", "BackupRun", "BackupRunState", "Backups", "Busy", "CallStamp", "Change",
-    "Check", "Client", "ClientWatch", "Cluster", "ClusterPosition", "Command", "CommandRejected",
-    "CommitTimes",
-    "Compacted", "Config", "ConfigError", "Conflict", "Consistency", "ContinuousBackup",
-    "ControlPlane",
-    "Damaged", "Decision", "Delivery", "Denied", "Doctor", "Download",
-    "DrillHost", "Election", "EpochChanged",
-    "Evidence", "Expectation", "Extension", "ExtensionRow", "ExtensionTable", "FileFault",
-    "Finding", "FindingLevel", "HeldLock", "HeroctlError", "Ingress", "IngressRoute", "Invalid",
-    "Job", "Jobs",
-    "Leases", "Lifecycle", "LocalCopy", "Lock", "LockHeld", "LockLost", "Locks", "Loss", "MadeOf",
-    "Manifest",
-    "ManifestHeader", "Member", "Members", "MetricSeries", "Metrics", "Mode", "NoKey", "NoLeader",
-    "Node", "NodeFault", "NodeStatus", "Nodes", "NonBlockingLogHandler", "NotAnArchive",
-    "NotApplied", "NotFound", "Outcome", "OutcomeUnknown", "Outline", "Overloaded", "Part",
-    "PlanJson",
-    "Planned",
+    "Applied", "ArchiveError", "ArchiveFacts", "AsyncClient", "AsyncGroups", "AsyncLocalCopy",
+    "AsyncLock", "AsyncMembership", "AsyncTypedTable", "AsyncWatch", "AuditLog", "AuditRecord",
+    "BackupArchive", "BackupCopy", "BackupCopyState", "BackupKey", "BackupRepository", "BackupRun",
+    "BackupRunState", "Backups", "Busy", "CallStamp", "Change", "Check", "Client", "ClientWatch",
+    "Cluster", "ClusterPosition", "Command", "CommandRejected", "CommitTimes", "Compacted",
+    "Config", "ConfigError", "Conflict", "Consistency", "ContinuousBackup", "ControlPlane",
+    "Damaged", "Decision", "Delivery", "Denied", "Doctor", "Download", "DrillHost", "Election",
+    "EpochChanged", "Evidence", "Expectation", "Extension", "ExtensionRow", "ExtensionTable",
+    "FileFault", "Finding", "FindingLevel", "GroupMember", "Groups", "HeldLock", "HeroctlError",
+    "Ingress", "IngressRoute", "Invalid", "Job", "Jobs", "Leases", "Lifecycle", "LocalCopy", "Lock",
+    "LockHeld", "LockLost", "Locks", "Loss", "MadeOf", "Manifest", "ManifestHeader", "Member",
+    "Members", "Membership", "MetricSeries", "Metrics", "Mode", "NoKey", "NoLeader", "Node",
+    "NodeFault", "NodeStatus", "Nodes", "NonBlockingLogHandler", "NotAnArchive", "NotApplied",
+    "NotFound", "Outcome", "OutcomeUnknown", "Outline", "Overloaded", "Part", "PlanJson", "Planned",
     "Policies", "Policy", "PrunedArchive", "RaftStatus", "ReadOnly", "RecoveredState",
     "RecoveryError", "RecoveryRequest", "Refusal", "Rejected", "RemoteRestoreReport",
-    "RestoreOptions", "RestorePlan",
-    "RestoreRefusal", "RestoreReport", "RestoreReportJson", "RestoreTest", "RestoreTestVerdict",
-    "RestoreTests", "RetentionHold", "RetentionPeriods", "RetentionPolicy",
-    "RightsChanged", "Role", "Roles", "Rotation", "RotationProgress", "Rule",
-    "Sample", "Secret", "Secrets", "ServerSentEvent",
-    "Setting", "Settings", "Severity", "SlowConsumer", "Snapshot",
-    "Snapshots", "Status", "StorageError", "StoredBackups", "TableView", "Task", "TaskRun",
-    "TaskRunState", "Tasks",
-    "TimelineReport",
-    "TlsStatus", "Token", "TokenWritten", "Tokens", "TooLarge", "Truncated",
-    "TypedExtension", "TypedTable", "Unreachable", "UnsupportedVersion", "UsageError",
-    "VerificationReport",
-    "View", "Watch", "WatchEnded", "Watches",
-    "Written", "WrongKey", "__version__", "build_path",
-    "generate_key_file", "let_threads_alternate",
-    "new_request_id", "outline", "parse_problem",
+    "RestoreOptions", "RestorePlan", "RestoreRefusal", "RestoreReport", "RestoreReportJson",
+    "RestoreTest", "RestoreTestVerdict", "RestoreTests", "RetentionHold", "RetentionPeriods",
+    "RetentionPolicy", "RightsChanged", "Role", "Roles", "Rotation", "RotationProgress", "Rule",
+    "Sample", "Secret", "Secrets", "ServerSentEvent", "Setting", "Settings", "Severity",
+    "SlowConsumer", "Snapshot", "Snapshots", "Status", "StorageError", "StoredBackups", "TableView",
+    "Task", "TaskRun", "TaskRunState", "Tasks", "TimelineReport", "TlsStatus", "Token",
+    "TokenWritten", "Tokens", "TooLarge", "Truncated", "TypedExtension", "TypedTable",
+    "Unreachable", "UnsupportedVersion", "UsageError", "VerificationReport", "View", "Watch",
+    "WatchEnded", "Watches", "Written", "WrongKey", "__version__", "build_path",
+    "generate_key_file", "let_threads_alternate", "new_request_id", "outline", "parse_problem",
     "restore",
 ]
 # fmt: on

@@ -24,6 +24,7 @@ TASKS: Final = 10_000  # checked before proposing, so it can be exceeded slightl
 TASK_RETRIES: Final = 100  # of one failed run
 CRON_BYTES: Final = KIB  # over twice the size of a line that lists every value of every field
 LOCK_WAITERS: Final = 10_000  # waiters whose queue position the leader remembers
+SEMAPHORE_SLOTS: Final = 64  # a waiter joins the queue of every slot
 METRIC_SERIES: Final = 1_000
 METRIC_SAMPLES: Final = 500_000  # per response; each takes 400 bytes of memory
 HEARTBEAT_NODES: Final = 10_000  # catalog nodes that send heartbeats

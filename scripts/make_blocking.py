@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 CLIENT: Final = Path(__file__).resolve().parents[1] / "heroctl_core" / "client"
-HANDWRITTEN: Final = ("backend.py", "coordination.py")
+HANDWRITTEN: Final = ("backend.py", "coordination.py", "groups.py", "locks.py")
 REPLACEMENTS: Final = {
     r"async (def|for|with) ": r"\1 ",
     r"\bawait ": "",

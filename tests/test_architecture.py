@@ -26,7 +26,7 @@ LAYERS = (
 TOP = {"heroctl_core", "cluster", "control_plane", "scratch_process", "typed_extension"}
 # These layers use the engine only through its interface, so that it can be replaced in tests.
 ENGINE_INTERFACE_LAYERS = {"catalogue", "backup", "alerts", "server"}
-ENGINE_INTERFACE = {"raft.interface", "raft.members.membership"}
+ENGINE_INTERFACE = {"raft.interface", "raft.members.membership", "raft.waiter_ids"}
 
 # The CLI modules that work without a running node, on archives, data directories, key files or
 # server.yaml, or that run a node. Only they may import the internals of the core.

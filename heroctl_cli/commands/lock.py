@@ -6,11 +6,12 @@ import os
 import signal
 import sys
 from collections.abc import Sequence
+from functools import partial
 from typing import Any, Final
 
 import click
 
-from heroctl_core import build_path
+from heroctl_core import build_path, limits
 from heroctl_core.client.remote_locks import RemoteLocks
 from heroctl_core.errors import CommandRejected, NotApplied, OutcomeUnknown
 from heroctl_core.locks.lock import RENEWALS_PER_TTL, Lock
@@ -61,6 +62,10 @@ class _LockCommandGroup(click.Group):
     help="Time after which the lock is released if this process stops renewing it.",
 )  # fmt: skip
 @click.option(
+    "--limit", type=click.IntRange(1, limits.SEMAPHORE_SLOTS), metavar="N",
+    help="Use NAME as a semaphore, which up to N commands can hold at a time.",
+)  # fmt: skip
+@click.option(
     "--conflict-exit-code", type=click.IntRange(0, 255), metavar="CODE", default=14,
     show_default=True, help="Exit code to use if another process holds the lock.",
 )  # fmt: skip
@@ -71,14 +76,18 @@ def _run_with_lock(
     command: tuple[str, ...],
     wait: float | None,
     ttl: float,
+    limit: int | None,
     conflict_exit_code: int,
 ) -> int:
     client = connection.connect(addr, timeout_s=ttl / RENEWALS_PER_TTL)
     locks = RemoteLocks(client._calls, ttl / RENEWALS_PER_TTL)
     session = LockSession(locks, connection.get_process_name())
     try:
-        with _acquire_lock(session, name, ttl, wait) as lock:
+        lock = _acquire_lock(session, name, ttl, wait, limit)
+        try:  # A `with` block would report the loss of the lock a second time.
             return _run_child_process(lock, command)
+        finally:
+            lock.release()
     except CommandRejected as error:
         if error.reason == "conflict":
             error.exit_code = conflict_exit_code
@@ -89,16 +98,19 @@ def _run_with_lock(
         client.close()
 
 
-def _acquire_lock(session: LockSession, name: str, ttl_s: float, wait_s: float | None) -> Lock:
+def _acquire_lock(
+    session: LockSession, name: str, ttl_s: float, wait_s: float | None, limit: int | None
+) -> Lock:
     """Acquire the lock, printing the reason if the caller has to wait."""
+    acquire = partial(session.acquire, name, ttl_s=ttl_s, limit=limit)
     try:
-        return session.acquire(name, ttl_s=ttl_s, wait_s=0)
+        return acquire(wait_s=0)
     except (CommandRejected, NotApplied, OutcomeUnknown) as error:
         is_refused = isinstance(error, CommandRejected) and error.reason != "conflict"
         if is_refused or wait_s == 0:
             raise
         output.print_notice(f"waiting: {error.message}")
-    return session.acquire(name, ttl_s=ttl_s, wait_s=wait_s)
+    return acquire(wait_s=wait_s)
 
 
 def _run_child_process(lock: Lock, command: Sequence[str]) -> int:

@@ -5,10 +5,11 @@ The implementations are imported on first use.
 
 from __future__ import annotations
 
+import math
 import os
 from collections.abc import Callable, Sized
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, ClassVar, Literal, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Literal, Protocol, TypeVar, cast
 
 from ..base.files import register_fork_cleanup
 from ..base.quoting import quote
@@ -19,7 +20,9 @@ if TYPE_CHECKING:
     from datetime import datetime, timedelta, timezone
     from zoneinfo import ZoneInfo
 
+    from ..locks.acquisition import LockRequest
     from ..locks.election import Election
+    from ..locks.groups import Groups
     from ..locks.lock import Lock
     from ..locks.session import LockService, LockSession
     from ..tasks.runner import ActiveRun, TaskRunner, TaskService
@@ -58,6 +61,7 @@ class CoordinationMixin:
 
     _get_lock_service: Callable[[], LockService]
     _get_task_service: Callable[[], TaskService]
+    _timeout_s: float = math.inf  # The time limit of a client's calls.
 
     @cached_property
     def _holder_name(self) -> str:
@@ -82,10 +86,34 @@ class CoordinationMixin:
     def _task_runners(self) -> dict[str, TaskRunner]:
         return {}
 
+    def _get_lock_session(self) -> LockSession:
+        return self._lock_session
+
+    def _acquire(self, request: LockRequest) -> Lock:
+        return self._get_lock_session().acquire_request(request)
+
+    def _get_held_lock(self, name: str) -> Any:
+        return cast("Any", self).locks.get(name)
+
+    @property
+    def groups(self) -> Groups:
+        """Groups of live processes: join them, list their members and watch them."""
+        from ..locks.groups import Groups
+
+        plane = cast("Any", self)  # A node or a client, whose services have different types.
+        return Groups(self._get_lock_session, plane.locks.list, plane.watch)
+
     def lock(
-        self, name: str, *, ttl_s: float = 15.0, wait_s: float | None = None, note: str = ""
+        self,
+        name: str,
+        *,
+        ttl_s: float = 15.0,
+        wait_s: float | None = None,
+        note: str = "",
+        strict: bool = False,
+        reentrant: bool = False,
     ) -> Lock:
-        """Acquire a cluster-wide lock, blocking until it is free.
+        """Acquire a cluster-wide lock, blocking until it is free and earlier callers were served.
 
         The lock is renewed in the background until it is released. If this process dies or cannot
         reach the cluster for `ttl_s` seconds, another process can acquire it; `check()` raises
@@ -96,17 +124,65 @@ class CoordinationMixin:
             ttl_s: How long the lock outlives its last renewal, from 5 to 120 seconds.
             wait_s: How long to wait for the lock, or None to wait indefinitely.
             note: Free text that `heroctl lock list` shows.
+            strict: Raise LockLost at the end of the block if the lock was lost, instead of logging
+                a warning.
+            reentrant: If the calling thread already holds the lock, share that acquisition.
 
         Returns:
             The held lock. Use it in a `with` block to release it.
 
         Raises:
-            LockHeld: The lock was still held after `wait_s`. The message names the holder.
+            LockHeld: The lock was still held after `wait_s`. The message names the holder. A
+                thread that is inside a block of this lock gets the error immediately.
             NotApplied: The cluster still had no quorum after `wait_s`.
         """
-        return self._lock_session.acquire(name, ttl_s=ttl_s, wait_s=wait_s, note=note)
+        from ..locks.acquisition import LockRequest
 
-    def elect(self, name: str, work: Callable[[Lock], object]) -> Election:
+        return self._acquire(
+            LockRequest(name, ttl_s, wait_s, note, strict, reentrant, timeout_s=self._timeout_s)
+        )
+
+    def semaphore(
+        self,
+        name: str,
+        *,
+        limit: int,
+        ttl_s: float = 15.0,
+        wait_s: float | None = None,
+        note: str = "",
+        strict: bool = False,
+    ) -> Lock:
+        """Acquire one of `limit` cluster-wide slots, waiting in line until one is free.
+
+        Each slot is a lock, `semaphore/NAME/1` and so on. All callers should pass the same limit.
+
+        Args:
+            name: The name of the semaphore.
+            limit: The number of holders at a time, from 1 to 64.
+            ttl_s: How long the slot outlives its last renewal, from 5 to 120 seconds.
+            wait_s: How long to wait for the slot, or None to wait indefinitely.
+            note: Free text that `heroctl lock list` shows.
+            strict: Raise LockLost at the end of the block if the slot was lost, instead of logging
+                a warning.
+
+        Returns:
+            The lock of the slot. Use it in a `with` block to release it.
+
+        Raises:
+            LockHeld: No slot became free within `wait_s`.
+            NotApplied: The cluster still had no quorum after `wait_s`.
+        """
+        from ..locks.acquisition import LockRequest, check_limit
+
+        return self._acquire(
+            LockRequest(
+                name, ttl_s, wait_s, note, strict, False, check_limit(limit), self._timeout_s
+            )
+        )
+
+    def elect(
+        self, name: str, work: Callable[[Lock], object], *, ttl_s: float = 15.0, note: str = ""
+    ) -> Election:
         """Join a leader election, and run `work` whenever this process is the leader.
 
         Of all processes that use the same name, one at a time runs `work` in a background thread.
@@ -117,12 +193,14 @@ class CoordinationMixin:
             name: The name of the election's lock.
             work: A function that receives the lock. It may run indefinitely, but must return when
                 `lock.lost` is set.
+            ttl_s: How long a dead leader keeps the lock, from 5 to 120 seconds.
+            note: Free text that `leader()` returns while this process leads, such as its address.
 
         Returns:
             The election. This process is a candidate until it or the control plane is closed.
 
         Raises:
-            Invalid: The name is not valid.
+            Invalid: The name, `ttl_s` or `note` is not valid.
             UsageError: `work` is not a synchronous function.
         """
         if not callable(work):
@@ -131,7 +209,9 @@ class CoordinationMixin:
         from ..locks.work import adapt_blocking_work
 
         work = adapt_blocking_work(f"election {quote(name)}", work)
-        election = Election(self._lock_session, name, work)
+        election = Election(
+            self._lock_session, name, work, ttl_s=ttl_s, note=note, get_lock=self._get_held_lock
+        )
         self._elections.append(election)
         return election
 

@@ -9,9 +9,11 @@ from dataclasses import replace
 from typing import Final
 
 from ..base.deprecation import DeprecatedAlias
+from ..base.futures import map_future
 from ..base.quoting import as_text, quote
 from ..errors import NoLeader
 from ..raft.interface import READ_TIMEOUT_S, Renewal, Replicator, Waiter
+from ..raft.waiter_ids import make_turn_request, make_withdrawal
 from ..state.commands import Command
 from ..state.lock_commands import BreakLock, DropLocks, TakeLock
 from ..state.locks import TTL_MS
@@ -211,6 +213,51 @@ class Leases:
                     raise actor.build_denial("write the lock of a lease in this renewal")
                 permitted.append(lease)
         return permitted
+
+    def await_turn(
+        self, session: bytes, name: str, *, actor: Actor = OPERATOR
+    ) -> Future[frozenset[bytes] | None]:
+        """Ask the leader to respond as soon as any waiter of a session is next for a free lock.
+
+        Args:
+            session: The random id that is part of the session's waiter ids.
+            name: One of the locks for which the session waits.
+            actor: The caller whose permissions are checked.
+
+        Returns:
+            A future for the waiters that may try, which is empty after about two seconds without
+            a turn. Its result is None if the leader runs a release whose waiters must poll.
+        """
+        check_permission(actor, "write", "lock", name)
+        marker = make_turn_request(session)
+        return map_future(
+            self._replicator.renew_leases([marker]),
+            lambda renewal: renewal.may_try if marker in renewal.alive else None,
+        )
+
+    def withdraw(self, waiters: Mapping[bytes, str], *, actor: Actor = OPERATOR) -> Future[Renewal]:
+        """Remove waiters that have given up from their queues.
+
+        Args:
+            waiters: The name of each waiter's lock, by waiter id.
+            actor: The caller whose permissions are checked.
+
+        Returns:
+            A future that completes when the leader has removed them.
+        """
+        if not waiters:  # The leader would answer an empty renewal with the waiters of every lock.
+            raise invalid_input("a withdrawal needs at least one waiter")
+        for name in waiters.values():
+            check_permission(actor, "write", "lock", name)
+        return self._replicator.renew_leases(list(map(make_withdrawal, waiters)))
+
+    def limit_time(self, timeout_s: float) -> Leases:
+        """Return this service unchanged, because an embedded node has no per-call timeout.
+
+        Args:
+            timeout_s: The time limit that a remote service would apply to each request.
+        """
+        return self
 
     def release(self, name: str, lease: bytes) -> Future[Outcome]:
         """Release the lock `name` that `lease` holds, and return a future for the outcome."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Collection, Mapping
 from concurrent.futures import Future
+from copy import copy
 from typing import Any, Final, TypeVar
 
 from ..base.files import register_fork_cleanup
@@ -16,6 +17,7 @@ from ..tasks.scheduling import TaskHolder, TaskPlan
 from ..values.tasks import TaskRun, TaskRunState
 from .blocking.calls import ClientTransport
 from .idle_tasks import IdleTasks
+from .threads import start_in_thread
 from .wire import build_call, build_path, new_request_id
 
 T = TypeVar("T")
@@ -66,6 +68,33 @@ class RemoteLocks:
         alive, may_try = (map(bytes.fromhex, response[field]) for field in ("alive", "may_try"))
         return Renewal(frozenset(alive), frozenset(may_try))
 
+    def await_turn(self, session: bytes, name: str) -> Future[frozenset[bytes] | None]:
+        """Start a long poll for the session's next turn, in a thread that no renewal needs."""
+        call = build_call("POST", "/v1/lock-turns", body={"session": session.hex(), "lock": name})
+
+        def poll() -> frozenset[bytes] | None:
+            try:
+                response = self._calls.request(call, REQUEST_TIMEOUT_S).body
+            except CommandRejected as error:
+                if error.reason == "not_found":  # The node runs 0.5.0, which lacks the route.
+                    return None
+                raise
+            may_try = frozenset(map(bytes.fromhex, response["may_try"]))
+            return None if response["must_poll"] else may_try
+
+        return start_in_thread(poll)
+
+    def withdraw(self, waiters: Mapping[bytes, str]) -> Future[Any]:
+        """Withdraw waiters in the background, and return a future for the response."""
+        body = {"waiters": {waiter.hex(): name for waiter, name in waiters.items()}}
+        return self._submit(self._send_write, "POST", build_path("lock-withdrawals"), body)
+
+    def limit_time(self, timeout_s: float) -> RemoteLocks:
+        """Return a view of this service whose requests take at most `timeout_s`."""
+        limited = copy(self)
+        limited._timeout_s = min(self._timeout_s, timeout_s)
+        return limited
+
     def release(self, name: str, lease: bytes) -> Future[Any]:
         """Release a lock in the background, and return a future for the response."""
         path, query = build_path("lock-leases", name), {"lease": lease.hex()}
@@ -82,7 +111,7 @@ class RemoteLocks:
         return new_request_id()
 
     def count_changes(self) -> int:
-        """Return a constant. A remote client sees no lock changes, so waiters poll every second."""
+        """Return a constant, because a remote client sees no lock changes."""
         return 0
 
     def close(self) -> None:

@@ -11,9 +11,9 @@ REPEATABLE_WRITES = (
     "DELETE /v1/acl/tokens/", "PUT /v1/ingress/", "DELETE /v1/ingress/", "PUT /v1/nodes/",
     "DELETE /v1/nodes/", "PUT /v1/node-heartbeat/", "POST /v1/keyring/rotate?", "POST /v1/metrics?",
     "DELETE /v1/metrics/", "POST /v1/transaction?", "POST /v1/check?", "PUT /v1/locks/",
-    "DELETE /v1/locks/", "POST /v1/lock-renewals?", "DELETE /v1/lock-leases/",
-    "POST /v1/backup/runs?", "DELETE /v1/tasks/", "POST /v1/task-claim/", "POST /v1/task-end/",
-    "POST /v1/extensions/",
+    "DELETE /v1/locks/", "POST /v1/lock-renewals?", "POST /v1/lock-withdrawals?",
+    "DELETE /v1/lock-leases/", "POST /v1/backup/runs?", "DELETE /v1/tasks/", "POST /v1/task-claim/",
+    "POST /v1/task-end/", "POST /v1/extensions/",
 )  # fmt: skip
 NODE_BOUND_REQUESTS = (
     "POST /v1/restore?", "GET /v1/status?", "POST /v1/cluster/resume?", "POST /v1/cluster/yield?",
@@ -28,9 +28,10 @@ PATHS_WITHOUT_NODE_KEYS = (
     "/v1/audit/authors?", "/v1/audit/chain?", "/v1/cluster/members/",
     "/v1/cluster/transfer-leader?", "/v1/cluster/sync-time?", "/v1/cluster/join?",
     "/v1/cluster/yield?", "/v1/alerts/test?", "/v1/alerts/acknowledge?", "/v1/lock-renewals?",
-    "/v1/backup/schedule?", "/v1/backup/runs/", "/v1/backup/runs?", "/v1/backup/status?",
-    "/v1/backup/history?", "/v1/backup/timeline?", "/v1/backup/verify?", "/v1/backup/archives?",
-    "/v1/backup/archives/", "/v1/backup/retention?", "/v1/backup/retention/", "/v1/backup/tests?",
-    "/v1/backup/key-copies?", "/v1/task-run/", "/v1/task-pause/", "/v1/task-claim/",
-    "/v1/task-end/", "/livez?", "/readyz?", "/v1/openapi.json?",
+    "/v1/lock-turns?", "/v1/lock-withdrawals?", "/v1/backup/schedule?", "/v1/backup/runs/",
+    "/v1/backup/runs?", "/v1/backup/status?", "/v1/backup/history?", "/v1/backup/timeline?",
+    "/v1/backup/verify?", "/v1/backup/archives?", "/v1/backup/archives/", "/v1/backup/retention?",
+    "/v1/backup/retention/", "/v1/backup/tests?", "/v1/backup/key-copies?", "/v1/task-run/",
+    "/v1/task-pause/", "/v1/task-claim/", "/v1/task-end/", "/livez?", "/readyz?",
+    "/v1/openapi.json?",
 )  # fmt: skip

@@ -9,9 +9,9 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from ..base.quoting import as_text
-from ..errors import CommandRejected, HeroctlError
-from ..state.names import find_name_error
+from ..errors import HeroctlError, NotFound, UsageError
+from ..values.rows import HeldLock
+from .acquisition import LockRequest
 from .lock import Lock
 from .session import LockSession
 
@@ -27,9 +27,18 @@ class Election:
     or the lock is lost, the thread waits for the lock again.
     """
 
-    def __init__(self, session: LockSession, name: str, work: Callable[[Lock], object]) -> None:
-        if problem := find_name_error(name):  # Such a lock could never be acquired.
-            raise CommandRejected("invalid", f"lock name {as_text(name)[:40]!r} {problem}")
+    def __init__(
+        self,
+        session: LockSession,
+        name: str,
+        work: Callable[[Lock], object],
+        *,
+        ttl_s: float = 15.0,
+        note: str = "",
+        get_lock: Callable[[str], HeldLock] | None = None,
+    ) -> None:
+        self._request, self._get_lock = LockRequest(name, ttl_s, note=note), get_lock
+        self._request.check_ahead()
         self._session, self._name, self._work = session, name, work
         self._closed = threading.Event()
         self._lock: Lock | None = None
@@ -38,6 +47,28 @@ class Election:
             target=self._run_candidacy, name=f"heroctl-elect-{name}", daemon=True
         )
         self._thread.start()
+
+    def __repr__(self) -> str:
+        state = "leader" if self.is_leader else "candidate" if self._is_open() else "closed"
+        return f"<Election {self._name}, {state}>"
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this process leads, judged by the local clock. Never blocks."""
+        return (lock := self._lock) is not None and lock.is_held
+
+    def leader(self) -> HeldLock | None:
+        """Return the leader's lock, with its `holder` and `note`, or None if nobody leads.
+
+        Raises:
+            NotApplied: The cluster has no leader or no quorum.
+        """
+        if self._get_lock is None:
+            raise UsageError("only an election that cp.elect created can look up its leader")
+        try:
+            return self._get_lock(self._name)
+        except NotFound:
+            return None
 
     def _withdraw(self) -> None:
         self._closed.set()
@@ -60,11 +91,14 @@ class Election:
     def _run_candidacy(self) -> None:
         while not self._closed.is_set():
             try:
-                with self._session.acquire(self._name, keep_waiting=self._is_open) as lock:
+                lock = self._session.acquire_request(self._request, keep_waiting=self._is_open)
+                try:
                     self._lock = lock
                     if self._is_open():
                         log.info("elected for %s with fencing token %s", self._name, lock.fence)
                         self._work(lock)
+                finally:
+                    lock.release()
             except HeroctlError as error:
                 if self._is_open():
                     log.warning("the work of election %s ended: %s", self._name, error)

@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+import logging
 import threading
 from collections.abc import Callable
 from typing import Final, Protocol, runtime_checkable
 
 from ..base.clock import seconds_since_boot
 from ..base.deprecation import DeprecatedAlias
-from ..errors import LockLost
+from ..errors import LockLost, UsageError
 
 # The fraction of the TTL for which the holder trusts the lock, counted from when it sent the last
 # renewal. Clock rates differ, and the leader starts counting later.
 USABLE_TTL_FRACTION: Final = 0.8
 RENEWALS_PER_TTL: Final = 5  # Three of these renewals may be lost without losing the lock.
+
+log = logging.getLogger("heroctl.locks")
 
 
 @runtime_checkable
@@ -37,7 +40,9 @@ class Lock:
     `fence` with each write and have the storage reject lower values, as `cp.transaction(parts,
     under=lock)` does.
 
-    The lock is thread-safe. After a fork, the child does not hold it.
+    The object stands for one acquisition. Entering it after its release, or while another thread is
+    inside its block, raises UsageError. Its other methods are thread-safe. After a fork, the child
+    does not hold it.
 
     Attributes:
         name: The name of the lock.
@@ -52,6 +57,9 @@ class Lock:
         ttl_s: float,
         sent_s: float,
         give_back: Callable[[Lock], None],
+        *,
+        owner: object = None,
+        strict: bool = False,
     ) -> None:
         """Create the lock. `sent_s` is its request time, by `clock.seconds_since_boot`."""
         self.name = name
@@ -64,6 +72,15 @@ class Lock:
         self._on_release = give_back
         self._is_released = False
         self._loss_reason = ""
+        self._is_strict = strict
+        self.owner = owner  # The thread or task that acquired it, or that is inside its block.
+        self._depth = 0  # The number of open `with` blocks.
+        self._entry_mutex = threading.Lock()
+        self.loss_listeners: set[Callable[[], object]] = set()
+
+    def __repr__(self) -> str:
+        state = "held" if self.is_held else "lost" if self.lost.is_set() else "released"
+        return f"<Lock {self.name}, fence {self.fence}, {state}>"
 
     @property
     def is_held(self) -> bool:
@@ -91,16 +108,54 @@ class Lock:
         Without a quorum this blocks for a few seconds, and the lock becomes free after its TTL.
         """
         if not self._is_released:
+            _ = self.is_held  # Record an expiry that nobody has noticed yet.
             self._is_released = True
             self._on_release(self)
 
     def __enter__(self) -> Lock:
+        self.enter_block(threading.current_thread())
         return self
 
-    def __exit__(self, *_: object) -> None:
-        self.release()
+    def __exit__(self, error_type: object = None, *_: object) -> None:
+        self.exit_block(has_failed=error_type is not None)
 
-    # Methods for the lock session.
+    # Methods for the lock session and the asyncio client.
+
+    @property
+    def is_entered(self) -> bool:
+        """Whether `owner` is inside a `with` block of this lock."""
+        return self._depth > 0
+
+    def enter_block(self, owner: object) -> None:
+        """Begin a `with` block for a thread or task, or raise if the lock would not protect it."""
+        with self._entry_mutex:
+            if self._is_released or (self._depth and owner is not self.owner):
+                state = (
+                    "was released" if self._is_released else "is in use by another thread or task"
+                )
+                raise UsageError(
+                    f"this acquisition of lock {self.name} {state}",
+                    hint="call cp.lock() again for each `with` block",
+                )
+            if self.is_held:
+                self.owner, self._depth = owner, self._depth + 1
+                return
+        self.check()
+
+    def exit_block(self, *, has_failed: bool) -> None:
+        """End a `with` block. The outermost one releases the lock and reports a loss."""
+        if self._depth <= 1:
+            self.release()
+        self._depth = max(0, self._depth - 1)
+        if self._loss_reason and not self._depth:
+            message = f"lock {self.name} was lost before its block ended: {self._loss_reason}"
+            if self._is_strict and not has_failed:
+                raise LockLost(message)
+            log.warning("%s", message)
+
+    def nest(self, *, strict: bool) -> Lock:
+        """Return a reentrant hold of this lock, whose release leaves the lock held."""
+        return _NestedLock(self, strict=strict)
 
     def confirm_renewal(self, sent_s: float) -> None:
         """Extend the lock after the renewal that was sent at `sent_s` has been confirmed.
@@ -114,6 +169,8 @@ class Lock:
         """Mark the lock as lost, with `why` as the reason in later LockLost errors."""
         self._loss_reason = self._loss_reason or why
         self.lost.set()
+        for listener in self.loss_listeners.copy():
+            listener()
 
     def reset_after_fork(self) -> None:
         """Mark the lock as not held in the child of a fork.
@@ -121,9 +178,25 @@ class Lock:
         `lost` is replaced, because a thread that does not exist in the child may hold its mutex.
         """
         self._loss_reason, self._is_released = "it belongs to the parent process", True
-        self.lost = threading.Event()
+        self.lost, self._entry_mutex = threading.Event(), threading.Lock()
         self.lost.set()
 
     renewed = DeprecatedAlias("confirm_renewal")
 
     leave_to_parent = DeprecatedAlias("reset_after_fork")
+
+
+class _NestedLock(Lock):
+    """A reentrant hold, which lasts no longer than the outer acquisition."""
+
+    def __init__(self, outer: Lock, *, strict: bool) -> None:
+        super().__init__(outer.name, outer.lease, outer.ttl_s, 0.0, lambda _: None, strict=strict)
+        self._outer = outer
+        self.fence, self.lost, self.loss_listeners = outer.fence, outer.lost, outer.loss_listeners
+
+    @property
+    def is_held(self) -> bool:
+        """Whether neither this hold nor the outer one has ended."""
+        if not self._is_released and not self._outer.is_held:
+            self._loss_reason = self._outer._loss_reason or "its outer acquisition was released"
+        return not (self._is_released or self._loss_reason)

@@ -5,41 +5,45 @@ The process does not have to be a node: its `LockService` can be local or reache
 
 from __future__ import annotations
 
+import itertools
 import logging
 import math
 import os
 import threading
 from collections.abc import Callable, Collection, Mapping, Sequence
-from concurrent.futures import Future
+from concurrent.futures import CancelledError, Future
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final, Protocol
 
-from ..base.clock import is_seconds, seconds_since_boot
+from ..base.clock import seconds_since_boot
 from ..base.files import register_fork_cleanup
-from ..base.quoting import quote
 from ..errors import (
     CommandRejected,
     HeroctlError,
-    LockHeld,
     NotApplied,
     OutcomeUnknown,
-    Unreachable,
     UsageError,
 )
 from ..raft.interface import Renewal, Waiter
+from ..raft.waiter_ids import SESSION_BYTES, compute_lease_prefix, make_waiter_id
+from ..state.locks import LEASE_BYTES
+from .acquisition import Acquisition, LocalWaiter, LockRequest
 from .lock import RENEWALS_PER_TTL, Lock
 
 WAITER_REPORT_INTERVAL_S: Final = 1.0  # How often waiters report to the leader.
-_LEASE_BYTES: Final = 16
 _RELEASE_TIMEOUT_S: Final = 6.0
-_PERMANENT_ERRORS: Final = (CommandRejected, Unreachable)
+_REVOKED: Final = "it was revoked, for example by heroctl lock break"
+_UPGRADE_CHECK_INTERVAL_S: Final = 5.0  # How often to ask an earlier release for turns again.
 
 log = logging.getLogger("heroctl.locks")
 
 
 class LockService(Protocol):
-    """The backend that grants locks. `poll_interval_s` is how often to poll `count_changes`."""
+    """The backend that grants locks.
+
+    While `await_turn` is unavailable, the session polls `count_changes` every `poll_interval_s`.
+    """
 
     poll_interval_s: float
 
@@ -55,6 +59,15 @@ class LockService(Protocol):
     def renew(self, leases: Mapping[bytes, str], waiting: Collection[Waiter]) -> Future[Renewal]:
         """Renew `leases`, which maps lease ids to lock names; see `Replicator.renew_leases`."""
 
+    def await_turn(self, session: bytes, name: str) -> Future[frozenset[bytes] | None]:
+        """Return a future for the session's waiters that are next; see `Leases.await_turn`."""
+
+    def withdraw(self, waiters: Mapping[bytes, str]) -> Future[Any]:
+        """Remove `waiters`, which maps waiter ids to lock names, from their queues."""
+
+    def limit_time(self, timeout_s: float) -> LockService:
+        """Return a view of this service whose requests take at most `timeout_s`."""
+
     def release(self, name: str, lease: bytes) -> Future[Any]:
         """Release a lock, and return a future that completes when it is free."""
 
@@ -64,145 +77,150 @@ class LockService(Protocol):
         """Return a counter that changes whenever a lock is seen to be acquired or released."""
 
 
-class _LocalWaiter:
-    """A caller in this process that is waiting for a lock."""
-
-    def __init__(self, lock: str, holder: str) -> None:
-        self.waiter, self.lock, self.holder = os.urandom(_LEASE_BYTES), lock, holder
-        self.since_s = seconds_since_boot()
-        self.turn = threading.Event()
-
-    def to_waiter(self, now_s: float) -> Waiter:
-        waited_ms = int((now_s - self.since_s) * 1000)
-        return Waiter(self.waiter, self.lock, self.holder, max(0, waited_ms))
-
-
 class LockSession:
     """All locks of one process. Thread-safe. The renewal thread starts with the first lock."""
 
     def __init__(self, service: LockService, holder: str) -> None:
         """Create a session. `holder` is a human-readable description of this process."""
-        self._service, self._holder = service, holder
-        self._lock = threading.Lock()
+        self._service, self.holder = service, holder
         self._held: dict[bytes, Lock] = {}
-        self._queue: dict[bytes, _LocalWaiter] = {}
-        self._wake = threading.Event()
+        self._numbers = itertools.count()
         self._next_wakeup_s = -math.inf  # When the thread next wakes up by itself.
         self._reported_s = -math.inf  # When the waiters were last reported to the leader.
-        self._thread: threading.Thread | None = None
-        self._is_closed = False
+        self._has_warned_of_polling = False
+        self.is_closed = False
+        self.reset_after_fork()
         register_fork_cleanup(self)
 
     def acquire(
-        self,
-        name: str,
-        *,
-        ttl_s: float = 15.0,
-        wait_s: float | None = None,
-        note: str = "",
-        keep_waiting: Callable[[], bool] = lambda: True,
+        self, name: str, *, keep_waiting: Callable[[], bool] = lambda: True, **options: Any
+    ) -> Lock:
+        """Call `acquire_request` with a `LockRequest` that has this name and these options."""
+        return self.acquire_request(LockRequest(name, **options), keep_waiting=keep_waiting)
+
+    def acquire_request(
+        self, request: LockRequest, *, keep_waiting: Callable[[], bool] = lambda: True
     ) -> Lock:
         """Acquire a lock once it is free and all earlier waiters have had their turn.
 
-        See `ControlPlane.lock` for the arguments. To cancel the wait, make `keep_waiting` return
-        False and call `wake`.
+        To cancel the wait, make `keep_waiting` return False and call `wake`.
         """
-        if not isinstance(name, str):
-            raise CommandRejected("invalid", f"lock name {quote(name)} is not text")
-        for argument, value in (("ttl_s", ttl_s), ("wait_s", 0 if wait_s is None else wait_s)):
-            if not is_seconds(value):
-                raise UsageError(f"{argument} is {quote(value)}, not a number of seconds")
-        until_s = math.inf if wait_s is None else seconds_since_boot() + wait_s
-        queued, logged_type = None, HeroctlError
+        turn = threading.Event()
+        acquisition = Acquisition(self, request, threading.current_thread(), turn.set, keep_waiting)
         try:
-            while True:
-                try:
-                    return self._try_acquire(name, ttl_s, note)
-                except (CommandRejected, NotApplied, OutcomeUnknown, Unreachable) as error:
-                    left_s, is_held = until_s - seconds_since_boot(), error.reason == "conflict"
-                    # An unreachable address fails immediately, but a node that responded before is
-                    # expected to return.
-                    is_permanent = isinstance(
-                        error, CommandRejected if queued else _PERMANENT_ERRORS
-                    )
-                    if is_permanent and not is_held:
-                        raise
-                    if left_s <= 0 or self._is_closed or not keep_waiting():
-                        if is_held:
-                            raise LockHeld(error.message, hint=error.hint) from None
-                        raise
-                    if not is_held and type(error) is not logged_type:
-                        # Compare types, because the message may contain a changing duration.
-                        logged_type = type(error)
-                        log.warning("still waiting for lock %s: %s", name, error)
-                queued = queued or self._enqueue_waiter(name)
-                # Check this last, so that a call of `wake` is not missed.
-                if keep_waiting() and not self._is_closed:
-                    queued.turn.wait(min(left_s, threading.TIMEOUT_MAX))
-                queued.turn.clear()
+            while (lock := acquisition.attempt()) is None:
+                turn.wait(acquisition.remaining_s)
+                turn.clear()
+            return lock
         finally:
-            if queued:
-                self._queue.pop(queued.waiter, None)
+            acquisition.cancel()
 
     def wake(self) -> None:
         """Wake all waiters, so that each checks whether it should keep waiting."""
         with self._lock:
             queued = list(self._queue.values())
         for waiter in queued:
-            waiter.turn.set()
+            waiter.notify()
 
     def close(self) -> None:
-        """Stop renewing, and mark the held locks as lost.
+        """Leave all groups and queues, stop renewing, and mark the held locks as lost.
 
-        They are not released but expire after their TTL, because their holders may still be
+        The locks are not released but expire after their TTL, because their holders may still be
         working.
         """
-        self._is_closed = True
+        for callback in self.before_close.copy():
+            callback()
+        self.is_closed = True
         with self._lock:
             held, self._held = list(self._held.values()), {}
         for lock in held:
             lock.lose("this process has closed its control plane")
         self.wake()
+        self.dequeue(list(self._queue.values()), timeout_s=WAITER_REPORT_INTERVAL_S)
         self._wake.set()
         if self._thread is not None and self._thread is not threading.current_thread():
             self._thread.join()
 
     def reset_after_fork(self) -> None:
-        """Drop all locks and waiters in the child of a fork."""
-        held, self._held, self._queue = self._held, {}, {}
-        self._lock, self._thread = threading.Lock(), None
+        """Start without locks and waiters, which in the child of a fork belong to the parent."""
+        held, self._held = self._held, {}
         for lock in held.values():
             lock.reset_after_fork()
+        self._id = os.urandom(SESSION_BYTES)
+        self._lock, self._wake = threading.Lock(), threading.Event()
+        self._held_by_name: dict[str, Lock] = {}
+        self._queue: dict[bytes, LocalWaiter] = {}
+        self._unreported: list[LocalWaiter] = []
+        self._listen_s = -math.inf  # When to ask for a turn; infinite while a request is pending.
+        self._thread: threading.Thread | None = None
+        self.before_close: set[Callable[[], object]] = set()  # Group members leave through this.
 
-    def _try_acquire(self, name: str, ttl_s: float, note: str) -> Lock:
-        """Try to acquire the lock with a single lease and request id.
+    # The methods below serve `Acquisition`.
+
+    def new_waiter_id(self) -> bytes:
+        """Return an id from which the leader can tell this session."""
+        return make_waiter_id(self._id, next(self._numbers))
+
+    def find_lock(self, name: str, owner: object) -> Lock | None:
+        """Return the lock called `name` if the thread or task `owner` holds it."""
+        lock = self._held_by_name.get(name)
+        return lock if lock is not None and lock.owner is owner and lock.is_held else None
+
+    def try_acquire(self, waiter: LocalWaiter, request: LockRequest, owner: object) -> Lock:
+        """Try to acquire the waiter's lock with a single lease and request id.
 
         The TTL counts from the first request, so a response that arrives after it is useless.
         """
-        lease, request_id = os.urandom(_LEASE_BYTES), self._service.new_request_id()
-        lock = Lock(name, lease, ttl_s, seconds_since_boot(), self._release)
-        may_be_held = False
+        name, ttl_s, prefix = waiter.lock, request.ttl_s, compute_lease_prefix(waiter.waiter)
+        lease = prefix + os.urandom(LEASE_BYTES - len(prefix))
+        request_id, sent_s = self._service.new_request_id(), seconds_since_boot()
+        lock = Lock(name, lease, ttl_s, sent_s, self._release, owner=owner, strict=request.strict)
+        may_be_held, left_s = False, request.timeout_s
         while True:
             try:
-                lock.fence = self._service.take(name, lease, self._holder, ttl_s, note, request_id)
+                service = self._service.limit_time(left_s)
+                lock.fence = service.take(name, lease, self.holder, ttl_s, request.note, request_id)
                 break
             except HeroctlError as error:
                 is_unknown = isinstance(error, OutcomeUnknown)
                 may_be_held |= is_unknown
-                if is_unknown and lock.is_held:
+                left_s = sent_s + request.timeout_s - seconds_since_boot()
+                if is_unknown and lock.is_held and left_s > 0:
                     continue
                 if may_be_held:
                     self._abandon_lock(lock)
                 raise
         with self._lock:
-            if lock.is_held and not self._is_closed:  # After `close`, nothing would renew it.
-                self._held[lease] = lock
+            if lock.is_held and not self.is_closed:  # After `close`, nothing would renew it.
+                self._held[lease] = self._held_by_name[name] = lock
                 self._schedule_wakeup(lock.renew_s)
                 return lock
         self._abandon_lock(lock)
-        if self._is_closed:
+        if self.is_closed:
             raise UsageError("this control plane is closed")
         raise NotApplied(f"lock {name} was granted too late to be used: the cluster is slow")
+
+    def enqueue(self, waiters: Sequence[LocalWaiter]) -> None:
+        """Report `waiters` to the leader now and every second, until they are dequeued."""
+        with self._lock:
+            self._queue |= {waiter.waiter: waiter for waiter in waiters}
+            self._unreported += waiters
+            self._schedule_wakeup(-math.inf)
+
+    def dequeue(
+        self,
+        waiters: Sequence[LocalWaiter],
+        *,
+        served: LocalWaiter | None = None,
+        timeout_s: float = 0.0,
+    ) -> None:
+        """Stop reporting `waiters`, and withdraw them. The leader removes a `served` one itself."""
+        with self._lock:
+            queued = [waiter for waiter in waiters if self._queue.pop(waiter.waiter, None)]
+        if withdrawn := {waiter.waiter: waiter.lock for waiter in queued if waiter is not served}:
+            # On failure, the leader drops them when their reports stop.
+            with suppress(HeroctlError, TimeoutError, CancelledError):
+                self._service.withdraw(withdrawn).result(timeout_s)
 
     def _abandon_lock(self, lock: Lock) -> None:
         """Release a lock that will not be renewed. If that fails, it expires after its TTL."""
@@ -212,16 +230,14 @@ class LockSession:
     def _release(self, lock: Lock) -> None:
         with self._lock:
             self._held.pop(lock.lease, None)
-        with suppress(HeroctlError, TimeoutError):  # On failure, the lock expires after its TTL.
-            self._service.release(lock.name, lock.lease).result(_RELEASE_TIMEOUT_S)
-
-    def _enqueue_waiter(self, name: str) -> _LocalWaiter:
-        queued = _LocalWaiter(name, self._holder)
-        with self._lock:
-            self._queue[queued.waiter] = queued
-            self._reported_s = -math.inf
-            self._schedule_wakeup(-math.inf)
-        return queued
+            if self._held_by_name.get(lock.name) is lock:
+                del self._held_by_name[lock.name]
+        try:
+            outcome = self._service.release(lock.name, lock.lease).result(_RELEASE_TIMEOUT_S)
+        except (HeroctlError, TimeoutError) as error:  # The lock then expires after its TTL.
+            outcome = error
+        if getattr(outcome, "reason", None) == "not_found":  # No renewal had noticed it yet.
+            lock.lose(_REVOKED)
 
     def _schedule_wakeup(self, due_s: float) -> None:
         """Make the renewal thread wake up by `due_s`, starting it if necessary.
@@ -240,11 +256,15 @@ class LockSession:
 
     def _run_renewals(self) -> None:
         changes = self._service.count_changes()
-        while not self._is_closed:
+        while not self.is_closed:
             with self._lock:
                 now_s, queued = seconds_since_boot(), list(self._queue.values())
+                unreported = [w for w in self._unreported if w.waiter in self._queue]
+                self._unreported = []
                 held = [lock for lock in self._held.values() if lock.is_held]
-                if queued and (seen := self._service.count_changes()) != changes:
+                listen_s = self._listen_s if queued else math.inf
+                is_polling = now_s < listen_s < math.inf
+                if is_polling and (seen := self._service.count_changes()) != changes:
                     changes, self._reported_s = seen, -math.inf
                 due_s = min([lock.renew_s for lock in held], default=math.inf)
                 if queued:
@@ -253,16 +273,54 @@ class LockSession:
                     due_s, self._reported_s = now_s, now_s
                 # Also wake up when a lock expires, because a caller may be waiting on `lost`.
                 expiry_s = min([lock.until_s for lock in held], default=math.inf)
-                poll_s = now_s + self._service.poll_interval_s if queued else math.inf
-                self._next_wakeup_s = min(due_s, expiry_s, poll_s)
+                poll_s = now_s + self._service.poll_interval_s if is_polling else math.inf
+                self._next_wakeup_s = min(due_s, expiry_s, poll_s, listen_s)
             if due_s == now_s:
                 self._send_renewal(held, queued, now_s)
+            elif unreported:
+                self._send_renewal([], unreported, now_s)
+            elif listen_s <= now_s:
+                self._request_turn(queued[0].lock)
             else:
                 self._wake.wait(min(self._next_wakeup_s - now_s, threading.TIMEOUT_MAX))
                 self._wake.clear()
 
+    def _request_turn(self, name: str) -> None:
+        """Start the one long poll that serves all waiters of this session."""
+        self._listen_s = math.inf
+        try:
+            response = self._service.await_turn(self._id, name)
+        except HeroctlError as error:
+            response = Future()
+            response.set_exception(error)
+        response.add_done_callback(self._handle_turn)
+
+    def _handle_turn(self, response: Future[frozenset[bytes] | None]) -> None:
+        delay_s = 0.0
+        if (error := response.exception()) is not None:
+            log.info("lock waiters poll until the leader can notify them: %s", error)
+            delay_s = WAITER_REPORT_INTERVAL_S
+        elif (may_try := response.result()) is not None:
+            self._notify_waiters(may_try)
+        else:
+            delay_s = _UPGRADE_CHECK_INTERVAL_S
+            if not self._has_warned_of_polling:
+                self._has_warned_of_polling = True
+                log.warning(
+                    "fair lock queues wait for the upgrade of all nodes: until then, waiters poll "
+                    "and may be served out of order"
+                )
+        self._listen_s = seconds_since_boot() + delay_s
+        self._wake.set()
+
+    def _notify_waiters(self, may_try: Collection[bytes]) -> None:
+        for waiter in may_try:
+            if (queued := self._queue.get(waiter)) is not None:
+                queued.has_turn = True
+                queued.notify()
+
     def _send_renewal(
-        self, held: Sequence[Lock], queued: Sequence[_LocalWaiter], now_s: float
+        self, held: Sequence[Lock], queued: Sequence[LocalWaiter], now_s: float
     ) -> None:
         """Send one renewal for all locks and waiters, without waiting for the response.
 
@@ -271,8 +329,9 @@ class LockSession:
         for lock in held:
             lock.renew_s = now_s + lock.ttl_s / RENEWALS_PER_TTL
         leases = {lock.lease: lock.name for lock in held}
+        waiting = [waiter.to_waiter(self.holder, now_s) for waiter in queued]
         try:
-            response = self._service.renew(leases, [waiter.to_waiter(now_s) for waiter in queued])
+            response = self._service.renew(leases, waiting)
         except HeroctlError as error:
             log.info("locks could not be renewed: %s", error)
             return
@@ -294,7 +353,5 @@ class LockSession:
             if lock.lease in renewal.alive:
                 lock.confirm_renewal(sent_s)
             else:
-                lock.lose("it was revoked, for example by heroctl lock break")
-        for waiter in renewal.may_try:
-            if (queued := self._queue.get(waiter)) is not None:
-                queued.turn.set()
+                lock.lose(_REVOKED)
+        self._notify_waiters(renewal.may_try)

@@ -30,6 +30,7 @@ from ..state.envelope import LOCKS_SCHEMA, OLDEST_SCHEMA
 from ..state.validation import validate_renewal
 from .interface import READ_TIMEOUT_S, AdminOperation, Member, NodeHeartbeats, Renewal, Waiter
 from .reply import fail_if_pending
+from .waiter_ids import parse_turn_request
 
 if TYPE_CHECKING:
     from .node import RaftNode
@@ -37,6 +38,7 @@ if TYPE_CHECKING:
 ADMIN_TIMEOUT_S: Final = 10.0
 _REQUESTS_MAX: Final = 64
 _RENEWALS_MAX: Final = 1_000
+_TURN_REQUESTS_MAX: Final = 1_000
 _ERRORS: Final = {kind.reason: kind for kind in (NoLeader, NotApplied, Overloaded, RecoveryError)}
 
 Members = tuple[Member, ...]
@@ -90,6 +92,10 @@ class AdminRequests:
         self._number = number
         self._inbox: deque[PendingAdminRequest] = deque()
         self._pending: list[PendingAdminRequest] = []
+        # The leader holds these for seconds. They are kept apart, so that they neither use up the
+        # limit on renewals nor slow down every iteration.
+        self._turn_requests: list[PendingAdminRequest] = []
+        self._turn_leader: tuple[str, int] | None = None  # The leader that has all of them.
         self._closed_error: Callable[[], HeroctlError] | None = None
 
     def submit(self, operation: AdminOperation, member: str) -> Future[Any]:
@@ -122,10 +128,13 @@ class AdminRequests:
 
     def send_pending(self) -> None:
         """Send the leader, which may be this node, every request it has not received."""
-        if not self.has_pending:
+        if not self.has_pending and not self._turn_requests:
             return
         while self._inbox:
             request = self._inbox.popleft()
+            if isinstance(request, PendingRenewal) and parse_turn_request(request.leases):
+                self._add_turn_request(request)
+                continue
             same_kind = [
                 w for w in self._pending if (w.operation is None) == (request.operation is None)
             ]
@@ -140,15 +149,28 @@ class AdminRequests:
         self._pending = [w for w in self._pending if not w.future.done()]
         node = self._node
         leader = node.leader_id
-        if leader is None or not self._pending:
+        if leader is None:
             return
         if not node.leading and leader not in node.connected:
             return
-        for request in self._pending:
+        turn_requests = self._turn_requests if self._turn_leader != (leader, node.core.term) else []
+        self._turn_leader = (leader, node.core.term)
+        for request in self._pending + [r for r in turn_requests if not r.future.done()]:
             if request.sent_to != (leader, node.core.term) and not self._complete_if_leader_changed(
                 request, leader
             ):
                 self._send_request(request, leader)
+
+    def _add_turn_request(self, request: PendingRenewal) -> None:
+        self._turn_requests = [r for r in self._turn_requests if not r.future.done()]
+        if len(self._turn_requests) < _TURN_REQUESTS_MAX:
+            self._turn_requests.append(request)
+            self._turn_leader = None
+        else:
+            message = (
+                f"too many processes are waiting for locks (the limit is {_TURN_REQUESTS_MAX})"
+            )
+            fail_if_pending(request.future, Overloaded(message))
 
     def _send_request(self, request: PendingAdminRequest, leader: str) -> None:
         node = self._node
@@ -199,7 +221,7 @@ class AdminRequests:
 
     def handle_response(self, leader: str, number: int, response: bytes) -> str | None:
         """Process the leader's response. Return a reason to disconnect it, or None."""
-        for request in self._pending:
+        for request in self._pending + self._turn_requests:
             if request.number == number and request.sent_to and request.sent_to[0] == leader:
                 try:
                     outcome = decode_response(response)
@@ -216,7 +238,8 @@ class AdminRequests:
     def fail_expired(self) -> None:
         """Fail the requests whose deadline has passed."""
         now = self._node.clock.monotonic_s()
-        for request in self._pending:
+        self._turn_requests = [r for r in self._turn_requests if not r.future.done()]
+        for request in self._pending + self._turn_requests:
             if request.until_s <= now:
                 within = f"within {ADMIN_TIMEOUT_S if request.operation else READ_TIMEOUT_S:g} s"
                 fail_if_pending(
@@ -230,7 +253,8 @@ class AdminRequests:
 
     def fail_pending(self, error: Callable[[], HeroctlError]) -> None:
         """Fail all pending requests because no leader can execute them right now."""
-        self._pending += self._inbox
+        self._pending += [*self._inbox, *self._turn_requests]
+        self._turn_requests.clear()
         self._inbox.clear()
         for request in self._pending:
             unknown = OutcomeUnknown(error().message, hint=_CHECK_MEMBERS_HINT)

@@ -130,6 +130,9 @@ class AdminOperation(StrEnum):
 # separate operation, because an older leader would disconnect; this way it only lists the members.
 SYNC_TIME: Final = "!sync-time"
 
+# How long the leader holds a request for a lock waiter's turn. It is below READ_TIMEOUT_S.
+TURN_WAIT_S: Final = 2.0
+
 # How long a write waits for the leader. It then fails with NoLeader, or with OutcomeUnknown if it
 # was already sent.
 WRITE_TIMEOUT_S: Final = 5.0

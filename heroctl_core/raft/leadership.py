@@ -178,6 +178,7 @@ class Leadership:
             )
         if due and node.machine.leases:
             node.locks.expire_leases(now)
+        node.locks.notify_waiters(now, due=due)
         send_heartbeat = due or has_new_reads or self._should_send_commit_index(now)
         node.replication.broadcast_append(node.connected, heartbeat=send_heartbeat)
         node.flush()  # Flush now, so that followers sync while this node continues.

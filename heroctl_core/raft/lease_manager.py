@@ -1,7 +1,7 @@
 """Manage lock leases on the leader.
 
 The leader records renewals, releases the locks of silent holders, tells waiters when they are next,
-and rejects attempts on a held lock before they cost a log entry.
+and rejects attempts on a held lock, or out of turn, before they cost a log entry.
 
 A renewal is valid only within one term: the next leader does not know about it and expires leases
 from its own records. A renewal is therefore confirmed only by the leader that recorded it, after a
@@ -24,7 +24,9 @@ from ..state.lock_commands import DropLocks, TakeLock
 from ..state.locks import describe_held_lock
 from ..state.rows import LOCKS
 from .interface import Renewal, Waiter
-from .leases import LeaseTracker, LockWaitQueues
+from .leases import LeaseTracker
+from .lock_queues import Claim, LockWaitQueues
+from .waiter_ids import parse_turn_request, parse_withdrawals
 
 if TYPE_CHECKING:
     from ..state.machine import StateMachine
@@ -54,13 +56,14 @@ class LeaseManager:
 
     def __init__(self, node: RaftNode) -> None:
         self._node = node
-        self._leases, self._wait_queues = LeaseTracker(), LockWaitQueues()
+        self._leases, self._wait_queues = LeaseTracker(), LockWaitQueues(self._find_holder)
+        self._lock_changes = 0  # The state's counter when the queues last advanced.
         # No locks are granted before this time; see `markers.compute_lock_grant_time_s`.
         self.grants_from_s = -math.inf
 
     def on_become_leader(self) -> None:
         """Forget all renewals and waiters after this node becomes leader."""
-        self._leases, self._wait_queues = LeaseTracker(), LockWaitQueues()
+        self._leases, self._wait_queues = LeaseTracker(), LockWaitQueues(self._find_holder)
 
     def renew_leases(
         self,
@@ -71,8 +74,14 @@ class LeaseManager:
         """Record a lease renewal; see `Replicator.renew_leases`.
 
         `respond` is called once a quorum confirms that this node still leads, and never otherwise.
+        A turn request is the exception: its response renews nothing, so it needs no quorum.
         """
         node, tracker = self._node, self._leases
+        if (session := parse_turn_request(leases)) is not None:
+            marker, now = frozenset(leases), node.clock.monotonic_s()
+            self._wait_queues.listen(session, lambda turns: respond(Renewal(marker, turns)), now)
+            self.notify_waiters(now, due=True)
+            return
         tracker.record_renewals(leases, node.machine.leases, node.clock.monotonic_s())
 
         def on_confirmed() -> None:
@@ -88,13 +97,18 @@ class LeaseManager:
         alive = self._leases.filter_valid_leases(leases, node.machine.leases)
         if not leases and not waiting:
             return Renewal(alive, waiting=self._wait_queues.list_waiters(now))
-        changes = node.machine.lock_changes
-        return Renewal(
-            alive, self._wait_queues.poll_waiters(waiting, self._is_lock_held, changes, now)
-        )
+        self._wait_queues.withdraw(parse_withdrawals(leases), now)
+        return Renewal(alive, self._wait_queues.poll_waiters(waiting, now))
 
-    def _is_lock_held(self, name: str) -> bool:
-        return self._node.machine.get(LOCKS, name) is not None
+    def _find_holder(self, name: str) -> Claim | None:
+        return find_holder(self._node.machine, name)
+
+    def notify_waiters(self, now: float, *, due: bool) -> None:
+        """Notify the next waiters if a lock has changed hands, or if a periodic check is `due`."""
+        machine = self._node.machine
+        if due or machine.lock_changes != self._lock_changes:
+            self._lock_changes = machine.lock_changes
+            self._wait_queues.advance(machine.leases, now)
 
     def expire_leases(self, now: float) -> None:
         """Release the locks whose leases were not renewed within their TTL."""
@@ -119,7 +133,7 @@ class LeaseManager:
         remaining_s = self.grants_from_s - self._node.clock.monotonic_s()
         if remaining_s > 0:
             return _make_locks_unavailable_error(remaining_s)
-        return find_lock_conflict(self._node.machine, command)
+        return find_lock_conflict(self._node.machine, self._wait_queues, command)
 
     def filter_rejected_commands(self, commands: list[bytes]) -> list[bytes]:
         """Fail the lock attempts in `commands` that must be rejected and return the rest.
@@ -136,18 +150,31 @@ class LeaseManager:
         return kept
 
 
-def find_lock_conflict(machine: StateMachine, command: bytes) -> CommandRejected | None:
-    """Return a conflict error if the lock in a TakeLock command is held by another lease.
+def find_holder(machine: StateMachine, name: str) -> Claim | None:
+    """Return the lease and the holder of a lock, or None if it is free."""
+    if (encoded_row := machine.get(LOCKS, name)) is None:
+        return None
+    row = unpack(encoded_row)
+    return Claim(row["lease"], row["holder"])
+
+
+def find_lock_conflict(
+    machine: StateMachine, queues: LockWaitQueues, command: bytes
+) -> CommandRejected | None:
+    """Return a conflict error if another lease holds a TakeLock's lock, or a waiter comes first.
 
     A retry by the current holder passes, because the state machine knows its outcome. This function
     is thread-safe.
     """
-    name, lease, *_ = decode_parts(command)[6]
-    encoded_row = machine.get(LOCKS, name) if type(name) is str else None
-    row = None if encoded_row is None else unpack(encoded_row)
-    if row is None or row["lease"] == lease:
-        return None
-    return CommandRejected("conflict", describe_held_lock(name, row))
+    name, lease, holder, *_ = decode_parts(command)[6]
+    if type(name) is not str or type(lease) is not bytes:
+        return None  # The state machine rejects it.
+    if (held := find_holder(machine, name)) is not None:
+        message = describe_held_lock(name, held._asdict())
+        return None if held.lease == lease else CommandRejected("conflict", message)
+    if (first := queues.find_waiter_ahead(name, Claim(lease, holder))) is not None:
+        return CommandRejected("conflict", f"lock {name} is reserved for the waiter {first.holder}")
+    return None
 
 
 def _make_locks_unavailable_error(remaining_s: float) -> NotApplied:

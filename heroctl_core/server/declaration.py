@@ -16,13 +16,15 @@ only the parameters that it needs:
 - The fields of the body, which are keyword-only; see schemas.py for their types. A field without a
   default is required, and null counts as absent.
 
-It returns a JSON object, an `ApiReply`, or a command that is then proposed for the actor.
+It returns a JSON object, an `ApiReply`, or a command that is then proposed for the actor. A long
+poll returns a future for its `ApiReply`, so that it occupies no thread.
 '''
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import Future
 from inspect import Parameter, signature
 from operator import itemgetter
 from types import ModuleType, SimpleNamespace
@@ -37,7 +39,7 @@ from .route import Retry, Route, StreamRoute
 from .schemas import NAME, WRITTEN, Json, Schema, choice, closed
 from .wire import ApiCall, ApiReply
 
-Handler = Callable[..., Json | ApiReply | Command]
+Handler = Callable[..., Json | ApiReply | Command | Future[ApiReply]]
 IGNORED: Final = Schema()  # Released operations that accept any body must keep doing so.
 _CONTEXT: Final = ("node", "actor", "call", "request_id", "expect")
 
@@ -97,7 +99,9 @@ def operation(
         body_schema, read_body = _declare_body(body, fields, types)
         may_be_stale = "consistency" in all_query
 
-        def handle(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply | Command:
+        def handle(
+            node: ApiNode, actor: Actor, call: ApiCall
+        ) -> ApiReply | Command | Future[ApiReply]:
             if guard is not None:
                 guard(actor)
             values: list[object] = [node, actor, call, call.request_id, call.expect]

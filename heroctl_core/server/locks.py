@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from concurrent.futures import Future
 from typing import Annotated, Any, Final
 
 from .. import limits
+from ..base.futures import map_future
 from ..catalogue.access_control.authorization import Actor
 from ..catalogue.values import check_name
 from ..errors import NoLeader
@@ -24,7 +26,9 @@ from .query import Query, flag
 from .resource_routes import declare_reads
 from .route import Retry
 from .schemas import META, NAME, Json, Schema, choice, closed
+from .wire import ApiReply
 
+_SESSION_PATTERN: Final = re.compile(r"[0-9a-f]{16}")
 _ID_PATTERN: Final = re.compile(r"[0-9a-f]{32}")
 _GRACE_S: Final = 1.0
 _WAITED_MS_MAX: Final = 10**12  # About thirty years.
@@ -97,6 +101,52 @@ def renew_locks(
         raise NoLeader("no leader answered the renewal") from error
     ids_by_field = {"alive": renewal.alive, "may_try": renewal.may_try}
     return {field: sorted(map(bytes.hex, ids)) for field, ids in ids_by_field.items()}
+
+
+# A client abandons a repeatable request after a silent second, so this one is sent only once.
+@operation(
+    "POST /v1/lock-turns",
+    body="turn",
+    returns={"may_try": [_HEX_ID], "must_poll": bool},
+    is_nonblocking=True,
+)
+def await_lock_turn(
+    node: ApiNode,
+    actor: Actor,
+    *,
+    session: Annotated[str, Schema(str, pattern=_SESSION_PATTERN.pattern)],
+    lock: Annotated[str, NAME],
+) -> Future[ApiReply]:
+    """Wait about two seconds at most until a waiter of the session is next for a free lock.
+
+    `lock` is one of the locks for which the session waits. With `must_poll`, the leader has not
+    been upgraded yet, and only renewals report turns.
+    """
+    if not _SESSION_PATTERN.fullmatch(session):
+        raise documents.make_invalid_error(f"session: {session[:40]!r} is not 16 hex digits")
+
+    def build_reply(may_try: frozenset[bytes] | None) -> ApiReply:
+        waiters = sorted(map(bytes.hex, may_try or ()))
+        return ApiReply({"may_try": waiters, "must_poll": may_try is None})
+
+    turn = node.leases.await_turn(bytes.fromhex(session), check_name("lock", lock), actor=actor)
+    return map_future(turn, build_reply)
+
+
+@operation(
+    "POST /v1/lock-withdrawals",
+    retry=Retry.SAFE,
+    body="withdrawal",
+    returns={"withdrawn": int},
+    is_nonblocking=True,
+)
+def withdraw_lock_waiters(
+    node: ApiNode, actor: Actor, *, waiters: dict[str, Annotated[str, NAME]]
+) -> Future[ApiReply]:
+    """Remove waiters that have given up from their queues. `waiters` maps ids to lock names."""
+    names = {_parse_hex_id("waiters", w): check_name("lock", name) for w, name in waiters.items()}
+    withdrawal = node.leases.withdraw(names, actor=actor)
+    return map_future(withdrawal, lambda _: ApiReply({"withdrawn": len(names)}))
 
 
 def _parse_waiters(entries: list[Any]) -> Iterator[Waiter]:

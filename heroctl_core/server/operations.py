@@ -266,7 +266,7 @@ def _apply_to_dry_run(dry_run: Catalogue, actor: Actor, item: BatchOperation) ->
             KINDS[item.kind][0](node).delete(item.name, expect=item.call.expect, actor=actor)
         return
     put = series.append_metrics if item.kind == "metrics" else KINDS[item.kind][1]
-    result = put.run(node, actor, item.call)
+    result = cast("ApiReply | Command", put.run(node, actor, item.call))
     if not isinstance(result, ApiReply):
         unwrap_outcome(dry_run.submit(result, actor).result())
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from concurrent.futures import Future
 from dataclasses import dataclass, field
 from enum import Enum
 from functools import cached_property
@@ -17,7 +18,7 @@ from .schemas import JsonSchema, to_json_schema
 from .validation import Validator, compile_schema
 from .wire import ApiCall, ApiReply
 
-RouteHandler = Callable[[ApiNode, Actor, ApiCall], ApiReply | Command]
+RouteHandler = Callable[[ApiNode, Actor, ApiCall], ApiReply | Command | Future[ApiReply]]
 
 
 class StreamRoute(Enum):
@@ -47,7 +48,7 @@ class Route:
     Attributes:
         method: The HTTP method.
         path: The path, which may end with a `{name}` or `{name:.+}` parameter.
-        handler: Returns the reply, or a command that is then proposed for the actor.
+        handler: Returns the reply, a future for it, or a command to propose for the actor.
         id: The operation id, which becomes a method name in generated clients.
         summary: The description for OpenAPI and the reference page.
         retry: Whether a client may repeat the request.
@@ -109,7 +110,9 @@ class Route:
         has_key = self.retry in (Retry.WITH_KEY, Retry.MANUAL)
         return (*conditions, "Idempotency-Key") if has_key else conditions
 
-    def run(self, node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply | Command:
+    def run(
+        self, node: ApiNode, actor: Actor, call: ApiCall
+    ) -> ApiReply | Command | Future[ApiReply]:
         """Call the handler of a route that does not stream. The body's types must be checked."""
         assert callable(self.handler)
         return self.handler(node, actor, call)

@@ -55,6 +55,8 @@ def _build_example_bodies(fence: int) -> dict[str, Any]:
         "/v1/alerts/acknowledge": {"name": "task_failed", "subject": NAME},
         "/v1/locks": {"lease": LEASE, "holder": "holder", "ttl_s": 120, "note": "a note"},
         "/v1/lock-renewals": {"leases": {LEASE: NAME}, "waiting": [waiter]},
+        "/v1/lock-turns": {"session": "0" * 16, "lock": NAME},
+        "/v1/lock-withdrawals": {"waiters": {LEASE: NAME}},
         "/v1/backup/runs": {"accept_older": False},
         "/v1/backup/retention": {"delete": ["archive"], "changes": "base", "versions": False},
         "/v1/backup/key-copies": {"key_id": "0" * 16},

@@ -31,13 +31,14 @@ from heroctl_core.raft.interface import (
     Renewal,
     Waiter,
 )
-from heroctl_core.raft.lease_manager import find_lock_conflict
-from heroctl_core.raft.leases import LeaseTracker, LockWaitQueues
+from heroctl_core.raft.lease_manager import find_holder, find_lock_conflict
+from heroctl_core.raft.leases import LeaseTracker
+from heroctl_core.raft.lock_queues import Claim, LockWaitQueues
+from heroctl_core.raft.waiter_ids import parse_withdrawals
 from heroctl_core.state.envelope import Envelope, encode, new_request_id
 from heroctl_core.state.lock_commands import DropLocks, TakeLock
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Outcome, Stamp
-from heroctl_core.state.rows import LOCKS
 from heroctl_core.version import __version__
 
 T = TypeVar("T")
@@ -73,7 +74,7 @@ class InMemoryReplicator:
         self._listener: Callable[[], None] = lambda: None
         self._heartbeat_at_s: dict[str, float] = {}
         self._listens_since_s = self._clock.monotonic_s()
-        self._leases, self._wait_queues = LeaseTracker(), LockWaitQueues()
+        self._leases, self._wait_queues = LeaseTracker(), LockWaitQueues(self._find_holder)
 
     def propose(self, command: bytes, request_id: bytes) -> Future[Outcome]:
         """Return a future with the outcome or the injected failure, unless stalled."""
@@ -210,7 +211,10 @@ class InMemoryReplicator:
     def renew_leases(
         self, leases: Collection[bytes] = (), waiting: Collection[Waiter] = ()
     ) -> Future[Renewal]:
-        """Renew leases immediately. Expired locks are only dropped here and on writes."""
+        """Renew leases immediately. Expired locks are only dropped here and on writes.
+
+        Like a 0.5.0 leader, this ignores turn requests, so waiters poll.
+        """
         future: Future[Renewal] = Future()
         with self._lock:
             now = self._clock.monotonic_s()
@@ -224,16 +228,19 @@ class InMemoryReplicator:
             if not leases and not waiting:
                 future.set_result(Renewal(alive, waiting=self._wait_queues.list_waiters(now)))
                 return future
-            may_try = self._wait_queues.poll_waiters(
-                waiting, lambda name: machine.get(LOCKS, name) is not None,
-                machine.lock_changes, now,
-            )  # fmt: skip
+            self._wait_queues.withdraw(parse_withdrawals(leases), now)
+            may_try = self._wait_queues.poll_waiters(waiting, now)
             future.set_result(Renewal(alive, may_try))
         return future
 
     def _find_lock_conflict(self, command: bytes) -> HeroctlError | None:
         self._drop_expired_locks()
-        return find_lock_conflict(self.machine, command) if command[1] == TakeLock.kind else None
+        if command[1] != TakeLock.kind:
+            return None
+        return find_lock_conflict(self.machine, self._wait_queues, command)
+
+    def _find_holder(self, name: str) -> Claim | None:
+        return find_holder(self.machine, name)
 
     def _drop_expired_locks(self) -> None:
         now, machine = self._clock.monotonic_s(), self.machine
@@ -249,7 +256,7 @@ class InMemoryReplicator:
         with self._lock:
             self._term += 1
             self._heartbeat_at_s.clear()
-            self._leases, self._wait_queues = LeaseTracker(), LockWaitQueues()
+            self._leases, self._wait_queues = LeaseTracker(), LockWaitQueues(self._find_holder)
             self._listens_since_s = self._clock.monotonic_s()
 
     def close(self) -> None:

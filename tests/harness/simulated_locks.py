@@ -2,7 +2,8 @@
 
 Each process has its own clock rate. It can pause, die, lose responses, and use any node. The
 simulation checks that two processes never believe they hold the lock at the same time, that fencing
-tokens increase, and that a dead holder's lock is free one TTL after the last election.
+tokens increase, and that a dead holder's lock is free one TTL after the last election. It
+ends with a check that waiters are served in order.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ from heroctl_core.state.rows import LOCKS
 
 from .invariants import Violation
 from .simulated_host import Host
+from .simulated_lock_queue import check_fifo_order
 from .simulated_machine import WatchedMachine
 from .simulated_network import RELIABLE
 from .simulator import World
@@ -340,6 +342,7 @@ def run_world(seed: int, rules: LockRules, voters: int, seconds: float) -> tuple
         for _ in world.run_with_faults(seconds):
             pass
         world.check_lock_is_released()
+        check_fifo_order(world)
     except Violation as error:
         violation = f"after {world.now_s:.2f} s: {error}"
     world.close()

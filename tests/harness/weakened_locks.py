@@ -12,6 +12,7 @@ from typing import Any, Final
 from heroctl_core.raft.interface import Renewal, Waiter
 from heroctl_core.raft.lease_manager import LeaseManager, ReadWithCallback
 from heroctl_core.raft.leases import HeldLeases, LeaseTracker
+from heroctl_core.raft.lock_queues import Claim, LockWaitQueues
 from heroctl_core.raft.node import RaftNode
 from heroctl_core.state import rules as state_rules
 from heroctl_core.state import staging
@@ -102,6 +103,19 @@ class _NoGraceLeaseManager(LeaseManager):
         self._leases = _NoGraceTracker()
 
 
+class _UnorderedQueues(LockWaitQueues):
+    """Wait queues that let anybody take a free lock."""
+
+    def find_waiter_ahead(self, name: str, claim: Claim) -> Waiter | None:
+        return None
+
+
+class _UnorderedLeaseManager(LeaseManager):
+    def on_become_leader(self) -> None:
+        super().on_become_leader()
+        self._wait_queues = _UnorderedQueues(self._find_holder)
+
+
 def _make_node_class(manager_class: type[LeaseManager]) -> type[RaftNode]:
     class WeakenedNode(RaftNode):
         def __init__(self, member_id: str, **parts: Any) -> None:
@@ -146,6 +160,7 @@ LOCKS_WITHOUT: Final = {
     "lock-dropped": LockRules(NodeComponents(node=_make_node_class(_RenewDroppedLeaseManager))),
     "lock-drop-in-turn": LockRules(NodeComponents(node=_make_node_class(_QueuedDropLeaseManager))),
     "lock-full-ttl": LockRules(NodeComponents(node=_make_node_class(_NoGraceLeaseManager))),
+    "lock-order": LockRules(NodeComponents(node=_make_node_class(_UnorderedLeaseManager))),
     "lock-own-clock": LockRules(trust_s=TTL_S * 1.25),
     "lock-from-sending": LockRules(counts_from_response=True),
     "lock-restore-wait": LockRules(waits_after_restore=False),

@@ -91,6 +91,7 @@ STAGED: dict[str, Callable[[LockRules], bool]] = {
 # Rule → a seed that fails without it, and what it breaks then.
 MET_BY_SEEDS = {
     "lock-full-ttl": (2, "two have the lock"),
+    "lock-order": (0, "served out of order"),
     "lock-own-clock": (17, "two have the lock"),
     "lock-from-sending": (56, "two have the lock"),
     "lock-restore-wait": (17, "two have the lock"),
@@ -132,5 +133,5 @@ def test_locks_change_hands() -> None:
     for run in map(run_once, range(20)):
         stats.update(run.stats)
     least = {"granted": 40, "renewed": 80, "released": 10, "died": 3, "told to try": 10}
-    least |= {"restored": 5, "restored online": 10, "suspended": 10}
+    least |= {"restored": 5, "restored online": 10, "suspended": 10, "served in order": 40}
     assert not {what: stats[what] for what, count in least.items() if stats[what] < count}

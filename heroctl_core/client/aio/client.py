@@ -153,7 +153,7 @@ class AsyncClient(EndpointMixin, ClientCoordination):
             if isinstance(member, LazyService):  # A service is bound to the client that created it.
                 vars(client).pop(name, None)
         # Share these, or `close` would miss the locks of the other client.
-        for shared in ("lock", "elect", "task", "_end_coordination"):
+        for shared in ("_get_lock_session", "elect", "task", "_end_coordination"):
             setattr(client, shared, getattr(self, shared))
         return client
 

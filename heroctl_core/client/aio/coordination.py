@@ -7,26 +7,29 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import threading
 from collections.abc import Awaitable, Callable
-from concurrent.futures import Future, wait
+from concurrent.futures import wait
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Final, Literal, Self, TypedDict, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Final, Literal, TypedDict, TypeVar, Unpack, cast
 
-from ...errors import LockLost, UsageError
+from ...errors import LockLost, NotFound, UsageError
 from ..blocking.calls import ClientTransport
-from ..threads import start_in_thread
+from .locks import AsyncLock as AsyncLock
+from .locks import PendingEntry, acquire_lock, await_in_thread
 
 if TYPE_CHECKING:
     from datetime import datetime, timedelta, timezone
     from zoneinfo import ZoneInfo
 
+    from ...locks.acquisition import LockRequest
     from ...locks.election import Election
     from ...locks.lock import Lock
+    from ...locks.session import LockSession
     from ...tasks.runner import ActiveRun
+    from ...values.rows import HeldLock
     from ..blocking.coordination import ClientCoordination as Threads
+    from .groups import AsyncGroups
 
-T = TypeVar("T")
 W = TypeVar("W", bound="Callable[[ActiveRun], Awaitable[object]] | Callable[[], Awaitable[object]]")
 
 _LOCK_CHECK_INTERVAL_S: Final = 0.25  # How often running work checks whether its lock was lost.
@@ -46,52 +49,37 @@ class _TaskOptions(TypedDict, total=False):
     grace_s: float
 
 
-class AsyncLock:
-    """A distributed lock for asyncio. Leaving its `async with` block releases it.
-
-    Attributes:
-        name: The name of the lock.
-        fence: The fencing token, which increases with each new holder.
-        lost: A `threading.Event` that is set when the lock is lost.
-        check: A function that raises LockLost unless the lock is still held.
-    """
-
-    def __init__(self, lock: Lock) -> None:
-        self._lock = lock
-        self.name, self.fence, self.lost = lock.name, lock.fence, lock.lost
-        self.check = lock.check
-
-    @property
-    def is_held(self) -> bool:
-        """Whether this process still holds the lock, judged by the local clock. Never blocks."""
-        return self._lock.is_held
-
-    async def release(self) -> None:
-        """Release the lock, so that another process can acquire it. Idempotent."""
-        await _await_in_thread(self._lock.release)
-
-    async def __aenter__(self) -> Self:
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        await self.release()
-
-
 class AsyncElection:
     """This process's candidacy in a leader election, which lasts until it is closed."""
 
-    def __init__(self, election: Election) -> None:
-        self._election = election
+    def __init__(self, election: Election, get_lock: Callable[[], Awaitable[HeldLock]]) -> None:
+        self._election, self._get_lock = election, get_lock
+
+    def __repr__(self) -> str:
+        return repr(self._election).replace("<", "<Async", 1)
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this process leads, judged by the local clock. Never blocks."""
+        return self._election.is_leader
+
+    async def leader(self) -> HeldLock | None:
+        """Return the leader's lock, with its `holder` and `note`, or None if nobody leads."""
+        try:
+            return await self._get_lock()
+        except NotFound:
+            return None
 
     async def close(self) -> None:
         """Withdraw from the election, cancel any running work and wait for it. Idempotent."""
-        await _await_in_thread(self._election.close)
+        await await_in_thread(self._election.close)
 
 
 class ClientCoordination:
     """The `lock`, `elect` and `task` methods of the asyncio client."""
 
     _background_calls: ClientTransport
+    _timeout_s: float
 
     @cached_property
     def _blocking(self) -> Threads:
@@ -101,10 +89,31 @@ class ClientCoordination:
         threads._background_calls = self._background_calls
         return threads
 
-    async def lock(
-        self, name: str, *, ttl_s: float = 15.0, wait_s: float | None = None, note: str = ""
-    ) -> AsyncLock:
-        """Acquire a cluster-wide lock, waiting until it is free; see `ControlPlane.lock`.
+    def _get_lock_session(self) -> LockSession:
+        return self._blocking._lock_session
+
+    def _acquire(self, request: LockRequest) -> PendingEntry[AsyncLock]:
+        return PendingEntry(partial(acquire_lock, self._get_lock_session(), request))
+
+    @property
+    def groups(self) -> AsyncGroups:
+        """Groups of live processes: join them, list their members and watch them."""
+        from .groups import AsyncGroups
+
+        client = cast("Any", self)  # AsyncClient provides the services.
+        return AsyncGroups(self._get_lock_session, client.locks.list, client.watch)
+
+    def lock(
+        self,
+        name: str,
+        *,
+        ttl_s: float = 15.0,
+        wait_s: float | None = None,
+        note: str = "",
+        strict: bool = False,
+        reentrant: bool = False,
+    ) -> PendingEntry[AsyncLock]:
+        """Acquire a cluster-wide lock with `async with` or `await`; see `ControlPlane.lock`.
 
         If the task is cancelled while it waits, it does not get the lock.
 
@@ -113,6 +122,9 @@ class ClientCoordination:
             ttl_s: How long the lock outlives its last renewal, from 5 to 120 seconds.
             wait_s: How long to wait for the lock, or None to wait indefinitely.
             note: Free text that `heroctl lock list` shows.
+            strict: Raise LockLost at the end of the block if the lock was lost, instead of logging
+                a warning.
+            reentrant: If the calling task already holds the lock, share that acquisition.
 
         Returns:
             The held lock. Use it in an `async with` block to release it.
@@ -121,19 +133,58 @@ class ClientCoordination:
             LockHeld: The lock was still held after `wait_s`.
             NotApplied: The cluster still had no quorum after `wait_s`.
         """
-        session, is_wanted = self._blocking._lock_session, threading.Event()
-        is_wanted.set()
-        take = partial(session.acquire, ttl_s=ttl_s, wait_s=wait_s, note=note)
-        acquisition = start_in_thread(lambda: take(name, keep_waiting=is_wanted.is_set))
-        try:
-            return AsyncLock(await asyncio.wrap_future(acquisition))
-        except asyncio.CancelledError:
-            is_wanted.clear()
-            session.wake()
-            acquisition.add_done_callback(_release_if_acquired)
-            raise
+        from ...locks.acquisition import LockRequest
 
-    def elect(self, name: str, work: Callable[[AsyncLock], Awaitable[object]]) -> AsyncElection:
+        return self._acquire(
+            LockRequest(name, ttl_s, wait_s, note, strict, reentrant, timeout_s=self._timeout_s)
+        )
+
+    def semaphore(
+        self,
+        name: str,
+        *,
+        limit: int,
+        ttl_s: float = 15.0,
+        wait_s: float | None = None,
+        note: str = "",
+        strict: bool = False,
+    ) -> PendingEntry[AsyncLock]:
+        """Acquire one of `limit` cluster-wide slots, waiting in line until one is free.
+
+        Each slot is a lock, `semaphore/NAME/1` and so on. All callers should pass the same limit.
+
+        Args:
+            name: The name of the semaphore.
+            limit: The number of holders at a time, from 1 to 64.
+            ttl_s: How long the slot outlives its last renewal, from 5 to 120 seconds.
+            wait_s: How long to wait for the slot, or None to wait indefinitely.
+            note: Free text that `heroctl lock list` shows.
+            strict: Raise LockLost at the end of the block if the slot was lost, instead of logging
+                a warning.
+
+        Returns:
+            The lock of the slot. Use it in an `async with` block to release it.
+
+        Raises:
+            LockHeld: No slot became free within `wait_s`.
+            NotApplied: The cluster still had no quorum after `wait_s`.
+        """
+        from ...locks.acquisition import LockRequest, check_limit
+
+        return self._acquire(
+            LockRequest(
+                name, ttl_s, wait_s, note, strict, False, check_limit(limit), self._timeout_s
+            )
+        )
+
+    def elect(
+        self,
+        name: str,
+        work: Callable[[AsyncLock], Awaitable[object]],
+        *,
+        ttl_s: float = 15.0,
+        note: str = "",
+    ) -> AsyncElection:
         """Join a leader election, and run `work` on this event loop while this process leads.
 
         See `ControlPlane.elect` for details.
@@ -141,6 +192,8 @@ class ClientCoordination:
         Args:
             name: The name of the election's lock.
             work: A coroutine function that receives the lock. It is cancelled if the lock is lost.
+            ttl_s: How long a dead leader keeps the lock, from 5 to 120 seconds.
+            note: Free text that `leader()` returns while this process leads, such as its address.
 
         Returns:
             The election. This process is a candidate until it or the client is closed.
@@ -154,7 +207,8 @@ class ClientCoordination:
         def run_as_leader(lock: Lock) -> None:
             _run_while_held(loop, lock, lambda: work(AsyncLock(lock)))
 
-        return AsyncElection(self._blocking.elect(name, run_as_leader))
+        election = self._blocking.elect(name, run_as_leader, ttl_s=ttl_s, note=note)
+        return AsyncElection(election, lambda: cast("Any", self).locks.get(name))
 
     def task(
         self, name: str, cron: str | None = None, **how: Unpack[_TaskOptions]
@@ -192,7 +246,7 @@ class ClientCoordination:
 
     async def _end_coordination(self) -> None:
         if "_blocking" in vars(self):
-            await _await_in_thread(self._blocking._end_coordination)
+            await await_in_thread(self._blocking._end_coordination)
 
 
 def _check_coroutine_function(work: Callable[..., object]) -> None:
@@ -220,12 +274,3 @@ def _run_while_held(
         lock.lose("its work was cancelled")
         raise LockLost(f"the work under lock {lock.name} was cancelled")
     running.result()
-
-
-async def _await_in_thread(function: Callable[[], T]) -> T:
-    return await asyncio.wrap_future(start_in_thread(function))
-
-
-def _release_if_acquired(acquisition: Future[Lock]) -> None:
-    if acquisition.exception() is None:
-        acquisition.result().release()

@@ -65,7 +65,7 @@ log.addFilter(TracebackRedactionFilter())
 _INLINE_BODY_BYTES_MAX: Final = 16 * limits.KIB  # Decoding this much JSON takes half a millisecond.
 
 StepResult = (
-    wire.ApiReply | Command | None
+    wire.ApiReply | Command | Future[wire.ApiReply] | None
 )  # None means that a callback or task continues the request.
 StreamHandler = Callable[[HttpExchange, wire.ApiCall], Awaitable[wire.ApiReply | None]]
 
@@ -129,6 +129,9 @@ class RequestDispatcher:
             result = step()
             if isinstance(result, wire.ApiReply):
                 exchange.send_reply(result)
+            elif isinstance(result, Future):
+                send_reply = partial(self._run_step, exchange, result.result)
+                result.add_done_callback(lambda _: self._inbox.post_callback(send_reply))
             elif result is not None:
                 self._propose_command(exchange, result)
         except HeroctlError as error:
@@ -233,7 +236,7 @@ class RequestDispatcher:
     def _call_handler(
         self, exchange: HttpExchange, route: Route, names: dict[str, str], data: bytes | None
     ) -> StepResult:
-        def run_handler() -> wire.ApiReply | Command:
+        def run_handler() -> StepResult:
             body = None if data is None else wire.decode_body(data)
             route.check_body(body, names.get("name"))
             call = exchange.build_call(names, body)

@@ -79,6 +79,16 @@ def test_held_lock_can_be_listed_awaited_and_broken(
     held.release()
 
 
+def test_limit_takes_a_free_slot_of_a_semaphore(
+    cli: Callable[..., Any], other: LockSession
+) -> None:
+    with other.acquire("exports", limit=1):
+        refused = cli("lock", "exports", "--limit", 1, "--wait", 0, "--", "true")
+        assert refused.code == 14 and "semaphore exports has no free slot" in refused.err
+        with start_lock_command("exports", "--limit", "2", "--", "echo", "mine") as process:
+            assert read_line(process) == "mine"
+
+
 def test_wait_retries_after_an_unknown_outcome(
     cli: Callable[..., Any], served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:

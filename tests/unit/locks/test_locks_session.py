@@ -59,6 +59,19 @@ class FakeLeaseService:
         future.set_result(None)
         return future
 
+    def await_turn(self, session: bytes, name: str) -> Future[frozenset[bytes] | None]:
+        future: Future[frozenset[bytes] | None] = Future()
+        future.set_result(None)  # As under a 0.5.0 leader, waiters must poll.
+        return future
+
+    def withdraw(self, waiters: Mapping[bytes, str]) -> Future[Any]:
+        future: Future[Any] = Future()
+        future.set_result(None)
+        return future
+
+    def limit_time(self, timeout_s: float) -> FakeLeaseService:
+        return self
+
     def new_request_id(self) -> bytes:
         return os.urandom(16)
 

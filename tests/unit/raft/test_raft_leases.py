@@ -6,7 +6,9 @@ import pytest
 
 from heroctl_core import limits
 from heroctl_core.raft.interface import Waiter
-from heroctl_core.raft.leases import LeaseTracker, LockWaitQueues
+from heroctl_core.raft.leases import LeaseTracker
+from heroctl_core.raft.lock_queues import TURN_S, Claim, LockWaitQueues
+from heroctl_core.raft.waiter_ids import compute_lease_prefix, make_waiter_id
 
 A, B, C = b"a" * 16, b"b" * 16, b"c" * 16
 HELD = {A: ("invoices", 10_000, False), B: ("reports", 20_000, False)}
@@ -73,20 +75,23 @@ class Queue:
     """The wait queue of one lock."""
 
     def __init__(self) -> None:
-        self.turns = LockWaitQueues()
-        self.now_s, self.changes, self.is_held = 100.0, 0, True
+        self.holder: Claim | None = Claim(b"lease", "web-0")
+        self.turns, self.now_s = LockWaitQueues(lambda _: self.holder), 100.0
 
     def ask(self, waiter: bytes, waited_s: float = 0.0) -> bool:
         asked = Waiter(waiter, "invoices", f"web-{waiter[:1].decode()}", int(waited_s * 1000))
-        notified = self.turns.poll_waiters(
-            [asked], lambda _: self.is_held, self.changes, self.now_s
-        )
+        notified = self.turns.poll_waiters([asked], self.now_s)
         assert notified <= {waiter}
         return bool(notified)
 
     def free(self) -> None:
-        self.is_held = False
-        self.changes += 1
+        self.holder = None
+        self.turns.advance((), self.now_s)
+
+    def grant(self, claim: Claim) -> None:
+        assert self.turns.find_waiter_ahead("invoices", claim) is None
+        self.holder = claim
+        self.turns.advance((), self.now_s)
 
 
 def test_longest_waiter_is_notified_first() -> None:
@@ -107,11 +112,12 @@ def test_next_waiter_is_notified_after_release_or_timeout() -> None:
     queue.ask(A, 2), queue.ask(B, 1)
     queue.free()
     assert queue.ask(A) and not queue.ask(B)
-    queue.changes += 2
+    queue.grant(Claim(A, "web-a"))
+    queue.free()
     assert queue.ask(B)
     queue.ask(C)
     assert not queue.ask(C)
-    queue.now_s += 0.5
+    queue.now_s += TURN_S
     assert queue.ask(C)
 
 
@@ -146,10 +152,35 @@ def test_waiter_beyond_the_limit_is_handled_while_others_expire(
 ) -> None:
     """An error here would end the engine of the leader."""
     monkeypatch.setattr(limits, "LOCK_WAITERS", 1)
-    queues, asked = (
-        LockWaitQueues(),
-        [Waiter(B, "invoices", "web-b"), Waiter(C, "reports", "web-c")],
-    )
-    queues.poll_waiters([Waiter(A, "invoices", "web-a")], lambda _: True, 0, 100.0)
-    queues.poll_waiters(asked, lambda _: True, 0, 102.0)
-    assert queues.poll_waiters(asked, lambda _: False, 0, 102.1) == {B, C}
+    holders = [Claim(A, "web-0")]
+    queues = LockWaitQueues(lambda _: holders[0] if holders else None)
+    asked = [Waiter(B, "invoices", "web-b"), Waiter(C, "reports", "web-c")]
+    queues.poll_waiters([Waiter(A, "invoices", "web-a")], 100.0)
+    queues.poll_waiters(asked, 102.0)
+    holders.clear()
+    assert queues.poll_waiters(asked, 102.1) == {B, C}
+
+
+def test_late_report_does_not_list_a_served_or_withdrawn_waiter_again() -> None:
+    queue = Queue()
+    queue.ask(A, 3), queue.ask(B, 2), queue.ask(C, 1)
+    queue.free()
+    queue.grant(Claim(A, "web-a"))
+    queue.turns.withdraw([B], queue.now_s)
+    queue.free()
+    assert [queue.ask(A, 3), queue.ask(B, 2), queue.ask(C)] == [False, False, True]
+
+
+def test_release_notifies_the_first_waiter_and_reserves_the_lock_for_it() -> None:
+    """Another thread of the same process has the same name, but must not pass."""
+    queue, session, turns = Queue(), b"s" * 8, list[frozenset[bytes]]()
+    waiter = make_waiter_id(session, 1)
+    queue.ask(waiter)
+    queue.turns.listen(session, turns.append, queue.now_s)
+    queue.turns.advance((), queue.now_s)
+    assert turns == []
+    queue.free()
+    assert turns == [{waiter}]
+    assert queue.turns.find_waiter_ahead("invoices", Claim(B, "web-f")) is not None
+    queue.grant(Claim(compute_lease_prefix(waiter) + bytes(8), "web-f"))
+    assert queue.turns.find_waiter_ahead("invoices", Claim(B, "web-f")) is None

@@ -1,0 +1,107 @@
+"""Group membership for asyncio; see locks/groups.py."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from functools import partial
+from typing import TYPE_CHECKING, Any, Self
+
+from ...locks.groups import (
+    GroupMember,
+    Membership,
+    build_group_prefix,
+    build_join_request,
+    parse_members,
+)
+from ..threads import start_in_thread
+from .locks import PendingEntry, await_in_thread
+
+if TYPE_CHECKING:
+    from ...locks.session import LockSession
+    from ...values.rows import HeldLock
+    from .watching import Watch
+
+
+class AsyncMembership:
+    """This process's membership in a group. Leaving its `async with` block leaves the group.
+
+    Attributes:
+        id: The id under which `members` lists this member.
+    """
+
+    def __init__(self, membership: Membership) -> None:
+        self._membership, self.id = membership, membership.id
+
+    def __repr__(self) -> str:
+        return repr(self._membership).replace("<", "<Async", 1)
+
+    async def leave(self) -> None:
+        """Leave the group. Idempotent."""
+        await await_in_thread(self._membership.leave)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.leave()
+
+
+class AsyncGroups:
+    """Groups of live processes, for service discovery; see `Groups`."""
+
+    def __init__(
+        self,
+        get_session: Callable[[], LockSession],
+        list_locks: Callable[[str], Awaitable[Iterable[HeldLock]]],
+        watch: Callable[[str], Awaitable[Watch]],
+    ) -> None:
+        self._get_session, self._list_locks, self._watch = get_session, list_locks, watch
+
+    def join(
+        self, group: str, data: Mapping[str, Any] | None = None, *, ttl_s: float = 15.0
+    ) -> PendingEntry[AsyncMembership]:
+        """Join a group with `async with` or `await`; see `Groups.join`.
+
+        Args:
+            group: The name of the group.
+            data: What other processes should know about this member, up to 253 bytes as JSON.
+            ttl_s: How long a dead member remains listed, from 5 to 120 seconds.
+        """
+        request = build_join_request(group, data, ttl_s)
+
+        async def join_in_thread() -> AsyncMembership:
+            joining = start_in_thread(partial(Membership, self._get_session(), request))
+            try:
+                return AsyncMembership(await asyncio.wrap_future(joining))
+            except asyncio.CancelledError:
+                start_in_thread(lambda: joining.result().leave())
+                raise
+
+        return PendingEntry(join_in_thread)
+
+    async def members(self, group: str) -> list[GroupMember]:
+        """Return the members of a group, in the order in which they joined.
+
+        Args:
+            group: The name of the group. A group that nobody has joined is empty.
+        """
+        prefix = build_group_prefix(group)
+        return parse_members(prefix, await self._list_locks(prefix))
+
+    def watch(self, group: str) -> AsyncIterator[list[GroupMember]]:
+        """Return an iterator that yields the members now, and again whenever they change.
+
+        Args:
+            group: The name of the group.
+        """
+        path = f"locks/{build_group_prefix(group)}"
+
+        async def generate() -> AsyncIterator[list[GroupMember]]:
+            async with await self._watch(path) as changes:
+                yield list(members := await self.members(group))
+                async for _ in changes:
+                    if (current := await self.members(group)) != members:
+                        yield list(members := current)
+
+        return generate()

@@ -1,0 +1,188 @@
+"""Group membership: each member holds the lock `group/GROUP/ID`, whose note is its data."""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+import threading
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import AbstractContextManager
+from dataclasses import dataclass, replace
+from typing import Any, Final, Self
+
+from .. import limits
+from ..base.quoting import quote
+from ..errors import CommandRejected, HeroctlError
+from ..values.rows import HeldLock
+from .acquisition import LockRequest, check_lock_name
+from .session import LockSession
+
+_REJOIN_PAUSE_S: Final = 1.0
+
+log = logging.getLogger("heroctl.locks")
+
+
+@dataclass(frozen=True, slots=True)
+class GroupMember:
+    """A live member of a group.
+
+    Attributes:
+        id: A random id, which is the same as `Membership.id` in the member's process.
+        holder: A description of the member's process.
+        data: The data that the member passed to `join`.
+    """
+
+    id: str
+    holder: str
+    data: dict[str, Any]
+
+
+class Membership:
+    """This process's membership in a group. Leaving its `with` block leaves the group.
+
+    If the membership expires, for example without a quorum, a background thread joins again.
+
+    Attributes:
+        id: The id under which `members` lists this member.
+    """
+
+    def __init__(self, session: LockSession, request: LockRequest) -> None:
+        self.id = request.name.rpartition("/")[2]
+        self._session, self._has_left = session, threading.Event()
+        self._lock = session.acquire_request(request)
+        self._thread = threading.Thread(
+            target=self._stay_joined,
+            args=(replace(request, wait_s=None),),
+            name="heroctl-group",
+            daemon=True,
+        )
+        self._thread.start()
+        session.before_close.add(self.leave)
+
+    def __repr__(self) -> str:
+        return f"<Membership {self._lock.name}{' (left)' * self._has_left.is_set()}>"
+
+    def leave(self) -> None:
+        """Leave the group, and block until the cluster has been informed. Idempotent."""
+        self._has_left.set()
+        self._lock.lose("this process left the group")
+        self._session.wake()
+        self._thread.join()
+        self._session.before_close.discard(self.leave)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.leave()
+
+    def _stay_joined(self, request: LockRequest) -> None:
+        while True:
+            if not self._has_left.is_set():
+                self._lock.lost.wait()
+            self._lock.release()
+            if self._has_left.wait(_REJOIN_PAUSE_S) or self._session.is_closed:
+                return
+            log.warning("membership %s has lapsed; joining again", request.name)
+            try:
+                self._lock = self._session.acquire_request(
+                    request, keep_waiting=lambda: not self._has_left.is_set()
+                )
+            except HeroctlError as error:
+                log.warning("membership %s could not be restored: %s", request.name, error)
+
+
+class Groups:
+    """Groups of live processes, for service discovery. Thread-safe."""
+
+    def __init__(
+        self,
+        get_session: Callable[[], LockSession],
+        list_locks: Callable[[str], Iterable[HeldLock]],
+        watch: Callable[[str], AbstractContextManager[Iterable[object]]],
+    ) -> None:
+        self._get_session, self._list_locks, self._watch = get_session, list_locks, watch
+
+    def join(
+        self, group: str, data: Mapping[str, Any] | None = None, *, ttl_s: float = 15.0
+    ) -> Membership:
+        """Join a group until this process leaves it, closes its control plane or dies.
+
+        Args:
+            group: The name of the group.
+            data: What other processes should know about this member, up to 253 bytes as JSON.
+            ttl_s: How long a dead member remains listed, from 5 to 120 seconds.
+
+        Returns:
+            The membership. Use it in a `with` block, or call `leave`.
+
+        Raises:
+            CommandRejected: An argument is not valid (`invalid`), or `data` is too large.
+            NotApplied: The cluster has no quorum.
+        """
+        return Membership(self._get_session(), build_join_request(group, data, ttl_s))
+
+    def members(self, group: str) -> list[GroupMember]:
+        """Return the members of a group, in the order in which they joined.
+
+        Args:
+            group: The name of the group. A group that nobody has joined is empty.
+        """
+        prefix = build_group_prefix(group)
+        return parse_members(prefix, self._list_locks(prefix))
+
+    def watch(self, group: str) -> Iterator[list[GroupMember]]:
+        """Return an iterator that yields the members now, and again whenever they change.
+
+        Args:
+            group: The name of the group.
+        """
+        path = f"locks/{build_group_prefix(group)}"
+
+        def generate() -> Iterator[list[GroupMember]]:
+            with self._watch(path) as changes:
+                yield list(members := self.members(group))
+                for _ in changes:
+                    if (current := self.members(group)) != members:
+                        yield list(members := current)
+
+        return generate()
+
+
+def build_group_prefix(group: str) -> str:
+    """Validate the name of a group, and return the prefix of its members' locks."""
+    check_lock_name("group", group)
+    return f"group/{group}/"
+
+
+def build_join_request(group: str, data: Mapping[str, Any] | None, ttl_s: float) -> LockRequest:
+    """Validate the arguments of `join`, and return the request for a new member's lock."""
+    name = build_group_prefix(group) + os.urandom(8).hex()
+    if not isinstance(data, Mapping | None):
+        raise CommandRejected("invalid", f"group {group}: data is {quote(data)}, not a mapping")
+    try:
+        note = json.dumps(dict(data or {}), separators=(",", ":"), allow_nan=False)
+    except (TypeError, ValueError) as error:
+        raise CommandRejected("invalid", f"group {group}: data is not JSON: {error}") from error
+    if len(note) > limits.NAME_BYTES:
+        raise CommandRejected(
+            "too_large",
+            f"group {group}: data has {len(note)} bytes as JSON, the limit is {limits.NAME_BYTES}",
+            hint="store larger data in a setting, and pass its name",
+        )
+    return LockRequest(name, ttl_s, wait_s=0, note=note)
+
+
+def parse_members(prefix: str, locks: Iterable[HeldLock]) -> list[GroupMember]:
+    """Return the members among `locks`, without nested groups or locks that `join` did not make."""
+    members = []
+    for lock in sorted(locks, key=lambda lock: lock.revision):
+        member_id = lock.name.removeprefix(prefix)
+        try:
+            data = json.loads(lock.note)
+        except ValueError:
+            continue
+        if "/" not in member_id and isinstance(data, dict):
+            members.append(GroupMember(member_id, lock.holder, data))
+    return members

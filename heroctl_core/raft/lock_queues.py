@@ -1,0 +1,196 @@
+"""The leader's first-in, first-out queues of lock waiters.
+
+Only the state machine grants locks, so exclusion does not depend on this module. The leader keeps
+the order by refusing every attempt except that of the first waiter. The queues last for one term.
+Waiters report every second how long they have waited, from which the next leader rebuilds them.
+"""
+
+from __future__ import annotations
+
+import math
+from bisect import insort
+from collections.abc import Callable, Collection, Container, Iterable
+from dataclasses import dataclass, field
+from operator import attrgetter
+from typing import Final, NamedTuple
+
+from .. import limits
+from .interface import TURN_WAIT_S, Waiter
+from .waiter_ids import compute_lease_prefix, get_session
+
+WAITER_TIMEOUT_S: Final = 2.0  # A waiter that has not reported for this long is dropped.
+TURN_S: Final = 1.0  # A notified waiter that does not acquire the lock in this time is skipped.
+
+TurnListener = Callable[[frozenset[bytes]], object]
+_SINCE: Final = attrgetter("since_s")
+
+
+class Claim(NamedTuple):
+    """The lease and the holder of a held lock, or of an attempt on a lock."""
+
+    lease: bytes
+    holder: str
+
+
+@dataclass(slots=True, eq=False)
+class _Entry:
+    waiter: Waiter
+    since_s: float
+    reported_s: float
+    notified_s: float = math.inf  # When it was told that the lock is free.
+
+    def has_made(self, claim: Claim) -> bool:
+        """Check whether `claim` comes from this waiter. One of 0.5.0 is known only by its name."""
+        if get_session(self.waiter.waiter) is None:
+            return claim.holder == self.waiter.holder
+        return claim.lease.startswith(compute_lease_prefix(self.waiter.waiter))
+
+
+@dataclass(slots=True)
+class _WaitQueue:
+    entries: list[_Entry] = field(default_factory=list)  # The longest waiter is first.
+    lease: bytes | None = b""  # The lease last seen to hold the lock, or None if it was free.
+
+
+class LockWaitQueues:
+    """The queues of one leader, by lock name. Only `find_waiter_ahead` is thread-safe."""
+
+    def __init__(self, find_holder: Callable[[str], Claim | None]) -> None:
+        self._find_holder = find_holder
+        self._queues: dict[str, _WaitQueue] = {}
+        self._entries: dict[bytes, _Entry] = {}
+        # When each waiter left. A report that was already under way must not list it again.
+        self._left_s: dict[bytes, float] = {}
+        self._listeners: dict[bytes, tuple[float, TurnListener]] = {}  # By session, with deadline.
+        self._next_cleanup_s = 0.0
+
+    def find_waiter_ahead(self, name: str, claim: Claim) -> Waiter | None:
+        """Return the waiter whose turn comes before this attempt on the lock, if there is one."""
+        queue = self._queues.get(name)
+        first = queue.entries[:1] if queue else ()  # The engine thread may empty the list.
+        return next((entry.waiter for entry in first if not entry.has_made(claim)), None)
+
+    def poll_waiters(self, waiting: Collection[Waiter], now_s: float) -> frozenset[bytes]:
+        """Record a report from each waiter and return those that may try to acquire now."""
+        self._drop_stale_waiters(now_s)
+        for waiter in waiting:
+            self._record_waiter(waiter, now_s)
+        self._update_queues({waiter.lock for waiter in waiting}, now_s)
+        return frozenset(waiter.waiter for waiter in waiting if self._offer_turn(waiter, now_s))
+
+    def withdraw(self, waiters: Iterable[bytes], now_s: float) -> None:
+        """Remove waiters that have given up, and pass their turns on."""
+        names = set()
+        for waiter in waiters:
+            self._remember_departure(waiter, now_s)
+            if (entry := self._entries.get(waiter)) is not None:
+                self._remove(entry)
+                names.add(entry.waiter.lock)
+        self._update_queues(names, now_s)
+
+    def listen(self, session: bytes, listener: TurnListener, now_s: float) -> None:
+        """Call `listener` once: with a waiter of `session` that is next, or empty after a while.
+
+        Call `advance` afterward, because such a waiter may be next already.
+        """
+        self._notify_session(session, frozenset())
+        self._listeners[session] = (now_s + TURN_WAIT_S, listener)
+
+    def advance(self, held: Container[bytes], now_s: float) -> None:
+        """Notify the first waiter of each free lock. `held` contains the leases that hold locks."""
+        self._drop_stale_waiters(now_s)
+        names = [name for name, queue in self._queues.items() if queue.lease not in held]
+        self._update_queues(names, now_s)
+        for session in [s for s, (until_s, _) in self._listeners.items() if until_s <= now_s]:
+            self._notify_session(session, frozenset())
+
+    def list_waiters(self, now_s: float) -> tuple[Waiter, ...]:
+        """Return the last report of every waiter that is not yet notified, longest waiter first."""
+        return tuple(
+            entry.waiter
+            for entry in sorted(self._entries.values(), key=_SINCE)
+            if entry.notified_s > now_s and not _is_stale(entry, now_s)
+        )
+
+    def _record_waiter(self, waiter: Waiter, now_s: float) -> None:
+        if (entry := self._entries.get(waiter.waiter)) is not None:
+            if entry.waiter.lock == waiter.lock:
+                entry.waiter, entry.reported_s = waiter, now_s
+        elif len(self._entries) < limits.LOCK_WAITERS and waiter.waiter not in self._left_s:
+            entry = _Entry(waiter, now_s - waiter.waited_ms / 1000, now_s)
+            self._entries[waiter.waiter] = entry
+            entries = self._queues.setdefault(waiter.lock, _WaitQueue()).entries
+            insort(entries, entry, key=_SINCE)
+            if entries[0] is entry and len(entries) > 1:
+                entries[1].notified_s = math.inf
+
+    def _update_queues(self, names: Iterable[str], now_s: float) -> None:
+        for name in names:
+            if (queue := self._queues.get(name)) is None:
+                continue
+            holder = self._find_holder(name)
+            if holder is None:
+                self._notify_first(queue, now_s)
+            elif holder.lease != queue.lease:
+                self._remove_served(queue, holder, now_s)
+            queue.lease = None if holder is None else holder.lease
+
+    def _remove_served(self, queue: _WaitQueue, holder: Claim, now_s: float) -> None:
+        queue.entries[0].notified_s = math.inf
+        served = next((entry for entry in queue.entries if entry.has_made(holder)), None)
+        # In a new queue, a matching name only means that another thread of that process waits.
+        if served is not None and (queue.lease != b"" or get_session(served.waiter.waiter)):
+            self._remember_departure(served.waiter.waiter, now_s)
+            self._remove(served)
+
+    def _notify_first(self, queue: _WaitQueue, now_s: float) -> None:
+        while queue.entries:
+            first = queue.entries[0]
+            waiter = first.waiter.waiter
+            if now_s - first.notified_s >= TURN_S:
+                self._remember_departure(waiter, now_s)
+            elif not _is_stale(first, now_s):
+                session = get_session(waiter)
+                if first.notified_s > now_s and self._notify_session(session, frozenset([waiter])):
+                    first.notified_s = now_s
+                return
+            self._remove(first)
+
+    def _notify_session(self, session: bytes | None, waiters: frozenset[bytes]) -> bool:
+        """Respond to the session's pending turn request. Return False if it has none."""
+        if session is None or session not in self._listeners:
+            return False
+        self._listeners.pop(session)[1](waiters)
+        return True
+
+    def _offer_turn(self, waiter: Waiter, now_s: float) -> bool:
+        if (queue := self._queues.get(waiter.lock)) is None:  # The waiter is not tracked.
+            return self._find_holder(waiter.lock) is None
+        first = queue.entries[0]
+        if queue.lease is not None or first.waiter.waiter != waiter.waiter:
+            return False
+        first.notified_s = min(first.notified_s, now_s)
+        return True
+
+    def _remove(self, entry: _Entry) -> None:
+        del self._entries[entry.waiter.waiter]
+        entries = self._queues[entry.waiter.lock].entries
+        entries.remove(entry)
+        if not entries:
+            del self._queues[entry.waiter.lock]
+
+    def _remember_departure(self, waiter: bytes, now_s: float) -> None:
+        if len(self._left_s) < limits.LOCK_WAITERS:
+            self._left_s[waiter] = now_s
+
+    def _drop_stale_waiters(self, now_s: float) -> None:
+        if now_s < self._next_cleanup_s:
+            return
+        self._next_cleanup_s = now_s + WAITER_TIMEOUT_S / 4
+        for entry in [entry for entry in self._entries.values() if _is_stale(entry, now_s)]:
+            self._remove(entry)
+        self._left_s = {w: at_s for w, at_s in self._left_s.items() if now_s - at_s < TURN_S}
+
+
+def _is_stale(entry: _Entry, now_s: float) -> bool:
+    return now_s - entry.reported_s > WAITER_TIMEOUT_S

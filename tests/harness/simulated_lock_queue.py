@@ -1,0 +1,139 @@
+"""Check in a simulated cluster that lock waiters are served in their order of arrival.
+
+Waiters arrive through random nodes while the lock is held. Some are notified and some poll, as in
+0.5.0. One gives up or dies, and a newcomer tries to take the lock at every step.
+"""
+
+from __future__ import annotations
+
+from concurrent.futures import Future
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, Final
+
+from heroctl_core.errors import HeroctlError, OutcomeUnknown
+from heroctl_core.raft.interface import Waiter
+from heroctl_core.raft.waiter_ids import (
+    compute_lease_prefix,
+    make_turn_request,
+    make_waiter_id,
+    make_withdrawal,
+)
+from heroctl_core.state.lock_commands import DropLocks, TakeLock
+from heroctl_core.state.outcome import Applied
+
+from .invariants import Violation
+
+if TYPE_CHECKING:
+    from heroctl_core.raft.node import RaftNode
+
+    from .simulated_locks import LockWorld
+
+_LOCK: Final = "queue"
+_WAITER_COUNT: Final = 4
+_ARRIVAL_INTERVAL_S: Final = 0.2  # This exceeds the delay of a report on a reliable network.
+_DEADLINE_S: Final = 15.0
+
+
+@dataclass(slots=True, eq=False)
+class _Contender:
+    world: LockWorld
+    name: str
+    node: RaftNode
+    session: bytes | None  # None for a contender that polls.
+    since_s: float = 0.0
+    report_s: float = 0.0
+    fence: int = 0
+    responses: list[Future[Any]] = field(default_factory=list)
+    turn: Future[Any] | None = None
+    attempt: Future[Any] | None = None
+    envelope: tuple[bytes, bytes] | None = None
+
+    @property
+    def waiter(self) -> bytes:
+        return make_waiter_id(self.session, 0) if self.session else self.name.encode().ljust(16)
+
+    @property
+    def lease(self) -> bytes:
+        return compute_lease_prefix(self.waiter) + bytes(8)
+
+    def take(self) -> None:
+        """Start an attempt, or record the result of the previous one."""
+        if self.attempt is None:
+            take = TakeLock(_LOCK, self.lease, self.name, 60_000)
+            envelope = self.envelope or self.world.lock_clients.encode_command(self.node, take)
+            with suppress(HeroctlError):
+                self.attempt, self.envelope = self.node.propose(*envelope), envelope
+        elif self.attempt.done():
+            outcome = self.attempt.exception() or self.attempt.result()
+            self.attempt, self.fence = None, outcome.revision if isinstance(outcome, Applied) else 0
+            if not isinstance(outcome, OutcomeUnknown):  # Otherwise retry with the same request id.
+                self.envelope = None
+
+    def release(self) -> None:
+        self.world.lock_clients.propose(self.node, DropLocks([[_LOCK, self.lease]]))
+
+    def wait_in_line(self, now_s: float) -> None:
+        renew = self.node.admin_requests.renew_leases
+        if now_s >= self.report_s:
+            self.report_s = now_s + (1.0 if self.session else 0.3)
+            waiter = Waiter(self.waiter, _LOCK, self.name, int((now_s - self.since_s) * 1000))
+            self.responses.append(renew((), [waiter]))
+        if self.session and (self.turn is None or self.turn.done()):
+            self.turn = renew([make_turn_request(self.session)], ())
+            self.responses.append(self.turn)
+        done = [response for response in self.responses if response.done()]
+        self.responses = [response for response in self.responses if response not in done]
+        if self.attempt or any(not r.exception() and r.result().may_try for r in done):
+            self.take()
+
+
+def check_fifo_order(world: LockWorld) -> None:
+    """Run the scenario after all faults have stopped. A disturbed cluster promises no order."""
+    rng = world.rng
+    nodes = [
+        host.node
+        for host in world.hosts.values()
+        if host.node is not None and not host.clock.busy and host.node.leader_id is not None
+        and host.node.member_id in host.node.configuration.members
+    ]  # fmt: skip
+    if not nodes:
+        return
+
+    def create(name: str, *, polls: bool = False) -> _Contender:
+        return _Contender(world, name, rng.choice(nodes), None if polls else rng.randbytes(8))
+
+    def is_disturbed() -> bool:
+        return [node.core.term for node in nodes] != terms or not set(nodes) <= set(world.nodes)
+
+    terms, deadline_s = [node.core.term for node in nodes], world.now_s + _DEADLINE_S
+    holder, newcomer = create("holder"), create("newcomer")
+    while not holder.fence and world.now_s < deadline_s:
+        holder.take()
+        world.step()
+    line = [create(f"waiter-{n}", polls=rng.random() < 0.3) for n in range(_WAITER_COUNT)]
+    for position, waiter in enumerate(line):
+        waiter.since_s = world.now_s + position * _ARRIVAL_INTERVAL_S
+    release_s: float | None = line[-1].since_s + _ARRIVAL_INTERVAL_S
+    while not all(waiter.fence for waiter in line) and not is_disturbed():
+        if world.now_s > deadline_s:
+            raise Violation("a waiter was never served")
+        if release_s is not None and world.now_s >= release_s:
+            release_s, quitter = None, line.pop(rng.randrange(len(line)))
+            if quitter.session and rng.random() < 0.8:
+                quitter.node.admin_requests.renew_leases([make_withdrawal(quitter.waiter)], ())
+            holder.release()
+        for waiter in [w for w in line if world.now_s >= w.since_s and not w.fence]:
+            waiter.wait_in_line(world.now_s)
+            if waiter.fence:
+                waiter.release()
+        if release_s is None and not newcomer.fence:
+            newcomer.take()
+            if newcomer.fence:
+                newcomer.release()
+        world.step()
+    if not is_disturbed():
+        served = [contender for contender in (*line, newcomer) if contender.fence]
+        if (order := sorted(served, key=lambda contender: contender.fence)) != served:
+            raise Violation(f"served out of order: {', '.join(each.name for each in order)}")
+        world.stats["served in order"] += len(line)

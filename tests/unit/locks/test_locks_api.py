@@ -1,0 +1,249 @@
+"""Locks, semaphores, groups and elections as a program uses them, on a real node."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from heroctl_core import (
+    AsyncClient,
+    Client,
+    ControlPlane,
+    HeroctlError,
+    Invalid,
+    LockHeld,
+    LockLost,
+    TooLarge,
+    UsageError,
+)
+from heroctl_core.client.blocking.calls import ClientTransport
+from heroctl_core.locks import session
+from tests.harness.polling import wait
+
+WAIT_S = 20
+Plane = ControlPlane | Client
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:
+    with ControlPlane.open(data_dir=tmp_path_factory.mktemp("node") / "s", socket=True) as plane:
+        yield plane
+
+
+@pytest.fixture
+def address(node: ControlPlane) -> str:
+    return f"unix:{node.config.socket_path()}"
+
+
+@pytest.fixture(params=["embedded", "client"])
+def cp(request: pytest.FixtureRequest, node: ControlPlane, address: str) -> Iterator[Plane]:
+    with Client(address) as client:
+        yield node if request.param == "embedded" else client
+
+
+def test_waiters_are_served_in_order_without_polling(
+    cp: Plane, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    """With periodic reports turned off, only the leader's notification can wake a waiter."""
+    monkeypatch.setattr(session, "WAITER_REPORT_INTERVAL_S", 3600.0)
+    order = []
+
+    def take(number: int) -> None:
+        with cp.lock("line", ttl_s=120, wait_s=WAIT_S):
+            order.append(number)
+
+    with ThreadPoolExecutor(5) as pool:
+        with cp.lock("line", ttl_s=120):
+            for number in range(5):
+                pool.submit(take, number)
+                wait(lambda n=number: len(cp.locks.get("line").waiting) > n)  # type: ignore[misc]
+        take(5)  # The previous holder goes to the end of the line.
+    assert order == list(range(6)) and "upgrade" not in caplog.text
+
+
+def test_waiter_that_gives_up_leaves_the_queue(cp: Plane) -> None:
+    with cp.lock("impatient"), ThreadPoolExecutor(1) as pool:
+        with pytest.raises(LockHeld):
+            pool.submit(cp.lock, "impatient", wait_s=0.2).result()
+        assert cp.locks.get("impatient").waiting == ()
+    cp.lock("impatient", wait_s=0).release()
+
+
+def test_lock_object_cannot_be_entered_again_or_shared(cp: Plane) -> None:
+    lock = cp.lock("once")
+    with lock, ThreadPoolExecutor(1) as pool, pytest.raises(UsageError, match="another thread"):
+        pool.submit(lock.__enter__).result()
+    with pytest.raises(UsageError, match="was released"), lock:
+        pass
+
+
+def test_lost_lock_is_reported_when_its_block_ends(
+    cp: Plane, caplog: pytest.LogCaptureFixture
+) -> None:
+    with cp.lock("lost"):
+        cp.locks.drop("lost", now=True)
+    assert "lock lost was lost before its block ended" in caplog.text
+    with pytest.raises(LockLost, match="revoked"), cp.lock("lost", strict=True):
+        cp.locks.drop("lost", now=True)
+    with pytest.raises(KeyError), cp.lock("lost", strict=True):
+        cp.locks.drop("lost", now=True)
+        raise KeyError
+
+
+def test_nested_acquisition_fails_unless_it_is_reentrant(cp: Plane) -> None:
+    with cp.lock("nested") as outer:
+        with pytest.raises(LockHeld, match="would wait for itself"):
+            cp.lock("nested")
+        with cp.lock("nested", reentrant=True) as inner:
+            assert inner.is_held and inner.fence == outer.fence
+        assert outer.is_held and not inner.is_held and cp.locks.list("nested")
+    assert not cp.locks.list("nested")
+
+
+def test_semaphore_admits_its_limit_and_passes_on_any_free_slot(cp: Plane) -> None:
+    with cp.semaphore("exports", limit=2), ThreadPoolExecutor(1) as pool:
+        with cp.semaphore("exports", limit=2, wait_s=0) as second:
+            with pytest.raises(LockHeld, match="semaphore exports has no free slot"):
+                pool.submit(cp.semaphore, "exports", limit=2, wait_s=0).result()
+            third = pool.submit(cp.semaphore, "exports", limit=2, wait_s=WAIT_S)
+            wait(lambda: cp.locks.get(second.name).waiting)
+        with third.result() as slot:
+            assert slot.name == second.name
+            wait(lambda: not any(lock.waiting for lock in cp.locks.list("semaphore/")))
+
+
+def test_group_lists_and_watches_its_members(cp: Plane) -> None:
+    changes: Any = cp.groups.watch("web")
+    assert next(changes) == []
+    with cp.groups.join("web/eu"), cp.groups.join("web", {"port": 8000}) as membership:
+        [member] = next(changes)
+        assert (member.id, member.data) == (membership.id, {"port": 8000})
+    assert next(changes) == cp.groups.members("web") == []
+    changes.close()
+
+
+def test_member_rejoins_after_a_loss_and_leaves_on_close(node: ControlPlane, address: str) -> None:
+    with Client(address) as client:
+        membership = client.groups.join("db", ttl_s=5)
+        node.locks.drop(f"group/db/{membership.id}", now=True)
+        assert wait(lambda: node.groups.members("db"))[0].id == membership.id
+    assert node.groups.members("db") == []
+
+
+def test_candidates_observe_the_leader(cp: Plane) -> None:
+    first = cp.elect("pool", lambda lock: lock.lost.wait(), note="10.0.0.5", ttl_s=5)
+    wait(lambda: first.is_leader)
+    second = cp.elect("pool", lambda lock: lock.lost.wait(), note="10.0.0.6")
+    leader = second.leader()
+    assert leader and (leader.note, leader.ttl_s, second.is_leader) == ("10.0.0.5", 5, False)
+    first.close()
+    wait(lambda: second.is_leader)
+    second.close()
+    assert first.leader() is None and not first.is_leader
+
+
+@pytest.mark.parametrize(
+    ("call", "error"),
+    [
+        (lambda cp: cp.lock("x", strict="yes"), UsageError),
+        (lambda cp: cp.semaphore("x", limit=0), UsageError),
+        (lambda cp: cp.semaphore("x", limit=None), UsageError),
+        (lambda cp: cp.semaphore("", limit=1), Invalid),
+        (lambda cp: cp.elect("x", print, ttl_s=1), Invalid),
+        (lambda cp: cp.elect("x", print, note="a\nb"), Invalid),
+        (lambda cp: cp.groups.join("x", {"a": object()}), Invalid),
+        (lambda cp: cp.groups.join("x", {"a": "b" * 300}), TooLarge),
+        (lambda cp: cp.groups.watch("../x"), Invalid),
+    ],
+)
+def test_misuse_fails_when_the_call_is_made(
+    node: ControlPlane, call: Callable[[Any], object], error: type[Exception]
+) -> None:
+    with pytest.raises(error):
+        call(node)
+
+
+def test_within_limits_an_attempt_on_a_silent_node(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    request, timeouts = ClientTransport.request, []
+
+    def record(calls: ClientTransport, call: Any, timeout_s: float) -> Any:
+        if call.method == "PUT":
+            timeouts.append(timeout_s)
+        return request(calls, call, timeout_s)
+
+    monkeypatch.setattr(ClientTransport, "request", record)
+    monkeypatch.chdir(tmp_path)
+    with socket.socket(socket.AF_UNIX) as silent, Client("unix:silent.sock") as client:
+        silent.bind("silent.sock")
+        silent.listen()
+        with pytest.raises(HeroctlError):
+            client.within(0.1).lock("x", wait_s=0)
+    assert timeouts and max(timeouts) <= 0.1
+
+
+def test_asyncio_waiters_need_no_threads(address: str) -> None:
+    async def main(cp: AsyncClient) -> None:
+        async def take() -> int:
+            async with cp.lock("tasks", wait_s=WAIT_S) as lock:
+                return lock.fence
+
+        async with cp.lock("tasks"):
+            with pytest.raises(LockHeld, match="would wait for itself"):
+                await cp.lock("tasks")
+            before = threading.active_count()
+            tasks = [asyncio.create_task(take()) for _ in range(30)]
+            while len((await cp.locks.get("tasks")).waiting) < 30:
+                await asyncio.sleep(0)
+            assert threading.active_count() < before + 20
+            tasks.pop(0).cancel()
+        assert len(set(await asyncio.gather(*tasks))) == 29
+
+    run_with_client(address, main)
+
+
+def test_asyncio_loss_can_be_awaited_or_waited_for_in_a_thread(address: str) -> None:
+    async def main(cp: AsyncClient) -> None:
+        with pytest.raises(LockLost):
+            async with cp.lock("aio", ttl_s=5, strict=True) as lock:
+                assert not await lock.lost.wait(0.01)
+                waits = lock.lost.wait(WAIT_S), asyncio.to_thread(lock.lost.wait, WAIT_S)
+                *results, _ = await asyncio.gather(*waits, cp.locks.drop("aio", now=True))
+        assert results == [True, True]
+
+    run_with_client(address, main)
+
+
+def test_asyncio_has_semaphores_groups_and_leaders(address: str) -> None:
+    async def main(cp: AsyncClient) -> None:
+        async def lead(lock: Any) -> None:
+            leads.set()
+            await lock.lost.wait()
+
+        leads, changes = asyncio.Event(), cp.groups.watch("aio")
+        async with cp.semaphore("aio", limit=1) as slot, cp.groups.join("aio", {"a": 1}):
+            assert slot.name == "semaphore/aio/1"
+            assert [member.data for member in await anext(changes)] == [{"a": 1}]
+        assert await anext(changes) == []
+        election = cp.elect("aio-pool", lead, note="here")
+        await leads.wait()
+        leader = await election.leader()
+        assert election.is_leader and leader and leader.note == "here"
+
+    run_with_client(address, main)
+
+
+def run_with_client(address: str, main: Callable[[AsyncClient], Any]) -> None:
+    async def run() -> None:
+        async with AsyncClient(address) as client, asyncio.timeout(2 * WAIT_S):
+            await main(client)
+
+    asyncio.run(run())
