@@ -169,7 +169,9 @@ class TypedExtension(Extension, Generic[C, R]):
         """Apply a command with the version that encoded it, so that all nodes write equal rows."""
         version, data = _split_version(payload)
         if not 1 <= version <= stamp.version:  # Only `stamp.version` is known to be on every voter.
-            return Refusal("invalid", f"the node lacks version {version} of extension {self.name}")
+            return Refusal(
+                "invalid", f"the node does not have version {version} of extension {self.name}"
+            )
         writer = self._versions[version]
         command = writer._commands.load(writer._functions["deserialize"](data))
         try:

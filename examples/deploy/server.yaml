@@ -102,13 +102,13 @@ backup:
 #  keep_at_least: 3
 ##   Snapshots to keep in addition to those within backup.retention_days.
 #  keep:
-##     The number of days for which to keep the last snapshot of each.
+##     The number of recent days whose last snapshot is kept.
 #    daily: 7
-##     The number of weeks for which to keep the last snapshot of each.
+##     The number of recent weeks whose last snapshot is kept.
 #    weekly: 4
-##     The number of months for which to keep the last snapshot of each.
+##     The number of recent months whose last snapshot is kept.
 #    monthly: 12
-##     The number of years for which to keep the last snapshot of each.
+##     The number of recent years whose last snapshot is kept.
 #    yearly: 3
 ##   The time in hours without a verified snapshot after which backup_overdue fires. Default: two
 ##   intervals of backup.schedule.

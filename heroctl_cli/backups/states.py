@@ -233,7 +233,10 @@ def provide_archive(
 
 def connect_or_explain(connect: running.Connect | None) -> Client:
     """Connect to the node that reads the backups. Raises UsageError if none was named or runs."""
-    error = UsageError("no server.yaml names a destination", hint="name it in HEROCTL_CONFIG")
+    error = UsageError(
+        "no local server.yaml defines a backup destination",
+        hint="set HEROCTL_CONFIG to the path of server.yaml",
+    )
     if connect is None:
         raise error
     try:

@@ -77,7 +77,7 @@ def flush_changes(addr: str | None) -> None:
     output.print_result(position, text=print_position)
     if position["behind"]:
         raise PartialCopy(
-            f"not all changes are stored at {', '.join(position['behind'])}",
+            f"some changes are not yet stored at {', '.join(position['behind'])}",
             hint="see heroctl backup status; a paused cluster stores nothing",
         )
 

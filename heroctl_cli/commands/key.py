@@ -88,7 +88,8 @@ def _confirm_key_copy(addr: str | None, copy: str) -> None:
     node_key_files = [path for path in local.resolve_local_machine(None).key_files if path.exists()]
     if copy != "-" and any(path.samefile(copy) for path in node_key_files):
         raise UsageError(
-            f"{copy} is the node's own key file", hint="give the external copy, or type the key"
+            f"{copy} is the node's own key file",
+            hint="give the path of the external copy, or type the key",
         )
     with connection.connect(addr) as client:
         client.request("POST", build_path("backup", "key-copies"), body={"key_id": key.key_id})

@@ -303,7 +303,7 @@ class Alerts:
             return not now_ms - FAILING_MS < since_ms <= now_ms
 
         stalled = {
-            notifier.channel.name: "its response never completes"
+            notifier.channel.name: "the channel did not finish responding"
             for notifier in self._notifiers
             if notifier.sending_ms < math.inf and has_failed_long_enough(notifier.sending_ms)
         }

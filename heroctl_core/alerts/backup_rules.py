@@ -202,7 +202,7 @@ def check_key_not_copied(facts: AlertFacts) -> ProblemsBySubject:
     key_id = facts.backups.uncopied_key if facts.backups else None
     if key_id is None:
         return {}
-    message = f"backup key {key_id} may exist on the nodes only"
+    message = f"backup key {key_id} has no confirmed copy outside the cluster"
     return {"": AlertProblem(message, "backups cannot be restored without it")}
 
 

@@ -71,7 +71,9 @@ def open_locations(config: Config, data_dir: Path | None = None) -> list[Locatio
 def filter_locations(locations: Sequence[Location], name: str | None) -> list[Location]:
     """Return the location called `name`, or every one for "all" and None. Raises UsageError."""
     if not locations:
-        raise UsageError("backup.storage names no destination", hint="see heroctl config show")
+        raise UsageError(
+            "no destination is configured in backup.storage", hint="see heroctl config show"
+        )
     found = [each for each in locations if name in (None, "all", each.name)]
     if not found:
         names = ", ".join(["all", *(each.name for each in locations)])

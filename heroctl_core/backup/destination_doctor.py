@@ -138,7 +138,7 @@ def check_destination(
 
 def _write_only_finding(destination: str, name: str) -> Finding:
     text = (
-        "write-only: put works and nothing else is allowed, so a compromised node cannot "
+        "write-only: uploads work and nothing else is allowed, so a compromised node cannot "
         "delete backups"
     )
     action = f"add a lifecycle rule that deletes old backups and the probe object {name}"
@@ -194,7 +194,8 @@ def _check_probe_download(
     rates = [PROBE_BYTES / 1e6 / max(spent_s, 1e-6) for spent_s in (put_s, get_s)]
     findings = [
         ok_finding(
-            destination, "put, head and get work: {:.1f} MB/s up, {:.1f} MB/s down".format(*rates)
+            destination,
+            "uploads and downloads work: {:.1f} MB/s up, {:.1f} MB/s down".format(*rates),
         )
     ]
     ahead_ms = now_ms - head.modified_ms
@@ -291,7 +292,7 @@ def delete_probe(storage: BackupStorage, name: str) -> list[Finding]:
         # If this is locked or denied, the bucket's lifecycle rules remove it.
         with suppress(StorageError):
             storage.delete(name + VERSION_SEPARATOR + version)
-    return [ok_finding(storage.name, "delete works")]
+    return [ok_finding(storage.name, "objects can be deleted")]
 
 
 def check_schedule(
@@ -332,7 +333,7 @@ def check_schedule(
         Archive("", "", 0, 0, now_ms, 0, "", copies=copies), describe_destinations(backup.storage)
     )
     if redundancy.lacks:
-        text = f"the rule cannot be met: {', '.join(redundancy.lacks)}"
+        text = f"the 3-2-1 rule cannot be met: {', '.join(redundancy.lacks)}"
         action = "add a destination to backup.storage; set offsite: true on those at another site"
         findings.append(Finding(Level.WARN, "3-2-1", text, action))
     return findings
@@ -386,7 +387,8 @@ def check_keys(
     if elsewhere or copied is None:
         return [*findings, ok_finding("key", f"{key_id} encrypts backups")]
     text = (
-        f"{key_id} encrypts backups and may exist on the nodes only: backups cannot be restored "
+        f"{key_id} encrypts backups and has no confirmed copy outside the cluster: "
+        "backups cannot be restored "
         "without it"
     )
     return [
@@ -424,7 +426,10 @@ def check_segment_storage(storage: BackupStorage, backup: Backup) -> Finding:
     action = f"add a lifecycle rule that deletes objects in changes/ after {days}, no earlier"
     if missing and deleted.level is not Level.OK:
         return Finding(
-            Level.OK, destination, "changes can be stored, nothing else is allowed", action
+            Level.OK,
+            destination,
+            "write-only: changes can be stored, and nothing else is allowed",
+            action,
         )
     if missing:
         action = (

@@ -294,7 +294,7 @@ class Retention:
                 )
                 reason = reason or self._delete_snapshot(name, recorder, now_ms)
             except StorageDenied as error:
-                problem = f"may not be deleted with these credentials: {error}"
+                problem = f"cannot be deleted with these credentials: {error}"
                 remaining = format_count(len(names) - len(deleted), "old backup")
                 return DeletionResult(tuple(deleted), skipped, f"{remaining} {problem}")
             if reason is None:
@@ -317,7 +317,7 @@ class Retention:
                 delete_within_time_limit(self._changes, names)
         except StorageDenied as error:
             remaining = format_count(len(names), "old change segment")
-            warning = f"{remaining} may not be deleted with these credentials: {error}"
+            warning = f"{remaining} cannot be deleted with these credentials: {error}"
         if len(names) < initial_count:
             log.info("%s: %d old change segments deleted", self.name, initial_count - len(names))
         return DeletionResult(

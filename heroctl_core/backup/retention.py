@@ -176,7 +176,7 @@ def plan_retention(
     base = _choose_replay_base(present_history, doubted, now_ms - policy.changes_days * DAY_MS)
     if base and policy.changes_days:
         kept.setdefault(
-            base, f"changes of {format_count(policy.changes_days, 'day')} begin with it"
+            base, f"base snapshot for {format_count(policy.changes_days, 'day')} of changes"
         )
     protected = (*_find_held(present, hold, now_ms), *_find_held(present_history, hold, now_ms))
     held = {name: why for name, why in protected if name not in kept}
@@ -259,14 +259,14 @@ def _apply_policy(present: list[_OwnSnapshot], policy: Policy, now_ms: int) -> d
     if verified:
         # A wrong clock may have given the newest state an old date.
         for archive in (verified[0], max(verified, key=lambda a: a.facts.state)):
-            kept[archive.name] = "the newest verified one"
+            kept[archive.name] = "the newest verified backup"
     days = format_count(policy.days, "day")
     for archive in present:
         if archive.facts.created_ms > now_ms - policy.days * DAY_MS:
             kept.setdefault(archive.name, f"not older than {days}")
     least = sorted(present, key=lambda a: a.verified, reverse=True)[: policy.keep_at_least]
     for archive in least:
-        kept.setdefault(archive.name, f"one of the {policy.keep_at_least} that always stay")
+        kept.setdefault(archive.name, f"kept by keep_at_least: {policy.keep_at_least}")
     for name, reason in _select_per_period(present, policy.keep):
         kept.setdefault(name, reason)
     return kept
@@ -288,7 +288,7 @@ def _find_held(
     since_ms = now_ms - hold.policy.changes_days * DAY_MS
     base = next((a for a in present if a.facts.created_ms <= since_ms), None)
     if base is not None and hold.policy.changes_days:
-        kept.setdefault(base.name, "point-in-time recovery begins with it")
+        kept.setdefault(base.name, "base snapshot for point-in-time recovery")
     for archive in older:
         if archive.name in kept:
             yield archive.name, f"the policy from before the restore: {kept[archive.name]}"
@@ -350,7 +350,7 @@ def _select_per_period(present: list[_OwnSnapshot], keep: Keep) -> Iterator[tupl
             if period not in last or archive.verified > last[period].verified:
                 last[period] = archive
         for period in list(last)[:count]:
-            yield last[period].name, f"{rule}: the last one of {period}"
+            yield last[period].name, f"{rule}: the last backup of {period}"
 
 
 def _find_blocker(
@@ -363,10 +363,10 @@ def _find_blocker(
     if last_run is not None and is_future_dated(last_run.started_ms, now_ms):
         return f"a clock is wrong: the last run began at {rfc3339(last_run.started_ms)}"
     if not any(archive.verified for archive in snapshots):
-        return "no backup is verified here yet"
+        return "no backup has been verified at this destination yet"
     if last_run is not None and last_run.archive not in verified:
         began = rfc3339(last_run.started_ms)
-        return f"there is no verified backup here of the last run, which began at {began}"
+        return f"this destination has no verified backup from the last run, which began at {began}"
     return None
 
 
@@ -383,7 +383,7 @@ def _check_date_order(snapshots: list[_OwnSnapshot]) -> str | None:
         return None
     return (
         f"a clock was wrong: the newest backup is dated {rfc3339(newest_ms)}, and {len(later)} "
-        "from before it are dated later"
+        "older backups have later dates"
     )
 
 
@@ -396,6 +396,6 @@ def _check_deletion_share(present: list[_OwnSnapshot], expired: list[_OwnSnapsho
     if len(expired) * 2 <= len(present):
         return None
     return (
-        f"{len(expired)} of {len(present)} backups would be deleted at once, as after a change "
-        "of the policy or of a clock"
+        f"{len(expired)} of {len(present)} backups would be deleted in one pass, which suggests a "
+        "changed retention policy or a wrong clock"
     )

@@ -74,7 +74,7 @@ class TimelineSurvey:
         try:
             refuse_reverted(own, Query())
         except TimelineConflict:
-            text = f"timeline {own.id} has two histories, as after a disk was reverted"
+            text = f"timeline {own.id} has two histories, which suggests that a disk was reverted"
             return {"text": text, "holds_retention": True}
         return None
 

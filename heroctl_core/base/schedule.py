@@ -71,7 +71,7 @@ def find_step_error(line: str) -> str | None:
     """
     for name, size, field in zip(_FIELDS, _FIELD_SIZES, line.split(), strict=True):
         if any(int(step) > size for step in re.findall("/([0-9]+)", field)):
-            return f"has a step above {size} in its {name} field, which cron cannot count"
+            return f"has a step above {size} in its {name} field, which cron does not support"
     return None
 
 

@@ -118,7 +118,7 @@ class Members:
             self._writer.write(DropLocks([]), OPERATOR)
         if self._measure_time_lag_ms() > limits.LEADER_TIME_SLACK_MS:
             raise NotApplied(
-                "the leader did not move the state's time",
+                "the leader did not advance the state time",
                 hint="try again; if it fails again, compare the clocks and upgrade the leader",
             )
         log.warning("%s moved the state's time forward by %d s", actor.name, lag_ms // 1000)

@@ -110,7 +110,7 @@ class Tasks(Resource[Task], kind="task"):
             error.request_id = request_id  # Report the caller's id, not that of the internal write.
             raise
         if (run := record.find_requested_run(known_id)) is None:
-            message = f"task {name} ran, but ten later runs have displaced the result"
+            message = f"task {name} ran, but its result is no longer among the last ten runs"
             raise CommandRejected("request_expired", message)
         return run
 

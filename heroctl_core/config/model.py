@@ -353,19 +353,19 @@ class Keep:
     """
 
     daily: int = option(
-        0, "The number of days for which to keep the last snapshot of each.",
+        0, "The number of recent days whose last snapshot is kept.",
         example="7", bounds=(0, 10_000),
     )
     weekly: int = option(
-        0, "The number of weeks for which to keep the last snapshot of each.",
+        0, "The number of recent weeks whose last snapshot is kept.",
         example="4", bounds=(0, 10_000),
     )
     monthly: int = option(
-        0, "The number of months for which to keep the last snapshot of each.",
+        0, "The number of recent months whose last snapshot is kept.",
         example="12", bounds=(0, 10_000),
     )
     yearly: int = option(
-        0, "The number of years for which to keep the last snapshot of each.",
+        0, "The number of recent years whose last snapshot is kept.",
         example="3", bounds=(0, 10_000),
     )
 
@@ -629,7 +629,7 @@ def find_config_conflict(config: Config) -> tuple[str, str] | None:
     backup = config.backup
     has_secrets_key = bool(config.secrets.key_file or backup.encryption_key_file)
     if backup.encryption_recipients and not has_secrets_key:
-        reason = "stored secrets need a key file on this node, and a recipient has none; "
+        reason = "a recipient is only a public key, and stored secrets need a key file; "
         return "backup.encryption_recipients", reason + "allowed: together with secrets.key_file"
     if config.raft.listen == config.api.listen:
         return "api.listen", f"{config.api.listen} is also the address of raft.listen"

@@ -109,7 +109,7 @@ def _load_wrapping_key(
         return backup[0]
     if config.raft.peers:
         raise ConfigError(
-            "a cluster of several nodes needs a key that all of them have: "
+            "a cluster of several nodes needs a shared key: "
             "backup.encryption_key_file or secrets.key_file",
             hint="heroctl key generate FILE, then copy it to each node",
         )

@@ -123,7 +123,7 @@ class Snapshots:
         )
         with _as_archive_path(source, self._spool_dir) as archive:
             if force_bootstrap:
-                actor.check_operator("a running node changes its generation")
+                actor.check_operator("a running node can change its generation")
                 report = self._lifecycle.force_bootstrap(archive, options)
             else:
                 report = self._lifecycle.restore_online(archive, options, actor)

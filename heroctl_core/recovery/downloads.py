@@ -138,10 +138,10 @@ def suggest_former(
 ) -> ObjectMissing | Damaged:
     """Return `error` with a hint that passes the first of the `former` versions to `command`."""
     for name in former[1:_VERSIONS_NAMED]:
-        reporter.warn(f"another former version exists: {name}")
+        reporter.warn(f"the bucket keeps another former version: {name}")
     if not former:
         return error
-    hint = f"a former version exists: {command}{shlex.quote(former[0])}"
+    hint = f"the bucket keeps a former version: {command}{shlex.quote(former[0])}"
     return type(error)(error.message, hint=hint)
 
 

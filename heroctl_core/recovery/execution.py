@@ -35,7 +35,7 @@ StepCallback = Callable[[str], None]
 STEPS: Final = ("prepare", "stage", "safety copy", "publish", "switch", "receipt")
 # The only harmless reason for having no safety copy. The CLI compares it with the text that a node
 # of any release sends, so it must not change.
-WAS_EMPTY: Final = "the folder was empty"
+WAS_EMPTY: Final = "the data directory was empty"
 SafetyCopy = tuple[Path | None, str | None]  # The path, and why it is missing or what it lacks.
 # A write can arrive while the state is compared with the plan. The comparison and the switch are
 # then repeated.

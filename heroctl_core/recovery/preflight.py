@@ -244,7 +244,7 @@ def find_warnings(archive: ArchiveFacts, present: TargetFacts) -> list[str]:
     warnings = []
     if archive.header.stale:
         warnings.append(
-            "the archive was saved without a quorum: it may lack writes that were acknowledged"
+            "the archive was saved without a quorum: acknowledged writes may be missing from it"
         )
     if not archive.encrypted:
         warnings.append("the archive is not encrypted: its origin cannot be verified")

@@ -197,15 +197,15 @@ class Replay:
         if self.behind_gap and target.is_point_in_time:
             raise RecoveryError(
                 f"changes are missing after revision {self.revision} of {rfc3339(self.time_ms)}, "
-                f"and those up to revision {self.behind_gap} need them",
+                f"so the later changes up to revision {self.behind_gap} cannot be replayed",
                 hint=f"the newest state that can be reached: {nearest}",
             )
         if target.before is not None and self.revision + 1 < target.before:
             now = self.state.now  # verifies the snapshot before the hint recommends it
             raise RecoveryError(
-                f"revision {target.before - 1} is not stored, the newest before it is "
+                f"revision {target.before - 1} is not stored; the closest earlier revision is "
                 f"{now.revision} of {rfc3339(now.time_ms)}",
-                hint=f"to restore that: {nearest}",
+                hint=f"to restore that revision: {nearest}",
             )
 
     def write(self, file: Path) -> ManifestHeader | None:

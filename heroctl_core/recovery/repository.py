@@ -88,9 +88,9 @@ class RecoveryRequest:
                 if not isinstance(value, types) or (type(value) is bool and bool not in types):
                     raise UsageError(f"{name} has the wrong type: it must be {expected}")
         if self.at_ms is not None and self.before is not None:
-            raise UsageError("a time and a revision exclude each other", hint="give one of them")
+            raise UsageError("at_ms and before cannot be used together", hint="give one of them")
         if self.timeline == "":
-            raise UsageError("the timeline is empty", hint="give its id or a snapshot name")
+            raise UsageError("the timeline id is empty", hint="give its id or a snapshot name")
 
 
 @dataclass(frozen=True, slots=True)
@@ -472,6 +472,6 @@ def _report_replay(replay: Replay, reporter: Reporter) -> None:
     if replay.behind_gap:
         reporter.warn(
             f"changes are missing after revision {replay.revision}: those up to revision "
-            f"{replay.behind_gap} are stored, and cannot be reached"
+            f"{replay.behind_gap} are stored, but cannot be replayed"
         )
     reporter.note(f"replayed changes until {rfc3339(replay.time_ms)}, revision {replay.revision}")

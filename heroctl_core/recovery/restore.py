@@ -181,7 +181,7 @@ def make_undo_source(target: RestoreTarget, keys: Sequence[BackupKey]) -> Restor
             )
         if former.facts.unapplied is not None:
             raise RecoveryError(
-                f"generation {name} cannot be restored completely: it would lack "
+                f"generation {name} cannot be restored completely: it would be missing "
                 f"{former.facts.unapplied}",
                 hint=hint,
             )

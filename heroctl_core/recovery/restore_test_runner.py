@@ -231,7 +231,9 @@ class RestoreTestRunner:
             record_copy(self._backups, archive.name, destination, copy)
             raise
         if digest != archive.sha256:
-            message = "damaged: a restore test found other bytes than were stored"
+            message = (
+                "damaged: a restore test found that this copy differs from the uploaded snapshot"
+            )
             copy = Copy(CopyState.PENDING, now_ms, error=message)
             record_copy(self._backups, archive.name, destination, copy)
         return digest == archive.sha256
@@ -240,7 +242,7 @@ class RestoreTestRunner:
         if newest is None or self._target is None:
             message = "there is no remote copy; see heroctl backup status"
             if newest is not None:
-                message = "no key here opens the backups; test them where the private key is kept"
+                message = "this node cannot decrypt the backups; test them where the key is kept"
             return replace(started, verdict=Verdict.CANNOT_TEST, error=message)
         archive, destination = newest
         started_s = self._clock.monotonic_s()
@@ -248,11 +250,23 @@ class RestoreTestRunner:
             path = Path(directory, archive.name)
             if not self._download_copy(archive, destination, path):
                 return _apply_checks(
-                    started, (Check("copy", False, "not the bytes that were stored"),)
+                    started,
+                    (
+                        Check(
+                            "copy", False, "the downloaded copy differs from the uploaded snapshot"
+                        ),
+                    ),
                 )
             if not matches_object_name(archive.name, path):
                 return _apply_checks(
-                    started, (Check("copy", False, "another archive under its name"),)
+                    started,
+                    (
+                        Check(
+                            "copy",
+                            False,
+                            "the object holds a different snapshot than its name says",
+                        ),
+                    ),
                 )
             path, checks = self._replay_changes(path, destination)
             fetched_s = self._clock.monotonic_s() - started_s

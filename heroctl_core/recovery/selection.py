@@ -157,14 +157,18 @@ class Selector:
             self._reporter.warn(f"{error}: it may have a newer archive")
         self._report_unreadable(base)
         for name in self._list_former(base)[:1]:
-            self._reporter.warn(f"a former version has a newer state: {shlex.quote(name)}")
+            self._reporter.warn(
+                f"the bucket keeps a former version with a newer state: {shlex.quote(name)}"
+            )
 
     def _explain_absence(self) -> HeroctlError:
         self._report_unreadable(None)
         # A destination that did not answer may well have the snapshot.
         for refusal in (*self._downloader.errors.values(), *self._catalog.errors.values()):
             return refusal
-        error: Damaged | ObjectMissing = Damaged("no copy is intact", hint=_LIST_HINT)
+        error: Damaged | ObjectMissing = Damaged(
+            "no stored copy of the snapshot is intact", hint=_LIST_HINT
+        )
         if not self._has_rejected:
             error = _explain_missing_snapshot(self._catalog, self._query)
         former = self._list_former(None)
@@ -177,7 +181,7 @@ def _explain_missing_snapshot(catalog: Catalog, query: Query) -> ObjectMissing:
     snapshots = [point for point in points if point.snapshot is not None]
     if not snapshots:
         return ObjectMissing(
-            f"there is no such archive of cluster {catalog.cluster} at {where}",
+            f"there is no matching snapshot of cluster {catalog.cluster} at {where}",
             hint=_suggest_correction(catalog, query),
         )
     # Earlier snapshots that belong to a rejected timeline cannot serve the target.
@@ -203,8 +207,8 @@ def _suggest_correction(catalog: Catalog, query: Query) -> str:
         return _LIST_HINT
     if catalog.other_clusters:
         names = ", ".join(sorted(catalog.other_clusters))
-        return f"there are archives of {names}: is cluster.name in server.yaml right?"
-    return "no cluster has snapshots there: are bucket, prefix and path of backup.storage right?"
+        return f"there are archives of {names}: check cluster.name in server.yaml"
+    return "no cluster has snapshots there: check bucket, prefix and path in backup.storage"
 
 
 def explain_conflict(cluster: str, conflict: TimelineConflict) -> UsageError | RecoveryError:
@@ -218,7 +222,7 @@ def explain_conflict(cluster: str, conflict: TimelineConflict) -> UsageError | R
             f"timeline {timelines[0].id} has two histories: revision {newer.revision} "
             f"({rfc3339(newer.state_ms)}) was written after revision {highest.revision} "
             f"({rfc3339(highest.state_ms)}), so a disk was reverted",
-            hint=f"choose one by a snapshot: {options}",
+            hint=f"choose a history by naming one of its snapshots: {options}",
         )
     cluster_ids = sorted({timeline.cluster_id for timeline in timelines})
     if len(cluster_ids) > 1:

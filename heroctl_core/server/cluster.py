@@ -159,7 +159,7 @@ def sync_time(node: ApiNode, actor: Actor) -> Json:
 @operation(
     "POST /v1/cluster/join",
     body="join",
-    guard=lambda actor: actor.check_operator("a node joins a cluster"),
+    guard=lambda actor: actor.check_operator("a node can join a cluster"),
     returns={"joining": str},
 )
 def join_cluster(node: ApiNode, *, address: str) -> Json:
@@ -169,7 +169,7 @@ def join_cluster(node: ApiNode, *, address: str) -> Json:
 
 
 def _require_operator(actor: Actor) -> None:
-    actor.check_operator("a running node changes its generation")
+    actor.check_operator("a running node can change its generation")
 
 
 @operation(

@@ -3,6 +3,8 @@
 This package uses no clock, randomness, I/O or logging, and must not depend on Raft, files or
 callers' permissions.
 
-Rejection messages are part of the replicated outcome. They are stored in the request table and in
-Raft snapshots, and some are parsed elsewhere, so their wording must stay the same across releases.
+The reason of a rejection is recorded in the audit log, which nodes compare, so it must stay the
+same across releases. Its message is stored only in the request table, which nodes do not compare,
+so it may be reworded. The exceptions are the messages that callers parse: the "operation N: "
+prefix and those in catalogue/access_control/conflict_redaction.py.
 """

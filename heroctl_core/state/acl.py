@@ -86,7 +86,7 @@ def put_token(rows: StateRows, body: list[Any]) -> None:
             "invalid", f"token {accessor}: expires_ms must be milliseconds since 1970"
         )
     if rows.command_version >= 2 and (name == "anonymous" or name.startswith("local:")):
-        raise RuleViolation("invalid", f"token name {name} is kept for callers without a token")
+        raise RuleViolation("invalid", f"token name {name} is reserved for callers without a token")
     context, key = f"token {accessor}", TOKEN_PREFIX + accessor
     old = rows.get_row("acl", key, expect)
     fields = {
@@ -125,7 +125,7 @@ def bootstrap(rows: StateRows, body: list[Any]) -> None:
         raise RuleViolation("invalid", "revoke must be true or false")
     key = TOKEN_PREFIX + accessor
     if not revoke and (rows.administrators or rows.tables["acl"].get(key) is not None):
-        raise RuleViolation("conflict", "the first token was made already")
+        raise RuleViolation("conflict", "the first token has already been created")
     rows.check_row_limit(2)  # The writes below must not be rejected halfway.
     put_policy(rows, [BOOTSTRAP, [ALLOW_ALL_RULE], None])
     put_token(rows, [accessor, BOOTSTRAP, secret_hash, [BOOTSTRAP], None, None])
@@ -209,7 +209,7 @@ def _check_token_identity(accessor: object, secret_hash: object) -> None:
 
 def _check_accessor(accessor: object) -> None:
     if type(accessor) is not str or not _ACCESSOR.fullmatch(accessor):
-        raise RuleViolation("invalid", "a token's accessor is 1 to 64 small letters and digits")
+        raise RuleViolation("invalid", "a token's accessor is 1 to 64 lowercase letters and digits")
 
 
 def _describe_first_referrer(rows: StateRows, used: str) -> str:

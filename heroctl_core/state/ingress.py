@@ -100,7 +100,7 @@ def _validate_spec(context: str, spec: object, command_version: int) -> dict[str
         if (problem := find_host_error(host)) is not None:
             raise RuleViolation("invalid", f"{context}: host {host!r} {problem}")
     elif not _HOST_V1.fullmatch(host) or ".." in host:
-        raise RuleViolation("invalid", f"{context}: host {host!r} is no host name")
+        raise RuleViolation("invalid", f"{context}: host {host!r} is not a host name")
     path = require_text(f"{context}: path", spec["path"], max_bytes=_PATH_BYTES)
     if command_version >= 2:
         if (problem := find_path_error(path)) is not None:
@@ -125,7 +125,10 @@ def find_host_error(host: str) -> str | None:
     if _HAS_UPPERCASE.fullmatch(host):
         return f"must be written {host.lower()!r}"
     if not _HOST_V2.fullmatch(host):
-        return "is no host name; allowed: example.org, *.example.org, * (beyond ASCII as xn--...)"
+        return (
+            "is not a host name; allowed: example.org, *.example.org, * (non-ASCII names as "
+            "xn--...)"
+        )
     return None
 
 
@@ -136,7 +139,7 @@ def find_path_error(path: str) -> str | None:
     valid_prefix = _PATH_V2.match(path)
     if valid_prefix is None or valid_prefix.end() < len(path):
         invalid_character = path[valid_prefix.end() if valid_prefix else 0]
-        return f"has {invalid_character!r} in it, which a URL's path writes as %XX"
+        return f"has {invalid_character!r} in it, which must be percent-encoded as %XX"
     parts = _ESCAPE.sub(_normalize_escape, path).split("/")
     if ".." in parts:
         return 'has the segment ".."'

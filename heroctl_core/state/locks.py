@@ -44,7 +44,7 @@ def acquire_lock(rows: StateRows, body: list[Any]) -> None:
             "conflict", f"lock {name}: this lease holds {rows.leases[lease][0]} already"
         )
     if rows.tables[LOCKS].count >= limits.LOCKS:
-        raise RuleViolation("too_large", f"{limits.LOCKS} locks are held already")
+        raise RuleViolation("too_large", f"{limits.LOCKS} locks are already held")
     fields = {"holder": holder, "lease": lease, "note": note, "ttl_ms": ttl_ms}
     rows.put(LOCKS, name, rows.encode_row(None, fields))
     rows.leases[lease] = (name, ttl_ms, False)
@@ -70,7 +70,7 @@ def release_locks(rows: StateRows, body: list[Any]) -> None:
         _check_lease(name, lease)
     held_leases = [lease for name, lease in locks if rows.leases.get(lease, ("",))[0] == name]
     if not held_leases:
-        raise RuleViolation("not_found", "no lock is held by such a lease")
+        raise RuleViolation("not_found", "no lock is held by the given lease")
     for lease in dict.fromkeys(held_leases):
         _release_lease(rows, lease)
 

@@ -474,7 +474,7 @@ def _load_rows(
         metrics.rebuild_series_blocks(rows)
         locks.rebuild_leases(rows)
     except (KeyError, TypeError) as error:
-        raise StateDefect(f"a row lacks a field: {error}") from error
+        raise StateDefect(f"a row is missing a field: {error}") from error
     return rows
 
 
@@ -488,4 +488,4 @@ def _truncate_message(message: str) -> str:
 
 def _describe_expired_request(request_ms: int, now_ms: int) -> str:
     age_s = max(0, now_ms - request_ms) // 1000
-    return f"the request was made {age_s} s ago, its outcome is not kept any more"
+    return f"the request was made {age_s} s ago, so its outcome is no longer known"

@@ -55,7 +55,7 @@ def append_metrics(rows: StateRows, body: list[Any]) -> None:
     """
     (samples,) = body
     if type(samples) is not list or not samples:
-        raise RuleViolation("invalid", "samples must be a list that is not empty")
+        raise RuleViolation("invalid", "samples must be a non-empty list")
     blocks: dict[str, _Block] = {}
     for item in samples:
         _group_samples_by_block(rows, item, blocks)

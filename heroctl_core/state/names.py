@@ -27,7 +27,7 @@ def find_name_error(name: object) -> str | None:
     escape a directory.
     """
     if type(name) is not str:
-        return f"is no text but {type(name).__name__}"
+        return f"must be text, not {type(name).__name__}"
     if not name:
         return "is empty"
     if len(name) <= limits.NAME_BYTES and _PLAIN.fullmatch(name) and ".." not in name:

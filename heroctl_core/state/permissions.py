@@ -47,7 +47,7 @@ def validate_policy_rule(context: str, rule: object, version: int = VERSION) -> 
         )
     actions = rule["actions"]
     if type(actions) is not list or not actions:
-        raise RuleViolation("invalid", f"{context}: actions must be a list that is not empty")
+        raise RuleViolation("invalid", f"{context}: actions must be a non-empty list")
     unknown = UNKNOWN_IN_VERSION.get(version, frozenset())
     for action in actions:
         _check_choice(f"{context}: action", action, ACTIONS - unknown)

@@ -36,7 +36,7 @@ Lease = tuple[str, int, bool]  # the lock's name, its TTL in milliseconds, wheth
 class RuleViolation(Exception):
     """A rule rejects the command. `reason` is one of errors.REJECT_REASONS.
 
-    The message becomes part of the replicated outcome, so its wording must not change.
+    Callers parse some of the messages; see the package docstring before rewording one.
     """
 
     def __init__(self, reason: str, message: str) -> None:
@@ -334,7 +334,7 @@ def _describe_revision_conflict(
     if old is None:
         return f"{describe_row(kind, key)} does not exist, revision {expect} was expected"
     if expect == 0:
-        return f"{describe_row(kind, key)} exists already at revision {old['revision']}"
+        return f"{describe_row(kind, key)} already exists at revision {old['revision']}"
     return f"{describe_row(kind, key)} is at revision {old['revision']}, not at {expect}"
 
 

@@ -78,7 +78,7 @@ def put_node_state(rows: StateRows, body: list[Any]) -> None:
         )
     if ttl_s is not None and (type(ttl_s) is not int or ttl_s < 1):
         raise RuleViolation(
-            "invalid", f"node {name}: ttl_s is {quote_field(ttl_s)}, not a number from 1"
+            "invalid", f"node {name}: ttl_s is {quote_field(ttl_s)}, not a positive integer"
         )
     row = rows.require_row("nodes", name, None)
     current_state = row.get("state")
@@ -98,7 +98,7 @@ def expire_node(rows: StateRows, body: list[Any]) -> None:
     check_name("node", name)
     row = rows.require_row("nodes", name, None)
     if row.get("state") != "lost" or row["state_ms"] != lost_ms:
-        raise RuleViolation("conflict", f"node {name} was heard again")
+        raise RuleViolation("conflict", f"node {name} has sent another heartbeat")
     rows.delete("nodes", name)
 
 
@@ -216,7 +216,7 @@ def _apply_extension_change(rows: StateRows, name: str, key: str, row: object) -
     section = PREFIX + name
     if row is not None:
         if type(row) is not bytes:
-            raise RuleViolation("invalid", f"extension {name} makes no bytes of {key}")
+            raise RuleViolation("invalid", f"extension {name} returned a non-bytes value for {key}")
         rows.put(section, key, row)
     elif rows.tables[section].get(key) is not None:
         rows.delete(section, key)
@@ -233,9 +233,7 @@ def apply_transaction(rows: StateRows, body: list[Any], rules: Mapping[int, Rule
     """
     (operations,) = body
     if type(operations) is not list or not operations:
-        raise RuleViolation(
-            "invalid", "a transaction must be a list of operations that is not empty"
-        )
+        raise RuleViolation("invalid", "a transaction must be a non-empty list of operations")
     if len(operations) > limits.TRANSACTION_OPERATIONS:
         raise RuleViolation(
             "too_large",

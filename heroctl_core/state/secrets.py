@@ -57,7 +57,9 @@ def _check_sealed(rows: StateRows, name: str, sealed: object) -> None:
     keyring = rows.tables["keyring"].get(KEYRING_KEY)
     data_key = None if keyring is None else unpack(keyring).get("data_key")
     if data_key is not None and data_key != read_data_key_id(sealed):
-        raise RuleViolation("conflict", f"secret {name} was sealed by a data key that is replaced")
+        raise RuleViolation(
+            "conflict", f"secret {name} was sealed by a data key that has been replaced"
+        )
 
 
 def put_keyring(rows: StateRows, body: list[Any]) -> None:

@@ -89,14 +89,16 @@ def commit_restore(rows: StateRows, body: list[Any]) -> None:
     versions = {} if versions is None else versions
     _check_restore_active(rows, restore)
     if expected not in (None, user_data_fingerprints(rows.tables)):
-        raise RuleViolation("conflict", "the state was written while this restore looked at it")
+        raise RuleViolation("conflict", "the state changed while this restore was being prepared")
     staged = _get_staged_tables(rows)
     if {kind: table.fingerprint.to_bytes(32) for kind, table in staged.items()} != fingerprints:
-        raise RuleViolation("conflict", "not all rows of the archive are there: restore it again")
+        raise RuleViolation(
+            "conflict", "some rows of the archive were not received: restore it again"
+        )
     if any(type(n) is not int or not 0 <= n < _NUMBER_MAX for n in (revision, time_ms)):
-        raise RuleViolation("invalid", "revision and time_ms must be numbers from 0")
+        raise RuleViolation("invalid", "revision and time_ms must be non-negative integers")
     if not is_version_map(versions):
-        raise RuleViolation("invalid", "versions must be numbers by kind")
+        raise RuleViolation("invalid", "versions must map each kind to an integer")
     for extension in rows.extensions.values():
         check_extension_version(extension, versions.get(extension.section, 0))
     _discard_staged_tables(rows)
@@ -152,7 +154,7 @@ def _begin_restore(rows: StateRows, restore: str) -> None:
     active = get_active_restore(rows)
     if active is not None:
         if active[0] != restore and rows.time_ms - active[1] < ABANDONED_MS:
-            raise RuleViolation("conflict", "another restore into this cluster is under way")
+            raise RuleViolation("conflict", "another restore into this cluster is in progress")
         _discard_staged_tables(rows)
 
 
@@ -160,7 +162,7 @@ def _stage_records(
     rows: StateRows, kind: object, records: object, *, are_empty: bool = False
 ) -> None:
     if type(kind) is not str or not (kind in KINDS or is_extension(kind)):
-        raise RuleViolation("invalid", f"{quote_field(kind)} is no kind of rows")
+        raise RuleViolation("invalid", f"{quote_field(kind)} is not a kind of row")
     if type(records) is not list or any(type(r) is not list or len(r) != 2 for r in records):
         raise RuleViolation("invalid", "the rows must be a list of [key, row]")
     table = rows.tables.get(STAGED + kind) or Table(STAGED + kind)
@@ -169,7 +171,7 @@ def _stage_records(
         if not are_empty:
             check_size(kind, key, require_bytes("row", row))
     if len(dict(records)) < len(records) or any(table.get(key) is not None for key, _ in records):
-        raise RuleViolation("conflict", f"a row of {kind} comes twice")
+        raise RuleViolation("conflict", f"a row of {kind} appears twice")
     count = sum(staged.count for staged in _get_staged_tables(rows).values()) + len(records)
     if count > limits.ROWS:
         raise RuleViolation(
@@ -182,7 +184,7 @@ def _stage_records(
 def _check_restore_active(rows: StateRows, restore: object) -> None:
     active = get_active_restore(rows)
     if active is None or active[0] != restore:
-        raise RuleViolation("conflict", "this restore is not under way any more: begin again")
+        raise RuleViolation("conflict", "this restore is no longer in progress: start it again")
 
 
 def _get_staged_tables(rows: StateRows) -> dict[str, Table]:

@@ -30,7 +30,7 @@ class RunWaiter:
         """Return the last attempt of the requested run, or None if the caller must keep waiting."""
         run = next((run for run in task.runs if run.by and run.due_ms == requested.due_ms), None)
         if run is None:
-            message = f"task {task.name} ran, but ten later runs have displaced the result"
+            message = f"task {task.name} ran, but its result is no longer among the last ten runs"
             raise CommandRejected("request_expired", message)
         is_retried = run is task.runs[0] and run.retry_ms is not None
         if run.state not in (TaskRunState.REQUESTED, TaskRunState.RUNNING) and not is_retried:

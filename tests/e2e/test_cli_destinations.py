@@ -155,7 +155,7 @@ def test_overwritten_backup_is_restored_from_its_former_version(
         assert done.returncode == 0 and "included: 1 jobs" in done.stdout, done.stderr
         storage.delete(copies.name)
         gone = heroctl("snapshot", "restore", "--latest", "--dry-run", **here)
-        assert gone.returncode == 6 and "a former version exists" in gone.stderr
+        assert gone.returncode == 6 and "the bucket keeps a former version" in gone.stderr
 
 
 @pytest.mark.system
@@ -184,7 +184,10 @@ def test_former_versions_are_reported_after_delete_and_rewrap(
         here = {"HEROCTL_CONFIG": str(config)}
         found = heroctl("snapshot", "restore", "--latest", "--dry-run", **here)
         assert found.returncode == 0 and f"far/{older}" in found.stderr, found.stderr
-        assert f"a former version has a newer state: 'far/{newer}?versionId=" in found.stderr
+        assert (
+            f"the bucket keeps a former version with a newer state: 'far/{newer}?versionId="
+            in found.stderr
+        )
         generate_key_file(new)
         keys = ("--key-file", new, "--key-file", copies.key_file)
         done = heroctl("snapshot", "rewrap", "--dest", "far", *keys, **here)

@@ -21,6 +21,53 @@ from heroctl_core.state.outcome import Stamp
 History = list[tuple[bytes, Stamp]]
 Told = tuple[list[str], str]  # outcomes and fingerprints
 PREVIOUS = Path(__file__).parents[1] / "e2e" / "previous_release.tar.xz"
+# Rejection messages whose wording has changed since the previous release, as old: new. Nodes do not
+# compare messages, but callers may parse them, so each change has to be listed here.
+REWORDED = {
+    "is no text but ": "must be text, not ",
+    "exists already at revision": "already exists at revision",
+    "is no host name": "is not a host name",
+    "(beyond ASCII as xn--...)": "(non-ASCII names as xn--...)",
+    "which a URL's path writes as %XX": "which must be percent-encoded as %XX",
+    "the first token was made already": "the first token has already been created",
+    "is kept for callers without a token": "is reserved for callers without a token",
+    "small letters and digits": "lowercase letters and digits",
+    "locks are held already": "locks are already held",
+    "no lock is held by such a lease": "no lock is held by the given lease",
+    "its outcome is not kept any more": "so its outcome is no longer known",
+    "must be a list that is not empty": "must be a non-empty list",
+    "a list of operations that is not empty": "a non-empty list of operations",
+    "was heard again": "has sent another heartbeat",
+    "makes no bytes of": "returned a non-bytes value for",
+    "a data key that is replaced": "a data key that has been replaced",
+    "the state was written while this restore looked at it": (
+        "the state changed while this restore was being prepared"
+    ),
+    "not all rows of the archive are there: restore it again": (
+        "some rows of the archive were not received: restore it again"
+    ),
+    "must be numbers from 0": "must be non-negative integers",
+    "versions must be numbers by kind": "versions must map each kind to an integer",
+    "this cluster is under way": "this cluster is in progress",
+    "is no kind of rows": "is not a kind of row",
+    "} comes twice": "} appears twice",
+    "is not under way any more: begin again": "is no longer in progress: start it again",
+    "a row lacks a field": "a row is missing a field",
+    "not a number from 1": "not a positive integer",
+}
+
+
+def reword_rejections(directory: Path) -> None:
+    """Apply REWORDED to the sources in `directory`, so that even truncated messages are equal."""
+    unused = set(REWORDED)
+    for path in (directory / "heroctl_core" / "state").glob("*.py"):
+        source = path.read_text()
+        for old, new in REWORDED.items():
+            if old in source:
+                unused.discard(old)
+                source = source.replace(old, new)
+        path.write_text(source)
+    assert not unused
 
 
 def ours(history: History) -> Told:
@@ -36,6 +83,7 @@ def theirs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[Histo
     with tarfile.open(PREVIOUS) as sources:
         sources.extraction_filter = lambda member, _: member  # since 3.11.4 only
         sources.extractall(folder)
+    reword_rejections(folder)
     asked = [sys.executable, "-P", str(Path(__file__).with_name("older_machine.py"))]
     with subprocess.Popen(
         asked, env={"PYTHONPATH": str(folder)}, text=True, stdin=subprocess.PIPE,

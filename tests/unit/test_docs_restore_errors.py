@@ -40,12 +40,12 @@ GAP = "\0"  # This stands for a runtime value.
 DEFECTS = [
     "the data directory is not open",
     "has no section",
-    "revision and time_ms must be numbers from 0",
-    "versions must be numbers by kind",
-    "is no kind of rows",
+    "revision and time_ms must be non-negative integers",
+    "versions must map each kind to an integer",
+    "is not a kind of row",
     "the rows must be a list of [key, row]",
     "empty rows must be a list of keys of an extension",
-    "a row of ... comes twice",
+    "a row of ... appears twice",
     "these changes cannot be stored",
 ]
 MESSAGE_IS_SECOND = {"CommandRejected", "RuleViolation"}  # their message is the second argument

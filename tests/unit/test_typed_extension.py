@@ -96,7 +96,7 @@ def test_old_command_writes_the_same_row_on_old_and_new_nodes() -> None:
         stamp = CallStamp(1, 0, 1)
         assert extension.apply(NO_ROWS, V1.encode_command(Add("a", 5)), stamp) == {"a": b"\x05"}
         assert extension.apply(NO_ROWS, V2.encode_command(Add("a", 5)), stamp) == Refusal(
-            "invalid", "the node lacks version 2 of extension counters"
+            "invalid", "the node does not have version 2 of extension counters"
         )
 
 

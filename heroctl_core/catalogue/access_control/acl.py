@@ -159,7 +159,7 @@ class Acl:
                 `catch_up`. The message never says which part of the text was wrong.
         """
         if not isinstance(text, str):  # Keep the value out of the message.
-            raise UsageError(f"text of the token is of type {type(text).__name__}, not str")
+            raise UsageError(f"the token is of type {type(text).__name__}, not str")
         match = _TOKEN_PATTERN.fullmatch(text)
         fields = None if match is None else self._find_row(TOKEN_PREFIX + match[1])
         if match is None or fields is None:

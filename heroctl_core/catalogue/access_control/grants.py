@@ -118,7 +118,7 @@ def _check_actor_holds(actor: Actor, noun: str, rules: Sequence[Rule], *, may_qu
         )
         message = (
             f"{describe_row('acl', noun)} involves a permission "
-            f"that {actor.name} lacks: {permission}"
+            f"that {actor.name} does not have: {permission}"
         )
         raise CommandRejected("denied", message, hint=_HINT)
 

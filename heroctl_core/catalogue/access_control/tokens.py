@@ -134,7 +134,8 @@ class Tokens(AclResource[Token], kind="token"):
             # A retry gets the outcome of the first attempt, which used a different secret.
             raise CommandRejected(
                 "conflict",
-                f"token {name} was created by an earlier attempt, and its text is lost",
+                f"token {name} was created by an earlier attempt, and its secret cannot "
+                "be shown again",
                 hint="delete the token and create it again",
             )
         return TokenWritten(result.revision, command.accessor, text)

@@ -103,7 +103,7 @@ class ArchiveTransfers:
         self, exchange: HttpExchange, call: wire.ApiCall
     ) -> wire.ApiReply | None:
         """Force a bootstrap from the archive in the request body."""
-        exchange.actor.check_operator("a running node changes its generation")
+        exchange.actor.check_operator("a running node can change its generation")
         return await self._receive_and_restore(
             exchange, call, _bind_file_key(exchange, restores.force_bootstrap)
         )

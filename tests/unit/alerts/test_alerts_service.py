@@ -200,7 +200,7 @@ def test_endless_response_counts_as_a_channel_failure(tmp_path: Path) -> None:
     watching.evaluate()
     end.set()
     sending.join()
-    assert seen == [{"hook": "its response never completes"}]
+    assert seen == [{"hook": "the channel did not finish responding"}]
 
 
 def test_rehearsal_lists_its_alerts_but_sends_none(tmp_path: Path) -> None:

@@ -76,5 +76,5 @@ def test_retention_follows_keep(tmp_path: Path) -> None:
     with closing(DataDirectory.open(tmp_path / "data", node_name="n1", cluster_name="c")) as data:
         plan = open_stored_backups(config, shop.replicator, shop.backups, data).plans()["usb"]
     reasons = {verdict.name: verdict.reason for verdict in plan.verdicts}
-    assert reasons[last_of_october] == "monthly: the last one of 2026-10"
+    assert reasons[last_of_october] == "monthly: the last backup of 2026-10"
     assert plan.deletes == (old,)

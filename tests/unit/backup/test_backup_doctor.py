@@ -52,7 +52,7 @@ def test_healthy_destination_passes_and_is_left_unchanged(tmp_path: Path) -> Non
     found = check_destination(storage, ["a" * 16], SystemClock())
     assert not levels(found, "fail") + levels(found, "warn")
     expected = " ".join(levels(found, "ok"))
-    assert "MB/s up" in expected and "1 backup" in expected and "delete works" in expected
+    assert "MB/s up" in expected and "1 backup" in expected and "objects can be deleted" in expected
     assert len(list(storage.list())) == 1
 
 
@@ -180,7 +180,7 @@ def test_space_estimate_counts_every_scheduled_run(tmp_path: Path) -> None:
     ("own", "elsewhere", "copied", "level", "words"),
     [
         ([], [], {}, "fail", "no backup key is configured"),
-        (["a"], [], {}, "warn", "a encrypts backups and may exist on the nodes only"),
+        (["a"], [], {}, "warn", "a encrypts backups and has no confirmed copy outside the cluster"),
         (["a"], [], {"b": "then"}, "warn", "a encrypts"),
         (["a"], [], {"a": "then"}, "ok", "a copy was confirmed at then"),
         (["a"], ["v"], {}, "ok", "v is kept elsewhere"),

@@ -282,8 +282,8 @@ def test_mass_deletion_is_not_automatic(shop: Shop) -> None:
     shop.retention(storage, days=3).prune_due()
     assert len(names_at(storage)) == 30
     assert shop.backups.pruned()["far"].warning == (
-        "nothing is deleted: 27 of 30 backups would be deleted at once, as after a change of the "
-        "policy or of a clock; see heroctl snapshot prune"
+        "nothing is deleted: 27 of 30 backups would be deleted in one pass, which suggests a "
+        "changed retention policy or a wrong clock; see heroctl snapshot prune"
     )
 
 

@@ -115,7 +115,7 @@ def test_newest_backup_is_not_chosen_by_name() -> None:
     old = [archive(age) for age in (40, 50, 60)]
     found = plan([renamed, *old], Policy(30, 1))
     assert found.deletes == tuple(reversed(old))
-    assert reason(found, renamed) == "the newest verified one"
+    assert reason(found, renamed) == "the newest verified backup"
 
 
 def test_node_of_the_last_run_does_not_matter() -> None:
@@ -138,7 +138,8 @@ def test_failing_backups_block_deletion() -> None:
     found = plan(names, last_run=run(None))
     assert found.deletes == ()
     assert found.blocked == (
-        "there is no verified backup here of the last run, which began at 2026-12-16T03:00:00Z"
+        "this destination has no verified backup from the last run, which began at "
+        "2026-12-16T03:00:00Z"
     )
 
 
@@ -146,14 +147,14 @@ def test_unverified_newest_copy_blocks_deletion() -> None:
     names = daily(32)
     assert plan(names, verified=set(names[1:])).blocked is not None
     nothing = plan(names, verified=set(), last_run=None)
-    assert nothing.blocked == "no backup is verified here yet"
+    assert nothing.blocked == "no backup has been verified at this destination yet"
 
 
 def test_keep_at_least_prefers_verified_backups() -> None:
     names = [archive(30 * month) for month in range(6)]
     found = plan(names, Policy(7, 3), verified={names[0], names[3], names[4]})
     assert set(found.deletes) == {names[1], names[2], names[5]}
-    assert reason(found, names[4]) == "one of the 3 that always stay"
+    assert reason(found, names[4]) == "kept by keep_at_least: 3"
 
 
 def test_policy_that_keeps_nothing_is_rejected() -> None:
@@ -166,7 +167,8 @@ def test_much_shorter_policy_needs_confirmation() -> None:
     found = plan(daily(30), Policy(3, 1))
     assert len(found.deletes) == 27
     assert found.doubt == (
-        "27 of 30 backups would be deleted at once, as after a change of the policy or of a clock"
+        "27 of 30 backups would be deleted in one pass, which suggests a changed retention policy "
+        "or a wrong clock"
     )
 
 
@@ -193,8 +195,8 @@ def test_backdated_newest_backup_needs_confirmation(*, is_known: bool) -> None:
     now_ms = NOW_MS if is_known else NOW_MS - 7 * DAY_MS
     found = plan([behind, *daily(50)], now_ms=now_ms, last_run=run(behind, days_ago=7))
     assert found.deletes and found.doubt == (
-        "a clock was wrong: the newest backup is dated 2026-12-09T03:00:00Z, and 7 from before it "
-        "are dated later"
+        "a clock was wrong: the newest backup is dated 2026-12-09T03:00:00Z, and 7 older backups "
+        "have later dates"
     )
     repaired = archive(-1, revision=10_002)
     assert plan([repaired, behind, *daily(50)], now_ms=NOW_MS + DAY_MS).doubt is None
@@ -222,11 +224,11 @@ def test_last_backup_of_each_period_is_kept() -> None:
     found = plan(names, Policy(1, 1, keep))
     kept = {v.name[13:21]: v.reason for v in found.verdicts if not v.delete}
     assert kept == {
-        "20261216": "the newest verified one",
-        "20261215": "daily: the last one of 2026-12-15",
-        "20261213": "weekly: the last one of 2026-W50",
-        "20261130": "monthly: the last one of 2026-11",
-        "20261031": "monthly: the last one of 2026-10",
-        "20251231": "yearly: the last one of 2025",
-        "20241231": "yearly: the last one of 2024",
+        "20261216": "the newest verified backup",
+        "20261215": "daily: the last backup of 2026-12-15",
+        "20261213": "weekly: the last backup of 2026-W50",
+        "20261130": "monthly: the last backup of 2026-11",
+        "20261031": "monthly: the last backup of 2026-10",
+        "20251231": "yearly: the last backup of 2025",
+        "20241231": "yearly: the last backup of 2024",
     }

@@ -118,7 +118,7 @@ def test_failed_run_keeps_all_segments(
     retention = shop.retention(far, days=days, changes=changes, changes_days=1)
     plan = retention.plan_all()
     assert plan.pieces is not None and plan.pieces.deletes == ()
-    assert "there is no verified backup here of the last run" in plan.pieces.reason
+    assert "this destination has no verified backup from the last run" in plan.pieces.reason
     retention.prune_due()
     assert names_at(changes) == before
 
@@ -138,7 +138,7 @@ def test_denied_segment_deletion_is_not_retried_for_each(
         retention.prune_due()
     warning = shop.backups.pruned()["far"].warning
     assert warning == (
-        "10 old change segments may not be deleted with these credentials: far: AccessDenied"
+        "10 old change segments cannot be deleted with these credentials: far: AccessDenied"
     )
     assert len(tried) <= 8
 

@@ -152,7 +152,7 @@ def test_state_machine_rejection_raises_with_reason_and_message(catalogue: Catal
     catalogue.jobs.put("web", {})
     with pytest.raises(CommandRejected) as caught:
         catalogue.jobs.put("web", {}, expect=0)
-    assert reason_and_message(caught) == ("conflict", "job web exists already at revision 1")
+    assert reason_and_message(caught) == ("conflict", "job web already exists at revision 1")
     catalogue.ingress.put("shop", host="h", job="web", port=1)
     with pytest.raises(CommandRejected) as caught:
         catalogue.jobs.delete("web")

@@ -97,7 +97,7 @@ def test_anonymous_writes_and_secret_reads_produce_a_warning(
 @pytest.mark.parametrize("name", ["anonymous", "local:0"])
 def test_reserved_token_names_are_rejected(catalogue: Catalogue, name: str) -> None:
     """Otherwise the audit log would attribute the token's writes to another caller."""
-    with pytest.raises(CommandRejected, match="is kept for callers without a token"):
+    with pytest.raises(CommandRejected, match="is reserved for callers without a token"):
         catalogue.acl.put_token(name)
 
 

@@ -73,7 +73,7 @@ def test_late_write_with_the_old_key_is_reencrypted_or_rejected(node: RotatingNo
     node.rotation._writer.write(early, OPERATOR)
     node.finish()
     assert node.secrets.get("early").value == b"x"
-    with pytest.raises(CommandRejected, match="sealed by a data key that is replaced"):
+    with pytest.raises(CommandRejected, match="sealed by a data key that has been replaced"):
         node.rotation._writer.write(late, OPERATOR)
 
 

@@ -203,7 +203,7 @@ def test_unencodable_command_is_rejected(catalogue: Catalogue) -> None:
     [
         (lambda c: c.jobs.list(None), "prefix is None"),
         (lambda c: c.jobs.put("web", {}, expect=1 << 63), "expect is 9223372036854775808"),
-        (lambda c: c.acl.tokens.get(b"ci"), "token name \"b'ci'\" is no text but bytes"),
+        (lambda c: c.acl.tokens.get(b"ci"), "token name \"b'ci'\" must be text, not bytes"),
         (lambda c: c.secrets.put("key", "\udc80"), "value of secret key is not UTF-8"),
         (lambda c: c.nodes.put("n1", address="a:1", resources=4), "of node n1 is a number"),
         (lambda c: c.metrics.append_all([("cpu", [(1, 1.0)])]), "batch must consist of (series"),

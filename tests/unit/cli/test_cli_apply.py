@@ -171,7 +171,7 @@ def test_conflict_in_a_later_transaction_reports_what_was_not_written(
     assert (done.code, done.out) == (14, f"created: {most} jobs\n")
     assert done.err.splitlines() == [
         f"not written: {most} jobs",
-        "error: stdin:3997: job j999: job j999 exists already at revision 1",
+        "error: stdin:3997: job j999: job j999 already exists at revision 1",
         "hint: it was modified concurrently: run apply again",
     ]
 

@@ -36,7 +36,7 @@ backup:
 """
     done = cli("backup", "doctor", "--config", write("server.yaml", text))
     assert done.code == 0, done.out
-    assert "near" in done.out and "delete works" in done.out
+    assert "near" in done.out and "objects can be deleted" in done.out
     assert not list((tmp_path / "near").glob("heroctl-*"))
 
 

@@ -29,7 +29,8 @@ PLAN: dict[str, Any] = {
         {"kind": "metrics", "dropped": 319, "changed": 0, "returned": 0, "names": {}},
     ],
     "without": {}, "revived_tokens": 5, "not_in_archive": ["server.yaml", "logs"], "refusals": [],
-    "safety_copy": None, "no_safety_copy": "the folder was empty", "finished": False, "undo": False,
+    "safety_copy": None, "no_safety_copy": "the data directory was empty",
+    "finished": False, "undo": False,
     "next_steps": ["on n1, first: start"], "keys": ["k1"],
     "nodes": {"n1": "takes the restored state", "n2": "joins as a new member"},
 }  # fmt: skip
@@ -108,7 +109,7 @@ def test_report_ends_with_next_steps(capsys: pytest.CaptureFixture[str]) -> None
     restores.print_report({**PLAN, "finished": True, "restored_at": "2026-05-28T20:26:40Z"})
     lines = capsys.readouterr().out.splitlines()
     assert lines[0] == "already restored at 2026-05-28T20:26:40Z: cluster prod, generation 3"
-    assert "no safety copy of the previous state: the folder was empty" in lines
+    assert "no safety copy of the previous state: the data directory was empty" in lines
     assert lines[-2:] == ["next:", "  on n1, first: start"]
 
 

@@ -118,7 +118,7 @@ def test_prune_without_yes_shows_the_plan_and_changes_nothing(
     assert done.err == "3 objects would be deleted; pass --yes to delete\n"
     assert [line.split(maxsplit=3)[2:] for line in done.out.splitlines()] == [
         ["ACTION", "REASON"],
-        ["keep", "the newest verified one"],
+        ["keep", "the newest verified backup"],
         ["keep", "not older than 30 days"],
         ["keep", "not older than 30 days"],
         ["keep", "not older than 30 days"],
@@ -199,7 +199,7 @@ def test_prune_without_delete_permission_exits_5(
     served.node.far.failures["delete"] = StorageDenied("far: AccessDenied")
     done = cli("snapshot", "prune", "--yes")
     assert done.code == 5
-    assert "warning: 3 old backups may not be deleted with these credentials: far: Acc" in done.err
+    assert "warning: 3 old backups cannot be deleted with these credentials: far: Acc" in done.err
     assert list_far_objects(served) == names
 
 

@@ -154,7 +154,7 @@ def test_target_after_a_gap_is_refused_with_the_nearest_state(place: Site) -> No
 
 
 def test_revision_that_is_not_stored_is_refused(place: Site) -> None:
-    with pytest.raises(RecoveryError, match="is not stored, the newest before it is"):
+    with pytest.raises(RecoveryError, match="is not stored; the closest earlier revision is"):
         place.rebuild(RecoveryTarget(before=place.cluster.machine.revision + 2))
     assert place.rebuild(RecoveryTarget(before=place.cluster.machine.revision + 1)) is not None
 

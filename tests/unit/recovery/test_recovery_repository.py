@@ -290,11 +290,11 @@ def test_missing_target_is_explained(site: Site) -> None:
     assert get_timeline_id(site.cluster) in str(error.value.hint)
     with pytest.raises(ObjectMissing) as error:
         site.recover(destination="near")
-    assert "are bucket, prefix and path of backup.storage right?" in str(error.value.hint)
+    assert "check bucket, prefix and path in backup.storage" in str(error.value.hint)
     site.name = "heroctl"
     with pytest.raises(ObjectMissing) as error:
         site.recover()
-    assert error.value.hint == "there are archives of shop: is cluster.name in server.yaml right?"
+    assert error.value.hint == "there are archives of shop: check cluster.name in server.yaml"
 
 
 def test_unreachable_destination_is_a_warning_unless_nothing_else_is_found(site: Site) -> None:

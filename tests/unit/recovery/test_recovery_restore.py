@@ -158,7 +158,7 @@ def test_restore_into_a_new_directory_needs_only_archive_and_key(
     (spec,) = folder.header.members.members.values()
     assert (spec.name, spec.address) == ("node-7", "127.0.0.1:7107")
     assert folder.header.parent_voters == frozenset()
-    assert (report.safety_copy, report.no_safety_copy) == (None, "the folder was empty")
+    assert (report.safety_copy, report.no_safety_copy) == (None, "the data directory was empty")
 
 
 def test_restored_files_are_private_regardless_of_umask(node: StoppedNode, archive: Path) -> None:

@@ -153,7 +153,12 @@ class Target:
         (CONTENT, Target((Check("acl", False, "bad"),)), Verdict.FAILED, "acl: bad"),
         (CONTENT, Target(()), Verdict.ERROR, "no memory left"),
         (CONTENT, Target((), WrongKey("it needs key 1")), Verdict.CANNOT_TEST, "it needs key 1"),
-        (b"an Archive", Target(), Verdict.FAILED, "copy: not the bytes that were stored"),
+        (
+            b"an Archive",
+            Target(),
+            Verdict.FAILED,
+            "copy: the downloaded copy differs from the uploaded snapshot",
+        ),
         (None, Target(), Verdict.FAILED, "near: "),
     ],
 )
@@ -260,7 +265,10 @@ def test_old_archive_under_a_newer_name_fails(tmp_path: Path) -> None:
     done = RestoreTestRunner(replicator, backups, [near], Target(), tmp_path, clock, "n1").run(
         FOURTH
     )
-    assert (done.verdict, done.error) == (Verdict.FAILED, "copy: another archive under its name")
+    assert (done.verdict, done.error) == (
+        Verdict.FAILED,
+        "copy: the object holds a different snapshot than its name says",
+    )
 
 
 def test_object_of_the_wrong_size_is_not_downloaded(tmp_path: Path) -> None:
@@ -276,5 +284,5 @@ def test_object_of_the_wrong_size_is_not_downloaded(tmp_path: Path) -> None:
     )
     assert (done.verdict, done.error) == (
         Verdict.FAILED,
-        "copy: not the bytes that were stored",
+        "copy: the downloaded copy differs from the uploaded snapshot",
     )

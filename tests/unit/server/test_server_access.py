@@ -113,7 +113,7 @@ def test_acl_bootstrap_succeeds_only_once(served: ServedNode) -> None:
     tcp = served.client(answer.body["token"])
     tcp.request("PUT", "/v1/secrets/s", body={"value": "x"})
     assert tcp.get("/v1/secrets/s").body["value"] == "x"
-    with pytest.raises(CommandRejected, match="made already") as caught:
+    with pytest.raises(CommandRejected, match="already been created") as caught:
         served.client().request("POST", "/v1/acl/bootstrap", body={})
     assert caught.value.exit_code == 14
     with pytest.raises(CommandRejected) as caught:

@@ -85,7 +85,7 @@ def test_lone_surrogate_is_rejected_as_invalid(served: ServedNode, operation: by
     [
         (None, "operations"),
         ({}, "operations is a map, not a list"),
-        ([], "must be a list of operations that is not empty"),
+        ([], "must be a non-empty list of operations"),
         ([7], "operations[0] is a number, not a map"),
         ([{"kind": "job", "name": "x"}], "action"),
         ([{"action": "put", "name": "x"}], "kind"),

@@ -137,7 +137,7 @@ def test_policy_or_role_in_use_cannot_be_deleted() -> None:
         (PutToken("t", "t", HASH, [], roles=["ghost"]), "token t: role ghost does not exist"),
         (PutToken("t", "t", HASH, [], roles={}), "token t: roles must be a list"),  # type: ignore[arg-type]
         (Bootstrap("t", b"h"), "token t: secret_hash must be 32 bytes"),
-        (Bootstrap("T", HASH), "a token's accessor is 1 to 64 small letters and digits"),
+        (Bootstrap("T", HASH), "a token's accessor is 1 to 64 lowercase letters and digits"),
         (Bootstrap("t", HASH, revoke=1), "revoke must be true or false"),  # type: ignore[arg-type]
     ],
 )
@@ -149,7 +149,7 @@ def test_second_bootstrap_is_rejected() -> None:
     sender = Sender()
     assert isinstance(sender.send(Bootstrap("f", HASH)), Applied)
     again = Bootstrap("f", b"x" * 32)
-    assert sender.refused(again) == ("conflict", "the first token was made already")
+    assert sender.refused(again) == ("conflict", "the first token has already been created")
     assert sender.row("acl", "token/f")["secret_hash"] == HASH
     assert cluster().refused(Bootstrap("f", HASH))[0] == "conflict"
 

@@ -66,7 +66,7 @@ MANY = {f"k{number}": b"" for number in range(limits.TRANSACTION_OPERATIONS + 1)
     [
         (Refusal("conflict", "no such flag"), "conflict", "no such flag"),
         (Refusal("nonsense", "no such flag"), "invalid", "no such flag"),
-        ({"a": b"1", "b": "text"}, "invalid", "no bytes of b"),
+        ({"a": b"1", "b": "text"}, "invalid", "a non-bytes value for b"),
         ({"a": b"1", 7: b""}, "invalid", "must be text"),
         ({"a": b"1", "b\n": b""}, "invalid", "control or invisible"),
         ({"a": b"1", "b": bytes(limits.ROW_BYTES + 1)}, "too_large", "ext-flags b has"),

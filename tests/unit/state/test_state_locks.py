@@ -100,7 +100,7 @@ def test_broken_lock_is_marked_or_freed_immediately(at_once: bool) -> None:
         (take("a", OTHER, ttl_ms=4_999), "invalid", "ttl_ms is 4999, allowed: 5 000 to 120 000"),
         (take("a", OTHER, ttl_ms=120_001), "invalid", "ttl_ms is 120001"),
         (take("a", OTHER, ttl_ms=True), "invalid", "ttl_ms is True"),
-        (DropLocks([["a", ONE]]), "not_found", "no lock is held by such a lease"),
+        (DropLocks([["a", ONE]]), "not_found", "no lock is held by the given lease"),
         (DropLocks([]), "not_found", "no lock"),
         (DropLocks([["a", ONE]] * 501), "too_large", "501 locks at once"),
         (DropLocks([["a"]]), "invalid", "must be a list"),
@@ -120,7 +120,7 @@ def test_number_of_locks_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     """The leader checks every lock once a second."""
     monkeypatch.setattr(limits, "LOCKS", 1)
     outcome = LockedState().send(take("reports", OTHER))
-    assert outcome == Rejected("too_large", "1 locks are held already", 1)
+    assert outcome == Rejected("too_large", "1 locks are already held", 1)
 
 
 def test_transaction_can_require_a_fencing_token() -> None:

@@ -69,7 +69,7 @@ def test_row_records_its_creation_and_last_change() -> None:
 @pytest.mark.parametrize(
     ("expect", "message"),
     [
-        (0, "job web exists already at revision 1"),
+        (0, "job web already exists at revision 1"),
         (2, "job web is at revision 1, not at 2"),
     ],
 )
@@ -115,7 +115,7 @@ def test_request_expires_after_exactly_the_age_limit(ago_ms: int, expired: bool)
     if expired:
         assert outcome == Rejected(
             "request_expired",
-            "the request was made 600 s ago, its outcome is not kept any more",
+            "the request was made 600 s ago, so its outcome is no longer known",
             0,
         )
 

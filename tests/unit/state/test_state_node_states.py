@@ -65,7 +65,7 @@ def test_node_expires_only_if_lost_since_the_given_time() -> None:
     node.send(PutNodeState("n", "lost", "ready"))
     lost_ms = node.time_ms
     assert node.send(ExpireNode("n", lost_ms - 1)) == Rejected(
-        "conflict", "node n was heard again", 3
+        "conflict", "node n has sent another heartbeat", 3
     )
     assert isinstance(node.send(ExpireNode("n", lost_ms)), Applied)
     assert node.machine.count("nodes") == 0

@@ -63,8 +63,8 @@ def web() -> PutJob:
     ("name", "fault"),
     [
         ("", "is empty"),
-        (None, "is no text but NoneType"),
-        (b"web", "is no text but bytes"),
+        (None, "must be text, not NoneType"),
+        (b"web", "must be text, not bytes"),
         ("x" * 253, None),
         ("x" * 254, "has 254 bytes, the limit is 253"),
         ("é" * 126, None),
@@ -210,7 +210,7 @@ def test_references_survive_a_load() -> None:
     [
         ({"resource": "jobs"}, "resource is 'jobs', allowed: *, acl, "),
         ({"effect": "maybe"}, "effect is 'maybe', allowed: allow, deny"),
-        ({"actions": []}, "actions must be a list that is not empty"),
+        ({"actions": []}, "actions must be a non-empty list"),
         ({"actions": ["fly"]}, "action is 'fly', allowed: *, delete, "),
         ({"actions": [["read"]]}, "action is ['read'], allowed"),
         ({"name": ""}, "name must be text"),

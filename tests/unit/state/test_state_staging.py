@@ -143,7 +143,7 @@ def test_duplicate_rows_and_incomplete_commits_are_rejected() -> None:
     assert isinstance(twice, Rejected)
     missing = apply(machine, commit(view))
     assert isinstance(missing, Rejected)
-    assert "not all rows" in missing.message
+    assert "some rows of the archive were not received" in missing.message
     assert machine.get("jobs", "x") is not None
 
 
@@ -166,7 +166,7 @@ def test_conditional_commit_conflicts_with_concurrent_writes() -> None:
     assert isinstance(apply(machine, job("meanwhile")), Applied)
     refused = apply(machine, conditional)
     assert isinstance(refused, Rejected)
-    assert (refused.reason, "was written while" in refused.message) == ("conflict", True)
+    assert (refused.reason, "the state changed while" in refused.message) == ("conflict", True)
     again = replace(conditional, seen=user_data_fingerprints(machine.view().tables))
     assert isinstance(apply(machine, AppendMetrics([["cpu", {}, [[T0, 1.0]]]])), Applied)
     number, body = to_operation(commit(view))

@@ -110,7 +110,7 @@ def test_all_operations_and_events_share_one_revision(machine: Machine) -> None:
         (PutJob("../x", b"\x80", {}), "invalid", "operation 5: job name"),
         (PutIngress("i", {**SPEC, "job": "ghost"}), "invalid", "operation 5: ingress i: job ghost"),
         ([0, ["jobs", "web", 2]], "conflict", "operation 5: job web is at revision 1, not at 2"),
-        ([0, ["jobs", "web", 0]], "conflict", "operation 5: job web exists already"),
+        ([0, ["jobs", "web", 0]], "conflict", "operation 5: job web already exists"),
         ([0, ["jobs", "web", None]], "invalid", "operation 5: an expectation must be"),
         ([0, ["keyring", "keyring", 1]], "invalid", "operation 5: an expectation must be"),
         (PutJob("cart", b"\x80", {}), "invalid", "operation 5: job cart is written twice"),

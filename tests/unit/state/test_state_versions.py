@@ -192,7 +192,7 @@ def test_retired_data_key_cannot_encrypt_new_values() -> None:
         assert isinstance(outcome, Rejected)
         assert (outcome.reason, outcome.message) == (
             "conflict",
-            "secret db was sealed by a data key that is replaced",
+            "secret db was sealed by a data key that has been replaced",
         )
     assert isinstance(sender.send(PutSecret("db", sealed(NEW, b"2"), {})), Applied)
     sender.send(PutKeyring(b"three keys"))
