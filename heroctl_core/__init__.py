@@ -54,6 +54,7 @@ if TYPE_CHECKING:
     from .catalogue.watching.watch import Watch
     from .catalogue.writes import new_request_id
     from .client.aio.client import AsyncClient
+    from .client.aio.coordination import AsyncElection
     from .client.aio.groups import AsyncGroups, AsyncMembership
     from .client.aio.locks import AsyncLock
     from .client.aio.watching import Watch as AsyncWatch
@@ -214,6 +215,7 @@ _MODULE_BY_NAME: Final = {
         "interpreter": "let_threads_alternate",
         "locks.election": "Election",
         "locks.groups": "GroupMember Groups Membership",
+        "client.aio.coordination": "AsyncElection",
         "client.aio.groups": "AsyncGroups AsyncMembership",
         "client.aio.locks": "AsyncLock",
         "locks.lock": "Lock",
@@ -268,7 +270,8 @@ _ORIGINAL_NAMES: Final = {
 # fmt: off
 __all__ = [
     "OPERATOR", "Acknowledgement", "Acl", "ActiveRun", "Actor", "Alert", "Alerts", "Answer",
-    "Applied", "ArchiveError", "ArchiveFacts", "AsyncClient", "AsyncGroups", "AsyncLocalCopy",
+    "Applied", "ArchiveError", "ArchiveFacts", "AsyncClient", "AsyncElection", "AsyncGroups",
+    "AsyncLocalCopy",
     "AsyncLock", "AsyncMembership", "AsyncTypedTable", "AsyncWatch", "AuditLog", "AuditRecord",
     "BackupArchive", "BackupCopy", "BackupCopyState", "BackupKey", "BackupRepository", "BackupRun",
     "BackupRunState", "Backups", "Busy", "CallStamp", "Change", "Check", "Client", "ClientWatch",
