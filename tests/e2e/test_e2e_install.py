@@ -141,7 +141,7 @@ def test_package_description_renders_without_relative_links(built: dict[str, Pat
     shown = read_metadata(built["wheel"])
     assert shown["Description-Content-Type"] == "text/markdown"
     page = markdown.render(shown.get_payload(decode=True).decode())
-    assert page is not None and re.search(r"<h2[^>]*>Lose the cluster, bring it back<", page)
+    assert page is not None and re.search(r"<h2[^>]*>Documentation<", page)
     links = re.findall(r'href="([^"]*)"', page)
     assert [link for link in links if not link.startswith(("https://", "#"))] == []
 

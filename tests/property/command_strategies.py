@@ -1,4 +1,4 @@
-"""Commands as hypothesis draws them: most of them well formed, few names, so that they meet."""
+"""Hypothesis strategies for commands: mostly valid, with few names so that they collide."""
 
 from __future__ import annotations
 
@@ -147,7 +147,7 @@ def packable(value: object) -> bool:
 def commands(
     draw: st.DrawFn, kinds: tuple[int, ...] = tuple(BODIES), newest: int = VERSION
 ) -> tuple[bytes, Stamp]:
-    """An encoded envelope of a known kind, usually with a body of its shape, and a stamp."""
+    """Draw an encoded envelope of a known kind, usually with a valid body, and a stamp."""
     kind = draw(st.sampled_from(kinds))
     body: Any = list(draw(BODIES[kind]))
     if (

@@ -1,7 +1,6 @@
-"""What a state machine makes of a log, told to test_property_compiled.py.
+"""Apply logs to a state machine and report the results, for test_property_compiled.py.
 
-As a program it runs with a wheel on PYTHONPATH. Each line that comes in is a log, in hex of its
-msgpack.
+As a program, it runs with a wheel on PYTHONPATH. Each input line is a hex-encoded msgpack log.
 """
 
 import sys
@@ -14,7 +13,7 @@ from heroctl_core.state.outcome import Stamp
 
 
 def note(rows, payload: bytes, stamp: CallStamp):  # type: ignore[no-untyped-def]
-    """An extension whose answers are of all kinds, right and wrong."""
+    """Return valid and invalid extension results of every kind."""
     if not payload:
         return Refusal("invalid", "an empty note")
     key = f"{payload[0] % 4}"
@@ -22,15 +21,15 @@ def note(rows, payload: bytes, stamp: CallStamp):  # type: ignore[no-untyped-def
     return answers[payload[-1] % len(answers)]
 
 
-def told(log: list[tuple[bytes, int, int]]) -> list[str]:
-    """Outcomes and exceptions, then everything that the machine holds."""
+def replay_log(log: list[tuple[bytes, int, int]]) -> list[str]:
+    """Return all outcomes and exceptions, followed by the machine's whole state."""
     machine = module.StateMachine()
     machine.register([Extension("notes", note)])
     found = []
     for command, index, time_ms in log:
         try:
             found.append(repr(machine.apply(command, Stamp(index, time_ms))))
-        except Exception as error:  # noqa: BLE001 - what it says is compared
+        except Exception as error:  # noqa: BLE001  # The message is part of the comparison.
             found.append(f"{type(error).__name__}: {error}")
     dump = machine.dump()
     held = [sorted(dump.view.rows()), dump.view.versions, machine.fingerprints()]
@@ -45,4 +44,4 @@ def told(log: list[tuple[bytes, int, int]]) -> list[str]:
 if __name__ == "__main__":
     print(module.__file__, flush=True)
     for line in sys.stdin:
-        print(msgpack.packb(told(msgpack.unpackb(bytes.fromhex(line)))).hex(), flush=True)
+        print(msgpack.packb(replay_log(msgpack.unpackb(bytes.fromhex(line)))).hex(), flush=True)

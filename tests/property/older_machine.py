@@ -1,6 +1,6 @@
-"""What the state machine of the release before makes of a log, told to test_property_releases.py.
+"""Apply logs with the previous release's state machine, for test_property_releases.py.
 
-Runs with that release on PYTHONPATH. Each line that comes in is a log, in hex of its msgpack.
+It runs with that release on PYTHONPATH. Each input line is a hex-encoded msgpack log.
 """
 
 import sys

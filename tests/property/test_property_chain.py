@@ -1,4 +1,4 @@
-"""A snapshot and the pieces after it give the state of any revision, however they were cut."""
+"""A snapshot and its change segments give any revision, wherever the segments start."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from heroctl_core.snapshot.change_segment import decode_segment
 from heroctl_core.state.secrets import KEYRING_KEY, list_ciphertexts
 from tests.harness.changing_cluster import KEY, ChangingCluster
 
-# Changes, a piece that may begin before the last one ended, or a rotation of the data key.
+# Each step is a batch of changes, a segment that may overlap the last one, or a key rotation.
 parts = st.lists(
     st.one_of(
         st.tuples(st.just("change"), st.integers(1, 25)),
@@ -25,8 +25,8 @@ parts = st.lists(
 )
 
 
-def compared(prints: dict[str, int]) -> dict[str, int]:
-    """Of all that is restored; the keyring, which a snapshot has in clear, proves itself."""
+def select_comparable(prints: dict[str, int]) -> dict[str, int]:
+    """Return the fingerprints to compare. The keyring is checked by opening the secrets."""
     return {kind: p for kind, p in prints.items() if kind not in ("backups", "keyring", "metrics")}
 
 
@@ -44,7 +44,7 @@ def open_every_secret(state: ReplayState) -> None:
 def test_any_revision_can_be_reached(
     seed: int, history: list[tuple[str, int]], data: st.DataObject
 ) -> None:
-    """With the rows of then, and each secret opens; metrics are those of the snapshot."""
+    """The rows match that revision and every secret opens. Metrics come from the snapshot."""
     cluster = ChangingCluster(seed)
     cluster.apply_random_changes(20)
     state = cluster.state()
@@ -68,6 +68,8 @@ def test_any_revision_can_be_reached(
     )
     assert (found.foreign, found.behind_hole) == (0, 0)
     assert state.now.revision == wanted
-    assert compared(state.fingerprints()) == compared(cluster.fingerprints_by_revision[wanted])
+    assert select_comparable(state.fingerprints()) == select_comparable(
+        cluster.fingerprints_by_revision[wanted]
+    )
     assert state.tables["metrics"].fingerprint == metrics
     open_every_secret(state)

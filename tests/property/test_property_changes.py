@@ -1,4 +1,4 @@
-"""An older state and the changes since then give the newer one, whatever was done meanwhile."""
+"""An older state plus the journaled changes equals the newer state."""
 
 from __future__ import annotations
 
@@ -16,8 +16,7 @@ from heroctl_core.state.tables import STAGED
 histories = st.lists(st.lists(commands(), max_size=12), min_size=2, max_size=5)
 
 
-def prints(machine: StateMachine) -> dict[str, int]:
-    """Of what changes are noted for."""
+def get_journaled_fingerprints(machine: StateMachine) -> dict[str, int]:
     found = machine.fingerprints().items()
     return {
         kind: p
@@ -27,10 +26,10 @@ def prints(machine: StateMachine) -> dict[str, int]:
 
 
 @given(histories)
-def test_an_older_state_and_the_changes_give_the_newer_one(
+def test_older_state_plus_changes_equals_newer_state(
     history: list[list[tuple[bytes, Stamp]]],
 ) -> None:
-    """Key rotations, transactions and extensions too; a restore into the cluster begins anew."""
+    """This covers key rotations, transactions and extensions. A restore resets the journal."""
     machine = machine_with_notes()
     machine.journal = Journal(0)
     rows: dict[tuple[str, str], bytes] = {}
@@ -53,4 +52,4 @@ def test_an_older_state_and_the_changes_give_the_newer_one(
             epoch=1,
             time_ms=0,
         )
-        assert prints(built) == prints(machine)
+        assert get_journaled_fingerprints(built) == get_journaled_fingerprints(machine)

@@ -1,5 +1,4 @@
-"""A wheel with machine code: it must say of each command what the sources say, or nodes that were
-installed on different machines would part."""
+"""The compiled state machine must match the interpreted one, or nodes would diverge."""
 
 from __future__ import annotations
 
@@ -14,7 +13,7 @@ from typing import Any
 
 import pytest
 from command_strategies import BODIES, NOW_MS, commands, junk, packable
-from compiled_machine import told
+from compiled_machine import replay_log
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
@@ -28,26 +27,37 @@ Log = list[tuple[bytes, int, int]]
 
 @pytest.fixture(scope="module")
 def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A folder with what a build on this machine installs."""
-    folder = tmp_path_factory.mktemp("wheel")
-    fresh = ("--refresh-package", "heroctl")  # or uv takes what it built of older sources
+    """Build and install the wheel, and return its directory."""
+    directory = tmp_path_factory.mktemp("wheel")
+    fresh = ("--refresh-package", "heroctl")  # Otherwise, uv reuses a build of older sources.
     uv = Path(sys.executable).with_name("uv")
-    run(uv, "pip", "install", "--quiet", "--no-deps", "--target", folder, *fresh, ROOT, cwd=folder)
+    run(
+        uv,
+        "pip",
+        "install",
+        "--quiet",
+        "--no-deps",
+        "--target",
+        directory,
+        *fresh,
+        ROOT,
+        cwd=directory,
+    )
     header = Path(sysconfig.get_path("include"), "Python.h")
     if shutil.which("cc") is None or not header.is_file():
         pytest.skip("no C compiler here, or no header of Python: the wheel is plain Python")
     if sysconfig.get_config_var("Py_GIL_DISABLED"):
         pytest.skip("machine code would bring the global lock back: the wheel is plain Python")
-    assert any(folder.rglob("*.so")), "compiling failed: uv build --wheel -v says why"
-    return folder
+    assert any(directory.rglob("*.so")), "compiling failed: uv build --wheel -v says why"
+    return directory
 
 
 @pytest.fixture(scope="module")
 def compiled(wheel: Path) -> Iterator[Callable[[Log], list[str]]]:
-    """`told` by the machine code."""
-    asked = [sys.executable, "-P", str(Path(__file__).with_name("compiled_machine.py"))]
+    """Yield a function that runs `replay_log` in the compiled build."""
+    requested = [sys.executable, "-P", str(Path(__file__).with_name("compiled_machine.py"))]
     with subprocess.Popen(
-        asked, env={"PYTHONPATH": str(wheel)}, text=True, stdin=subprocess.PIPE,
+        requested, env={"PYTHONPATH": str(wheel)}, text=True, stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
     ) as other:  # fmt: skip
         assert other.stdin is not None and other.stdout is not None
@@ -65,8 +75,8 @@ def compiled(wheel: Path) -> Iterator[Callable[[Log], list[str]]]:
 
 
 @st.composite
-def spoiled(draw: st.DrawFn) -> tuple[bytes, Stamp]:
-    """A command with a field of any kind in the place of a right one, or none of ours at all."""
+def malformed_commands(draw: st.DrawFn) -> tuple[bytes, Stamp]:
+    """Draw a command with one field replaced by an arbitrary value, or arbitrary bytes."""
     kind = draw(st.sampled_from(sorted(BODIES)))
     body: list[Any] = list(draw(BODIES[kind]))
     body[draw(st.integers(0, len(body) - 1))] = draw(junk)
@@ -79,17 +89,15 @@ def spoiled(draw: st.DrawFn) -> tuple[bytes, Stamp]:
 
 
 @settings(max_examples=100, suppress_health_check=list(HealthCheck))
-@given(history=st.lists(commands() | spoiled(), max_size=30))
-def test_it_says_what_the_sources_say(
+@given(history=st.lists(commands() | malformed_commands(), max_size=30))
+def test_compiled_machine_matches_interpreted(
     history: list[tuple[bytes, Stamp]], compiled: Callable[[Log], list[str]]
 ) -> None:
-    """Every outcome, exception, row, event and byte of a dump."""
     log = [(command, stamp.index, stamp.time_ms) for command, stamp in history]
-    assert compiled(log) == told(log)
+    assert compiled(log) == replay_log(log)
 
 
-def test_it_passes_the_tests_of_the_state(wheel: Path) -> None:
-    """Those of each module and the properties, with fewer examples."""
+def test_compiled_build_passes_state_tests(wheel: Path) -> None:
     tests = ["tests/unit/state", "tests/property/test_state_properties.py"]
     tests.append("tests/property/test_property_validation.py")
     options = ["--quiet", "-p", "no:cacheprovider", "--hypothesis-profile", "few"]

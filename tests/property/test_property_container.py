@@ -1,4 +1,4 @@
-"""The outer layers: our own gzip and tar agree with those of the standard library."""
+"""The archive's gzip and tar layers agree with the standard library."""
 
 from __future__ import annotations
 
@@ -28,15 +28,15 @@ SIZES = [1, 2, BLOCK_BYTES - 1, BLOCK_BYTES, BLOCK_BYTES + 1, 2 * BLOCK_BYTES, 2
 
 
 @contextmanager
-def reader(data: bytes) -> Iterator[GzipReader]:
-    """The content of a file with these bytes."""
+def open_reader(data: bytes) -> Iterator[GzipReader]:
+    """Yield a gzip reader for a file with these bytes."""
     with TemporaryFile(buffering=0) as file:
         file.write(data)
         yield GzipReader(file.fileno(), "here")
 
 
-def packed(content: bytes, cuts: list[int] | None = None) -> bytes:
-    """The gzip form of `content`, fed in pieces."""
+def pack_gzip(content: bytes, cuts: list[int] | None = None) -> bytes:
+    """Return `content` as gzip, written in parts that end at `cuts`."""
     out: list[bytes] = []
     writer = GzipWriter(out.append)
     ends = [*sorted(cuts or []), len(content)]
@@ -46,8 +46,8 @@ def packed(content: bytes, cuts: list[int] | None = None) -> bytes:
     return b"".join(out)
 
 
-def content_of(size: int) -> bytes:
-    """Bytes that differ from place to place."""
+def make_content(size: int) -> bytes:
+    """Return bytes that differ at every position."""
     return (b"%07d," * (size // 8 + 1) % tuple(range(size // 8 + 1)))[:size]
 
 
@@ -58,14 +58,15 @@ def content_of(size: int) -> bytes:
     start=st.floats(0, 1),
     end=st.floats(0, 1),
 )
-def test_gzip_of_any_size(size: int, parts: list[float], start: float, end: float) -> None:
-    """Python's gzip reads what we write, the pieces do not matter, and any range can be read."""
-    content = content_of(size)
-    data = packed(content, [int(size * part) for part in parts])
-    assert data == packed(content)
+def test_gzip_round_trips_for_any_size_split_and_range(
+    size: int, parts: list[float], start: float, end: float
+) -> None:
+    content = make_content(size)
+    data = pack_gzip(content, [int(size * part) for part in parts])
+    assert data == pack_gzip(content)
     assert gzip.decompress(data) == content
     first, last = sorted((int(size * start), int(size * end)))
-    with reader(data) as file:
+    with open_reader(data) as file:
         assert (file.size, file.file_size) == (size, len(data))
         assert file.sha256 == sha256(data).hexdigest()
         assert file.read(0, size) == content
@@ -76,10 +77,9 @@ def test_gzip_of_any_size(size: int, parts: list[float], start: float, end: floa
 
 @settings(max_examples=60, deadline=None)
 @given(st.binary(max_size=4096))
-def test_bytes_that_are_no_gzip(data: bytes) -> None:
-    """Any bytes are refused by an ArchiveError, and never taken."""
-    for junk in (data, packed(b"x")[:10] + data, packed(content_of(5000))[:-8] + data):
-        with pytest.raises(ArchiveError), reader(junk):
+def test_invalid_gzip_raises_archive_error(data: bytes) -> None:
+    for junk in (data, pack_gzip(b"x")[:10] + data, pack_gzip(make_content(5000))[:-8] + data):
+        with pytest.raises(ArchiveError), open_reader(junk):
             pytest.fail("was taken")
 
 
@@ -91,8 +91,7 @@ NAMES = ["manifest.json", "keys.json", "sections/01-keyring", "sections/09-ext-a
     contents=st.lists(st.binary(max_size=1100), min_size=1, max_size=len(NAMES)),
     time_s=st.integers(0, 8**11 - 1),
 )
-def test_tar_of_any_members(contents: list[bytes], time_s: int) -> None:
-    """Python's tarfile sees the members that we wrote, and so do we."""
+def test_tar_members_round_trip_and_match_tarfile(contents: list[bytes], time_s: int) -> None:
     out: list[bytes] = []
     writer = ContainerWriter(out.append, time_s)
     for name, content in zip(NAMES, contents, strict=False):
@@ -106,20 +105,18 @@ def test_tar_of_any_members(contents: list[bytes], time_s: int) -> None:
         )
         assert all(item.isreg() and item.mode == 0o600 and item.uid == 0 for item, _ in items)
         assert {item.mtime for item, _ in items} == {time_s}
-    with reader(data) as file:
+    with open_reader(data) as file:
         members = list(read_members(file, "here"))
         assert [file.read(member.offset, member.size) for member in members] == contents
         assert [member.sha256 for member in members] == [sha256(c).digest() for c in contents]
 
 
 @pytest.mark.parametrize(("size", "time_s"), [(8**11, 0), (-1, 0), (0, 8**11), (0, -1)])
-def test_what_ustar_cannot_say(size: int, time_s: int) -> None:
-    """Beyond 11 octal digits nothing is written."""
+def test_values_beyond_ustar_limits_are_refused(size: int, time_s: int) -> None:
     with pytest.raises(ValueError, match="does not fit into ustar"):
         build_tar_header("SEAL", size, time_s)
 
 
-def test_a_member_is_as_long_as_announced() -> None:
-    """The header is written first, so a wrong size is an error of ours."""
+def test_member_size_mismatch_is_refused() -> None:
     with pytest.raises(ValueError, match="wrote 2 bytes, expected 3"):
         ContainerWriter(lambda _: None, 0).write_member("SEAL", 3, [b"ab"])

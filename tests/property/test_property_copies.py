@@ -1,4 +1,4 @@
-"""What a local copy shows is what the cluster had at one revision, wherever its streams break."""
+"""A local cache always equals the cluster's state at one revision, wherever streams break."""
 
 from __future__ import annotations
 
@@ -13,25 +13,25 @@ from heroctl_core.cache.contents import CacheContents
 NAMES = st.sampled_from("abcd")
 CHANGES = st.dictionaries(NAMES, st.one_of(st.none(), st.integers(0, 9)), max_size=3)
 ROUNDS = st.tuples(
-    st.lists(CHANGES, max_size=3),  # writes; None: the row is deleted
+    st.lists(CHANGES, max_size=3),  # Writes; None deletes the row.
     st.one_of(
         st.none(),
-        st.just("forgot"),  # the node that is asked does not know what changed until now
-        st.dictionaries(NAMES, st.integers(10, 19)),  # a restore puts these rows there
+        st.just("forgot"),  # The node has lost its change history.
+        st.dictionaries(NAMES, st.integers(10, 19)),  # A restore installs these rows.
     ),
-    st.integers(0, 12),  # so many events of a stream are read before it breaks
+    st.integers(0, 12),  # The number of events read before the stream breaks.
 )
 Rows = dict[str, int]
-Told = Callable[[CacheContents[int]], None]
+ApplyEvent = Callable[[CacheContents[int]], None]
 
 
 class Cluster:
-    """What was written, and the stream that a node makes of it; see docs/reference/http.md."""
+    """A model of the cluster's history and watch stream; see docs/reference/http.md."""
 
     def __init__(self) -> None:
         self.epoch, self.revision = 1, 0
-        self.rows: dict[tuple[int, int], Rows] = {(1, 0): {}}  # at each moment
-        self.changes: dict[int, dict[str, int | None]] = {}  # of each revision
+        self.rows: dict[tuple[int, int], Rows] = {(1, 0): {}}  # By epoch and revision.
+        self.changes: dict[int, dict[str, int | None]] = {}  # By revision.
 
     def write(self, changes: dict[str, int | None]) -> None:
         rows = {**self.rows[self.epoch, self.revision], **changes}
@@ -43,8 +43,8 @@ class Cluster:
         self.epoch += 1
         self.rows[self.epoch, self.revision] = rows
 
-    def stream(self, cursor: str | None, *, forgot: bool) -> Iterator[Told]:
-        """Behind the cursor, if the node knows all that came since; with many bookmarks."""
+    def stream(self, cursor: str | None, *, forgot: bool) -> Iterator[ApplyEvent]:
+        """Yield the events after `cursor`, or a full reload, with frequent bookmarks."""
         epoch, after = (0, 0) if cursor is None else map(int, cursor.split("."))
         if epoch != self.epoch or (forgot and after < self.revision):
             yield lambda contents: contents.begin_reload()
@@ -59,21 +59,20 @@ class Cluster:
                 yield _put(f"{self.epoch}.{seen}", revision, name, value)
                 yield self._bookmark(seen)
 
-    def _bookmark(self, revision: int) -> Told:
+    def _bookmark(self, revision: int) -> ApplyEvent:
         cursor = f"{self.epoch}.{revision}"
         return lambda contents: contents.advance_to(cursor, 0.0)
 
 
-def _put(cursor: str, revision: int, name: str, value: int | None) -> Told:
+def _put(cursor: str, revision: int, name: str, value: int | None) -> ApplyEvent:
     return lambda contents: contents.apply_change(cursor, revision, name, value)
 
 
 @given(st.lists(ROUNDS, max_size=8))
-def test_a_copy_is_never_in_between(
+def test_cache_always_matches_revision_of_its_cursor(
     rounds: list[tuple[list[dict[str, int | None]], Rows | str | None, int]],
 ) -> None:
-    """After each event of any stream, it is all of one revision: that of its cursor. It came there
-    in one step, for who reads at any moment."""
+    """Each event is also atomic for concurrent readers."""
     cluster, contents = Cluster(), CacheContents[int]()
     for writes, happens, count in [*rounds, ([], None, 1000)]:
         for changes in writes:
@@ -82,9 +81,9 @@ def test_a_copy_is_never_in_between(
             cluster.restore(happens)
         contents.begin_stream()
         stream = cluster.stream(contents.cursor, forgot=happens == "forgot")
-        for told in islice(stream, count):
+        for output in islice(stream, count):
             read, before = contents.rows, contents.rows.copy()
-            told(contents)
+            output(contents)
             assert len(read.items() ^ before.items()) <= 2  # one row: its old and its new value
             if contents.cursor is not None:
                 epoch, revision = map(int, contents.cursor.split("."))

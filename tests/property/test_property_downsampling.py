@@ -1,4 +1,4 @@
-"""Downsampling against what it means, over generated samples."""
+"""Downsampling, compared with its definition on generated samples."""
 
 from __future__ import annotations
 
@@ -11,15 +11,14 @@ samples = st.dictionaries(st.integers(0, 10_000), st.integers(-100, 100).map(flo
 
 
 @given(samples, st.integers(1, 3000), st.sampled_from(sorted(AGGREGATES)))
-def test_each_step_tells_of_all_its_samples(
+def test_each_step_aggregates_exactly_its_samples(
     found: dict[int, float], step_ms: int, aggregate: str
 ) -> None:
-    """Each sample counts in the one step that it falls in; a step without samples is left out."""
     steps: dict[int, list[float]] = {}
     for time_ms, value in sorted(found.items()):
         steps.setdefault(time_ms - time_ms % step_ms, []).append(value)
-    told = dict(downsample(sorted(found.items()), step_ms, aggregate))
-    assert list(told) == list(steps)
+    output = dict(downsample(sorted(found.items()), step_ms, aggregate))
+    assert list(output) == list(steps)
     for start_ms, values in steps.items():
         meant = {
             "last": values[-1],
@@ -27,9 +26,9 @@ def test_each_step_tells_of_all_its_samples(
             "mean": sum(values) / len(values),
             "min": sorted(values)[0],
         }
-        assert told[start_ms] == meant[aggregate]
+        assert output[start_ms] == meant[aggregate]
 
 
-def test_the_mean_of_finite_samples_is_finite() -> None:
-    """Also where their sum is beyond a float: JSON has no infinity."""
+def test_mean_of_finite_samples_is_finite() -> None:
+    """This holds even if their sum overflows a float, because JSON has no infinity."""
     assert list(downsample([(0, 1.5e308), (1, 1.5e308)], 10, "mean")) == [(0, 1.5e308)]

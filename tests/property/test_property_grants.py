@@ -1,4 +1,4 @@
-"""Whoever writes policies, roles and tokens gives nobody more than they have themselves."""
+"""Writing policies, roles and tokens never grants more than the writer's own permissions."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.harness.replicator import InMemoryReplicator
 PROBES = list(product(("read", "write"), ("job", "secret"), ("a", "b")))
 NAMES = ("p", "q", "r")
 
-rules = st.builds(  # few words, so that rules often meet
+rules = st.builds(  # Use few values, so that rules often overlap.
     Rule,
     st.sampled_from(["job", "*"]),
     st.sampled_from(["*", "a"]),
@@ -44,26 +44,25 @@ def _writes() -> st.SearchStrategy[Write]:
     return policy | role | token | gone
 
 
-def rights(catalogue: Catalogue) -> dict[str, set[tuple[str, str, str]]]:
-    """What each token may, of the probes."""
+def list_permissions(catalogue: Catalogue) -> dict[str, set[tuple[str, str, str]]]:
+    """Return the probes that each token is allowed."""
     can = catalogue.acl.can
     held = [token.name for token in catalogue.acl.list_tokens()]
     return {token: {probe for probe in PROBES if can(token, *probe).allowed} for token in held}
 
 
-# Of each of the three names: the rules of a policy, the policies of a role, and those of a token.
+# For each of the three names: a policy's rules, a role's policies, and a token's policies and
+# roles.
 setups = st.lists(st.tuples(lists, names, names, names), min_size=3, max_size=3)
 
 
 @settings(max_examples=400)
 @given(setups, lists, st.lists(_writes(), min_size=1, max_size=3))
-def test_nobody_gives_more_than_they_have(
+def test_acl_writes_never_escalate_permissions(
     setup: list[tuple[list[Rule], list[str], list[str], list[str]]],
     own: list[Rule],
     writes: list[Write],
 ) -> None:
-    """Whatever somebody with `acl` and some other rights writes: no token may more than before, but
-    for what that somebody may."""
     catalogue = Catalogue(InMemoryReplicator(), lambda: None)  # type: ignore[arg-type,return-value]
     acl = catalogue.acl
     acl.bootstrap()
@@ -75,11 +74,11 @@ def test_nobody_gives_more_than_they_have(
         acl.put_token(name, policies, roles=roles)
     by = Actor("by", (Policy("own", (Rule("acl", "*", ("*",)), *own)),))
     theirs = {probe for probe in PROBES if by.may(*probe)}
-    before = rights(catalogue)
+    before = list_permissions(catalogue)
     for write in writes:
         try:
             write(catalogue, by)
         except CommandRejected:
             continue
-        for token, held in rights(catalogue).items():
+        for token, held in list_permissions(catalogue).items():
             assert held <= before.get(token, set()) | theirs

@@ -1,4 +1,4 @@
-"""Any sequence of calls with power cuts anywhere, against the simplest model of a log."""
+"""Random log operations and power cuts, compared with a simple model."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ State = tuple[int, int, dict[int, tuple[bytes, int]], int, str | None, DumpRef |
 
 
 class LogModel:
-    """A log as one would explain it: an anchor and a mapping from index to entry."""
+    """A model log: an anchor and a mapping from index to entry."""
 
     def __init__(self) -> None:
         self.anchor: tuple[int, int] = (1, 0)
@@ -44,13 +44,13 @@ class LogModel:
         self.anchor, self.rows = (index, term), dict(rows)
 
 
-def state_of(log: RaftLog) -> State:
+def read_state(log: RaftLog) -> State:
     (_, index, term), *rest = log.entries
     return (index, term, {i: (data, t) for data, i, t in rest}, log.term, log.vote, log.dump)
 
 
 class LogMachine(RuleBasedStateMachine):
-    """Calls on the log, its model, and what the disk must or may show after a power cut."""
+    """Apply operations to the log and its model, and check the disk after power cuts."""
 
     @initialize(seed=st.integers(0, 2**32))
     def start(self, seed: int) -> None:
@@ -116,7 +116,7 @@ class LogMachine(RuleBasedStateMachine):
         self.reopen([self.durable])
 
     def durably(self, call: object, after: State, *, cut: bool) -> None:
-        """Makes a call that promises to be durable, or loses power in the middle of it."""
+        """Make a call that must be durable, or cut the power in the middle of it."""
         assert callable(call)
         if cut:
             self.disk.stop_at = len(self.disk.operations) + self.chance.randint(0, 6)
@@ -134,7 +134,7 @@ class LogMachine(RuleBasedStateMachine):
         self.disk.power_cut(self.chance)
         self.disk = CrashDisk()
         self.log = RaftLog.open(self.root / "log", segment_bytes=SEGMENT, disk=self.disk)
-        found = state_of(self.log)
+        found = read_state(self.log)
         assert found in possible
         self.model.load(found)
         self.durable = found
@@ -142,7 +142,7 @@ class LogMachine(RuleBasedStateMachine):
     @invariant()
     def agrees_with_the_model(self) -> None:
         if hasattr(self, "log"):
-            assert state_of(self.log) == self.model.state()
+            assert read_state(self.log) == self.model.state()
 
 
 TestLogMachine = LogMachine.TestCase

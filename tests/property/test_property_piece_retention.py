@@ -1,4 +1,4 @@
-"""With continuous backup any moment of the last days can be restored, whatever was deleted."""
+"""Retention never breaks point-in-time recovery within the recovery window."""
 
 from __future__ import annotations
 
@@ -23,17 +23,17 @@ from heroctl_core.snapshot.change_segment import SegmentHeader
 OURS = "a1" * 16
 HOUR_MS = 3_600_000
 START_MS = 1_797_390_000_000
-CUT_H = 6  # a piece every so many hours
+CUT_H = 6  # Hours between segments.
 
 
-def snapshot(hour: int) -> str:
+def make_snapshot_name(hour: int) -> str:
     return build_archive_name(
         "shop", OURS, 1, 1000 + hour, START_MS + hour * HOUR_MS, f"{hour:064x}"
     )
 
 
-def piece(hour: int) -> ListedObject:
-    """Of the changes since the last one; the revision grows by one each hour."""
+def make_segment(hour: int) -> ListedObject:
+    """Return the segment that ends at `hour`. The revision grows by one per hour."""
     head = SegmentHeader(OURS, ((1, "ab" * 8),), 1, 1000 + hour - CUT_H, 1000 + hour)
     return ListedObject(build_segment_name(head, f"{hour:064x}"), 1000, START_MS + hour * HOUR_MS)
 
@@ -46,19 +46,18 @@ def piece(hour: int) -> ListedObject:
     days=st.integers(1, 60),
     failed=st.sets(st.integers(0, 60), max_size=10),
 )
-def test_any_moment_of_the_last_days_can_be_restored(
+def test_recovery_window_stays_restorable(
     every_h: int, policy: Policy, days: int, failed: set[int]
 ) -> None:
-    """Also with few snapshots, a short retention of these, and some that nobody could verify. What
-    is kept beyond that is bounded."""
-    snapshots, verified, pieces = set[str](), set[str](), dict[str, ListedObject]()
+    """This holds with rare, short-lived or unverified snapshots, and storage stays bounded."""
+    snapshots, verified, segments = set[str](), set[str](), dict[str, ListedObject]()
     for hour in range(0, days * 24, CUT_H):
         now_ms = START_MS + hour * HOUR_MS
         if hour:
-            pieces[piece(hour).name] = piece(hour)
+            segments[make_segment(hour).name] = make_segment(hour)
         if hour % every_h:
             continue
-        name = snapshot(hour)
+        name = make_snapshot_name(hour)
         snapshots.add(name)
         if hour // every_h in failed and hour:
             continue
@@ -68,25 +67,25 @@ def test_any_moment_of_the_last_days_can_be_restored(
             snapshots, policy, now_ms, cluster_id=OURS, verified=verified, last_run=run
         )
         since_ms = now_ms - policy.changes_days * DAY_MS
-        if not plan.doubt:  # else somebody has to say yes
+        if not plan.doubt:  # Otherwise, an operator must confirm.
             snapshots -= {*plan.deletes}
-        listed = sorted(pieces.values(), key=lambda each: each.name)
+        listed = sorted(segments.values(), key=lambda each: each.name)
         gone = plan_segment_deletion(listed, plan.base, since_ms, OURS).deletes if plan.base else ()
-        pieces = {name: listed for name, listed in pieces.items() if name not in gone}
+        segments = {name: listed for name, listed in segments.items() if name not in gone}
 
         oldest_ms = max(since_ms, START_MS)
-        good = [says for each in snapshots & verified if (says := parse_archive_name(each))]
+        good = [says for item in snapshots & verified if (says := parse_archive_name(item))]
         base = max(
             (says for says in good if says.created_ms <= oldest_ms), key=lambda says: says.revision
         )
         held = sorted(
             (says.after, says.revision)
-            for each in pieces
-            if (says := parse_segment_name(each)) and says.revision > base.revision
+            for item in segments
+            if (says := parse_segment_name(item)) and says.revision > base.revision
         )
         assert all(before[1] == after[0] for before, after in pairwise(held))
         if hour > (base.revision - 1000):
             assert held[0][0] <= base.revision and held[-1][1] == 1000 + hour
         if not failed:
             bound_h = policy.changes_days * 24 + 2 * every_h
-            assert len(pieces) * CUT_H <= bound_h + CUT_H or plan.waits
+            assert len(segments) * CUT_H <= bound_h + CUT_H or plan.waits

@@ -1,4 +1,4 @@
-"""The one way to write a path, over generated ones."""
+"""The canonical form of ingress paths, on generated input."""
 
 from __future__ import annotations
 
@@ -12,8 +12,7 @@ from heroctl_core.state.ingress import find_path_error
 
 @given(st.text("/.%27eEaA~ ?", max_size=12).map(lambda text: f"/{text}"))
 @example("/%7ea//%2E/%2fb/")
-def test_the_form_that_is_asked_for_is_taken(path: str) -> None:
-    """Whoever writes what the refusal says is not refused again."""
+def test_suggested_canonical_path_is_accepted(path: str) -> None:
     fault = find_path_error(path)
     if fault is not None and fault.startswith("must be written "):
         assert find_path_error(literal_eval(fault.removeprefix("must be written "))) is None

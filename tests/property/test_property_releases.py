@@ -19,7 +19,7 @@ from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Stamp
 
 History = list[tuple[bytes, Stamp]]
-Told = tuple[list[str], str]  # outcomes and fingerprints
+Result = tuple[list[str], str]  # outcomes and fingerprints
 PREVIOUS = Path(__file__).parents[1] / "e2e" / "previous_release.tar.xz"
 # Rejection messages whose wording has changed since the previous release, as old: new. Nodes do not
 # compare messages, but callers may parse them, so each change has to be listed here.
@@ -70,28 +70,28 @@ def reword_rejections(directory: Path) -> None:
     assert not unused
 
 
-def ours(history: History) -> Told:
+def apply_with_current(history: History) -> Result:
     machine = StateMachine()
     outcomes = [repr(machine.apply(command, stamp)) for command, stamp in history]
     return outcomes, repr(machine.fingerprints())
 
 
 @pytest.fixture(scope="module")
-def theirs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[History], Told]]:
-    """Asks the machine of the release before this one."""
-    folder = tmp_path_factory.mktemp("previous")
+def theirs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[History], Result]]:
+    """Yield a function that applies a history with the previous release."""
+    directory = tmp_path_factory.mktemp("previous")
     with tarfile.open(PREVIOUS) as sources:
         sources.extraction_filter = lambda member, _: member  # since 3.11.4 only
-        sources.extractall(folder)
-    reword_rejections(folder)
-    asked = [sys.executable, "-P", str(Path(__file__).with_name("older_machine.py"))]
+        sources.extractall(directory)
+    reword_rejections(directory)
+    requested = [sys.executable, "-P", str(Path(__file__).with_name("older_machine.py"))]
     with subprocess.Popen(
-        asked, env={"PYTHONPATH": str(folder)}, text=True, stdin=subprocess.PIPE,
+        requested, env={"PYTHONPATH": str(directory)}, text=True, stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
     ) as older:  # fmt: skip
         assert older.stdin is not None and older.stdout is not None
 
-        def ask(history: History) -> Told:
+        def ask(history: History) -> Result:
             log = [[command, stamp.index, stamp.time_ms] for command, stamp in history]
             assert older.stdin is not None and older.stdout is not None
             older.stdin.write(pack(log).hex() + "\n")
@@ -104,8 +104,8 @@ def theirs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[Histo
 
 
 @st.composite
-def steady(draw: st.DrawFn) -> History:
-    """Samples as a service sends them: all series at once, in steps, now and then late or twice."""
+def metric_histories(draw: st.DrawFn) -> History:
+    """Draw samples as a service sends them: in regular steps, sometimes late or repeated."""
     numbers = st.integers(-300, 300).map(lambda n: n / 4) | st.floats(allow_nan=False) | st.just(7)
     step = st.sampled_from([60_000, 60_000, 60_000, 1, -60_000, 0, 3_600_000])
     version, time_ms = draw(st.integers(1, 2)), NOW_MS
@@ -118,14 +118,13 @@ def steady(draw: st.DrawFn) -> History:
     return found
 
 
-# What both know; extensions are registered by each.
+# The commands that both releases know, without extension calls, which need registration.
 ALIKE = commands(tuple(kind for kind in V2_KINDS if kind != 35), newest=2)
 
 
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
-@given(history=steady() | st.lists(ALIKE, max_size=30))
-def test_the_machines_of_two_releases_agree(
-    theirs: Callable[[History], Told], history: History
+@given(history=metric_histories() | st.lists(ALIKE, max_size=30))
+def test_two_releases_give_same_outcomes_and_fingerprints(
+    theirs: Callable[[History], Result], history: History
 ) -> None:
-    """On each outcome, and on the fingerprints of all rows."""
-    assert ours(history) == theirs(history)
+    assert apply_with_current(history) == theirs(history)

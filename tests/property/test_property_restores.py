@@ -1,4 +1,4 @@
-"""Any state comes back from its archive."""
+"""Any state can be restored from its archive."""
 
 from __future__ import annotations
 
@@ -27,44 +27,44 @@ from heroctl_core.state.outcome import Applied, Stamp
 from heroctl_core.state.rows import NOT_ARCHIVED
 
 KEY = BackupKey(bytes(32))
-# Without what would write secrets that no keyring opens.
+# Exclude commands that would write secrets that no keyring can open.
 OTHERS = tuple(BODIES.keys() - {3, 15, 17, 19, 20, 22, 33, 34})
 histories = st.lists(commands(OTHERS), max_size=40)
 secrets = st.dictionaries(st.sampled_from(["db", "team/mail", "x" * 253]), st.binary(max_size=99))
 
 
 def write(machine: StateMachine, command: Command) -> None:
-    """Applies a command that must have an effect."""
+    """Apply a command that must succeed."""
     envelope = Envelope(os.urandom(16), NOW_MS, "operator", "test", command)
     assert isinstance(machine.apply(encode(envelope), Stamp(1, NOW_MS)), Applied)
 
 
-def opened(view: View) -> dict[str, bytes]:
-    """The secrets of a state, in the clear."""
+def decrypt_secrets(view: View) -> dict[str, bytes]:
     keyring = unwrap_keyring(view, [KEY])
     assert keyring is not None
     return {name: keyring.open(name, unpack(row)["sealed"]) for name, row in view.items("secrets")}
 
 
-def restored(archive: Path, data_dir: Path) -> View:
-    """What a restore into an empty folder leaves on its disk."""
+def restore_into_empty(archive: Path, data_dir: Path) -> View:
+    """Restore into an empty directory, and return the stored state."""
     with open_restore(
         archive, LocalSettings(data_dir, [KEY]), RestoreOptions(), probe=lambda _: []
     ) as restore:
         restore.execute()
-    folder = DataDirectory.open_existing(data_dir)
+    directory = DataDirectory.open_existing(data_dir)
     try:
-        assert folder.header is not None
-        generation, header = folder.generation_directory, folder.header
+        assert directory.header is not None
+        generation, header = directory.generation_directory, directory.header
         return read_stored_state(generation, header, include_uncommitted=True).machine.view()
     finally:
-        folder.close()
+        directory.close()
 
 
 @settings(max_examples=25)
 @given(histories, secrets)
-def test_any_state_comes_back(history: list[tuple[bytes, Stamp]], values: dict[str, bytes]) -> None:
-    """Archived and restored into an empty folder it has equal fingerprints, and secrets open."""
+def test_any_state_survives_save_and_restore(
+    history: list[tuple[bytes, Stamp]], values: dict[str, bytes]
+) -> None:
     machine, keyring = machine_with_notes(), Keyring.create()
     write(machine, PutKeyring(keyring.wrap(KEY), None))
     for name, value in values.items():
@@ -74,14 +74,14 @@ def test_any_state_comes_back(history: list[tuple[bytes, Stamp]], values: dict[s
     view = machine.view()
     facts = ("prod", "ab" * 16, ((1, "a1"),), 1, view.revision, 9, 1, NOW_MS, NOW_MS, "n")
     with TemporaryDirectory() as name:
-        archive, folder = Path(name) / "snap.tar.gz", Path(name)
+        archive, directory = Path(name) / "snap.tar.gz", Path(name)
         write_view(
-            archive, view, ManifestHeader(*facts), [KEY], keyring, folder, machine.audit.head()
+            archive, view, ManifestHeader(*facts), [KEY], keyring, directory, machine.audit.head()
         )
-        found = restored(archive, folder / "data")
+        found = restore_into_empty(archive, directory / "data")
     assert [name for name, _ in found.items("backups")] == ["hold"]
     archived = set(found.kinds) - {"backups"}
     assert archived == set(view.kinds) - set(NOT_ARCHIVED)
-    same = archived - {"keyring"}  # it is wrapped anew
+    same = archived - {"keyring"}  # The keyring is wrapped again.
     assert {k: found.fingerprint(k) for k in same} == {k: view.fingerprint(k) for k in same}
-    assert opened(found) == opened(view)
+    assert decrypt_secrets(found) == decrypt_secrets(view)

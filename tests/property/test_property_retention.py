@@ -1,4 +1,4 @@
-"""What retention never does, whatever archives, policy, records and time come."""
+"""Invariants of retention, for any archives, policy, records and time."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ START_MS = 1_797_390_000_000
 HALF_DAY_MS = DAY_MS // 2
 
 
-def name_of(age: int, revision: int, cluster: int) -> str:
-    """One archive; the clusters' names are in no order, and every fifth is another cluster's."""
+def make_archive_name(age: int, revision: int, cluster: int) -> str:
+    """Return an archive name. Cluster names are unordered, and every fifth id is foreign."""
     cluster_id = THEIRS if cluster % 5 == 0 else OURS
     created_ms = START_MS - age * HALF_DAY_MS
     return build_archive_name(
@@ -28,12 +28,12 @@ def name_of(age: int, revision: int, cluster: int) -> str:
     )
 
 
-NAMES = st.builds(name_of, st.integers(-9, 400), st.integers(1, 99), st.integers(0, 9))
+NAMES = st.builds(make_archive_name, st.integers(-9, 400), st.integers(1, 99), st.integers(0, 9))
 
 
 @st.composite
 def situations(draw: st.DrawFn) -> tuple[set[str], dict[str, Any]]:
-    """The objects at a destination, and all else that a plan is made of."""
+    """Draw the objects at a destination, and the other inputs of a retention plan."""
     names = draw(st.sets(NAMES, min_size=5, max_size=30)) | {"notes.txt"}
     verified = names - draw(st.sets(st.sampled_from(sorted(names))))
     newest = max(verified, key=lambda name: name[11:], default=None)
@@ -55,9 +55,8 @@ def situations(draw: st.DrawFn) -> tuple[set[str], dict[str, Any]]:
 
 
 @given(situations())
-def test_what_must_stay_stays(situation: tuple[set[str], dict[str, Any]]) -> None:
-    """The newest verified backup by time and by state, keep_at_least of them, the future's, the
-    young ones, and everything of others."""
+def test_protected_archives_are_never_deleted(situation: tuple[set[str], dict[str, Any]]) -> None:
+    """Retention keeps the newest verified, `keep_at_least`, recent, future and foreign ones."""
     names, known = situation
     gone = set(plan_retention(names, **known).deletes)
     limit_ms = known["now_ms"] + CLOCK_SKEW_MS
@@ -80,11 +79,10 @@ def test_what_must_stay_stays(situation: tuple[set[str], dict[str, Any]]) -> Non
 
 
 @given(st.sets(st.integers(0, 400), min_size=1), st.integers(0, 200), st.integers(1, 99))
-def test_nothing_goes_by_itself_when_the_clock_went_back(
+def test_nothing_is_deleted_automatically_after_clock_went_back(
     ages: set[int], back: int, retention_days: int
 ) -> None:
-    """After any history of half days. The time that counts is that of this clock, or of before."""
-    history = {name_of(age, 1000 - age, 1) for age in ages}
+    history = {make_archive_name(age, 1000 - age, 1) for age in ages}
     behind_ms = START_MS - min(ages) * HALF_DAY_MS - CLOCK_SKEW_MS - 1000 - back * HALF_DAY_MS
     newest = build_archive_name("c1", OURS, 1, 1001, behind_ms, "ab" * 32)
     run = Run(behind_ms, behind_ms, "n1", "m1", state=RunState.DONE, archive=newest)
@@ -95,10 +93,9 @@ def test_nothing_goes_by_itself_when_the_clock_went_back(
 
 
 @given(situations())
-def test_applying_a_plan_twice_is_applying_it_once(
+def test_retention_plan_is_idempotent(
     situation: tuple[set[str], dict[str, Any]],
 ) -> None:
-    """What it leaves, it leaves for good."""
     names, known = situation
     left = names - set(plan_retention(names, **known).deletes)
     assert plan_retention(left, **known).deletes == ()

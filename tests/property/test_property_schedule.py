@@ -1,4 +1,4 @@
-"""The times of cron lines against another library, cronsim, and against themselves."""
+"""Cron schedules, compared with cronsim and checked for consistency."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ ZONES = ("UTC", "Europe/Berlin", "America/Sao_Paulo", "Australia/Lord_Howe", "As
 HOUR_MS = 3_600_000
 
 
-def field(lowest: int, highest: int, *names: str) -> st.SearchStrategy[str]:
-    """What cron(8) takes in one field: stars, values, ranges, also of one value, steps, lists."""
+def cron_fields(lowest: int, highest: int, *names: str) -> st.SearchStrategy[str]:
+    """Return a strategy for one cron(8) field: stars, values, ranges, steps and lists."""
     value = st.integers(lowest, highest)
     step = st.sampled_from(["", "/1", "/2", "/7", "/40"])
     ends = st.tuples(value, value).map(sorted) | value.map(lambda one: (one, one))
@@ -29,11 +29,11 @@ def field(lowest: int, highest: int, *names: str) -> st.SearchStrategy[str]:
 
 
 lines = st.tuples(
-    field(0, 59),
-    field(0, 23),
-    field(1, 28),  # in every month, so that no line is years apart
-    field(1, 12, "JAN-jan", "mar", "oct-dec/2"),
-    field(0, 7, "sun-sun", "MON-FRI", "sat"),
+    cron_fields(0, 59),
+    cron_fields(0, 23),
+    cron_fields(1, 28),  # These days exist in every month, so no times are years apart.
+    cron_fields(1, 12, "JAN-jan", "mar", "oct-dec/2"),
+    cron_fields(0, 7, "sun-sun", "MON-FRI", "sat"),
 ).map(" ".join)
 times = st.datetimes(datetime(2024, 1, 1), datetime(2030, 1, 1)).map(
     lambda moment: int(moment.replace(tzinfo=UTC, microsecond=0).timestamp()) * 1000
@@ -41,8 +41,8 @@ times = st.datetimes(datetime(2024, 1, 1), datetime(2030, 1, 1)).map(
 
 
 @given(lines, times)
-def test_the_same_times_as_cronsim(line: str, start_ms: int) -> None:
-    """In UTC; where clocks change it follows other rules than ours."""
+def test_times_match_cronsim(line: str, start_ms: int) -> None:
+    """Only UTC is compared, because cronsim has different rules for clock changes."""
     start = datetime.fromtimestamp(start_ms / 1000, UTC)
     expected = [int(t.timestamp()) * 1000 for t in islice(CronSim(line, start), 5)]
     assert find_cron_error(line) is None
@@ -50,8 +50,7 @@ def test_the_same_times_as_cronsim(line: str, start_ms: int) -> None:
 
 
 @given(lines, st.sampled_from(ZONES), times)
-def test_backwards_are_the_same_times(line: str, zone: str, start_ms: int) -> None:
-    """Whatever was due after a moment is what was due until the last one of them, in any zone."""
+def test_backward_iteration_gives_same_times(line: str, zone: str, start_ms: int) -> None:
     schedule = Schedule(line, zone)
     later = list(islice(schedule.iter_due_after(start_ms), 6))
     assert later == sorted(set(later)) and later[0] > start_ms
@@ -62,8 +61,7 @@ def test_backwards_are_the_same_times(line: str, zone: str, start_ms: int) -> No
 
 
 @given(st.sampled_from(ZONES), st.integers(0, 23), times)
-def test_once_a_day_is_once_a_day(zone: str, hour: int, start_ms: int) -> None:
-    """Also on the two days of the year that have 23 or 25 hours."""
+def test_daily_schedule_runs_once_on_clock_change_days(zone: str, hour: int, start_ms: int) -> None:
     found = list(islice(Schedule(f"30 {hour} * * *", zone).iter_due_after(start_ms), 300))
     gaps = {timedelta(milliseconds=b - a) for a, b in pairwise(found)}
     assert gaps and all(
@@ -79,8 +77,9 @@ def test_once_a_day_is_once_a_day(zone: str, hour: int, start_ms: int) -> None:
 @example("Europe/Berlin", "*/15 * * * *", 1_792_882_800_000)  # the night of 25 October 2026
 @example("Europe/Berlin", "50 * * * *", 1_774_738_800_000)  # and that of 29 March
 @example("Australia/Lord_Howe", "50 * * * *", 1_775_313_000_000)  # half an hour is repeated
-def test_every_hour_is_whenever_clocks_show_it(zone: str, line: str, start_ms: int) -> None:
-    """Also when they show it twice, or leave it out."""
+def test_hourly_schedule_follows_repeated_and_skipped_hours(
+    zone: str, line: str, start_ms: int
+) -> None:
     shown = re.compile({"*/15": "(00|15|30|45)", "50": "50", "*": ".."}[line.split()[0]])
     minutes = range(start_ms // 1000 + 60, start_ms // 1000 + 6 * 3600, 60)
     expected = [

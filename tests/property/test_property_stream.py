@@ -1,4 +1,4 @@
-"""Chunks: whatever is fed in whatever pieces opens again, and no other arrangement does."""
+"""Chunked encryption: sealed data opens again, and no other arrangement of chunks does."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ EDGES = sorted({max(0, full * CHUNK_BYTES + near) for full in (0, 1, 2) for near
 
 
 def seal(plain: bytes, cuts: list[int] | None = None, *, section: int = 1) -> bytes:
-    """The chunks of `plain`, fed in pieces that end at `cuts`."""
+    """Seal `plain`, feeding it in parts that end at `cuts`."""
     sealer = ChunkSealer(KEY, section, BINDING)
     ends = [*sorted(cuts or []), len(plain)]
     out = b"".join(
@@ -32,8 +32,9 @@ def seal(plain: bytes, cuts: list[int] | None = None, *, section: int = 1) -> by
     return out + sealer.finish()
 
 
-def opened(sealed: bytes, *, section: int = 1, key: bytes = KEY, binding: bytes = BINDING) -> bytes:
-    """The plain text."""
+def open_sealed(
+    sealed: bytes, *, section: int = 1, key: bytes = KEY, binding: bytes = BINDING
+) -> bytes:
 
     def read(offset: int, length: int) -> bytes:
         return sealed[offset : offset + length]
@@ -41,8 +42,8 @@ def opened(sealed: bytes, *, section: int = 1, key: bytes = KEY, binding: bytes 
     return b"".join(open_stream(key, section, binding, read, len(sealed), "here"))
 
 
-def plain_of(size: int) -> bytes:
-    """Bytes that differ from place to place."""
+def make_plaintext(size: int) -> bytes:
+    """Return bytes that differ at every position."""
     return (b"%07d," * (size // 8 + 1) % tuple(range(size // 8 + 1)))[:size]
 
 
@@ -51,17 +52,15 @@ def plain_of(size: int) -> bytes:
     size=st.sampled_from(EDGES) | st.integers(0, 3 * CHUNK_BYTES),
     parts=st.lists(st.floats(0, 1), max_size=5),
 )
-def test_what_is_sealed_opens(size: int, parts: list[float]) -> None:
-    """For any size, and the pieces in which it was fed make no difference to the bytes."""
-    plain = plain_of(size)
+def test_sealed_stream_opens_regardless_of_split(size: int, parts: list[float]) -> None:
+    plain = make_plaintext(size)
     sealed = seal(plain, [int(size * part) for part in parts])
     assert sealed == seal(plain)
-    assert opened(sealed) == plain
+    assert open_sealed(sealed) == plain
 
 
 @pytest.mark.parametrize("size", EDGES)
-def test_the_number_of_chunks(size: int) -> None:
-    """Full ones and a rest; an empty one only for an empty stream."""
+def test_chunk_count_matches_size(size: int) -> None:
     sealed = seal(bytes(size))
     chunks = max(1, -(-size // CHUNK_BYTES))
     assert len(sealed) == size + chunks * TAG_BYTES
@@ -69,23 +68,22 @@ def test_the_number_of_chunks(size: int) -> None:
 
 
 @pytest.mark.parametrize("size", [0, 1, 15, SEALED_CHUNK + 1, SEALED_CHUNK + 15, SEALED_CHUNK + 16])
-def test_sizes_that_no_stream_has(size: int) -> None:
-    """Less than a tag, or an empty chunk behind a full one."""
+def test_impossible_stream_sizes_are_refused(size: int) -> None:
     with pytest.raises(ValueError, match="not a whole number of chunks"):
         count_chunks(size)
     with pytest.raises(Damaged, match="here"):
-        opened(bytes(size))
+        open_sealed(bytes(size))
 
 
-def test_an_empty_chunk_behind_a_full_one_is_refused() -> None:
-    """Also when its tag is right: there is one form only."""
+def test_empty_chunk_after_full_one_is_refused() -> None:
+    """It is refused even with a valid tag, because each stream has only one encoding."""
     full = seal(bytes(CHUNK_BYTES + 1))[:SEALED_CHUNK]
     empty = AESGCM(KEY).encrypt(build_chunk_nonce(1, 1, last=True), b"", BINDING)
     with pytest.raises(Damaged):
-        opened(full + empty)
+        open_sealed(full + empty)
 
 
-SEALED = seal(plain_of(2 * CHUNK_BYTES + 100))
+SEALED = seal(make_plaintext(2 * CHUNK_BYTES + 100))
 CHUNKS = [
     SEALED[:SEALED_CHUNK],
     SEALED[SEALED_CHUNK : 2 * SEALED_CHUNK],
@@ -97,8 +95,7 @@ CHUNKS = [
     ("order", "chunk"),
     [([0, 1], 2), ([1, 2], 1), ([0], 1), ([1, 0, 2], 1), ([0, 0, 2], 2), ([0, 1, 1], 3)],
 )
-def test_chunks_cannot_be_left_out_repeated_or_moved(order: list[int], chunk: int) -> None:
-    """The error names the first chunk that is not in its place, and only those before are given."""
+def test_chunks_cannot_be_omitted_repeated_or_reordered(order: list[int], chunk: int) -> None:
     sealed = b"".join(CHUNKS[i] for i in order)
     given_out = []
 
@@ -107,37 +104,33 @@ def test_chunks_cannot_be_left_out_repeated_or_moved(order: list[int], chunk: in
 
     with pytest.raises(Damaged, match=rf"here: chunk {chunk} of {len(order)}: tag mismatch"):
         given_out += open_stream(KEY, 1, BINDING, read, len(sealed), "here")
-    assert opened(SEALED).startswith(b"".join(given_out))
+    assert open_sealed(SEALED).startswith(b"".join(given_out))
 
 
 @pytest.mark.parametrize("cut", [1, 99, 100, 115])
-def test_a_last_chunk_that_was_cut(cut: int) -> None:
-    """Damage, at any length."""
+def test_truncated_last_chunk_is_damage(cut: int) -> None:
     with pytest.raises(Damaged):
-        opened(SEALED[:-cut])
+        open_sealed(SEALED[:-cut])
 
 
 @pytest.mark.parametrize(
     "other", [{"section": 2}, {"key": bytes(32)}, {"binding": b"\1" + bytes(31)}]
 )
-def test_chunks_belong_to_key_section_and_manifest(other: dict[str, object]) -> None:
-    """They open nowhere else."""
+def test_chunks_are_bound_to_key_section_and_manifest(other: dict[str, object]) -> None:
     with pytest.raises(Damaged, match="chunk 1 of 3"):
-        opened(SEALED, **other)  # type: ignore[arg-type]
+        open_sealed(SEALED, **other)  # type: ignore[arg-type]
 
 
 @settings(max_examples=100, deadline=None)
 @given(at=st.integers(0, len(SEALED) - 1), bit=st.integers(0, 7))
-def test_any_flipped_bit(at: int, bit: int) -> None:
-    """The error names its chunk."""
+def test_flipped_bit_error_names_its_chunk(at: int, bit: int) -> None:
     changed = bytearray(SEALED)
     changed[at] ^= 1 << bit
     with pytest.raises(Damaged, match=rf"chunk {at // SEALED_CHUNK + 1} of 3"):
-        opened(bytes(changed))
+        open_sealed(bytes(changed))
 
 
-def test_the_nonce() -> None:
-    """The bytes of the format document, and no counter beyond 32 bits."""
+def test_nonce_matches_format_and_refuses_overflow() -> None:
     assert build_chunk_nonce(2, 3, last=True).hex() == "00000002" + "000000" + "00000003" + "01"
     assert (
         build_chunk_nonce(2**32 - 1, 2**32 - 1, last=False).hex()

@@ -1,5 +1,4 @@
-"""Scheduled tasks while their processes are killed, stopped and replaced at random: no due time
-begins twice, and none passes without a word."""
+"""Scheduled tasks under random kills and pauses: no due time runs twice or goes unrecorded."""
 
 from __future__ import annotations
 
@@ -23,25 +22,25 @@ from heroctl_core.tasks.scheduling import (
 )
 
 HOUR_MS = 3_600_000
-START_MS = 1_792_879_200_000  # 25 October 2026 at 00:00 in Berlin: three hours later clocks go back
+START_MS = 1_792_879_200_000  # 25 October 2026, 00:00 in Berlin. Clocks go back three hours later.
 TTL_MS = 15_000
 
 
 @dataclass
 class Process:
-    """One that wants to run the task. Stopped, it goes on later with what it knew."""
+    """A candidate for running the task. After a pause, it continues with stale knowledge."""
 
     number: int
     fence: int = 0
-    known: TaskRecord | None = None  # the record as it was read last
-    run: TaskRun | None = None  # under way until `busy_ms`
+    known: TaskRecord | None = None  # The record as last read.
+    run: TaskRun | None = None  # In progress until `busy_ms`.
     busy_ms: int = 0
     asleep_ms: int = 0
 
 
 @dataclass
 class World:
-    """Five processes, one lock, one record that changes only for who knows it as it is."""
+    """Five processes, one lock, and a task record that is updated by compare-and-swap."""
 
     plan: TaskPlan
     random: Random
@@ -52,11 +51,12 @@ class World:
     fences: int = 0
     processes: list[Process] = field(default_factory=lambda: [Process(n) for n in range(5)])
     begun: Counter[tuple[int, int]] = field(default_factory=Counter)  # due time and attempt
-    told: set[tuple[int, int]] = field(default_factory=set)  # from the first to the last due time
+    # The first and last due time of each recorded run.
+    told: set[tuple[int, int]] = field(default_factory=set)
     killed: int = 0
 
     def write(self, process: Process, new: TaskRecord) -> bool:
-        """The conditional write."""
+        """Replace the record if the process knows its current version."""
         if self.record is not process.known:
             return False
         self.record = process.known = new
@@ -64,7 +64,7 @@ class World:
         return True
 
     def step(self) -> None:
-        """Some seconds go by, in which anything may happen to a process."""
+        """Advance a few seconds, in which the holder may fail."""
         self.now_ms += self.random.randrange(1000, 20_000)
         if self.holder is None and self.now_ms >= self.free_ms:
             self.fences += 1
@@ -77,7 +77,7 @@ class World:
             self.lose(self.holder)
 
     def lose(self, process: Process) -> None:
-        """The holder is killed, or stopped for a while: then it still believes afterwards."""
+        """Kill the holder, or pause it so that it later still believes it holds the lock."""
         self.holder, self.free_ms = None, self.now_ms + TTL_MS
         self.killed += 1
         if self.random.random() < 0.5:
@@ -86,7 +86,7 @@ class World:
             process.asleep_ms = self.now_ms + self.random.randrange(600_000)
 
     def work(self, process: Process) -> None:
-        """What the process does in its turn: with what it read before it slept, if it did."""
+        """Run one step of a process, with its stale record if it was paused."""
         if process.run is not None:
             if self.now_ms >= process.busy_ms:
                 self.end(process, process.run)
@@ -118,15 +118,16 @@ class World:
             process.fence = 0
 
 
-def lived(plan: TaskPlan, seed: int, hours: int) -> World:
-    """The world after so many hours, whose laws hold."""
+def simulate_and_check(plan: TaskPlan, seed: int, hours: int) -> World:
+    """Simulate `hours` hours, check the invariants, and return the world."""
     world, end_ms = World(plan, Random(seed)), START_MS + hours * HOUR_MS
     while world.now_ms < end_ms + HOUR_MS:
         world.step()
     assert set(world.begun.values()) == {1}  # each attempt has one process
     attempts = Counter(time for time, _ in world.begun)
     assert max(attempts.values()) <= (MAX_ATTEMPTS if plan.is_repeated else 1)
-    last = dict(sorted(world.told))  # the newest time for which a run or word stands, by the first
+    # The last due time that each recorded run covers, by its first.
+    last = dict(sorted(world.told))
     firsts = [*last]
     for time in takewhile(
         lambda time: time < end_ms, plan.schedule.iter_with_repeated_hour(START_MS + HOUR_MS)
@@ -135,9 +136,8 @@ def lived(plan: TaskPlan, seed: int, hours: int) -> World:
     return world
 
 
-def test_a_thousand_due_times() -> None:
-    """Every five minutes, through the night in which clocks go back."""
-    world = lived(TaskPlan(Schedule("*/5 * * * *", "Europe/Berlin")), 1, hours=85)
+def test_thousand_due_times_across_clock_change() -> None:
+    world = simulate_and_check(TaskPlan(Schedule("*/5 * * * *", "Europe/Berlin")), 1, hours=85)
     assert world.killed > 500
     assert len(world.begun) > 900
 
@@ -149,8 +149,9 @@ def test_a_thousand_due_times() -> None:
     st.booleans(),
 )
 @settings(max_examples=20)
-def test_whatever_a_process_wants(
+def test_invariants_hold_for_any_lateness_and_retry_setting(
     seed: int, line: str, late_s: int | None, is_repeated: bool
 ) -> None:
-    """Times that may not be late, and runs that begin again."""
-    lived(TaskPlan(Schedule(line, "Europe/Berlin"), late_s, is_repeated), seed, hours=5)
+    simulate_and_check(
+        TaskPlan(Schedule(line, "Europe/Berlin"), late_s, is_repeated), seed, hours=5
+    )

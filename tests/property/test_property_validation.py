@@ -83,7 +83,7 @@ SAME_TYPE: dict[type, st.SearchStrategy[Any]] = {
     ),
 }
 POSITIONS = [(kind, path) for kind in KINDS for path in iter_paths(EXAMPLE_BODIES[kind])]
-# Only the node makes these, and it takes a key to tell them from noise.
+# Only the node creates these, and only a key can distinguish them from noise.
 CIPHER_FIELDS = ("sealed", "wrapped", "data_key")
 
 
@@ -160,7 +160,7 @@ def check_rendering(node: MemoryNode) -> None:
     kinds += [node.tasks, node.acl.policies, node.acl.roles, node.acl.tokens]
     values = [value for kind in kinds for value in kind.list()]
     values += node.extensions["notes"].list()
-    values += [node.secrets.get(each.name) for each in node.secrets.list()]
+    values += [node.secrets.get(item.name) for item in node.secrets.list()]
     rendered = [documents.serialize_resource(value) for value in values]
     for series in node.metrics.list():
         rendered += [
@@ -189,7 +189,7 @@ def restore_online(view: View, directory: Path) -> View:
     fingerprints = {kind: view.fingerprint(kind).to_bytes(32) for kind in kinds}
     commands: list[c.Command] = [StageRows("r", "", [])]
     commands += [
-        each for kind in kinds for each in build_staging_commands("r", kind, view.items(kind))
+        item for kind in kinds for item in build_staging_commands("r", kind, view.items(kind))
     ]
     commands.append(CommitRestore("r", view.revision, view.time_ms, fingerprints))
     for command in commands:

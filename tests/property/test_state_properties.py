@@ -27,7 +27,7 @@ histories = st.lists(commands(), max_size=40)
 
 
 def note(rows: TableView, payload: bytes, stamp: CallStamp) -> dict[str, bytes | None] | Refusal:
-    """An extension that writes, deletes and refuses, by what is there."""
+    """Write, delete or refuse, depending on the existing rows."""
     if not payload:
         return Refusal("invalid", "an empty note")
     key = f"{payload[0] % 4}"
@@ -44,8 +44,8 @@ def run(machine: StateMachine, history: list[tuple[bytes, Stamp]]) -> list[Outco
     return [machine.apply(command, stamp) for command, stamp in history]
 
 
-def contents(machine: StateMachine) -> tuple[Any, ...]:
-    """All of it. Kinds have no order: a dump gives them another than that in which they came."""
+def read_contents(machine: StateMachine) -> tuple[Any, ...]:
+    """Return the whole state. Kinds are unordered, because a Raft snapshot reorders them."""
     view = machine.view()
     prints = {kind: view.fingerprint(kind) for kind in view.kinds}
     rows = {kind: list(view.items(kind)) for kind in view.kinds}
@@ -62,14 +62,13 @@ def test_equal_commands_give_equal_machines(history: list[tuple[bytes, Stamp]]) 
     """Two machines that apply the same list have equal outcomes, rows and fingerprints."""
     one, two = machine_with_notes(), machine_with_notes()
     assert run(one, history) == run(two, history)
-    assert contents(one) == contents(two)
+    assert read_contents(one) == read_contents(two)
     assert one.dump().serialize_requests() == two.dump().serialize_requests()
     assert one.audit.to_bytes() == two.audit.to_bytes()
 
 
 @given(histories)
-def test_every_reachable_state_is_sound(history: list[tuple[bytes, Stamp]]) -> None:
-    """After any list of commands no invariant is violated and the fingerprint is the recomputed."""
+def test_every_reachable_state_satisfies_invariants(history: list[tuple[bytes, Stamp]]) -> None:
     machine = machine_with_notes()
     run(machine, history)
     view = machine.view()
@@ -82,15 +81,14 @@ def test_every_reachable_state_is_sound(history: list[tuple[bytes, Stamp]]) -> N
 
 
 @given(histories, commands(kinds=(17,)))
-def test_a_refused_transaction_leaves_nothing(
+def test_rejected_transaction_changes_nothing(
     history: list[tuple[bytes, Stamp]], transaction: tuple[bytes, Stamp]
 ) -> None:
-    """Rows, fingerprints and events are as before, and references too."""
     machine = machine_with_notes()
     run(machine, history)
-    before, events = contents(machine), machine.history.read_after(0, 10**6)
+    before, events = read_contents(machine), machine.history.read_after(0, 10**6)
     if isinstance(machine.apply(*transaction), Rejected):
-        assert contents(machine)[3:] == before[3:]
+        assert read_contents(machine)[3:] == before[3:]
         assert machine.revision == before[0]
         assert machine.history.read_after(0, 10**6) == events
         loaded = machine_with_notes()
@@ -108,26 +106,23 @@ def test_a_refused_transaction_leaves_nothing(
 
 
 @given(histories, histories)
-def test_load_of_the_rows_is_the_identity(
+def test_loading_rows_reproduces_the_machine(
     before: list[tuple[bytes, Stamp]], after: list[tuple[bytes, Stamp]]
 ) -> None:
-    """A machine loaded with another one's rows equals it, and goes on to the same rows."""
     source, target = machine_with_notes(), machine_with_notes()
     run(source, before)
     view = source.view()
     source.load(list(view.rows()), revision=view.revision, epoch=view.epoch, time_ms=view.time_ms)
     target.load(view.rows(), revision=view.revision, epoch=view.epoch, time_ms=view.time_ms)
-    assert contents(target) == contents(source)
+    assert read_contents(target) == read_contents(source)
     assert run(target, after) == run(source, after)
-    assert contents(target) == contents(source)
+    assert read_contents(target) == read_contents(source)
 
 
 @given(histories, histories)
-def test_a_restore_into_a_running_cluster(
+def test_online_restore_replaces_rows_and_references(
     archived: list[tuple[bytes, Stamp]], running: list[tuple[bytes, Stamp]]
 ) -> None:
-    """Whatever both held: the archive's rows and nothing else, a sound state, and references as if
-    the rows had been loaded."""
     source, target = machine_with_notes(), machine_with_notes()
     run(source, archived)
     run(target, running)
@@ -140,7 +135,8 @@ def test_a_restore_into_a_running_cluster(
     for kind in kinds:
         apply_now(target, StageRows("r", kind, [list(row) for row in view.items(kind)]))
     apply_now(target, CommitRestore("r", view.revision, view.time_ms, prints))
-    for kind in {*SECTIONS, "ext-notes"} - {"keyring"}:  # it keeps its own when none came
+    # It keeps its own keyring if the archive has none.
+    for kind in {*SECTIONS, "ext-notes"} - {"keyring"}:
         assert target.fingerprint(kind) == view.fingerprint(kind)
     assert find_violations(target.view()) == []
     loaded = machine_with_notes()
@@ -156,7 +152,7 @@ def test_a_restore_into_a_running_cluster(
 
 
 def apply_now(machine: StateMachine, command: Command) -> None:
-    """Applies a command that is not refused."""
+    """Apply a command that must succeed."""
     request_id = b"now" + machine.revision.to_bytes(13)
     envelope = Envelope(request_id, machine.time_ms or NOW_MS, "operator", "test", command)
     outcome = machine.apply(encode(envelope), Stamp(1, machine.time_ms or NOW_MS))
@@ -164,10 +160,9 @@ def apply_now(machine: StateMachine, command: Command) -> None:
 
 
 @given(histories, histories)
-def test_a_dump_carries_everything(
+def test_raft_snapshot_carries_the_whole_state(
     before: list[tuple[bytes, Stamp]], after: list[tuple[bytes, Stamp]]
 ) -> None:
-    """A machine loaded from a dump gives the outcomes and rows that the dumped one gives."""
     source, target = machine_with_notes(), machine_with_notes()
     run(source, before)
     dump = source.dump()
@@ -182,15 +177,14 @@ def test_a_dump_carries_everything(
     assert target.dump().serialize_requests() == dump.serialize_requests()
     assert target.audit.to_bytes() == dump.audit.to_bytes()
     assert run(target, before + after) == run(source, before + after)
-    assert contents(target) == contents(source)
+    assert read_contents(target) == read_contents(source)
     assert target.audit.head() == source.audit.head()
 
 
 @given(histories, histories)
-def test_a_view_does_not_change(
+def test_view_is_unaffected_by_later_commands(
     before: list[tuple[bytes, Stamp]], after: list[tuple[bytes, Stamp]]
 ) -> None:
-    """What a view shows stays the same while the machine goes on, and the machine as without it."""
     machine, undisturbed = machine_with_notes(), machine_with_notes()
     run(machine, before)
     view = machine.view()
@@ -199,7 +193,7 @@ def test_a_view_does_not_change(
     assert list(view.rows()) == rows
     assert [view.fingerprint(kind) for kind in view.kinds] == prints
     run(undisturbed, before + after)
-    assert contents(machine) == contents(undisturbed)
+    assert read_contents(machine) == read_contents(undisturbed)
 
 
 @settings(max_examples=300)
@@ -208,9 +202,8 @@ def test_a_view_does_not_change(
     junk | st.lists(junk, max_size=6),
     st.integers(1, VERSION),
 )
-def test_malformed_bodies_are_refused(kind: int, body: Any, version: int) -> None:
-    """Any body of a known kind gives an outcome, never an exception, and a refusal no effect; but
-    for a call of an extension that is not there."""
+def test_malformed_bodies_are_rejected_without_effect(kind: int, body: Any, version: int) -> None:
+    """Extension calls are excluded, because a missing extension raises."""
     machine = machine_with_notes()
     parts = [kind, version, bytes(16), NOW_MS, "operator", "test", body]
     if not packable(parts):
@@ -224,8 +217,7 @@ def test_malformed_bodies_are_refused(kind: int, body: Any, version: int) -> Non
 
 
 @given(st.binary(max_size=60))
-def test_any_bytes_are_refused_or_a_defect(data: bytes) -> None:
-    """Bytes that are no envelope are refused; decode says ValueError for them."""
+def test_arbitrary_bytes_are_rejected_as_invalid(data: bytes) -> None:
     outcome = machine_with_notes().apply(data, Stamp(1, NOW_MS))
     assert isinstance(outcome, Rejected)
     assert outcome.reason == "invalid"
@@ -242,8 +234,9 @@ sample_maps = st.dictionaries(
 
 
 @given(sample_maps, st.integers(0, 6), st.integers(0, 30), st.sampled_from([0, NO_RISE]))
-def test_points_come_back(found: dict[int, float], scale: int, cut: int, rise: int) -> None:
-    """Samples encoded in two parts decode to themselves, whatever the scale and the form."""
+def test_encoded_samples_round_trip(
+    found: dict[int, float], scale: int, cut: int, rise: int
+) -> None:
     ordered = [(time_ms, value + 0.0) for time_ms, value in sorted(found.items())]
     first, tail = encode_samples(empty_tail(0, scale, rise), ordered[:cut])
     second, tail = encode_samples(tail, ordered[cut:])
@@ -260,10 +253,9 @@ def test_decimals_have_a_scale(number: int, scale: int) -> None:
 
 
 @given(st.lists(st.lists(st.tuples(st.integers(0, 10**5), st.integers(0, 10**6)), min_size=1)))
-def test_samples_in_any_order_are_the_newest_value_of_each_time(
+def test_unordered_samples_keep_last_value_per_time(
     batches: list[list[tuple[int, int]]],
 ) -> None:
-    """However samples are cut and ordered, a block holds each time once, with its last value."""
     machine, expected = machine_with_notes(), {}
     start_ms = NOW_MS - NOW_MS % 21_600_000
     for i, batch in enumerate(batches):

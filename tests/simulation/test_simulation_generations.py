@@ -1,5 +1,4 @@
-"""Restores, old nodes that come back, partitions and kills in one simulated cluster: seeds that
-must hold, and seeds that must not when nobody is fenced."""
+"""Simulated restores, returning old nodes, partitions and kills, with and without fencing."""
 
 from __future__ import annotations
 
@@ -20,7 +19,7 @@ from tests.harness.simulated_member import Member
 run_once = cache(run_generations)
 
 SEEDS = 10
-# What each once showed:
+# The bug that each seed once revealed.
 RECORDED = {
     22: "two confirmed forks, and no way to give one of them up",
     192: "a node that only asked to join said that it had a quorum, so no restore was allowed",
@@ -30,16 +29,16 @@ RECORDED = {
 
 
 @pytest.mark.parametrize("seed", [*range(SEEDS), *RECORDED])
-def test_generations_keep_every_promise(seed: int) -> None:
-    """No parent commits after its child is confirmed, nothing acknowledged is lost, and all come
-    together, with an operator where the nodes say that they need one."""
+def test_generations_keep_all_invariants(seed: int) -> None:
+    """No parent commits after its child is confirmed, and no acknowledged write is lost.
+
+    All nodes converge, with an operator's help where they ask for it.
+    """
     run = run_once(seed)
     assert run.violation is None, run.command()
 
 
-def test_a_scratch_restore_leaves_leader_and_term_of_a_healthy_cluster(tmp_path: Path) -> None:
-    """A fourth machine restores where it reaches nobody; when the network is whole it is contested,
-    and the three go on as if it were not there."""
+def test_scratch_restore_does_not_change_healthy_clusters_term(tmp_path: Path) -> None:
     world = GenerationWorld(1, tmp_path)
     world.faults_stopped = True
     for member in world.members.values():
@@ -62,8 +61,7 @@ def test_a_scratch_restore_leaves_leader_and_term_of_a_healthy_cluster(tmp_path:
     world.close()
 
 
-def test_what_is_to_be_survived_really_happens() -> None:
-    """Seeds in which nobody restores would prove nothing."""
+def test_seeds_exercise_restores_and_faults() -> None:
     stats: Counter[str] = Counter()
     for run in map(run_once, range(6)):
         stats.update(run.stats)
@@ -82,16 +80,14 @@ def test_what_is_to_be_survived_really_happens() -> None:
     assert not {what: stats[what] for what, count in least.items() if stats[what] < count}
 
 
-def test_without_fencing_it_is_noticed() -> None:
-    """Nodes of two generations take each other for peers: committed entries differ."""
+def test_removing_fencing_is_caught() -> None:
     violations = [
         run.violation or "" for run in run_seeds(range(3, 7), FENCING, world="generations")
     ]
     assert sum("committed" in violation for violation in violations) >= 2
 
 
-def test_a_seed_of_generations_is_one_history_in_every_process() -> None:
-    """Although folders are real: ids come from the seed."""
+def test_generation_seed_is_deterministic_across_processes() -> None:
     program = "from tests.harness.simulate import run_generations; print(run_generations(1).digest)"
     digests = {
         subprocess.run(
@@ -106,8 +102,7 @@ def test_a_seed_of_generations_is_one_history_in_every_process() -> None:
     assert len(digests) == 1
 
 
-def test_the_command_repeats_a_failure_of_fencing(capsys: pytest.CaptureFixture[str]) -> None:
-    """Exit code 1 and the whole command; a protection of the other world is refused."""
+def test_command_prints_how_to_repeat_fencing_failure(capsys: pytest.CaptureFixture[str]) -> None:
     broken = next(r for r in run_seeds(range(4), FENCING, world="generations") if r.violation)
     arguments = ["--seeds", "1", "--start", str(broken.seed), "--jobs", "1"]
     assert main([*arguments, "--without", FENCING]) == 1

@@ -1,5 +1,8 @@
-"""Processes that want one lock, under every fault: never do two have it. Each rule of locks is
-taken away once, to see what it is for; what random seeds meet too rarely is staged."""
+"""Mutual exclusion of a lock under simulated faults.
+
+Each lock rule is removed once to show that it is needed. Scenarios that random seeds rarely reach
+are staged.
+"""
 
 from __future__ import annotations
 
@@ -25,8 +28,8 @@ NOW_MS = 1_700_000_000_000
 LEASE = b"1" * 16
 
 
-def locked(rules: LockRules) -> RaftBench:
-    """Three nodes, led by a, and a lock that somebody just took."""
+def start_with_lock(rules: LockRules) -> RaftBench:
+    """Return three nodes, led by a, with a newly acquired lock."""
     bench = RaftBench(node=rules.parts.node)
     bench.start_cluster()
     for node in bench.nodes.values():
@@ -39,26 +42,28 @@ def locked(rules: LockRules) -> RaftBench:
 
 
 def renew_at_a_deposed_leader(rules: LockRules) -> bool:
-    """Its round is confirmed by the next one, which heard nothing of the holder."""
-    bench, told = locked(rules), list[Renewal]()
-    bench.nodes["a"].locks.renew_leases([LEASE], [], told.append)
+    """Renew at a leader whose round is confirmed by a successor that missed the renewal."""
+    bench, output = start_with_lock(rules), list[Renewal]()
+    bench.nodes["a"].locks.renew_leases([LEASE], [], output.append)
     bench.elect("b")
     bench.run(0.5)
-    return bool(told)
+    return bool(output)
 
 
 def renew_at_a_leader_that_is_cut_off(rules: LockRules) -> bool:
-    """Another one leads already."""
-    bench, told = locked(rules), list[Renewal]()
+    """Renew at a partitioned leader after another node has been elected."""
+    bench, output = start_with_lock(rules), list[Renewal]()
     bench.elect("b", cut="a")
-    bench.nodes["a"].locks.renew_leases([LEASE], [], told.append)
-    return bool(told)
+    bench.nodes["a"].locks.renew_leases([LEASE], [], output.append)
+    return bool(output)
 
 
-def renew_what_is_being_dropped(rules: LockRules) -> bool:
-    """The drop is in the leader's log, and not applied yet: so it may be when a round is confirmed
-    while much is to be applied."""
-    bench = locked(rules)
+def renew_during_expiry(rules: LockRules) -> bool:
+    """Renew a lease whose expiry is in the leader's log but not yet applied.
+
+    This can happen if a round is confirmed while the leader has many entries to apply.
+    """
+    bench = start_with_lock(rules)
     bench.run(TTL_S - 0.5)
     last = bench.list_log_positions("a")[-1]
     while bench.list_log_positions("a")[-1] == last:
@@ -68,27 +73,27 @@ def renew_what_is_being_dropped(rules: LockRules) -> bool:
 
 
 def drop_at_a_deposed_leader(rules: LockRules) -> bool:
-    """It has heard nobody for a ttl; the next leader has heard the holder."""
-    bench, told = locked(rules), list[Renewal]()
+    """Expire a lease at a deposed leader, although the new leader has renewed it."""
+    bench, output = start_with_lock(rules), list[Renewal]()
     bench.run(TTL_S - 0.4)
     bench.elect("b", cut="a")
-    bench.nodes["b"].locks.renew_leases([LEASE], [], told.append)
+    bench.nodes["b"].locks.renew_leases([LEASE], [], output.append)
     bench.run(0.6, cut="a")
     node = bench.nodes["a"]
-    if not node.leading:  # it woke up, and looks at its leases before it hears of anybody
+    if not node.leading:  # It wakes up and checks its leases before it hears from any peer.
         node.locks.expire_leases(bench.clock.monotonic_s())
     bench.run(1.0)
-    assert told and LEASE in told[0].alive
+    assert output and LEASE in output[0].alive
     return bench.nodes["b"].machine.get(LOCKS, "invoices") is None
 
 
 STAGED: dict[str, Callable[[LockRules], bool]] = {
     "lock-term": renew_at_a_deposed_leader,
     "lock-round": renew_at_a_leader_that_is_cut_off,
-    "lock-dropped": renew_what_is_being_dropped,
+    "lock-dropped": renew_during_expiry,
     "lock-drop-in-turn": drop_at_a_deposed_leader,
 }
-# Rule → a seed that fails without it, and what it breaks then.
+# For each rule: a seed that fails without it, and the expected violation.
 MET_BY_SEEDS = {
     "lock-full-ttl": (2, "two have the lock"),
     "lock-order": (0, "served out of order"),
@@ -101,34 +106,30 @@ MET_BY_SEEDS = {
 
 
 @pytest.mark.parametrize("first", range(0, 40, 10))
-def test_never_do_two_have_the_lock(first: int) -> None:
-    """Fencing tokens rise, and a dead holder's lock is free one ttl after the last election."""
+def test_lock_never_has_two_holders(first: int) -> None:
+    """Fencing tokens rise, and a dead holder's lock is free one TTL after the last election."""
     for run in map(run_once, range(first, first + 10)):
         assert run.violation is None, run.command()
 
 
 @pytest.mark.parametrize("rule", STAGED)
-def test_a_staged_accident_is_survived_with_the_rule_only(rule: str) -> None:
-    """A holder is told yes, or loses his lock, when he must not."""
+def test_staged_scenario_fails_only_without_the_rule(rule: str) -> None:
     assert not STAGED[rule](LockRules())
     assert STAGED[rule](LOCKS_WITHOUT[rule])
 
 
 @pytest.mark.parametrize("rule", MET_BY_SEEDS)
-def test_a_seed_fails_without_a_rule(rule: str) -> None:
-    """With the rule the same seed does not."""
+def test_seed_fails_only_without_the_rule(rule: str) -> None:
     seed, what = MET_BY_SEEDS[rule]
     assert what in (run_locks(seed, rule).violation or "")
     assert run_once(seed).violation is None
 
 
-def test_every_rule_is_tried() -> None:
-    """One that nobody takes away may be missing."""
+def test_every_rule_is_tested() -> None:
     assert STAGED.keys() | MET_BY_SEEDS.keys() == LOCKS_WITHOUT.keys()
 
 
-def test_locks_change_hands() -> None:
-    """Seeds in which nobody gets the lock would prove nothing."""
+def test_seeds_exercise_lock_handovers() -> None:
     stats: Counter[str] = Counter()
     for run in map(run_once, range(20)):
         stats.update(run.stats)

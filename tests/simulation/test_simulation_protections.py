@@ -1,5 +1,7 @@
-"""Each protection of the engine, taken away: some run must break a promise, or the simulator could
-not see what it is for. What random seeds meet too rarely is staged."""
+"""Removing any of the engine's protections must cause a violation in the simulator.
+
+Scenarios that random seeds rarely reach are staged.
+"""
 
 from __future__ import annotations
 
@@ -21,13 +23,13 @@ LONG_S = 15.0
 
 @dataclass
 class Stage:
-    """A world without accidents, in which a test says what happens."""
+    """A world without random faults, which a test controls."""
 
     world: World
 
     @classmethod
     def of(cls, voters: int, parts: NodeComponents) -> Stage:
-        """A cluster with a leader, in step."""
+        """Return a cluster with a leader and up-to-date followers."""
         world = World(seed=7, voters=voters, parts=parts)
         world.faults_stopped, world.network.conditions = True, RELIABLE
         stage = cls(world)
@@ -41,31 +43,31 @@ class Stage:
         return list(self.world.hosts.values())
 
     def leader(self, among: Iterable[Host] | None = None) -> Host | None:
-        """Who leads, in the newest term."""
+        """Return the leader with the highest term."""
         up = [h for h in among or self.hosts if h.node is not None and h.node.leading]
         return max(up, key=lambda h: h.node.core.term if h.node else 0, default=None)
 
     def until(self, happened: Callable[[], bool]) -> None:
-        """Lets the world go on until something happened."""
+        """Run the simulation until `happened` returns true."""
         late_s = self.world.now_s + LONG_S
         while not happened():
             assert self.world.now_s < late_s, "it did not happen"
             self.world.step()
 
     def wait(self, seconds: float) -> None:
-        """Lets the world go on."""
+        """Run the simulation for `seconds`."""
         until_s = self.world.now_s + seconds
         self.until(lambda: self.world.now_s >= until_s)
 
     def write(self, host: Host, count: int) -> None:
-        """Writes through one node, one entry of the log each."""
+        """Write `count` separate log entries through one node."""
         for _ in range(count):
             assert host.node is not None
             self.world.clients.call(host.node, self.world.now_s, Kind.PUT)
             self.world.step()
 
     def only(self, *links: tuple[Host, Host]) -> None:
-        """Only these links are open from now on, in both directions; others are cut unnoticed."""
+        """Keep only these links open, in both directions, and cut the others silently."""
         ways = {(a.member_id, b.member_id) for a in self.hosts for b in self.hosts if a != b}
         ways -= {(a.member_id, b.member_id) for a, b in links}
         ways -= {(b.member_id, a.member_id) for a, b in links}
@@ -73,12 +75,12 @@ class Stage:
         self.world.network.cut_off(ways, noticed=False)
 
     def open_way(self, source: Host, target: Host) -> None:
-        """Opens one direction."""
+        """Open the link in one direction."""
         self.world.network.cut.discard((source.member_id, target.member_id))
 
 
 def vote_twice(parts: NodeComponents) -> None:
-    """A voter loses its power right after it voted; who asks it next asks for the same term."""
+    """Crash a voter just after it votes, then request its vote again in the same term."""
     stage = Stage.of(3, parts)
     world = stage.world
     voter = stage.leader()
@@ -107,9 +109,8 @@ def _voted_of(host: Host) -> str | None:
     return _voted(host)
 
 
-def believe_an_old_answer(parts: NodeComponents) -> None:
-    """A follower's acknowledgement of a former leadership arrives when the same node leads again,
-    and other entries stand at those indexes."""
+def deliver_stale_acknowledgment(parts: NodeComponents) -> None:
+    """Deliver an old term's acknowledgment when the same node leads with other entries."""
     stage = Stage.of(5, parts)
     world = stage.world
     a = stage.leader()
@@ -118,11 +119,11 @@ def believe_an_old_answer(parts: NodeComponents) -> None:
     stage.only((a, b), (c, d), (d, e), (c, e))
     late_s = world.now_s + 12.0
     world.network.stall(b.member_id, a.member_id, late_s)
-    stage.write(a, 20)  # a and b hold them; what b answers stays under way
+    stage.write(a, 20)  # a and b hold them; b's response is delayed.
     world.network.reconnect(b.member_id, a.member_id)
     stage.until(lambda: stage.leader([c, d, e]) is not None)
     stage.only((a, c), (a, d), (a, e), (c, d), (d, e), (c, e))
-    stage.wait(1.0)  # a's own entries give way
+    stage.wait(1.0)  # a's own entries are overwritten.
     stage.only((a, c), (a, d), (a, e))
     stage.open_way(b, a)
     stage.until(lambda: stage.leader() == a)
@@ -130,15 +131,14 @@ def believe_an_old_answer(parts: NodeComponents) -> None:
     assert stage.leader() == a
     stage.only((a, d))
     stage.open_way(b, a)
-    stage.write(a, 30)  # a and d hold them: no majority
+    stage.write(a, 30)  # Only a and d hold them, which is not a majority.
     stage.wait(0.3)
     stage.only((b, c), (c, e), (b, e))
     stage.until(lambda: stage.leader([b, c, e]) is not None)
 
 
 def read_from_a_deposed_leader(parts: NodeComponents) -> None:
-    """A leader whose clock goes slow is cut off, and believes in its majority for longer than the
-    others wait for it: another one has acknowledged a write."""
+    """Read from a partitioned leader with a slow clock after its successor has committed."""
     stage = Stage.of(3, parts)
     world = stage.world
     slow = stage.leader()
@@ -150,7 +150,7 @@ def read_from_a_deposed_leader(parts: NodeComponents) -> None:
     stage.wait(0.2)
     successor = stage.leader(others)
     assert successor is not None
-    stage.write(successor, 30)  # each key some times
+    stage.write(successor, 30)  # Write each key several times.
     stage.wait(0.3)
     assert slow.node.leading
     for _ in range(30):
@@ -161,7 +161,7 @@ def read_from_a_deposed_leader(parts: NodeComponents) -> None:
 
 STAGED = {
     "vote-sync": (vote_twice, "two leaders in term"),
-    "stale-term": (believe_an_old_answer, "lacks committed entry"),
+    "stale-term": (deliver_stale_acknowledgment, "lacks committed entry"),
     "read-index": (read_from_a_deposed_leader, "not linearizable"),
 }
 MET_BY_SEEDS = {
@@ -172,8 +172,7 @@ MET_BY_SEEDS = {
 
 
 @pytest.mark.parametrize("protection", STAGED)
-def test_a_staged_accident_is_survived_with_the_protection_only(protection: str) -> None:
-    """The same story twice."""
+def test_staged_scenario_fails_only_without_the_protection(protection: str) -> None:
     story, what = STAGED[protection]
     story(NodeComponents())
     with pytest.raises(Violation, match=what):
@@ -182,11 +181,9 @@ def test_a_staged_accident_is_survived_with_the_protection_only(protection: str)
 
 @pytest.mark.parametrize("protection", MET_BY_SEEDS)
 def test_seeds_fail_without_the_protection(protection: str) -> None:
-    """Within a few of them, with what the protection is for."""
     violations = (run.violation or "" for run in run_seeds(range(20), protection))
     assert any(MET_BY_SEEDS[protection] in violation for violation in violations)
 
 
-def test_every_protection_is_tried() -> None:
-    """One that nobody takes away may be missing."""
+def test_every_protection_is_tested() -> None:
     assert set(WITHOUT) == set(STAGED) | set(MET_BY_SEEDS)

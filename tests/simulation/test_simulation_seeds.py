@@ -1,5 +1,4 @@
-"""The engine under every fault that the simulator knows: whatever a seed decides, every promise is
-kept, and the same seed is the same history everywhere."""
+"""The engine keeps its invariants under all simulated faults, and seeds are deterministic."""
 
 from __future__ import annotations
 
@@ -26,21 +25,19 @@ RECORDED = [
 
 
 @pytest.mark.parametrize("seed", range(SEEDS))
-def test_a_seed_keeps_every_promise(seed: int) -> None:
-    """One, three or five nodes in turn, 20 seconds of faults; each fifth seed on real files."""
+def test_seed_keeps_all_invariants(seed: int) -> None:
+    """Seeds run 1, 3 or 5 nodes through 20 s of faults; every fifth uses real files."""
     run = run_once(seed)
     assert run.violation is None, run.command()
 
 
 @pytest.mark.parametrize("seed", RECORDED)
-def test_a_seed_that_once_failed_does_not_fail_again(seed: int) -> None:
-    """Whatever it showed then is cured."""
+def test_regression_seed_passes(seed: int) -> None:
     run = run_once(seed)
     assert run.violation is None, run.command()
 
 
-def test_the_faults_really_happen() -> None:
-    """Seeds in which nothing happened would prove nothing."""
+def test_seeds_exercise_every_fault() -> None:
     stats: Counter[str] = Counter()
     for run in map(run_once, range(25)):
         stats.update(run.stats)
@@ -80,8 +77,8 @@ def test_the_faults_really_happen() -> None:
 
 
 @pytest.mark.parametrize("seed", [2, 9, 13])
-def test_a_seed_is_one_history_in_every_process(seed: int) -> None:
-    """Nothing depends on the hash seed, the clock or the machine; seed 9 runs on files."""
+def test_seed_is_deterministic_across_processes(seed: int) -> None:
+    """Seed 9 runs on real files."""
     program = f"from tests.harness.simulate import run_seed; print(run_seed({seed}).digest)"
     digests = {
         subprocess.run(
@@ -96,13 +93,11 @@ def test_a_seed_is_one_history_in_every_process(seed: int) -> None:
     assert len(digests) == 1
 
 
-def test_another_seed_is_another_history() -> None:
-    """Or the digest would say nothing."""
+def test_different_seeds_give_different_digests() -> None:
     assert run_once(0).digest != run_once(3).digest
 
 
-def test_the_command_prints_what_repeats_a_failure(capsys: pytest.CaptureFixture[str]) -> None:
-    """Exit code 1, one line with the seed and the command; 0 when all is well."""
+def test_command_prints_how_to_repeat_a_failure(capsys: pytest.CaptureFixture[str]) -> None:
     broken = next(run for run in run_seeds(range(20), "sync") if run.violation)
     arguments = ["--seeds", "1", "--start", str(broken.seed), "--jobs", "1"]
     assert main([*arguments, "--without", "sync"]) == 1
@@ -112,8 +107,7 @@ def test_the_command_prints_what_repeats_a_failure(capsys: pytest.CaptureFixture
     assert "1 seeds, 0 failed" in capsys.readouterr().out
 
 
-def test_seeds_in_processes_of_their_own_are_the_same() -> None:
-    """--jobs changes the time that it takes, nothing else."""
+def test_parallel_jobs_give_same_results() -> None:
     alone = {run.seed: run for run in map(run_once, range(4))}
     assert {run.seed: run for run in run_seeds(range(4), jobs=2)} == alone
     assert isinstance(alone[0], Run)

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Starts systemd on a copy of this machine whose changes are kept in memory: boot.sh FOLDER
-# To be run in namespaces of its own; processes and mounts end with it. FOLDER has the new root.
+# Start systemd on a copy of this machine whose changes stay in memory: boot.sh DIRECTORY
+# Run it in new namespaces, so that its processes and mounts end with it. DIRECTORY holds the new root.
 set -euo pipefail
 folder=$1 root=$1/root
 mount -t tmpfs -o size=3g machine "$folder"
@@ -9,11 +9,11 @@ mount -t overlay -o "lowerdir=/,upperdir=$folder/upper,workdir=$folder/work" mac
 
 mount -t proc proc "$root/proc"
 mount --bind /proc/sys "$root/proc/sys"
-mount -o remount,bind,ro "$root/proc/sys" # they are those of the real machine
+mount -o remount,bind,ro "$root/proc/sys" # these settings belong to the real machine
 mount -t sysfs -o ro sysfs "$root/sys"
 mount -t cgroup2 cgroup2 "$root/sys/fs/cgroup"
 mount -t tmpfs tmpfs "$root/run"
-mount -t tmpfs tmpfs "$root/tmp" # systemd empties it, which takes long where much lies there
+mount -t tmpfs tmpfs "$root/tmp" # systemd empties it, which is slow if it has many files
 mount -t tmpfs -o mode=755 tmpfs "$root/dev"
 mkdir "$root/dev/pts" "$root/dev/shm"
 mount -t devpts -o newinstance,ptmxmode=0666 devpts "$root/dev/pts"
@@ -24,17 +24,17 @@ for device in null zero full random urandom tty; do
   mount --bind "/dev/$device" "$root/dev/$device"
 done
 
-rm -rf "$root"/{etc,opt,var/lib}/heroctl # what somebody has tried on the real machine
+rm -rf "$root"/{etc,opt,var/lib}/heroctl # remove any installation of the real machine
 
-mkdir "$root/source" # ours; what is below /tmp, systemd takes away
+mkdir "$root/source" # the checkout; systemd would remove it from /tmp
 mount --bind "$(dirname "${BASH_SOURCE[0]}")/../.." "$root/source"
 mount -o remount,bind,ro "$root/source"
 
 ip link set lo up
 cd "$root"
 mkdir before
-pivot_root . before # not chroot: a service could not be given a root of its own then
+pivot_root . before # with chroot, a service could not have its own root
 umount --lazy /before
-mount --make-rshared / # as on a machine: credentials are mounted by a child of systemd
+mount --make-rshared / # as on a real machine, because a child of systemd mounts credentials
 exec /usr/bin/env -i container=test PATH=/usr/sbin:/usr/bin:/sbin:/bin \
   /lib/systemd/systemd --system --unit=basic.target

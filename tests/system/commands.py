@@ -1,4 +1,4 @@
-"""The command line on the machine of a node: with its configuration, and its clock."""
+"""Run the CLI with a node's configuration and clock."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from heroctl_cli.cluster.local_cluster import LocalNode
 
 
 def heroctl(node: LocalNode, *words: object) -> subprocess.CompletedProcess[str]:
-    """One command, run to its end."""
+    """Run one command to completion."""
     return subprocess.run(
         [sys.executable, "-m", "heroctl_cli", *map(str, words)],
         env=os.environ | node.env | {"HEROCTL_CONFIG": str(node.config_file)},

@@ -1,7 +1,7 @@
-"""The image of a node: built by Debian's buildah and run by its podman, without any registry.
+"""Build a node image with Debian's buildah and run it with podman, without a registry.
 
-The bases that the Containerfile names are made here from this machine's own Debian packages. It
-works where there is no systemd and no right to raise limits, as in many a build machine.
+The Containerfile's base images are assembled from this machine's Debian packages. This works
+without systemd and without permission to raise limits, as on many CI machines.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from install_page import read_commands
 
 ROOT = Path(__file__).resolve().parents[2]
 PYTHON = Path(os.path.realpath("/usr/bin/python3")).name
-# What gcr.io/distroless/python3 has, by the names of Debian 12 or 13.
+# The contents of gcr.io/distroless/python3, by their package names in Debian 12 or 13.
 PACKAGES = (
     *("base-files", "netbase", "tzdata", "media-types", "ca-certificates", "libc-bin", "libc6"),
     *("libbz2-1.0", "libcom-err2", "libcrypt1", "libdb5.3", "libdb5.3t64", "libexpat1", "libffi8"),
@@ -35,9 +35,9 @@ PACKAGES = (
     *("libzstd1", "zlib1g", f"lib{PYTHON}-minimal", f"lib{PYTHON}-stdlib", f"{PYTHON}-minimal"),
 )
 NOT_IN_IMAGES = ("/usr/share/doc/", "/usr/share/man/", "/usr/share/locale/", "/usr/share/lintian/")
-MERGED = ("bin", "lib", "lib64", "sbin")  # links to the folders of these names in /usr
+MERGED = ("bin", "lib", "lib64", "sbin")  # These are links to the same names in /usr.
 
-# crun without limits of its own: raising them is not allowed everywhere.
+# A crun wrapper that drops rlimits, because raising them is not allowed everywhere.
 RUNTIME = f"""#!{sys.executable}
 import json, os, sys
 
@@ -72,14 +72,14 @@ exec sleep infinity
 
 
 class Containers:
-    """Commands of podman and buildah, with images and containers in a folder of their own."""
+    """A runner for podman and buildah commands with private storage."""
 
     def __init__(self, folder: Path, pid: int) -> None:
         self.folder = folder
-        self._pid = pid  # of a process whose mounts they share
+        self._pid = pid  # The process whose mount namespace the commands share.
 
     def run(self, *words: object, stdin: str = "") -> subprocess.CompletedProcess[str]:
-        """What the command did."""
+        """Run a command and return its result."""
         command = ["nsenter", f"--target={self._pid}", "--mount", *map(str, words)]
         env = {**os.environ, "CONTAINERS_CONF": str(self.folder / "containers.conf"),
                "CONTAINERS_STORAGE_CONF": str(self.folder / "storage.conf")}  # fmt: skip
@@ -88,20 +88,20 @@ class Containers:
         )
 
     def must(self, *words: object) -> str:
-        """The same for a command that has to work: what it printed."""
+        """Run a command that must succeed, and return its output."""
         done = self.run(*words)
         assert done.returncode == 0, f"{words}\n{done.stdout}{done.stderr}"
         return done.stdout
 
     def build(self, context: Path, *words: object) -> str:
-        """The id of an image."""
+        """Build an image and return its id."""
         build = ("buildah", "build", "--isolation", "chroot", "--format", "docker", "--quiet")
         return self.must(*build, *words, context).split()[-1]
 
 
 @contextmanager
 def containers(folder: Path) -> Iterator[Containers]:
-    """An engine from its start to its end. Needs root."""
+    """Run a private container engine. Requires root."""
     folder.mkdir()
     runtime = folder / "crun"
     runtime.write_text(RUNTIME)
@@ -117,14 +117,14 @@ def containers(folder: Path) -> Iterator[Containers]:
         finally:
             engine.run("podman", "rm", "--all", "--force", "--time", "0")
             holder.kill()
-            os.chown("/dev/null", 0, 0)  # crun gives standard streams to the user of a container
+            os.chown("/dev/null", 0, 0)  # crun gives the standard streams to the container's user.
 
 
 def build_image(engine: Containers, checkout: Path) -> None:
     """Build the image `heroctl` from the unchanged Containerfile with the manual's command."""
     runtime, tools = engine.folder / "runtime", engine.folder / "tools"
-    _fill(runtime)
-    _link(tools)
+    _copy_base_files(runtime)
+    _create_base_directories(tools)
     copy = engine.folder / "Copy"
     copy.write_text("FROM scratch\nCOPY . /\n")
     bases = {"RUN": runtime, "BUILD": tools}
@@ -132,8 +132,8 @@ def build_image(engine: Containers, checkout: Path) -> None:
         f"--build-arg={name}={engine.build(folder, '--file', copy)}"
         for name, folder in bases.items()
     ]
-    # The build stage has the tools of this machine, and reaches the package index as it does. Its
-    # home is /, since it knows no users: what was downloaded or compiled before is found there.
+    # The build stage uses this machine's tools and package index. Its home is /, because it has no
+    # users, so the download and build cache is mounted there.
     pip = engine.folder / "pip.conf"
     certificates = os.environ.get("PIP_CERT", "/etc/ssl/certs/ca-certificates.crt")
     pip.write_text(f"[global]\ncert = {certificates}\n")
@@ -145,8 +145,8 @@ def build_image(engine: Containers, checkout: Path) -> None:
     engine.must(*command, "--isolation=chroot", *arguments, *volumes, checkout)
 
 
-def _fill(root: Path) -> None:
-    """Puts the files of the packages below `root`, as the public base image has them."""
+def _copy_base_files(root: Path) -> None:
+    """Copy the packages' files into `root`, laid out as in the public base image."""
     listed = subprocess.run(
         ["dpkg-query", "--listfiles", *PACKAGES], capture_output=True, text=True
     )
@@ -160,11 +160,11 @@ def _fill(root: Path) -> None:
     root.mkdir()
     copy = f"tar --create --files-from=- | tar --extract --directory='{root}'"
     subprocess.run(["sh", "-c", copy], input="\n".join(names), text=True, check=True, cwd="/")
-    _link(root)
+    _create_base_directories(root)
     (root / "usr/bin/python3").symlink_to(PYTHON)
 
 
-def _link(root: Path) -> None:
+def _create_base_directories(root: Path) -> None:
     (root / "usr").mkdir(parents=True, exist_ok=True)
     for name in MERGED:
         (root / name).symlink_to(f"usr/{name}")

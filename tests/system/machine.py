@@ -1,4 +1,4 @@
-"""A throw-away copy of this machine with a systemd of its own: for what an operator installs."""
+"""A disposable copy of this machine with its own systemd, for installation tests."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ BOOT_S = 30.0
 
 
 class Machine:
-    """Runs commands as root, as a shell would after a login."""
+    """A booted machine that runs commands as root, as in a login shell."""
 
     def __init__(self, pid: int) -> None:
-        self._pid = pid  # of its systemd
+        self._pid = pid  # The process id of its systemd.
 
     def run(self, command: str, *, online: bool = False) -> subprocess.CompletedProcess[str]:
-        """What `command` did; `online`: with the network of the real machine."""
+        """Run a command. With `online`, it uses the real machine's network."""
         spaces = ["--mount", "--pid", "--root", "--wdns=/root", *([] if online else ["--net"])]
         environment = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "HOME": "/root"}
         kept = {name: text for name, text in os.environ.items() if name.startswith("PIP_")}
@@ -31,19 +31,19 @@ class Machine:
                               env={**environment, **kept}, stdin=subprocess.DEVNULL)  # fmt: skip
 
     def must(self, command: str, *, online: bool = False) -> str:
-        """The same for a command that has to work: what it printed."""
+        """Run a command that must succeed, and return its output."""
         done = self.run(command, online=online)
         assert done.returncode == 0, f"{command}: {done.returncode}\n{done.stdout}{done.stderr}"
         return done.stdout
 
     def wait_for(self, text: str, command: str) -> None:
-        """Returns when `command` has printed the text."""
+        """Wait until `command` prints `text`."""
         wait(lambda: text in self.must(command), BOOT_S)
 
 
 @contextmanager
 def booted(folder: Path) -> Iterator[Machine]:
-    """The copy, from its start to its end. Needs root."""
+    """Boot the copy, and shut it down after the block. Requires root."""
     folder.mkdir()
     groups = folder / "groups"
     groups.mkdir()
@@ -56,7 +56,7 @@ def booted(folder: Path) -> Iterator[Machine]:
     root.mkdir()
     process = subprocess.Popen([*words, "private", BOOT, root])
     try:
-        machine = Machine(_child_of(process.pid))
+        machine = Machine(_wait_for_child(process.pid))
         wait(lambda: machine.run("systemctl is-active basic.target").stdout == "active\n", BOOT_S)
         yield machine
     finally:
@@ -68,7 +68,7 @@ def booted(folder: Path) -> Iterator[Machine]:
         subprocess.run(["umount", groups], check=True)
 
 
-def _child_of(pid: int) -> int:
+def _wait_for_child(pid: int) -> int:
     def child() -> int:
         with suppress(OSError):
             found = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()

@@ -1,4 +1,4 @@
-"""Nodes that are alone in a network namespace each, on one bridge, with a packet filter between."""
+"""Nodes in separate network namespaces, connected by a bridge with packet filters."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ def run(*words: str) -> None:
 
 
 class Namespaces:
-    """One namespace for each name, and a hub with the bridge; a Network of harness/faulty_cluster.
+    """A `Network` for FaultyCluster with one namespace per node and a shared bridge.
 
-    Packets are dropped where they arrive, so a direction can be cut for itself. Nothing is delayed:
-    not every kernel can.
+    Packets are dropped on arrival, so each direction can be cut separately. Delays are not
+    supported, because not every kernel has them.
     """
 
     can_reset = False
@@ -51,18 +51,18 @@ class Namespaces:
             self._nft(name, f"add chain inet faults arriving {hook}")
 
     def inside(self, name: str) -> list[str]:
-        """The command in front of a node."""
+        """Return the command prefix that runs a program in a node's namespace."""
         return ["ip", "netns", "exec", self.ids[name]]
 
     def cut(self, sources: Iterable[str], targets: Iterable[str]) -> None:
-        """Packets of `sources` do not arrive at `targets`."""
+        """Drop packets from `sources` to `targets`."""
         ips = [self.ips[name] for name in sources]
         for target in targets:
             dropped = ", ".join(ip for ip in ips if ip != self.ips[target])
             self._nft(target, f"add rule inet faults arriving ip saddr {{ {dropped} }} drop")
 
     def heal(self) -> None:
-        """Every packet arrives."""
+        """Remove all packet filters."""
         for name in self.ids:
             self._nft(name, "flush chain inet faults arriving")
 
@@ -84,7 +84,7 @@ class Namespaces:
 def cluster_in_namespaces(
     folder: Path, *, size: int, election_timeout_ms: int
 ) -> Iterator[FaultyCluster]:
-    """A cluster over TLS whose nodes have a network stack each. Clients use the unix sockets."""
+    """Run a TLS cluster with a network stack per node. Clients use the Unix sockets."""
     names = [f"node-{i + 1}" for i in range(size)]
     network = Namespaces(names)
     network.make()

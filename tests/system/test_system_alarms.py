@@ -1,5 +1,4 @@
-"""The example rules for Prometheus and the dashboard, judged by Prometheus' own tool: which alarms
-ring for what a node tells over ten days."""
+"""The example Prometheus rules and dashboard, checked with promtool over ten simulated days."""
 
 from __future__ import annotations
 
@@ -22,8 +21,8 @@ from heroctl_core.server.metrics import collect_backup_metrics
 DEPLOY = Path(__file__).resolve().parents[2] / "examples" / "deploy"
 DAY_MS = 86_400_000
 DAYS = 10
-A_DAY = 24 * 12  # samples of five minutes
-NOTHING = f"stale _x{A_DAY - 2}"  # a day without
+A_DAY = 24 * 12  # Five-minute samples.
+NOTHING = f"stale _x{A_DAY - 2}"  # A day without samples.
 NO_BACKUP = ("HeroCtlBackupOverdue", "")
 SUCCESS = "heroctl_backup_last_success_timestamp_seconds"
 
@@ -31,23 +30,22 @@ pytestmark = pytest.mark.system
 
 
 def promtool(*words: object) -> None:
-    told = subprocess.run(["promtool", *map(str, words)], capture_output=True, text=True)
-    assert told.returncode == 0 and "SUCCESS" in told.stdout, told.stdout + told.stderr
+    output = subprocess.run(["promtool", *map(str, words)], capture_output=True, text=True)
+    assert output.returncode == 0 and "SUCCESS" in output.stdout, output.stdout + output.stderr
 
 
-def test_the_alarms_are_rules_of_prometheus(tmp_path: Path) -> None:
-    """What the dashboard asks is in the same language."""
+def test_alert_rules_and_dashboard_queries_are_valid(tmp_path: Path) -> None:
     dashboard = json.loads((DEPLOY / "dashboard.json").read_text(encoding="utf-8"))
-    asked = [target["expr"] for panel in dashboard["panels"] for target in panel["targets"]]
-    rules = [{"record": f"panel:{number}", "expr": expr} for number, expr in enumerate(asked)]
+    requested = [target["expr"] for panel in dashboard["panels"] for target in panel["targets"]]
+    rules = [{"record": f"panel:{number}", "expr": expr} for number, expr in enumerate(requested)]
     panels = tmp_path / "panels.yaml"
     panels.write_text(json.dumps({"groups": [{"name": "panels", "rules": rules}]}))
     for path in (DEPLOY / "alerts.yaml", panels):
         promtool("check", "rules", path)
 
 
-def a_backup_a_day(day: int, **states: CopyState) -> list[Archive]:
-    """What the cluster remembers on a day, the newest first: each archive is whole on the node."""
+def make_daily_archives(day: int, **states: CopyState) -> list[Archive]:
+    """Return the archive records up to `day`, newest first, each intact on the node."""
     return [
         Archive(f"a{made}", "c", 1, 1, made * DAY_MS, 1, "0",
                 copies={"local@n1": Copy(CopyState.OK, made * DAY_MS)}
@@ -57,28 +55,31 @@ def a_backup_a_day(day: int, **states: CopyState) -> list[Archive]:
 
 
 def dead(day: int) -> tuple[list[Archive], list[str]]:
-    """A bucket that never took a copy."""
-    return a_backup_a_day(day, far=CopyState.PENDING), ["far"]
+    """Model a bucket that never accepted a copy."""
+    return make_daily_archives(day, far=CopyState.PENDING), ["far"]
 
 
 def well(day: int) -> tuple[list[Archive], list[str]]:
-    return a_backup_a_day(day, far=CopyState.OK), ["far"]
+    return make_daily_archives(day, far=CopyState.OK), ["far"]
 
 
 def renamed(day: int) -> tuple[list[Archive], list[str]]:
-    """A destination that has another name since day 3; the records have both."""
-    old, new = a_backup_a_day(min(day, 3), far=CopyState.OK), a_backup_a_day(day, away=CopyState.OK)
+    """Model a destination renamed after day 3, so that the records have both names."""
+    old, new = (
+        make_daily_archives(min(day, 3), far=CopyState.OK),
+        make_daily_archives(day, away=CopyState.OK),
+    )
     return [*new, *old], ["far" if day <= 3 else "away"]
 
 
 def at_home(day: int) -> tuple[list[Archive], list[str]]:
-    """No destination is configured."""
-    return a_backup_a_day(day), []
+    """Model a cluster without a destination."""
+    return make_daily_archives(day), []
 
 
 def asleep(day: int) -> tuple[list[Archive], list[str]]:
-    """The same, and no backup after day 3."""
-    return a_backup_a_day(min(day, 3)), []
+    """Model a cluster without a destination whose backups stop after day 3."""
+    return make_daily_archives(min(day, 3)), []
 
 
 @pytest.mark.parametrize(
@@ -91,34 +92,35 @@ def asleep(day: int) -> tuple[list[Archive], list[str]]:
         (asleep, {NO_BACKUP: "critical"}),
     ],
 )
-def test_an_alarm_rings_when_there_is_no_backup(
+def test_alert_fires_only_when_backup_is_missing(
     tmp_path: Path,
     cluster: Callable[[int], tuple[list[Archive], list[str]]],
     ringing: dict[tuple[str, str], str],
 ) -> None:
-    """For what is missing, whatever the reason, never for what nobody needs; also beside another
-    cluster that is well: one Prometheus may watch both."""
+    """A healthy second cluster in the same Prometheus must not mask it."""
     found = [
         {
-            "labels": _labelled("", alertname=name, cluster="prod", dest=dest, severity=severity),
+            "labels": _format_series_name(
+                "", alertname=name, cluster="prod", dest=dest, severity=severity
+            ),
             "value": 1,
         }
         for (name, dest), severity in ringing.items()
     ]
     firing = 'ALERTS{alertstate="firing", alertname=~"HeroCtl(Backup|Copy)Overdue"}'
-    asked = {
+    requested = {
         f"count by (alertname, cluster, dest, severity) ({firing})": found,
         'count(ALERTS{severity=""})': [],
     }
     test = {
         "interval": "5m",
         "input_series": [
-            *_series("prod", map(cluster, range(DAYS + 1))),
-            *_series("staging", map(well, range(DAYS + 1))),
+            *_build_series("prod", map(cluster, range(DAYS + 1))),
+            *_build_series("staging", map(well, range(DAYS + 1))),
         ],
         "promql_expr_test": [
             {"expr": expr, "eval_time": f"{DAYS}d", "exp_samples": samples}
-            for expr, samples in asked.items()
+            for expr, samples in requested.items()
         ],
     }
     path = tmp_path / "test.yaml"
@@ -127,10 +129,12 @@ def test_an_alarm_rings_when_there_is_no_backup(
     promtool("test", "rules", path)
 
 
-def test_a_cluster_without_any_record_rings_beside_one_that_is_well(tmp_path: Path) -> None:
-    """Nothing is there to compare, only that its nodes answer."""
+def test_cluster_without_backup_metrics_alerts_beside_healthy_one(tmp_path: Path) -> None:
     up = {"series": 'up{job="heroctl", cluster="prod"}', "values": "1x300"}
-    beside = {"series": _labelled(SUCCESS, cluster="staging", dest="far"), "values": "0+300x300"}
+    beside = {
+        "series": _format_series_name(SUCCESS, cluster="staging", dest="far"),
+        "values": "0+300x300",
+    }
     labels = 'ALERTS{alertname="HeroCtlBackupOverdue", alertstate="firing", '
     test = {
         "interval": "5m",
@@ -151,11 +155,11 @@ def test_a_cluster_without_any_record_rings_beside_one_that_is_well(tmp_path: Pa
     promtool("test", "rules", path)
 
 
-def _series(
+def _build_series(
     cluster: str, days: Iterable[tuple[list[Archive], list[str]]]
 ) -> Iterator[dict[str, str]]:
-    """What a node tells on each day, as promtool reads it."""
-    told = [
+    """Yield a node's daily metrics in promtool's format."""
+    output = [
         collect_backup_metrics(
             filter_copies(archives, list_active_locations(destinations, ["n1"])),
             destinations,
@@ -163,12 +167,15 @@ def _series(
         )
         for archives, destinations in days
     ]
-    for (dest,) in {labels for samples in told for labels in samples[SUCCESS]}:
-        values = (samples[SUCCESS].get((dest,)) for samples in told)
+    for (dest,) in {labels for samples in output for labels in samples[SUCCESS]}:
+        values = (samples[SUCCESS].get((dest,)) for samples in output)
         texts = (NOTHING if value is None else f"{value}x{A_DAY - 1}" for value in values)
-        yield {"series": _labelled(SUCCESS, cluster=cluster, dest=dest), "values": " ".join(texts)}
+        yield {
+            "series": _format_series_name(SUCCESS, cluster=cluster, dest=dest),
+            "values": " ".join(texts),
+        }
 
 
-def _labelled(name: str, **labels: str) -> str:
-    told = ", ".join(f'{label}="{text}"' for label, text in labels.items() if text)
-    return f"{name}{{{told}}}"
+def _format_series_name(name: str, **labels: str) -> str:
+    output = ", ".join(f'{label}="{text}"' for label, text in labels.items() if text)
+    return f"{name}{{{output}}}"

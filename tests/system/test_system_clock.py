@@ -1,4 +1,4 @@
-"""A server that was started once with its clock a year ahead, and what people do about it."""
+"""Recovery of a server that was once started with its clock a year ahead."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ YEAR_S = 365 * 86_400.0
 
 
 class Server:
-    """One server with a backup each minute, whose clock can be set."""
+    """A server with an adjustable clock and a backup every minute."""
 
     def __init__(self, folder: Path) -> None:
         far = folder / "far"
@@ -46,7 +46,7 @@ class Server:
             return client.get(path).body
 
     def put(self, name: str) -> str:
-        """When the job was made, as the state has it."""
+        """Write a job, and return its creation time in the state."""
         with self.node.client() as client:
             client.request("PUT", f"/v1/jobs/{name}", body={"spec": {}})
         return str(self.get(f"/v1/jobs/{name}")["meta"]["created_at"])
@@ -55,7 +55,7 @@ class Server:
         return {alert["name"] for alert in self.get("/v1/status")["alerts"]}
 
     def backed_up_at(self, from_ms: int) -> str | None:
-        """The time of the schedule of a good backup that was made since then."""
+        """Return the scheduled time of a successful backup since `from_ms`."""
         runs = self.get("/v1/backup/runs")["items"]
         since = [run["scheduled_at"] for run in runs if run["state"] == "done"]
         return since[0] if since and rfc3339(from_ms) <= since[0] < _now(300) else None
@@ -77,9 +77,8 @@ def _now(ahead_s: float = 0.0) -> str:
     return rfc3339(int((time.time() + ahead_s) * 1000))
 
 
-def test_a_year_ahead_and_the_way_back(server: Server, tmp_path: Path) -> None:
-    """The clock is put right, and backups go on by it at once. Rows are dated ahead, which an alert
-    says, until a snapshot was saved and restored."""
+def test_state_time_a_year_ahead_is_fixed_by_restore(server: Server, tmp_path: Path) -> None:
+    """Backups follow the corrected clock immediately. Rows are dated ahead until a restore."""
     server.restart(YEAR_S, bootstrap=True)
     assert server.put("web") > _now(YEAR_S / 2)
     right_ms = int(time.time()) // 60 * 60_000
@@ -91,10 +90,10 @@ def test_a_year_ahead_and_the_way_back(server: Server, tmp_path: Path) -> None:
     archive = tmp_path / "now.tar.gz"
     server.heroctl("snapshot", "save", str(archive))
     server.cluster.stop()
-    told = server.heroctl(
+    output = server.heroctl(
         "snapshot", "restore", str(archive), "--yes", "--confirm-cluster", server.cluster.name
     )
-    assert "the state's time was 36" in told.stderr
+    assert "the state's time was 36" in output.stderr
     server.restart(0.0)
     assert server.put("last") < _now(60)
     assert server.get("/v1/jobs/web")["meta"]["created_at"] < _now(60)

@@ -18,22 +18,21 @@ CLUSTER = "local"
 
 
 def put(cluster: LocalCluster, node: str, job: str) -> str:
-    """The name of a job whose write was acknowledged."""
+    """Write a job and return its name."""
     with cluster.nodes[node].client() as client:
         client.request("PUT", f"/v1/jobs/{job}", body={"spec": {}})
     return job
 
 
 def jobs(cluster: LocalCluster, node: str) -> set[str]:
-    """What a linearizable read through one node shows."""
+    """Return the job names from a linearizable read through one node."""
     with cluster.nodes[node].client() as client:
         return {job["name"] for job in client.get("/v1/jobs").body["items"]}
 
 
 @pytest.mark.parametrize("off_s", [YEAR_S, -YEAR_S], ids=["ahead", "behind"])
-def test_the_clock_of_another_year(tmp_path: Path, off_s: float) -> None:
-    """What was saved is back, its token too, and what is written from then on stays: while that
-    clock is wrong, when it is set right, and after another start with the right one."""
+def test_restore_with_wrong_clock_keeps_all_data(tmp_path: Path, off_s: float) -> None:
+    """Saved and new data survive the wrong clock, its correction and a restart."""
     with LocalCluster(tmp_path / "cluster", name=CLUSTER) as cluster:
         clocks = SkewedClocks(tmp_path / "clocks", cluster.nodes)
         for name, node in cluster.nodes.items():
@@ -48,8 +47,8 @@ def test_the_clock_of_another_year(tmp_path: Path, off_s: float) -> None:
         put(cluster, first, "later")
         cluster.stop()
         clocks.set(first, off_s)
-        words = ("snapshot", "restore", tmp_path / "snap.tar.gz", "--yes")
-        done = heroctl(cluster.nodes[first], *words, "--confirm-cluster", CLUSTER)
+        arguments = ("snapshot", "restore", tmp_path / "snap.tar.gz", "--yes")
+        done = heroctl(cluster.nodes[first], *arguments, "--confirm-cluster", CLUSTER)
         assert done.returncode == 0, done.stderr
         cluster.start(first)
         cluster.wait_ready(first)

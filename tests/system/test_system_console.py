@@ -1,4 +1,4 @@
-"""The console in a real browser, on real nodes: what people see, also when nodes are gone."""
+"""The console in a real browser against real nodes, including node failures."""
 
 from __future__ import annotations
 
@@ -36,14 +36,13 @@ PAGES = (
 
 @pytest.fixture
 def clocks(tmp_path: Path) -> SkewedClocks:
-    """The clock of all nodes."""
+    """Return the clock that all nodes share."""
     return SkewedClocks(tmp_path / "clocks", ["nodes"])
 
 
 @pytest.fixture
 def cluster(tmp_path: Path, clocks: SkewedClocks) -> Iterator[LocalCluster]:
-    """Three nodes without any rows, and a place for backups that somebody makes by hand: those of
-    the schedule come on leap days."""
+    """Run three empty nodes whose scheduled backups occur only on leap days."""
     far = tmp_path / "far"
     far.mkdir()
     storage = {"type": "local", "name": "far", "path": str(far)}
@@ -57,17 +56,15 @@ def cluster(tmp_path: Path, clocks: SkewedClocks) -> Iterator[LocalCluster]:
         yield started
 
 
-def test_the_console_in_a_browser(
+def test_open_console_tracks_cluster_from_start_to_total_loss(
     cluster: LocalCluster, clocks: SkewedClocks, monkeypatch: Any
 ) -> None:
-    """One cluster from its first minute to the loss of its last node, as somebody sees it who
-    leaves the page open."""
     addresses = [node.api for node in cluster.nodes.values()]
     token = cluster.token_file.read_text().strip()
     monkeypatch.setenv("HEROCTL_ADDR", ",".join(addresses))
     monkeypatch.setenv("HEROCTL_TOKEN", token)
     with (
-        _opened() as link,
+        _run_console() as link,
         launch_chromium() as browser,
         open_page(browser) as page,
     ):
@@ -77,27 +74,26 @@ def test_the_console_in_a_browser(
         home = page.url.removesuffix("/overview")
         cookies = page.context.cookies()
         page.get_by_role("heading", name="Not safe yet.").wait_for()
-        _is_fit(browser, home, ["/overview", "/backups", "/jobs"], cookies)  # nothing is there
+        # The cluster is still empty.
+        _check_accessibility(browser, home, ["/overview", "/backups", "/jobs"], cookies)
         page.goto(home + "/jobs")
         page.get_by_text("No jobs yet").wait_for()
         assert run(["apply", "-f", str(CATALOGUE)]) == 0
-        page.get_by_role("link", name="pay-api").wait_for()  # nobody loaded the page again
-        _is_fit(browser, home, PAGES, cookies)
-        _is_in_no_frame(browser, home, cookies)
+        page.get_by_role("link", name="pay-api").wait_for()  # The page updates without a reload.
+        _check_accessibility(browser, home, PAGES, cookies)
+        _check_framing_is_refused(browser, home, cookies)
         _change_a_job(addresses[0], token)
-        _goes_by_keyboard(page)
+        _check_keyboard_navigation(page)
         page.goto(home + "/backups")
         page.get_by_role("button", name="Back up now").click()
         page.get_by_text("Today").first.wait_for()
         page.goto(home + "/overview")
-        clocks.set("nodes", DAYS_S)  # and nobody made another backup
+        clocks.set("nodes", DAYS_S)  # No backup has run since.
         page.get_by_role("heading", name="Not safe.").wait_for()
-        _loses_its_nodes(page, cluster)
+        _check_node_loss(page, cluster)
 
 
-def test_a_choice_moves_with_its_row(tmp_path: Path) -> None:
-    """A new backup stands above the one that was chosen, which stays chosen. What its restore would
-    do is worked out each time."""
+def test_selected_backup_stays_selected_when_list_grows(tmp_path: Path) -> None:
     (tmp_path / "node").mkdir()
     with (
         serve(tmp_path / "node") as served,
@@ -122,8 +118,8 @@ def test_a_choice_moves_with_its_row(tmp_path: Path) -> None:
 
 
 @contextmanager
-def _opened() -> Iterator[str]:
-    """The link that `heroctl ui` prints, which runs until the end of the block."""
+def _run_console() -> Iterator[str]:
+    """Run `heroctl ui` for the block, and yield the link that it prints."""
     command = [sys.executable, "-m", "heroctl_cli", "ui"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as console:
         assert console.stdout is not None
@@ -133,7 +129,7 @@ def _opened() -> Iterator[str]:
 
 
 def _change_a_job(address: str, token: str) -> None:
-    """Gives pay-api a second version."""
+    """Write a second version of pay-api."""
     with Client(address, token=token, fail_fast=True) as client:
         spec = client.get("/v1/jobs/pay-api").body["spec"]
         client.request(
@@ -141,20 +137,20 @@ def _change_a_job(address: str, token: str) -> None:
         )
 
 
-def _is_fit(browser: Any, home: str, paths: Any, cookies: Any) -> None:
-    """Every page fits into the narrowest and the widest window, dark and light, for everybody."""
+def _check_accessibility(browser: Any, home: str, paths: Any, cookies: Any) -> None:
+    """Check every page in a narrow dark window and a wide light one."""
     found = {}
     for width, scheme in ((360, "dark"), (1600, "light")):
         with open_page(browser, width=width, scheme=scheme, cookies=cookies) as page:
             for path in paths:
                 page.goto(home + path)
-                if told := find_accessibility_problems(page):
-                    found[f"{path} {width} {scheme}"] = told
+                if output := find_accessibility_problems(page):
+                    found[f"{path} {width} {scheme}"] = output
     assert not found, json.dumps(found, indent=2)
 
 
-def _is_in_no_frame(browser: Any, home: str, cookies: Any) -> None:
-    """A page of others cannot show ours inside of itself, to steal clicks."""
+def _check_framing_is_refused(browser: Any, home: str, cookies: Any) -> None:
+    """Check that another site cannot embed the console for clickjacking."""
     context = browser.new_context()
     context.add_cookies(cookies)
     page = context.new_page()
@@ -164,8 +160,8 @@ def _is_in_no_frame(browser: Any, home: str, cookies: Any) -> None:
     context.close()
 
 
-def _goes_by_keyboard(page: Any) -> None:
-    """Without a mouse: past the menu, to a job, and back to its former version."""
+def _check_keyboard_navigation(page: Any) -> None:
+    """Skip the menu, open a job and revert it, using only the keyboard."""
     page.keyboard.press("Tab")
     page.keyboard.press("Enter")
     assert page.evaluate("document.activeElement.id") == "main"
@@ -182,7 +178,7 @@ def _goes_by_keyboard(page: Any) -> None:
 
 
 def _tab_to(page: Any, wanted: str) -> None:
-    """Presses Tab until the focus is on what has that id or text."""
+    """Press Tab until the element with that id or text has the focus."""
     seen = []
     while wanted not in seen:
         assert len(seen) < 99, seen
@@ -190,8 +186,8 @@ def _tab_to(page: Any, wanted: str) -> None:
         seen += page.evaluate("[document.activeElement.id, document.activeElement.innerText]")
 
 
-def _loses_its_nodes(page: Any, cluster: LocalCluster) -> None:
-    """Without two nodes nothing can be written; without all the page says since when."""
+def _check_node_loss(page: Any, cluster: LocalCluster) -> None:
+    """Check the page after the loss of the quorum, and then of all nodes."""
     cluster.kill("node-2", "node-3")
     page.get_by_role("heading", name="The cluster is read-only").wait_for()
     page.get_by_text("Its data is").wait_for()

@@ -28,7 +28,7 @@ pytestmark = pytest.mark.system
 
 @pytest.fixture(scope="module")
 def network() -> Iterator[Namespaces]:
-    """A network stack for each node of the compose file."""
+    """Create a network namespace for each node of the compose file."""
     made = Namespaces(COMPOSE["services"])
     made.make()
     yield made
@@ -37,22 +37,22 @@ def network() -> Iterator[Namespaces]:
 
 @pytest.fixture(scope="module")
 def engine(tmp_path_factory: pytest.TempPathFactory, network: Namespaces) -> Iterator[Containers]:
-    """An engine that has the image under its name, `heroctl`."""
-    folder = tmp_path_factory.mktemp("containers")
-    checkout = make_checkout(folder / "checkout")
-    with containers(folder / "engine") as started:
+    """Run a container engine that has the image `heroctl`."""
+    directory = tmp_path_factory.mktemp("containers")
+    checkout = make_checkout(directory / "checkout")
+    with containers(directory / "engine") as started:
         build_image(started, checkout)
         yield started
 
 
 def run(engine: Containers, *words: object) -> str:
-    """`podman run` as strict as the examples are; what it printed."""
+    """Run a container with the examples' restrictions, and return its output."""
     strict = ("--read-only", "--read-only-tmpfs=false", "--tmpfs=/tmp", "--cap-drop=all")
     return engine.must("podman", "run", "--cgroups=disabled", *strict, *words)
 
 
 def wait_for(engine: Containers, container: str) -> dict[str, Any]:
-    """The status of a node that takes writes."""
+    """Wait until a container's node accepts writes, and return its status."""
     deadline = time.monotonic() + DEADLINE_S
     command = ("podman", "exec", container, "heroctl", "status", "--exit-code", "--output=json")
     while (done := engine.run(*command)).returncode:
@@ -62,9 +62,8 @@ def wait_for(engine: Containers, container: str) -> dict[str, Any]:
     return status
 
 
-def test_a_node_outlives_its_container(engine: Containers, tmp_path: Path) -> None:
-    """Name and state stay when the next container has another host name. The node runs without
-    root, writes to its volume only, reads its key from a mounted file, and SIGTERM ends it."""
+def test_node_keeps_name_and_state_in_new_container(engine: Containers, tmp_path: Path) -> None:
+    """It runs without root, writes only to its volume, and stops on SIGTERM."""
     (image,) = json.loads(engine.must("podman", "image", "inspect", "heroctl"))
     assert image["Size"] < MOST_BYTES and image["Config"]["User"] == "65532:65532"
     key = tmp_path / "backup.key"
@@ -86,10 +85,9 @@ def test_a_node_outlives_its_container(engine: Containers, tmp_path: Path) -> No
     assert "first" in jobs and "second" in jobs
 
 
-def test_the_three_nodes_of_the_compose_file(
+def test_compose_nodes_form_cluster_over_tls(
     engine: Containers, network: Namespaces, tmp_path: Path
 ) -> None:
-    """They find each other by name, over TLS, and know each other as voters."""
     project = resolve_project(prepare_deployment("docker compose", tmp_path))
     hosts = [f"--add-host={name}:{ip}" for name, ip in network.ips.items()]
     for name, service in project["services"].items():

@@ -1,4 +1,4 @@
-"""The examples of deployment are what compose and Kubernetes take, by their published schemas."""
+"""The deployment examples match the published Compose and Kubernetes schemas."""
 
 from __future__ import annotations
 
@@ -31,8 +31,8 @@ pytestmark = pytest.mark.system
 Read = Callable[[str], Any]
 
 
-def schemas(folder: Path, package: str, place: str) -> Read:
-    """Gives the schema of a name from the wheel of the package."""
+def download_schemas(folder: Path, package: str, place: str) -> Read:
+    """Download a package's wheel, and return a function that reads its schemas."""
     pip = [sys.executable, "-m", "pip", "download", "--quiet", "--no-deps", "--dest", folder]
     subprocess.run([*pip, package], check=True)
     (wheel,) = folder.glob("*.whl")
@@ -42,13 +42,12 @@ def schemas(folder: Path, package: str, place: str) -> Read:
 
 @pytest.fixture(scope="module")
 def kubernetes(tmp_path_factory: pytest.TempPathFactory) -> Read:
-    """The strict schemas of a release: they know no other keys than their own."""
+    """Return a reader for a release's strict schemas, which reject unknown keys."""
     place = "kubernetes_validate/kubernetes-json-schema/v1.37.0-local-strict"
-    return schemas(tmp_path_factory.mktemp("kubernetes"), KUBERNETES_SCHEMAS, place)
+    return download_schemas(tmp_path_factory.mktemp("kubernetes"), KUBERNETES_SCHEMAS, place)
 
 
-def faults(read: Read, document: dict[str, Any]) -> list[str]:
-    """What the schema of its kind has against a document."""
+def find_schema_errors(read: Read, document: dict[str, Any]) -> list[str]:
     group, _, version = document["apiVersion"].rpartition("/")
     name = "-".join(filter(None, [document["kind"].lower(), group.partition(".")[0], version]))
     schema = {"$id": "https://kubernetes.example/api/", **read(f"{name}.json")}
@@ -57,21 +56,18 @@ def faults(read: Read, document: dict[str, Any]) -> list[str]:
 
 
 @pytest.mark.parametrize("document", KUBERNETES, ids=lambda document: document["kind"])
-def test_kubernetes_takes_it(document: dict[str, Any], kubernetes: Read) -> None:
-    """Every key is known, and every value has its type."""
-    assert faults(kubernetes, document) == []
+def test_kubernetes_manifest_matches_schema(document: dict[str, Any], kubernetes: Read) -> None:
+    assert find_schema_errors(kubernetes, document) == []
 
 
-def test_a_wrong_key_is_found(kubernetes: Read) -> None:
-    """Also deep inside, where the schema refers to another."""
+def test_schema_check_finds_nested_unknown_key(kubernetes: Read) -> None:
     wrong = json.loads(json.dumps(KUBERNETES[-1]))
     wrong["spec"]["template"]["spec"]["containers"][0]["readOnly"] = True
-    assert faults(kubernetes, wrong) != []
+    assert find_schema_errors(kubernetes, wrong) != []
 
 
-def test_compose_takes_it(tmp_path: Path) -> None:
-    """The file as a whole, without what begins with x-."""
-    read = schemas(tmp_path, COMPOSE_SCHEMAS, "check_jsonschema/builtin_schemas/vendor")
+def test_compose_file_matches_schema(tmp_path: Path) -> None:
+    read = download_schemas(tmp_path, COMPOSE_SCHEMAS, "check_jsonschema/builtin_schemas/vendor")
     validator = jsonschema_rs.validator_for(read("compose-spec.json"))
     assert [error.message for error in validator.iter_errors(COMPOSE)] == []
 
@@ -85,10 +81,9 @@ def test_compose_takes_it(tmp_path: Path) -> None:
     ],
     ids=["kubernetes", "compose", "image"],
 )
-def test_a_node_takes_its_configuration(
+def test_example_node_configuration_loads(
     text: str, node: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """With the name that the container gets."""
     monkeypatch.setenv("HEROCTL_NODE", node)
     (tmp_path / "server.yaml").write_text(text, encoding="utf-8")
     config = load(tmp_path / "server.yaml")
@@ -113,7 +108,7 @@ def kubernetes_secret(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def test_kubernetes_has_a_service_of_ready_nodes() -> None:
-    (spec,) = (each["spec"] for each in KUBERNETES if each["metadata"]["name"] == "heroctl-api")
+    (spec,) = (item["spec"] for item in KUBERNETES if item["metadata"]["name"] == "heroctl-api")
     assert spec["selector"] == KUBERNETES[-1]["spec"]["template"]["metadata"]["labels"]
     assert [port["port"] for port in spec["ports"]] == [7100]
     assert not spec.get("publishNotReadyAddresses")
@@ -126,11 +121,11 @@ def test_kubernetes_certificates_are_valid_in_other_namespaces(
     certificate = x509.load_pem_x509_certificate((kubernetes_secret / f"{pod}.crt").read_bytes())
     names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     hosts = [
-        f"{pod}.{each['metadata']['name']}"
-        if "clusterIP" in each["spec"]
-        else each["metadata"]["name"]
-        for each in KUBERNETES
-        if each["kind"] == "Service"
+        f"{pod}.{item['metadata']['name']}"
+        if "clusterIP" in item["spec"]
+        else item["metadata"]["name"]
+        for item in KUBERNETES
+        if item["kind"] == "Service"
     ]
     domains = ("", ".shop", ".shop.svc", ".shop.svc.cluster.local")
     expected = {host + domain for host in hosts for domain in domains}

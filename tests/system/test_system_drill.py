@@ -21,9 +21,10 @@ Blocks = Mapping[str, Mapping[str, object]]
 
 
 @contextmanager
-def machine(network: Namespaces, folder: Path, name: str, blocks: Blocks) -> Iterator[LocalCluster]:
-    """A cluster of one node, alone in the namespace that has its name; other machines reach it over
-    TLS."""
+def run_isolated_node(
+    network: Namespaces, folder: Path, name: str, blocks: Blocks
+) -> Iterator[LocalCluster]:
+    """Run a single-node cluster with TLS in the network namespace called `name`."""
     host = network.addresses[name].removesuffix(f":{PORT}")
     node = {"name": name, "raft": f"{host}:{PORT}", "api": f"{host}:{API_PORT}"}
     (folder / name).mkdir()
@@ -35,9 +36,8 @@ def machine(network: Namespaces, folder: Path, name: str, blocks: Blocks) -> Ite
         yield cluster
 
 
-def test_a_staging_cluster_on_another_machine(tmp_path: Path) -> None:
-    """As the documentation shows it: its address with https, and its authority, which is none of
-    production's."""
+def test_restore_test_passes_on_remote_staging_cluster(tmp_path: Path) -> None:
+    """As in the manual, staging has an https address and its own CA."""
     token, far = tmp_path / "drill.token", tmp_path / "far"
     token.write_text("let-me-test\n")
     token.chmod(0o600)
@@ -46,7 +46,7 @@ def test_a_staging_cluster_on_another_machine(tmp_path: Path) -> None:
     drill = {"drill": {"may_be_wiped": True, "token_file": str(token)}}
     try:
         network.make()
-        with machine(network, tmp_path, "staging", drill) as staging:
+        with run_isolated_node(network, tmp_path, "staging", drill) as staging:
             target = {
                 "addr": f"https://{staging.nodes['staging'].api}",
                 "token_file": str(token),
@@ -58,15 +58,15 @@ def test_a_staging_cluster_on_another_machine(tmp_path: Path) -> None:
                 "test_restore": {"enabled": True, "target": "staging-cluster"},
             }
             blocks = {"backup": backup, "clusters": {"staging-cluster": target}}
-            with machine(network, tmp_path, "production", blocks) as production:
-                test = _restore_test(production)
+            with run_isolated_node(network, tmp_path, "production", blocks) as production:
+                test = _run_restore_test(production)
     finally:
         network.close()
     assert (test["verdict"], test["target"]) == ("passed", "staging-cluster"), test
 
 
-def _restore_test(cluster: LocalCluster) -> dict[str, Any]:
-    """What became of the first backup in the staging cluster."""
+def _run_restore_test(cluster: LocalCluster) -> dict[str, Any]:
+    """Test the first backup in the staging cluster, and return the result."""
     (node,) = cluster.nodes.values()
     with node.client() as client:
 

@@ -1,4 +1,4 @@
-"""Faults on real nodes that need root: clocks, a full disk, and packets that do not arrive."""
+"""Faults on real nodes that need root: clock jumps, a full disk and dropped packets."""
 
 from __future__ import annotations
 
@@ -19,9 +19,7 @@ pytestmark = pytest.mark.system
 FAULTS = ("clock of leader", "full disk", "clock of one", "kill most")
 
 
-def test_clocks_that_jump_and_a_full_disk_lose_nothing(tmp_path: Path) -> None:
-    """The history stays linearizable, nothing acknowledged is missing; a node whose disk was full
-    goes on when there is room again; a jump by a day stops nobody."""
+def test_clock_jumps_and_full_disk_lose_no_write(tmp_path: Path) -> None:
     shown: list[str] = []
     with FaultyCluster(
         tmp_path / "cluster", size=3, election_timeout_ms=300, clocks=True, small_disk=True
@@ -33,9 +31,7 @@ def test_clocks_that_jump_and_a_full_disk_lose_nothing(tmp_path: Path) -> None:
     assert report.counts["writes acknowledged"] > 4
 
 
-def test_five_nodes_over_tls_lose_no_write_when_packets_do_not_arrive(tmp_path: Path) -> None:
-    """Each node has a network stack of its own: two in a minority, a leader that hears nobody, one
-    that nobody hears, and a leader that is killed."""
+def test_five_tls_nodes_lose_no_write_when_packets_are_dropped(tmp_path: Path) -> None:
     shown: list[str] = []
     kinds = ("partition", "leader deaf", "leader unheard", "kill leader")
     with cluster_in_namespaces(tmp_path / "cluster", size=5, election_timeout_ms=500) as cluster:
@@ -46,8 +42,7 @@ def test_five_nodes_over_tls_lose_no_write_when_packets_do_not_arrive(tmp_path: 
     assert report.counts["writes acknowledged"] > 4
 
 
-def test_a_skewed_clock_moves_while_the_process_runs(tmp_path: Path) -> None:
-    """The wall clock is off by what was set last; the steady clock is not."""
+def test_skewed_clock_changes_wall_time_but_not_monotonic_time(tmp_path: Path) -> None:
     clocks = SkewedClocks(tmp_path, ["node-1"])
     look = "import time; input(); print(time.time(), time.time_ns() / 1e9, time.monotonic())"
     with subprocess.Popen(

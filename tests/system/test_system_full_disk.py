@@ -1,4 +1,4 @@
-"""A disk that is full or read-only: the old content stays, the error says what to do."""
+"""On a full or read-only disk, old content is preserved and errors say what to do."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ KIB = 1024
 
 
 def fill(disk: Path) -> Path:
-    """A file that takes all the room that is left."""
+    """Create a file that takes all remaining space, and return its path."""
     ballast = disk / "ballast"
     with ballast.open("wb", buffering=0) as file:
         try:
@@ -57,8 +57,7 @@ def fill(disk: Path) -> Path:
     return ballast
 
 
-def test_a_file_that_does_not_fit_leaves_the_old_one(small_disk: Path) -> None:
-    """Writing over a file on a full disk fails with a hint; no partial file takes room after it."""
+def test_failed_atomic_write_keeps_old_file(small_disk: Path) -> None:
     target = small_disk / "snap.tar.gz"
     write_atomic(target, b"the old one")
     with pytest.raises(FileFault, match="no space left") as caught:
@@ -68,8 +67,7 @@ def test_a_file_that_does_not_fit_leaves_the_old_one(small_disk: Path) -> None:
     assert [path.name for path in small_disk.iterdir()] == [target.name]
 
 
-def test_a_folder_on_a_full_disk_is_not_held_after_the_error(small_disk: Path) -> None:
-    """The lock cannot name its holder: an error; with room again the same process gets it."""
+def test_directory_lock_is_released_after_full_disk_error(small_disk: Path) -> None:
     ballast = fill(small_disk)
     for _ in range(2):
         with pytest.raises(FileFault, match="lock: no space left"):
@@ -78,16 +76,14 @@ def test_a_folder_on_a_full_disk_is_not_held_after_the_error(small_disk: Path) -
     lock_dir(small_disk).release()
 
 
-def test_a_read_only_disk_says_so(small_disk: Path) -> None:
-    """The hint tells a read-only file system from a full one."""
+def test_read_only_disk_is_named_in_hint(small_disk: Path) -> None:
     subprocess.run(["mount", "-o", "remount,ro", small_disk], check=True)
     with pytest.raises(FileFault) as caught:
         write_atomic(small_disk / "snap.tar.gz", b"x")
     assert "read-only" in str(caught.value.hint)
 
 
-def test_a_full_log_keeps_what_was_synced_and_goes_on(small_disk: Path) -> None:
-    """LogFull loses nothing: with room again the same sync succeeds, and a restart shows all."""
+def test_full_log_keeps_synced_entries_and_recovers(small_disk: Path) -> None:
     log = RaftLog.create(small_disk / "log", segment_bytes=64 * KIB)
     ballast = fill(small_disk)
     index = 1
@@ -108,8 +104,7 @@ def test_a_full_log_keeps_what_was_synced_and_goes_on(small_disk: Path) -> None:
     again.close()
 
 
-def test_a_crash_on_a_full_disk_keeps_what_was_synced(small_disk: Path) -> None:
-    """What sync returned for is there after a start, also when the disk is still full."""
+def test_crash_on_full_disk_keeps_synced_entries(small_disk: Path) -> None:
     log = RaftLog.create(small_disk / "log", segment_bytes=64 * KIB)
     fill(small_disk)
     index = 1
@@ -126,7 +121,7 @@ def test_a_crash_on_a_full_disk_keeps_what_was_synced(small_disk: Path) -> None:
 
 @pytest.fixture
 def node_disk(tmp_path: Path) -> Iterator[Path]:
-    """A file system of 64 MiB, enough for a node with a log of two segments."""
+    """Mount a 64 MiB file system, enough for a node with two log segments."""
     point = tmp_path / "disk"
     point.mkdir()
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=64m", "disk", point], check=True)
@@ -134,9 +129,7 @@ def node_disk(tmp_path: Path) -> Iterator[Path]:
     subprocess.run(["umount", "--lazy", point], check=True)
 
 
-def test_a_node_on_a_full_disk_is_read_only_until_there_is_room(node_disk: Path) -> None:
-    """It says why, still answers stale reads, stops nothing, and goes on by itself: with all that
-    it acknowledged, and without a restart."""
+def test_node_on_full_disk_is_read_only_until_space_is_freed(node_disk: Path) -> None:
     acknowledged: list[str] = []
     with ControlPlane.open(data_dir=node_disk / "data") as plane:
         ballast = fill(node_disk)
@@ -161,8 +154,7 @@ def test_a_node_on_a_full_disk_is_read_only_until_there_is_room(node_disk: Path)
         assert names >= {*acknowledged, "more"}
 
 
-def test_a_log_on_a_read_only_disk_is_refused(small_disk: Path) -> None:
-    """A node must not start on a log that it cannot write."""
+def test_log_on_read_only_disk_is_refused(small_disk: Path) -> None:
     RaftLog.create(small_disk / "log", segment_bytes=64 * KIB).close()
     subprocess.run(["mount", "-o", "remount,ro", small_disk], check=True)
     with pytest.raises(LogFault):
@@ -171,7 +163,7 @@ def test_a_log_on_a_read_only_disk_is_refused(small_disk: Path) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Stopped:
-    """A stopped node on a small disk, and an archive of its first job beside it."""
+    """A stopped node on a small disk, with an archive that has its first job."""
 
     data_dir: Path
     archive: Path
@@ -189,22 +181,23 @@ class Stopped:
             restore.execute()
 
     def jobs(self) -> list[str]:
-        with closing(DataDirectory.open_existing(self.data_dir)) as folder:
-            assert folder.header is not None
+        with closing(DataDirectory.open_existing(self.data_dir)) as directory:
+            assert directory.header is not None
             stored = read_stored_state(
-                folder.generation_directory, folder.header, include_uncommitted=True
+                directory.generation_directory, directory.header, include_uncommitted=True
             )
             return [name for name, _ in stored.machine.view().items("jobs")]
 
 
-def test_a_full_destination_says_so(small_disk: Path, tmp_path: Path) -> None:
-    """In the words that a full bucket has, with what may go; nothing half is left there."""
+def test_full_destination_is_reported_and_keeps_no_partial_file(
+    small_disk: Path, tmp_path: Path
+) -> None:
     source = tmp_path / "source"
     source.write_bytes(bytes(1024 * KIB))
     storage = DirectoryStorage("usb", small_disk)
-    with pytest.raises(StorageUnavailable, match=r"^usb: the destination is full: .*/a") as told:
+    with pytest.raises(StorageUnavailable, match=r"^usb: the destination is full: .*/a") as output:
         storage.put("a", source, {})
-    assert "heroctl snapshot prune" in (told.value.hint or "")
+    assert "heroctl snapshot prune" in (output.value.hint or "")
     assert list(storage.list()) == []
 
 
@@ -219,17 +212,18 @@ def stopped(node_disk: Path) -> Stopped:
     return Stopped(node_disk / "data", archive, keys)
 
 
-def give(ballast: Path, room: int) -> None:
+def free_space(ballast: Path, room: int) -> None:
     os.truncate(ballast, max(0, ballast.stat().st_size - room))
 
 
-def with_room(disk: Path, action: Callable[[], object], unchanged: Callable[[], None]) -> None:
-    """Does it with more and more room. Until there is enough it fails, says why, and changes
-    nothing."""
+def retry_with_more_space(
+    disk: Path, action: Callable[[], object], unchanged: Callable[[], None]
+) -> None:
+    """Retry `action` with more and more space, checking that failures change nothing."""
     ballast = fill(disk)
     refused = 0
     for room in (0, 64 * KIB, 256 * KIB, 1024 * KIB, 32 * 1024 * KIB):
-        give(ballast, room)
+        free_space(ballast, room)
         try:
             action()
             break
@@ -237,14 +231,13 @@ def with_room(disk: Path, action: Callable[[], object], unchanged: Callable[[], 
             assert "no space" in error.message and error.hint
         refused += 1
         assert not list(disk.glob("data/spool/*"))
-        give(ballast, 16 * KIB)  # whoever locks the folder writes its name there
+        free_space(ballast, 16 * KIB)  # Locking the directory writes the holder's name.
         unchanged()
     assert 0 < refused < 5
     ballast.unlink()
 
 
-def test_a_restore_and_its_undo_on_a_full_disk(stopped: Stopped) -> None:
-    """They are refused or done."""
+def test_restore_and_undo_are_atomic_on_full_disk(stopped: Stopped) -> None:
     disk = stopped.archive.parent
 
     def shows(*names: str) -> Callable[[], None]:
@@ -253,44 +246,44 @@ def test_a_restore_and_its_undo_on_a_full_disk(stopped: Stopped) -> None:
 
         return check
 
-    with_room(disk, stopped.restore, shows("first", "second"))
+    retry_with_more_space(disk, stopped.restore, shows("first", "second"))
     shows("first")()
-    with_room(disk, stopped.undo, shows("first"))
+    retry_with_more_space(disk, stopped.undo, shows("first"))
     shows("first", "second")()
 
 
-def is_whole(path: Path, key: BackupKey) -> bool:
-    """Whether every record of it is right, and that key alone opens it."""
+def is_intact(path: Path, key: BackupKey) -> bool:
+    """Check that the archive verifies and that only `key` opens it."""
     with open_archive(path, [key]) as archive:
         archive.verify()
         return archive.outline.key_ids == (key.key_id,)
 
 
-def test_a_rewrap_on_a_full_disk(stopped: Stopped) -> None:
-    """The archive opens with the old key until there is room for the new one."""
+def test_rewrap_on_full_disk_keeps_old_archive(stopped: Stopped) -> None:
     (old, new), path = stopped.keys, stopped.archive
 
     def unchanged() -> None:
-        assert is_whole(path, old)
+        assert is_intact(path, old)
 
-    with_room(path.parent, lambda: rewrap(path, [new, old], [new]), unchanged)
-    assert is_whole(path, new)
+    retry_with_more_space(path.parent, lambda: rewrap(path, [new, old], [new]), unchanged)
+    assert is_intact(path, new)
 
 
-def test_a_rewrap_at_a_full_destination(stopped: Stopped) -> None:
-    """The same, and there is one archive before and after."""
-    (old, new), folder = stopped.keys, stopped.archive.parent / "copies"
-    folder.mkdir()
-    storage, found = DirectoryStorage("copies", folder), outline(stopped.archive)
+def test_rewrap_at_full_destination_keeps_one_archive(stopped: Stopped) -> None:
+    (old, new), directory = stopped.keys, stopped.archive.parent / "copies"
+    directory.mkdir()
+    storage, found = DirectoryStorage("copies", directory), outline(stopped.archive)
     name = build_archive_record(found).name
     storage.put(name, stopped.archive, build_metadata(found))
 
     def is_there(key: BackupKey) -> bool:
         (listed,) = storage.list()
-        return is_whole(folder / listed.name, key)
+        return is_intact(directory / listed.name, key)
 
     def unchanged() -> None:
         assert is_there(old)
 
-    with_room(folder.parent, lambda: rewrap_object(storage, name, [new, old], [new]), unchanged)
+    retry_with_more_space(
+        directory.parent, lambda: rewrap_object(storage, name, [new, old], [new]), unchanged
+    )
     assert is_there(new)

@@ -1,6 +1,6 @@
-"""What an operator does on a bare machine: install, save and restore, reload, upgrade, remove.
+"""An operator's steps on a bare machine: install, save, restore, reload, upgrade, remove.
 
-On a copy of this machine with a systemd of its own, as root, with Debian's Python.
+They run as root, with Debian's Python, on a copy of this machine with its own systemd.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from machine import Machine, booted
 
-EXPOSURE = 1.5  # of 10; what is left is the network and a few files of /proc
+EXPOSURE = 1.5  # Out of 10. The remaining exposure is the network and a few files in /proc.
 METRICS = (
     "from urllib.request import urlopen;"
     "print(urlopen('http://127.0.0.1:7100/metrics').read().decode())"
@@ -20,41 +20,39 @@ METRICS = (
 pytestmark = pytest.mark.system
 
 
-def test_an_installed_node_does_what_the_guide_says(tmp_path: Path) -> None:
-    """One machine from the first installation to the last: each step finds what the former left."""
+def test_installed_node_works_from_install_to_uninstall(tmp_path: Path) -> None:
     with booted(tmp_path / "machine") as machine:
-        said = machine.run("/source/scripts/install", online=True)
-        assert said.returncode == 0 and "openssl rand -base64 32" in said.stderr, said.stderr
-        _nothing_starts_by_guessing(machine)
-        _the_guide(machine)
-        _the_unit(machine)
-        _a_restore_test(machine)
-        _reload(machine)
-        _upgrade(machine)
-        _uninstall(machine)
+        result = machine.run("/source/scripts/install", online=True)
+        assert result.returncode == 0 and "openssl rand -base64 32" in result.stderr, result.stderr
+        _check_start_needs_key_and_cluster(machine)
+        _check_save_and_restore(machine)
+        _check_unit_and_metrics(machine)
+        _check_restore_test(machine)
+        _check_reload(machine)
+        _check_upgrade(machine)
+        _check_uninstall(machine)
 
 
-def _nothing_starts_by_guessing(machine: Machine) -> None:
-    """Without a key, and then without a cluster, the journal says what to type."""
-    for told, remedy in (
+def _check_start_needs_key_and_cluster(machine: Machine) -> None:
+    for output, remedy in (
         ("heroctl key generate /etc/heroctl/backup.key", "openssl rand -base64 32 > KEY"),
         ("heroctl cluster bootstrap", "heroctl cluster bootstrap"),
     ):
         assert machine.run("systemctl start heroctl-server").returncode != 0
         journal = machine.must("journalctl --unit heroctl-server --output cat")
-        assert told in journal, journal
+        assert output in journal, journal
         machine.must(remedy.replace("KEY", "/etc/heroctl/backup.key"))
         machine.must("chmod 600 /etc/heroctl/backup.key")
-    as_root = machine.run("heroctl server")  # what root writes, the service could not read
+    as_root = machine.run("heroctl server")  # The service could not read files that root writes.
     assert as_root.returncode == 2 and "systemctl start heroctl-server" in as_root.stderr
 
 
-def _the_guide(machine: Machine) -> None:
-    """Start, save, stop, restore, start; what root restored belongs to the service."""
+def _check_save_and_restore(machine: Machine) -> None:
+    """Follow the guide's restore, and check that the service owns the restored files."""
     machine.must("systemctl start heroctl-server")
     machine.must("echo '{kind: job, name: web, spec: {image: \"app:2\"}}' | heroctl job put -f -")
-    said = machine.must("heroctl snapshot save /tmp/snap-2026-04-26.tar.gz")
-    assert re.match(r"snapshot saved: .* kB\nincluded: 1 jobs, 0 secrets", said), said
+    result = machine.must("heroctl snapshot save /tmp/snap-2026-04-26.tar.gz")
+    assert re.match(r"snapshot saved: .* kB\nincluded: 1 jobs, 0 secrets", result), result
     machine.must("heroctl job delete web --yes")
     machine.must("systemctl stop heroctl-server")
     restore = "heroctl snapshot restore /tmp/snap-2026-04-26.tar.gz"
@@ -64,9 +62,8 @@ def _the_guide(machine: Machine) -> None:
     assert machine.must("find /var/lib/heroctl ! -user heroctl") == ""
 
 
-def _the_unit(machine: Machine) -> None:
-    """systemd has no complaint about it and finds little that an intruder could do with it, and
-    Prometheus' own tool takes what the node tells."""
+def _check_unit_and_metrics(machine: Machine) -> None:
+    """Check the unit's validity and hardening, and the metrics with promtool."""
     machine.must("systemd-analyze verify /etc/systemd/system/heroctl-server.service")
     exposure = machine.must("systemd-analyze security heroctl-server --no-pager").splitlines()[-1]
     score = re.search(r"heroctl-server.service: ([0-9.]+)", exposure)
@@ -76,9 +73,8 @@ def _the_unit(machine: Machine) -> None:
     assert re.search(r"Max core file size +0 +0 ", limits), "a dump would have the key"
 
 
-def _a_restore_test(machine: Machine) -> None:
-    """The scratch node is a process of the service. It gives way to the live one, and does without
-    where somebody's own unit forbids that."""
+def _check_restore_test(machine: Machine) -> None:
+    """Check that a restore test passes, even if the unit forbids lowering its priority."""
     machine.must("install -d -m 700 -o heroctl -g heroctl /var/lib/heroctl/far")
     storage = "storage: {type: local, name: far, path: /var/lib/heroctl/far}"
     edit = rf"sed -i 's|^backup:.*|&\n  enabled: true\n  {storage}|' /etc/heroctl/server.yaml"
@@ -97,8 +93,8 @@ def _a_restore_test(machine: Machine) -> None:
     machine.must(f"rm -r {own}; systemctl daemon-reload")
 
 
-def _reload(machine: Machine) -> None:
-    """A mistake fails the reload, and the server goes on; then the journal has the new level."""
+def _check_reload(machine: Machine) -> None:
+    """Check that an invalid file fails the reload, and that a valid one is applied."""
     machine.must("echo 'log: {level: loud}' >> /etc/heroctl/server.yaml")
     assert machine.run("systemctl reload heroctl-server").returncode != 0
     journal = machine.must("journalctl --unit heroctl-server --output cat")
@@ -109,18 +105,20 @@ def _reload(machine: Machine) -> None:
     machine.must("systemctl is-active heroctl-server")
 
 
-def _upgrade(machine: Machine) -> None:
-    """The same again: the server runs on, configuration and data stay."""
+def _check_upgrade(machine: Machine) -> None:
+    """Check that reinstalling keeps the running server, configuration and data."""
     before = machine.must("readlink /opt/heroctl/current; systemctl show -p MainPID heroctl-server")
-    said = machine.run("PIP_NO_COMPILE=1 /source/scripts/install", online=True)  # it saves time
-    assert said.returncode == 0 and "systemctl restart heroctl-server" in said.stderr, said.stderr
+    result = machine.run("PIP_NO_COMPILE=1 /source/scripts/install", online=True)  # it saves time
+    assert result.returncode == 0 and "systemctl restart heroctl-server" in result.stderr, (
+        result.stderr
+    )
     after = machine.must("readlink /opt/heroctl/current; systemctl show -p MainPID heroctl-server")
     assert before.split()[0] != after.split()[0] and before.split()[1] == after.split()[1]
     assert "level: debug" in machine.must("cat /etc/heroctl/server.yaml")
 
 
-def _uninstall(machine: Machine) -> None:
-    """The program goes, what cannot be had again stays."""
+def _check_uninstall(machine: Machine) -> None:
+    """Check that uninstalling removes the program and keeps configuration and data."""
     machine.must("/source/scripts/install --uninstall")
     assert machine.run("ls /usr/bin/heroctl /opt/heroctl").returncode != 0
     assert machine.run("systemctl cat heroctl-server").returncode != 0

@@ -1,4 +1,4 @@
-"""Errors that the kernel reports: injected below Python, into the real system calls."""
+"""I/O errors injected below Python, into the real system calls."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from heroctl_core.raft.log.entry_log import RaftLog
 pytestmark = pytest.mark.system
 
 EIO = 5
-# One line of input makes one step; each step answers with one line.
+# Each input line runs one step, which prints one line.
 PROGRAM = """
 import sys
 from heroctl_core.errors import FileFault, LogFault
@@ -48,7 +48,7 @@ class Steps:
         )
 
     def step(self, what: str) -> str:
-        """The program's answer to one step."""
+        """Run one step and return its output."""
         assert self.process.stdin is not None
         assert self.process.stdout is not None
         self.process.stdin.write(what + "\n")
@@ -66,37 +66,35 @@ class Steps:
 
 @pytest.fixture
 def steps(tmp_path: Path) -> Iterator[Steps]:
-    """The running program on an empty folder."""
+    """Run the program on an empty directory."""
     running = Steps(tmp_path / "log", tmp_path / "control")
     yield running
     running.process.communicate(timeout=10)
 
 
-def test_a_failed_sync_is_final(steps: Steps, tmp_path: Path) -> None:
-    """After one failed fdatasync the log refuses everything, even when the disk works again."""
+def test_log_refuses_all_writes_after_failed_sync(steps: Steps, tmp_path: Path) -> None:
     assert steps.step("entry") == "ok"
     steps.inject("enable", "fdatasync")
     assert steps.step("entry").startswith("LogFault")
     steps.inject("disable", "fdatasync")
-    answer = steps.step("entry")
-    assert answer.startswith("LogFault")
-    assert "input/output error" in answer.lower()
+    response = steps.step("entry")
+    assert response.startswith("LogFault")
+    assert "input/output error" in response.lower()
     steps.process.kill()
     steps.process.wait()
     log = RaftLog.open(tmp_path / "log")
-    assert log.last_index >= 2  # what was acknowledged
+    assert log.last_index >= 2  # The acknowledged entry.
     log.close()
 
 
-def test_a_file_whose_fsync_fails_does_not_appear(steps: Steps, tmp_path: Path) -> None:
-    """The old file stays, the error names the file, nothing partial is left; later it works."""
+def test_failed_fsync_keeps_old_file(steps: Steps, tmp_path: Path) -> None:
     assert steps.step("file") == "ok"
     target = tmp_path / "log.file"
     target.write_bytes(b"old")
     steps.inject("enable", "fsync")
-    answer = steps.step("file")
-    assert answer.startswith("FileFault")
-    assert str(target) in answer
+    response = steps.step("file")
+    assert response.startswith("FileFault")
+    assert str(target) in response
     assert target.read_bytes() == b"old"
     assert not (tmp_path / "log.file.partial").exists()
     steps.inject("disable", "fsync")

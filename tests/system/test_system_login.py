@@ -1,4 +1,4 @@
-"""Who it was, when everybody works as root."""
+"""The caller's identity when operators work as root."""
 
 from __future__ import annotations
 
@@ -14,7 +14,6 @@ print(login_name())
 """
 
 
-def test_sudo_hides_nobody() -> None:
-    """The audit log and the report of a restore name who logged in, not the root of all of them."""
+def test_login_name_is_original_user_under_sudo() -> None:
     done = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True)
     assert done.stdout == "local:1234\n", done.stderr

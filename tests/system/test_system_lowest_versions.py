@@ -53,14 +53,14 @@ pytestmark = pytest.mark.system
 
 def find_lower_bound(requirement: Requirement) -> Version:
     """Return the lowest version that a requirement allows."""
-    bounds = [each.version for each in requirement.specifier if each.operator in (">=", "==")]
+    bounds = [item.version for item in requirement.specifier if item.operator in (">=", "==")]
     assert bounds, f"{requirement.name} has no lower bound"
     return Version(bounds[0])
 
 
 def test_lowest_versions_pass_the_tests(tmp_path: Path) -> None:
     """They come first on the path, and the test tools remain those of this environment."""
-    bounds = {canonicalize_name(each.name): find_lower_bound(each) for each in REQUIREMENTS}
+    bounds = {canonicalize_name(item.name): find_lower_bound(item) for item in REQUIREMENTS}
     assert set(bounds) == set(map(canonicalize_name, TESTS))
     target = tmp_path / "lowest"
     run(
@@ -70,8 +70,8 @@ def test_lowest_versions_pass_the_tests(tmp_path: Path) -> None:
         cwd=ROOT,
     )
     installed = {
-        canonicalize_name(each.name): Version(each.version)
-        for each in distributions(path=[str(target)])
+        canonicalize_name(item.name): Version(item.version)
+        for item in distributions(path=[str(target)])
     }
     assert {name: installed[name] for name in bounds} == bounds
 
@@ -90,7 +90,7 @@ def test_lowest_build_backend_builds_a_wheel(
     requirements = map(Requirement, PYPROJECT["build-system"]["requires"])
     constraints = tmp_path / "constraints.txt"
     constraints.write_text(
-        "".join(f"{each.name}=={find_lower_bound(each)}\n" for each in requirements)
+        "".join(f"{item.name}=={find_lower_bound(item)}\n" for item in requirements)
     )
     monkeypatch.setenv("HEROCTL_PURE", "1")
     run(UV, "build", "--wheel", "--build-constraints", constraints, "--out-dir", tmp_path, cwd=ROOT)

@@ -1,4 +1,4 @@
-"""Secrets as container engines mount them: root's, in memory, read-only, open to a group."""
+"""Secrets as container engines mount them: owned by root, in memory and read-only."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ except FileFault as fault:
 
 
 def read_in_mount(folder: Path, kind: str, mode: str, *more: str) -> str:
-    """What a process says of a secret below a mount of its own, which ends with it."""
+    """Read a secret from a private mount in a child process, and return its output."""
     steps = [
         f"mount -t tmpfs tmpfs {folder}" if kind == "tmpfs" else f"mount --bind {folder} {folder}",
         f"echo geheim > {folder}/token",
@@ -30,19 +30,18 @@ def read_in_mount(folder: Path, kind: str, mode: str, *more: str) -> str:
         'exec "$0" -c "$1" "$2"',
     ]
     command = ["unshare", "--mount", "sh", "-ec", "\n".join(steps)]
-    words = [*command, sys.executable, READ, str(folder / "token")]
-    return subprocess.run(words, check=True, capture_output=True, text=True).stdout.strip()
+    arguments = [*command, sys.executable, READ, str(folder / "token")]
+    return subprocess.run(arguments, check=True, capture_output=True, text=True).stdout.strip()
 
 
 @pytest.mark.parametrize("mode", ["0440", "0444", "0644"])
-def test_a_mounted_secret_is_read_as_it_comes(tmp_path: Path, mode: str) -> None:
-    """Kubernetes with fsGroup gives 0440, Swarm 0444, and nobody in the container can chmod it."""
+def test_mounted_secret_is_accepted(tmp_path: Path, mode: str) -> None:
+    """Kubernetes with fsGroup uses 0440 and Swarm 0444, and the container cannot chmod it."""
     assert read_in_mount(tmp_path, "tmpfs", mode) == "geheim False"
 
 
-def test_a_careless_file_is_refused(tmp_path: Path) -> None:
-    """On a disk also when it is mounted read-only, as systemd does for our service; in memory when
-    it is somebody else's or others may write it."""
+def test_exposed_secret_file_is_refused(tmp_path: Path) -> None:
+    """This includes read-only disk mounts, and tmpfs files that others own or can write."""
     assert "mode 0644" in read_in_mount(tmp_path, "disk", "0644")
     assert "mode 0664" in read_in_mount(tmp_path, "tmpfs", "0664")
     assert "mode 0440" in read_in_mount(tmp_path, "tmpfs", "0440", f"chown 12 {tmp_path}/token")

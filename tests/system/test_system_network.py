@@ -1,4 +1,4 @@
-"""The main job on a machine without a network."""
+"""The recovery demo on a machine without a network."""
 
 from __future__ import annotations
 
@@ -13,8 +13,7 @@ pytestmark = pytest.mark.system
 MAIN_JOB = Path(__file__).resolve().parents[2] / "scripts" / "main_job.py"
 
 
-def test_the_main_job_needs_nothing_but_loopback(tmp_path: Path) -> None:
-    """In a network namespace with nothing but loopback the whole story comes out right."""
+def test_recovery_demo_needs_only_loopback(tmp_path: Path) -> None:
     story = [sys.executable, str(MAIN_JOB), "--once", "--folder", str(tmp_path / "job")]
     script = 'ip link set lo up && exec "$@"'
     command = ["unshare", "--net", "sh", "-ec", script, "sh", *story]

@@ -1,4 +1,4 @@
-"""A whole node whose disk is full: it says so, waits for room, and loses nothing."""
+"""A node with a full disk reports it, waits for space and loses nothing."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ DEADLINE_S = 60.0
 
 @pytest.fixture
 def disk(tmp_path: Path) -> Iterator[Path]:
-    """A file system with room for the first segment of the log and for the next one."""
+    """Mount a file system with space for two log segments."""
     point = tmp_path / "disk"
     point.mkdir()
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=40m", "disk", point], check=True)
@@ -35,7 +35,7 @@ def disk(tmp_path: Path) -> Iterator[Path]:
 
 
 def fill(folder: Path) -> Path:
-    """A file that takes all the room that is left."""
+    """Create a file that takes all remaining space, and return its path."""
     ballast = folder / "ballast"
     with ballast.open("wb", buffering=0) as file:
         try:
@@ -47,9 +47,7 @@ def fill(folder: Path) -> Path:
     return ballast
 
 
-def test_a_node_on_a_full_disk_waits_for_room_and_loses_nothing(disk: Path) -> None:
-    """Every write ends: applied, or with an error; the status names the folder and what it lacks.
-    With room again the node goes on by itself, and shows all that was acknowledged."""
+def test_pending_writes_on_full_disk_resolve_and_none_is_lost(disk: Path) -> None:
     with ControlPlane.open(data_dir=disk / "node") as plane:
         plane.jobs.put("first", {})
         ballast = fill(disk)

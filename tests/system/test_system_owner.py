@@ -1,4 +1,4 @@
-"""What root gives to the owner of a folder: only root can give anything away."""
+"""Changing file ownership to that of the directory, which only root can do."""
 
 from __future__ import annotations
 
@@ -11,11 +11,10 @@ import pytest
 from heroctl_core.base.files import chown_like, write_atomic
 
 
-def test_a_file_that_is_swapped_meanwhile_is_not_given_away(
+def test_file_swapped_for_hard_link_is_not_chowned(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The owner of the folder puts a second name of root's file in the place of their own, between
-    our look and the change."""
+    """The directory's owner links in root's file between the check and the chown."""
     mine, roots = tmp_path / "folder" / "mine", tmp_path / "roots"
     mine.parent.mkdir()
     write_atomic(mine, b"")

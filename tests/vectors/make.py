@@ -1,11 +1,13 @@
-"""Makes the archives in this folder: `PYTHONPATH=. python tests/vectors/make.py`.
+"""Generate the archives in this directory: `PYTHONPATH=. python tests/vectors/make.py`.
 
-A good one is named good-WHAT.tar.gz. A damaged one is named STAGE-WHAT.ERROR.tar.gz after the
-stage of reading that must refuse it and the error that must say so; every stage before that one is
-right, seal included. The stages, in order, are those of docs/reference/archive-format.md.
-The older ones have rows that are no state. Those in damaged/ have the same damage and rows that a
-restore takes, so nothing but the damage can stop it.
-An archive that has been committed stays: it is what readers of every later release must get right.
+A valid archive is named good-WHAT.tar.gz. A damaged one is named STAGE-WHAT.ERROR.tar.gz, after the
+reading stage that must refuse it and the expected error. All earlier stages are valid, including
+the seal. docs/reference/archive-format.md lists the stages in order.
+
+The rows of the older archives are not a valid state. The archives in damaged/ have the same damage
+with restorable rows, so only the damage can stop a restore.
+
+Committed archives never change, because every later release must read them correctly.
 """
 
 from __future__ import annotations
@@ -69,7 +71,7 @@ DAMAGED = FOLDER / "damaged"
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """One archive. `error` is the name of the class, `words` are in its message."""
+    """One damaged archive. `error` is the class name, and `words` occur in its message."""
 
     stage: str
     what: str
@@ -238,9 +240,11 @@ BAD: tuple[Case, ...] = (
 
 
 def main() -> None:
-    """Writes every archive that is not there yet; existing ones stay as they are."""
+    """Write the archives that do not exist yet."""
     made = {FOLDER / f"good-{what}.tar.gz": make for what, make in GOOD.items()}
-    made |= {folder / case.file_name: case.make for case in BAD for folder in (FOLDER, DAMAGED)}
+    made |= {
+        directory / case.file_name: case.make for case in BAD for directory in (FOLDER, DAMAGED)
+    }
     for path, make in made.items():
         if not path.exists() or "--again" in sys.argv:
             path.write_bytes(make())

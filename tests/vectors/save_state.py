@@ -1,11 +1,12 @@
-"""What a node saves when it has rows of every kind: the archives in releases/, which every later
-release must restore. Uses only what all releases have:
+"""Save a node with rows of every kind to releases/, for later releases to restore.
+
+The script uses only the API that all releases have:
 
     PYTHONPATH=RELEASE python tests/vectors/save_state.py NAME
 
-writes NAME.tar.gz and NAME.json, which has the key and what must come back: the fingerprint of
-each kind, and the secrets. An archive that has been committed stays. Make it with a clock of some
-months ago: no node lets the state's time go back to its own.
+It writes NAME.tar.gz, and NAME.json with the key, each kind's fingerprint and the secrets.
+Committed archives never change. Run it with the clock set back a few months, because no node lets
+the state's time go backward.
 """
 
 from __future__ import annotations
@@ -20,20 +21,20 @@ from pathlib import Path
 from heroctl_core import ControlPlane, Extension
 from heroctl_core.state.envelope import SCHEMA
 
-KEY = sha256(b"the public key of the test vectors").digest()  # that of vector_parts.py
+KEY = sha256(b"the public key of the test vectors").digest()  # The same key as in vector_parts.py.
 SECRETS = {"db-password": "correct horse", "mail/größe": "battery staple"}
 HOUR_MS = 3_600_000
 FAR_MS = 4_102_444_800_000  # the year 2100
 
 
 def switch(_rows: object, payload: bytes, _stamp: object) -> dict[str, bytes | None]:
-    """The rule of an extension: NAME=STATE writes one row."""
+    """Apply the extension call NAME=STATE by writing one row."""
     name, _, state = payload.decode().partition("=")
     return {name: state.encode()}
 
 
 def fill(plane: ControlPlane) -> None:
-    """Rows of every kind, with all the fields that they can have."""
+    """Write rows of every kind, with all their optional fields."""
     for image in ("shop/web:2.13", "shop/web:2.14"):
         plane.jobs.put("web", {"image": image, "replicas": 2}, labels={"team": "shop"})
     plane.jobs.put_status("web", {"running": 2})
@@ -63,7 +64,7 @@ def fill(plane: ControlPlane) -> None:
 
 
 def fill_since_8(plane: ControlPlane) -> None:
-    """What releases of schema 7 do not have."""
+    """Write the rows that schema 8 introduced."""
     from heroctl_core.tasks.records import TaskRunState
     from heroctl_core.tasks.scheduling import TaskHolder, build_plan
 
@@ -82,14 +83,14 @@ def fill_since_8(plane: ControlPlane) -> None:
 
 
 def fingerprints(plane: ControlPlane) -> dict[str, str]:
-    """That of each kind, in hex; but the keyring's, which each node wraps for itself."""
+    """Return each kind's fingerprint in hex, except the keyring's, which each node wraps."""
     view = plane.view()
     kinds = [kind for kind in view.kinds if kind not in ("keyring", "backups")]
     return {kind: view.fingerprint(kind).to_bytes(32, "big").hex() for kind in kinds}
 
 
 def main(target: Path) -> None:
-    """Fills a node that lives for this alone, and saves it at a moment when nothing changes."""
+    """Fill a temporary node, and save it while its state is unchanged."""
     with tempfile.TemporaryDirectory() as name:
         key_file, data_dir = Path(name) / "key", Path(name) / "data"
         key_file.write_bytes(b64encode(KEY) + b"\n")
@@ -101,8 +102,8 @@ def main(target: Path) -> None:
             while before != (before := fingerprints(plane)):
                 plane.snapshot.save(target.with_suffix(".tar.gz"), overwrite=True)
     key = b64encode(KEY).decode()
-    told = {"backup_key": key, "schema": SCHEMA, "fingerprints": before, "secrets": SECRETS}
-    target.with_suffix(".json").write_text(json.dumps(told, ensure_ascii=False, indent=2) + "\n")
+    output = {"backup_key": key, "schema": SCHEMA, "fingerprints": before, "secrets": SECRETS}
+    target.with_suffix(".json").write_text(json.dumps(output, ensure_ascii=False, indent=2) + "\n")
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Ways to spoil an archive at one stage of reading, while every stage before stays right."""
+"""Ways to corrupt an archive at one reading stage while all earlier stages stay valid."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ from heroctl_core.crypto.recipients import Recipient
 
 
 def flipped(data: bytes, offset: int, bit: int = 0) -> bytes:
-    """`data` with one other bit."""
+    """Return `data` with one bit flipped."""
     changed = bytearray(data)
     changed[offset] ^= 1 << bit
     return bytes(changed)
@@ -45,13 +45,13 @@ def flipped(data: bytes, offset: int, bit: int = 0) -> bytes:
 
 
 def gzip_with(flags: int, extra: bytes) -> bytes:
-    """A gzip member with optional fields."""
+    """Return an archive whose gzip header has optional fields."""
     data = archive()
     return data[:3] + bytes([flags]) + data[4:10] + extra + data[10:]
 
 
 def deflated(content: bytes) -> bytes:
-    """A gzip member as other programs write it, with our head."""
+    """Return deflate-compressed content behind HeroCtl's gzip header."""
     packer = zlib.compressobj(9, zlib.DEFLATED, -15)
     body = packer.compress(content) + packer.flush()
     tail = zlib.crc32(content).to_bytes(4, "little") + len(content).to_bytes(4, "little")
@@ -59,7 +59,7 @@ def deflated(content: bytes) -> bytes:
 
 
 def short_block() -> bytes:
-    """Two stored blocks of which the first one is not full."""
+    """Return an archive with two stored blocks, the first of which is not full."""
     tar = tarred(members_of(archive()))
     blocks = [(0, tar[:512]), (1, tar[512:])]
     body = b"".join(
@@ -75,7 +75,7 @@ def short_block() -> bytes:
 
 
 def headers(change: Callable[[str, bytes], bytes]) -> bytes:
-    """An archive whose tar headers went through `change(name, header)`."""
+    """Return an archive whose tar headers are passed through `change(name, header)`."""
     parts = [
         change(name, member(name, data)[:512]) + member(name, data)[512:]
         for name, data in members_of(archive()).items()
@@ -84,18 +84,18 @@ def headers(change: Callable[[str, bytes], bytes]) -> bytes:
 
 
 def jobs_header(offset: int, value: bytes) -> bytes:
-    """An archive whose header of the jobs is another, with a right checksum."""
+    """Return an archive with a modified jobs header and a valid checksum."""
     return headers(lambda name, head: edited(head, offset, value) if "-jobs" in name else head)
 
 
 def reordered(order: Callable[[list[str]], list[str]]) -> bytes:
-    """The members in another order, or not all of them."""
+    """Return an archive with its members reordered or omitted."""
     members = members_of(archive())
     return gzipped(tarred({name: members[name] for name in order(list(members))}))
 
 
 def inserted(*parts: bytes) -> bytes:
-    """Members, ready made, before SHA256SUMS."""
+    """Return an archive with raw tar members inserted before SHA256SUMS."""
     members = members_of(archive())
     ends = {name: members.pop(name) for name in ("SHA256SUMS", "SEAL")}
     before = tarred(members)[:-1024]
@@ -103,7 +103,7 @@ def inserted(*parts: bytes) -> bytes:
 
 
 def foreign_tar() -> bytes:
-    """What tar makes of some folder."""
+    """Return an ordinary tar file that is not a snapshot."""
     out = io.BytesIO()
     with tarfile.open(fileobj=out, mode="w", format=tarfile.USTAR_FORMAT) as tar:
         item = tarfile.TarInfo("etc/hostname")
@@ -113,18 +113,18 @@ def foreign_tar() -> bytes:
 
 
 def pax_header() -> bytes:
-    """A PAX header, as tar writes it before a member."""
+    """Return a PAX header, as tar writes it before a member."""
     return edited(member("sections/09-pax", b"")[:512], 156, b"x")
 
 
 def second_symlink() -> bytes:
-    """A symbolic link under a good name."""
+    """Return a symbolic link with a valid member name."""
     head = edited(member("sections/09-ext-link", b"")[:512], 156, b"2")
     return edited(head, 157, b"/etc/passwd")
 
 
 def padded() -> bytes:
-    """A member whose padding is not zero."""
+    """Return an archive with non-zero tar padding."""
     tar = bytearray(tarred(members_of(archive())))
     tar[tar.index(b"keys.json") - 1] = 1
     return gzipped(bytes(tar))
@@ -134,12 +134,12 @@ def padded() -> bytes:
 
 
 def raw_manifest(text: bytes) -> bytes:
-    """An archive with these bytes as manifest.json, right sums and seal."""
+    """Return an archive with `text` as its manifest, and valid checksums and seal."""
     return signed({**members_of(archive()), "manifest.json": text})
 
 
 def set_field(*path: str | int, value: Any) -> Callable[[], bytes]:
-    """An archive with another value in the manifest."""
+    """Return a factory for an archive with one manifest value replaced."""
 
     def change(tree: Any) -> None:
         for step in path[:-1]:
@@ -150,7 +150,7 @@ def set_field(*path: str | int, value: Any) -> Callable[[], bytes]:
 
 
 def replaced(old: bytes, new: bytes) -> bytes:
-    """An archive with another text in the manifest."""
+    """Return an archive with text replaced in its manifest."""
     return raw_manifest(members_of(archive())["manifest.json"].replace(old, new, 1))
 
 
@@ -158,14 +158,14 @@ def replaced(old: bytes, new: bytes) -> bytes:
 
 
 def changed(name: str, make: Callable[[bytes], bytes], *, sign: bool = False) -> bytes:
-    """An archive with another member; with right sums and seal when signed."""
+    """Return an archive with one member changed. `sign` recomputes checksums and seal."""
     members = members_of(archive())
     members[name] = make(members[name])
     return signed(members) if sign else gzipped(tarred(members))
 
 
 def keys_with(field: str, value: str, *, slot: int = 0) -> bytes:
-    """An archive for a key and a recipient, with another field in keys.json."""
+    """Return an archive for a key and a recipient, with one field of keys.json replaced."""
 
     def change(_: bytes) -> bytes:
         tree = json.loads(members_of(archive(KEY, OTHER_KEY.recipient))["keys.json"])
@@ -176,7 +176,7 @@ def keys_with(field: str, value: str, *, slot: int = 0) -> bytes:
 
 
 def share_of_nobody() -> bytes:
-    """A recipient's key wrapped with a share that gives the same secret to everybody."""
+    """Return an archive whose recipient share yields the same secret for every key."""
     slot = {"algorithm": Recipient.algorithm, "key_id": KEY.key_id, "wrapped": "A" * 96}
     return changed("keys.json", lambda _: json.dumps({"keys": [slot]}).encode(), sign=True)
 
@@ -185,7 +185,7 @@ def share_of_nobody() -> bytes:
 
 
 def swapped() -> bytes:
-    """The sections jobs and secrets in each other's place."""
+    """Return an archive with the jobs and secrets sections swapped."""
     members = members_of(archive())
     jobs, secrets = "sections/02-jobs", "sections/03-secrets"
     members[jobs], members[secrets] = members[secrets], members[jobs]
@@ -193,18 +193,18 @@ def swapped() -> bytes:
 
 
 def from_other_archive() -> bytes:
-    """The jobs of another archive of the same cluster, key and file key."""
+    """Return an archive with the jobs of another archive that has the same keys."""
     later = with_other_time()
     return changed("sections/02-jobs", lambda _: later["sections/02-jobs"], sign=True)
 
 
 def with_other_time() -> Members:
-    """Another archive with the same key, file key and time."""
+    """Return the members of another archive with the same keys and time."""
     return members_of(archive(header=replace(HEADER, revision=42)))
 
 
 def exchanged_manifest() -> bytes:
-    """The manifest of another archive with the same file key, and right sums and seal."""
+    """Return an archive with another archive's manifest, and valid checksums and seal."""
     return changed("manifest.json", lambda _: with_other_time()["manifest.json"], sign=True)
 
 
@@ -215,19 +215,19 @@ PLAIN = records(*JOBS)
 
 
 def jobs(frame_bytes: bytes, count: int = 3) -> Callable[[], bytes]:
-    """An archive whose jobs are this frame, sealed right."""
+    """Return a factory for a correctly sealed archive whose jobs are this frame."""
     return lambda: with_section("jobs", frame_bytes, records=count)
 
 
 def bomb(blocks: int = 64) -> bytes:
-    """A frame of blocks of 4 bytes that give 128 KiB each: the most that zstd can blow up."""
+    """Return a zstd bomb: 4-byte blocks that expand to 128 KiB each, the maximum."""
     block = (1 << 3 + 17 | 1 << 1).to_bytes(3, "little") + b"\0"
     last = (1 << 3 + 17 | 1 << 1 | 1).to_bytes(3, "little") + b"\0"
     return b"\x28\xb5\x2f\xfd\x00\x58" + block * (blocks - 1) + last
 
 
 def digests(change: Callable[[dict[str, bytes]], object], count: int = 7) -> Callable[[], bytes]:
-    """An archive with other digests."""
+    """Return a factory for an archive with modified digests."""
 
     def make() -> bytes:
         rows = dict(records_in(archive(), "sections/08-digests"))

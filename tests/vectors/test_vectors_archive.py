@@ -1,5 +1,4 @@
-"""Readers of every release get these files right: good ones open, damaged ones fail where they
-must, and nothing of a damaged one is ever given out."""
+"""Every release must open the valid vectors, and refuse damaged ones at the right stage."""
 
 from __future__ import annotations
 
@@ -14,19 +13,18 @@ from heroctl_core.base.codec import unpack
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.snapshot.archive import open_archive, outline
 
-OUTSIDE = STAGES[: STAGES.index("chunk")]  # found before anything is decoded
+OUTSIDE = STAGES[: STAGES.index("chunk")]  # These stages run before anything is decoded.
 
 
 def read_all(path: Path) -> None:
-    """Opens and verifies an archive in the way that a restore does."""
+    """Open and verify an archive as a restore does."""
     with open_archive(path, [KEY]) as archive:
         for entry in archive.manifest.sections:
             list(archive.records(entry.name))
 
 
 @pytest.mark.parametrize("what", GOOD)
-def test_a_good_archive_opens(what: str) -> None:
-    """Every record comes out as it went in."""
+def test_valid_archive_returns_its_records(what: str) -> None:
     path = FOLDER / f"good-{what}.tar.gz"
     assert outline(path).manifest.header == HEADER
     with open_archive(path, [KEY], allow_unencrypted=what == "unencrypted") as archive:
@@ -39,8 +37,7 @@ def test_a_good_archive_opens(what: str) -> None:
     assert rows.get("ext-billing") == ([("invoice/1", b"\x01")] if what == "extension" else None)
 
 
-def test_the_secrets_of_a_good_archive_open() -> None:
-    """Archive and backup key are enough to open a sealed secret."""
+def test_secrets_open_with_only_archive_and_backup_key() -> None:
     with open_archive(FOLDER / "good-encrypted.tar.gz", [KEY]) as archive:
         [(_, exported)] = archive.records("keyring")
         [(name, row)] = archive.records("secrets")
@@ -49,8 +46,7 @@ def test_the_secrets_of_a_good_archive_open() -> None:
 
 
 @pytest.mark.parametrize("case", BAD, ids=lambda case: case.file_name)
-def test_a_damaged_archive_is_refused_at_its_stage(case: Case) -> None:
-    """The right error, with the words that name the place, while opening or while verifying."""
+def test_damaged_archive_is_refused_at_its_stage(case: Case) -> None:
     kind = getattr(errors, case.error)
     path = FOLDER / case.file_name
     if case.stage in OUTSIDE:
@@ -66,8 +62,7 @@ def test_a_damaged_archive_is_refused_at_its_stage(case: Case) -> None:
 
 
 @pytest.mark.parametrize("case", BAD, ids=lambda case: case.file_name)
-def test_nothing_of_a_damaged_archive_is_given_out(case: Case) -> None:
-    """Not one record of any section comes before the error, also without asking to verify."""
+def test_damaged_archive_yields_no_record(case: Case) -> None:
     with pytest.raises(errors.ArchiveError):
         for section in ("keyring", "jobs", "secrets", "digests"):
             with open_archive(FOLDER / case.file_name, [KEY]) as archive:
@@ -76,8 +71,7 @@ def test_nothing_of_a_damaged_archive_is_given_out(case: Case) -> None:
 
 
 @pytest.mark.parametrize("case", BAD, ids=lambda case: case.file_name)
-def test_the_maker_still_makes_it(case: Case, tmp_path: Path) -> None:
-    """An archive made today fails like the one that was committed."""
+def test_regenerated_archive_fails_like_committed_one(case: Case, tmp_path: Path) -> None:
     path = tmp_path / case.file_name
     path.write_bytes(case.make())
     with pytest.raises(getattr(errors, case.error)):
@@ -85,7 +79,6 @@ def test_the_maker_still_makes_it(case: Case, tmp_path: Path) -> None:
 
 
 def test_every_file_has_a_case() -> None:
-    """No archive in this folder is forgotten, and every stage has some."""
     named = {f"good-{what}.tar.gz" for what in GOOD} | {case.file_name for case in BAD}
     assert {path.name for path in FOLDER.glob("*.tar.gz")} == named
     assert {path.name for path in DAMAGED.iterdir()} == {case.file_name for case in BAD}

@@ -1,4 +1,4 @@
-"""Dumps of older formats open for ever: a node that is upgraded starts from one."""
+"""Raft snapshots of older formats must stay readable, because upgraded nodes start from them."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""Archives through a whole restore: what real nodes saved comes back, and whatever is changed, cut
-or exchanged is refused before the folder, which has data, has changed in anything."""
+"""Whole restores: real snapshots come back, and damaged ones change no data directory."""
 
 from __future__ import annotations
 
@@ -49,13 +48,13 @@ BULK = archive(rows={**SAVED, "ext-bulk": sorted(_ROWS, key=place)})  # a sectio
 
 
 def restore(data: bytes | Path, data_dir: Path) -> ArchiveError | None:
-    """What speaks against an archive; None when it was restored."""
+    """Restore an archive, and return its ArchiveError or None."""
     path = data if isinstance(data, Path) else data_dir.with_name("snap.tar.gz")
     if isinstance(data, bytes):
         path.write_bytes(data)
     local = LocalSettings(
         data_dir, [KEY], cluster_name="heroctl"
-    )  # the name that an embedded node has
+    )  # An embedded node's default name.
     try:
         with open_restore(path, local, RestoreOptions(), probe=lambda _: []) as opened:
             opened.execute()
@@ -64,13 +63,13 @@ def restore(data: bytes | Path, data_dir: Path) -> ArchiveError | None:
     return None
 
 
-def told(name: str) -> dict[str, Any]:
-    """What a release said of the state that it saved."""
+def read_expected(name: str) -> dict[str, Any]:
+    """Return what a release recorded about the state that it saved."""
     return dict(json.loads((RELEASES / f"{name}.json").read_text(encoding="utf-8")))
 
 
-def state_in(data_dir: Path) -> View:
-    """What a node would start with."""
+def read_state(data_dir: Path) -> View:
+    """Return the state that a node would start with."""
     folder = DataDirectory.open_existing(data_dir)
     try:
         assert folder.header is not None
@@ -80,8 +79,8 @@ def state_in(data_dir: Path) -> View:
         folder.close()
 
 
-def tree(folder: Path) -> dict[str, tuple[int, str]]:
-    """Every name with its mode and, for a file, its digest. The lock names who had it last."""
+def hash_tree(folder: Path) -> dict[str, tuple[int, str]]:
+    """Return each path's mode and digest, except the lock, which names its last holder."""
     return {
         str(path.relative_to(folder)): (
             path.stat().st_mode,
@@ -94,11 +93,11 @@ def tree(folder: Path) -> dict[str, tuple[int, str]]:
 
 @pytest.fixture(scope="module")
 def data_dir(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Of a node of the archive's cluster, which has written since."""
+    """Return the directory of a node of the archive's cluster, with a later write."""
     path = tmp_path_factory.mktemp("node") / "data"
     assert restore(GOOD, path) is None
     key_file = path.with_name("key")
-    key_file.write_text(told("schema-5")["backup_key"])
+    key_file.write_text(read_expected("schema-5")["backup_key"])
     key_file.chmod(0o600)
     with ControlPlane.open(data_dir=path, key_file=key_file) as plane:
         plane.jobs.put("mine", {})
@@ -106,15 +105,15 @@ def data_dir(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def check_refused(data_dir: Path, attempts: Iterable[tuple[object, bytes | Path]]) -> None:
-    """Each of them ends with an ArchiveError, and the folder is as before."""
-    before = tree(data_dir)
+    """Assert that each attempt raises ArchiveError and leaves the directory unchanged."""
+    before = hash_tree(data_dir)
     for what, data in attempts:
         assert restore(data, data_dir) is not None, what
-    assert tree(data_dir) == before
+    assert hash_tree(data_dir) == before
 
 
 def with_member(name: str, content: bytes) -> Iterator[bytes]:
-    """The archive with another member; then with right sums and seal, too."""
+    """Yield the archive with a replaced member, then also with valid checksums and seal."""
     changed = {**MEMBERS, name: content}
     yield gzipped(tarred(changed))
     if name not in ("SHA256SUMS", "SEAL"):
@@ -122,11 +121,9 @@ def with_member(name: str, content: bytes) -> Iterator[bytes]:
 
 
 @pytest.mark.parametrize("name", sorted(path.stem for path in RELEASES.glob("*.json")))
-def test_what_a_release_saved_comes_back(name: str, tmp_path: Path) -> None:
-    """Every row, by the fingerprints that were written down then; former versions of secrets, too,
-    open with the keyring that came along."""
+def test_snapshot_of_each_release_restores_completely(name: str, tmp_path: Path) -> None:
     assert restore(RELEASES / f"{name}.tar.gz", tmp_path / "data") is None
-    view, expected = state_in(tmp_path / "data"), told(name)
+    view, expected = read_state(tmp_path / "data"), read_expected(name)
     found = {kind: view.fingerprint(kind).to_bytes(32).hex() for kind in expected["fingerprints"]}
     assert found == expected["fingerprints"]
     assert set(view.kinds) - found.keys() == {"keyring", "backups"}
@@ -142,53 +139,47 @@ def test_what_a_release_saved_comes_back(name: str, tmp_path: Path) -> None:
         assert keyring.open(secret, unpack(former)["sealed"]) == b"an older value"
 
 
-def test_the_attempts_can_succeed(data_dir: Path, tmp_path: Path) -> None:
-    """What is spoiled below is restored into this folder as long as it is whole, also after it was
-    taken apart, put together and sealed again."""
+def test_undamaged_and_repacked_archives_restore(data_dir: Path, tmp_path: Path) -> None:
     for number, data in enumerate((GOOD, signed(MEMBERS), BULK, signed(members_of(BULK)))):
         copy = tmp_path / str(number) / "data"
         copytree(data_dir, copy)
         assert restore(data, copy) is None
-        assert state_in(copy).get("jobs", "mine") is None
+        assert read_state(copy).get("jobs", "mine") is None
 
 
 @pytest.mark.parametrize("where", ["with data", "not there"])
-def test_no_damaged_archive_is_restored(data_dir: Path, tmp_path: Path, where: str) -> None:
-    """Each is refused for its damage, before anything changes: where was no folder is none."""
+def test_damaged_archive_is_refused_before_any_change(
+    data_dir: Path, tmp_path: Path, where: str
+) -> None:
     folder = data_dir if where == "with data" else tmp_path / "none"
-    before = tree(data_dir)
+    before = hash_tree(data_dir)
     for case in BAD:
         error = restore(DAMAGED / case.file_name, folder)
         assert type(error).__name__ == case.error, case.file_name
         assert case.words in str(error), case.file_name
-    assert tree(data_dir) == before
+    assert hash_tree(data_dir) == before
     assert not (tmp_path / "none").exists()
 
 
-def test_cut_anywhere(data_dir: Path) -> None:
-    """At every 1/64 of the file."""
+def test_truncated_archive_is_refused(data_dir: Path) -> None:
     check_refused(data_dir, [(part, GOOD[: len(GOOD) * part // 64]) for part in range(64)])
 
 
-def test_a_flipped_bit_in_every_member(data_dir: Path) -> None:
-    """Whether sums and seal are as they were or made again by somebody who has the key."""
+def test_flipped_bit_in_any_member_is_refused(data_dir: Path) -> None:
     check_refused(
         data_dir,
         ((n, data) for n, old in MEMBERS.items() for data in with_member(n, flipped(old, -9))),
     )
 
 
-def test_members_of_two_archives(data_dir: Path) -> None:
-    """Of one cluster, with one key, even one file key: the manifest or any other member of the
-    second in the place of the first's."""
+def test_member_of_another_archive_is_refused(data_dir: Path) -> None:
     for other in (archive(header=LATER), archive(header=LATER, file_key=OTHER_FILE_KEY)):
         foreign = {n: content for n, content in members_of(other).items() if content != MEMBERS[n]}
         assert len(foreign) >= 11
         check_refused(data_dir, ((n, data) for n in foreign for data in with_member(n, foreign[n])))
 
 
-def test_chunks_repeated_exchanged_and_left_out(data_dir: Path) -> None:
-    """Each chunk is right, and so are sums and seal."""
+def test_repeated_swapped_or_missing_chunks_are_refused(data_dir: Path) -> None:
     members = members_of(BULK)
     (path,) = (name for name in members if name.endswith("ext-bulk"))
     size = CHUNK_BYTES + 16  # with its tag

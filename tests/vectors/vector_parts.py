@@ -1,5 +1,4 @@
-"""Fixed inputs for archives, and each layer of the format from its parts, so that one thing at a
-time can be wrong while everything around it is right."""
+"""Fixed archive inputs, and builders for each format layer, to corrupt one layer at a time."""
 
 from __future__ import annotations
 
@@ -30,7 +29,7 @@ KEY = BackupKey(sha256(b"the public key of the test vectors").digest())
 OTHER_KEY = BackupKey(sha256(b"another public key of the test vectors").digest())
 FILE_KEY = sha256(b"the file key of the test vectors").digest()
 OTHER_FILE_KEY = sha256(b"another file key of the test vectors").digest()
-RELEASES = Path(__file__).with_name("releases")  # what real nodes saved: save_state.py
+RELEASES = Path(__file__).with_name("releases")  # Snapshots of real nodes; see save_state.py.
 
 _DATA_KEY = sha256(b"the data key of the test vectors").digest()
 _DATA_KEY_ID = bytes.fromhex("28a896ef56912141")
@@ -53,7 +52,7 @@ HEADER = ManifestHeader(
     created_ms=TIME_MS,
     time_ms=TIME_MS - 1234,
     node="node-1",
-    # Vectors are for ever, whatever new archives are made with, and by which release.
+    # These stay fixed, whatever later releases use for new archives.
     compression_level=3,
     heroctl_version="0.1.0",
 )
@@ -63,8 +62,7 @@ Tables = dict[str, list[Record]]  # by section, in the order of an archive
 
 
 def rows_of(*, keyring: bytes | None = None) -> Tables:
-    """The rows of the good archives: a reader gives them out, but no restore takes them, for they
-    lack fields that a state has."""
+    """Return the valid archives' rows, which are readable but too incomplete to restore."""
     stamp = {"created_ms": TIME_MS, "created_revision": 7, "modified_ms": TIME_MS}
     tables = {
         "keyring": {"keyring": keyring or KEYRING.export()},
@@ -85,12 +83,12 @@ def rows_of(*, keyring: bytes | None = None) -> Tables:
 
 
 def place(record: Record) -> tuple[int, str]:
-    """The order of records."""
+    """Return the sort key of a record."""
     return shard_for_key(record[0]), record[0]
 
 
 def saved_rows() -> Tables:
-    """The rows that a real node saved, which a restore takes; but no extension's."""
+    """Return restorable rows that a real node saved, without extension rows."""
     with open_archive(RELEASES / "schema-5.tar.gz", [KEY]) as saved:
         names = [entry.name for entry in saved.manifest.sections]
         return {name: list(saved.records(name)) for name in names[: names.index("digests")]}
@@ -107,7 +105,7 @@ def archive(
     rows: Mapping[str, list[Record]] = SAVED,
     **options: Any,
 ) -> bytes:
-    """A good archive of these rows; without a key it is not encrypted."""
+    """Return a valid archive of these rows, which is unencrypted if `key` is None."""
     tables = {**rows} if key else {**rows, "keyring": [("keyring", b"(the keyring, wrapped)")]}
     sections = [Section(name, 1, records) for name, records in tables.items()]
     out = io.BytesIO()
@@ -126,13 +124,13 @@ def archive(
 
 
 def members_of(data: bytes) -> Members:
-    """Name → content, in order."""
+    """Return the content of each member by name, in order."""
     with tarfile.open(fileobj=io.BytesIO(data), mode="r:gz") as tar:
         return {item.name: tar.extractfile(item).read() for item in tar}  # type: ignore[union-attr]
 
 
 def gzipped(tar: bytes) -> bytes:
-    """The outer layer."""
+    """Wrap a tar in the gzip layer."""
     out: list[bytes] = []
     writer = GzipWriter(out.append)
     writer.feed(tar)
@@ -141,24 +139,24 @@ def gzipped(tar: bytes) -> bytes:
 
 
 def member(name: str, content: bytes, *, time_s: int = TIME_MS // 1000) -> bytes:
-    """One member of a tar."""
+    """Encode one tar member."""
     return build_tar_header(name, len(content), time_s) + content + bytes(-len(content) % 512)
 
 
 def tarred(members: Members) -> bytes:
-    """A whole tar."""
+    """Encode a whole tar."""
     return b"".join(member(*item) for item in members.items()) + bytes(1024)
 
 
 def edited(header: bytes, offset: int, value: bytes) -> bytes:
-    """A tar header with other bytes at `offset`, and the right checksum for them."""
+    """Return a tar header with `value` at `offset`, and a valid checksum."""
     changed = header[:offset] + value + header[offset + len(value) :]
     blank = changed[:148] + b" " * 8 + changed[156:]
     return blank[:148] + b"%06o\0 " % sum(blank) + blank[156:]
 
 
 def signed(members: Members, *, file_key: bytes = FILE_KEY) -> bytes:
-    """An archive of these members, with right sums and, when there are keys, a right seal."""
+    """Return an archive of these members with valid checksums and, if encrypted, seal."""
     inner = {name: data for name, data in members.items() if name not in ("SHA256SUMS", "SEAL")}
     sums = format_sums((name, sha256(data).digest()) for name, data in inner.items())
     inner["SHA256SUMS"] = sums
@@ -168,8 +166,10 @@ def signed(members: Members, *, file_key: bytes = FILE_KEY) -> bytes:
 
 
 def with_manifest(change: Callable[[dict[str, Any]], object], data: bytes | None = None) -> bytes:
-    """A good archive whose manifest is another, with right sums and seal; its chunks are bound to
-    the old one, so it is for what must fail before them."""
+    """Return an archive with a modified manifest, and valid checksums and seal.
+
+    Its chunks are still bound to the old manifest, so use it only for earlier stages.
+    """
     members = members_of(archive() if data is None else data)
     tree = json.loads(members["manifest.json"])
     change(tree)
@@ -184,7 +184,7 @@ def with_section(
     encrypted: bool = True,
     rows: Mapping[str, list[Record]] = SAVED,
 ) -> bytes:
-    """A good archive in which one section's compressed bytes are others, and all is resealed."""
+    """Return a resealed archive in which one section's compressed bytes are replaced."""
     frozen_rows = tuple((table, tuple(records)) for table, records in rows.items())
     members, frames = _members_and_frames(frozen_rows, encrypted)
     tree = json.loads(members["manifest.json"])
@@ -204,13 +204,13 @@ def _members_and_frames(
     rows: tuple[tuple[str, tuple[Record, ...]], ...], encrypted: bool
 ) -> tuple[Members, Members]:
     """Build an archive once; tests replace one of its sections thousands of times."""
-    data = archive(KEY if encrypted else None, rows={table: list(each) for table, each in rows})
+    data = archive(KEY if encrypted else None, rows={table: list(item) for table, item in rows})
     members = members_of(data)
     return members, {path: frame_of(data, path) for path in members if path.startswith("sections/")}
 
 
 def frame_of(data: bytes, path: str) -> bytes:
-    """The compressed bytes of a section of one chunk."""
+    """Return the compressed bytes of a single-chunk section."""
     members = members_of(data)
     if "keys.json" not in members:
         return members[path]
@@ -220,35 +220,35 @@ def frame_of(data: bytes, path: str) -> bytes:
 
 
 def sealed(frame: bytes, path: str, manifest: bytes, *, file_key: bytes = FILE_KEY) -> bytes:
-    """The chunks of a section."""
+    """Encrypt a frame into the chunks of a section."""
     binding = sha256(manifest).digest()
     sealer = ChunkSealer(FileKeys.from_file_key(file_key).data, section_number(path), binding)
     return sealer.feed(frame) + sealer.finish()
 
 
 def section_number(path: str) -> int:
-    """2 for sections/02-jobs."""
+    """Return a section's number, such as 2 for sections/02-jobs."""
     return int(path.removeprefix("sections/")[:2])
 
 
 def frame(plain: bytes, **options: Any) -> bytes:
-    """A zstd frame as the writer makes it, unless the options say otherwise."""
+    """Compress `plain` as the writer does, unless `options` override that."""
     settings = {"write_content_size": False, "write_checksum": False, "write_dict_id": False}
     compressor = zstandard.ZstdCompressor(**(settings | options)).compressobj()
     return compressor.compress(plain) + compressor.flush()
 
 
 def records(*items: Record) -> bytes:
-    """Packed records."""
+    """Pack records."""
     return RecordPacker().pack(items)
 
 
 def other_keys_json(key: BackupKey = KEY) -> bytes:
-    """A right keys.json of another archive."""
+    """Return a valid keys.json of another archive."""
     return FileKeys.from_file_key(OTHER_FILE_KEY).build_keys_json([key])
 
 
 def records_in(data: bytes, path: str) -> list[Record]:
-    """The records of a section of one chunk."""
+    """Return the records of a single-chunk section."""
     plain = zstandard.ZstdDecompressor().decompressobj().decompress(frame_of(data, path))
     return RecordUnpacker(max_key_bytes=4096, max_row_bytes=2**20).feed(plain)
