@@ -17,7 +17,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from spoiled import (
+from corruptions import (
     DICTIONARY_FRAME,
     JOBS,
     LARGE_WINDOW_FRAME,

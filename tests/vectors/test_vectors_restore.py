@@ -12,8 +12,8 @@ from shutil import copytree
 from typing import Any
 
 import pytest
+from corruptions import flipped
 from make import BAD, DAMAGED
-from spoiled import flipped
 from vector_parts import (
     HEADER,
     KEY,
