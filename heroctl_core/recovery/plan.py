@@ -408,12 +408,12 @@ def _build_next_steps(
     if not present.is_alone:
         steps.append(f"on {node}: heroctl status # wait for a leader")
     others = [f"on {name}, {prefix}{start}" for name in _list_other_nodes(present, parent)]
-    if present.is_empty:
+    is_rehearsal = options.rehearsal or present.is_rehearsal
+    if present.is_empty and not is_rehearsal:
         others.append(f"on each other node, then: {start}")
     if others and present.unapplied is not None:
         others.append("if one stops at the same log entry: move its data directory away first")
     steps += others
-    is_rehearsal = options.rehearsal or present.is_rehearsal
     if others and not is_rehearsal:
         steps.append(OTHERS_DESTROYED_STEP)
     if options.paused and not is_rehearsal:

@@ -32,7 +32,8 @@ def test_rehearsal_survives_resume_restart_and_online_restore(
         archive, data_dir=data, key_file=key, confirm_cluster="heroctl", rehearsal=True, paused=True
     )
     assert report.to_json()["rehearsal"] is True
-    assert "cluster resume" not in str(report.to_json()["next_steps"])
+    next_steps = str(report.to_json()["next_steps"])
+    assert "cluster resume" not in next_steps and "other node" not in next_steps
     with ControlPlane.open(data_dir=data, key_file=key) as plane:
         warnings = str(plane.status().to_json()["warnings"])
         assert "PAUSED" in warnings and "cluster resume" not in warnings
