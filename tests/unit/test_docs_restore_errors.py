@@ -102,6 +102,23 @@ def test_every_message_has_an_entry() -> None:
     assert not missing, "\n".join(["write entries for:", *missing])
 
 
+def test_every_quoted_restore_error_exists_in_the_source() -> None:
+    built_at_runtime = {
+        "input/output error",
+        "no space left on device",
+        "... is in use by heroctl (pid ...)",
+    }
+    paths = [*CORE.rglob("*.py"), *CLI.rglob("*.py")]
+    source = " ".join(path.read_text("utf-8") for path in paths)
+    source = re.sub(r'"\s*\n\s*f?"', "", source)  # Join adjacent string literals.
+    table = TROUBLESHOOTING.partition("## A restore fails")[2].partition("\n## ")[0]
+    firsts = " ".join(re.findall(r"^\| (.+?) \| ", table, re.MULTILINE))
+    quoted = set(re.findall(r"`([^`]+)`", firsts)) - built_at_runtime
+    fragments = {part.strip(" ,:;") for entry in quoted for part in re.split(r"\.{3}|\d+", entry)}
+    assert len(fragments) > 50
+    assert sorted(fragment for fragment in fragments if fragment not in source) == []
+
+
 @pytest.mark.parametrize("defect", DEFECTS)
 def test_exempt_message_exists_and_is_undocumented(defect: str) -> None:
     assert any(entry_matches(defect, message) for _, _, message in messages())

@@ -189,8 +189,8 @@ def _iter_desired_changes(
 
     A learner that is ready is promoted. A member with a new name or address keeps its id. A new
     node joins as a learner. If its name belongs to a missing member, that member is removed first,
-    because one disk cannot be both (docs/explanation/guarantees.md, "Identity"). A removed member
-    never returns.
+    because one disk cannot be both (docs/explanation/guarantees.md, "Identity and data directory").
+    A removed member never returns.
     """
     for member_id, spec in sorted(current.members.items()):
         if not spec.voter and member_id in ready:
