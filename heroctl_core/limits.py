@@ -1,5 +1,7 @@
-"""All size and count limits. Each has an error that names it; docs/reference/limits.md lists
-them."""
+"""Size and count limits.
+
+Each has an error that names it, and docs/reference/limits.md lists them.
+"""
 
 from __future__ import annotations
 

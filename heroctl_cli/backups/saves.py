@@ -211,7 +211,7 @@ def run_backup(addr: str | None, *, accept_older: bool) -> None:
 def _request_run(client: Client, *, accept_older: bool) -> Any:
     """Request a backup run, after waiting for one that is in progress.
 
-    That run may have started before the caller's last write, so it is no substitute.
+    That run may have started before the caller's last write, so it cannot stand in for this one.
     """
     progressed_s, announced = time.monotonic(), False
     while True:

@@ -136,8 +136,11 @@ class SelectedArchive:
 
 
 def resolve_reader(addr: str | None, key_files: tuple[Path, ...]) -> local.LocalMachine:
-    """Return this machine's settings. If a cluster was named, omit server.yaml, which may belong to
-    another cluster: the node then reads the backups."""
+    """Return the local settings for reading backups.
+
+    If the user named a cluster, server.yaml is omitted because it may belong to another one. The
+    node then reads the backups.
+    """
     here = local.resolve_local_machine(None, key_files)
     return replace(here, config=None) if connection.is_cluster_specified(addr) else here
 
@@ -149,8 +152,11 @@ def build_request(
     *,
     pinned: bool = False,
 ) -> RecoveryRequest:
-    """Translate the options. `confirmed` is a cluster name or id, and `pinned` means that the
-    operator gave the digest of a stored snapshot."""
+    """Build a recovery request from the command's options.
+
+    `confirmed` is a cluster name or id. `pinned` means that the operator gave the digest of a
+    stored snapshot.
+    """
     from heroctl_core.client.documents import format_time_ms
     from heroctl_core.recovery.repository import RecoveryRequest  # This import is slow.
     from heroctl_core.recovery.target_time import is_relative, parse_target_time

@@ -47,8 +47,10 @@ ManifestCache = MutableMapping[str, ManifestHeader]  # by snapshot name, which i
 
 @dataclass(frozen=True, slots=True)
 class Location:
-    """The snapshots and change segments of one destination. A node's own directory has no
-    segments."""
+    """The snapshots and change segments of one destination.
+
+    A node's own backup directory has no segments.
+    """
 
     snapshots: BackupStorage
     segments: BackupStorage | None = None
@@ -83,8 +85,10 @@ def filter_locations(locations: Sequence[Location], name: str | None) -> list[Lo
 
 @dataclass(slots=True)
 class StoredSnapshot:
-    """A listed snapshot. `header` is None if no copy has a readable manifest, and `errors` then
-    has the reason for each copy."""
+    """A snapshot that a destination lists.
+
+    `header` is None if no copy has a readable manifest; `errors` then has the reason for each copy.
+    """
 
     name: str
     parsed: ArchiveName
@@ -94,11 +98,11 @@ class StoredSnapshot:
 
 
 class Catalog:
-    """What `locations` hold of the clusters called `cluster`. Use it for one operation, from one
-    thread: it lists once and remembers the result.
+    """A listing of the backups that `locations` hold for clusters called `cluster`.
 
-    `keys` open the last segment of each timeline, which holds its time. `errors` collects the
-    listings that failed.
+    It lists once and caches the result, so use it for one operation, from one thread. `keys`
+    decrypt the last segment of each timeline, which holds its time. `errors` collects the listings
+    that failed.
     """
 
     def __init__(

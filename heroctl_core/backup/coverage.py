@@ -51,7 +51,8 @@ def measure_coverage(
 ) -> tuple[list[Span], list[Gap]]:
     """Return the restorable spans and the gaps, by timeline and revision.
 
-    A snapshot without segments is a span of one state. Retention leaves those, so they are no gap.
+    A snapshot without segments is a span of one state. Retention leaves those, so they do not count
+    as gaps.
     """
     epochs: dict[tuple[str, int], tuple[list[Point], dict[str, SegmentName]]]
     epochs = defaultdict(lambda: ([], {}))

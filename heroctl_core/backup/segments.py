@@ -76,10 +76,10 @@ class _Stored:
 
 
 class SegmentStore:
-    """The change segments in `storages`, from `open_segment_storage`. Use it for one operation,
-    from one thread: it remembers what it has listed.
+    """The change segments in `storages`, which come from `open_segment_storage`.
 
-    `warn` is called for each destination that cannot be listed and each unusable segment.
+    It caches listings, so use it for one operation, from one thread. `warn` is called for each
+    destination that cannot be listed and each unusable segment.
     """
 
     def __init__(self, storages: Sequence[BackupStorage], warn: Warn = lambda _: None) -> None:

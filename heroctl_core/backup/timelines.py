@@ -194,8 +194,10 @@ def select_snapshot(timeline: Timeline, query: Query) -> Point:
 
 
 def find_abandoned(points: Sequence[Point], ancestry: Sequence[str]) -> list[Point]:
-    """Return the points that a running cluster does not build on: all but those of the newest
-    stored timeline in its `ancestry`."""
+    """Return the points that are not in a running cluster's history.
+
+    These are all points except those of the newest stored timeline in its `ancestry`.
+    """
     stored = {point.timeline_id for point in points}
     newest = next((each for each in reversed(ancestry) if each in stored), None)
     return [point for point in points if point.timeline_id != newest]

@@ -171,8 +171,10 @@ class Replay:
         return followed.pieces > 0
 
     def _find_later_epoch(self) -> int:
-        """Return the highest stored revision after a later restore whose snapshot is missing, if
-        the target lies after that restore. Return 0 otherwise."""
+        """Return the highest revision stored after a later restore whose snapshot is missing.
+
+        The result is 0 unless the target lies after that restore.
+        """
         source, own = self._source, (self.header.lineage[-1][0], self.header.epoch)
         later = sorted(
             (each.generation, each.epoch, each.revision, name)

@@ -51,8 +51,11 @@ class BackupProblem:
 
 @dataclass(frozen=True, slots=True)
 class VerifiedDestination:
-    """The result for one destination. `snapshots` and `segments` count the intact objects, and
-    `revision` is the highest one that they reach."""
+    """The verification result for one destination.
+
+    `snapshots` and `segments` count the intact objects, and `revision` is the highest one that they
+    reach.
+    """
 
     name: str
     snapshots: int

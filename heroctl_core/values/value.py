@@ -14,8 +14,11 @@ class RowValue(Protocol):
     __dataclass_fields__: ClassVar[dict[str, Any]]
 
     @property
-    def name(self) -> str: ...
-    def to_json(self) -> dict[str, Any]: ...
+    def name(self) -> str:
+        """The name of the row."""
+
+    def to_json(self) -> dict[str, Any]:
+        """Serialize the value for the API."""
 
 
 T = TypeVar("T")
