@@ -65,11 +65,14 @@ class Kind:
 
 
 # The order is that of dependency: a token refers to roles and policies, and a route to a job.
-# fmt: off
 _DECLARED: Final = (
     Kind(
-        "node", "nodes", table="nodes", fields=("address", "labels", "resources"),
-        optional_fields=("state", "state_ms", "ttl_s"), is_transactional=True,
+        "node",
+        "nodes",
+        table="nodes",
+        fields=("address", "labels", "resources"),
+        optional_fields=("state", "state_ms", "ttl_s"),
+        is_transactional=True,
         example="""\
 name: node-1
 address: 10.20.0.11
@@ -77,7 +80,10 @@ labels: {hall: a}
 resources: {cpu: 16, memory_mb: 65536}""",
     ),
     Kind(
-        "policy", "policies", table="acl", fields=("rules",),
+        "policy",
+        "policies",
+        table="acl",
+        fields=("rules",),
         example="""\
 name: shop-deployers
 rules:
@@ -85,13 +91,19 @@ rules:
   - {resource: job, name: shop-db, actions: [write], effect: deny}""",
     ),
     Kind(
-        "role", "roles", table="acl", fields=("policies",),
+        "role",
+        "roles",
+        table="acl",
+        fields=("policies",),
         example="""\
 name: deployers
 policies: [shop-deployers]""",
     ),
     Kind(
-        "token", "tokens", table="acl", fields=("expires_ms", "name", "policies", "secret_hash"),
+        "token",
+        "tokens",
+        table="acl",
+        fields=("expires_ms", "name", "policies", "secret_hash"),
         optional_fields=("roles",),
         example="""\
 name: ci
@@ -99,8 +111,13 @@ policies: [shop-deployers]
 expires: IN_A_YEAR""",
     ),
     Kind(
-        "job", "jobs", table="jobs", fields=("labels", "spec"),
-        optional_fields=("status", "status_ms"), encoded_field="spec", is_versioned=True,
+        "job",
+        "jobs",
+        table="jobs",
+        fields=("labels", "spec"),
+        optional_fields=("status", "status_ms"),
+        encoded_field="spec",
+        is_versioned=True,
         is_transactional=True,
         example="""\
 name: shop-web
@@ -108,7 +125,11 @@ labels: {team: shop}
 spec: {image: "shop/web:2.14", replicas: 2}""",
     ),
     Kind(
-        "secret", "secrets", table="secrets", fields=("metadata", "sealed"), is_versioned=True,
+        "secret",
+        "secrets",
+        table="secrets",
+        fields=("metadata", "sealed"),
+        is_versioned=True,
         is_transactional=True,
         example="""\
 name: db-password
@@ -116,8 +137,13 @@ value: "correct horse battery staple"
 metadata: {owner: shop}""",
     ),
     Kind(
-        "setting", "settings", table="ext-heroctl-settings", fields=("value",),
-        encoded_field="value", is_versioned=True, is_transactional=True,
+        "setting",
+        "settings",
+        table="ext-heroctl-settings",
+        fields=("value",),
+        encoded_field="value",
+        is_versioned=True,
+        is_transactional=True,
         example="""\
 name: shop/limits
 value: {orders_per_minute: 120, express: true}""",
@@ -125,8 +151,12 @@ value: {orders_per_minute: 120, express: true}""",
         "value. Use heroctl secret for confidential values.",
     ),
     Kind(
-        "ingress", "ingress", table="ingress", fields=("host", "job", "path", "port", "tls"),
-        irregular_plural="ingress routes", is_transactional=True,
+        "ingress",
+        "ingress",
+        table="ingress",
+        fields=("host", "job", "path", "port", "tls"),
+        irregular_plural="ingress routes",
+        is_transactional=True,
         example="""\
 name: shop
 host: shop.example.org
@@ -135,9 +165,12 @@ job: shop-web
 port: 8080""",
     ),
     Kind(
-        "metrics", "metrics", table="metrics",
+        "metrics",
+        "metrics",
+        table="metrics",
         fields=("count", "labels", "last_ms", "last_units", "points", "scale", "series", "step_ms"),
-        optional_fields=("last", "rise"), irregular_plural="metric series",
+        optional_fields=("last", "rise"),
+        irregular_plural="metric series",
         example="""\
 series: cpu
 labels: {node: node-1}
@@ -146,12 +179,14 @@ step_s: 60
 values: [1.0, 2.5]""",
     ),
     Kind(
-        "lock", "locks", table="locks", fields=("holder", "lease", "note", "ttl_ms"),
+        "lock",
+        "locks",
+        table="locks",
+        fields=("holder", "lease", "note", "ttl_ms"),
         optional_fields=("broken_ms",),
     ),
     Kind("task", "tasks", table="ext-heroctl-tasks", fields=("record",), encoded_field="record"),
 )
-# fmt: on
 KINDS: Final = {kind.name: kind for kind in _DECLARED}
 # The kinds that `heroctl apply` and the API's batch operations accept.
 DOCUMENT_KINDS: Final = {kind.name: kind for kind in _DECLARED if kind.example}

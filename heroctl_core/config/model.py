@@ -49,19 +49,21 @@ class Secret:
         return "Secret(hidden)"
 
 
-# fmt: off
 @dataclass(frozen=True, slots=True)
 class Cluster:
     """The `cluster:` block: the cluster name and the number of nodes that bootstrap it."""
 
     name: str = option(
-        "heroctl", "The name of the cluster. Operators type it to confirm a restore.",
+        "heroctl",
+        "The name of the cluster. Operators type it to confirm a restore.",
         check=check_name,
     )
     bootstrap_expect: int | None = option(
         None,
         "The number of nodes that must reach each other at first start before they form a cluster.",
-        example="3", computed="this node and all of `raft.peers`", bounds=(1, 9),
+        example="3",
+        computed="this node and all of `raft.peers`",
+        bounds=(1, 9),
     )
 
 
@@ -70,8 +72,11 @@ class Node:
     """The `node:` block: this node's name and data directory."""
 
     name: str = option(
-        "node-1", "The name of this node, unique in the cluster.",
-        example="n1", computed="the short host name", check=check_name,
+        "node-1",
+        "The name of this node, unique in the cluster.",
+        example="n1",
+        computed="the short host name",
+        check=check_name,
     )
     data_dir: Path = option(
         DEFAULT_DATA_DIR,
@@ -91,15 +96,18 @@ class Raft:
         check=check_address,
     )
     advertise: str | None = option(
-        None, "The HOST:PORT that peers use to reach this node.",
+        None,
+        "The HOST:PORT that peers use to reach this node.",
         example="10.0.0.1:7101",
-        computed="this node's entry in `raft.peers`, otherwise `raft.listen`", check=check_address,
+        computed="this node's entry in `raft.peers`, otherwise `raft.listen`",
+        check=check_address,
     )
     peers: Mapping[str, str] = option(
         dict,
         "The Raft address of each node, by node name. It may include this node, so that every "
         "node can use the same list.",
-        example="{n1: 10.0.0.1:7101, n2: 10.0.0.2:7101, n3: 10.0.0.3:7101}", check=check_address,
+        example="{n1: 10.0.0.1:7101, n2: 10.0.0.2:7101, n3: 10.0.0.3:7101}",
+        check=check_address,
     )
     election_timeout_ms: int = option(
         1000,
@@ -145,11 +153,13 @@ class Tls:
         None, "The file with one or more trusted CA certificates.", example="/etc/heroctl/ca.crt"
     )
     cert_file: Path | None = option(
-        None, "This node's certificate, as created by `heroctl tls issue`. It must name this node.",
+        None,
+        "This node's certificate, as created by `heroctl tls issue`. It must name this node.",
         example="/etc/heroctl/n1.crt",
     )
     key_file: Path | None = option(
-        None, "The private key of `tls.cert_file`. The file must have mode 600.",
+        None,
+        "The private key of `tls.cert_file`. The file must have mode 600.",
         example="/etc/heroctl/n1.key",
     )
 
@@ -159,8 +169,10 @@ class Secrets:
     """The `secrets:` block: the key that wraps the keyring, or None for the first backup key."""
 
     key_file: Path | None = option(
-        None, "The file with the key that protects stored secrets. Every node needs the same key.",
-        example="/etc/heroctl/secrets.key", computed="the first `backup.encryption_key_file`",
+        None,
+        "The file with the key that protects stored secrets. Every node needs the same key.",
+        example="/etc/heroctl/secrets.key",
+        computed="the first `backup.encryption_key_file`",
     )
 
 
@@ -172,7 +184,8 @@ class Limits:
     """
 
     api_body_bytes: int = option(
-        limits.API_BODY_BYTES, "The maximum size of a JSON request body, in bytes.",
+        limits.API_BODY_BYTES,
+        "The maximum size of a JSON request body, in bytes.",
         bounds=(65_536, 16_777_216),
     )
     api_threads: int = option(
@@ -185,7 +198,8 @@ class Limits:
         bounds=(16, 100_000),
     )
     api_requests_per_s: int = option(
-        limits.API_REQUESTS_PER_S, "The rate limit for each token, in requests per second.",
+        limits.API_REQUESTS_PER_S,
+        "The rate limit for each token, in requests per second.",
         bounds=(1, 1_000_000),
     )
     api_strangers_per_s: int = option(
@@ -221,18 +235,26 @@ class Storage:
     type: str = option(
         REQUIRED,
         "The type of destination: `s3` for an S3-compatible bucket, `local` for a directory.",
-        example="s3", choices=("s3", "local"),
+        example="s3",
+        choices=("s3", "local"),
     )
     name: str = option(
-        REQUIRED, "The name of the destination in commands, status output and alerts.",
-        example="near", computed="its type and position, such as `s3-1`", check=check_name,
+        REQUIRED,
+        "The name of the destination in commands, status output and alerts.",
+        example="near",
+        computed="its type and position, such as `s3-1`",
+        check=check_name,
     )
     bucket: str | None = option(
-        None, "The name of the bucket. Required for `s3`.",
-        example="heroctl-backups", bounds=(3, 63), check=check_bucket,
+        None,
+        "The name of the bucket. Required for `s3`.",
+        example="heroctl-backups",
+        bounds=(3, 63),
+        check=check_bucket,
     )
     region: str | None = option(
-        None, "The region of the S3 bucket.",
+        None,
+        "The region of the S3 bucket.",
         example="us-east-2",
         pattern=("^[A-Za-z0-9-]{1,63}$", "letters, digits and '-', as in us-east-2"),
     )
@@ -240,11 +262,14 @@ class Storage:
         "", "The prefix of every object key in the bucket.", example="cluster-prod/"
     )
     access_key_id: str | None = option(
-        None, "The S3 access key ID.",
-        example="AKIAEXAMPLE", computed="the credentials that the AWS tools would find",
+        None,
+        "The S3 access key ID.",
+        example="AKIAEXAMPLE",
+        computed="the credentials that the AWS tools would find",
     )
     access_key_id_file: Path | None = option(
-        None, "A file with the access key ID, as an alternative to `access_key_id`.",
+        None,
+        "A file with the access key ID, as an alternative to `access_key_id`.",
         example="/etc/heroctl/s3.id",
     )
     secret_access_key: Secret | None = option(
@@ -254,19 +279,23 @@ class Storage:
         example="example-only",
     )
     secret_access_key_file: Path | None = option(
-        None, "A file with the secret access key, as an alternative to `secret_access_key`.",
+        None,
+        "A file with the secret access key, as an alternative to `secret_access_key`.",
         example="/etc/heroctl/s3.secret",
     )
     endpoint_url: str | None = option(
-        None, "The URL of the S3 service. Required for the providers `r2` and `minio`.",
-        example="https://s3.example.org", computed="derived from `provider` and `region`",
+        None,
+        "The URL of the S3 service. Required for the providers `r2` and `minio`.",
+        example="https://s3.example.org",
+        computed="derived from `provider` and `region`",
         pattern=(
             r"^https?://[^/?#\s]+[^?#\s]*$",
             "https:// or http://, then a host, as in https://minio.example.org:9000",
         ),
     )
     ca_file: Path | None = option(
-        None, "The file with the CA certificates that verify the S3 endpoint.",
+        None,
+        "The file with the CA certificates that verify the S3 endpoint.",
         example="/etc/ssl/certs/ca-certificates.crt",
     )
     addressing_style: str = option(
@@ -275,35 +304,46 @@ class Storage:
         choices=("auto", "path", "virtual"),
     )
     provider: str | None = option(
-        None, "The S3 provider, which sets the defaults for endpoint, region and connections.",
-        example="aws", computed="`aws`, or `minio` if `endpoint_url` is set",
+        None,
+        "The S3 provider, which sets the defaults for endpoint, region and connections.",
+        example="aws",
+        computed="`aws`, or `minio` if `endpoint_url` is set",
         choices=("aws", "r2", "b2", "wasabi", "minio"),
     )
     proxy_url: str | None = option(
-        None, "The URL of the proxy for S3 requests.",
-        example="http://proxy.example.org:3128", computed="the environment variable `HTTPS_PROXY`",
+        None,
+        "The URL of the proxy for S3 requests.",
+        example="http://proxy.example.org:3128",
+        computed="the environment variable `HTTPS_PROXY`",
         pattern=(
             "^https?://[^@/]+$",
             "https:// or http://, a host and a port, without a user and a path",
         ),
     )
     timeout_s: int = option(
-        120, "The time in seconds without any data transferred after which an S3 request fails.",
+        120,
+        "The time in seconds without any data transferred after which an S3 request fails.",
         bounds=(1, 3_600),
     )
     connections: int | None = option(
-        None, "The number of parts of one S3 upload that are sent concurrently.",
-        example="4", computed="4, or 2 for `r2`", bounds=(1, 16),
+        None,
+        "The number of parts of one S3 upload that are sent concurrently.",
+        example="4",
+        computed="4, or 2 for `r2`",
+        bounds=(1, 16),
     )
     server_side_encryption: str | None = option(
-        None, "The server-side encryption to request, for a bucket that requires it.",
-        example="aws:kms", choices=("AES256", "aws:kms"),
+        None,
+        "The server-side encryption to request, for a bucket that requires it.",
+        example="aws:kms",
+        choices=("AES256", "aws:kms"),
     )
     kms_key_id: str | None = option(
         None, "The KMS key to use with `server_side_encryption: aws:kms`.", example="alias/backups"
     )
     path: Path | None = option(
-        None, "The directory in which backups are stored. Required for `local`.",
+        None,
+        "The directory in which backups are stored. Required for `local`.",
         example="/srv/backups",
     )
     offsite: bool = option(
@@ -313,8 +353,10 @@ class Storage:
         example="true",
     )
     medium: str | None = option(
-        None, "The storage medium, such as `tape`. It is used to check the 3-2-1 backup rule.",
-        example="object store", computed="`object store` for `s3`, `disk` for `local`",
+        None,
+        "The storage medium, such as `tape`. It is used to check the 3-2-1 backup rule.",
+        example="object store",
+        computed="`object store` for `s3`, `disk` for `local`",
     )
 
 
@@ -323,7 +365,8 @@ class RestoreTest:
     """The `backup.test_restore:` block: scheduled restore tests."""
 
     enabled: bool = option(
-        False, "If true, the leader runs restore tests on schedule. See `heroctl backup test`.",
+        False,
+        "If true, the leader runs restore tests on schedule. See `heroctl backup test`.",
         example="true",
     )
     schedule: str = option(
@@ -332,12 +375,16 @@ class RestoreTest:
     target: str | None = option(
         None,
         "The name of the cluster under `clusters` to restore into. Each test wipes that cluster.",
-        example="staging-cluster", computed="a temporary node on the same machine",
+        example="staging-cluster",
+        computed="a temporary node on the same machine",
         check=check_name,
     )
     max_age_days: int | None = option(
-        None, "The time in days without a passed test after which `restore_test_overdue` fires.",
-        example="35", computed="two intervals of `backup.test_restore.schedule`", bounds=(1, 3_650),
+        None,
+        "The time in days without a passed test after which `restore_test_overdue` fires.",
+        example="35",
+        computed="two intervals of `backup.test_restore.schedule`",
+        bounds=(1, 3_650),
     )
 
 
@@ -353,20 +400,28 @@ class Keep:
     """
 
     daily: int = option(
-        0, "The number of recent days whose last snapshot is kept.",
-        example="7", bounds=(0, 10_000),
+        0,
+        "The number of recent days whose last snapshot is kept.",
+        example="7",
+        bounds=(0, 10_000),
     )
     weekly: int = option(
-        0, "The number of recent weeks whose last snapshot is kept.",
-        example="4", bounds=(0, 10_000),
+        0,
+        "The number of recent weeks whose last snapshot is kept.",
+        example="4",
+        bounds=(0, 10_000),
     )
     monthly: int = option(
-        0, "The number of recent months whose last snapshot is kept.",
-        example="12", bounds=(0, 10_000),
+        0,
+        "The number of recent months whose last snapshot is kept.",
+        example="12",
+        bounds=(0, 10_000),
     )
     yearly: int = option(
-        0, "The number of recent years whose last snapshot is kept.",
-        example="3", bounds=(0, 10_000),
+        0,
+        "The number of recent years whose last snapshot is kept.",
+        example="3",
+        bounds=(0, 10_000),
     )
 
 
@@ -375,7 +430,8 @@ class Continuous:
     """The `backup.continuous:` block: uploading changes between snapshots."""
 
     every_s: int = option(
-        60, "The maximum time in seconds that a change waits before it is uploaded.",
+        60,
+        "The maximum time in seconds that a change waits before it is uploaded.",
         bounds=(1, 3_600),
     )
     keep_days: int = option(7, "The point-in-time recovery window, in days.", bounds=(1, 365))
@@ -394,13 +450,15 @@ class Backup:
         check=check_cron,
     )
     timezone: str = option(
-        "UTC", "The IANA time zone of the snapshot and restore test schedules.",
+        "UTC",
+        "The IANA time zone of the snapshot and restore test schedules.",
         check=check_time_zone,
     )
     jitter_s: int = option(
         0,
         "The maximum delay of a scheduled snapshot, in seconds. Each cluster gets its own delay.",
-        bounds=(0, 86_400), name="jitter",
+        bounds=(0, 86_400),
+        name="jitter",
     )
     retention_days: int = option(
         30,
@@ -415,8 +473,11 @@ class Backup:
         Keep, "Snapshots to keep in addition to those within `backup.retention_days`."
     )
     max_age_hours: int | None = option(
-        None, "The time in hours without a verified snapshot after which `backup_overdue` fires.",
-        example="26", computed="two intervals of `backup.schedule`", bounds=(1, 87_600),
+        None,
+        "The time in hours without a verified snapshot after which `backup_overdue` fires.",
+        example="26",
+        computed="two intervals of `backup.schedule`",
+        bounds=(1, 87_600),
     )
     storage: tuple[Storage, ...] = option(
         (), "The backup destination, or a list of destinations.", accepts_single=True
@@ -425,13 +486,17 @@ class Backup:
         (),
         "The file with the backup key, or a list of files. The first key encrypts new backups; "
         "all keys can decrypt.",
-        example="/etc/heroctl/backup.key", accepts_single=True, reloads=False,
+        example="/etc/heroctl/backup.key",
+        accepts_single=True,
+        reloads=False,
     )
     encryption_recipients: tuple[str, ...] = option(
         (),
         "Public keys, as printed by `heroctl key recipient`, whose owners can also decrypt "
         "backups.",
-        max_items=16, check=normalize_recipient, reloads=False,
+        max_items=16,
+        check=normalize_recipient,
+        reloads=False,
     )
     test_restore: RestoreTest = option(
         RestoreTest,
@@ -449,12 +514,16 @@ class AlertChannel:
     """One entry of `alerts:`, a channel that receives alert notifications."""
 
     type: str = option(
-        REQUIRED, "The type of the channel.",
-        example="webhook", choices=("webhook", "slack", "smtp", "apprise"),
+        REQUIRED,
+        "The type of the channel.",
+        example="webhook",
+        choices=("webhook", "slack", "smtp", "apprise"),
     )
     name: str = option(
-        REQUIRED, "The name of the channel in status output and metrics.",
-        example="chat", check=check_name,
+        REQUIRED,
+        "The name of the channel in status output and metrics.",
+        example="chat",
+        check=check_name,
     )
     url: Secret | None = option(
         None,
@@ -465,12 +534,15 @@ class AlertChannel:
         None, "A file with the URL, as an alternative to `url`.", example="/etc/heroctl/hook.url"
     )
     signing_key_file: Path | None = option(
-        None, "A file with the key that signs the requests of a `webhook`.",
+        None,
+        "A file with the key that signs the requests of a `webhook`.",
         example="/etc/heroctl/hook.key",
     )
     server: str | None = option(
-        None, "The HOST:PORT of the mail server. Port 465 uses implicit TLS. Required for `smtp`.",
-        example="mail.example.org:587", check=check_address,
+        None,
+        "The HOST:PORT of the mail server. Port 465 uses implicit TLS. Required for `smtp`.",
+        example="mail.example.org:587",
+        check=check_address,
     )
     sender: str | None = option(
         None, "The sender's email address. Required for `smtp`.", example="heroctl@example.org"
@@ -493,15 +565,19 @@ class NamedCluster:
     addr: str = option(
         REQUIRED,
         "The API address of the cluster. It must use https unless it is a loopback address.",
-        example="https://10.1.0.1:7100", check=check_api_address,
+        example="https://10.1.0.1:7100",
+        check=check_api_address,
     )
     token_file: Path | None = option(
-        None, "A file with the same token as that cluster's `drill.token_file`.",
+        None,
+        "A file with the same token as that cluster's `drill.token_file`.",
         example="/etc/heroctl/staging.token",
     )
     ca_file: Path | None = option(
-        None, "The file with the CA certificates that verify that cluster.",
-        example="/etc/heroctl/staging-ca.crt", computed="`tls.ca_file`",
+        None,
+        "The file with the CA certificates that verify that cluster.",
+        example="/etc/heroctl/staging-ca.crt",
+        computed="`tls.ca_file`",
     )
 
 
@@ -515,7 +591,8 @@ class Drill:
         "state.",
     )
     token_file: Path | None = option(
-        None, "A file with the token that other clusters must present to run a restore test here.",
+        None,
+        "A file with the token that other clusters must present to run a restore test here.",
         example="/etc/heroctl/drill.token",
     )
 
@@ -603,7 +680,6 @@ class Config:
         if self.node.data_dir == DEFAULT_DATA_DIR and RUN_SOCKET.parent.is_dir():
             return RUN_SOCKET
         return self.node.data_dir / SOCKET_NAME
-# fmt: on
 
 
 def find_config_conflict(config: Config) -> tuple[str, str] | None:
