@@ -108,7 +108,8 @@ class Selector:
             if self._query.includes(point) and not is_covered:
                 raise type(error)(
                     f"{error.message}; it has a snapshot of revision {point.revision}",
-                    hint=f"try again, or accept an older state with --dest {destination}",
+                    hint="try again, or accept an older state with "
+                    f"--dest {shell_quote(destination)}",
                 ) from error
 
     def _authenticate(self, points: Iterable[Point]) -> bool:

@@ -39,7 +39,8 @@ def describe_conflict(header: Header, name: str, rival: Hello) -> str:
         return (
             f"node {rival.name} still serves the generation from before the restore, with a "
             f"quorum. To keep the restore, stop {rival.name} and its peers, run heroctl cluster "
-            f"resume on {name}, then start them again. To discard the restore, run on {name}: "
+            f"resume (on node {name}), then start them again. To discard the restore, "
+            f"run on {name}: "
             f"heroctl cluster yield {rival_restore_id}"
         )
     return (
