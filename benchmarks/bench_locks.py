@@ -58,7 +58,7 @@ Take = Callable[[str], AbstractContextManager[object]]
 
 
 def main(as_json: bool) -> int:
-    """Prints the figures of both sides."""
+    """Print the figures of both sides."""
     figures = run_on_leader(_ours, tls=True, outside=_measure_clients)
     notes = []
     if etcd.program() is None:
@@ -178,7 +178,7 @@ def _our_dead(plane: ControlPlane) -> float:
 
 
 def _gateway(address: str) -> Take:
-    """A connection with a lease of its own."""
+    """Open a connection with its own lease."""
     connection = etcd.Connection(address, timeout_s=120)
     lease = connection.post("/v3/lease/grant", {"TTL": 120})["ID"]
 

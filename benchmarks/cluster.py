@@ -33,14 +33,14 @@ TIMEOUT_S: Final = 900
 
 
 def run_in_new_process(work: Callable[..., T], *arguments: Any) -> T:
-    """What `work` gave in a fresh Python process; a module's function, so that it can go there."""
+    """Return `work(*arguments)`, computed in a new process. `work` must be picklable."""
     context = multiprocessing.get_context("spawn")
     with ProcessPoolExecutor(1, mp_context=context) as pool:
         return pool.submit(work, *arguments).result(TIMEOUT_S)
 
 
-def _told(results: Any) -> tuple[str, dict[str, Any]]:
-    """The leader's name and figures; RuntimeError with what went wrong in a node's process."""
+def _receive_result(results: Any) -> tuple[str, dict[str, Any]]:
+    """Return the leader's name and figures, or raise RuntimeError if its workload failed."""
     result = results.get(timeout=TIMEOUT_S)
     if isinstance(result, str):
         raise RuntimeError(result)
@@ -57,31 +57,31 @@ def run_on_leader(
     backup: Backup | None = None,
     outside: Callable[[Path], dict[str, Any]] | None = None,
 ) -> dict[str, Any]:
-    """What `workload` gave, run in the process of the leader of a fresh cluster on loopback.
+    """Run `workload` in the leader's process of a new local cluster, and return its figures.
 
-    With `rows` the nodes hold so many jobs of 256 bytes before they start. `outside` runs in this
-    process after it, with the leader's unix socket; its figures are added.
+    Each node starts with `rows` jobs of 256 bytes. `outside` then runs in this process with the
+    leader's unix socket, and its figures are added.
     """
     context = multiprocessing.get_context("spawn")
     results: Any = context.Queue()
     done = context.Event()
-    with tempfile.TemporaryDirectory(prefix="heroctl-bench-") as folder:
-        configs = _configs(Path(folder), size, tls=tls, backup=backup)
+    with tempfile.TemporaryDirectory(prefix="heroctl-bench-") as directory:
+        configs = _build_configs(Path(directory), size, tls=tls, backup=backup)
         if rows:
             run_in_new_process(
-                _fill, [(c.node.name, c.node.data_dir, c.raft.listen) for c in configs],
-                Path(folder, "key"), rows,
+                _fill_nodes, [(c.node.name, c.node.data_dir, c.raft.listen) for c in configs],
+                Path(directory, "key"), rows,
             )  # fmt: skip
         nodes = [
-            context.Process(target=_node, args=(config, workload, results, done))
+            context.Process(target=_run_node, args=(config, workload, results, done))
             for config in configs
         ]
         for node in nodes:
             node.start()
         try:
-            name, figures = _told(results)
+            name, figures = _receive_result(results)
             if outside is not None:
-                figures |= outside(Path(folder, name, "heroctl.sock"))
+                figures |= outside(Path(directory, name, "heroctl.sock"))
         finally:
             done.set()
             for node in nodes:
@@ -91,25 +91,25 @@ def run_on_leader(
 
 
 class Serving:
-    """Nodes that do nothing but serve: each a `heroctl server`, to be killed and started again."""
+    """A cluster of `heroctl server` processes that can be killed and restarted."""
 
     def __init__(
         self,
-        folder: Path,
+        directory: Path,
         size: int,
         *,
         tls: bool,
         election_ms: int,
         backup: Backup | None = None,
     ) -> None:
-        configs = _configs(folder, size, tls=tls, election_ms=election_ms, backup=backup)
-        self._configs = {c.node.name: c for c in configs}
-        self.folder = folder
+        configs = _build_configs(directory, size, tls=tls, election_ms=election_ms, backup=backup)
+        self._build_configs = {c.node.name: c for c in configs}
+        self.folder = directory
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
-        self.names = list(self._configs)
-        for name, config in self._configs.items():
+        self.names = list(self._build_configs)
+        for name, config in self._build_configs.items():
             quiet = replace(config, log=Log(level="error"))
-            (folder / f"{name}.yaml").write_text(dump(to_json_tree(quiet)))
+            (directory / f"{name}.yaml").write_text(dump(to_json_tree(quiet)))
 
     def start(self, *names: str) -> None:
         """Start the named nodes, or all."""
@@ -118,26 +118,26 @@ class Serving:
             self._processes[name] = subprocess.Popen([sys.executable, "-m", "heroctl_cli", *words])
 
     def kill(self, name: str) -> None:
-        """SIGKILL to one node."""
+        """Kill one node with SIGKILL."""
         process = self._processes.pop(name)
         process.kill()
         process.wait()
 
     def stop(self) -> None:
-        """SIGKILL to all: their folders are thrown away."""
+        """Kill all nodes. A clean shutdown is unnecessary, because their data is discarded."""
         for name in list(self._processes):
             self.kill(name)
 
     def socket(self, name: str) -> Path:
-        """The unix socket of a node."""
-        return self._configs[name].socket_path()
+        """Return the path of a node's unix socket."""
+        return self._build_configs[name].socket_path()
 
     def api(self, name: str) -> str:
-        """Where a node listens for clients."""
-        return self._configs[name].api.listen
+        """Return a node's API address."""
+        return self._build_configs[name].api.listen
 
     def status(self, name: str) -> dict[str, Any]:
-        """What a node says of itself; ConnectionError while it does not answer."""
+        """Return a node's status, or raise ConnectionError if it does not respond."""
         try:
             with Client(f"unix:{self.socket(name)}", fail_fast=True).within(5.0) as client:
                 return dict(client.get("/v1/status").body)
@@ -145,7 +145,7 @@ class Serving:
             raise ConnectionError(error.message) from error
 
     def leader(self) -> str:
-        """Waits until all nodes know one leader; its name."""
+        """Wait until all nodes agree on a leader, and return its name."""
         end_s = time.monotonic() + TIMEOUT_S
         while time.monotonic() < end_s:
             try:
@@ -162,9 +162,9 @@ class Serving:
 def serving(
     size: int, *, tls: bool = False, election_ms: int = 1000, backup: Backup | None = None
 ) -> Iterator[Serving]:
-    """A fresh cluster on loopback with a leader."""
-    with tempfile.TemporaryDirectory(prefix="heroctl-bench-") as folder:
-        nodes = Serving(Path(folder), size, tls=tls, election_ms=election_ms, backup=backup)
+    """Start a new local cluster and wait for its leader."""
+    with tempfile.TemporaryDirectory(prefix="heroctl-bench-") as directory:
+        nodes = Serving(Path(directory), size, tls=tls, election_ms=election_ms, backup=backup)
         try:
             nodes.start()
             nodes.leader()
@@ -173,54 +173,54 @@ def serving(
             nodes.stop()
 
 
-def _configs(
-    folder: Path,
+def _build_configs(
+    directory: Path,
     size: int,
     *,
     tls: bool = False,
     election_ms: int = 1000,
     backup: Backup | None = None,
 ) -> list[Config]:
-    generate_key_file(folder / "key")
+    generate_key_file(directory / "key")
     if tls:
-        pki.create_ca(folder, CLUSTER)
-    addresses = free_addresses(2 * size)  # in one call: later ones may give a port again
+        pki.create_ca(directory, CLUSTER)
+    addresses = free_addresses(2 * size)  # One call, so that no port is repeated.
     raft, api = addresses[:size], addresses[size:]
     names = [f"node-{i + 1}" for i in range(size)]
     return [
         Config(
             cluster=Cluster(name=CLUSTER),
-            node=Node(name=name, data_dir=folder / name),
+            node=Node(name=name, data_dir=directory / name),
             raft=Raft(
                 listen=raft[i],
                 peers={n: a for n, a in zip(names, raft, strict=True) if n != name},
                 election_timeout_ms=election_ms,
             ),
             api=Api(listen=api[i]),
-            tls=_certificate(folder, name) if tls else Tls(),
-            backup=replace(backup or Backup(), encryption_key_file=(folder / "key",)),
+            tls=_issue_certificate(directory, name) if tls else Tls(),
+            backup=replace(backup or Backup(), encryption_key_file=(directory / "key",)),
         )
         for i, name in enumerate(names)
     ]
 
 
-def _certificate(folder: Path, name: str) -> Tls:
-    issued = pki.issue_certificate(folder, name, addresses=["127.0.0.1"])
-    return Tls(folder / pki.CA_CERTIFICATE, issued.cert_file, issued.key_file)
+def _issue_certificate(directory: Path, name: str) -> Tls:
+    issued = pki.issue_certificate(directory, name, addresses=["127.0.0.1"])
+    return Tls(directory / pki.CA_CERTIFICATE, issued.cert_file, issued.key_file)
 
 
-def _fill(nodes: list[tuple[str, Path, str]], key_file: Path, rows: int) -> None:
+def _fill_nodes(nodes: list[tuple[str, Path, str]], key_file: Path, rows: int) -> None:
     folders = {name: path for name, path, _ in nodes}
     addresses = {name: address for name, _, address in nodes}
     fill_directories(folders, addresses, key_file, rows, small=True)
 
 
-def _node(config: Config, workload: Workload, results: Any, done: Any) -> None:
+def _run_node(config: Config, workload: Workload, results: Any, done: Any) -> None:
     let_threads_alternate()  # as `heroctl server` does, and as docs/how-to/embedding.md says
     with ControlPlane.open(config) as plane:
         wait_until_ready(plane)
         freeze_gc()
-        time.sleep(1.0)  # the others' start is no part of what is measured
+        time.sleep(1.0)  # Keep the other nodes' startup out of the measurement.
         if plane.status().raft.role == "leader":
             with ThreadPoolExecutor(1) as pool:
                 work = pool.submit(workload, plane)
@@ -230,8 +230,7 @@ def _node(config: Config, workload: Workload, results: Any, done: Any) -> None:
 
 
 def keep_to_one_core() -> None:
-    """All threads of this process run on one core from now on, as docs/how-to/embedding.md
-    advises."""
+    """Pin all threads of this process to one core, as the embedding guide advises."""
     core = {min(os.sched_getaffinity(0))}
     for thread in Path("/proc/self/task").iterdir():
         with suppress(ProcessLookupError):  # it has just ended
@@ -239,7 +238,7 @@ def keep_to_one_core() -> None:
 
 
 def wait_until_ready(plane: ControlPlane, timeout_s: float = TIMEOUT_S) -> None:
-    """Waits until the node takes writes."""
+    """Wait until the node accepts writes."""
     end_s = time.monotonic() + timeout_s
     while not plane.status().is_ready:
         if time.monotonic() > end_s:
@@ -248,7 +247,7 @@ def wait_until_ready(plane: ControlPlane, timeout_s: float = TIMEOUT_S) -> None:
 
 
 def free_addresses(count: int) -> list[str]:
-    """Addresses on loopback that nobody listened at a moment ago."""
+    """Return loopback addresses that were unused a moment ago."""
     sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
     addresses = [f"127.0.0.1:{s.getsockname()[1]}" for s in sockets]
     for s in sockets:

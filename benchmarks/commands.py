@@ -1,8 +1,7 @@
-"""What commands take where there is much: folders that are applied, lists, a graph of many series,
-old backups.
+"""Command durations on large data: applying directories, lists, graphs and old backups.
 
-One node in its own process without TLS; each command is a process of its own, Python's start
-included. The documents are a folder as teams keep them: jobs, a tenth as many secrets and routes.
+One node runs in its own process without TLS. Each command is a new process, so the times include
+Python's startup. The directory holds jobs, and a tenth as many secrets and routes.
 """
 
 from __future__ import annotations
@@ -63,7 +62,7 @@ def figures() -> dict[str, float]:
             found[f"json_{key}_s"], found[f"json_{key}_mb"] = _run(address, *_LIST, "json")
             found[f"yaml_{key}_s"], _ = _run(address, *_LIST, "yaml")
             if key == "1k":
-                _count(address)
+                _store_samples(address)
                 found["graph_s"], _ = _run(address, "metrics", "graph", "cpu")
                 _run(address, "backup", "run")
                 _add_old_copies(nodes.folder / nodes.leader() / "backups")
@@ -126,8 +125,8 @@ def _first_line(address: str) -> float:
         return time.perf_counter() - started
 
 
-def _count(address: str) -> None:
-    """A slowly changing value of each series, a sample a minute for a day."""
+def _store_samples(address: str) -> None:
+    """Store one day of slowly changing samples, one per minute, for each series."""
     start = time.strftime("%Y-%m-%dT%H:%M:00Z", time.gmtime(time.time() - _DAY_S))
     with Client(address, fail_fast=True) as client:
         for number in range(SERIES):
@@ -138,15 +137,15 @@ def _count(address: str) -> None:
 
 
 def _add_old_copies(folder: Path) -> None:
-    """Copies of the backup that is there, as if one had been made each hour until a year ago."""
+    """Add copies of the existing backup, dated hourly and ending a year ago."""
     newest = max(folder.glob("*.tar.gz"))  # the names sort by time
-    says, beside = parse_archive_name(newest.name), folder / "metadata"
-    assert says is not None
-    facts = json.loads((beside / f"{newest.name}.json").read_text())
+    parsed, metadata_dir = parse_archive_name(newest.name), folder / "metadata"
+    assert parsed is not None
+    facts = json.loads((metadata_dir / f"{newest.name}.json").read_text())
     for hours in range(COPIES):
-        created_ms = says.created_ms - 365 * DAY_MS - hours * DAY_MS // 24
-        where = says.cluster, says.cluster_id, says.generation, says.revision
-        name = build_archive_name(*where, created_ms, says.sha256)
-        told = json.dumps({**facts, "created-at": rfc3339(created_ms)})
-        (beside / f"{name}.json").write_text(told)
+        created_ms = parsed.created_ms - 365 * DAY_MS - hours * DAY_MS // 24
+        where = parsed.cluster, parsed.cluster_id, parsed.generation, parsed.revision
+        name = build_archive_name(*where, created_ms, parsed.sha256)
+        metadata = json.dumps({**facts, "created-at": rfc3339(created_ms)})
+        (metadata_dir / f"{name}.json").write_text(metadata)
         shutil.copy(newest, folder / name)

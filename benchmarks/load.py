@@ -1,4 +1,4 @@
-"""Writers and what they measure: blocking ones in threads, pipelined ones with futures."""
+"""Write workloads: blocking writers in threads, and pipelined writes with futures."""
 
 from __future__ import annotations
 
@@ -24,8 +24,10 @@ def blocking(
     *,
     name: Callable[[int], str] = "job-{}".format,
 ) -> dict[str, float]:
-    """Commits a second and latencies of so many threads, each with `count` writes one by one and
-    a connection of its own, to 20 names of its own."""
+    """Measure the throughput and latency of `clients` threads.
+
+    Each thread has its own connection and makes `count` sequential writes to its own 20 names.
+    """
 
     def work(number: int) -> list[float]:
         put = connect()
@@ -55,7 +57,7 @@ def pipelined(
     window: int = WINDOW,
     name: Callable[[int], str] = "job-{}".format,
 ) -> float:
-    """Commits a second with so many futures in flight, over 5000 names."""
+    """Return commits per second with `window` futures in flight, over 5,000 names."""
     waiting: deque[Future[Any]] = deque()
     started = time.perf_counter()
     for i in range(count):
@@ -68,10 +70,10 @@ def pipelined(
 
 
 def medians(rounds: list[dict[str, float]]) -> dict[str, float]:
-    """The median of each figure."""
+    """Return the median of each figure."""
     return {key: statistics.median(r[key] for r in rounds) for key in rounds[0]}
 
 
 def prefixed(prefix: str, figures: Mapping[str, float]) -> dict[str, float]:
-    """The same figures under longer names."""
+    """Return `figures` with `prefix` added to each name."""
     return {f"{prefix}_{key}": value for key, value in figures.items()}

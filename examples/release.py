@@ -1,4 +1,7 @@
-"""Update the image of a job: python3 release.py web shop/web:3"""
+"""Update the image of a job.
+
+Usage: python3 release.py web shop/web:3
+"""
 
 import sys
 

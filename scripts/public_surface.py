@@ -38,7 +38,7 @@ INSIDE: Final = {
     *("build_value", "decode_row", "get_row_name", "list_local", "measure_idle", "record_end"),
     *("spool_dir", "stored", "table", "time_ms", "value"),
 }
-# Imports from inside that were taught once.
+# Import paths of internal modules that an earlier manual documented.
 OLD_HOMES: Final = {
     "crypto.keys": "generate_key_file",
     "interpreter": "let_threads_alternate",
@@ -54,26 +54,29 @@ def surface() -> list[str]:
 
 
 def python() -> Iterator[str]:
-    """What `heroctl_core` exports, and what a control plane carries."""
+    """List the library's public names with their arguments."""
     return (f"python {name.path}{name.arguments}" for name in names())
 
 
 @dataclass(frozen=True, slots=True)
 class Name:
-    """A public name of the library: `Jobs`, `ControlPlane.jobs.put`. `value` is the class, function
-    or property; of an attribute its value, of a field whatever its class has in that place."""
+    """A public name of the library, such as `Jobs` or `ControlPlane.jobs.put`.
+
+    `value` is the class, function, property or attribute value. For a dataclass field it is the
+    class attribute of that name.
+    """
 
     path: str
     value: Any
 
     @property
     def arguments(self) -> str:
-        """As the surface has them; nothing for what is not called."""
+        """The formatted signature, or an empty string if the value is not a function."""
         return arguments(self.value) if inspect.isfunction(self.value) else ""
 
 
 def names() -> Iterator[Name]:
-    """Every public name of the library."""
+    """Yield every documented public name of the library."""
     with tempfile.TemporaryDirectory() as folder, ControlPlane.open(data_dir=folder) as opened:
         found = {name: getattr(opened, name) for name in dir(opened) if name[0] != "_"}
     parts = {
@@ -131,7 +134,7 @@ def _has_public_members(value: object) -> bool:
 
 
 def described(path: str, value: Any) -> Iterator[Name]:
-    """A name, and its arguments or its members."""
+    """Yield a name and, for a class, its constructor and members."""
     yield Name(path, value)
     if not inspect.isclass(value) or issubclass(value, errors.HeroctlError):
         return
@@ -141,7 +144,7 @@ def described(path: str, value: Any) -> Iterator[Name]:
 
 
 def members(path: str, of: type, *, without: Collection[str] = ()) -> Iterator[Name]:
-    """The public members of a class that are ours, in the order in which they are written."""
+    """Yield the public members that HeroCtl defines on a class, in source order."""
     own = [base for base in of.__mro__ if base.__module__.startswith("heroctl_core")]
     written = (n for base in own for n in (*inspect.get_annotations(base), *vars(base)))
     for name in dict.fromkeys(written):
@@ -153,14 +156,14 @@ def members(path: str, of: type, *, without: Collection[str] = ()) -> Iterator[N
 
 
 def attributes(path: str, part: object) -> Iterator[Name]:
-    """What a part was given when it was made: calls, and further parts."""
+    """Yield the public instance attributes of a service object."""
     for name, value in vars(part).items():
         if not name.startswith("_") and name not in INSIDE:
             yield Name(f"{path}.{name}", getattr(value, "__func__", value))
 
 
 def arguments(function: Any) -> str:
-    """`(name, spec, *, expect=)`: an argument with `=` may be left out."""
+    """Format a signature as `(name, spec, *, expect=)`, where `=` marks a default."""
     shown: list[str] = []
     for parameter in inspect.signature(function).parameters.values():
         if parameter.name in ("self", "cls"):
@@ -174,7 +177,7 @@ def arguments(function: Any) -> str:
 
 
 def commands(command: click.Command, words: str) -> Iterator[str]:
-    """A command, its arguments and options, and those of the commands in it."""
+    """List a command with its arguments, options and subcommands."""
     context = click.Context(command)
     yield f"command {words}"
     for parameter in command.params:
@@ -191,8 +194,7 @@ def commands(command: click.Command, words: str) -> Iterator[str]:
 
 
 def requests() -> Iterator[str]:
-    """The requests of the HTTP API, with the names that generated clients give them, their
-    parameters and the fields of their bodies."""
+    """List the HTTP operations with their ids, parameters and body fields."""
     described = build_openapi_document(ROUTES)
     for path, methods in described["paths"].items():
         for method, operation in methods.items():
@@ -209,7 +211,7 @@ def requests() -> Iterator[str]:
 
 
 def codes() -> Iterator[str]:
-    """Each error with its exit code and its HTTP status."""
+    """List each error with its exit code and HTTP status."""
     kinds = [
         (error.__name__, error.reason, error.exit_code, error.http_status)
         for error in vars(errors).values()
@@ -220,32 +222,34 @@ def codes() -> Iterator[str]:
 
 
 def keys() -> Iterator[str]:
-    """The keys of server.yaml."""
+    """List the keys of server.yaml."""
     return (f"key {key}" for key in KEYS)
 
 
 def lost(before: Iterable[str], now: Iterable[str]) -> list[str]:
-    """The lines of `before` on which a program can no longer rely.
+    """Return the lines of `before` on which a program can no longer rely.
 
-    A function may take more than it did, if nobody has to pass it.
+    A function may gain optional arguments.
     """
     there = set(now)
-    functions = {_name(line): line for line in there if "(" in line}
+    functions = {_strip_arguments(line): line for line in there if "(" in line}
     return [
         line
         for line in before
         if line not in there
-        and not ("(" in line and _takes(functions.get(_name(line), ""), all_of=line))
+        and not (
+            "(" in line and _accepts_calls(functions.get(_strip_arguments(line), ""), all_of=line)
+        )
     ]
 
 
-def _name(line: str) -> str:
+def _strip_arguments(line: str) -> str:
     return line.partition("(")[0]
 
 
-def _takes(function: str, *, all_of: str) -> bool:
-    """Whether every call that fits the one signature fits the other."""
-    (now, now_named), (old, old_named) = _parsed(function), _parsed(all_of)
+def _accepts_calls(function: str, *, all_of: str) -> bool:
+    """Check whether `function` accepts every call that the signature `all_of` accepts."""
+    (now, now_named), (old, old_named) = _split_arguments(function), _split_arguments(all_of)
     by_name = {name.rstrip("="): name for name in (*now, *now_named)}
     if not function or any(by_name.get(n.rstrip("=")) not in (n, f"{n}=") for n in old + old_named):
         return False
@@ -256,8 +260,8 @@ def _takes(function: str, *, all_of: str) -> bool:
     )
 
 
-def _parsed(line: str) -> tuple[list[str], list[str]]:
-    """The arguments that have a place, and those that have only a name."""
+def _split_arguments(line: str) -> tuple[list[str], list[str]]:
+    """Split a signature into its positional and keyword-only arguments."""
     inner = re.sub(r"^[^(]*\(|\)$", "", line)
     names = [name for name in inner.split(", ") if name]
     at = next((i for i, name in enumerate(names) if name.startswith("*")), len(names))

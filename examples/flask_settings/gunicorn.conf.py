@@ -1,3 +1,5 @@
+"""The gunicorn configuration of this example."""
+
 wsgi_app = "app:app"
 workers = 4
 preload_app = True
