@@ -72,10 +72,10 @@ class StateOptions:
 
 
 def add_state_options(function: F) -> F:
-    """Add --latest, --at, --before, --dest and --timeline, passed together as `moment`."""
+    """Add --latest, --at, --before, --dest and --timeline, passed together as `selection`."""
 
     @wraps(function)
-    def call(
+    def call_with_state_options(
         *args: Any,
         latest: bool,
         at: str | None,
@@ -84,37 +84,42 @@ def add_state_options(function: F) -> F:
         timeline: str | None,
         **more: Any,
     ) -> Any:
-        return function(*args, moment=StateOptions(latest, at, revision, dest, timeline), **more)
+        return function(*args, selection=StateOptions(latest, at, revision, dest, timeline), **more)
 
     for option in reversed(_OPTIONS):
-        call = option(call)
-    return call  # type: ignore[return-value]
+        call_with_state_options = option(call_with_state_options)
+    return call_with_state_options  # type: ignore[return-value]
 
 
 def split_arguments(
-    moment: StateOptions, file: str | None, other: str | None
+    selection: StateOptions, file: str | None, other: str | None
 ) -> tuple[str | None, str]:
-    """Return FILE and the argument after it, which stands alone if an option replaces FILE."""
+    """Return FILE and the second argument. FILE is None if an option replaces it."""
     if other is None:
         file, other = None, file
-    require_one_source(file, moment)
+    require_one_source(file, selection)
     if other is None:
         raise UsageError("an argument is missing", hint="see --help")
     return file, other
 
 
-def require_one_source(file: str | None, moment: StateOptions) -> None:
+def require_one_source(file: str | None, selection: StateOptions) -> None:
     """Raise UsageError unless exactly one archive or stored state was named."""
-    named = [file is not None, moment.latest, moment.at is not None, moment.before is not None]
+    named = [
+        file is not None,
+        selection.latest,
+        selection.at is not None,
+        selection.before is not None,
+    ]
     if named.count(True) != 1:
         raise UsageError(
             "specify exactly one archive",
             hint="give one of FILE, --latest, --at TIME and --before REVISION",
         )
-    if file is not None and moment.dest is not None:
-        hint = f"or give {moment.dest}/OBJECT"
+    if file is not None and selection.dest is not None:
+        hint = f"or give {selection.dest}/OBJECT"
         raise UsageError("--dest requires --latest, --at or --before", hint=hint)
-    if file is not None and moment.timeline is not None:
+    if file is not None and selection.timeline is not None:
         raise UsageError("--timeline requires --latest, --at or --before")
 
 
@@ -136,23 +141,23 @@ class SelectedArchive:
 
 
 def resolve_reader(addr: str | None, key_files: tuple[Path, ...]) -> local.LocalMachine:
-    """Return the local settings for reading backups.
+    """Return the local settings with which to read the backups.
 
-    If the user named a cluster, server.yaml is omitted because it may belong to another one. The
+    If a cluster was named, server.yaml is omitted, because it may belong to another cluster. The
     node then reads the backups.
     """
-    here = local.resolve_local_machine(None, key_files)
-    return replace(here, config=None) if connection.is_cluster_specified(addr) else here
+    machine = local.resolve_local_machine(None, key_files)
+    return replace(machine, config=None) if connection.is_cluster_specified(addr) else machine
 
 
 def build_request(
-    moment: StateOptions,
-    here: local.LocalMachine,
+    selection: StateOptions,
+    machine: local.LocalMachine,
     confirmed: str | None = None,
     *,
     pinned: bool = False,
 ) -> RecoveryRequest:
-    """Build a recovery request from the command's options.
+    """Convert the command-line options to a recovery request.
 
     `confirmed` is a cluster name or id. `pinned` means that the operator gave the digest of a
     stored snapshot.
@@ -162,70 +167,73 @@ def build_request(
     from heroctl_core.recovery.target_time import is_relative, parse_target_time
 
     until_ms, now_ms = None, SystemClock().time_ms()
-    if moment.at is not None:
-        until_ms = parse_target_time(moment.at, now_ms)
-        if is_relative(moment.at):
-            output.print_notice(f"{moment.at} is {format_time_ms(until_ms)}")
+    if selection.at is not None:
+        until_ms = parse_target_time(selection.at, now_ms)
+        if is_relative(selection.at):
+            output.print_notice(f"{selection.at} is {format_time_ms(until_ms)}")
     if until_ms is not None and until_ms > now_ms + _SECOND_MS:
         output.warn(
             f"--at {rfc3339(until_ms)} is in the future, so this is the newest state; this "
             f"machine's clock shows {rfc3339(now_ms)}, and a time without a zone is local time"
         )
     # Without a server.yaml the cluster's name is unknown here, so the node tells it from an id.
-    is_name = confirmed is None or (here.config is not None and confirmed == here.cluster_name)
+    is_name = confirmed is None or (
+        machine.config is not None and confirmed == machine.cluster_name
+    )
     cluster_id = "" if is_name else str(confirmed)
     return RecoveryRequest(
-        until_ms, moment.before, moment.timeline, cluster_id, moment.dest, pinned
+        until_ms, selection.before, selection.timeline, cluster_id, selection.dest, pinned
     )
 
 
 @contextmanager
 def provide_state_file(
     file: str | None,
-    moment: StateOptions,
-    here: local.LocalMachine,
+    selection: StateOptions,
+    machine: local.LocalMachine,
     addr: str | None,
     data_dir: Path | None = None,
 ) -> Iterator[SelectedArchive]:
-    """Provide FILE or the state of a moment, for a command that reads its content."""
-    require_one_source(file, moment)
+    """Yield the archive that FILE or the options select, for a command that reads it."""
+    require_one_source(file, selection)
     connect = partial(connection.connect, addr, data_dir=data_dir, timeout_s=TRANSFER_TIMEOUT_S)
-    wanted = build_request(moment, here) if file is None else file
-    with provide_archive(wanted, here, connect, with_key=True) as chosen:
-        yield chosen
+    wanted = build_request(selection, machine) if file is None else file
+    with provide_archive(wanted, machine, connect, with_key=True) as selected:
+        yield selected
 
 
 @contextmanager
 def provide_archive(
     wanted: str | RecoveryRequest,
-    here: local.LocalMachine,
+    machine: local.LocalMachine,
     connect: running.Connect | None,
     *,
     with_key: bool = False,
 ) -> Iterator[SelectedArchive]:
-    """Provide a named archive, or build the requested state.
+    """Yield a named archive, or one that is built from the requested state.
 
-    With a server.yaml this machine reads the destinations. Without one the node does, which
-    `connect` reaches. It is None for a restore into a node that has no quorum or is stopped.
+    With a server.yaml, this machine reads the destinations. Otherwise the node that `connect`
+    reaches reads them. `connect` is None for a restore into a node that is stopped or has no
+    quorum.
     """
     if isinstance(wanted, str):
         with archives.provide_archive_file(wanted) as path:
             yield SelectedArchive(archives.get_archive_name(wanted), path)
-    elif here.config is not None:
+    elif machine.config is not None:
         from heroctl_core.recovery.repository import BackupRepository
 
         from .reporter import TerminalReporter
 
         repository = BackupRepository.open(
-            here.config,
-            keys=here.load_keys(),
-            data_dir=here.data_dir,
+            machine.config,
+            keys=machine.load_keys(),
+            data_dir=machine.data_dir,
             locate=None if connect is None else partial(running.fetch_cluster_position, connect),
         )
         with repository.recover(wanted, TerminalReporter()) as state:
             # With --data-dir, the backups in the configured data directory were not listed.
-            configured = here.config.node.data_dir
-            is_complete = here.data_dir == configured or not configured.exists()
+            configured = machine.config.node.data_dir
+            is_complete = machine.data_dir == configured or not configured.exists()
             ends = state.stored_ends if is_complete else None
             yield SelectedArchive(state.name, state.path, stored_ends=ends)
     else:

@@ -42,7 +42,7 @@ def diff_snapshots(
     addr: str | None,
     before: str | None,
     after: str | None,
-    moment: states.StateOptions,
+    selection: states.StateOptions,
     data_dir: Path | None,
     key_files: tuple[Path, ...],
     *,
@@ -53,7 +53,7 @@ def diff_snapshots(
 
     machine = local.resolve_local_machine(data_dir, key_files)
     keys = machine.load_keys()
-    before, after = states.split_arguments(moment, before, after)
+    before, after = states.split_arguments(selection, before, after)
     with ExitStack() as stack:
 
         def open_side(name: str | None) -> DiffSide:
@@ -66,7 +66,7 @@ def diff_snapshots(
                     file_keys = FileKeys.from_file_key(b64decode(file_key))
             if name is None:
                 chosen = stack.enter_context(
-                    states.provide_state_file(None, moment, machine, addr, data_dir)
+                    states.provide_state_file(None, selection, machine, addr, data_dir)
                 )
             else:
                 chosen = states.SelectedArchive(
@@ -84,7 +84,7 @@ def diff_snapshots(
     )
     counts = _count_changes_by_kind(changes)
     result = {
-        "before": before or str(moment),
+        "before": before or str(selection),
         "after": after,
         "counts": counts,
         "changes": [change.to_json() for change in listed_changes],

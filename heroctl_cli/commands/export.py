@@ -28,7 +28,7 @@ from ..terminal import output, progress
 def export_snapshot(
     addr: str | None,
     file: str,
-    moment: states.StateOptions,
+    selection: states.StateOptions,
     key_files: tuple[Path, ...],
     *,
     overwrite: bool,
@@ -37,7 +37,7 @@ def export_snapshot(
     from heroctl_core.recovery.downloads import copy_archive  # This import is slow.
     from heroctl_core.recovery.plan_json import serialize_archive_origin
 
-    if [moment.latest, moment.at is not None, moment.before is not None].count(True) != 1:
+    if [selection.latest, selection.at is not None, selection.before is not None].count(True) != 1:
         raise UsageError(
             "no single state was selected for export",
             hint="give one of --latest, --at TIME or --before REVISION",
@@ -46,7 +46,7 @@ def export_snapshot(
         raise UsageError("export does not write to stdout", hint="give the name of a file")
     archives.reject_path_in_data_directory(file)
     machine = states.resolve_reader(addr, key_files)
-    request = states.build_request(moment, machine)
+    request = states.build_request(selection, machine)
     connect = partial(connection.connect, addr, timeout_s=TRANSFER_TIMEOUT_S)
     with (
         AtomicFile(file, overwrite=overwrite) as target,

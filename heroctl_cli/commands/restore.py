@@ -88,7 +88,7 @@ if TYPE_CHECKING:
 def restore_snapshot(
     addr: str | None,
     file: str | None,
-    moment: states.StateOptions,
+    selection: states.StateOptions,
     confirm_cluster: str | None,
     expect_sha256: str | None,
     data_dir: Path | None,
@@ -117,19 +117,19 @@ def restore_snapshot(
             "to restore into that cluster while it is running, add --online"
         )
     machine = local.resolve_local_machine(data_dir, key_files)
-    states.require_one_source(file, moment)
+    states.require_one_source(file, selection)
     connect = partial(connection.connect, addr, data_dir=data_dir, timeout_s=TRANSFER_TIMEOUT_S)
     requested: str | RecoveryRequest
     if file is None:
         requested = states.build_request(
-            moment, machine, confirm_cluster, pinned=expect_sha256 is not None
+            selection, machine, confirm_cluster, pinned=expect_sha256 is not None
         )
-        requested = replace(requested, prefer_running=not moment.latest)
+        requested = replace(requested, prefer_running=not selection.latest)
     else:
         requested = file
     options = RestoreOptions(
         force_bootstrap=force_bootstrap,
-        newest=moment.latest,
+        newest=selection.latest,
         confirm_cluster=confirm_cluster,
         expect_sha256=expect_sha256,
         encrypted=not unencrypted,

@@ -46,7 +46,7 @@ def restore_object(
     file: str | None,
     object_: str | None,
     more: tuple[str, ...],
-    moment: states.StateOptions,
+    selection: states.StateOptions,
     key_files: tuple[Path, ...],
     *,
     deleted: bool,
@@ -59,10 +59,10 @@ def restore_object(
 
     from ..documents import applying
 
-    file, objects = _split_arguments(moment, (file, object_, *more), deleted=deleted)
+    file, objects = _split_arguments(selection, (file, object_, *more), deleted=deleted)
     selectors = [ObjectSelector.parse(item) for item in objects]
     documents = _load_selected_documents(
-        addr, file, moment, selectors, key_files, unencrypted=unencrypted
+        addr, file, selection, selectors, key_files, unencrypted=unencrypted
     )
     is_bulk = deleted or {f"{item.kind}/{item.name}" for item in documents} != set(objects)
     with connection.connect(addr) as client:
@@ -99,7 +99,7 @@ def restore_object(
 
 
 def _split_arguments(
-    moment: states.StateOptions, arguments: Iterable[str | None], *, deleted: bool
+    selection: states.StateOptions, arguments: Iterable[str | None], *, deleted: bool
 ) -> tuple[str | None, Sequence[str]]:
     """Split the arguments into FILE and object selectors.
 
@@ -108,20 +108,20 @@ def _split_arguments(
     positional = [argument for argument in arguments if argument is not None]
     if not positional and not deleted:
         raise UsageError("KIND/NAME is missing", hint="see: heroctl snapshot restore-object --help")
-    if moment.latest or moment.at is not None or moment.before is not None:
+    if selection.latest or selection.at is not None or selection.before is not None:
         # A FILE is followed by an object, so a single word is an object even if it is mistyped.
         has_file = len(positional) > 1 and positional[0].partition("/")[0] not in KINDS
     else:
         has_file = len(positional) > (0 if deleted else 1)
     file = positional.pop(0) if has_file else None
-    states.require_one_source(file, moment)
+    states.require_one_source(file, selection)
     return file, list(dict.fromkeys(positional))
 
 
 def _load_selected_documents(
     addr: str | None,
     file: str | None,
-    moment: states.StateOptions,
+    selection: states.StateOptions,
     selectors: Sequence[ObjectSelector],
     key_files: tuple[Path, ...],
     *,
@@ -137,7 +137,7 @@ def _load_selected_documents(
     machine = local.resolve_local_machine(None, key_files)
     keys = machine.load_keys()
     with (
-        states.provide_state_file(file, moment, machine, addr) as chosen,
+        states.provide_state_file(file, selection, machine, addr) as chosen,
         open_archive(
             chosen.path, keys, allow_unencrypted=unencrypted, file_keys=chosen.file_keys
         ) as archive,

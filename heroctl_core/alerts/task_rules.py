@@ -71,7 +71,11 @@ def _is_running(runs: tuple[TaskRun, ...]) -> bool:
 
 def find_unheld_tasks(facts: AlertFacts) -> ProblemsBySubject:
     """Report tasks with work ahead that no process has held for at least UNHELD_S."""
-    resting = {task.name for task in facts.tasks if task.paused_by is not None or _is_over(task)}
+    resting = {
+        task.name
+        for task in facts.tasks
+        if task.paused_by is not None or _is_one_time_task_finished(task)
+    }
     return {
         name: AlertProblem(
             f"no process has held task {name} for {format_age(int(seconds))}",
@@ -83,7 +87,7 @@ def find_unheld_tasks(facts: AlertFacts) -> ProblemsBySubject:
     }
 
 
-def _is_over(task: Task) -> bool:
+def _is_one_time_task_finished(task: Task) -> bool:
     """Check whether a one-time task has had its run, including all retries."""
     is_open = any(run.state in _UNFINISHED_STATES or run.retry_ms for run in task.runs[:1])
     return task.next_ms is None and task.problem is None and not is_open

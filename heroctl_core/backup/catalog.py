@@ -1,8 +1,9 @@
-"""Find out which states of a cluster its destinations hold.
+"""List the snapshots and change segments that a cluster's destinations hold.
 
-Snapshot names lack the restore id, so the manifest of each snapshot is read with a ranged request.
-Segments are listed only after the last known revision of each timeline. Manifests are not
-authenticated here; that takes the whole archive, and is the job of the caller who relies on one.
+Snapshot names do not include the restore id, so the manifest of each snapshot is read with a ranged
+request. Segments are listed only after the last known revision of each timeline. Manifests are not
+authenticated here, because that requires the whole archive; a caller that relies on a manifest must
+authenticate it.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ from .storage.factory import open_segment_storage, open_storage
 from .storage.sources import local_backup_destination
 from .timelines import Point, Timeline, group_timelines, list_ancestry
 
-_FORMER_MAX: Final = 10
+_MAX_FORMER_VERSIONS: Final = 10
 _TAIL_ATTEMPTS: Final = 8  # damaged segments at the end of a timeline that are skipped
 
 ManifestCache = MutableMapping[str, ManifestHeader]  # by snapshot name, which includes a digest
@@ -47,7 +48,7 @@ ManifestCache = MutableMapping[str, ManifestHeader]  # by snapshot name, which i
 
 @dataclass(frozen=True, slots=True)
 class Location:
-    """The snapshots and change segments of one destination.
+    """The storages for the snapshots and change segments of one destination.
 
     A node's own backup directory has no segments.
     """
@@ -62,30 +63,39 @@ class Location:
 
 def open_locations(config: Config, data_dir: Path | None = None) -> list[Location]:
     """Return the node's own backup directory, if it exists, and the configured destinations."""
-    own = local_backup_destination(config.node.name, data_dir or config.node.data_dir)
-    local = [Location(open_storage(own))] if own.path is not None and own.path.is_dir() else []
+    local_config = local_backup_destination(config.node.name, data_dir or config.node.data_dir)
+    local = (
+        [Location(open_storage(local_config))]
+        if local_config.path is not None and local_config.path.is_dir()
+        else []
+    )
     remote = (
-        Location(open_storage(each), open_segment_storage(each)) for each in config.backup.storage
+        Location(open_storage(storage), open_segment_storage(storage))
+        for storage in config.backup.storage
     )
     return [*local, *remote]
 
 
 def filter_locations(locations: Sequence[Location], name: str | None) -> list[Location]:
-    """Return the location called `name`, or every one for "all" and None. Raises UsageError."""
+    """Return the location called `name`, or all locations for "all" and None.
+
+    Raises:
+        UsageError: No destination is configured, or none has this name.
+    """
     if not locations:
         raise UsageError(
             "no destination is configured in backup.storage", hint="see heroctl config show"
         )
-    found = [each for each in locations if name in (None, "all", each.name)]
-    if not found:
-        names = ", ".join(["all", *(each.name for each in locations)])
+    matching = [location for location in locations if name in (None, "all", location.name)]
+    if not matching:
+        names = ", ".join(["all", *(location.name for location in locations)])
         raise UsageError(f"there is no destination {name!r}; allowed: {names}")
-    return found
+    return matching
 
 
 @dataclass(slots=True)
 class StoredSnapshot:
-    """A snapshot that a destination lists.
+    """A listed snapshot, with its manifest header and the storages that have a copy.
 
     `header` is None if no copy has a readable manifest; `errors` then has the reason for each copy.
     """
@@ -98,7 +108,7 @@ class StoredSnapshot:
 
 
 class Catalog:
-    """A listing of the backups that `locations` hold for clusters called `cluster`.
+    """An index of the backups that `locations` hold for the clusters called `cluster`.
 
     It lists once and caches the result, so use it for one operation, from one thread. `keys`
     decrypt the last segment of each timeline, which holds its time. `errors` collects the listings
@@ -115,7 +125,9 @@ class Catalog:
     ) -> None:
         self.locations = locations
         self.cluster = cluster
-        self.segments = SegmentStore([each.segments for each in locations if each.segments], warn)
+        self.segments = SegmentStore(
+            [location.segments for location in locations if location.segments], warn
+        )
         self.errors: dict[str, StorageError] = {}
         self.other_clusters: set[str] = set()
         self._keys = keys
@@ -125,7 +137,7 @@ class Catalog:
     @cached_property
     def snapshots(self) -> dict[str, StoredSnapshot]:
         """The cluster's snapshots by name, with their manifests."""
-        found: dict[str, StoredSnapshot] = {}
+        snapshots: dict[str, StoredSnapshot] = {}
         for storage in (location.snapshots for location in self.locations):
             try:
                 names = [listed.name for listed in storage.list()]
@@ -135,20 +147,24 @@ class Catalog:
             for name in names:
                 parsed = parse_archive_name(name)
                 if parsed is not None and parsed.cluster == self.cluster:
-                    found.setdefault(name, StoredSnapshot(name, parsed)).storages.append(storage)
+                    snapshots.setdefault(name, StoredSnapshot(name, parsed)).storages.append(
+                        storage
+                    )
                 elif parsed is not None:
                     self.other_clusters.add(parsed.cluster)
-        _run_in_parallel([partial(self._read_manifest, each) for each in found.values()])
-        return found
+        _run_in_parallel(
+            [partial(self._read_manifest, snapshot) for snapshot in snapshots.values()]
+        )
+        return snapshots
 
     @cached_property
     def snapshot_points(self) -> list[Point]:
         """One point for each snapshot with a readable manifest."""
         snapshots = self.snapshots.values()
         return [
-            build_snapshot_point(each.header, each.name)
-            for each in snapshots
-            if each.header is not None
+            build_snapshot_point(snapshot.header, snapshot.name)
+            for snapshot in snapshots
+            if snapshot.header is not None
         ]
 
     @cached_property
@@ -157,7 +173,7 @@ class Catalog:
         clusters: dict[str, dict[str, Timeline]] = defaultdict(dict)
         for timeline in group_timelines(self.snapshot_points):
             clusters[timeline.cluster_id][timeline.id] = timeline
-        tails = (self._find_tails(*cluster) for cluster in clusters.items())
+        tails = (self._find_timeline_ends(*cluster) for cluster in clusters.items())
         return [*self.snapshot_points, *(point for tail in tails for point in tail)]
 
     def discard(self, name: str) -> None:
@@ -182,7 +198,9 @@ class Catalog:
                 if isinstance(error, StorageUnavailable):
                     self._outages[storage] = error
 
-    def _find_tails(self, cluster_id: str, timelines: dict[str, Timeline]) -> Iterator[Point]:
+    def _find_timeline_ends(
+        self, cluster_id: str, timelines: dict[str, Timeline]
+    ) -> Iterator[Point]:
         revisions = _find_known_revisions(cluster_id, timelines.values())
         tails: dict[str, list[tuple[str, SegmentName]]] = defaultdict(list)
         for name, segment in self.segments.list_tails(cluster_id, revisions).items():
@@ -190,14 +208,16 @@ class Catalog:
         for key, tail in tails.items():
             tail.sort(key=lambda item: item[1].revision, reverse=True)
             for name, segment in tail[:_TAIL_ATTEMPTS]:
-                if point := self._read_end(name, segment, timelines.get(key)):
+                if point := self._read_segment_end(name, segment, timelines.get(key)):
                     yield point
                     break
 
-    def _read_end(self, name: str, segment: SegmentName, timeline: Timeline | None) -> Point | None:
-        """Return the end of a segment, or None if it is damaged or gone."""
+    def _read_segment_end(
+        self, name: str, segment: SegmentName, timeline: Timeline | None
+    ) -> Point | None:
+        """Return the point at the end of a segment, or None if it is damaged or missing."""
         try:
-            piece = self.segments.read(name, self._keys)
+            decoded = self.segments.read(name, self._keys)
         except ObjectMissing:
             return None
         except (NoKey, WrongKey, UnsupportedVersion, StorageError):
@@ -209,16 +229,16 @@ class Catalog:
             )
         except ArchiveError:
             return None
-        head = piece.head
-        times = piece.time_ms, piece.real_ms
+        head = decoded.head
+        times = decoded.time_ms, decoded.real_ms
         return Point(head.cluster_id, head.lineage, head.revision, *times, epoch=head.epoch)
 
 
 def _find_known_revisions(cluster_id: str, timelines: Collection[Timeline]) -> dict[str, int]:
-    """Return by timeline id the revision after which its segments have to be listed.
+    """Map each timeline id to the revision after which its segments must be listed.
 
-    This includes the timelines that have no snapshot left but that a manifest mentions, since
-    their segments may continue.
+    This includes the timelines that have no snapshot left but that a manifest mentions, since their
+    segments may continue.
     """
     revisions: dict[str, int] = {}
     for timeline in timelines:
@@ -273,9 +293,9 @@ def list_former_snapshots(
 ) -> list[tuple[BackupStorage, str]]:
     """Return the newest deleted or overwritten snapshots that a versioned bucket still keeps.
 
-    Credentials need not allow this, so a destination that refuses has none.
+    A destination that fails is skipped, because its credentials may not allow listing versions.
     """
-    found: list[tuple[tuple[object, ...], BackupStorage, str]] = []
+    versions: list[tuple[tuple[object, ...], BackupStorage, str]] = []
     for storage in storages:
         with suppress(StorageError):
             wanted = [
@@ -283,11 +303,11 @@ def list_former_snapshots(
                 for listed in storage.list_versions()
                 if (parsed := parse_archive_name(listed.name)) and is_wanted(parsed)
             ]
-            for order, name in sorted(wanted, reverse=True)[:_FORMER_MAX]:
+            for order, name in sorted(wanted, reverse=True)[:_MAX_FORMER_VERSIONS]:
                 if read_archive_record(storage, name) is not None:
-                    found.append((order, storage, name))
-    found.sort(key=lambda each: each[0], reverse=True)
-    return [(storage, name) for _, storage, name in found]
+                    versions.append((order, storage, name))
+    versions.sort(key=lambda entry: entry[0], reverse=True)
+    return [(storage, name) for _, storage, name in versions]
 
 
 def _run_in_parallel(tasks: list[Callable[[], None]]) -> None:
@@ -295,7 +315,7 @@ def _run_in_parallel(tasks: list[Callable[[], None]]) -> None:
     remaining, failures = iter(tasks), list[Exception]()
     lock = threading.Lock()
 
-    def work() -> None:
+    def run_remaining_tasks() -> None:
         while not failures:
             with lock:
                 task = next(remaining, None)
@@ -306,7 +326,9 @@ def _run_in_parallel(tasks: list[Callable[[], None]]) -> None:
             except Exception as error:  # noqa: BLE001 - raised again in the caller's thread
                 failures.append(error)
 
-    threads = [threading.Thread(target=work, daemon=True) for _ in tasks[:PARALLEL_READS]]
+    threads = [
+        threading.Thread(target=run_remaining_tasks, daemon=True) for _ in tasks[:PARALLEL_READS]
+    ]
     for thread in threads:
         thread.start()
     for thread in threads:

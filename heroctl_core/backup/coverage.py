@@ -1,4 +1,4 @@
-"""Work out from names which revisions can be restored, and which are missing. Pure."""
+"""Compute from object names which revisions can be restored. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from .timelines import Point
 
 @dataclass(frozen=True, slots=True)
 class Span:
-    """Snapshots and the unbroken chain of segments that follows the first, in revision order."""
+    """A restorable range: snapshots, and the gap-free segments that follow the first one."""
 
     snapshots: tuple[Point, ...]
     segments: tuple[tuple[str, SegmentName], ...] = ()
@@ -23,9 +23,10 @@ class Span:
 
 @dataclass(frozen=True, slots=True)
 class Gap:
-    """Missing changes, above revision `after` and up to `until`, which later segments need.
+    """A range of missing changes that makes later segments unusable.
 
-    `after` is None if the segments that follow `until` have no snapshot at all.
+    The range starts above revision `after` and includes `until`. `after` is None if the segments
+    that follow `until` have no snapshot at all.
     """
 
     timeline: str
@@ -33,14 +34,14 @@ class Gap:
     until: int
 
     def describe(self) -> str:
-        """Return one sentence for an operator."""
+        """Describe the gap in one sentence for an operator."""
         if self.after is None:
             return f"no snapshot precedes the changes after revision {self.until}"
         return f"changes are missing from revision {self.after + 1} to {self.until}"
 
 
 @dataclass(slots=True)
-class _Chain:
+class _SegmentChain:
     after: int
     end: int
     segments: list[tuple[str, SegmentName]]
@@ -51,8 +52,7 @@ def measure_coverage(
 ) -> tuple[list[Span], list[Gap]]:
     """Return the restorable spans and the gaps, by timeline and revision.
 
-    A snapshot without segments is a span of one state. Retention leaves those, so they do not count
-    as gaps.
+    A snapshot without segments is a span of one state. Retention leaves those, which is not a gap.
     """
     epochs: dict[tuple[str, int], tuple[list[Point], dict[str, SegmentName]]]
     epochs = defaultdict(lambda: ([], {}))
@@ -62,7 +62,7 @@ def measure_coverage(
         epochs[get_segment_timeline(segment), segment.epoch][1][name] = segment
     spans, gaps = list[Span](), list[Gap]()
     for (timeline, _), (points, named) in sorted(epochs.items()):
-        chains = _join_segments(named)
+        chains = _join_segments_into_chains(named)
         spans += sorted(_find_spans(points, chains), key=lambda span: span.snapshots[0].revision)
         # Retention can delete an abandoned timeline's snapshots before its segments.
         given_up = max((point.replaces.get(timeline, -1) for point in snapshots), default=-1)
@@ -71,33 +71,37 @@ def measure_coverage(
     return spans, gaps
 
 
-def _join_segments(segments: Mapping[str, SegmentName]) -> list[_Chain]:
-    chains: list[_Chain] = []
+def _join_segments_into_chains(segments: Mapping[str, SegmentName]) -> list[_SegmentChain]:
+    chains: list[_SegmentChain] = []
     for name, segment in sorted(segments.items(), key=lambda item: item[1].after):
         if not chains or segment.after > chains[-1].end:
-            chains.append(_Chain(segment.after, segment.after, []))
+            chains.append(_SegmentChain(segment.after, segment.after, []))
         if segment.revision > chains[-1].end:
             chains[-1].end = segment.revision
             chains[-1].segments.append((name, segment))
     return chains
 
 
-def _find_spans(points: Sequence[Point], chains: Sequence[_Chain]) -> Iterator[Span]:
-    alone = list(points)
+def _find_spans(points: Sequence[Point], chains: Sequence[_SegmentChain]) -> Iterator[Span]:
+    unchained = list(points)
     for chain in chains:
-        if inside := [each for each in alone if chain.after <= each.revision <= chain.end]:
-            alone = [each for each in alone if not chain.after <= each.revision <= chain.end]
+        if inside := [point for point in unchained if chain.after <= point.revision <= chain.end]:
+            unchained = [
+                each for each in unchained if not chain.after <= point.revision <= chain.end
+            ]
             following = (item for item in chain.segments if item[1].revision > inside[0].revision)
             yield Span(tuple(inside), tuple(following))
-    yield from (Span((point,)) for point in alone)
+    yield from (Span((point,)) for point in unchained)
 
 
-def _find_gaps(timeline: str, points: Sequence[Point], chains: Sequence[_Chain]) -> Iterator[Gap]:
+def _find_gaps(
+    timeline: str, points: Sequence[Point], chains: Sequence[_SegmentChain]
+) -> Iterator[Gap]:
     if not chains:
         return
     first, revisions = chains[0], [point.revision for point in points]
-    if not any(first.after <= each <= first.segments[0][1].revision for each in revisions):
-        earlier = [each for each in revisions if each < first.after]
+    if not any(first.after <= revision <= first.segments[0][1].revision for revision in revisions):
+        earlier = [revision for revision in revisions if revision < first.after]
         if earlier or not revisions:
             yield Gap(timeline, max(earlier, default=None), first.after)
     for previous, chain in pairwise(chains):

@@ -46,10 +46,10 @@ def is_copy_stored(copy: Copy) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class ListedSnapshot:
-    """A snapshot with the state of its copy at each destination. `says` is its parsed name."""
+    """A snapshot with the state of its copy at each destination. `parsed` is its parsed name."""
 
     name: str
-    says: ArchiveName
+    parsed: ArchiveName
     size_bytes: int
     copies: Mapping[str, CopyState]
 
@@ -57,10 +57,10 @@ class ListedSnapshot:
         """Serialize the snapshot for the API and the command line."""
         return {
             "name": self.name,
-            "cluster": self.says.cluster,
-            "created_at": rfc3339(self.says.created_ms),
-            "generation": self.says.generation,
-            "revision": self.says.revision,
+            "cluster": self.parsed.cluster,
+            "created_at": rfc3339(self.parsed.created_ms),
+            "generation": self.parsed.generation,
+            "revision": self.parsed.revision,
             "size_bytes": self.size_bytes,
             "copies": {destination: str(state) for destination, state in self.copies.items()},
         }
@@ -103,7 +103,7 @@ def merge_listings(
         for name, states in copies.items()
         if (parsed := parse_archive_name(name)) is not None
     ]
-    return sorted(snapshots, key=lambda snapshot: snapshot.says.created_ms, reverse=True)
+    return sorted(snapshots, key=lambda snapshot: snapshot.parsed.created_ms, reverse=True)
 
 
 @dataclass(frozen=True, slots=True)

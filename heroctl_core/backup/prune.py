@@ -88,7 +88,7 @@ class DeletionResult:
 
 
 class Retention:
-    """Plan and perform deletions at one destination.
+    """The retention service of one destination, which plans and performs deletions.
 
     Only one thread may call `prune_due`. The other methods are thread-safe.
     """
@@ -153,11 +153,11 @@ class Retention:
         if records == self._records_fingerprint:
             return
         run = self._read_last_run()
-        archive = self._find_verified().get(run.archive or "") if run else None
+        archive = self._find_verified_archives().get(run.archive or "") if run else None
         if archive is not None and archive.name != self._pruned_archive:
             # Otherwise the node that made the archive prunes.
             if self._local_name in (self.name, *archive.copies):
-                self.record_result(self._run_pass())
+                self.record_result(self._run_retention_pass())
             self._pruned_archive = archive.name
         self._records_fingerprint = records
 
@@ -173,9 +173,10 @@ class Retention:
         return state_ms if is_behind else min(state_ms, clock_ms)
 
     def plan(self, lost: Iterable[str] = (), *, manual: bool = False) -> RetentionPlan:
-        """Return what would be deleted now and why the rest stays, as if `lost` were there.
+        """Return which snapshots retention would delete now, and why it keeps the others.
 
-        A `manual` plan is for an operator to confirm, so it ignores the hold after a restore.
+        The missing snapshots in `lost` are treated as present. A `manual` plan is for an operator
+        to confirm, so it ignores the hold after a restore.
 
         Raises:
             StorageError: The destination cannot be listed.
@@ -185,7 +186,7 @@ class Retention:
     def _make_plan(
         self, timelines: TimelineCheck, lost: Iterable[str] = (), *, manual: bool = False
     ) -> RetentionPlan:
-        hold = self._read_hold()
+        hold = self._read_retention_hold()
         if (self._backups.record(CONFLICT) or {}).get("holds_retention"):
             timelines = replace(timelines, has_conflict=True)
         plan = plan_retention(
@@ -193,7 +194,7 @@ class Retention:
             self._policy,
             self._read_safe_time_ms(),
             cluster_id=self._cluster_id,
-            verified=self._find_verified(),
+            verified=self._find_verified_archives(),
             last_run=self._read_last_run(),
             tests=self._backups.restore_tests(),
             readable=filter_readable(self._destinations, self._backups.archives()),
@@ -223,7 +224,7 @@ class Retention:
             if name in self._destinations and copy.state is CopyState.OK
         }
 
-    def _read_hold(self) -> RetentionHold | None:
+    def _read_retention_hold(self) -> RetentionHold | None:
         hold = self._backups.retention_hold()
         return None if hold is None or self.name in hold.ended_at else hold
 
@@ -236,14 +237,14 @@ class Retention:
         self._backups.change(HOLD, add_destination, replace(actor, operator=True))
 
     def plan_versions(self) -> RetentionPlan:
-        """Plan the deletion of former versions, which use space and open with old keys."""
+        """Plan the deletion of former object versions, which old keys can still decrypt."""
         versions = {listed.name for listed in self.storage.list_versions()}
         present = {listed.name for listed in self.storage.list()}
         plan = self.plan(versions)
         return self._add_segment_plan(plan_versions(plan, versions, present), are_former=True)
 
     def plan_all(self, *, manual: bool = False) -> RetentionPlan:
-        """Return the result of `plan`, extended by the change segments."""
+        """Return the retention plan for both snapshots and change segments."""
         return self._add_segment_plan(self.plan(manual=manual))
 
     def _add_segment_plan(self, plan: RetentionPlan, *, are_former: bool = False) -> RetentionPlan:
@@ -255,7 +256,7 @@ class Retention:
         since_ms = self._read_safe_time_ms() - self._policy.changes_days * DAY_MS
         first = segment_listing_marker(self._cluster_id)
         listed = self._changes.list_versions() if are_former else self._changes.list(first)
-        hold = None if plan.ends_hold else self._read_hold()
+        hold = None if plan.ends_hold else self._read_retention_hold()
         if hold is not None and not holds_segments(hold, self._read_safe_time_ms()):
             hold = None
         try:
@@ -324,7 +325,7 @@ class Retention:
             (), {}, warning, pieces=initial_count - len(names), pieces_left=len(names)
         )
 
-    def _run_pass(self) -> Pruned:
+    def _run_retention_pass(self) -> Pruned:
         """Run one retention pass and return its record.
 
         Raises:
@@ -335,7 +336,7 @@ class Retention:
         self._recheck_ms = None if timelines.outage is None else now_ms + _RECHECK_MS
         try:
             self.reconcile_records(timelines)
-            self._forget_expired_missing(timelines)
+            self._forget_expired_missing_copies(timelines)
             plan = self._make_plan(timelines)
             if self._policy.changes_days:
                 plan = self._add_segment_plan(plan)
@@ -346,10 +347,10 @@ class Retention:
         if plan.blocked or plan.doubt:
             reason = plan.blocked or f"{plan.doubt}; see heroctl snapshot prune"
             return Pruned(now_ms, 0, f"nothing is deleted: {reason}")
-        done = self.delete(plan.deletes)
-        if plan.pieces and not done.warning:
+        result = self.delete(plan.deletes)
+        if plan.pieces and not result.warning:
             self._expired_segments = deque(plan.pieces.deletes)
-        return Pruned(now_ms, len(done.names), done.warning or _describe_hold(plan))
+        return Pruned(now_ms, len(result.names), result.warning or _describe_hold(plan))
 
     def reconcile_records(self, timelines: TimelineCheck | None = None) -> None:
         """Update the records from a listing, leaving out the snapshots of abandoned timelines."""
@@ -389,7 +390,7 @@ class Retention:
             self._forget_copy(name, actor)
         return None
 
-    def _forget_expired_missing(self, timelines: TimelineCheck) -> None:
+    def _forget_expired_missing_copies(self, timelines: TimelineCheck) -> None:
         """Remove the records of missing copies that have expired anyway.
 
         The bucket's lifecycle rules may have deleted them first, and the alert would never end.
@@ -402,11 +403,11 @@ class Retention:
     def _forget_copy(self, name: str, actor: Actor) -> None:
         """Remove the copy from its record. The record is deleted with its last copy."""
         self._backups.change_archive(
-            name, lambda kept: remove_copy_from_record(kept, self.name), actor
+            name, lambda record: remove_copy_from_record(record, self.name), actor
         )
 
-    def _find_verified(self) -> dict[str, Archive]:
-        """Return by name the archives with a verified copy here.
+    def _find_verified_archives(self) -> dict[str, Archive]:
+        """Return the archives that have a verified copy at this destination, by name.
 
         For a node's own directory, a verified copy anywhere counts.
         """
@@ -426,7 +427,9 @@ class Retention:
     @property
     def _is_write_only(self) -> bool:
         """Whether the newest good copy here was stored but could not be read back."""
-        copies = (archive.copies.get(self.name) for archive in self._find_verified().values())
+        copies = (
+            archive.copies.get(self.name) for archive in self._find_verified_archives().values()
+        )
         newest = next(copies, None)
         return newest is not None and newest.is_unread
 

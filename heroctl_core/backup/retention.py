@@ -1,4 +1,4 @@
-"""Decide which snapshots at one destination may be deleted, and why the others stay. Pure.
+"""Decide which snapshots at one destination may be deleted. This module does no I/O.
 
 Age alone never decides, because of these known failure modes: every backup is old after weeks of
 failed runs, a clock is off by a year, the policy is mistyped or empty, another cluster shares the
@@ -77,9 +77,9 @@ class RetentionPlan:
             "error": self.error,
             "ends_hold": self.ends_hold,
             "archives": [
-                {"name": each.name, "delete": each.delete, "reason": each.reason}
-                | ({"instead": each.instead} if each.instead else {})
-                for each in self.verdicts
+                {"name": decision.name, "delete": decision.delete, "reason": decision.reason}
+                | ({"instead": decision.instead} if decision.instead else {})
+                for decision in self.verdicts
             ],
             "changes": self.pieces.to_json() if self.pieces else None,
         }
@@ -165,27 +165,32 @@ def plan_retention(
     history = [archive for archive in own if archive.name not in uncounted]
     present_history = [archive for archive in present if archive.name not in uncounted]
     kept |= {
-        name: why
-        for name, why in _apply_policy(present, policy, now_ms).items()
+        name: reason
+        for name, reason in _apply_policy(present, policy, now_ms).items()
         if name in uncounted
     }
     kept |= _apply_policy(present_history, policy, now_ms)
     needed_here = [archive for archive in own if archive.name not in stored_elsewhere]
-    doubted = _find_doubted(needed_here, find_failures(tests, readable))
-    kept = doubted | kept
-    base = _choose_replay_base(present_history, doubted, now_ms - policy.changes_days * DAY_MS)
+    suspect = _find_protected_by_failed_tests(needed_here, find_failures(tests, readable))
+    kept = suspect | kept
+    base = _choose_replay_base(present_history, suspect, now_ms - policy.changes_days * DAY_MS)
     if base and policy.changes_days:
         kept.setdefault(
             base, f"base snapshot for {format_count(policy.changes_days, 'day')} of changes"
         )
-    protected = (*_find_held(present, hold, now_ms), *_find_held(present_history, hold, now_ms))
-    held = {name: why for name, why in protected if name not in kept}
+    protected = (
+        *_find_protected_by_hold(present, hold, now_ms),
+        *_find_protected_by_hold(present_history, hold, now_ms),
+    )
+    held = {name: reason for name, reason in protected if name not in kept}
     kept |= held
     age = f"older than {format_count(policy.days, 'day')}"
     verdicts = [RetentionDecision(a.name, a.name not in kept, kept.get(a.name, age)) for a in own]
     expired = [archive for archive in own if archive.name not in kept]
     blocker = (
-        _find_blocker(history, now_ms, verified, last_run) if history else "there is no backup"
+        _find_deletion_blocker(history, now_ms, verified, last_run)
+        if history
+        else "there is no backup"
     )
     if timelines.outage is not None:
         blocker = f"the timelines could not be checked for a conflict: {timelines.outage}"
@@ -229,9 +234,10 @@ def get_policy_in_force(
 def plan_versions(
     plan: RetentionPlan, versions: Collection[str], present: Collection[str]
 ) -> RetentionPlan:
-    """Derive the plan for former `versions` from one that treated them as current.
+    """Derive the deletion plan for former object versions.
 
-    `present` are the objects that a listing shows.
+    `plan` treated the `versions` as current objects. `present` are the objects that a listing
+    shows.
     """
     with_new_key = {
         parsed.content_id: name for name in present if (parsed := parse_archive_name(name))
@@ -240,10 +246,10 @@ def plan_versions(
     def decide_version(verdict: RetentionDecision) -> RetentionDecision:
         if strip_version(verdict.name) in present:  # The current object may be a forgery.
             return replace(verdict, delete=False, reason="former version of an existing snapshot")
-        says = parse_archive_name(verdict.name)
+        archive = parse_archive_name(verdict.name)
         is_young = not (plan.blocked or verdict.delete)
-        if is_young and says and says.content_id in with_new_key:
-            reason, instead = "a copy under another key exists", with_new_key[says.content_id]
+        if is_young and archive and archive.content_id in with_new_key:
+            reason, instead = "a copy under another key exists", with_new_key[archive.content_id]
             return replace(verdict, delete=True, reason=reason, instead=instead)
         return verdict
 
@@ -253,7 +259,7 @@ def plan_versions(
 
 
 def _apply_policy(present: list[_OwnSnapshot], policy: Policy, now_ms: int) -> dict[str, str]:
-    """Return by name why the policy keeps each snapshot. `present` is newest first."""
+    """Map each snapshot that the policy keeps to the reason. `present` is newest first."""
     kept: dict[str, str] = {}
     verified = [archive for archive in present if archive.verified]
     if verified:
@@ -267,12 +273,12 @@ def _apply_policy(present: list[_OwnSnapshot], policy: Policy, now_ms: int) -> d
     least = sorted(present, key=lambda a: a.verified, reverse=True)[: policy.keep_at_least]
     for archive in least:
         kept.setdefault(archive.name, f"kept by keep_at_least: {policy.keep_at_least}")
-    for name, reason in _select_per_period(present, policy.keep):
+    for name, reason in _select_last_per_period(present, policy.keep):
         kept.setdefault(name, reason)
     return kept
 
 
-def _find_held(
+def _find_protected_by_hold(
     present: list[_OwnSnapshot], hold: RetentionHold | None, now_ms: int
 ) -> Iterator[tuple[str, str]]:
     """Yield the name of each archive that `hold` protects, with the reason."""
@@ -295,19 +301,21 @@ def _find_held(
 
 
 def _choose_replay_base(
-    present: list[_OwnSnapshot], doubted: Container[str], since_ms: int
+    present: list[_OwnSnapshot], suspect: Container[str], since_ms: int
 ) -> str | None:
     """Return the newest verified snapshot before `since_ms`, from which replay starts.
 
     If a failed restore test casts doubt on it, return the oldest doubted snapshot instead.
     """
     base = next((a for a in present if a.verified and a.facts.created_ms <= since_ms), None)
-    if base is not None and base.name in doubted:
-        base = min((a for a in present if a.name in doubted), key=lambda a: a.facts.state)
+    if base is not None and base.name in suspect:
+        base = min((a for a in present if a.name in suspect), key=lambda a: a.facts.state)
     return None if base is None else base.name
 
 
-def _find_doubted(snapshots: list[_OwnSnapshot], failures: Iterable[Failure]) -> dict[str, str]:
+def _find_protected_by_failed_tests(
+    snapshots: list[_OwnSnapshot], failures: Iterable[Failure]
+) -> dict[str, str]:
     """Return the backups that failed restore tests protect.
 
     These are the last one that passed and all later ones, which may not be restorable. If none
@@ -334,7 +342,7 @@ _PERIODS: Final[tuple[tuple[str, str], ...]] = (
 )
 
 
-def _select_per_period(present: list[_OwnSnapshot], keep: Keep) -> Iterator[tuple[str, str]]:
+def _select_last_per_period(present: list[_OwnSnapshot], keep: Keep) -> Iterator[tuple[str, str]]:
     """Yield the last snapshot of each recent day, week, month and year that has one.
 
     Periods are in UTC. A verified snapshot is preferred to a later, unverified one.
@@ -353,7 +361,7 @@ def _select_per_period(present: list[_OwnSnapshot], keep: Keep) -> Iterator[tupl
             yield last[period].name, f"{rule}: the last backup of {period}"
 
 
-def _find_blocker(
+def _find_deletion_blocker(
     snapshots: list[_OwnSnapshot], now_ms: int, verified: Collection[str], last_run: Run | None
 ) -> str | None:
     """Return why nothing may be deleted now, regardless of age, or None."""
@@ -371,9 +379,9 @@ def _find_blocker(
 
 
 def _check_date_order(snapshots: list[_OwnSnapshot]) -> str | None:
-    """Return a reason for doubt if older states are dated later than the newest one.
+    """Return a reason to require confirmation if older states have later dates.
 
-    Either a clock was ahead then, or it has gone back since. The doubt ends when the snapshots made
+    Either a clock was ahead then, or it has gone back since. This ends when the snapshots made
     afterwards outnumber the misdated ones.
     """
     by_state = sorted(snapshots, key=lambda a: (a.facts.state, a.facts.created_ms))
@@ -388,7 +396,7 @@ def _check_date_order(snapshots: list[_OwnSnapshot]) -> str | None:
 
 
 def _check_deletion_share(present: list[_OwnSnapshot], expired: list[_OwnSnapshot]) -> str | None:
-    """Return a reason for doubt if more than half of all snapshots would be deleted.
+    """Return a reason to require confirmation if most snapshots would be deleted.
 
     The policy may be mistyped, or the leader's clock may be ahead. A long pause looks the same, so
     it also needs an operator's confirmation.

@@ -69,16 +69,16 @@ def filter_following(segments: Mapping[str, SegmentName], header: ManifestHeader
 
 
 @dataclass(frozen=True, slots=True)
-class _Stored:
+class _StoredSegment:
     segment: SegmentName
     size_bytes: int
     storages: list[BackupStorage] = field(default_factory=list)
 
 
 class SegmentStore:
-    """The change segments in `storages`, which come from `open_segment_storage`.
+    """A reader of the change segments in `storages`, which `open_segment_storage` returns.
 
-    It caches listings, so use it for one operation, from one thread. `warn` is called for each
+    It caches its listings, so use it for one operation, from one thread. `warn` is called for each
     destination that cannot be listed and each unusable segment.
     """
 
@@ -87,7 +87,7 @@ class SegmentStore:
         self.key_error: ArchiveError | None = None  # why the first intact segment did not open
         self._storages = list(storages)
         self._warn = warn
-        self._stored: dict[str, _Stored] = {}
+        self._stored: dict[str, _StoredSegment] = {}
         self._listed_from: dict[
             tuple[BackupStorage, str], str
         ] = {}  # complete from this name onward
@@ -98,14 +98,14 @@ class SegmentStore:
         revision: int,
         is_relevant: Callable[[SegmentName], bool] = lambda _: True,
     ) -> Segments:
-        """Return a cluster's segments above `revision`, until they stop being relevant."""
+        """List a cluster's segments above `revision`, stopping after many irrelevant ones."""
         start = segment_listing_marker(cluster_id, revision)
         for storage in list(self._storages):
             listed_from = self._listed_from.get((storage, cluster_id[:12]))
             if listed_from is None or start < listed_from:
                 with self._skip_on_error(storage):
-                    self._scan(storage, cluster_id, start, is_relevant)
-        return self._known(cluster_id, revision)
+                    self._scan_listing(storage, cluster_id, start, is_relevant)
+        return self._get_listed_segments(cluster_id, revision)
 
     def list_tails(self, cluster_id: str, snapshot_revisions: Mapping[str, int]) -> Segments:
         """Return the segments that follow the newest snapshot of their timeline.
@@ -114,7 +114,7 @@ class SegmentStore:
         without snapshots, it has the revision up to which the segments do not matter.
         """
         starts = sorted(
-            segment_listing_marker(cluster_id, each) for each in snapshot_revisions.values()
+            segment_listing_marker(cluster_id, revision) for revision in snapshot_revisions.values()
         )
 
         def is_tail(segment: SegmentName) -> bool:
@@ -125,47 +125,56 @@ class SegmentStore:
                 position: str | None = ""
                 for start in starts:
                     if position is not None and start > position:
-                        position = self._scan(storage, cluster_id, start, is_tail)
+                        position = self._scan_listing(storage, cluster_id, start, is_tail)
                 if position is not None:
-                    self._scan(storage, cluster_id, position, lambda _: True)
-        return {name: each for name, each in self._known(cluster_id, 0).items() if is_tail(each)}
+                    self._scan_listing(storage, cluster_id, position, lambda _: True)
+        return {
+            name: segment
+            for name, segment in self._get_listed_segments(cluster_id, 0).items()
+            if is_tail(segment)
+        }
 
     def list_former(
         self, cluster_id: str, revision: int, is_relevant: Callable[[SegmentName], bool]
     ) -> Segments:
         """Return deleted or overwritten segments above `revision` that a bucket still keeps.
 
-        Credentials need not allow this, so a destination that refuses has none.
+        A destination that fails is skipped, because its credentials may not allow listing versions.
         """
-        found = {}
+        segments = {}
         for storage in self._storages:
             with suppress(StorageError):
                 listing = storage.list_versions(segment_listing_marker(cluster_id, revision))
                 irrelevant = 0
-                for name, segment in self._register(storage, cluster_id, listing):
-                    found[name] = segment
+                for name, segment in self._register_listed_segments(storage, cluster_id, listing):
+                    segments[name] = segment
                     irrelevant = 0 if is_relevant(segment) else irrelevant + 1
                     if irrelevant == _IRRELEVANT_RUN:
                         break
-        return found
+        return segments
 
-    def _scan(
+    def _scan_listing(
         self,
         storage: BackupStorage,
         cluster_id: str,
         start: str,
         is_relevant: Callable[[SegmentName], bool],
     ) -> str | None:
-        """List from `start`. Return the name at which it stopped early, or None at the end."""
+        """List the segments after `start`, and return the name at which the listing stopped.
+
+        The result is None if the listing reached its end.
+        """
         irrelevant = 0
-        for name, segment in self._register(storage, cluster_id, storage.list(start)):
+        for name, segment in self._register_listed_segments(
+            storage, cluster_id, storage.list(start)
+        ):
             irrelevant = 0 if is_relevant(segment) else irrelevant + 1
             if irrelevant == _IRRELEVANT_RUN:
                 return name
         self._listed_from[storage, cluster_id[:12]] = start
         return None
 
-    def _register(
+    def _register_listed_segments(
         self, storage: BackupStorage, cluster_id: str, listing: Iterable[ListedObject]
     ) -> Iterator[tuple[str, SegmentName]]:
         for listed in listing:
@@ -174,12 +183,14 @@ class SegmentStore:
                 continue
             if segment.cluster_id != cluster_id[:12]:
                 return
-            stored = self._stored.setdefault(listed.name, _Stored(segment, listed.size_bytes))
+            stored = self._stored.setdefault(
+                listed.name, _StoredSegment(segment, listed.size_bytes)
+            )
             if storage not in stored.storages:
                 stored.storages.append(storage)
             yield listed.name, segment
 
-    def _known(self, cluster_id: str, revision: int) -> Segments:
+    def _get_listed_segments(self, cluster_id: str, revision: int) -> Segments:
         return {
             name: stored.segment
             for name, stored in self._stored.items()
@@ -199,10 +210,13 @@ class SegmentStore:
 
     def read(self, name: str, keys: Sequence[BackupKey]) -> ChangeSegment:
         """Download and authenticate one listed segment. Raises ArchiveError and StorageError."""
-        return self._open(name, self._download(name), keys)
+        return self._decode_and_verify(name, self._download(name), keys)
 
     def read_key_ids(self, name: str) -> tuple[str, ...]:
-        """Return the ids of the keys that open a listed segment. Raises as `read` does."""
+        """Return the ids of the keys that decrypt a listed segment.
+
+        Raises ArchiveError and StorageError.
+        """
         return read_key_ids(self._download(name), name)
 
     @contextmanager
@@ -224,7 +238,7 @@ class SegmentStore:
                 try:
                     data = prefetcher.take(name)
                     progress(len(data))
-                    return self._open(name, data, keys)
+                    return self._decode_and_verify(name, data, keys)
                 except (NoKey, WrongKey, UnsupportedVersion) as error:
                     self.key_error = self.key_error or error
                 except (ArchiveError, ObjectMissing) as error:
@@ -237,7 +251,7 @@ class SegmentStore:
                 pool.shutdown(cancel_futures=True)
 
     def copy(
-        self, names: Iterable[str], folder: Path, progress: ProgressCallback = no_progress
+        self, names: Iterable[str], directory: Path, progress: ProgressCallback = no_progress
     ) -> None:
         """Download segments into a directory, skipping those that are missing or damaged.
 
@@ -245,16 +259,16 @@ class SegmentStore:
         """
         order = list(names)
         size = sum(self._stored[name].size_bytes for name in order)
-        with wrap_os_errors(folder):
-            if size > disk_usage(folder).free // 2:
-                raise FileFault(f"{folder}: not enough free space for {size} bytes of changes")
+        with wrap_os_errors(directory):
+            if size > disk_usage(directory).free // 2:
+                raise FileFault(f"{directory}: not enough free space for {size} bytes of changes")
             with DaemonThreadPool(PARALLEL_READS, "heroctl-pieces") as pool:
                 prefetcher = _Prefetcher(pool, order, self._stored, self._download)
                 for name in order:
                     with suppress(ObjectMissing, Damaged):
                         data = prefetcher.take(name)
                         progress(len(data))
-                        (folder / name).write_bytes(data)
+                        (directory / name).write_bytes(data)
 
     def _download(self, name: str) -> bytes:
         """Return the stored bytes from the first destination that has them intact."""
@@ -275,21 +289,25 @@ class SegmentStore:
         # A destination that did not answer may have an intact copy, so its error comes first.
         raise min(errors, key=lambda error: isinstance(error, Damaged | ObjectMissing))
 
-    def _open(self, name: str, data: bytes, keys: Sequence[BackupKey]) -> ChangeSegment:
-        piece = decode_segment(data, keys, name)
-        if build_segment_name(piece.head, self._stored[name].segment.sha256) != strip_version(name):
+    def _decode_and_verify(
+        self, name: str, data: bytes, keys: Sequence[BackupKey]
+    ) -> ChangeSegment:
+        segment = decode_segment(data, keys, name)
+        if build_segment_name(segment.head, self._stored[name].segment.sha256) != strip_version(
+            name
+        ):
             raise Damaged(f"{name} does not contain the changes that its name describes")
-        return piece
+        return segment
 
 
 class _Prefetcher:
-    """Download segments in order, as far ahead as the memory limit allows."""
+    """A downloader that fetches segments ahead of their reader, within a memory limit."""
 
     def __init__(
         self,
         pool: DaemonThreadPool,
         order: Sequence[str],
-        stored: Mapping[str, _Stored],
+        stored: Mapping[str, _StoredSegment],
         download: Callable[[str], bytes],
     ) -> None:
         self._pool = pool
@@ -302,15 +320,15 @@ class _Prefetcher:
     def take(self, name: str) -> bytes:
         """Return the bytes of a segment, and discard the ones before it."""
         while True:
-            self._fill()
+            self._schedule_downloads()
             pending, data = self._pending.popleft()
             self._bytes -= self._stored[pending].size_bytes
             if pending == name:
-                self._fill()
+                self._schedule_downloads()
                 return data.result()
             data.cancel()
 
-    def _fill(self) -> None:
+    def _schedule_downloads(self) -> None:
         while self._remaining and len(self._pending) < _PREFETCH_COUNT:
             size = self._stored[self._remaining[0]].size_bytes
             if self._pending and self._bytes + size > _PREFETCH_BYTES:

@@ -182,7 +182,7 @@ class StoredBackups:
             [
                 snapshot
                 for snapshot in snapshots
-                if snapshot.says.cluster_id == cluster_id
+                if snapshot.parsed.cluster_id == cluster_id
                 and (place is None or place in snapshot.copies)
             ],
             warnings,

@@ -99,9 +99,9 @@ class TimelineMonitor:
         # The old partition may still store a few changes after a forced bootstrap.
         omitted = ancestry[-2:] if origin.get("forced") else ancestry[-1:]
         self._record_replaced(
-            each
-            for each in survey.timelines
-            if each.cluster_id in cluster_ids and each.id not in omitted
+            timeline
+            for timeline in survey.timelines
+            if timeline.cluster_id in cluster_ids and timeline.id not in omitted
         )
 
     def _record_replaced(self, timelines: Iterable[Timeline]) -> None:
@@ -146,7 +146,7 @@ class TimelineMonitor:
             self._request_snapshot()
 
     def _request_snapshot(self) -> None:
-        """Show that this cluster is alive, which turns a takeover into a conflict."""
+        """Request a snapshot, so that `--latest` sees a conflict instead of a takeover."""
         is_busy = any(
             run.state in (RunState.REQUESTED, RunState.RUNNING) for run in self._backups.runs()
         )

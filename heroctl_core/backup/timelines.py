@@ -1,4 +1,4 @@
-"""Select the timeline and the snapshot from which a restore starts. Pure.
+"""Select the timeline and the snapshot from which a restore starts. This module does no I/O.
 
 A timeline is the history of one cluster between two offline restores: a cluster id and the last
 entry of its lineage. Destinations hold several after a recovery, a rehearsal or a reinstallation.
@@ -107,10 +107,11 @@ class Timeline:
 
 @dataclass(frozen=True, slots=True)
 class Query:
-    """The state to select. Without `at_ms` and `before` it is the latest one.
+    """The criteria that select a stored state. The default selects the latest one.
 
-    `timeline` is a timeline id, a prefix of one, or the name of a snapshot. `cluster_id` may be a
-    prefix. `ancestry` lists the timelines of the running cluster, if that cluster breaks ties.
+    `at_ms` and `before` limit the time and the revision. `timeline` is a timeline id, a prefix of
+    one, or the name of a snapshot. `cluster_id` may be a prefix. `ancestry` lists the timelines of
+    the running cluster, if that cluster breaks ties.
     """
 
     at_ms: int | None = None
@@ -152,7 +153,9 @@ def group_timelines(points: Sequence[Point]) -> list[Timeline]:
     for point in reversed(sorted(points, key=order, reverse=True)):  # noqa: C413 - reverses ties
         groups[point.timeline_id].append(point)
     timelines = [Timeline(tuple(group)) for group in groups.values()]
-    return sorted(timelines, key=lambda each: (each.cluster_id, each.generation, each.id))
+    return sorted(
+        timelines, key=lambda timeline: (timeline.cluster_id, timeline.generation, timeline.id)
+    )
 
 
 def select_timeline(points: Sequence[Point], query: Query) -> Timeline | None:
@@ -168,7 +171,9 @@ def select_timeline(points: Sequence[Point], query: Query) -> Timeline | None:
     selected = find_running(started, query)
     if selected is None:
         pruned = find_pruned(timelines, query)
-        remaining = find_survivors([each for each in timelines if each in (*started, *pruned)])
+        remaining = find_survivors(
+            [timeline for timeline in timelines if timeline in (*started, *pruned)]
+        )
         if len(remaining) > 1:
             remaining = break_tie(remaining, timelines, query)
         selected = require_single(remaining or started)
@@ -194,12 +199,14 @@ def select_snapshot(timeline: Timeline, query: Query) -> Point:
 
 
 def find_abandoned(points: Sequence[Point], ancestry: Sequence[str]) -> list[Point]:
-    """Return the points that are not in a running cluster's history.
+    """Return the points that a running cluster does not build on.
 
     These are all points except those of the newest stored timeline in its `ancestry`.
     """
     stored = {point.timeline_id for point in points}
-    newest = next((each for each in reversed(ancestry) if each in stored), None)
+    newest = next(
+        (timeline_id for timeline_id in reversed(ancestry) if timeline_id in stored), None
+    )
     return [point for point in points if point.timeline_id != newest]
 
 
@@ -241,7 +248,9 @@ def find_pruned(timelines: Sequence[Timeline], query: Query) -> list[Timeline]:
     """
     if query.at_ms is None:
         return []
-    earlier = (point for each in timelines for point in each.snapshots if query.includes(point))
+    earlier = (
+        point for timeline in timelines for point in timeline.snapshots if query.includes(point)
+    )
     known = {
         timeline_id
         for point in earlier
@@ -258,8 +267,8 @@ def find_pruned(timelines: Sequence[Timeline], query: Query) -> list[Timeline]:
         and winner.generation <= rival.generation
         and is_replaced(rival, winner)
     )
-    existing = (each for each in timelines if each.id in known and each.snapshots)
-    return [each for each in existing if not has_started(each, query)]
+    existing = (timeline for timeline in timelines if timeline.id in known and timeline.snapshots)
+    return [timeline for timeline in existing if not has_started(timeline, query)]
 
 
 def find_orphaned_rivals(
@@ -295,7 +304,7 @@ def find_running(timelines: Sequence[Timeline], query: Query) -> Timeline | None
 
 
 def is_replaced(old: Timeline, new: Timeline) -> bool:
-    """Return whether `new` recorded that it gave up `old`, and `old` has not grown since."""
+    """Return whether `new` records `old` as abandoned, and `old` has not grown since."""
     return new.replaces.get(old.id, -1) >= old.last.revision
 
 
@@ -318,7 +327,10 @@ def has_stopped_in_time(old: Timeline, new: Timeline) -> bool:
 def break_tie(
     tied: Sequence[Timeline], timelines: Sequence[Timeline], query: Query
 ) -> list[Timeline]:
-    """Prefer the newest ancestor of the running cluster, or else of the latest timeline."""
+    """Narrow conflicting timelines to the newest ancestor of the running cluster.
+
+    Without a running cluster, the ancestors of the latest timeline count.
+    """
     ancestry = query.ancestry
     if not ancestry and not query.is_latest:
         latest = find_survivors([timeline for timeline in timelines if timeline.snapshots])
@@ -336,18 +348,20 @@ def require_single(timelines: Sequence[Timeline]) -> Timeline:
 
 
 def refuse_reverted(timeline: Timeline, query: Query) -> None:
-    """Raise TimelineConflict if a lower revision is newer than the highest one up to the target.
+    """Raise TimelineConflict if a timeline has two histories because a disk was reverted.
 
-    The base snapshot is checked too, because the segments of a reverted disk can overtake it.
-    Revisions that `--accept-older` gave up in this timeline do not contradict later ones.
+    The sign is a lower revision that is newer than the highest one up to the target. The base
+    snapshot is checked too, because the segments of a reverted disk can overtake it. Revisions that
+    `--accept-older` abandoned in this timeline do not contradict later ones.
     """
     *earlier, last = filter(query.includes, timeline.points)
-    given_up = timeline.replaces.get(timeline.id, -1)
+    abandoned_revision = timeline.replaces.get(timeline.id, -1)
     for highest in (last, select_snapshot(timeline, query)):
         newer = [
             point
             for point in earlier
-            if contradicts(point, highest) and not point.revision <= given_up < highest.revision
+            if contradicts(point, highest)
+            and not point.revision <= abandoned_revision < highest.revision
         ]
         if newer:
             raise TimelineConflict([timeline], (highest, newer[-1]))

@@ -17,7 +17,7 @@ log = logging.getLogger("heroctl.reports")
 
 
 class Isolation:
-    """Collect the failures of one report. The caller must include `failures` in that report."""
+    """A collector of one report's failures. The caller must include `failures` in that report."""
 
     def __init__(self) -> None:
         self.failures: dict[str, str] = {}  # the cause, by the name of the part

@@ -181,7 +181,7 @@ class ExtensionTable:
         revision = self._replicator.machine.revision + 1
         stamp = CallStamp(revision, self._replicator.time_ms(), self._extension.version)
         try:
-            _call_deeper(
+            _call_with_deeper_stack(
                 _RESERVED_FRAMES, lambda: run_extension(self._extension, rows, payload, stamp)
             )
         except Exception as error:  # noqa: BLE001 – user code; the caller receives the error
@@ -191,7 +191,7 @@ class ExtensionTable:
     of_bytes = DeprecatedAlias("decode_row")
 
 
-def _call_deeper(frames: int, function: Callable[[], object]) -> None:
+def _call_with_deeper_stack(frames: int, function: Callable[[], object]) -> None:
     """Call `function` with `frames` more levels of the stack in use.
 
     A deeply nested payload that barely fits the caller's stack would otherwise pass the trial and
@@ -199,6 +199,6 @@ def _call_deeper(frames: int, function: Callable[[], object]) -> None:
     Python 3.12 and 3.13 count C recursion separately.
     """
     if frames:
-        operator.call(_call_deeper, frames - 1, function)
+        operator.call(_call_with_deeper_stack, frames - 1, function)
     else:
         function()

@@ -32,7 +32,7 @@ def open_alerts(
     records: Backups,
     tasks: Tasks,
     node_backups: NodeBackups,
-    folder: DataDirectory,
+    data_dir: DataDirectory,
     credentials: TlsCredentials | None,
     clock: Clock,
 ) -> Alerts:
@@ -43,7 +43,7 @@ def open_alerts(
     """
 
     def get_created_ms() -> int | None:
-        return None if folder.header is None else folder.header.created_ms
+        return None if data_dir.header is None else data_dir.header.created_ms
 
     def get_certificate_expiry_ms() -> Mapping[str, int]:
         if credentials is None:
@@ -58,7 +58,7 @@ def open_alerts(
     current, started_s = config(), clock.monotonic_s()
     observer = Observer(
         current.node.name,
-        folder.path,
+        data_dir.path,
         replicator,
         get_created_ms,
         get_certificate_expiry_ms,
@@ -74,7 +74,7 @@ def open_alerts(
         observer.gather_facts,
         Acknowledgements(records, current.node.name),
         [open_channel(entry) for entry in current.alerts],
-        folder.path / "alerts",
+        data_dir.path / "alerts",
         clock,
         cluster=current.cluster.name,
         node=current.node.name,

@@ -46,7 +46,7 @@ def open_scheduler(
     backups: Backups,
     snapshots: SnapshotSaver,
     keys: Sequence[BackupKey],
-    folder: DataDirectory,
+    data_dir: DataDirectory,
     clock: Clock,
     advance: Advance,
 ) -> Scheduler:
@@ -57,9 +57,9 @@ def open_scheduler(
         threading.Event(),
         BackupCounters(),
     )
-    with wrap_os_errors(folder.backups):
-        folder.backups.mkdir(mode=0o700, exist_ok=True)
-    local = open_local_storage(config, folder)
+    with wrap_os_errors(data_dir.backups):
+        data_dir.backups.mkdir(mode=0o700, exist_ok=True)
+    local = open_local_storage(config, data_dir)
     storages = [open_storage(entry) for entry in block.storage]
     surveyor = open_surveyor(config, replicator, [local, *storages], keys)
     monitor = TimelineMonitor(replicator, backups, surveyor, clock, advance, node=node)
@@ -70,7 +70,7 @@ def open_scheduler(
         clock,
         tally,
         node=node,
-        spool_dir=folder.spool,
+        spool_dir=data_dir.spool,
         local=local,
         destinations=[entry.name for entry in storages],
         prepare=monitor.prepare_snapshot,
@@ -87,8 +87,8 @@ def open_scheduler(
             clock,
             tally,
             node=node,
-            directory=folder.backups,
-            spool_dir=folder.spool,
+            directory=data_dir.backups,
+            spool_dir=data_dir.spool,
             is_closing=closing.is_set,
         )
         retention = open_retention(config, replicator, backups, storage, surveyor)
@@ -118,13 +118,13 @@ def open_continuous(
     backups: Backups,
     keyring: KeyringSource,
     keys: NodeKeys,
-    folder: DataDirectory,
+    data_dir: DataDirectory,
     clock: Clock,
 ) -> ContinuousBackupService:
     """Build the continuous backup service that `config` describes, without starting it."""
     settings = config.backup.continuous
     assert settings is not None
-    spool = Spool(folder.backups / "unsent")
+    spool = Spool(data_dir.backups / "unsent")
     senders = [
         SegmentSender(replicator, backups, open_segment_storage(entry), spool, clock)
         for entry in config.backup.storage
@@ -144,7 +144,7 @@ def open_continuous(
 
 
 def open_restore_tests(
-    config: Config, replicator: Replicator, backups: Backups, folder: DataDirectory, clock: Clock
+    config: Config, replicator: Replicator, backups: Backups, data_dir: DataDirectory, clock: Clock
 ) -> RestoreTests:
     """Build the restore test service that `config` describes."""
     block = config.backup
@@ -153,14 +153,14 @@ def open_restore_tests(
         offsite_first = sorted(block.storage, key=lambda entry: not entry.offsite)
         storages = [open_storage(entry) for entry in offsite_first]
         keys = block.encryption_key_file
-        target = _build_test_target(config, folder) if keys else None
+        target = _build_test_target(config, data_dir) if keys else None
         node = config.node.name
         return RestoreTestRunner(
             replicator,
             backups,
             storages,
             target,
-            folder.spool,
+            data_dir.spool,
             clock,
             node,
             store_test_report,
@@ -170,17 +170,17 @@ def open_restore_tests(
 
     def store_test_report(test: RestoreTest) -> Path:
         evidence = build_test_report(test, config.cluster.name)
-        return store_report(folder.reports / "restore-tests", rfc3339(test.started_ms), evidence)
+        return store_report(data_dir.reports / "restore-tests", rfc3339(test.started_ms), evidence)
 
     return RestoreTests(replicator, backups, block, open_test_runner)
 
 
-def _build_test_target(config: Config, folder: DataDirectory) -> RestoreTestTarget:
+def _build_test_target(config: Config, data_dir: DataDirectory) -> RestoreTestTarget:
     """Return the restore test target: the configured cluster, or a local scratch node."""
     block = config.backup
     name = block.test_restore.target
     if name is None:
-        return ScratchNode(block.encryption_key_file, folder.spool)
+        return ScratchNode(block.encryption_key_file, data_dir.spool)
     keys = [load_key_file(path) for path in block.encryption_key_file]
     cluster = config.clusters.get(name)
     if cluster is not None:

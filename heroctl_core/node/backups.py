@@ -52,7 +52,7 @@ class NodeBackups:
         snapshots: Callable[[], SnapshotSaver],
         keyring: KeyringSource,
         keys: NodeKeys,
-        folder: DataDirectory,
+        data_dir: DataDirectory,
         clock: Clock,
         advance: Advance,
     ) -> None:
@@ -65,7 +65,7 @@ class NodeBackups:
         self._snapshots = snapshots
         self._keyring = keyring
         self._keys = keys
-        self._folder = folder
+        self._data_dir = data_dir
         self._clock = clock
         self._advance = advance
         self._scheduler: Scheduler | None = None
@@ -97,7 +97,7 @@ class NodeBackups:
             self._backups,
             self._snapshots(),
             self._keys.backup,
-            self._folder,
+            self._data_dir,
             self._clock,
             self._advance,
         )
@@ -109,7 +109,7 @@ class NodeBackups:
                 self._backups,
                 self._keyring,
                 self._keys,
-                self._folder,
+                self._data_dir,
                 self._clock,
             )
             self._continuous.start()
@@ -136,7 +136,7 @@ class NodeBackups:
         with self._lock:
             if self._restore_tests is None:
                 self._restore_tests = open_restore_tests(
-                    self._config, self._replicator, self._backups, self._folder, self._clock
+                    self._config, self._replicator, self._backups, self._data_dir, self._clock
                 )
             return self._restore_tests
 

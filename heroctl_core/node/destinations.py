@@ -71,20 +71,20 @@ def open_surveyor(
     return TimelineSurveyor(replicator, locations, config.cluster.name, keys)
 
 
-def open_local_storage(config: Config, folder: DataDirectory) -> BackupStorage:
+def open_local_storage(config: Config, data_dir: DataDirectory) -> BackupStorage:
     """Return the storage for the archives that this node keeps in its data directory."""
-    return DirectoryStorage(LOCAL_PREFIX + config.node.name, folder.backups)
+    return DirectoryStorage(LOCAL_PREFIX + config.node.name, data_dir.backups)
 
 
 def open_stored_backups(
     config: Config,
     replicator: Replicator,
     backups: Backups,
-    folder: DataDirectory,
+    data_dir: DataDirectory,
     keys: Sequence[BackupKey] = (),
 ) -> StoredBackups:
     """Build the service for the backups at this node's destinations and on its own disk."""
-    storages = [open_local_storage(config, folder), *map(open_storage, config.backup.storage)]
+    storages = [open_local_storage(config, data_dir), *map(open_storage, config.backup.storage)]
     surveyor = open_surveyor(config, replicator, storages, keys)
     return StoredBackups(
         replicator,

@@ -22,7 +22,7 @@ log = logging.getLogger("heroctl.config")
 
 
 def check_first_start(
-    config: Config, folder: DataDirectory, *, alone: bool, bootstrap: bool
+    config: Config, data_dir: DataDirectory, *, alone: bool, bootstrap: bool
 ) -> str:
     """Check that an empty node may create a cluster, and return any warning to show.
 
@@ -32,14 +32,14 @@ def check_first_start(
     Raises:
         UsageError: The node is a server without peers and `bootstrap` is not set.
     """
-    joins = folder.read_marker("join") is not None or read_departure_record(folder) is not None
-    if folder.header is not None or alone or joins:
+    joins = data_dir.read_marker("join") is not None or read_departure_record(data_dir) is not None
+    if data_dir.header is not None or alone or joins:
         return ""
     if config.expected_voters == 1 and not bootstrap:
         newest = _find_newest_backup(config)
         backups = f", but {_describe_existing_backups(newest)}" if newest else ""
         raise UsageError(
-            f"{folder.path} is empty{backups}",
+            f"{data_dir.path} is empty{backups}",
             hint="for a new cluster: heroctl cluster bootstrap, or start with --bootstrap, from "
             "Python open(..., bootstrap=True); to join one: heroctl cluster join ADDR; after a "
             "loss: heroctl snapshot restore FILE, or --latest",
@@ -51,7 +51,10 @@ def describe_old_backups(config: Config, *, is_running: bool) -> str:
     """Return a warning if backups of an earlier cluster exist, or an empty string."""
     if (newest := _find_newest_backup(config)) is None:
         return ""
-    location, old_cluster_id = f"{next(iter(newest.copies))}/{newest.name}", newest.says.cluster_id
+    location, old_cluster_id = (
+        f"{next(iter(newest.copies))}/{newest.name}",
+        newest.parsed.cluster_id,
+    )
     # Starting a server would store a backup of the empty cluster next to the existing ones.
     instruction = (
         f": heroctl snapshot restore {shell_quote(location)} --online"
@@ -66,8 +69,8 @@ def describe_old_backups(config: Config, *, is_running: bool) -> str:
 
 
 def _describe_existing_backups(newest: ListedSnapshot) -> str:
-    when = rfc3339(newest.says.created_ms)
-    return f"there are backups of cluster {newest.says.cluster}, the newest from {when}"
+    when = rfc3339(newest.parsed.created_ms)
+    return f"there are backups of cluster {newest.parsed.cluster}, the newest from {when}"
 
 
 def _find_newest_backup(config: Config) -> ListedSnapshot | None:
@@ -84,5 +87,5 @@ def _find_newest_backup(config: Config) -> ListedSnapshot | None:
     listing = list_archives([open_storage(entry) for entry in config.backup.storage])
     for warning in listing.warnings:
         log.warning("%s: cannot check whether it has backups of cluster %s", warning, name)
-    archives = [archive for archive in listing.archives if archive.says.cluster == name]
-    return max(archives, key=lambda archive: archive.says.created_ms, default=None)
+    archives = [archive for archive in listing.archives if archive.parsed.cluster == name]
+    return max(archives, key=lambda archive: archive.parsed.created_ms, default=None)

@@ -84,7 +84,7 @@ class NodeKeys:
         return [self.wrapping, *(k for k in self.backup if k.key_id != self.wrapping.key_id)]
 
 
-def read_node_keys(config: Config, folder: DataDirectory) -> NodeKeys:
+def read_node_keys(config: Config, data_dir: DataDirectory) -> NodeKeys:
     """Load the configured keys, generating one for a single node that has none.
 
     Raises:
@@ -92,16 +92,16 @@ def read_node_keys(config: Config, folder: DataDirectory) -> NodeKeys:
         ConfigError: A cluster of several nodes has no key.
     """
     backup = [load_key_file(path) for path in config.backup.encryption_key_file]
-    generated_key_path = folder.path / CLUSTER_KEY
+    generated_key_path = data_dir.path / CLUSTER_KEY
     if backup and not config.raft.peers and generated_key_path.exists():
         # The node first ran without a configured key, so its keyring may still need this one.
         backup.append(load_key_file(generated_key_path))
     recipients = tuple(map(Recipient.parse, config.backup.encryption_recipients))
-    return NodeKeys(backup, _load_wrapping_key(config, folder, backup), recipients)
+    return NodeKeys(backup, _load_wrapping_key(config, data_dir, backup), recipients)
 
 
 def _load_wrapping_key(
-    config: Config, folder: DataDirectory, backup: Sequence[BackupKey]
+    config: Config, data_dir: DataDirectory, backup: Sequence[BackupKey]
 ) -> BackupKey:
     if config.secrets.key_file is not None:
         return load_key_file(config.secrets.key_file)
@@ -113,27 +113,29 @@ def _load_wrapping_key(
             "backup.encryption_key_file or secrets.key_file",
             hint="heroctl key generate FILE, then copy it to each node",
         )
-    path = folder.path / CLUSTER_KEY
+    path = data_dir.path / CLUSTER_KEY
     if not path.exists():
-        _check_no_existing_keyring(folder)
+        _check_no_existing_keyring(data_dir)
         generate_key_file(path)
     return load_key_file(path)
 
 
-def _check_no_existing_keyring(folder: DataDirectory) -> None:
+def _check_no_existing_keyring(data_dir: DataDirectory) -> None:
     """Raise NoKey if the data directory holds a keyring that needs an existing key.
 
     A newly generated key would decrypt none of the secrets, but would look like the right key.
     """
-    if folder.header is None:
+    if data_dir.header is None:
         return
-    stored = read_stored_state(folder.generation_directory, folder.header, include_uncommitted=True)
+    stored = read_stored_state(
+        data_dir.generation_directory, data_dir.header, include_uncommitted=True
+    )
     row = stored.machine.get("keyring", KEYRING_KEY)
     if row is not None:
         raise NoKey(
-            f"the secrets in {folder.path} need key "
+            f"the secrets in {data_dir.path} need key "
             f"{read_wrapping_key_id(unpack(row)['wrapped'])}, "
             "and no key was given",
             hint="pass its file to open(key_file=...), set it in backup.encryption_key_file or "
-            f"secrets.key_file, or put it at {folder.path / CLUSTER_KEY}",
+            f"secrets.key_file, or put it at {data_dir.path / CLUSTER_KEY}",
         )

@@ -90,7 +90,7 @@ class Lifecycle:
         self._get_latest_config = reloaded
         self._runtime = runtime
         self._catalogue = catalogue
-        self._folder = folder
+        self._data_dir = folder
         self._keys = keys
         self._config = config
         self._clock = clock
@@ -110,7 +110,7 @@ class Lifecycle:
             RecoveryError: This node already belongs to a cluster.
             UsageError: The request is not valid for this node or address.
         """
-        self._call_on_engine(lambda: self._folder.set_join_address(address))
+        self._call_on_engine(lambda: self._data_dir.set_join_address(address))
 
     def force_bootstrap(
         self, archive: Path, options: RestoreOptions
@@ -186,7 +186,7 @@ class Lifecycle:
         from ..recovery.restore import make_archive_source, prepare_restore
 
         check_permission(actor, "restore", "snapshot", "*")
-        reports, keys = None if keys else self._folder.reports, [*keys, *self._keys.all_keys]
+        reports, keys = None if keys else self._data_dir.reports, [*keys, *self._keys.all_keys]
         with _open_restore_archive(archive, keys, options) as opened:
             target = self._create_online_target(actor, reports)
             source = make_archive_source(opened, options.archive_name or archive.name, keys)
@@ -271,8 +271,8 @@ class Lifecycle:
             actor,
             names=(config.node.name, config.cluster.name),
             wrapping=self._keys.wrapping,
-            spool=self._folder.spool,
-            backups=self._folder.backups,
+            spool=self._data_dir.spool,
+            backups=self._data_dir.backups,
             reports=reports,
         )
 
@@ -329,14 +329,14 @@ class Lifecycle:
 
     def _restore_while_frozen(self, prepare: Callable[[], PreparedRestore]) -> RestoreReport:
         self._freeze_node()
-        before = self._folder.header
+        before = self._data_dir.header
         try:
             report = prepare().execute()
         finally:
             # The node serves whichever generation CURRENT names now, which may still be the old
             # one.
             self._unfreeze_node()
-        if self._folder.header != before:
+        if self._data_dir.header != before:
             self._wait_until_serving()
         return report
 
@@ -394,8 +394,8 @@ class Lifecycle:
 
         config = self._config
         target = DataDirTarget(
-            self._folder,
-            lambda: self._folder,
+            self._data_dir,
+            lambda: self._data_dir,
             node_name=config.node.name,
             cluster_name=config.cluster.name,
             address=self._runtime.address,

@@ -122,13 +122,13 @@ def save(
             "an archive needs a backup key", hint="pass the cluster's key file: --key-file FILE"
         )
     _check_outside_data_dir(target, local.data_dir)
-    with closing(DataDirectory.open_existing(local.data_dir)) as folder:
-        stored = _read_stored_state(folder, include_uncommitted=include_uncommitted)
+    with closing(DataDirectory.open_existing(local.data_dir)) as data_dir:
+        stored = _read_stored_state(data_dir, include_uncommitted=include_uncommitted)
         view = stored.machine.view()
         saved, left_out = write_view(
             target,
             view,
-            _build_manifest_header(folder, stored, (clock or SystemClock()).time_ms()),
+            _build_manifest_header(data_dir, stored, (clock or SystemClock()).time_ms()),
             local.wrappers if encrypted else (),
             unwrap_keyring(view, local.load_all_keys()),
             spool_dir or _choose_spool_dir(target),
@@ -170,21 +170,21 @@ def _check_outside_data_dir(target: Path | str | BinaryIO, data_dir: Path) -> No
         )
 
 
-def _read_stored_state(folder: DataDirectory, *, include_uncommitted: bool) -> StoredState:
-    if folder.header is None:
-        raise UsageError(f"{folder.path} holds no state yet", hint="check --data-dir")
+def _read_stored_state(data_dir: DataDirectory, *, include_uncommitted: bool) -> StoredState:
+    if data_dir.header is None:
+        raise UsageError(f"{data_dir.path} holds no state yet", hint="check --data-dir")
     return read_state_until_failure(
-        folder.generation_directory, folder.header, include_uncommitted=include_uncommitted
+        data_dir.generation_directory, data_dir.header, include_uncommitted=include_uncommitted
     )
 
 
 def _build_manifest_header(
-    folder: DataDirectory, stored: StoredState, now_ms: int
+    data_dir: DataDirectory, stored: StoredState, now_ms: int
 ) -> ManifestHeader:
-    header, view = folder.header, stored.machine.view()
+    header, view = data_dir.header, stored.machine.view()
     assert header is not None
     return ManifestHeader(
-        cluster_name=folder.identity.cluster_name,
+        cluster_name=data_dir.identity.cluster_name,
         cluster_id=header.cluster_id,
         lineage=tuple((g.number, g.restore_id) for g in header.lineage),
         epoch=view.epoch,
@@ -193,7 +193,7 @@ def _build_manifest_header(
         raft_term=stored.term,
         created_ms=now_ms,
         time_ms=view.time_ms,
-        node=folder.identity.node_name,
+        node=data_dir.identity.node_name,
         stale=True,  # No quorum has confirmed that this replica is complete.
     )
 
@@ -221,18 +221,18 @@ def open_restore(
     """
     keys = local.load_all_keys()
     with ExitStack() as stack:
-        folder = None
+        data_dir = None
         if (local.data_dir / IDENTITY_FILE).exists():
-            folder = stack.enter_context(closing(DataDirectory.open_existing(local.data_dir)))
+            data_dir = stack.enter_context(closing(DataDirectory.open_existing(local.data_dir)))
         else:
             check_no_foreign_files(local.data_dir)
         archive = stack.enter_context(
             open_archive(archive_path, local.keys, allow_unencrypted=not options.encrypted)
         )
-        names = _resolve_names(local, folder, archive.manifest.header)
+        names = _resolve_names(local, data_dir, archive.manifest.header)
         yield prepare_restore(
             make_archive_source(archive, options.archive_name or str(archive_path), keys),
-            _build_restore_target(local, folder, names, keys, stack),
+            _build_restore_target(local, data_dir, names, keys, stack),
             keys,
             replace(options, by=get_login_name()),
             clock or SystemClock(),
@@ -258,10 +258,10 @@ def open_undo(
     from ..recovery.restore import make_undo_source
 
     with ExitStack() as stack:
-        folder = stack.enter_context(closing(DataDirectory.open_existing(local.data_dir)))
-        keys, identity = local.load_all_keys(), folder.identity
+        data_dir = stack.enter_context(closing(DataDirectory.open_existing(local.data_dir)))
+        keys, identity = local.load_all_keys(), data_dir.identity
         names = identity.node_name, identity.cluster_name
-        target = _build_restore_target(local, folder, names, keys, stack)
+        target = _build_restore_target(local, data_dir, names, keys, stack)
         yield prepare_restore(
             make_undo_source(target, keys),
             target,
@@ -276,7 +276,7 @@ def open_undo(
 
 def _build_restore_target(
     local: LocalSettings,
-    folder: DataDirectory | None,
+    data_dir: DataDirectory | None,
     names: tuple[str, str],
     keys: Sequence[BackupKey],
     stack: ExitStack,
@@ -292,7 +292,7 @@ def _build_restore_target(
         return stack.enter_context(closing(created))
 
     return DataDirTarget(
-        folder,
+        data_dir,
         create_data_dir,
         node_name=node_name,
         cluster_name=cluster_name,
@@ -302,11 +302,11 @@ def _build_restore_target(
 
 
 def _resolve_names(
-    local: LocalSettings, folder: DataDirectory | None, head: ManifestHeader
+    local: LocalSettings, data_dir: DataDirectory | None, head: ManifestHeader
 ) -> tuple[str, str]:
     """Return the node and cluster names from the directory, configuration or archive."""
-    if folder is not None:
-        return folder.identity.node_name, folder.identity.cluster_name
+    if data_dir is not None:
+        return data_dir.identity.node_name, data_dir.identity.cluster_name
     return local.node_name or "node-1", local.cluster_name or head.cluster_name
 
 
@@ -328,8 +328,8 @@ def join(local: LocalSettings, address: str) -> None:
 
     Raises Busy, RecoveryError or UsageError.
     """
-    with _open_configured_data_dir(local) as (folder, _, _):
-        folder.set_join_address(address)
+    with _open_configured_data_dir(local) as (data_dir, _, _):
+        data_dir.set_join_address(address)
 
 
 def bootstrap(local: LocalSettings) -> None:
@@ -342,13 +342,15 @@ def bootstrap(local: LocalSettings) -> None:
             f"raft.peers names {', '.join(local.peers)}",
             hint="start all the nodes instead: peers form their cluster automatically",
         )
-    with _open_configured_data_dir(local) as (folder, node_name, cluster_name):
-        if folder.header is not None:
+    with _open_configured_data_dir(local) as (data_dir, node_name, cluster_name):
+        if data_dir.header is not None:
             raise RecoveryError(
-                f"{folder.path} already belongs to cluster {folder.header.cluster_name}",
+                f"{data_dir.path} already belongs to cluster {data_dir.header.cluster_name}",
                 hint="start its node: heroctl server",
             )
-        folder.bootstrap_cluster(cluster_name, {folder.member_id: (node_name, local.address or "")})
+        data_dir.bootstrap_cluster(
+            cluster_name, {data_dir.member_id: (node_name, local.address or "")}
+        )
 
 
 @contextmanager
@@ -363,9 +365,9 @@ def _open_configured_data_dir(local: LocalSettings) -> Iterator[tuple[DataDirect
             "there is no server.yaml to identify this node",
             hint="create one with cluster.name, node.name and raft.listen",
         )
-    folder = DataDirectory.open(local.data_dir, node_name=node_name, cluster_name=cluster_name)
+    data_dir = DataDirectory.open(local.data_dir, node_name=node_name, cluster_name=cluster_name)
     try:
-        yield folder, node_name, cluster_name
+        yield data_dir, node_name, cluster_name
     finally:
-        chown_like(folder.path, folder.path)
-        folder.close()
+        chown_like(data_dir.path, data_dir.path)
+        data_dir.close()

@@ -65,17 +65,17 @@ class ScratchNode:
 
     name = "scratch node"
 
-    def __init__(self, key_files: Sequence[Path], folder: Path) -> None:
-        """Use `key_files` to decrypt archives, and create the node's directory in `folder`."""
+    def __init__(self, key_files: Sequence[Path], spool_dir: Path) -> None:
+        """Use `key_files` to decrypt archives, and create the node's directory in `spool_dir`."""
         self._key_files = key_files
-        self._folder = folder
+        self._spool_dir = spool_dir
         self._process = ScratchProcess()
         self.close = self._process.close  # A test that is interrupted by this has no verdict.
 
     def test_archive(self, archive: Path) -> RestoreTestResult:
         """Restore and check an archive in a temporary node, then delete the node."""
-        with TemporaryDirectory(prefix="restore-test-", dir=self._folder) as folder:
-            result = self._process.run(archive=archive, folder=folder, key_files=self._key_files)
+        with TemporaryDirectory(prefix="restore-test-", dir=self._spool_dir) as directory:
+            result = self._process.run(archive=archive, folder=directory, key_files=self._key_files)
         return RestoreTestResult(
             tuple(Check(**check) for check in result["checks"]), result["seconds"]
         )

@@ -31,13 +31,13 @@ class NodeMetricsRecorder:
     def __init__(
         self,
         node: str,
-        folder: Path,
+        data_dir: Path,
         replicator: Replicator,
         metrics: Metrics,
         get_lag_s: Callable[[], Mapping[str, float]],
     ) -> None:
         self._node = node
-        self._folder = folder
+        self._data_dir = data_dir
         self._replicator = replicator
         self._metrics = metrics
         self._get_lag_s = get_lag_s
@@ -69,8 +69,8 @@ class NodeMetricsRecorder:
 
     def _sample_node(self, p99_s: float | None) -> Iterator[MetricValue]:
         labels = {"node": self._node}
-        with wrap_os_errors(self._folder):
-            disk = os.statvfs(self._folder)
+        with wrap_os_errors(self._data_dir):
+            disk = os.statvfs(self._data_dir)
         yield "heroctl_disk_free_bytes", labels, disk.f_bavail * disk.f_frsize
         yield "heroctl_disk_size_bytes", labels, disk.f_blocks * disk.f_frsize
         if p99_s is not None:

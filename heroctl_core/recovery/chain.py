@@ -1,4 +1,4 @@
-"""Apply change segments to a state, one by one, up to a recovery target. Pure.
+"""Apply change segments to a state, in order, up to a recovery target. This module does no I/O.
 
 Names tell which segments may come next, and fingerprints confirm it. Revisions alone prove nothing,
 because two clones of one cluster continue with the same numbers.
@@ -72,7 +72,7 @@ class ReplayOutcome:
 
 @dataclass(slots=True)
 class ReplayState:
-    """The tables of a snapshot by kind, as segments change them."""
+    """The mutable state during a replay: its tables by kind, and its position."""
 
     tables: dict[str, Table]
     now: StatePosition
@@ -116,7 +116,7 @@ def apply_segments(
     Raises:
         RecoveryError: Two histories continue from one state, and either could be the right one.
     """
-    return _SegmentWalk(state, load, target).through(names)
+    return _SegmentWalk(state, load, target).apply_all(names)
 
 
 def sort_for_replay(names: Mapping[str, SegmentName]) -> list[str]:
@@ -130,28 +130,30 @@ class _UndoRecord:
 
     name: str
     rows: Rows
-    moment: StatePosition
+    position: StatePosition
 
 
 @dataclass(slots=True)
 class _SegmentWalk:
+    """One pass over a set of segments, which applies those that continue the state."""
+
     state: ReplayState
     load: Load
     target: RecoveryTarget
     # The newest entry is last. It reaches back only to where the remaining segments start.
-    trail: list[_UndoRecord] = field(default_factory=list)
-    is_there: bool = False
+    undo_log: list[_UndoRecord] = field(default_factory=list)
+    is_at_target: bool = False
 
-    def through(self, names: Mapping[str, SegmentName]) -> ReplayOutcome:
+    def apply_all(self, names: Mapping[str, SegmentName]) -> ReplayOutcome:
         order = sort_for_replay(names)
         applied, missed, foreign_ends = 0, [0], set[int]()
-        self.is_there = self.state.now.revision + 1 == self.target.before
+        self.is_at_target = self.state.now.revision + 1 == self.target.before
         for name, oldest in zip(
-            order, _list_lowest_starts([names[each] for each in order]), strict=True
+            order, _list_lowest_starts([names[key] for key in order]), strict=True
         ):
-            self.trail = [back for back in self.trail if back.moment.revision >= oldest]
+            self.undo_log = [undo for undo in self.undo_log if undo.position.revision >= oldest]
             parsed, now = names[name], self.state.now.revision
-            if self.is_there or parsed.revision <= now:
+            if self.is_at_target or parsed.revision <= now:
                 if self._list_undo_records(parsed.after) and (segment := self.load(name)):
                     self._refuse_divergence(name, segment)
             elif parsed.after > now:
@@ -166,9 +168,11 @@ class _SegmentWalk:
             else:
                 self._refuse_divergence(name, segment)
                 foreign_ends.add(parsed.revision)
-        behind = max(missed)
-        is_reached = self.is_there or behind <= self.state.now.revision
-        return ReplayOutcome(applied, len(foreign_ends), 0 if is_reached else behind, self.is_there)
+        unreachable_revision = max(missed)
+        is_reached = self.is_at_target or unreachable_revision <= self.state.now.revision
+        return ReplayOutcome(
+            applied, len(foreign_ends), 0 if is_reached else unreachable_revision, self.is_at_target
+        )
 
     def _apply_segment(self, name: str, segment: ChangeSegment) -> bool:
         """Apply a segment, stopping at the target.
@@ -177,17 +181,17 @@ class _SegmentWalk:
         """
         state, now = self.state, self.state.now
         steps = [step for step in segment.steps if step.revision > now.revision]
-        back = state.apply_rows(_merge_changes(steps), _read_end_position(segment))
+        undo = state.apply_rows(_merge_changes(steps), _read_end_position(segment))
         if not state.matches_end_of(segment):
-            state.apply_rows(*back)
+            state.apply_rows(*undo)
             return False
         if not self.target.includes(segment.head.revision, segment.time_ms):
-            state.apply_rows(*back)
+            state.apply_rows(*undo)
             steps = [step for step in steps if self.target.includes(step.revision, step.time_ms)]
-            back = state.apply_rows(_merge_changes(steps), self._locate_target(segment, steps))
-            self.is_there = True
-        self.is_there |= self.state.now.revision + 1 == self.target.before
-        self.trail.append(_UndoRecord(name, *back))
+            undo = state.apply_rows(_merge_changes(steps), self._locate_target(segment, steps))
+            self.is_at_target = True
+        self.is_at_target |= self.state.now.revision + 1 == self.target.before
+        self.undo_log.append(_UndoRecord(name, *undo))
         return True
 
     def _locate_target(
@@ -203,7 +207,7 @@ class _SegmentWalk:
 
     def _list_undo_records(self, revision: int) -> list[_UndoRecord]:
         """Return the undo records back to the first position at or after `revision`."""
-        return [back for back in self.trail if back.moment.revision >= revision]
+        return [undo for undo in self.undo_log if undo.position.revision >= revision]
 
     def _refuse_divergence(self, name: str, segment: ChangeSegment) -> None:
         """Raise RecoveryError if a segment leads from an earlier position to another state."""
@@ -211,25 +215,27 @@ class _SegmentWalk:
         if not undo_records:
             return
         here, fingerprints = state.now, state.fingerprints()
-        redo_records = [state.apply_rows(back.rows, back.moment) for back in reversed(undo_records)]
+        redo_records = [
+            state.apply_rows(undo.rows, undo.position) for undo in reversed(undo_records)
+        ]
         start = state.now
         steps = [step for step in segment.steps if step.revision > start.revision]
-        back = state.apply_rows(_merge_changes(steps), _read_end_position(segment))
+        undo = state.apply_rows(_merge_changes(steps), _read_end_position(segment))
         diverges = state.matches_end_of(segment)
-        state.apply_rows(*back)
+        state.apply_rows(*undo)
         if diverges:
             steps = [
                 step
                 for step in steps
                 if (
                     self.target.includes(step.revision, step.time_ms)
-                    if self.is_there
+                    if self.is_at_target
                     else step.revision <= here.revision
                 )
             ]
-            back = state.apply_rows(_merge_changes(steps), here)
+            undo = state.apply_rows(_merge_changes(steps), here)
             diverges = state.fingerprints() != fingerprints
-            state.apply_rows(*back)
+            state.apply_rows(*undo)
         for redo in reversed(redo_records):
             state.apply_rows(*redo)
         if diverges:

@@ -32,18 +32,18 @@ _VERSIONS_NAMED: Final = 5
 
 
 class Reporter:
-    """Collect the warnings and notes of a recovery. A subclass can show them as they occur."""
+    """A collector of a recovery's warnings and notes. A subclass can show them as they occur."""
 
     def __init__(self) -> None:
         self.warnings: list[str] = []
         self.notes: list[str] = []
 
     def warn(self, text: str) -> None:
-        """Record something that may make the result differ from what the caller expects."""
+        """Record a warning that the result may differ from what the caller expects."""
         self.warnings.append(text)
 
     def note(self, text: str) -> None:
-        """Record what was selected."""
+        """Record an informational message, such as which snapshot was selected."""
         self.notes.append(text)
 
     def track(
@@ -62,7 +62,7 @@ class DownloadedSnapshot:
 
 
 class Downloader:
-    """Download and authenticate snapshots for one recovery. `stack` deletes the files."""
+    """A downloader of authenticated snapshots for one recovery. `stack` deletes the files."""
 
     def __init__(
         self, keys: Sequence[BackupKey], reporter: Reporter, stack: ExitStack, spool: Path | None
@@ -95,7 +95,9 @@ class Downloader:
     def _download_copy(self, storage: BackupStorage, name: str) -> DownloadedSnapshot:
         label = f"{storage.name}/{name}"
         with ExitStack() as copy:  # a rejected copy is deleted immediately, as there may be many
-            path = copy.enter_context(_spool(storage, name, label, self._reporter, self._spool))
+            path = copy.enter_context(
+                _download_to_spool(storage, name, label, self._reporter, self._spool)
+            )
             # A snapshot that needs another key or release may be the right one. Opening it later
             # reports that, instead of silently falling back to an older one.
             with suppress(NoKey, WrongKey, UnsupportedVersion):
@@ -114,12 +116,12 @@ def download_object(
     """
     with ExitStack() as stack:
         try:
-            path = stack.enter_context(_spool(storage, name, label, reporter, None))
+            path = stack.enter_context(_download_to_spool(storage, name, label, reporter, None))
         except (ObjectMissing, Damaged) as error:
             wanted = parse_archive_name(name)
             former = [
                 strip_version(label) + version.removeprefix(strip_version(version))
-                for _, version in list_former_snapshots([storage], lambda each: each == wanted)
+                for _, version in list_former_snapshots([storage], lambda parsed: parsed == wanted)
             ]
             raise suggest_former(error, former, reporter) from error
         yield path
@@ -136,7 +138,7 @@ def copy_archive(source: Path, target: AtomicFile) -> Outline:
 def suggest_former(
     error: ObjectMissing | Damaged, former: Sequence[str], reporter: Reporter, command: str = ""
 ) -> ObjectMissing | Damaged:
-    """Return `error` with a hint that passes the first of the `former` versions to `command`."""
+    """Return `error` with a hint on how to use the newest former object version, if any."""
     for name in former[1:_VERSIONS_NAMED]:
         reporter.warn(f"the bucket keeps another former version: {name}")
     if not former:
@@ -155,7 +157,7 @@ def temporary_directory(spool: Path | None) -> Iterator[Path]:
 
 
 @contextmanager
-def _spool(
+def _download_to_spool(
     storage: BackupStorage, name: str, label: str, reporter: Reporter, spool: Path | None
 ) -> Iterator[Path]:
     head = storage.head(name)

@@ -40,7 +40,7 @@ class DataDirTarget:
 
     def __init__(
         self,
-        folder: DataDirectory | None,
+        data_dir: DataDirectory | None,
         create: Callable[[], DataDirectory],
         *,
         node_name: str,
@@ -52,7 +52,7 @@ class DataDirTarget:
         """Create the target.
 
         Args:
-            folder: The open data directory, or None if it does not exist yet.
+            data_dir: The open data directory, or None if it does not exist yet.
             create: Creates the data directory if it does not exist.
             node_name: The name of the node.
             cluster_name: The name of the cluster.
@@ -60,8 +60,8 @@ class DataDirTarget:
             wrapping: Returns the key that wraps the restored keyring.
             is_running: Whether the directory belongs to a running node that restores itself.
         """
-        self._folder = folder
-        self._create_folder = create
+        self._opened_dir = data_dir
+        self._create_data_dir = create
         self._node_name = node_name
         self._cluster_name = cluster_name
         self._address = address
@@ -70,9 +70,9 @@ class DataDirTarget:
 
     @property
     def _data_dir(self) -> DataDirectory:
-        if self._folder is None:
+        if self._opened_dir is None:
             raise NodeFault("the data directory is not open")
-        return self._folder
+        return self._opened_dir
 
     @property
     def spool(self) -> Path:
@@ -97,18 +97,18 @@ class DataDirTarget:
 
     def read_state(self) -> TargetState:
         """Read the current state from the data directory, including uncommitted entries."""
-        folder = self._folder
-        if folder is None:
+        data_dir = self._opened_dir
+        if data_dir is None:
             return TargetState(TargetFacts(self._node_name, "", self._cluster_name))
-        if folder.header is None:
-            return TargetState(self._collect_facts(folder, None))
+        if data_dir.header is None:
+            return TargetState(self._collect_facts(data_dir, None))
         try:
             state = read_state_until_failure(
-                folder.generation_directory, folder.header, include_uncommitted=True
+                data_dir.generation_directory, data_dir.header, include_uncommitted=True
             )
         except (ArchiveError, NodeFault, FileFault) as error:
-            return TargetState(self._collect_facts(folder, None, unreadable=str(error)))
-        facts = self._collect_facts(folder, state)
+            return TargetState(self._collect_facts(data_dir, None, unreadable=str(error)))
+        facts = self._collect_facts(data_dir, state)
         machine = state.machine
         return TargetState(facts, machine.view(), state.index, state.term, machine.audit)
 
@@ -134,17 +134,17 @@ class DataDirTarget:
         )
 
     def _collect_facts(
-        self, folder: DataDirectory, state: StoredState | None, unreadable: str | None = None
+        self, data_dir: DataDirectory, state: StoredState | None, unreadable: str | None = None
     ) -> TargetFacts:
-        header, identity = folder.header, folder.identity
-        receipt = read_receipt(folder.path)
+        header, identity = data_dir.header, data_dir.identity
+        receipt = read_receipt(data_dir.path)
         facts = replace(
             _build_identity_facts(identity, header), receipt=receipt, runs=self._is_running
         )
         if header is None:
             return facts
         members = header.members if state is None else state.configuration
-        fence, term, index = _find_voters_to_fence(folder, header, members, state)
+        fence, term, index = _find_voters_to_fence(data_dir, header, members, state)
         facts = replace(
             facts,
             members=members,
@@ -152,7 +152,7 @@ class DataDirTarget:
             known_term=term,
             known_index=index,
             unreadable=unreadable,
-            unfinished=_read_unfinished_receipt(folder, receipt),
+            unfinished=_read_unfinished_receipt(data_dir, receipt),
         )
         if state is None:
             link = receipt.get("generation"), receipt.get("restore_id")
@@ -174,16 +174,17 @@ class DataDirTarget:
 
     def prepare(self) -> None:
         """Create the data directory and its subdirectories, and clean up earlier attempts."""
-        if self._folder is None:
-            self._folder = self._create_folder()
-            if self._folder.header is not None:
+        if self._opened_dir is None:
+            self._opened_dir = self._create_data_dir()
+            if self._opened_dir.header is not None:
                 raise RecoveryError(
-                    f"{self._folder.path} was empty when the restore was planned, but no longer is",
+                    f"{self._opened_dir.path} was empty when the restore was planned, but "
+                    "no longer is",
                     hint="run the restore again: the new plan shows what would be lost",
                 )
         else:
-            self._folder.check_no_failed_write()
-            self._folder.finish_leaving_generation()
+            self._opened_dir.check_no_failed_write()
+            self._opened_dir.finish_leaving_generation()
             if not self._is_running:
                 for leftover in self.spool.glob("*"):  # Killed restores leave files here.
                     shutil.rmtree(leftover, ignore_errors=True)
@@ -279,14 +280,14 @@ def _get_member_address(plan: RestorePlan, member_id: str) -> str:
 
 
 def _find_voters_to_fence(
-    folder: DataDirectory, header: Header, members: Configuration, state: StoredState | None
+    data_dir: DataDirectory, header: Header, members: Configuration, state: StoredState | None
 ) -> tuple[Configuration, int, int]:
     """Return the voters to fence off, and the term and index of their last known entry.
 
     A restore on top of an unconfirmed restore keeps that restore's parent. Its old voters may still
     come back, even though this node is the only member of the current generation.
     """
-    if not is_confirmed(folder):
+    if not is_confirmed(data_dir):
         return header.parent, header.known_term, header.known_index
     voters = Configuration({m: s for m, s in members.members.items() if s.voter})
     if state is None:
@@ -299,9 +300,9 @@ def _is_untouched(header: Header, state: StoredState) -> bool:
     return header.origin == "restore" and state.last_index == FIRST_INDEX
 
 
-def _read_unfinished_receipt(folder: DataDirectory, receipt: Mapping[str, Any]) -> dict[str, Any]:
+def _read_unfinished_receipt(data_dir: DataDirectory, receipt: Mapping[str, Any]) -> dict[str, Any]:
     """Return the current generation's receipt if the data directory's receipt is older."""
-    path = folder.generation_directory / GENERATION_RECEIPT_FILE
+    path = data_dir.generation_directory / GENERATION_RECEIPT_FILE
     generation_receipt = read_json(path) if path.exists() else {}
     return (
         {}

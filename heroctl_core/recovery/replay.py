@@ -54,7 +54,7 @@ class SegmentSource:
 
 
 class Replay:
-    """A snapshot on its way to a target.
+    """A replay of change segments onto one snapshot, up to a recovery target.
 
     The rows are loaded only when they are needed, because many restores have nothing to replay.
     With `by_wall_clock`, the target's time is compared with the writer's clock.
@@ -83,7 +83,7 @@ class Replay:
 
     @property
     def state(self) -> ReplayState:
-        """The rows so far. Raises ArchiveError for a damaged snapshot."""
+        """The state that the replay has reached. Raises ArchiveError for a damaged snapshot."""
         if self._state is None:
             self._state = load_state(self._snapshot, self._source.keys)
         return self._state
@@ -107,31 +107,33 @@ class Replay:
         former: Segments | None = None
         while not self.is_at_target:
             current = {
-                name: each for name, each in current.items() if each.revision > self.revision
+                name: segment
+                for name, segment in current.items()
+                if segment.revision > self.revision
             }
-            self.behind_gap = self._follow(current, progress).behind_hole
+            self.behind_gap = self._apply_segments(current, progress).behind_hole
             if self.is_at_target:
                 return
             if former is None:
-                former = self._list_former()
+                former = self._list_former_segments()
             if not self._bridge_gap(former, current, progress):
-                self.behind_gap = self.behind_gap or self._find_later_epoch()
+                self.behind_gap = self.behind_gap or self._find_later_epoch_revision()
                 return
             self.behind_gap = 0
 
-    def _follow(self, segments: Segments, progress: ProgressCallback) -> ReplayOutcome:
+    def _apply_segments(self, segments: Segments, progress: ProgressCallback) -> ReplayOutcome:
         if not segments:
             return ReplayOutcome(0, 0, 0)
         state, source = self.state, self._source
         with source.store.open_reader(sort_for_replay(segments), source.keys, progress) as read:
-            followed = apply_segments(
-                state, segments, lambda name: self._retime(read(name)), self._target
+            outcome = apply_segments(
+                state, segments, lambda name: self._adjust_segment_times(read(name)), self._target
             )
-        self.applied += followed.pieces
-        self.is_at_target = followed.is_at_target
-        return followed
+        self.applied += outcome.pieces
+        self.is_at_target = outcome.is_at_target
+        return outcome
 
-    def _retime(self, segment: ChangeSegment | None) -> ChangeSegment | None:
+    def _adjust_segment_times(self, segment: ChangeSegment | None) -> ChangeSegment | None:
         if segment is None:
             return None
         offset_ms = measure_clock_offset(segment.time_ms, segment.real_ms)
@@ -147,39 +149,42 @@ class Replay:
         )
         return replace(segment, time_ms=segment.real_ms, steps=steps)
 
-    def _list_former(self) -> Segments:
+    def _list_former_segments(self) -> Segments:
         source = self._source
         listed = source.store.list_former(self.header.cluster_id, self.revision, source.is_relevant)
         return filter_following(listed, self.header)
 
     def _bridge_gap(self, former: Segments, current: Segments, progress: ProgressCallback) -> bool:
-        """Apply former versions up to the next current segment. Return whether any fitted.
+        """Fill a gap with former segment versions, and return whether any was applied.
 
         Current segments come first, because an operator may have deleted the others on purpose.
         """
         start = self.revision
-        end = min((each.after for each in current.values() if each.after > start), default=None)
+        end = min(
+            (segment.after for segment in current.values() if segment.after > start), default=None
+        )
         bridge = {
-            name: each
-            for name, each in former.items()
-            if each.revision > start and (end is None or each.after < end)
+            name: segment
+            for name, segment in former.items()
+            if segment.revision > start and (end is None or segment.after < end)
         }
-        followed = self._follow(bridge, progress)
-        self.applied_former += followed.pieces
-        if not followed.pieces:
-            self.behind_gap = max(self.behind_gap, followed.behind_hole)
-        return followed.pieces > 0
+        outcome = self._apply_segments(bridge, progress)
+        self.applied_former += outcome.pieces
+        if not outcome.pieces:
+            self.behind_gap = max(self.behind_gap, outcome.behind_hole)
+        return outcome.pieces > 0
 
-    def _find_later_epoch(self) -> int:
-        """Return the highest revision stored after a later restore whose snapshot is missing.
+    def _find_later_epoch_revision(self) -> int:
+        """Return the highest revision that is unreachable because of a later restore.
 
-        The result is 0 unless the target lies after that restore.
+        This applies if that restore's snapshot is missing and the target lies after it. Otherwise
+        the result is 0.
         """
         source, own = self._source, (self.header.lineage[-1][0], self.header.epoch)
         later = sorted(
-            (each.generation, each.epoch, each.revision, name)
-            for name, each in source.current.items()
-            if (each.generation, each.epoch) > own
+            (segment.generation, segment.epoch, segment.revision, name)
+            for name, segment in source.current.items()
+            if (segment.generation, segment.epoch) > own
         )
         if not later or self._target.before is not None:
             return 0
@@ -191,7 +196,7 @@ class Replay:
         return 0
 
     def refuse_unreached(self) -> None:
-        """Raise unless the result is the requested state. The hint names the nearest one."""
+        """Raise an error unless the replay reached the target. Its hint names the nearest state."""
         target, nearest = self._target, f"--before {self.revision + 1:d}"
         if self.behind_gap and (error := self._source.store.key_error) is not None:
             error.hint = f"{error.hint}; the newest state that can be reached without it: {nearest}"

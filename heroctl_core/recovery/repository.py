@@ -1,4 +1,4 @@
-"""The one place that turns "latest", a time or a revision into an archive that can be restored.
+"""Resolve "latest", a time or a revision to an archive that can be restored.
 
 The result is the requested state or a refusal. Where stored objects cannot prove that, as when all
 nodes are gone and the requested time lies after the last stored change, a warning says so.
@@ -177,7 +177,11 @@ class BackupRepository:
     def open_catalog(
         self, destination: str | None = None, reporter: Reporter | None = None
     ) -> Catalog:
-        """Return a new catalog of one destination or of all. Raises UsageError for a wrong name."""
+        """Return a new catalog of the backups at one destination, or at all of them.
+
+        Raises:
+            UsageError: The destination is unknown.
+        """
         locations = filter_locations(self._locations, destination)
         return Catalog(locations, self._cluster, self._keys, (reporter or Reporter()).warn)
 
@@ -192,7 +196,9 @@ class BackupRepository:
             StorageError: A destination that may have it did not answer.
         """
         check_type("name", name, str)
-        return fetch_first_intact([each.snapshots for each in self._locations], name, folder)
+        return fetch_first_intact(
+            [location.snapshots for location in self._locations], name, folder
+        )
 
     def read_file_key(self, archive: Path) -> bytes | None:
         """Return the key that opens only this archive, or None if it is not encrypted."""
@@ -223,7 +229,7 @@ class BackupRepository:
         ends = read_stored_ends(catalog) if request.destination in (None, "all") else None
         with ExitStack() as stack:
             downloader = Downloader(self._keys, reporter, stack, self._spool_dir)
-            recovery = _Recovery(catalog, downloader, reporter, request, position, self._keys)
+            recovery = _RecoveryRun(catalog, downloader, reporter, request, position, self._keys)
             replay = recovery.replay(is_continuous=self._is_continuous)
             name, path = recovery.download.label, recovery.download.path
             if replay.applied or replay.behind_gap:
@@ -306,8 +312,8 @@ class BackupRepository:
         return verify_destinations(catalog, self._keys, reporter or Reporter(), self._spool_dir)
 
 
-class _Recovery:
-    """One request with its selected timeline and base snapshot."""
+class _RecoveryRun:
+    """The recovery of one requested state, from its selected timeline and base snapshot."""
 
     def __init__(
         self,
@@ -341,7 +347,7 @@ class _Recovery:
 
     def replay(self, *, is_continuous: bool) -> Replay:
         """Replay up to the target. Raises RecoveryError unless the result is the right state."""
-        replay = self._replay_from(self._base, self.download)
+        replay = self._replay_from_snapshot(self._base, self.download)
         at_ms = self._request.at_ms
         if at_ms == self._base.wall_ms + _SECOND_END_MS and not replay.applied:
             # Listings and the console show a snapshot by this second. It stays restorable by that
@@ -353,10 +359,12 @@ class _Recovery:
         if at_ms is not None and not self._request.snapshot_only:
             self._refuse_ambiguous_time(replay, at_ms)
             if not replay.is_at_target:
-                self._check_end(replay, at_ms, is_continuous=is_continuous or replay.applied > 0)
+                self._check_changes_reach_target(
+                    replay, at_ms, is_continuous=is_continuous or replay.applied > 0
+                )
         return replay
 
-    def _replay_from(
+    def _replay_from_snapshot(
         self, base: Point, download: DownloadedSnapshot, *, by_wall: bool = False
     ) -> Replay:
         manifest, request = outline(download.path).manifest, self._request
@@ -378,11 +386,17 @@ class _Recovery:
 
     def _list_segments(self, base: Point) -> SegmentSource:
         """List the segments between a snapshot and the target."""
-        own, query, following = self.timeline.id, self._query, self._find_next_snapshot(base)
+        timeline_id, query, following = (
+            self.timeline.id,
+            self._query,
+            self._find_next_snapshot(base),
+        )
         end = query.before or (following.revision if following else None)
 
         def is_relevant(segment: SegmentName) -> bool:
-            is_own = get_segment_timeline(segment) == own and (end is None or segment.after < end)
+            is_own = get_segment_timeline(segment) == timeline_id and (
+                end is None or segment.after < end
+            )
             return is_own or query.is_latest
 
         store = self._catalog.segments
@@ -390,12 +404,12 @@ class _Recovery:
         # The selection has decided against these. Segments of any other timeline lack a snapshot,
         # and show that the history continues beyond a gap.
         timelines = group_timelines(self._catalog.snapshot_points)
-        rejected = {each.id for each in timelines if has_started(each, query)}
+        rejected = {timeline.id for timeline in timelines if has_started(timeline, query)}
         rejected.update(self.timeline.replaces)
         current = {
             name: segment
             for name, segment in listed.items()
-            if get_segment_timeline(segment) == own
+            if get_segment_timeline(segment) == timeline_id
             or (query.timeline is None and get_segment_timeline(segment) not in rejected)
         }
         return SegmentSource(store, current, self._keys, is_relevant)
@@ -418,7 +432,7 @@ class _Recovery:
         for base in reversed(bases):
             if (download := self._selector.download(base)) is None:
                 continue
-            other = self._replay_from(base, download, by_wall=True)
+            other = self._replay_from_snapshot(base, download, by_wall=True)
             if other.state.fingerprints() == replay.state.fingerprints():
                 return
             raise RecoveryError(
@@ -428,10 +442,12 @@ class _Recovery:
                 f"--before {other.revision + 1:d}",
             )
 
-    def _check_end(self, replay: Replay, at_ms: int, *, is_continuous: bool) -> None:
-        """Decide what it means that the stored changes end before the requested time."""
+    def _check_changes_reach_target(
+        self, replay: Replay, at_ms: int, *, is_continuous: bool
+    ) -> None:
+        """Warn or raise RecoveryError because the stored changes end before `at_ms`."""
         end = f"revision {replay.revision} of {rfc3339(replay.time_ms)}"
-        is_complete = self._is_complete(replay, at_ms) if is_continuous else None
+        is_complete = self._has_all_changes_until(replay, at_ms) if is_continuous else None
         if is_complete is None:
             self._reporter.warn(
                 f"stored changes end at {end}: anything written between then and "
@@ -443,7 +459,7 @@ class _Recovery:
                 hint=f"to restore that state: --before {replay.revision + 1:d}",
             )
 
-    def _is_complete(self, replay: Replay, at_ms: int) -> bool | None:
+    def _has_all_changes_until(self, replay: Replay, at_ms: int) -> bool | None:
         """Return whether nothing changed between the result and `at_ms`, or None if unknown."""
         epoch, position = replay.header.epoch, self._position
         following = self._find_next_snapshot(self._base)

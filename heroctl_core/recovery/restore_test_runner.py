@@ -174,9 +174,9 @@ class RestoreTestRunner:
         a restore would skip it.
         """
         status = self._replicator.status()
-        lineage = tuple((each.number, each.restore_id) for each in status.lineage)
+        lineage = tuple((entry.number, entry.restore_id) for entry in status.lineage)
         clusters = {
-            parsed.cluster for each in archives if (parsed := parse_archive_name(each.name))
+            parsed.cluster for archive in archives if (parsed := parse_archive_name(archive.name))
         }
         abandoned: set[str] = set()
         for cluster in clusters:

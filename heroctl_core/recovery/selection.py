@@ -1,4 +1,4 @@
-"""Apply the selection rule to a catalog, and trust only the snapshots that authenticate."""
+"""Select the timeline and base snapshot of a recovery, trusting only authenticated snapshots."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ _LIST_HINT: Final = "list all snapshots: heroctl snapshot list"
 
 
 class Selector:
-    """Select the timeline and the base snapshot for one query.
+    """The selection of the timeline and the base snapshot for one query.
 
     `running` is the ancestry of a running cluster that does not break ties. It still proves that
     its timeline was not replaced.
@@ -70,18 +70,22 @@ class Selector:
                 if timeline is not None:
                     refuse_takeover(timeline, self._catalog.points, self._running)
             except TimelineConflict as conflict:
-                newest = (point for each in conflict.timelines for point in each.snapshots[-1:])
+                newest = (
+                    point for candidate in conflict.timelines for point in candidate.snapshots[-1:]
+                )
                 evidence = [*conflict.branches, *newest]
                 # A destination that stopped answering has not disproved its snapshots.
-                if self._authenticate(evidence) or self._downloader.errors:
+                if self._authenticate_snapshots(evidence) or self._downloader.errors:
                     raise explain_conflict(self._catalog.cluster, conflict) from None
                 continue
             if timeline is None:
-                raise self._explain_absence()
+                raise self._build_no_snapshot_error()
             base = select_snapshot(timeline, self._query)
             download = self.download(base)
-            if download is not None and self._authenticate(self._find_deciding_records(timeline)):
-                self._report_skipped(base)
+            if download is not None and self._authenticate_snapshots(
+                self._find_deciding_snapshots(timeline)
+            ):
+                self._report_skipped_snapshots(base)
                 return timeline, base, download
 
     def download(self, point: Point) -> DownloadedSnapshot | None:
@@ -112,14 +116,16 @@ class Selector:
                     f"--dest {shell_quote(destination)}",
                 ) from error
 
-    def _authenticate(self, points: Iterable[Point]) -> bool:
+    def _authenticate_snapshots(self, points: Iterable[Point]) -> bool:
         return all(self.download(point) for point in points if point.snapshot is not None)
 
-    def _find_deciding_records(self, selected: Timeline) -> list[Point]:
+    def _find_deciding_snapshots(self, selected: Timeline) -> list[Point]:
         """Return the snapshots with a `replaces` field, if the result depends on those fields."""
         points = self._catalog.points
         try:
-            unaided = select_timeline([replace(each, replaces={}) for each in points], self._query)
+            unaided = select_timeline(
+                [replace(point, replaces={}) for point in points], self._query
+            )
         except TimelineConflict:
             unaided = None
         if unaided is not None and unaided.id == selected.id:
@@ -127,7 +133,7 @@ class Selector:
         records = (timeline.newest_record for timeline in group_timelines(points))
         return [record for record in records if record is not None]
 
-    def _is_wanted(self, name: ArchiveName, base: Point | None) -> bool:
+    def _is_better_base(self, name: ArchiveName, base: Point | None) -> bool:
         """Return whether, judging by its name, a snapshot would have been a better base."""
         query = self._query
         return (
@@ -138,32 +144,36 @@ class Selector:
             and (base is None or name.state > (base.lineage[-1][0], base.revision))
         )
 
-    def _report_unreadable(self, base: Point | None) -> None:
+    def _report_unreadable_snapshots(self, base: Point | None) -> None:
         for snapshot in self._catalog.snapshots.values():
-            if snapshot.header is None and self._is_wanted(snapshot.parsed, base):
+            if snapshot.header is None and self._is_better_base(snapshot.parsed, base):
                 self._has_rejected = True
                 for storage, error in zip(snapshot.storages, snapshot.errors, strict=True):
                     if isinstance(error, UnsupportedVersion):
                         raise error
                     self._downloader.report_failure(storage, error)
 
-    def _list_former(self, base: Point | None) -> list[str]:
+    def _list_former_versions(self, base: Point | None) -> list[str]:
         catalog = self._catalog
-        storages = [each.snapshots for each in catalog.locations if each.name not in catalog.errors]
-        former = list_former_snapshots(storages, lambda name: self._is_wanted(name, base))
+        storages = [
+            location.snapshots
+            for location in catalog.locations
+            if location.name not in catalog.errors
+        ]
+        former = list_former_snapshots(storages, lambda name: self._is_better_base(name, base))
         return [f"{storage.name}/{name}" for storage, name in former]
 
-    def _report_skipped(self, base: Point) -> None:
+    def _report_skipped_snapshots(self, base: Point) -> None:
         for error in self._catalog.errors.values():
             self._reporter.warn(f"{error}: it may have a newer archive")
-        self._report_unreadable(base)
-        for name in self._list_former(base)[:1]:
+        self._report_unreadable_snapshots(base)
+        for name in self._list_former_versions(base)[:1]:
             self._reporter.warn(
                 f"the bucket keeps a former version with a newer state: {shlex.quote(name)}"
             )
 
-    def _explain_absence(self) -> HeroctlError:
-        self._report_unreadable(None)
+    def _build_no_snapshot_error(self) -> HeroctlError:
+        self._report_unreadable_snapshots(None)
         # A destination that did not answer may well have the snapshot.
         for refusal in (*self._downloader.errors.values(), *self._catalog.errors.values()):
             return refusal
@@ -172,7 +182,7 @@ class Selector:
         )
         if not self._has_rejected:
             error = _explain_missing_snapshot(self._catalog, self._query)
-        former = self._list_former(None)
+        former = self._list_former_versions(None)
         return suggest_former(error, former, self._reporter, "heroctl snapshot restore ")
 
 
@@ -203,7 +213,7 @@ def _explain_missing_snapshot(catalog: Catalog, query: Query) -> ObjectMissing:
 
 def _suggest_correction(catalog: Catalog, query: Query) -> str:
     if catalog.snapshot_points and query.timeline is not None:
-        return f"the stored timelines are {_describe_all(group_timelines(catalog.points))}"
+        return f"the stored timelines are {_format_timelines(group_timelines(catalog.points))}"
     if catalog.snapshots:
         return _LIST_HINT
     if catalog.other_clusters:
@@ -217,7 +227,9 @@ def explain_conflict(cluster: str, conflict: TimelineConflict) -> UsageError | R
     timelines = conflict.timelines
     if conflict.branches:
         highest, newer = conflict.branches
-        names = dict.fromkeys(_find_anchor(timelines[0], end) for end in conflict.branches)
+        names = dict.fromkeys(
+            _find_last_snapshot_before(timelines[0], end) for end in conflict.branches
+        )
         options = " or ".join(f"--timeline {shell_quote(name)}" for name in names)
         return RecoveryError(
             f"timeline {timelines[0].id} has two histories: revision {newer.revision} "
@@ -230,15 +242,17 @@ def explain_conflict(cluster: str, conflict: TimelineConflict) -> UsageError | R
         return UsageError(
             f"there are archives of {len(cluster_ids)} clusters called {cluster}: "
             f"{', '.join(cluster_ids)}",
-            hint=f"choose with --confirm-cluster ID or --timeline ID: {_describe_all(timelines)}",
+            hint="choose with --confirm-cluster ID or --timeline ID: "
+            + _format_timelines(timelines),
         )
     return RecoveryError(
-        f"cluster {cluster} has {len(timelines)} conflicting timelines: {_describe_all(timelines)}",
+        f"cluster {cluster} has {len(timelines)} conflicting timelines: "
+        f"{_format_timelines(timelines)}",
         hint="choose one with --timeline ID",
     )
 
 
-def _find_anchor(timeline: Timeline, end: Point) -> str:
+def _find_last_snapshot_before(timeline: Timeline, end: Point) -> str:
     """Return the name of the last snapshot in the history that leads to `end`."""
     earlier = [
         point
@@ -248,11 +262,11 @@ def _find_anchor(timeline: Timeline, end: Point) -> str:
     return str((earlier or timeline.snapshots)[-1].snapshot)
 
 
-def _describe_all(timelines: Sequence[Timeline]) -> str:
-    return "; ".join(map(_describe_timeline, timelines))
+def _format_timelines(timelines: Sequence[Timeline]) -> str:
+    return "; ".join(map(_format_timeline, timelines))
 
 
-def _describe_timeline(timeline: Timeline) -> str:
+def _format_timeline(timeline: Timeline) -> str:
     period = f"{rfc3339(timeline.first.state_ms)} to {rfc3339(timeline.last.state_ms)}"
     extent = period if timeline.snapshots else "no snapshot is left"
     return f"{timeline.id} ({extent}, revision {timeline.last.revision})"

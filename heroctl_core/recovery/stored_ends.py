@@ -27,48 +27,53 @@ def find_stored_ends(config: Config, keys: Sequence[BackupKey]) -> StoredEnds:
     if not config.backup.storage:
         return StoredEnds()
     cluster, locations = config.cluster.name, open_locations(config)
-    calls = {each.name: partial(_list_ends, each, cluster, keys) for each in locations}
+    calls = {
+        location.name: partial(_list_timeline_ends, location, cluster, keys)
+        for location in locations
+    }
     ends, warnings = set[TimelineEnd](), []
-    for name, answer in call_in_parallel(calls, _TIMEOUT_S).items():
-        if isinstance(answer, HeroctlError):
-            reason = str(answer).removeprefix(f"{name}: ")
+    for name, result in call_in_parallel(calls, _TIMEOUT_S).items():
+        if isinstance(result, HeroctlError):
+            reason = str(result).removeprefix(f"{name}: ")
             warnings.append(f"{name} was not checked for higher revisions: {reason}")
             continue
-        sane = set(filter(_is_plausible, answer))
-        if sane != answer:
+        plausible = set(filter(_is_plausible_end, result))
+        if plausible != result:
             warnings.append(f"{name} has a backup with an impossible revision; it is ignored")
-        ends |= sane
+        ends |= plausible
     return StoredEnds(tuple(sorted(ends)), tuple(warnings))
 
 
 def read_stored_ends(catalog: Catalog) -> StoredEnds | None:
-    """Return the ends in a catalog of all destinations, which saves listing them again.
+    """Return the end of each timeline in a catalog of all destinations, without listing again.
 
     Return None if there is anything to warn about; `find_stored_ends` then names the destination.
     """
-    ends = _collect_ends(catalog, "a destination")
-    if catalog.errors or catalog.segments.errors or not all(map(_is_plausible, ends)):
+    ends = _collect_timeline_ends(catalog, "a destination")
+    if catalog.errors or catalog.segments.errors or not all(map(_is_plausible_end, ends)):
         return None
     return StoredEnds(tuple(sorted(ends)))
 
 
-def _is_plausible(end: TimelineEnd) -> bool:
+def _is_plausible_end(end: TimelineEnd) -> bool:
     return end.generation < _GENERATION_MAX and end.revision < _REVISION_MAX
 
 
-def _list_ends(location: Location, cluster: str, keys: Sequence[BackupKey]) -> set[TimelineEnd]:
+def _list_timeline_ends(
+    location: Location, cluster: str, keys: Sequence[BackupKey]
+) -> set[TimelineEnd]:
     catalog = Catalog([location], cluster, keys)
-    ends = _collect_ends(catalog, location.name)
+    ends = _collect_timeline_ends(catalog, location.name)
     for error in (*catalog.errors.values(), *catalog.segments.errors):
         raise error
     return ends
 
 
-def _collect_ends(catalog: Catalog, destination: str) -> set[TimelineEnd]:
+def _collect_timeline_ends(catalog: Catalog, destination: str) -> set[TimelineEnd]:
     ends = {
         TimelineEnd(t.generation, t.last.revision, t.last.wall_ms, t.id, destination)
         for t in group_timelines(catalog.points)
     }
     # The name of a snapshot proves its revision even if its manifest cannot be read.
-    unread = (each.parsed for each in catalog.snapshots.values() if each.header is None)
+    unread = (snapshot.parsed for snapshot in catalog.snapshots.values() if snapshot.header is None)
     return ends | {TimelineEnd(name.generation, name.revision, name.created_ms) for name in unread}

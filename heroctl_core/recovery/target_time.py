@@ -46,33 +46,35 @@ def parse_target_time(text: str, now_ms: int, zone: tzinfo | None = None) -> int
         CommandRejected: The text is not a time, or a clock change makes it ambiguous or skips it.
     """
     if is_relative(text):
-        return _count_back(text, now_ms)
+        return _parse_relative_time(text, now_ms)
     try:
         moment = datetime.fromisoformat(text)
         if moment.tzinfo is None:
-            moment = _add_zone(moment, zone)
+            moment = _attach_time_zone(moment, zone)
         time_ms = (moment.astimezone(UTC) - _EPOCH) // timedelta(milliseconds=1)
     except (ValueError, OverflowError) as error:
-        raise _not_a_time(text) from error
+        raise _build_invalid_time_error(text) from error
     return time_ms if _FRACTION.search(text) else time_ms + _SECOND_MS - 1
 
 
-def _count_back(text: str, now_ms: int) -> int:
+def _parse_relative_time(text: str, now_ms: int) -> int:
     terms = _TERM.findall(" ".join(text.lower().split()))
     if _CAPITAL_M.search(text) or any(unit not in _UNIT_S for _, unit in terms):
-        raise _not_a_time(text)
+        raise _build_invalid_time_error(text)
     time_ms = now_ms - sum(int(count) * _UNIT_S[unit] for count, unit in terms) * _SECOND_MS
     if time_ms <= 0:
-        raise _not_a_time(text)
+        raise _build_invalid_time_error(text)
     return time_ms
 
 
-def _add_zone(moment: datetime, zone: tzinfo | None) -> datetime:
-    """Attach the UTC offset of a local time. Refuse one for which there is not exactly one."""
+def _attach_time_zone(moment: datetime, zone: tzinfo | None) -> datetime:
+    """Attach the UTC offset to a local time, rejecting one that is ambiguous or skipped."""
     whole = moment.replace(microsecond=0)
     as_utc_s = whole.replace(tzinfo=UTC).timestamp()
     offsets_s = (as_utc_s - whole.replace(tzinfo=zone, fold=fold).timestamp() for fold in (0, 1))
-    old, new = (moment.replace(tzinfo=timezone(timedelta(seconds=each))) for each in offsets_s)
+    old, new = (
+        moment.replace(tzinfo=timezone(timedelta(seconds=offset_s))) for offset_s in offsets_s
+    )
     if old == new:
         return old
     hint = (
@@ -89,7 +91,7 @@ def _add_zone(moment: datetime, zone: tzinfo | None) -> datetime:
     )
 
 
-def _not_a_time(text: str) -> CommandRejected:
+def _build_invalid_time_error(text: str) -> CommandRejected:
     return CommandRejected(
         "invalid",
         f"--at is {text!r:.80}; allowed: a time, as in 2027-01-01T00:00:00Z or '10 minutes ago'",

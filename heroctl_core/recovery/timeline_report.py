@@ -28,7 +28,7 @@ class RestorableRange:
         first_revision: The revision of the oldest snapshot.
         last_revision: The highest revision that the change segments reach.
         first_ms: The audit log time of the first state.
-        last_ms: That of the last state, or None if its segment cannot be opened.
+        last_ms: The time of the last state, or None if its segment cannot be opened.
         snapshots: The number of snapshots.
         segments: The number of change segments.
         keys: Groups of key ids. The whole range needs one key from each group.
@@ -65,14 +65,14 @@ class TimelineSummary:
         return {
             "id": self.id,
             "state": self.state,
-            "ranges": [each.to_json() for each in self.ranges],
+            "ranges": [restorable.to_json() for restorable in self.ranges],
             "gaps": [{**asdict(gap), "text": gap.describe()} for gap in self.gaps],
         }
 
 
 @dataclass(frozen=True, slots=True)
 class TimelineReport:
-    """What the destinations hold together.
+    """The restorable timelines of all destinations combined.
 
     Attributes:
         timelines: The timelines, by cluster id and generation.
@@ -89,7 +89,7 @@ class TimelineReport:
     def to_json(self) -> dict[str, Any]:
         """Return the report as the API shows it."""
         return {
-            "timelines": [each.to_json() for each in self.timelines],
+            "timelines": [timeline.to_json() for timeline in self.timelines],
             "conflict": self.conflict,
             "missing_keys": [list(group) for group in self.missing_keys],
             "warnings": list(self.warnings),
@@ -97,7 +97,7 @@ class TimelineReport:
 
 
 def describe_timelines(catalog: Catalog, keys: Sequence[BackupKey]) -> TimelineReport:
-    """Build the report for the destinations of a catalog."""
+    """Build the timeline report for the destinations of a catalog."""
     segments: Segments = {}
     for cluster_id in {snapshot.parsed.cluster_id for snapshot in catalog.snapshots.values()}:
         segments |= catalog.segments.list_after(cluster_id, 0)
@@ -105,7 +105,7 @@ def describe_timelines(catalog: Catalog, keys: Sequence[BackupKey]) -> TimelineR
     ranges: dict[str, list[RestorableRange]] = {gap.timeline: [] for gap in gaps}
     errors: list[HeroctlError] = [*catalog.errors.values(), *catalog.segments.errors]
     for span in iter_cancellable(spans):
-        described = _describe(catalog, span, keys, errors)
+        described = _build_restorable_range(catalog, span, keys, errors)
         ranges.setdefault(span.snapshots[0].timeline_id, []).append(described)
     states: dict[str, Literal["latest", "conflict", "earlier"]] = {}
     conflict = None
@@ -113,7 +113,7 @@ def describe_timelines(catalog: Catalog, keys: Sequence[BackupKey]) -> TimelineR
         if (latest := select_timeline(catalog.points, Query())) is not None:
             states[latest.id] = "latest"
     except TimelineConflict as error:
-        states = dict.fromkeys((each.id for each in error.timelines), "conflict")
+        states = dict.fromkeys((timeline.id for timeline in error.timelines), "conflict")
         refusal = explain_conflict(catalog.cluster, error)
         conflict = f"{refusal.message}; {refusal.hint}"
     timelines = tuple(
@@ -126,15 +126,17 @@ def describe_timelines(catalog: Catalog, keys: Sequence[BackupKey]) -> TimelineR
         for key in sorted(ranges, key=lambda key: (key[:12], int(key.split("-")[1][1:]), key))
     )
     held = {key.key_id for key in keys}
-    groups = {group for each in ranges.values() for one in each for group in one.keys}
-    unreadable = [each.errors[0] for each in catalog.snapshots.values() if each.header is None]
+    groups = {group for listed in ranges.values() for span in listed for group in span.keys}
+    unreadable = [
+        stored.errors[0] for stored in catalog.snapshots.values() if stored.header is None
+    ]
     warnings = dict.fromkeys(error.message for error in (*errors, *unreadable))
     return TimelineReport(
         timelines, conflict, tuple(sorted(filter(held.isdisjoint, groups))), tuple(warnings)
     )
 
 
-def _describe(
+def _build_restorable_range(
     catalog: Catalog, span: Span, keys: Sequence[BackupKey], errors: list[HeroctlError]
 ) -> RestorableRange:
     first, last = span.snapshots[0], span.snapshots[-1]

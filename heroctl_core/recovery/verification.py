@@ -51,10 +51,10 @@ class BackupProblem:
 
 @dataclass(frozen=True, slots=True)
 class VerifiedDestination:
-    """The verification result for one destination.
+    """The verification result of one destination.
 
-    `snapshots` and `segments` count the intact objects, and `revision` is the highest one that they
-    reach.
+    `snapshots` and `segments` count the intact objects, and `revision` is the highest revision that
+    they reach.
     """
 
     name: str
@@ -73,13 +73,16 @@ class VerificationReport:
     @property
     def ok(self) -> bool:
         """Whether no destination has a problem."""
-        return not any(each.problems for each in self.destinations)
+        return not any(destination.problems for destination in self.destinations)
 
     def to_json(self) -> dict[str, Any]:
         """Return the report as the API shows it."""
         destinations = [
-            {**asdict(each), "problems": [asdict(problem) for problem in each.problems]}
-            for each in self.destinations
+            {
+                **asdict(destination),
+                "problems": [asdict(problem) for problem in destination.problems],
+            }
+            for destination in self.destinations
         ]
         return {"ok": self.ok, "destinations": destinations}
 
@@ -88,7 +91,7 @@ def verify_destinations(
     catalog: Catalog, keys: Sequence[BackupKey], reporter: Reporter, spool_dir: Path | None
 ) -> VerificationReport:
     """Verify the locations of a catalog. One that fails does not stop the others."""
-    cluster_ids = sorted({each.parsed.cluster_id for each in catalog.snapshots.values()})
+    cluster_ids = sorted({snapshot.parsed.cluster_id for snapshot in catalog.snapshots.values()})
     return VerificationReport(
         tuple(
             _Verifier(location, keys, reporter, spool_dir).run(catalog, cluster_ids)
@@ -98,7 +101,7 @@ def verify_destinations(
 
 
 class _Verifier:
-    """Collect the intact objects and the problems of one location."""
+    """A collector of the intact objects and the problems of one location."""
 
     def __init__(
         self, location: Location, keys: Sequence[BackupKey], reporter: Reporter, spool: Path | None
@@ -147,7 +150,7 @@ class _Verifier:
                     archive.verify()
                     self._points.append(build_snapshot_point(archive.manifest.header, name))
             except (ArchiveError, StorageError) as error:
-                self._record(name, error)
+                self._record_problem(name, error)
 
     def _verify_segments(self, storage: BackupStorage, cluster_ids: Collection[str]) -> None:
         store, listed = SegmentStore([storage]), Segments()
@@ -156,7 +159,7 @@ class _Verifier:
         if store.errors:
             raise store.errors[0]
 
-        def check(name: str) -> ArchiveError | StorageError | None:
+        def verify_segment(name: str) -> ArchiveError | StorageError | None:
             try:
                 store.read(name, self._keys)
             except (ArchiveError, StorageError) as error:
@@ -167,13 +170,13 @@ class _Verifier:
         with DaemonThreadPool(_THREADS, "heroctl-verify") as pool:
             for start in range(0, len(names), _BATCH):
                 batch = list(iter_cancellable(names[start : start + _BATCH]))
-                for name, error in zip(batch, pool.map(check, batch), strict=True):
+                for name, error in zip(batch, pool.map(verify_segment, batch), strict=True):
                     if error is None:
                         self._segments[name] = listed[name]
                     else:
-                        self._record(name, error)
+                        self._record_problem(name, error)
 
-    def _record(self, name: str, error: ArchiveError | StorageError) -> None:
+    def _record_problem(self, name: str, error: ArchiveError | StorageError) -> None:
         """Record why an object failed. Raise an error that would repeat for every other object."""
         if isinstance(error, StorageUnavailable | StorageDenied):
             raise error

@@ -11,7 +11,7 @@ from unittest.mock import patch
 from heroctl_core.backup import timelines
 from heroctl_core.backup.timelines import Point, Timeline, is_superseded
 from heroctl_core.recovery.replay import Replay
-from heroctl_core.recovery.repository import _Recovery
+from heroctl_core.recovery.repository import _RecoveryRun
 
 
 def _supersede_any_cluster(old: Timeline, new: Timeline) -> bool:
@@ -32,16 +32,16 @@ BACKUPS_WITHOUT: Final[dict[str, tuple[object, str, Callable[..., object]]]] = {
     "backup-takeover-cluster": (timelines, "is_superseded", _supersede_any_cluster),
     "backup-takeover-record": (timelines, "is_superseded", _supersede_despite_record),
     "backup-takeover-grace": (timelines, "has_stopped_in_time", lambda *_: True),
-    "backup-conflict": (timelines, "require_single", lambda candidates: candidates[-1]),
-    "backup-reverted-disk": (timelines, "refuse_reverted", lambda *_: None),
-    "backup-started": (timelines, "has_started", lambda timeline, _: bool(timeline.snapshots)),
-    "backup-pruned": (timelines, "find_pruned", lambda *_: []),
+    "backup-conflict": (timelines, "require_single_timeline", lambda candidates: candidates[-1]),
+    "backup-reverted-disk": (timelines, "refuse_reverted_timeline", lambda *_: None),
+    "backup-started": (timelines, "has_snapshot_before_target", lambda timeline, _: bool(timeline.snapshots)),
+    "backup-pruned": (timelines, "find_pruned_timelines", lambda *_: []),
     "backup-orphaned": (timelines, "find_orphaned_rivals", lambda *_: []),
-    "backup-running-cluster": (timelines, "find_running", lambda *_: None),
+    "backup-running-cluster": (timelines, "find_running_timeline", lambda *_: None),
     "backup-lineage": (timelines, "break_tie", lambda tied, *_: tied),
-    "backup-gap": (Replay, "refuse_unreached", lambda _: None),
-    "backup-former-versions": (Replay, "_list_former", lambda _: {}),
-    "backup-stored-end": (_Recovery, "_check_end", lambda *_, **__: None),
+    "backup-gap": (Replay, "check_target_reached", lambda _: None),
+    "backup-former-versions": (Replay, "_list_former_segments", lambda _: {}),
+    "backup-stored-end": (_RecoveryRun, "_check_changes_reach_target", lambda *_, **__: None),
 }
 
 

@@ -159,7 +159,7 @@ def _split_into_lines(value: Any, *, is_secrets: bool = False) -> Iterator[Field
             yield FieldLine(
                 _format_value(item), key, build_detail_url("secrets", item) if is_name else ""
             )
-    elif isinstance(value, list) and all(_is_word(item) for item in value):
+    elif isinstance(value, list) and all(_is_single_word(item) for item in value):
         yield FieldLine(", ".join(value))
     elif isinstance(value, list):
         yield from (FieldLine(_format_value(item)) for item in value)
@@ -167,7 +167,7 @@ def _split_into_lines(value: Any, *, is_secrets: bool = False) -> Iterator[Field
         yield FieldLine(_format_value(value))
 
 
-def _is_word(value: Any) -> bool:
+def _is_single_word(value: Any) -> bool:
     return isinstance(value, str) and re.fullmatch(r"\w[\w.-]*", value) is not None
 
 

@@ -149,7 +149,7 @@ class Tokens(AclResource[Token], kind="token"):
         expect: int | None,
         old: Fields | None,
     ) -> tuple[PutToken, str | None]:
-        """Return the command that updates `old` or creates a token, and the new text, if any."""
+        """Return the command that updates `old` or creates a token, and its new secret, if any."""
         grants = (
             validate_names(f"policies of token {name}", policies),
             validate_names(f"roles of token {name}", roles),

@@ -98,7 +98,7 @@ WAIT: Final = GenerationStep(StepKind.WAIT)
 
 
 def decide_next_step(situation: RuleInputs) -> GenerationStep:
-    """Return the step that a node in `situation` should take next."""
+    """Return the step that a node with these inputs should take next."""
     if not situation.local.cluster_id:
         return _decide_for_empty_node(situation)
     if removed := _get_recent_hellos(situation, Relation.REMOVED):
