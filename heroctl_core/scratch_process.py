@@ -27,7 +27,7 @@ from .node.restore_test_host import TEST_JOB
 from .recovery.chain import RecoveryTarget
 from .recovery.checks import check_state, examine_archive
 from .recovery.facts import RestoreOptions
-from .recovery.replay import rebuild
+from .recovery.replay import rebuild_archive
 from .recovery.target import RestoreTestResult
 from .server.wire import build_problem_document
 
@@ -89,7 +89,7 @@ def _handle_segment_replay(request: dict[str, Any], keys: Sequence[BackupKey]) -
     The result is empty if no new archive was built.
     """
     segments = SegmentStore([DirectoryStorage("copies", Path(request["pieces"]))])
-    rebuilt = rebuild(
+    rebuilt = rebuild_archive(
         Path(request["archive"]), segments, keys, RecoveryTarget(), Path(request["file"])
     )
     return asdict(rebuilt.made_of) if rebuilt and rebuilt.made_of else {}

@@ -74,7 +74,7 @@ def verify_backups(addr: str | None, dest: str, key_files: tuple[Path, ...]) -> 
 
 def _open_repository(addr: str | None, key_files: tuple[Path, ...]) -> BackupRepository | None:
     """Open the destinations of server.yaml, or return None if a node has to read them."""
-    machine = states.resolve_reader(addr, key_files)
+    machine = states.resolve_reader_settings(addr, key_files)
     if machine.config is None:
         if key_files:
             raise UsageError(
@@ -92,7 +92,9 @@ def _open_repository(addr: str | None, key_files: tuple[Path, ...]) -> BackupRep
 
 def _request_report(addr: str | None, method: str, name: str, dest: str, timeout_s: float) -> Any:
     path, query = build_path("backup", name), {"dest": dest}
-    with states.connect_or_explain(lambda: connection.connect(addr, timeout_s=timeout_s)) as client:
+    with states.connect_to_backup_reader(
+        lambda: connection.connect(addr, timeout_s=timeout_s)
+    ) as client:
         try:
             if method == "GET":
                 return client.get(path, query).body

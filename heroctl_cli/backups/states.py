@@ -140,7 +140,7 @@ class SelectedArchive:
     stored_ends: StoredEnds | None = None
 
 
-def resolve_reader(addr: str | None, key_files: tuple[Path, ...]) -> local.LocalMachine:
+def resolve_reader_settings(addr: str | None, key_files: tuple[Path, ...]) -> local.LocalMachine:
     """Return the local settings with which to read the backups.
 
     If a cluster was named, server.yaml is omitted, because it may belong to another cluster. The
@@ -150,7 +150,7 @@ def resolve_reader(addr: str | None, key_files: tuple[Path, ...]) -> local.Local
     return replace(machine, config=None) if connection.is_cluster_specified(addr) else machine
 
 
-def build_request(
+def build_recovery_request(
     selection: StateOptions,
     machine: local.LocalMachine,
     confirmed: str | None = None,
@@ -164,12 +164,12 @@ def build_request(
     """
     from heroctl_core.client.documents import format_time_ms
     from heroctl_core.recovery.repository import RecoveryRequest  # This import is slow.
-    from heroctl_core.recovery.target_time import is_relative, parse_target_time
+    from heroctl_core.recovery.target_time import is_relative_time, parse_target_time
 
     until_ms, now_ms = None, SystemClock().time_ms()
     if selection.at is not None:
         until_ms = parse_target_time(selection.at, now_ms)
-        if is_relative(selection.at):
+        if is_relative_time(selection.at):
             output.print_notice(f"{selection.at} is {format_time_ms(until_ms)}")
     if until_ms is not None and until_ms > now_ms + _SECOND_MS:
         output.warn(
@@ -197,7 +197,7 @@ def provide_state_file(
     """Yield the archive that FILE or the options select, for a command that reads it."""
     require_one_source(file, selection)
     connect = partial(connection.connect, addr, data_dir=data_dir, timeout_s=TRANSFER_TIMEOUT_S)
-    wanted = build_request(selection, machine) if file is None else file
+    wanted = build_recovery_request(selection, machine) if file is None else file
     with provide_archive(wanted, machine, connect, with_key=True) as selected:
         yield selected
 
@@ -239,13 +239,13 @@ def provide_archive(
     else:
         with TemporaryDirectory(prefix="heroctl-") as directory:
             path = Path(directory, "export")
-            with connect_or_explain(connect) as client:
+            with connect_to_backup_reader(connect) as client:
                 name, file_keys = running.download_state(client, wanted, path, with_key=with_key)
             with report_errors_as(name, path):
                 yield SelectedArchive(name, path, file_keys)
 
 
-def connect_or_explain(connect: running.Connect | None) -> Client:
+def connect_to_backup_reader(connect: running.Connect | None) -> Client:
     """Connect to the node that reads the backups. Raises UsageError if none was named or runs."""
     error = UsageError(
         "no local server.yaml defines a backup destination",

@@ -121,7 +121,7 @@ def restore_snapshot(
     connect = partial(connection.connect, addr, data_dir=data_dir, timeout_s=TRANSFER_TIMEOUT_S)
     requested: str | RecoveryRequest
     if file is None:
-        requested = states.build_request(
+        requested = states.build_recovery_request(
             selection, machine, confirm_cluster, pinned=expect_sha256 is not None
         )
         requested = replace(requested, prefer_running=not selection.latest)

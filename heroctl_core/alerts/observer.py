@@ -9,7 +9,7 @@ from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from ..backup.restore_test_history import filter_readable, find_failures
+from ..backup.restore_test_history import filter_readable_destinations, find_failures
 from ..base.clock import is_future_dated
 from ..base.files import runs_in_systemd_unit, wrap_os_errors
 from ..base.isolation import Isolation
@@ -164,7 +164,7 @@ class Observer:
             return None
         plan, ended = self.plan().test_restore, tuple(self.records.restore_tests())
         destinations = (storage.name for storage in self.plan().storage)
-        readable = filter_readable(destinations, self.records.archives())
+        readable = filter_readable_destinations(destinations, self.records.archives())
         failed = tuple(failure.test for failure in find_failures(ended, readable))
         if not plan.enabled:
             return RestoreTestFacts(max_age_ms=None, failed=failed) if failed else None

@@ -38,7 +38,7 @@ from .segments import SegmentStore, Warn, get_segment_timeline
 from .storage.base import PARALLEL_READS, BackupStorage
 from .storage.factory import open_segment_storage, open_storage
 from .storage.sources import local_backup_destination
-from .timelines import Point, Timeline, group_timelines, list_ancestry
+from .timelines import Timeline, TimelinePoint, group_timelines, list_ancestry
 
 _MAX_FORMER_VERSIONS: Final = 10
 _TAIL_ATTEMPTS: Final = 8  # damaged segments at the end of a timeline that are skipped
@@ -158,7 +158,7 @@ class Catalog:
         return snapshots
 
     @cached_property
-    def snapshot_points(self) -> list[Point]:
+    def snapshot_points(self) -> list[TimelinePoint]:
         """One point for each snapshot with a readable manifest."""
         snapshots = self.snapshots.values()
         return [
@@ -168,7 +168,7 @@ class Catalog:
         ]
 
     @cached_property
-    def points(self) -> list[Point]:
+    def points(self) -> list[TimelinePoint]:
         """The snapshots, and the last segment of each timeline that continues after them."""
         clusters: dict[str, dict[str, Timeline]] = defaultdict(dict)
         for timeline in group_timelines(self.snapshot_points):
@@ -200,10 +200,10 @@ class Catalog:
 
     def _find_timeline_ends(
         self, cluster_id: str, timelines: dict[str, Timeline]
-    ) -> Iterator[Point]:
+    ) -> Iterator[TimelinePoint]:
         revisions = _find_known_revisions(cluster_id, timelines.values())
         tails: dict[str, list[tuple[str, SegmentName]]] = defaultdict(list)
-        for name, segment in self.segments.list_tails(cluster_id, revisions).items():
+        for name, segment in self.segments.list_after_snapshots(cluster_id, revisions).items():
             tails[get_segment_timeline(segment)].append((name, segment))
         for key, tail in tails.items():
             tail.sort(key=lambda item: item[1].revision, reverse=True)
@@ -214,7 +214,7 @@ class Catalog:
 
     def _read_segment_end(
         self, name: str, segment: SegmentName, timeline: Timeline | None
-    ) -> Point | None:
+    ) -> TimelinePoint | None:
         """Return the point at the end of a segment, or None if it is damaged or missing."""
         try:
             decoded = self.segments.read(name, self._keys)
@@ -223,7 +223,9 @@ class Catalog:
         except (NoKey, WrongKey, UnsupportedVersion, StorageError):
             # The name still gives the revision. The last snapshot gives the earliest possible time.
             lineage = ((segment.generation, segment.restore_id),)
-            known = timeline.last if timeline else Point(segment.cluster_id, lineage, 0, 0, 0)
+            known = (
+                timeline.last if timeline else TimelinePoint(segment.cluster_id, lineage, 0, 0, 0)
+            )
             return replace(
                 known, revision=segment.revision, epoch=segment.epoch, snapshot=None, replaces={}
             )
@@ -231,7 +233,7 @@ class Catalog:
             return None
         head = decoded.head
         times = decoded.time_ms, decoded.real_ms
-        return Point(head.cluster_id, head.lineage, head.revision, *times, epoch=head.epoch)
+        return TimelinePoint(head.cluster_id, head.lineage, head.revision, *times, epoch=head.epoch)
 
 
 def _find_known_revisions(cluster_id: str, timelines: Collection[Timeline]) -> dict[str, int]:
@@ -250,9 +252,9 @@ def _find_known_revisions(cluster_id: str, timelines: Collection[Timeline]) -> d
     return revisions | {timeline.id: timeline.last.revision for timeline in timelines}
 
 
-def build_snapshot_point(header: ManifestHeader, name: str) -> Point:
+def build_snapshot_point(header: ManifestHeader, name: str) -> TimelinePoint:
     """Return the point that the snapshot called `name` represents."""
-    return Point(
+    return TimelinePoint(
         header.cluster_id,
         header.lineage,
         header.revision,

@@ -10,14 +10,14 @@ from operator import attrgetter
 
 from .names import SegmentName
 from .segments import get_segment_timeline
-from .timelines import Point
+from .timelines import TimelinePoint
 
 
 @dataclass(frozen=True, slots=True)
 class Span:
     """A restorable range: snapshots, and the gap-free segments that follow the first one."""
 
-    snapshots: tuple[Point, ...]
+    snapshots: tuple[TimelinePoint, ...]
     segments: tuple[tuple[str, SegmentName], ...] = ()
 
 
@@ -48,13 +48,13 @@ class _SegmentChain:
 
 
 def measure_coverage(
-    snapshots: Sequence[Point], segments: Mapping[str, SegmentName]
+    snapshots: Sequence[TimelinePoint], segments: Mapping[str, SegmentName]
 ) -> tuple[list[Span], list[Gap]]:
     """Return the restorable spans and the gaps, by timeline and revision.
 
     A snapshot without segments is a span of one state. Retention leaves those, which is not a gap.
     """
-    epochs: dict[tuple[str, int], tuple[list[Point], dict[str, SegmentName]]]
+    epochs: dict[tuple[str, int], tuple[list[TimelinePoint], dict[str, SegmentName]]]
     epochs = defaultdict(lambda: ([], {}))
     for point in sorted(snapshots, key=attrgetter("revision", "state_ms")):
         epochs[point.timeline_id, point.epoch][0].append(point)
@@ -82,12 +82,12 @@ def _join_segments_into_chains(segments: Mapping[str, SegmentName]) -> list[_Seg
     return chains
 
 
-def _find_spans(points: Sequence[Point], chains: Sequence[_SegmentChain]) -> Iterator[Span]:
+def _find_spans(points: Sequence[TimelinePoint], chains: Sequence[_SegmentChain]) -> Iterator[Span]:
     unchained = list(points)
     for chain in chains:
         if inside := [point for point in unchained if chain.after <= point.revision <= chain.end]:
             unchained = [
-                each for each in unchained if not chain.after <= point.revision <= chain.end
+                point for point in unchained if not chain.after <= point.revision <= chain.end
             ]
             following = (item for item in chain.segments if item[1].revision > inside[0].revision)
             yield Span(tuple(inside), tuple(following))
@@ -95,7 +95,7 @@ def _find_spans(points: Sequence[Point], chains: Sequence[_SegmentChain]) -> Ite
 
 
 def _find_gaps(
-    timeline: str, points: Sequence[Point], chains: Sequence[_SegmentChain]
+    timeline: str, points: Sequence[TimelinePoint], chains: Sequence[_SegmentChain]
 ) -> Iterator[Gap]:
     if not chains:
         return

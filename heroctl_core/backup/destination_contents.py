@@ -18,6 +18,7 @@ from typing import Any, Final
 
 from .. import limits
 from ..base.clock import rfc3339
+from ..base.deprecation import DeprecatedAlias
 from ..base.files import wrap_os_errors
 from ..base.formatting import format_count
 from ..catalogue.backup_records import LOCAL_PREFIX, Archive, Copy, CopyState
@@ -46,12 +47,14 @@ def is_copy_stored(copy: Copy) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class ListedSnapshot:
-    """A snapshot with the state of its copy at each destination. `parsed` is its parsed name."""
+    """A snapshot with the state of its copy at each destination."""
 
     name: str
     parsed: ArchiveName
     size_bytes: int
     copies: Mapping[str, CopyState]
+
+    says = DeprecatedAlias("parsed")
 
     def to_json(self) -> dict[str, Any]:
         """Serialize the snapshot for the API and the command line."""

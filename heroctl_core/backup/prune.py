@@ -14,6 +14,7 @@ from types import MappingProxyType
 from typing import Any, Final
 
 from ..base.clock import is_future_dated, rfc3339
+from ..base.deprecation import DeprecatedAlias
 from ..base.formatting import format_count
 from ..catalogue.access_control.authorization import LEADER, Actor
 from ..catalogue.backup_records import LOCAL_PREFIX, Archive, CopyState, Pruned, RetentionHold, Run
@@ -39,12 +40,12 @@ from .destination_contents import (
     remove_copy_from_record,
 )
 from .names import VERSION_SEPARATOR, segment_listing_marker
-from .restore_test_history import filter_readable
+from .restore_test_history import filter_readable_destinations
 from .retention import (
     DAY_MS,
     RetentionPlan,
     TimelineCheck,
-    holds_segments,
+    is_holding_segments,
     plan_retention,
     plan_versions,
 )
@@ -65,16 +66,19 @@ class DeletionResult:
         skipped: The reason why each remaining snapshot was not deleted.
         warning: Why the deletion stopped early, or None.
         keeps_versions: Whether the bucket keeps deleted objects as versions that still use space.
-        pieces: The number of change segments that were deleted.
-        pieces_left: The number of change segments that remain for the next call.
+        segments: The number of change segments that were deleted.
+        segments_left: The number of change segments that remain for the next call.
     """
 
     names: tuple[str, ...]
     skipped: Mapping[str, str]
     warning: str | None = None
     keeps_versions: bool = False
-    pieces: int = 0
-    pieces_left: int = 0
+    segments: int = 0
+    segments_left: int = 0
+
+    pieces = DeprecatedAlias("segments")
+    pieces_left = DeprecatedAlias("segments_left")
 
     def to_json(self) -> dict[str, Any]:
         """Serialize the result for the API."""
@@ -83,7 +87,7 @@ class DeletionResult:
             "skipped": dict(self.skipped),
             "warning": self.warning,
             "keeps_versions": self.keeps_versions,
-            "changes": {"deleted": self.pieces, "left": self.pieces_left},
+            "changes": {"deleted": self.segments, "left": self.segments_left},
         }
 
 
@@ -197,7 +201,7 @@ class Retention:
             verified=self._find_verified_archives(),
             last_run=self._read_last_run(),
             tests=self._backups.restore_tests(),
-            readable=filter_readable(self._destinations, self._backups.archives()),
+            readable=filter_readable_destinations(self._destinations, self._backups.archives()),
             stored_elsewhere=self._find_stored_elsewhere(),
             hold=None if manual else hold,
             timelines=timelines,
@@ -252,12 +256,12 @@ class Retention:
         if self._changes is None or (plan.base is None and not is_continuous):
             return plan
         if plan.base is None:
-            return replace(plan, pieces=SegmentPrunePlan((), plan.waits or ""))
+            return replace(plan, segments=SegmentPrunePlan((), plan.no_base_reason or ""))
         since_ms = self._read_safe_time_ms() - self._policy.changes_days * DAY_MS
         first = segment_listing_marker(self._cluster_id)
         listed = self._changes.list_versions() if are_former else self._changes.list(first)
         hold = None if plan.ends_hold else self._read_retention_hold()
-        if hold is not None and not holds_segments(hold, self._read_safe_time_ms()):
+        if hold is not None and not is_holding_segments(hold, self._read_safe_time_ms()):
             hold = None
         try:
             segment_plan = plan_segment_deletion(
@@ -267,7 +271,9 @@ class Retention:
             if is_continuous:
                 raise
             return plan  # Without continuous backup, the credentials need not allow this listing.
-        return replace(plan, pieces=segment_plan) if is_continuous or segment_plan.deletes else plan
+        return (
+            replace(plan, segments=segment_plan) if is_continuous or segment_plan.deletes else plan
+        )
 
     def delete(
         self,
@@ -308,7 +314,7 @@ class Retention:
 
     def delete_segments(self, plan: RetentionPlan) -> DeletionResult:
         """Delete the plan's change segments for a few seconds at most."""
-        return self._delete_segment_batch(deque(plan.pieces.deletes if plan.pieces else ()))
+        return self._delete_segment_batch(deque(plan.segments.deletes if plan.segments else ()))
 
     def _delete_segment_batch(self, names: deque[str]) -> DeletionResult:
         """Delete change segments for a few seconds, removing each from `names`."""
@@ -322,7 +328,7 @@ class Retention:
         if len(names) < initial_count:
             log.info("%s: %d old change segments deleted", self.name, initial_count - len(names))
         return DeletionResult(
-            (), {}, warning, pieces=initial_count - len(names), pieces_left=len(names)
+            (), {}, warning, segments=initial_count - len(names), segments_left=len(names)
         )
 
     def _run_retention_pass(self) -> Pruned:
@@ -348,8 +354,8 @@ class Retention:
             reason = plan.blocked or f"{plan.doubt}; see heroctl snapshot prune"
             return Pruned(now_ms, 0, f"nothing is deleted: {reason}")
         result = self.delete(plan.deletes)
-        if plan.pieces and not result.warning:
-            self._expired_segments = deque(plan.pieces.deletes)
+        if plan.segments and not result.warning:
+            self._expired_segments = deque(plan.segments.deletes)
         return Pruned(now_ms, len(result.names), result.warning or _describe_hold(plan))
 
     def reconcile_records(self, timelines: TimelineCheck | None = None) -> None:

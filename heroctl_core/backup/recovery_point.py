@@ -62,7 +62,9 @@ class RecoveryPoint:
         return {**fields, "condition": self.condition, "text": self.text}
 
 
-def find_conditions(storages: Iterable[Storage], archives: Sequence[Archive]) -> dict[str, str]:
+def find_restore_conditions(
+    storages: Iterable[Storage], archives: Sequence[Archive]
+) -> dict[str, str]:
     """Return, by destination, the unverified condition on which a restore from it depends."""
     conditions = {}
     for storage in storages:
@@ -83,7 +85,7 @@ def compute_snapshot_recovery_point(
     """Return the recovery point that the newest verified snapshot provides.
 
     If there are offsite destinations, only they count. `conditions` is the result of
-    `find_conditions`.
+    `find_restore_conditions`.
     """
     stored = [
         (newest_ms, name not in conditions, name)

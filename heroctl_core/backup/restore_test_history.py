@@ -16,14 +16,16 @@ REPEAT_INTERVAL_MS: Final = 3_600_000
 
 
 @dataclass(frozen=True, slots=True)
-class Failure:
+class RestoreTestFailure:
     """A failed restore test that no later test has cleared, and the last pass before it."""
 
     test: RestoreTest
     last_pass: RestoreTest | None
 
 
-def find_failures(tests: Iterable[RestoreTest], readable: Collection[str]) -> list[Failure]:
+def find_failures(
+    tests: Iterable[RestoreTest], readable: Collection[str]
+) -> list[RestoreTestFailure]:
     """Return the failures that still count, newest first.
 
     Only a test of the same destination clears a failure. If that destination is not `readable` any
@@ -37,11 +39,13 @@ def find_failures(tests: Iterable[RestoreTest], readable: Collection[str]) -> li
             history = [test for test in decided if test.destination == destination]
         if history[0].verdict is Verdict.FAILED and history[0].destination == destination:
             passes = (test for test in history if test.verdict is Verdict.PASSED)
-            failures.append(Failure(history[0], next(passes, None)))
+            failures.append(RestoreTestFailure(history[0], next(passes, None)))
     return failures
 
 
-def filter_readable(destinations: Iterable[str], archives: Sequence[Archive]) -> list[str]:
+def filter_readable_destinations(
+    destinations: Iterable[str], archives: Sequence[Archive]
+) -> list[str]:
     """Return the destinations that are not known to be write-only."""
     return [name for name in destinations if not is_write_only(name, archives)]
 
@@ -66,7 +70,7 @@ def choose_destination(
     a destination that gave no verdict, so that an outage does not cost it a whole rotation.
     """
     with_copies = [name for name in destinations if _find_newest_stored(name, archives) is not None]
-    candidates = filter_readable(with_copies, archives) or with_copies
+    candidates = filter_readable_destinations(with_copies, archives) or with_copies
     if failed := _find_destinations_to_retest(destinations, archives, tests):
         return failed[0]
     tested_order = [
@@ -96,7 +100,7 @@ def _find_destinations_to_retest(
     destinations: Sequence[str], archives: Sequence[Archive], tests: Sequence[RestoreTest]
 ) -> list[str]:
     """Return the failed destinations that have received a snapshot since their last verdict."""
-    readable = filter_readable(destinations, archives)
+    readable = filter_readable_destinations(destinations, archives)
     failed = {failure.test.destination for failure in find_failures(tests, readable)}
     repeatable = []
     for name in (name for name in readable if name in failed):

@@ -13,12 +13,13 @@ from datetime import UTC, datetime
 from typing import Any, Final
 
 from ..base.clock import CLOCK_SKEW_MS, is_future_dated, rfc3339
+from ..base.deprecation import DeprecatedAlias
 from ..base.formatting import format_count
 from ..catalogue.backup_records import RestoreTest, RetentionHold, Run
 from ..config.model import Keep
 from ..config.retention_policy import Policy
 from .names import ArchiveName, parse_archive_name, strip_version
-from .restore_test_history import Failure, find_failures
+from .restore_test_history import RestoreTestFailure, find_failures
 from .segment_retention import SegmentPrunePlan
 
 DAY_MS: Final = 86_400_000
@@ -48,8 +49,8 @@ class RetentionPlan:
         doubt: Why an operator must confirm the deletions.
         error: Why the destination could not be examined, so that its content is unknown.
         base: The snapshot after which change segments are kept. None keeps all of them.
-        waits: Why `base` is None.
-        pieces: The plan for the change segments.
+        no_base_reason: Why `base` is None.
+        segments: The plan for the change segments.
         held: The snapshots that only the hold after a restore keeps.
         ends_hold: Whether this plan ignores such a hold, so that confirming it ends the hold.
     """
@@ -59,10 +60,13 @@ class RetentionPlan:
     doubt: str | None = None
     error: str | None = None
     base: str | None = None
-    waits: str | None = None
-    pieces: SegmentPrunePlan | None = None
+    no_base_reason: str | None = None
+    segments: SegmentPrunePlan | None = None
     held: tuple[str, ...] = ()
     ends_hold: bool = False
+
+    pieces = DeprecatedAlias("segments")
+    waits = DeprecatedAlias("no_base_reason")
 
     @property
     def deletes(self) -> tuple[str, ...]:
@@ -81,7 +85,7 @@ class RetentionPlan:
                 | ({"instead": decision.instead} if decision.instead else {})
                 for decision in self.verdicts
             ],
-            "changes": self.pieces.to_json() if self.pieces else None,
+            "changes": self.segments.to_json() if self.segments else None,
         }
 
 
@@ -201,19 +205,26 @@ def plan_retention(
     concern = (
         None if blocker else _check_date_order(history) or _check_deletion_share(present, expired)
     )
-    waits = blocker or concern
-    if base is None and not waits:
-        waits = f"no verified backup is older than {format_count(policy.changes_days, 'day')}"
+    no_base_reason = blocker or concern
+    if base is None and not no_base_reason:
+        no_base_reason = (
+            f"no verified backup is older than {format_count(policy.changes_days, 'day')}"
+        )
     blocked, doubt = (blocker, concern) if expired else (None, None)
     if blocked:
         verdicts = [replace(verdict, delete=False) for verdict in verdicts]
-    base = None if waits else base
+    base = None if no_base_reason else base
     return RetentionPlan(
-        (*verdicts, *others), blocked, doubt, base=base, waits=waits, held=tuple(held)
+        (*verdicts, *others),
+        blocked,
+        doubt,
+        base=base,
+        no_base_reason=no_base_reason,
+        held=tuple(held),
     )
 
 
-def holds_segments(hold: RetentionHold, now_ms: int) -> bool:
+def is_holding_segments(hold: RetentionHold, now_ms: int) -> bool:
     """Return whether the stored policy may still need change segments from before the restore."""
     return hold.policy is None or now_ms - hold.policy.changes_days * DAY_MS < hold.restored_ms
 
@@ -314,7 +325,7 @@ def _choose_replay_base(
 
 
 def _find_protected_by_failed_tests(
-    snapshots: list[_OwnSnapshot], failures: Iterable[Failure]
+    snapshots: list[_OwnSnapshot], failures: Iterable[RestoreTestFailure]
 ) -> dict[str, str]:
     """Return the backups that failed restore tests protect.
 

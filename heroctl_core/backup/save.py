@@ -37,7 +37,7 @@ from ..state.permissions import POLICY_PREFIX
 from ..state.rows import BACKUPS
 from ..state.secrets import KEYRING_KEY, list_ciphertexts
 from ..state.versions import HISTORY
-from .timelines import format_timeline_id, read_replaces
+from .timelines import format_timeline_id, read_replaced_timelines
 
 _CALL_TIMEOUT_S: Final = 5.0
 
@@ -199,7 +199,7 @@ def _find_replaced_timelines(view: View, header: ManifestHeader) -> tuple[tuple[
     if row is None:
         return ()
     timeline_id = format_timeline_id(header.cluster_id, *header.lineage[-1])
-    return read_replaces(unpack(unpack(row)["record"]), timeline_id)
+    return read_replaced_timelines(unpack(unpack(row)["record"]), timeline_id)
 
 
 def build_manifest_header(

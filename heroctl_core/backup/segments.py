@@ -57,7 +57,9 @@ def get_segment_timeline(segment: SegmentName) -> str:
     return format_timeline_id(segment.cluster_id, segment.generation, segment.restore_id)
 
 
-def filter_following(segments: Mapping[str, SegmentName], header: ManifestHeader) -> Segments:
+def filter_segments_after_snapshot(
+    segments: Mapping[str, SegmentName], header: ManifestHeader
+) -> Segments:
     """Keep the segments that can follow a snapshot: same timeline and epoch, higher revision."""
     origin = (*header.lineage[-1], header.epoch)
     return {
@@ -107,7 +109,9 @@ class SegmentStore:
                     self._scan_listing(storage, cluster_id, start, is_relevant)
         return self._get_listed_segments(cluster_id, revision)
 
-    def list_tails(self, cluster_id: str, snapshot_revisions: Mapping[str, int]) -> Segments:
+    def list_after_snapshots(
+        self, cluster_id: str, snapshot_revisions: Mapping[str, int]
+    ) -> Segments:
         """Return the segments that follow the newest snapshot of their timeline.
 
         `snapshot_revisions` has the revision of that snapshot by timeline id. For a timeline
@@ -134,7 +138,7 @@ class SegmentStore:
             if is_tail(segment)
         }
 
-    def list_former(
+    def list_former_versions(
         self, cluster_id: str, revision: int, is_relevant: Callable[[SegmentName], bool]
     ) -> Segments:
         """Return deleted or overwritten segments above `revision` that a bucket still keeps.

@@ -20,7 +20,7 @@ from ..errors import StorageDenied
 from ..raft.interface import Replicator
 from .scheduler import is_active_leader
 from .timeline_survey import TimelineSurveyor
-from .timelines import Timeline, read_replaces
+from .timelines import Timeline, read_replaced_timelines
 
 CHECK_EVERY_S: Final = 3600.0
 REQUESTED_BY: Final = "timeline check"
@@ -106,7 +106,7 @@ class TimelineMonitor:
 
     def _record_replaced(self, timelines: Iterable[Timeline]) -> None:
         own_id, epoch = self._surveyor.read_ancestry()[-1], self._replicator.machine.epoch
-        replaces = dict(read_replaces(self._backups.record(REPLACES), own_id))
+        replaces = dict(read_replaced_timelines(self._backups.record(REPLACES), own_id))
         for timeline in timelines:
             replaces[timeline.id] = max(timeline.last.revision, replaces.get(timeline.id, 0))
         newest = dict(sorted(replaces.items(), key=lambda entry: entry[1])[-_REPLACES_MAX:])
@@ -142,7 +142,7 @@ class TimelineMonitor:
                 log.error("%s", conflict["text"])
             self._backups.change(CONFLICT, lambda _: conflict)
         is_unrecorded = own.snapshots[-1].epoch < self._replicator.machine.epoch
-        if conflict is not None and (own not in survey.find_survivors() or is_unrecorded):
+        if conflict is not None and (own not in survey.find_surviving_timelines() or is_unrecorded):
             self._request_snapshot()
 
     def _request_snapshot(self) -> None:

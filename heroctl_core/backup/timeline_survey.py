@@ -15,15 +15,15 @@ from .catalog import Catalog, Location, ManifestCache
 from .retention import TimelineCheck
 from .stored_archives import call_in_parallel
 from .timelines import (
-    Point,
-    Query,
+    StateQuery,
     Timeline,
     TimelineConflict,
+    TimelinePoint,
     find_orphaned_rivals,
-    find_survivors,
+    find_surviving_timelines,
     group_timelines,
     list_ancestry,
-    refuse_reverted,
+    refuse_reverted_timeline,
 )
 
 _LIST_TIMEOUT_S: Final = 10.0
@@ -54,15 +54,17 @@ class TimelineSurvey:
         """Return the timeline with this id, or None if it has no snapshot."""
         return next((t for t in self.timelines if t.id == timeline_id and t.snapshots), None)
 
-    def find_survivors(self) -> list[Timeline]:
+    def find_surviving_timelines(self) -> list[Timeline]:
         """Return the timelines with snapshots that no other one has replaced or superseded."""
-        return find_survivors([timeline for timeline in self.timelines if timeline.snapshots])
+        return find_surviving_timelines(
+            [timeline for timeline in self.timelines if timeline.snapshots]
+        )
 
     def describe_conflict(self, own: Timeline) -> Mapping[str, object] | None:
         """Return the record of a conflict, or None if `--latest` selects the end of `own`."""
-        survivors = self.find_survivors()
+        survivors = self.find_surviving_timelines()
         rivals = [timeline for timeline in survivors if timeline.id != own.id]
-        rivals += find_orphaned_rivals(own, self.timelines, Query())
+        rivals += find_orphaned_rivals(own, self.timelines, StateQuery())
         if rivals or not survivors:
             names = ", ".join(rival.id for rival in rivals[-_RIVALS_NAMED:]) or "another one"
             return {
@@ -72,7 +74,7 @@ class TimelineSurvey:
                 or any(rival.cluster_id == own.cluster_id for rival in rivals),
             }
         try:
-            refuse_reverted(own, Query())
+            refuse_reverted_timeline(own, StateQuery())
         except TimelineConflict:
             text = f"timeline {own.id} has two histories, which suggests that a disk was reverted"
             return {"text": text, "holds_retention": True}
@@ -108,7 +110,7 @@ class TimelineSurveyor:
             for location in self._locations
             if only in (None, location.name)
         }
-        points, damaged, errors = list[Point](), set[str](), list[HeroctlError]()
+        points, damaged, errors = list[TimelinePoint](), set[str](), list[HeroctlError]()
         for result in call_in_parallel(calls, _LIST_TIMEOUT_S).values():
             if isinstance(result, HeroctlError):
                 errors.append(result)
@@ -143,7 +145,7 @@ class TimelineSurveyor:
 
     def _list_location(
         self, location: Location, with_own_segments: bool
-    ) -> tuple[Sequence[Point], list[str], list[HeroctlError]]:
+    ) -> tuple[Sequence[TimelinePoint], list[str], list[HeroctlError]]:
         """Return the points, the names of the damaged snapshots and the errors of one location."""
         catalog = Catalog([location], self._cluster, self._keys, manifests=self._manifests)
         points, own_ids = catalog.snapshot_points, self.read_ancestry()[-1:]

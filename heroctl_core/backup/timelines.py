@@ -30,7 +30,7 @@ def list_ancestry(cluster_id: str, lineage: Lineage) -> tuple[str, ...]:
     return tuple(format_timeline_id(cluster_id, *entry) for entry in lineage)
 
 
-def read_replaces(
+def read_replaced_timelines(
     record: Mapping[str, Any] | None, timeline_id: str
 ) -> tuple[tuple[str, int], ...]:
     """Return the manifest field `replaces` from the cluster's record of it.
@@ -43,7 +43,7 @@ def read_replaces(
 
 
 @dataclass(frozen=True, slots=True)
-class Point:
+class TimelinePoint:
     """A stored state: a snapshot, or the end of a change segment if `snapshot` is None.
 
     `state_ms` is the time of the audit log, which never decreases within one history. `wall_ms` is
@@ -68,14 +68,14 @@ class Point:
 class Timeline:
     """The stored points of one timeline, in revision order."""
 
-    points: tuple[Point, ...]
+    points: tuple[TimelinePoint, ...]
 
     @property
-    def first(self) -> Point:
+    def first(self) -> TimelinePoint:
         return self.points[0]
 
     @property
-    def last(self) -> Point:
+    def last(self) -> TimelinePoint:
         return self.points[-1]
 
     @property
@@ -91,11 +91,11 @@ class Timeline:
         return self.first.lineage[-1][0]
 
     @property
-    def snapshots(self) -> list[Point]:
+    def snapshots(self) -> list[TimelinePoint]:
         return [point for point in self.points if point.snapshot is not None]
 
     @property
-    def newest_record(self) -> Point | None:
+    def newest_record(self) -> TimelinePoint | None:
         """The newest snapshot with a `replaces` field. A 0.5.0 leader writes none."""
         return next((point for point in reversed(self.points) if point.replaces), None)
 
@@ -106,7 +106,7 @@ class Timeline:
 
 
 @dataclass(frozen=True, slots=True)
-class Query:
+class StateQuery:
     """The criteria that select a stored state. The default selects the latest one.
 
     `at_ms` and `before` limit the time and the revision. `timeline` is a timeline id, a prefix of
@@ -124,7 +124,7 @@ class Query:
     def is_latest(self) -> bool:
         return self.at_ms is None and self.before is None
 
-    def includes(self, point: Point) -> bool:
+    def includes(self, point: TimelinePoint) -> bool:
         """Return whether the point lies at or before the target."""
         is_early = self.before is None or point.revision < self.before
         return is_early and (self.at_ms is None or point.state_ms <= self.at_ms)
@@ -137,18 +137,20 @@ class TimelineConflict(Exception):
     point of each of its two histories.
     """
 
-    def __init__(self, timelines: Sequence[Timeline], branches: Sequence[Point] = ()) -> None:
+    def __init__(
+        self, timelines: Sequence[Timeline], branches: Sequence[TimelinePoint] = ()
+    ) -> None:
         super().__init__(", ".join(timeline.id for timeline in timelines))
         self.timelines = timelines
         self.branches = branches
 
 
-def group_timelines(points: Sequence[Point]) -> list[Timeline]:
+def group_timelines(points: Sequence[TimelinePoint]) -> list[Timeline]:
     """Group points by timeline, ordered by cluster id and generation.
 
     Of two points with the same revision and times, the one that is given first counts as newer.
     """
-    groups: dict[str, list[Point]] = defaultdict(list)
+    groups: dict[str, list[TimelinePoint]] = defaultdict(list)
     order = attrgetter("revision", "state_ms", "wall_ms")
     for point in reversed(sorted(points, key=order, reverse=True)):  # noqa: C413 - reverses ties
         groups[point.timeline_id].append(point)
@@ -158,34 +160,36 @@ def group_timelines(points: Sequence[Point]) -> list[Timeline]:
     )
 
 
-def select_timeline(points: Sequence[Point], query: Query) -> Timeline | None:
+def select_timeline(points: Sequence[TimelinePoint], query: StateQuery) -> Timeline | None:
     """Return the timeline that holds the requested state, or None if no snapshot precedes it.
 
     Raises:
         TimelineConflict: More than one history could be meant.
     """
-    timelines = group_timelines(filter_requested(points, query))
-    started = [timeline for timeline in timelines if has_started(timeline, query)]
+    timelines = group_timelines(filter_requested_points(points, query))
+    started = [timeline for timeline in timelines if has_snapshot_before_target(timeline, query)]
     if not started:
         return None
-    selected = find_running(started, query)
+    selected = find_running_timeline(started, query)
     if selected is None:
-        pruned = find_pruned(timelines, query)
-        remaining = find_survivors(
+        pruned = find_pruned_timelines(timelines, query)
+        remaining = find_surviving_timelines(
             [timeline for timeline in timelines if timeline in (*started, *pruned)]
         )
         if len(remaining) > 1:
             remaining = break_tie(remaining, timelines, query)
-        selected = require_single(remaining or started)
+        selected = require_single_timeline(remaining or started)
         if selected in pruned:
             return None
         if rivals := find_orphaned_rivals(selected, timelines, query):
             raise TimelineConflict([*rivals, selected])
-    refuse_reverted(selected, query)
+    refuse_reverted_timeline(selected, query)
     return selected
 
 
-def refuse_takeover(selected: Timeline, points: Sequence[Point], ancestry: Sequence[str]) -> None:
+def refuse_takeover(
+    selected: Timeline, points: Sequence[TimelinePoint], ancestry: Sequence[str]
+) -> None:
     """Raise TimelineConflict if `selected` appears to have replaced a cluster that still runs."""
     for timeline in group_timelines(points):
         is_rival = timeline.cluster_id == selected.cluster_id and selected.id not in ancestry
@@ -193,12 +197,14 @@ def refuse_takeover(selected: Timeline, points: Sequence[Point], ancestry: Seque
             raise TimelineConflict([timeline, selected])
 
 
-def select_snapshot(timeline: Timeline, query: Query) -> Point:
+def select_snapshot(timeline: Timeline, query: StateQuery) -> TimelinePoint:
     """Return the newest snapshot of a selected timeline that does not lie after the target."""
     return [point for point in timeline.snapshots if query.includes(point)][-1]
 
 
-def find_abandoned(points: Sequence[Point], ancestry: Sequence[str]) -> list[Point]:
+def find_abandoned_points(
+    points: Sequence[TimelinePoint], ancestry: Sequence[str]
+) -> list[TimelinePoint]:
     """Return the points that a running cluster does not build on.
 
     These are all points except those of the newest stored timeline in its `ancestry`.
@@ -210,13 +216,15 @@ def find_abandoned(points: Sequence[Point], ancestry: Sequence[str]) -> list[Poi
     return [point for point in points if point.timeline_id != newest]
 
 
-def find_survivors(timelines: Sequence[Timeline]) -> list[Timeline]:
+def find_surviving_timelines(timelines: Sequence[Timeline]) -> list[Timeline]:
     """Return the timelines that no other one has replaced or superseded."""
     remaining = [old for old in timelines if not any(is_replaced(old, new) for new in timelines)]
     return [old for old in remaining if not any(is_superseded(old, new) for new in remaining)]
 
 
-def filter_requested(points: Sequence[Point], query: Query) -> list[Point]:
+def filter_requested_points(
+    points: Sequence[TimelinePoint], query: StateQuery
+) -> list[TimelinePoint]:
     """Keep the points of the cluster id and the timeline that the operator named.
 
     A snapshot name also picks one of the two histories that a reverted disk leaves in a timeline.
@@ -231,16 +239,16 @@ def filter_requested(points: Sequence[Point], query: Query) -> list[Point]:
         point
         for point in points
         if point.timeline_id == anchor.timeline_id
-        and not (contradicts(point, anchor) or contradicts(anchor, point))
+        and not (is_time_reversed(point, anchor) or is_time_reversed(anchor, point))
     ]
 
 
-def has_started(timeline: Timeline, query: Query) -> bool:
+def has_snapshot_before_target(timeline: Timeline, query: StateQuery) -> bool:
     """Return whether the timeline has a snapshot at or before the target."""
     return any(map(query.includes, timeline.snapshots))
 
 
-def find_pruned(timelines: Sequence[Timeline], query: Query) -> list[Timeline]:
+def find_pruned_timelines(timelines: Sequence[Timeline], query: StateQuery) -> list[Timeline]:
     """Return the timelines that existed at the requested time, but have only later snapshots left.
 
     An earlier snapshot of another timeline proves that they existed. They still compete, or else a
@@ -261,24 +269,24 @@ def find_pruned(timelines: Sequence[Timeline], query: Query) -> list[Timeline]:
     known.update(
         winner.id
         for rival in timelines
-        if has_started(rival, query)
+        if has_snapshot_before_target(rival, query)
         for winner in timelines
         if winner.cluster_id == rival.cluster_id
         and winner.generation <= rival.generation
         and is_replaced(rival, winner)
     )
     existing = (timeline for timeline in timelines if timeline.id in known and timeline.snapshots)
-    return [timeline for timeline in existing if not has_started(timeline, query)]
+    return [timeline for timeline in existing if not has_snapshot_before_target(timeline, query)]
 
 
 def find_orphaned_rivals(
-    selected: Timeline, timelines: Sequence[Timeline], query: Query
+    selected: Timeline, timelines: Sequence[Timeline], query: StateQuery
 ) -> list[Timeline]:
     """Return the timelines that conflict with `selected` although their snapshots are lost.
 
     They cannot be restored, but their segments can prove that `selected` is only a rehearsal.
     """
-    started = [timeline for timeline in timelines if has_started(timeline, query)]
+    started = [timeline for timeline in timelines if has_snapshot_before_target(timeline, query)]
     return [
         orphan
         for orphan in timelines
@@ -298,7 +306,7 @@ def may_descend_from(timeline: Timeline, ancestor: Timeline) -> bool:
     )
 
 
-def find_running(timelines: Sequence[Timeline], query: Query) -> Timeline | None:
+def find_running_timeline(timelines: Sequence[Timeline], query: StateQuery) -> Timeline | None:
     """Return the running cluster's own timeline. While it runs, nothing has replaced it."""
     return next((timeline for timeline in timelines if timeline.id in query.ancestry[-1:]), None)
 
@@ -325,7 +333,7 @@ def has_stopped_in_time(old: Timeline, new: Timeline) -> bool:
 
 
 def break_tie(
-    tied: Sequence[Timeline], timelines: Sequence[Timeline], query: Query
+    tied: Sequence[Timeline], timelines: Sequence[Timeline], query: StateQuery
 ) -> list[Timeline]:
     """Narrow conflicting timelines to the newest ancestor of the running cluster.
 
@@ -333,21 +341,23 @@ def break_tie(
     """
     ancestry = query.ancestry
     if not ancestry and not query.is_latest:
-        latest = find_survivors([timeline for timeline in timelines if timeline.snapshots])
+        latest = find_surviving_timelines(
+            [timeline for timeline in timelines if timeline.snapshots]
+        )
         if len(latest) == 1:
             ancestry = list_ancestry(latest[0].cluster_id, latest[0].last.lineage)
     ancestors = [timeline for timeline in tied if timeline.id in ancestry]
     return ancestors[-1:] or list(tied)
 
 
-def require_single(timelines: Sequence[Timeline]) -> Timeline:
+def require_single_timeline(timelines: Sequence[Timeline]) -> Timeline:
     """Return the only timeline, or raise TimelineConflict."""
     if len(timelines) != 1:
         raise TimelineConflict(timelines)
     return timelines[0]
 
 
-def refuse_reverted(timeline: Timeline, query: Query) -> None:
+def refuse_reverted_timeline(timeline: Timeline, query: StateQuery) -> None:
     """Raise TimelineConflict if a timeline has two histories because a disk was reverted.
 
     The sign is a lower revision that is newer than the highest one up to the target. The base
@@ -360,13 +370,13 @@ def refuse_reverted(timeline: Timeline, query: Query) -> None:
         newer = [
             point
             for point in earlier
-            if contradicts(point, highest)
+            if is_time_reversed(point, highest)
             and not point.revision <= abandoned_revision < highest.revision
         ]
         if newer:
             raise TimelineConflict([timeline], (highest, newer[-1]))
 
 
-def contradicts(lower: Point, higher: Point) -> bool:
+def is_time_reversed(lower: TimelinePoint, higher: TimelinePoint) -> bool:
     """Return whether `lower` has a lower revision but a later state time than `higher`."""
     return lower.revision < higher.revision and lower.state_ms > higher.state_ms

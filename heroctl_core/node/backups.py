@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from ..backup.continuous.lag import LagSummary, compute_recovery_point
-from ..backup.recovery_point import RecoveryPoint, find_conditions
+from ..backup.recovery_point import RecoveryPoint, find_restore_conditions
 from ..base.clock import Clock
 from ..catalogue.backup_records import LOCAL_PREFIX, Archive
 from ..catalogue.backups import HOLD, KEY_PREFIX, ORIGIN, Backups
@@ -242,7 +242,7 @@ class NodeBackups:
             [storage.name for storage in storages],
             [storage.name for storage in storages if storage.offsite],
             self._replicator.clock_ms(),
-            find_conditions(storages, self._archives),
+            find_restore_conditions(storages, self._archives),
         )
 
     @property
@@ -257,7 +257,7 @@ class NodeBackups:
             self._replicator.time_ms(),
             leads=raft.role == "leader",
             has_leader=raft.leader_id is not None,
-            conditions=find_conditions(self._config.backup.storage, self._archives or ()),
+            conditions=find_restore_conditions(self._config.backup.storage, self._archives or ()),
         )
 
     def close(self) -> None:

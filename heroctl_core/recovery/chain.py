@@ -58,15 +58,15 @@ class ReplayOutcome:
     """The result of applying segments.
 
     Attributes:
-        pieces: The number of segments that were applied.
+        applied: The number of segments that were applied.
         foreign: The number of segments that belong to another history.
-        behind_hole: The highest stored revision that a gap makes unreachable, or 0.
+        behind_gap: The highest stored revision that a gap makes unreachable, or 0.
         is_at_target: Whether the target was reached, so that no later change is wanted.
     """
 
-    pieces: int
+    applied: int
     foreign: int
-    behind_hole: int
+    behind_gap: int
     is_at_target: bool = field(default=False, compare=False)
 
 

@@ -123,7 +123,7 @@ def download_object(
                 strip_version(label) + version.removeprefix(strip_version(version))
                 for _, version in list_former_snapshots([storage], lambda parsed: parsed == wanted)
             ]
-            raise suggest_former(error, former, reporter) from error
+            raise suggest_former_version(error, former, reporter) from error
         yield path
 
 
@@ -135,7 +135,7 @@ def copy_archive(source: Path, target: AtomicFile) -> Outline:
     return outline(target.fd)
 
 
-def suggest_former(
+def suggest_former_version(
     error: ObjectMissing | Damaged, former: Sequence[str], reporter: Reporter, command: str = ""
 ) -> ObjectMissing | Damaged:
     """Return `error` with a hint on how to use the newest former object version, if any."""

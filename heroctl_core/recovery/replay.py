@@ -9,7 +9,7 @@ from typing import Final
 
 from ..backup.names import SegmentName
 from ..backup.save import write_view
-from ..backup.segments import Segments, SegmentStore, filter_following
+from ..backup.segments import Segments, SegmentStore, filter_segments_after_snapshot
 from ..backup.storage.base import ProgressCallback, no_progress
 from ..base.clock import rfc3339
 from ..crypto.keys import BackupKey
@@ -103,7 +103,7 @@ class Replay:
             RecoveryError: Two histories continue from one state.
             StorageError: A destination stopped answering.
         """
-        current = filter_following(self._source.current, self.header)
+        current = filter_segments_after_snapshot(self._source.current, self.header)
         former: Segments | None = None
         while not self.is_at_target:
             current = {
@@ -111,7 +111,7 @@ class Replay:
                 for name, segment in current.items()
                 if segment.revision > self.revision
             }
-            self.behind_gap = self._apply_segments(current, progress).behind_hole
+            self.behind_gap = self._apply_segments(current, progress).behind_gap
             if self.is_at_target:
                 return
             if former is None:
@@ -129,7 +129,7 @@ class Replay:
             outcome = apply_segments(
                 state, segments, lambda name: self._adjust_segment_times(read(name)), self._target
             )
-        self.applied += outcome.pieces
+        self.applied += outcome.applied
         self.is_at_target = outcome.is_at_target
         return outcome
 
@@ -151,8 +151,10 @@ class Replay:
 
     def _list_former_segments(self) -> Segments:
         source = self._source
-        listed = source.store.list_former(self.header.cluster_id, self.revision, source.is_relevant)
-        return filter_following(listed, self.header)
+        listed = source.store.list_former_versions(
+            self.header.cluster_id, self.revision, source.is_relevant
+        )
+        return filter_segments_after_snapshot(listed, self.header)
 
     def _bridge_gap(self, former: Segments, current: Segments, progress: ProgressCallback) -> bool:
         """Fill a gap with former segment versions, and return whether any was applied.
@@ -169,10 +171,10 @@ class Replay:
             if segment.revision > start and (end is None or segment.after < end)
         }
         outcome = self._apply_segments(bridge, progress)
-        self.applied_former += outcome.pieces
-        if not outcome.pieces:
-            self.behind_gap = max(self.behind_gap, outcome.behind_hole)
-        return outcome.pieces > 0
+        self.applied_former += outcome.applied
+        if not outcome.applied:
+            self.behind_gap = max(self.behind_gap, outcome.behind_gap)
+        return outcome.applied > 0
 
     def _find_later_epoch_revision(self) -> int:
         """Return the highest revision that is unreachable because of a later restore.
@@ -195,7 +197,7 @@ class Replay:
             return later[-1][2]
         return 0
 
-    def refuse_unreached(self) -> None:
+    def check_target_reached(self) -> None:
         """Raise an error unless the replay reached the target. Its hint names the nearest state."""
         target, nearest = self._target, f"--before {self.revision + 1:d}"
         if self.behind_gap and (error := self._source.store.key_error) is not None:
@@ -237,7 +239,7 @@ class Replay:
         return header
 
 
-def rebuild(
+def rebuild_archive(
     snapshot: Path,
     store: SegmentStore,
     keys: Sequence[BackupKey],
@@ -254,7 +256,7 @@ def rebuild(
     segments = store.list_after(header.cluster_id, header.revision) if is_encrypted else {}
     replay = Replay(snapshot, header, SegmentSource(store, segments, keys), target)
     replay.run()
-    replay.refuse_unreached()
+    replay.check_target_reached()
     return replay.write(file)
 
 

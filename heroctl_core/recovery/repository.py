@@ -16,16 +16,21 @@ from typing import Final, Self
 from ..backup.catalog import Catalog, Location, filter_locations, open_locations
 from ..backup.names import SegmentName
 from ..backup.position import ClusterPosition
-from ..backup.segments import SegmentStore, Warn, filter_following, get_segment_timeline
+from ..backup.segments import (
+    SegmentStore,
+    Warn,
+    filter_segments_after_snapshot,
+    get_segment_timeline,
+)
 from ..backup.storage.base import ProgressCallback
 from ..backup.storage.sources import fetch_first_intact
 from ..backup.timelines import (
     Lineage,
-    Point,
-    Query,
-    find_abandoned,
+    StateQuery,
+    TimelinePoint,
+    find_abandoned_points,
     group_timelines,
-    has_started,
+    has_snapshot_before_target,
     list_ancestry,
 )
 from ..base.clock import rfc3339
@@ -40,7 +45,7 @@ from .chain import RecoveryTarget, sort_for_replay
 from .downloads import DownloadedSnapshot, Downloader, Reporter, copy_archive, temporary_directory
 from .facts import StoredEnds
 from .replay import Replay, SegmentSource, load_state, measure_clock_offset
-from .selection import Selector
+from .selection import SnapshotSelector
 from .stored_ends import read_stored_ends
 from .timeline_report import TimelineReport, describe_timelines
 from .verification import VerificationReport, verify_destinations
@@ -276,7 +281,7 @@ class BackupRepository:
         included.
         """
         points = [p for p in self.open_catalog().snapshot_points if p.cluster_id == cluster_id]
-        abandoned = find_abandoned(points, list_ancestry(cluster_id, lineage))
+        abandoned = find_abandoned_points(points, list_ancestry(cluster_id, lineage))
         return {point.snapshot for point in abandoned if point.snapshot is not None}
 
     def fetch_segments(
@@ -294,7 +299,7 @@ class BackupRepository:
         for failure in stored.errors:
             if not isinstance(failure, StorageDenied):
                 raise failure
-        if names := filter_following(listed, header):
+        if names := filter_segments_after_snapshot(listed, header):
             with wrap_os_errors(directory.parent):
                 directory.mkdir()
             stored.copy(sort_for_replay(names), directory, progress)
@@ -331,12 +336,12 @@ class _RecoveryRun:
         running = () if position is None else position.ancestry
         ancestry, position = (running, position) if request.prefer_running else ((), None)
         self._position = position
-        self._query = Query(
+        self._query = StateQuery(
             request.at_ms, request.before, request.timeline, request.cluster_id, ancestry
         )
         if request.prefer_running or request.timeline is not None:
             running = ()
-        self._selector = Selector(catalog, downloader, reporter, self._query, running)
+        self._selector = SnapshotSelector(catalog, downloader, reporter, self._query, running)
         self.timeline, self._base, self.download = self._selector.select()
         reporter.note(f"the newest archive is {self.download.label}")
         if position is not None and position.cluster_id[:12] != self.timeline.cluster_id:
@@ -354,8 +359,8 @@ class _RecoveryRun:
             # time after its change segments have expired, and the usual warning says where it ends.
             replay.behind_gap, is_continuous = 0, False
         destination = self.download.label.partition("/")[0]
-        self._selector.refuse_fallback(self.timeline, replay.revision, destination)
-        replay.refuse_unreached()
+        self._selector.check_no_better_snapshot(self.timeline, replay.revision, destination)
+        replay.check_target_reached()
         if at_ms is not None and not self._request.snapshot_only:
             self._refuse_ambiguous_time(replay, at_ms)
             if not replay.is_at_target:
@@ -365,7 +370,7 @@ class _RecoveryRun:
         return replay
 
     def _replay_from_snapshot(
-        self, base: Point, download: DownloadedSnapshot, *, by_wall: bool = False
+        self, base: TimelinePoint, download: DownloadedSnapshot, *, by_wall: bool = False
     ) -> Replay:
         manifest, request = outline(download.path).manifest, self._request
         source = SegmentSource(SegmentStore([]), {}, self._keys)
@@ -373,7 +378,7 @@ class _RecoveryRun:
             source = self._list_segments(base)
         target = RecoveryTarget(request.before, request.at_ms)
         replay = Replay(download.path, manifest.header, source, target, by_wall_clock=by_wall)
-        following = filter_following(source.current, manifest.header)
+        following = filter_segments_after_snapshot(source.current, manifest.header)
         if self._query.is_latest and len(following) >= _LONG_REPLAY:
             end = self.timeline.last
             self._reporter.note(
@@ -384,7 +389,7 @@ class _RecoveryRun:
             replay.run(progress)
         return replay
 
-    def _list_segments(self, base: Point) -> SegmentSource:
+    def _list_segments(self, base: TimelinePoint) -> SegmentSource:
         """List the segments between a snapshot and the target."""
         timeline_id, query, following = (
             self.timeline.id,
@@ -404,7 +409,9 @@ class _RecoveryRun:
         # The selection has decided against these. Segments of any other timeline lack a snapshot,
         # and show that the history continues beyond a gap.
         timelines = group_timelines(self._catalog.snapshot_points)
-        rejected = {timeline.id for timeline in timelines if has_started(timeline, query)}
+        rejected = {
+            timeline.id for timeline in timelines if has_snapshot_before_target(timeline, query)
+        }
         rejected.update(self.timeline.replaces)
         current = {
             name: segment
@@ -414,7 +421,7 @@ class _RecoveryRun:
         }
         return SegmentSource(store, current, self._keys, is_relevant)
 
-    def _find_next_snapshot(self, base: Point) -> Point | None:
+    def _find_next_snapshot(self, base: TimelinePoint) -> TimelinePoint | None:
         later = (point for point in self.timeline.snapshots if point.revision > base.revision)
         return next(later, None)
 

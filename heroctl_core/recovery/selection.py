@@ -10,11 +10,11 @@ from typing import Final
 from ..backup.catalog import Catalog, list_former_snapshots
 from ..backup.names import ArchiveName
 from ..backup.timelines import (
-    Point,
-    Query,
+    StateQuery,
     Timeline,
     TimelineConflict,
-    filter_requested,
+    TimelinePoint,
+    filter_requested_points,
     group_timelines,
     refuse_takeover,
     select_snapshot,
@@ -31,12 +31,12 @@ from ..errors import (
     UnsupportedVersion,
     UsageError,
 )
-from .downloads import DownloadedSnapshot, Downloader, Reporter, suggest_former
+from .downloads import DownloadedSnapshot, Downloader, Reporter, suggest_former_version
 
 _LIST_HINT: Final = "list all snapshots: heroctl snapshot list"
 
 
-class Selector:
+class SnapshotSelector:
     """The selection of the timeline and the base snapshot for one query.
 
     `running` is the ancestry of a running cluster that does not break ties. It still proves that
@@ -48,18 +48,18 @@ class Selector:
         catalog: Catalog,
         downloader: Downloader,
         reporter: Reporter,
-        query: Query,
+        query: StateQuery,
         running: Sequence[str] = (),
     ) -> None:
         self._running = running
-        self._unreachable: list[tuple[Point, StorageError]] = []
+        self._unreachable: list[tuple[TimelinePoint, StorageError]] = []
         self._catalog = catalog
         self._downloader = downloader
         self._reporter = reporter
         self._query = query
         self._has_rejected = False
 
-    def select(self) -> tuple[Timeline, Point, DownloadedSnapshot]:
+    def select(self) -> tuple[Timeline, TimelinePoint, DownloadedSnapshot]:
         """Return the timeline, its newest snapshot up to the target, and that snapshot's file.
 
         A snapshot that fails authentication is discarded, and the selection is repeated.
@@ -88,7 +88,7 @@ class Selector:
                 self._report_skipped_snapshots(base)
                 return timeline, base, download
 
-    def download(self, point: Point) -> DownloadedSnapshot | None:
+    def download(self, point: TimelinePoint) -> DownloadedSnapshot | None:
         """Download the snapshot of a point. Discard it and return None if no copy is usable."""
         snapshot = self._catalog.snapshots.get(point.snapshot or "")
         if snapshot is None:
@@ -101,7 +101,7 @@ class Selector:
             self._unreachable += ((point, errors[s]) for s in snapshot.storages if s in errors)
         return download
 
-    def refuse_fallback(self, timeline: Timeline, revision: int, destination: str) -> None:
+    def check_no_better_snapshot(self, timeline: Timeline, revision: int, destination: str) -> None:
         """Raise the error of a destination whose snapshot may have given a better result.
 
         An outage does not disprove a snapshot, so only segments may stand in for it. The result
@@ -116,10 +116,10 @@ class Selector:
                     f"--dest {shell_quote(destination)}",
                 ) from error
 
-    def _authenticate_snapshots(self, points: Iterable[Point]) -> bool:
+    def _authenticate_snapshots(self, points: Iterable[TimelinePoint]) -> bool:
         return all(self.download(point) for point in points if point.snapshot is not None)
 
-    def _find_deciding_snapshots(self, selected: Timeline) -> list[Point]:
+    def _find_deciding_snapshots(self, selected: Timeline) -> list[TimelinePoint]:
         """Return the snapshots with a `replaces` field, if the result depends on those fields."""
         points = self._catalog.points
         try:
@@ -133,7 +133,7 @@ class Selector:
         records = (timeline.newest_record for timeline in group_timelines(points))
         return [record for record in records if record is not None]
 
-    def _is_better_base(self, name: ArchiveName, base: Point | None) -> bool:
+    def _is_better_base(self, name: ArchiveName, base: TimelinePoint | None) -> bool:
         """Return whether, judging by its name, a snapshot would have been a better base."""
         query = self._query
         return (
@@ -144,7 +144,7 @@ class Selector:
             and (base is None or name.state > (base.lineage[-1][0], base.revision))
         )
 
-    def _report_unreadable_snapshots(self, base: Point | None) -> None:
+    def _report_unreadable_snapshots(self, base: TimelinePoint | None) -> None:
         for snapshot in self._catalog.snapshots.values():
             if snapshot.header is None and self._is_better_base(snapshot.parsed, base):
                 self._has_rejected = True
@@ -153,7 +153,7 @@ class Selector:
                         raise error
                     self._downloader.report_failure(storage, error)
 
-    def _list_former_versions(self, base: Point | None) -> list[str]:
+    def _list_former_versions(self, base: TimelinePoint | None) -> list[str]:
         catalog = self._catalog
         storages = [
             location.snapshots
@@ -163,7 +163,7 @@ class Selector:
         former = list_former_snapshots(storages, lambda name: self._is_better_base(name, base))
         return [f"{storage.name}/{name}" for storage, name in former]
 
-    def _report_skipped_snapshots(self, base: Point) -> None:
+    def _report_skipped_snapshots(self, base: TimelinePoint) -> None:
         for error in self._catalog.errors.values():
             self._reporter.warn(f"{error}: it may have a newer archive")
         self._report_unreadable_snapshots(base)
@@ -183,12 +183,12 @@ class Selector:
         if not self._has_rejected:
             error = _explain_missing_snapshot(self._catalog, self._query)
         former = self._list_former_versions(None)
-        return suggest_former(error, former, self._reporter, "heroctl snapshot restore ")
+        return suggest_former_version(error, former, self._reporter, "heroctl snapshot restore ")
 
 
-def _explain_missing_snapshot(catalog: Catalog, query: Query) -> ObjectMissing:
+def _explain_missing_snapshot(catalog: Catalog, query: StateQuery) -> ObjectMissing:
     where = ", ".join(location.name for location in catalog.locations)
-    points = filter_requested(catalog.points, query)
+    points = filter_requested_points(catalog.points, query)
     snapshots = [point for point in points if point.snapshot is not None]
     if not snapshots:
         return ObjectMissing(
@@ -211,7 +211,7 @@ def _explain_missing_snapshot(catalog: Catalog, query: Query) -> ObjectMissing:
     )
 
 
-def _suggest_correction(catalog: Catalog, query: Query) -> str:
+def _suggest_correction(catalog: Catalog, query: StateQuery) -> str:
     if catalog.snapshot_points and query.timeline is not None:
         return f"the stored timelines are {_format_timelines(group_timelines(catalog.points))}"
     if catalog.snapshots:
@@ -252,7 +252,7 @@ def explain_conflict(cluster: str, conflict: TimelineConflict) -> UsageError | R
     )
 
 
-def _find_last_snapshot_before(timeline: Timeline, end: Point) -> str:
+def _find_last_snapshot_before(timeline: Timeline, end: TimelinePoint) -> str:
     """Return the name of the last snapshot in the history that leads to `end`."""
     earlier = [
         point

@@ -28,7 +28,7 @@ _FRACTION: Final = re.compile(r"[.,][0-9]")
 _RELATIVE: Final = re.compile(rf"(?:{_TERM.pattern} ?)+ ago")
 
 
-def is_relative(text: str) -> bool:
+def is_relative_time(text: str) -> bool:
     """Return whether the text has the form of a relative time, such as "10 minutes ago"."""
     return _RELATIVE.fullmatch(" ".join(text.lower().split())) is not None
 
@@ -45,7 +45,7 @@ def parse_target_time(text: str, now_ms: int, zone: tzinfo | None = None) -> int
     Raises:
         CommandRejected: The text is not a time, or a clock change makes it ambiguous or skips it.
     """
-    if is_relative(text):
+    if is_relative_time(text):
         return _parse_relative_time(text, now_ms)
     try:
         moment = datetime.fromisoformat(text)

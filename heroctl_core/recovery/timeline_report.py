@@ -12,7 +12,7 @@ from ..backup.catalog import Catalog
 from ..backup.coverage import Gap, Span, measure_coverage
 from ..backup.object_metadata import KEY_IDS
 from ..backup.segments import Segments
-from ..backup.timelines import Query, TimelineConflict, select_timeline
+from ..backup.timelines import StateQuery, TimelineConflict, select_timeline
 from ..base.cancellation import iter_cancellable
 from ..base.clock import rfc3339
 from ..crypto.keys import BackupKey
@@ -110,7 +110,7 @@ def describe_timelines(catalog: Catalog, keys: Sequence[BackupKey]) -> TimelineR
     states: dict[str, Literal["latest", "conflict", "earlier"]] = {}
     conflict = None
     try:
-        if (latest := select_timeline(catalog.points, Query())) is not None:
+        if (latest := select_timeline(catalog.points, StateQuery())) is not None:
             states[latest.id] = "latest"
     except TimelineConflict as error:
         states = dict.fromkeys((timeline.id for timeline in error.timelines), "conflict")

@@ -12,7 +12,7 @@ from ..backup.coverage import measure_coverage
 from ..backup.segments import Segments, SegmentStore
 from ..backup.storage.base import BackupStorage
 from ..backup.storage.sources import fetch
-from ..backup.timelines import Point
+from ..backup.timelines import TimelinePoint
 from ..base.cancellation import iter_cancellable
 from ..base.thread_pool import DaemonThreadPool
 from ..crypto.keys import BackupKey
@@ -110,7 +110,7 @@ class _Verifier:
         self._keys = keys
         self._reporter = reporter
         self._spool = spool
-        self._points: list[Point] = []
+        self._points: list[TimelinePoint] = []
         self._segments: Segments = {}
         self._problems: list[BackupProblem] = []
 

@@ -11,7 +11,7 @@ from heroctl_core.config import model
 from heroctl_core.crypto.keys import load_key_file
 from heroctl_core.recovery.chain import RecoveryTarget
 from heroctl_core.recovery.content import read_content
-from heroctl_core.recovery.replay import rebuild
+from heroctl_core.recovery.replay import rebuild_archive
 from heroctl_core.snapshot.archive import open_archive
 from tests.harness.forked import ForkedCluster
 
@@ -54,7 +54,7 @@ def test_next_leader_uploads_changes_of_killed_leader(tmp_path: Path) -> None:
         [snapshot] = near.glob("*.tar.gz")
         keys = [load_key_file(cluster.key_file)]
         segments = SegmentStore([open_segment_storage(model.Storage("local", "near", path=near))])
-        head = rebuild(snapshot, segments, keys, RecoveryTarget(), tmp_path / "made")
+        head = rebuild_archive(snapshot, segments, keys, RecoveryTarget(), tmp_path / "made")
         assert head is not None and head.made_of is not None and not head.made_of.behind_hole
         with open_archive(tmp_path / "made", keys) as archive:
             jobs = {name for name, _ in read_content(archive, keys).view.items("jobs")}

@@ -21,7 +21,7 @@ from heroctl_core.backup.position import ClusterPosition
 from heroctl_core.backup.save import write_view
 from heroctl_core.backup.timeline_monitor import TimelineMonitor
 from heroctl_core.backup.timeline_survey import TimelineSurveyor
-from heroctl_core.backup.timelines import Lineage, format_timeline_id, read_replaces
+from heroctl_core.backup.timelines import Lineage, format_timeline_id, read_replaced_timelines
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.catalogue.backup_records import Run
 from heroctl_core.catalogue.backups import REPLACES
@@ -203,7 +203,7 @@ class BackupWriter:
             created_ms=self.clock_ms,
             time_ms=view.time_ms,
             node="node-1",
-            replaces=read_replaces(self.records.get(REPLACES), self.timeline),
+            replaces=read_replaced_timelines(self.records.get(REPLACES), self.timeline),
         )
         audit_head = self.machine.audit.head()
         saved, _ = write_view(

@@ -9,13 +9,13 @@ from typing import Final
 from unittest.mock import patch
 
 from heroctl_core.backup import timelines
-from heroctl_core.backup.timelines import Point, Timeline, is_superseded
+from heroctl_core.backup.timelines import Timeline, TimelinePoint, is_superseded
 from heroctl_core.recovery.replay import Replay
 from heroctl_core.recovery.repository import _RecoveryRun
 
 
 def _supersede_any_cluster(old: Timeline, new: Timeline) -> bool:
-    def adopt(point: Point) -> Point:
+    def adopt(point: TimelinePoint) -> TimelinePoint:
         return replace(point, cluster_id=new.first.cluster_id)
 
     return is_superseded(Timeline(tuple(map(adopt, old.points))), new)
@@ -34,7 +34,11 @@ BACKUPS_WITHOUT: Final[dict[str, tuple[object, str, Callable[..., object]]]] = {
     "backup-takeover-grace": (timelines, "has_stopped_in_time", lambda *_: True),
     "backup-conflict": (timelines, "require_single_timeline", lambda candidates: candidates[-1]),
     "backup-reverted-disk": (timelines, "refuse_reverted_timeline", lambda *_: None),
-    "backup-started": (timelines, "has_snapshot_before_target", lambda timeline, _: bool(timeline.snapshots)),
+    "backup-started": (
+        timelines,
+        "has_snapshot_before_target",
+        lambda timeline, _: bool(timeline.snapshots),
+    ),
     "backup-pruned": (timelines, "find_pruned_timelines", lambda *_: []),
     "backup-orphaned": (timelines, "find_orphaned_rivals", lambda *_: []),
     "backup-running-cluster": (timelines, "find_running_timeline", lambda *_: None),

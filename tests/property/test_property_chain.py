@@ -66,7 +66,7 @@ def test_any_revision_can_be_reached(
         lambda name: decode_segment(cluster.files[name], [KEY]),
         RecoveryTarget(before=wanted + 1),
     )
-    assert (found.foreign, found.behind_hole) == (0, 0)
+    assert (found.foreign, found.behind_gap) == (0, 0)
     assert state.now.revision == wanted
     assert select_comparable(state.fingerprints()) == select_comparable(
         cluster.fingerprints_by_revision[wanted]

@@ -88,4 +88,4 @@ def test_recovery_window_stays_restorable(
             assert held[0][0] <= base.revision and held[-1][1] == 1000 + hour
         if not failed:
             bound_h = policy.changes_days * 24 + 2 * every_h
-            assert len(segments) * CUT_H <= bound_h + CUT_H or plan.waits
+            assert len(segments) * CUT_H <= bound_h + CUT_H or plan.no_base_reason

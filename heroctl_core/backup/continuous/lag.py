@@ -71,7 +71,7 @@ class LagSummary:
         now_ms: The state machine's current time.
         leads: Whether this node is the leader. On other nodes, the lag is an upper bound.
         has_leader: Whether the cluster has a leader. Without one, nothing is uploaded.
-        conditions: The result of `find_conditions`.
+        conditions: The result of `find_restore_conditions`.
     """
 
     exposures: tuple[DestinationLag, ...]
@@ -136,7 +136,7 @@ def compute_recovery_point(
     """Return the recovery point from continuous backup, or else from the newest snapshot.
 
     If there are offsite destinations, only they count. `conditions` is the result of
-    `find_conditions`.
+    `find_restore_conditions`.
     """
     best = None if summary is None else summary.best
     if summary is None or best is None or not best.sent_revision:

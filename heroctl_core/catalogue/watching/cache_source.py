@@ -35,13 +35,13 @@ class LocalCacheFactory:
     def follow(
         self,
         kind: WatchableResource,
-        convert: Callable[[Any], T],
+        shown: Callable[[Any], T],
         prefix: str = "",
         on_change: OnChange[T] | None = None,
     ) -> LocalCopy[T]:
-        """Return a cache of the rows of `kind` under `prefix`, with `convert` applied to each."""
+        """Return a cache of the rows of `kind` under `prefix`, with `shown` applied to each."""
         check_follow_arguments(prefix, on_change)
-        source = _LocalSource(self, f"{kind.collection}/{prefix}", convert)
+        source = _LocalSource(self, f"{kind.collection}/{prefix}", shown)
         return open_cache(kind.noun, source, on_change)
 
 

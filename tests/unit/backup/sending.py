@@ -15,7 +15,7 @@ from heroctl_core.backup.names import SegmentName, parse_archive_name, parse_seg
 from heroctl_core.backup.segments import SegmentStore
 from heroctl_core.recovery.chain import RecoveryTarget
 from heroctl_core.recovery.content import read_content
-from heroctl_core.recovery.replay import rebuild
+from heroctl_core.recovery.replay import rebuild_archive
 from heroctl_core.snapshot.archive import open_archive
 from heroctl_core.snapshot.change_segment import ChangeSegment, decode_segment
 from heroctl_core.state.events import TABLES_NOT_JOURNALED
@@ -103,7 +103,9 @@ class Sending(BackedUp):
         snapshot, made = folder / "snapshot", folder / "made"
         snapshot.write_bytes(archives._objects[newest][0])
         made.unlink(missing_ok=True)
-        head = rebuild(snapshot, SegmentStore([self.changes[place]]), [KEY], RecoveryTarget(), made)
+        head = rebuild_archive(
+            snapshot, SegmentStore([self.changes[place]]), [KEY], RecoveryTarget(), made
+        )
         assert head is None or head.made_of is None or not head.made_of.behind_hole
         with open_archive(made if head else snapshot, [KEY]) as archive:
             return compared(read_content(archive, [KEY]).view)  # This decrypts every secret.

@@ -97,7 +97,7 @@ def test_older_segments_are_kept_for_the_stored_window(
     shop.fill(far, range(7))
     put_hold(shop, None if stored_days is None else Policy(5, 3, changes_days=stored_days))
     retention = shop.retention(far, changes=changes, changes_days=2)
-    automatic, manual = retention.plan_all().pieces, retention.plan_all(manual=True).pieces
+    automatic, manual = retention.plan_all().segments, retention.plan_all(manual=True).segments
     assert automatic is not None and manual is not None
     assert automatic.deletes == ((segments[4],) if is_held else (segments[7], segments[4]))
     assert manual.deletes == (segments[7], segments[4])

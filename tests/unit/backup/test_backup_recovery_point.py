@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from heroctl_core.backup.continuous.lag import DestinationLag, LagSummary, compute_recovery_point
-from heroctl_core.backup.recovery_point import find_conditions
+from heroctl_core.backup.recovery_point import find_restore_conditions
 from heroctl_core.catalogue.backup_records import Archive, Copy, CopyState
 from heroctl_core.config.model import Storage
 
@@ -84,7 +84,7 @@ def test_recovery_point_names_its_condition(
     verified = Copy(OK, NOW_MS, verified_ms=NOW_MS)
     copies = {"disk": verified, "mount": verified, "vault": Copy(OK, NOW_MS)}
     archives = [replace(archive(1), copies=copies)]
-    conditions = find_conditions(storages, archives)
+    conditions = find_restore_conditions(storages, archives)
     offsite = [each.name for each in storages if each.offsite]
     exposures = tuple(DestinationLag(name, None, 7, NOW_MS) for name in names)
     outlook = (

@@ -105,7 +105,7 @@ def test_segments_are_not_listed_without_continuous_backup(shop: Shop, far: Memo
     retention.prune_due()
     assert len(names_at(far)) == 5
     assert shop.backups.pruned()["far"].warning is None
-    assert retention.plan_all().pieces is None
+    assert retention.plan_all().segments is None
 
 
 @pytest.mark.parametrize("days", [1, 5])
@@ -117,8 +117,8 @@ def test_failed_run_keeps_all_segments(
     shop.ran(None)
     retention = shop.retention(far, days=days, changes=changes, changes_days=1)
     plan = retention.plan_all()
-    assert plan.pieces is not None and plan.pieces.deletes == ()
-    assert "this destination has no verified backup from the last run" in plan.pieces.reason
+    assert plan.segments is not None and plan.segments.deletes == ()
+    assert "this destination has no verified backup from the last run" in plan.segments.reason
     retention.prune_due()
     assert names_at(changes) == before
 

@@ -99,7 +99,7 @@ class Leader(BackedUp):
         )
 
     def is_retention_blocked(self) -> bool:
-        return self.open_retention().plan().waits == "timelines of this cluster conflict"
+        return self.open_retention().plan().no_base_reason == "timelines of this cluster conflict"
 
     def back_up_with_one_expired(self) -> str:
         """Store two snapshots that are two days apart, and return the name of the first."""

@@ -11,9 +11,9 @@ import pytest
 from heroctl_core.backup import timelines
 from heroctl_core.backup.timelines import (
     Lineage,
-    Point,
-    Query,
+    StateQuery,
     TimelineConflict,
+    TimelinePoint,
     list_ancestry,
     select_snapshot,
     select_timeline,
@@ -28,7 +28,7 @@ _ids = (f"{number:04x}" * 4 for number in count(1))
 class Cluster:
     """A cluster that appends snapshots to `points`. Each is named after its content."""
 
-    points: list[Point] = field(default_factory=list)
+    points: list[TimelinePoint] = field(default_factory=list)
     cluster_id: str = field(default_factory=lambda: next(_ids))
     lineage: Lineage = ((1, "first"),)
     revision: int = 0
@@ -43,7 +43,7 @@ class Cluster:
         times = time_ms, time_ms if wall_ms is None else wall_ms
         replaces = dict(self.replaces)
         self.points.append(
-            Point(self.cluster_id, self.lineage, self.revision, *times, name, replaces)
+            TimelinePoint(self.cluster_id, self.lineage, self.revision, *times, name, replaces)
         )
         return self
 
@@ -59,8 +59,8 @@ class Cluster:
         self.replaces = {point.timeline_id: point.revision for point in others}
         return self
 
-    def select(self, query: Query | None = None) -> str | None:
-        query = query or Query()
+    def select(self, query: StateQuery | None = None) -> str | None:
+        query = query or StateQuery()
         try:
             timeline = select_timeline(self.points, query)
         except TimelineConflict:
@@ -119,33 +119,35 @@ def test_new_empty_cluster_never_replaces_another_cluster_id() -> None:
     old = Cluster().save("old", DAY)
     new = Cluster(old.points).save("empty", 2 * DAY)
     assert old.select() == REFUSED
-    assert old.select(Query(ancestry=new.ancestry)) == "empty"
-    assert old.select(Query(at_ms=DAY, ancestry=new.ancestry)) == "old"
-    assert old.select(Query(cluster_id=old.cluster_id[:8])) == "old"
+    assert old.select(StateQuery(ancestry=new.ancestry)) == "empty"
+    assert old.select(StateQuery(at_ms=DAY, ancestry=new.ancestry)) == "old"
+    assert old.select(StateQuery(cluster_id=old.cluster_id[:8])) == "old"
 
 
 def test_operator_chooses_by_id_or_by_snapshot_name() -> None:
     production = Cluster().save("first", DAY)
     rehearsal = production.restore().save("junk", 2 * DAY)
     production.save("real", 3 * DAY)
-    assert production.select(Query(timeline=production.ancestry[-1])) == "real"
-    assert production.select(Query(timeline="first")) == "real"
-    assert production.select(Query(timeline=rehearsal.ancestry[-1])) == "junk"
-    assert production.select(Query(timeline="unknown")) is None
+    assert production.select(StateQuery(timeline=production.ancestry[-1])) == "real"
+    assert production.select(StateQuery(timeline="first")) == "real"
+    assert production.select(StateQuery(timeline=rehearsal.ancestry[-1])) == "junk"
+    assert production.select(StateQuery(timeline="unknown")) is None
 
 
 def test_time_selects_the_timeline_that_was_current_then() -> None:
     first = Cluster().save("first", DAY).save("mistake", 2 * DAY)
     first.restore().save("second", 3 * DAY)
     first.restore().save("third", 4 * DAY)
-    found = [first.select(Query(at_ms=day * DAY)) for day in range(5)]
+    found = [first.select(StateQuery(at_ms=day * DAY)) for day in range(5)]
     assert found == [None, "first", "mistake", "second", "third"]
 
 
 def test_revision_selects_among_the_timelines_below_it() -> None:
     first = Cluster().save("first", DAY).save("mistake", 2 * DAY)
     second = first.restore().save("second", 3 * DAY)
-    found = [first.select(Query(before=revision)) for revision in (1, 2, 3, second.revision + 1)]
+    found = [
+        first.select(StateQuery(before=revision)) for revision in (1, 2, 3, second.revision + 1)
+    ]
     assert found == [None, "first", "mistake", "second"]
 
 
@@ -153,15 +155,15 @@ def test_past_conflict_is_decided_by_the_lineage_of_the_latest_timeline() -> Non
     production = Cluster().save("first", DAY)
     production.restore().save("junk", 2 * DAY)
     production.save("real", 3 * DAY)
-    assert production.select(Query(at_ms=3 * DAY)) == REFUSED
+    assert production.select(StateQuery(at_ms=3 * DAY)) == REFUSED
     production.restore().save("recovered", 4 * DAY)
-    assert production.select(Query(at_ms=3 * DAY)) == "real"
+    assert production.select(StateQuery(at_ms=3 * DAY)) == "real"
 
 
 def test_idle_running_cluster_is_not_replaced_by_a_rehearsal() -> None:
     production = Cluster().save("real", DAY)
     production.restore().save("junk", 2 * DAY)
-    assert production.select(Query(at_ms=3 * DAY, ancestry=production.ancestry)) == "real"
+    assert production.select(StateQuery(at_ms=3 * DAY, ancestry=production.ancestry)) == "real"
 
 
 def test_reverted_disk_is_refused_until_a_snapshot_is_named() -> None:
@@ -171,24 +173,24 @@ def test_reverted_disk_is_refused_until_a_snapshot_is_named() -> None:
     cluster.revision = 1
     cluster.save("reverted", 3 * DAY)
     assert cluster.select() == REFUSED
-    assert cluster.select(Query(at_ms=2 * DAY)) == "given up"
-    assert cluster.select(Query(timeline="reverted")) == "reverted"
-    assert cluster.select(Query(timeline="given up")) == "given up"
+    assert cluster.select(StateQuery(at_ms=2 * DAY)) == "given up"
+    assert cluster.select(StateQuery(timeline="reverted")) == "reverted"
+    assert cluster.select(StateQuery(timeline="given up")) == "given up"
     cluster.revision = 1000
     assert cluster.save("accepted", 4 * DAY).select() == "accepted"
 
 
 SCENARIOS = [value for name, value in dict(globals()).items() if name.startswith("test_")]
 WITHOUT_RULE: dict[str, Callable[..., object]] = {
-    "filter_requested": lambda points, _: points,
-    "has_started": lambda *_: True,
-    "find_running": lambda *_: None,
+    "filter_requested_points": lambda points, _: points,
+    "has_snapshot_before_target": lambda *_: True,
+    "find_running_timeline": lambda *_: None,
     "is_replaced": lambda *_: False,
     "is_superseded": lambda *_: False,
     "has_stopped_in_time": lambda *_: True,
     "break_tie": lambda tied, *_: tied,
-    "require_single": lambda remaining: remaining[-1],
-    "refuse_reverted": lambda *_: None,
+    "require_single_timeline": lambda remaining: remaining[-1],
+    "refuse_reverted_timeline": lambda *_: None,
 }
 
 
@@ -205,17 +207,17 @@ def test_rehearsal_does_not_win_after_older_snapshots_are_deleted(records: bool)
     production = Cluster().save("deleted", DAY)
     production.restore(records=records).save("rehearsal", 2 * DAY)
     production.record().save("kept", 4 * DAY)
-    assert production.select(Query(at_ms=3 * DAY)) == "deleted"
+    assert production.select(StateQuery(at_ms=3 * DAY)) == "deleted"
     del production.points[0]
-    assert production.select(Query(at_ms=3 * DAY)) is None
-    assert production.select(Query(at_ms=3 * DAY, ancestry=production.ancestry)) is None
-    assert production.select(Query(at_ms=4 * DAY)) == "kept"
+    assert production.select(StateQuery(at_ms=3 * DAY)) is None
+    assert production.select(StateQuery(at_ms=3 * DAY, ancestry=production.ancestry)) is None
+    assert production.select(StateQuery(at_ms=4 * DAY)) == "kept"
 
 
 def test_reverted_disk_is_refused_after_its_segments_overtake_the_old_snapshot() -> None:
     cluster = Cluster().save("image", DAY).save("skipped", DAY + 1).save("given up", 2 * DAY)
     cluster.revision = 1
     cluster.save("reverted", 3 * DAY)
-    cluster.points.append(Point(cluster.cluster_id, cluster.lineage, 9, 4 * DAY, 4 * DAY))
+    cluster.points.append(TimelinePoint(cluster.cluster_id, cluster.lineage, 9, 4 * DAY, 4 * DAY))
     assert cluster.select() == REFUSED
-    assert cluster.select(Query(timeline="reverted")) == "reverted"
+    assert cluster.select(StateQuery(timeline="reverted")) == "reverted"

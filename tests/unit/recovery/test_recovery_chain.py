@@ -84,7 +84,7 @@ def test_wider_segment_fills_a_gap(cluster: ChangingCluster) -> None:
     names = store_segments(cluster, 4)
     cluster.store_segment(after=start + 3)
     del cluster.files[names[1]]
-    assert follow_chain(state, cluster.files).behind_hole == 0
+    assert follow_chain(state, cluster.files).behind_gap == 0
     assert is_like(state, cluster)
 
 
@@ -118,9 +118,9 @@ def test_segments_of_an_earlier_diverged_clone_are_skipped(
     store_segments(cluster, 5)
     store_segments(clone, 9)
     found = follow_chain(state, {**cluster.files, **clone.files})
-    assert found.pieces == 5
+    assert found.applied == 5
     assert found.foreign > 0
-    assert found.behind_hole == 0
+    assert found.behind_gap == 0
     assert is_like(state, cluster)
 
 
@@ -161,7 +161,7 @@ def test_target_before_the_divergence_is_unambiguous(cluster: ChangingCluster) -
     store_segments(cluster, 3)
     store_segments(clone, 3)
     files = {**cluster.files, **clone.files}
-    assert follow_chain(state, files, RecoveryTarget(before=wanted + 1)).behind_hole == 0
+    assert follow_chain(state, files, RecoveryTarget(before=wanted + 1)).behind_gap == 0
     assert state.now.revision == wanted
     assert state.fingerprints() == fingerprints
     with pytest.raises(RecoveryError, match="two histories"):
@@ -173,7 +173,7 @@ def test_target_after_a_gap_is_not_reached(cluster: ChangingCluster) -> None:
     names = store_segments(cluster, 5)
     del cluster.files[names[2]]
     wanted = RecoveryTarget(before=cluster.machine.revision)
-    assert follow_chain(state, cluster.files, wanted).behind_hole == cluster.machine.revision
+    assert follow_chain(state, cluster.files, wanted).behind_gap == cluster.machine.revision
 
 
 def test_target_before_a_gap_is_reached(cluster: ChangingCluster) -> None:
@@ -181,5 +181,5 @@ def test_target_before_a_gap_is_reached(cluster: ChangingCluster) -> None:
     names = store_segments(cluster, 5)
     del cluster.files[names[3]]
     end = names_of(cluster.files)[names[2]].revision
-    assert follow_chain(state, cluster.files, RecoveryTarget(before=end + 1)).behind_hole == 0
+    assert follow_chain(state, cluster.files, RecoveryTarget(before=end + 1)).behind_gap == 0
     assert state.now.revision == end

@@ -19,7 +19,7 @@ from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import Damaged, ObjectMissing, RecoveryError, StorageUnavailable, WrongKey
 from heroctl_core.recovery.chain import RecoveryTarget
 from heroctl_core.recovery.content import read_content
-from heroctl_core.recovery.replay import rebuild
+from heroctl_core.recovery.replay import rebuild_archive
 from heroctl_core.snapshot.archive import open_archive
 from heroctl_core.snapshot.change_segment import parse_segment_header
 from heroctl_core.snapshot.manifest import MadeOf, ManifestHeader
@@ -52,7 +52,9 @@ class Site:
         segments = SegmentStore([self.near, self.far], self.told.append)
         file = self.folder / "made"
         file.unlink(missing_ok=True)
-        return rebuild(self.folder / "snapshot", segments, [KEY], target or RecoveryTarget(), file)
+        return rebuild_archive(
+            self.folder / "snapshot", segments, [KEY], target or RecoveryTarget(), file
+        )
 
 
 @pytest.fixture
@@ -113,7 +115,9 @@ def test_bad_snapshot_is_detected_before_replay(tmp_path: Path) -> None:
     bad = Path(__file__).parents[2] / "vectors" / "digests-other-row.Damaged.tar.gz"
     key = BackupKey(sha256(b"the public key of the test vectors").digest())
     with pytest.raises(Damaged, match="fingerprint"):
-        rebuild(bad, SegmentStore([]), [key], RecoveryTarget(before=10**6), tmp_path / "made")
+        rebuild_archive(
+            bad, SegmentStore([]), [key], RecoveryTarget(before=10**6), tmp_path / "made"
+        )
 
 
 def test_extension_versions_come_from_the_segments(tmp_path: Path) -> None:
@@ -123,7 +127,9 @@ def test_extension_versions_come_from_the_segments(tmp_path: Path) -> None:
     (storage := MemoryStorage()).put_bytes(name := cluster.store_segment(), cluster.files[name])
     made = tmp_path / "made"
     assert (
-        rebuild(tmp_path / "snapshot", SegmentStore([storage]), [KEY], RecoveryTarget(), made)
+        rebuild_archive(
+            tmp_path / "snapshot", SegmentStore([storage]), [KEY], RecoveryTarget(), made
+        )
         != saved
     )
     with open_archive(made, [KEY]) as archive:
