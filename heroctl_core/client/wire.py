@@ -246,7 +246,7 @@ def with_query(path: str, query: Mapping[str, object] | None) -> str:
     return f"{path}{'&' if '?' in path else '?'}{text}"
 
 
-def parse_response(head: ResponseHead, body: bytes, target: str = "") -> Answer:
+def parse_response(head: ResponseHead, body: bytes, target: str) -> Answer:
     """Parse a response, or raise the error that it describes or ForeignResponse."""
     read = head.headers.get
     if head.status >= 300:

@@ -177,7 +177,7 @@ class EndpointMixin:
                 await connection.send_bytes(chunk, TRANSFER_TIMEOUT_S)
             until_s = monotonic() + TRANSFER_TIMEOUT_S
             head = await connection.read_head(until_s)
-            return parse_response(head, await connection.read_body(until_s))
+            return parse_response(head, await connection.read_body(until_s), call.target)
         except ResponseLost as error:
             raise _convert_transfer_error(error, connection, is_upload=True) from error
         finally:

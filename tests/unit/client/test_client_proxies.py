@@ -156,6 +156,15 @@ def test_results_are_accepted_from_a_gateway_that_drops_headers(server: MakeServ
         assert client.request("GET", "/metrics").body == "heroctl_revision 1\n"
 
 
+def test_upload_result_is_accepted_from_a_gateway_that_drops_headers(server: MakeServer) -> None:
+    result = {"checks": [], "seconds": {}}
+    reply = response(200, json.dumps(result).encode(), "application/json")
+    with Client(server(reply, reply).address, fail_fast=True) as client:
+        assert client.upload("/v1/drill", {}, io.BytesIO(b"x"), 1).body == result
+        with pytest.raises(OutcomeUnknown):  # A restore report has other keys.
+            client.upload("/v1/snapshot", {}, io.BytesIO(b"x"), 1)
+
+
 def test_body_limit_of_a_proxy_is_too_large(server: MakeServer) -> None:
     address = server(response(413), response(413)).address
     for call in (

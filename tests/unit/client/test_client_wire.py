@@ -105,14 +105,14 @@ def test_truncated_response_is_malformed() -> None:
 def test_problem_document_raises_its_error_class() -> None:
     body = b'{"reason": "no_leader", "detail": "none", "hint": "wait"}'
     with pytest.raises(NoLeader, match="none") as caught:
-        parse_response(ResponseHead(503, {"retry-after": "2"}), body)
+        parse_response(ResponseHead(503, {"retry-after": "2"}), body, "/v1/jobs")
     assert (caught.value.retry_after_s, caught.value.http_status) == (2, 503)
     with pytest.raises(CommandRejected) as denied:
-        parse_response(ResponseHead(401, {}), b'{"reason": "denied", "detail": "no"}')
+        parse_response(ResponseHead(401, {}), b'{"reason": "denied", "detail": "no"}', "/v1/jobs")
     assert denied.value.http_status == 401
 
 
 def test_bad_gateway_is_a_lost_response() -> None:
     """The request may or may not have reached the node."""
     with pytest.raises(ResponseLost, match="502"):
-        parse_response(ResponseHead(502, {}), b"<html>Bad Gateway")
+        parse_response(ResponseHead(502, {}), b"<html>Bad Gateway", "/v1/jobs")
