@@ -97,9 +97,7 @@ def validate_fields(
     Raises:
         CommandRejected: The body has the wrong kind or name, or a field that is not in `fields`.
     """
-    body = call.body
-    if not isinstance(body, dict):
-        raise make_invalid_error(f"the body is {describe_type(body)}, not a {kind} document")
+    body: dict[str, Any] = call.body  # The route has already checked its type.
     if body.get("kind", kind) != kind:
         raise make_invalid_error(
             f"the body is of kind {_quote_unless_secret(body['kind'], kind)}; allowed here: {kind}"
@@ -149,7 +147,7 @@ def parse_secret_value(name: str, text: str | None, encoded: str | None) -> byte
     if (text is None) == (encoded is None):
         raise make_invalid_error(f"secret {name}: specify exactly one of value and value_base64")
     if text is not None:
-        return str(text).encode()
+        return text.encode()
     try:
         return from_base64(encoded)  # type: ignore[arg-type]
     except (AttributeError, ValueError) as error:

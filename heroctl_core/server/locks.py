@@ -46,7 +46,7 @@ _LOCK: Final = Schema(
     title="Lock",
 )
 
-READS: Final = declare_reads("lock", "/v1/locks", lambda node: node.locks, _LOCK)
+READS: Final = declare_reads("lock", _LOCK)
 
 
 @operation(

@@ -21,11 +21,6 @@ from ..catalogue.locks import Leases, Locks
 from ..catalogue.members import Members
 from ..catalogue.metrics import Metrics
 from ..catalogue.reads import Consistency
-from ..catalogue.resources.ingress import Ingress
-from ..catalogue.resources.jobs import Jobs
-from ..catalogue.resources.nodes import Nodes
-from ..catalogue.resources.secrets import Secrets
-from ..catalogue.resources.settings import Settings
 from ..catalogue.rotation import Rotation
 from ..catalogue.tasks import Tasks
 from ..catalogue.watching.registry import Watches
@@ -151,20 +146,14 @@ class RestoreTestHostInterface(Protocol):
 
 
 class ApiNode(Protocol):
-    """A running node as the API server sees it. All members are thread-safe."""
+    """A running node as the API server sees it. All members are thread-safe.
+
+    It also has the services of `ResourceServices`. A handler that needs only those declares its
+    `node` with that type, so a new kind of row needs no entry here.
+    """
 
     @property
-    def jobs(self) -> Jobs: ...
-    @property
-    def secrets(self) -> Secrets: ...
-    @property
-    def settings(self) -> Settings: ...
-    @property
     def acl(self) -> Acl: ...
-    @property
-    def ingress(self) -> Ingress: ...
-    @property
-    def nodes(self) -> Nodes: ...
     @property
     def metrics(self) -> Metrics: ...
     @property

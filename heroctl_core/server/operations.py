@@ -34,7 +34,8 @@ from . import documents, resource_routes, series, wire
 from .declaration import operation
 from .node_interface import ApiNode
 from .query import Consistency
-from .resources import KINDS
+from .resource_routes import get_service
+from .resources import DOCUMENTS, PUT_ROUTES
 from .route import Retry
 from .schemas import NAME, PROBLEM, Json, Schema, any_of, choice, closed, get_fields
 from .validation import Validator, compile_schema
@@ -42,12 +43,13 @@ from .wire import ApiCall, ApiReply
 
 T = TypeVar("T")
 
-_TRANSACTION_KINDS: Final = tuple(kind for kind in KINDS if kind in TRANSACTIONAL_KINDS)
+_TRANSACTION_KINDS: Final = tuple(kind for kind in PUT_ROUTES if kind in TRANSACTIONAL_KINDS)
+_CHECK_KINDS: Final = (*PUT_ROUTES, "metrics")
 
 
 def _describe_operation(kind: str, title: str, *actions: str) -> Schema:
     """Return the type of a batch operation: a document of this kind with an action."""
-    body = series.DOCUMENT.json if kind == "metrics" else KINDS[kind][1].body
+    body = series.DOCUMENT.json if kind == "metrics" else PUT_ROUTES[kind].body
     key = "series" if kind == "metrics" else "name"
     required = {"action": choice(*actions), "kind": choice(kind), key: NAME}
     fields = {**get_fields(body, optional=True), **required, "expect?": int | None}
@@ -60,17 +62,17 @@ _WRITES: Final = [
     *(_describe_operation(k, "Operation", "put", "delete", "expect") for k in _TRANSACTION_KINDS),
     closed(_LOCK, title="LockOperation"),
 ]
-_CHECKS: Final = [_describe_operation(k, "Check", "put", "delete") for k in (*KINDS, "metrics")]
+_CHECKS: Final = [_describe_operation(k, "Check", "put", "delete") for k in _CHECK_KINDS]
 _READ: Final = closed(
-    {"action": choice("get"), "kind": choice(*KINDS), "name": NAME}, title="Named"
+    {"action": choice("get"), "kind": choice(*DOCUMENTS), "name": NAME}, title="Named"
 )
 _REFUSAL: Final = Schema(
     {"operation": int, **get_fields(PROBLEM.json)},
     title="Refusal",
     description="The error of one operation",
 )
-_DOCUMENT: Final = any_of(*(document for _, _, document in KINDS.values()))
-_DOCUMENTS: Final = {"items": [_DOCUMENT], "refused": [_REFUSAL], "next": int | None}
+_DOCUMENT: Final = any_of(*DOCUMENTS.values())
+_READ_RESULT: Final = {"items": [_DOCUMENT], "refused": [_REFUSAL], "next": int | None}
 _Writes = list[Annotated[Json, any_of(*_WRITES)]]
 _Checks = list[Annotated[Json, any_of(*_CHECKS)]]
 _Reads = list[Annotated[Json, _READ]]
@@ -166,11 +168,11 @@ def _build_transaction_part(
 ) -> Command | Expectation:
     item.check_types()
     call = item.call
-    service = node.locks if item.kind == "lock" else KINDS[item.kind][0](node)
+    service = get_service(node, item.kind)
     if item.action != "expect" and not isinstance(service, Resource):
         raise documents.make_invalid_error(f"a {item.kind} supports only the action expect")
     if item.action == "put":
-        return cast("Command", KINDS[item.kind][1].run(node, actor, call))
+        return cast("Command", PUT_ROUTES[item.kind].run(node, actor, call))
     part: Command | Expectation
     if isinstance(service, Resource) and item.action == "delete":
         part = service.delete_command(item.name, expect=call.expect)
@@ -182,7 +184,7 @@ def _build_transaction_part(
     return part
 
 
-@operation("POST /v1/read", id="read", body="read", returns=_DOCUMENTS)
+@operation("POST /v1/read", id="read", body="read", returns=_READ_RESULT)
 def read_documents(
     node: ApiNode, actor: Actor, call: ApiCall, consistency: Consistency, *, operations: _Reads
 ) -> ApiReply:
@@ -193,13 +195,13 @@ def read_documents(
     encoded: list[bytes] = []
     refused: list[dict[str, Any]] = []
     remaining_bytes, next_number = resource_routes.PAGE_BYTES, None
-    for item in parse_operations(operations, "read", "get", KINDS, limits.API_OPERATIONS):
+    for item in parse_operations(operations, "read", "get", DOCUMENTS, limits.API_OPERATIONS):
         documents.validate_fields(item.call, item.kind)
         if remaining_bytes <= 0:
             next_number = item.number
             break
         try:
-            service = KINDS[item.kind][0](node)
+            service = get_service(node, item.kind)
             resource = service.get(item.name, consistency=consistency, actor=actor)
         # ArchiveError means that a secret cannot be decrypted.
         except (CommandRejected, ArchiveError) as error:
@@ -233,8 +235,8 @@ def check_operations(node: ApiNode, actor: Actor, call: ApiCall, *, operations: 
 
     An operation may depend on what the preceding ones write.
     """
-    kinds, limit = (*KINDS, "metrics"), limits.API_OPERATIONS
-    items = list(parse_operations(operations, "check", "put delete", kinds, limit))
+    limit = limits.API_OPERATIONS
+    items = list(parse_operations(operations, "check", "put delete", _CHECK_KINDS, limit))
     view = node.view()
     # Denied operations are rejected without reading any rows.
     allowed = [item for item in items if _is_permitted(actor, item)]
@@ -253,7 +255,7 @@ def check_operations(node: ApiNode, actor: Actor, call: ApiCall, *, operations: 
 
 def _is_permitted(actor: Actor, item: BatchOperation) -> bool:
     action = "write" if item.action == "put" else "delete"
-    return actor.may(action, "acl" if item.kind in _ACL_KINDS else item.kind, str(item.name))
+    return actor.may(action, DOCUMENT_KINDS[item.kind].resource, str(item.name))
 
 
 def _apply_to_dry_run(dry_run: Catalogue, actor: Actor, item: BatchOperation) -> None:
@@ -263,9 +265,9 @@ def _apply_to_dry_run(dry_run: Catalogue, actor: Actor, item: BatchOperation) ->
         if item.kind == "metrics":
             node.metrics.delete(item.name, labels={}, actor=actor)
         else:
-            KINDS[item.kind][0](node).delete(item.name, expect=item.call.expect, actor=actor)
+            get_service(node, item.kind).delete(item.name, expect=item.call.expect, actor=actor)
         return
-    put = series.append_metrics if item.kind == "metrics" else KINDS[item.kind][1]
+    put = series.append_metrics if item.kind == "metrics" else PUT_ROUTES[item.kind]
     result = cast("ApiReply | Command", put.run(node, actor, item.call))
     if not isinstance(result, ApiReply):
         unwrap_outcome(dry_run.submit(result, actor).result())
@@ -276,7 +278,7 @@ def _select_affected_rows(view: View, operations: Sequence[BatchOperation]) -> I
 
     Ingress routes that the operations overwrite are left out, because two routes may swap places.
     """
-    names_by_kind: dict[str, set[str]] = {kind: set() for kind in (*KINDS, "metrics")}
+    names_by_kind: dict[str, set[str]] = {kind: set() for kind in _CHECK_KINDS}
     for item in operations:
         names_by_kind[item.kind].add(str(item.name))
         if item.kind == "ingress":

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from itertools import zip_longest
+from operator import attrgetter
 from typing import Annotated, Any, Final
 
 from .. import limits
@@ -12,6 +13,7 @@ from ..catalogue.access_control.authorization import Actor
 from ..catalogue.reads import Fields
 from ..catalogue.resources.base import ReadOnlyResource, Resource
 from ..catalogue.resources.jobs import is_missing_replicas
+from ..kinds import KINDS
 from ..state.commands import Command
 from . import documents
 from .declaration import Document, operation
@@ -24,21 +26,28 @@ from .wire import ApiCall, ApiReply, build_write_reply, encode
 PAGE_ITEMS: Final = 1000
 PAGE_BYTES: Final = 4 * limits.MIB  # A page stays in memory until a slow client has read it.
 _SYSTEM_FIELDS: Final = ("kind", "name", "meta")
+_SERVICE_GETTERS: Final = {name: attrgetter(".".join(kind.path)) for name, kind in KINDS.items()}
 _Version = Annotated[int | None, integer("the number of an earlier version", 10**12)]
 PAGE_QUERY: Final = {"prefix": PREFIX, "limit": page_limit(PAGE_ITEMS), "after": AFTER}
 BEFORE: Final = Query("return the last items before this name instead of the first items")
 
 
+def build_collection_path(kind: str) -> str:
+    """Return the path that lists the resources of a kind."""
+    return "/v1/" + "/".join(KINDS[kind].path)
+
+
+def get_service(node: ApiNode, kind: str) -> Any:
+    """Return the node's service for a kind of resource."""
+    return _SERVICE_GETTERS[kind](node)
+
+
 def declare_reads(
-    kind: str,
-    path: str,
-    get_service: Callable[[ApiNode], ReadOnlyResource[Any]],
-    document: Schema,
-    filters: Mapping[str, Query] | None = None,
+    kind: str, document: Schema, filters: Mapping[str, Query] | None = None
 ) -> list[Route]:
     """Declare the operations that list the resources of a kind and read one of them."""
     filters = {"before": BEFORE, "consistency": CONSISTENCY} if filters is None else filters
-    list_id = f"list_{path.rpartition('/')[2]}"
+    path, list_id = build_collection_path(kind), f"list_{KINDS[kind].collection}"
 
     @operation(
         f"GET {path}", id=list_id, query={**PAGE_QUERY, **filters}, returns=page_of(document)
@@ -48,8 +57,8 @@ def declare_reads(
 
         `total` is the overall count. It is absent if counting would require reading every row.
         """
-        limit, service = read_page_limit(call), get_service(node)
-        prefix = call.query.get("prefix", "")
+        service: ReadOnlyResource[Any] = get_service(node, kind)
+        limit, prefix = read_page_limit(call), call.query.get("prefix", "")
         before, predicate = call.query.get("before"), _build_row_filter(call)
         options: dict[str, Any] = {
             "labels": call.selector,
@@ -77,7 +86,7 @@ def declare_reads(
     @operation(f"GET {path}/{{name:.+}}", id=f"get_{kind}", returns=document)
     def get_resource(node: ApiNode, actor: Actor, name: str, consistency: Consistency) -> ApiReply:
         """Return the resource with this name."""
-        return _build_reply(get_service(node).get(name, consistency=consistency, actor=actor))
+        return _build_reply(get_service(node, kind).get(name, consistency=consistency, actor=actor))
 
     return [list_resources, get_resource]
 
@@ -126,13 +135,11 @@ def _build_reply(resource: documents.JsonConvertible) -> ApiReply:
     return ApiReply(body, revision=meta["revision"] if has_etag else None)
 
 
-def declare_delete(
-    kind: str, path: str, get_service: Callable[[ApiNode], Resource[Any]], *, is_nonblocking: bool
-) -> Route:
+def declare_delete(kind: str, *, is_nonblocking: bool) -> Route:
     """Declare the operation that deletes a resource. `is_nonblocking` needs a single command."""
 
     @operation(
-        f"DELETE {path}/{{name:.+}}",
+        f"DELETE {build_collection_path(kind)}/{{name:.+}}",
         id=f"delete_{kind}",
         retry=Retry.WITH_KEY,
         is_nonblocking=is_nonblocking,
@@ -141,7 +148,7 @@ def declare_delete(
         node: ApiNode, actor: Actor, name: str, expect: int | None, request_id: bytes | None
     ) -> ApiReply | Command:
         """Delete the resource with this name."""
-        service = get_service(node)
+        service: Resource[Any] = get_service(node, kind)
         if is_nonblocking:
             return service.delete_command(name, expect=expect)
         written = service.delete(name, expect=expect, request_id=request_id, actor=actor)
@@ -150,17 +157,16 @@ def declare_delete(
     return delete_resource
 
 
-def declare_versions(
-    kind: str, path: str, get_service: Callable[[ApiNode], Any], document: Schema
-) -> list[Route]:
+def declare_versions(kind: str, document: Schema) -> list[Route]:
     """Declare the operations of a `Versioned` service. The first replaces the ordinary read."""
+    path = build_collection_path(kind)
 
     @operation(f"GET {path}/{{name:.+}}", id=f"get_{kind}", returns=document)
     def get_version(
         node: ApiNode, actor: Actor, name: str, version: _Version, consistency: Consistency
     ) -> ApiReply:
         """Return the current or an earlier version of the resource with this name."""
-        service = get_service(node)
+        service = get_service(node, kind)
         return _build_reply(
             service.get(name, version=version, consistency=consistency, actor=actor)
         )
@@ -175,7 +181,7 @@ def declare_versions(
         version. `meta.by` names the author if the audit log still has the record and the caller may
         read it.
         """
-        versions = get_service(node).history(name, consistency=consistency, actor=actor)
+        versions = get_service(node, kind).history(name, consistency=consistency, actor=actor)
         items = [documents.make_encodable(documents.serialize_resource(v)) for v in versions]
         authors = node.audit.authors([version.revision for version in versions], actor=actor)
         for item, previous in zip_longest(items, items[1:]):
@@ -201,7 +207,7 @@ def declare_versions(
         version: int | None = None,
     ) -> ApiReply:
         """Revert the resource by writing an earlier version as a new version."""
-        service = get_service(node)
+        service = get_service(node, kind)
         return build_write_reply(
             service.revert(name, to=version, expect=expect, request_id=request_id, actor=actor)
         )

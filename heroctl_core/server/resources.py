@@ -6,19 +6,24 @@ The catalogue checks the permissions.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from operator import attrgetter
 from typing import Annotated, Any, Final
 
-from .. import kinds
 from ..catalogue.access_control.acl import ANONYMOUS
 from ..catalogue.access_control.authorization import Actor
-from ..catalogue.resources.base import Resource
+from ..catalogue.catalogue import ResourceServices
+from ..kinds import KINDS
 from ..state.commands import Command
 from . import documents
 from .declaration import IGNORED, Document, Handler, operation
 from .node_interface import ApiNode
 from .query import CONSISTENCY, LABELS, SELECTOR, Query, flag, read_query
-from .resource_routes import BEFORE, declare_delete, declare_reads, declare_versions
+from .resource_routes import (
+    BEFORE,
+    build_collection_path,
+    declare_delete,
+    declare_reads,
+    declare_versions,
+)
 from .route import Retry, Route
 from .schemas import (
     INTEGER,
@@ -36,9 +41,9 @@ from .schemas import (
 )
 from .wire import ApiCall, ApiReply, build_write_reply
 
-ServiceGetter = Callable[[ApiNode], Resource[Any]]
-# The service, the PUT route and the type of a document of each kind. `_resource` fills this in.
-KINDS: Final[dict[str, tuple[ServiceGetter, Route, Schema]]] = {}
+# The PUT route and the type of a document of each kind. `_resource` fills these in.
+PUT_ROUTES: Final[dict[str, Route]] = {}
+DOCUMENTS: Final[dict[str, Schema]] = {}
 
 _Labels = dict[str, str] | None
 _FILTERS: Final = {
@@ -60,21 +65,17 @@ def _resource(
 
     def declare(function: Handler) -> list[Route]:
         kind = function.__name__.removeprefix("put_")
-        declared = kinds.KINDS[kind]
-        path, get_service = "/v1/" + "/".join(declared.path), attrgetter(".".join(declared.path))
-        request, body = f"PUT {path}/{{name:.+}}", Document(kind, f"{kind.title()}Document")
-        put = operation(
+        request = f"PUT {build_collection_path(kind)}/{{name:.+}}"
+        body = Document(kind, f"{kind.title()}Document")
+        put = PUT_ROUTES[kind] = operation(
             request, returns=returns, retry=retry, body=body, is_nonblocking=is_nonblocking
         )(function)
         fields = {**get_fields(put.body), "kind": choice(kind), "name": NAME, "meta": META}
-        document = Schema(fields, title=kind.title())
-        KINDS[kind] = get_service, put, document
+        document = DOCUMENTS[kind] = Schema(fields, title=kind.title())
         query = {"consistency": CONSISTENCY, **filters}
-        list_all, get = declare_reads(kind, path, get_service, document, query)
-        delete = declare_delete(kind, path, get_service, is_nonblocking=is_nonblocking)
-        get, *versions = (
-            declare_versions(kind, path, get_service, document) if declared.is_versioned else [get]
-        )
+        list_all, get = declare_reads(kind, document, query)
+        delete = declare_delete(kind, is_nonblocking=is_nonblocking)
+        get, *versions = declare_versions(kind, document) if KINDS[kind].is_versioned else [get]
         return [list_all, get, put, delete, *versions]
 
     return declare
@@ -85,7 +86,7 @@ def _resource(
     is_nonblocking=True,
 )
 def put_job(
-    node: ApiNode, name: str, expect: int | None, *, spec: Json, labels: _Labels = None
+    node: ResourceServices, name: str, expect: int | None, *, spec: Json, labels: _Labels = None
 ) -> Command:
     """Create or update a job."""
     return node.jobs.put_command(name, spec, labels=labels, expect=expect)
@@ -97,7 +98,7 @@ def put_job(
     body=Document("job status"),
     is_nonblocking=True,
 )
-def put_job_status(node: ApiNode, name: str, *, status: Json) -> Command:
+def put_job_status(node: ResourceServices, name: str, *, status: Json) -> Command:
     """Record the observed status of a job."""
     return node.jobs.status_command(name, status)
 
@@ -105,7 +106,7 @@ def put_job_status(node: ApiNode, name: str, *, status: Json) -> Command:
 # Writing a secret can block while it waits for the keyring.
 @_resource()
 def put_secret(
-    node: ApiNode,
+    node: ResourceServices,
     actor: Actor,
     name: str,
     expect: int | None,
@@ -120,7 +121,7 @@ def put_secret(
 
 
 @_resource(is_nonblocking=True)
-def put_setting(node: ApiNode, name: str, expect: int | None, *, value: Any) -> Command:
+def put_setting(node: ResourceServices, name: str, expect: int | None, *, value: Any) -> Command:
     """Create or update a setting."""
     return node.settings.put_command(name, value, expect=expect)
 
@@ -194,7 +195,7 @@ def put_token(
 
 @_resource(is_nonblocking=True)
 def put_ingress(
-    node: ApiNode,
+    node: ResourceServices,
     name: str,
     expect: int | None,
     call: ApiCall,
@@ -215,7 +216,7 @@ def put_ingress(
 
 @_resource(filters=_LABEL_FILTERS, is_nonblocking=True)
 def put_node(
-    node: ApiNode,
+    node: ResourceServices,
     name: str,
     expect: int | None,
     *,
@@ -235,7 +236,9 @@ def put_node(
     body=Document("heartbeat"),
     returns={"state": str},
 )
-def send_heartbeat(node: ApiNode, actor: Actor, name: str, *, ttl_s: int | None = None) -> Json:
+def send_heartbeat(
+    node: ResourceServices, actor: Actor, name: str, *, ttl_s: int | None = None
+) -> Json:
     """Report that a node in the catalogue is alive."""
     node.nodes.heartbeat(name, ttl_s=ttl_s, actor=actor)
     return {"state": "ready"}

@@ -50,8 +50,8 @@ _CLAIMED: Final = {
     "by error": str | None,
 }
 
-READS: Final = declare_reads("task", "/v1/tasks", lambda node: node.tasks, _TASK)
-DELETE: Final = declare_delete("task", "/v1/tasks", lambda node: node.tasks, is_nonblocking=False)
+READS: Final = declare_reads("task", _TASK)
+DELETE: Final = declare_delete("task", is_nonblocking=False)
 
 
 # Clients do not repeat this request, because a node of release 0.5.0 ignores its key.
