@@ -343,7 +343,8 @@ class _RecoveryRun:
             running = ()
         self._selector = SnapshotSelector(catalog, downloader, reporter, self._query, running)
         self.timeline, self._base, self.download = self._selector.select()
-        reporter.note(f"the newest archive is {self.download.label}")
+        qualifier = "" if self._query.is_latest else " before the target"
+        reporter.note(f"the newest archive{qualifier} is {self.download.label}")
         if position is not None and position.cluster_id[:12] != self.timeline.cluster_id:
             reporter.warn(
                 f"this state is from cluster {self.timeline.cluster_id}, but the running cluster "
