@@ -58,7 +58,9 @@ def fetch_cluster_position(connect: Connect, flush: bool) -> ClusterPosition | N
         return None
     except (CommandRejected, NotApplied) as error:
         if error.reason != "not_found":  # Older nodes do not have this route.
-            output.warn(f"the backups are read without asking the cluster: {error.message}")
+            output.warn(
+                f"the cluster could not be queried, so only the backups are read: {error.message}"
+            )
         return None
 
 

@@ -277,7 +277,7 @@ class LocalCluster:
             except HeroctlError as error:
                 last_error = error.message
             time.sleep(_POLL_S)
-        raise NodeFault(f"waited {timeout_s} s until {description}: {last_error}")
+        raise NodeFault(f"timed out after {timeout_s} s waiting until {description}: {last_error}")
 
     def status(self, name: str) -> dict[str, Any]:
         """Return the response of the node `name` to GET /v1/status."""

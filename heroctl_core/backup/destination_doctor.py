@@ -190,7 +190,9 @@ def _check_probe_download(
     get_s = time.monotonic() - started_s
     if sink.getvalue() != data or head.metadata.get("heroctl") != "probe":
         message = "the downloaded object differs from the uploaded one"
-        return [Finding(Level.FAIL, destination, message, "do not use it for backups")]
+        return [
+            Finding(Level.FAIL, destination, message, "do not use this destination for backups")
+        ]
     rates = [PROBE_BYTES / 1e6 / max(spent_s, 1e-6) for spent_s in (put_s, get_s)]
     findings = [
         ok_finding(
@@ -254,12 +256,12 @@ def _check_newest_snapshot(
     others = len(named) - len(archives)
     others_text = f", and {format_count(others, 'backup')} of other clusters" if others else ""
     if not archives:
-        return [ok_finding(destination, f"list works; no backup is there yet{others_text}")]
+        return [ok_finding(destination, f"listing works; there are no backups yet{others_text}")]
     present = [archive for archive in archives if not is_future_dated(archive[0], now_ms)]
     created_ms, newest = max(present or archives)
     needed = storage.head(newest).metadata.get(KEY_IDS, "")
     count = format_count(len(archives), "backup")
-    text = f"list works: {count}, the newest from {rfc3339(created_ms)}"
+    text = f"listing works: {count}, the newest from {rfc3339(created_ms)}"
     text += others_text
     findings = [ok_finding(destination, text)]
     if needed and not key_ids & set(needed.split(",")):

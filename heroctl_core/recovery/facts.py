@@ -210,7 +210,7 @@ class RestoreOptions:
     def __post_init__(self) -> None:
         if self.rehearsal and (self.online or self.force_bootstrap):
             raise UsageError(
-                "--rehearsal excludes --online and --force-bootstrap",
+                "--rehearsal cannot be combined with --online or --force-bootstrap",
                 hint="restore the rehearsal into an empty data directory; it stays a rehearsal "
                 "when you practice those two on it",
             )

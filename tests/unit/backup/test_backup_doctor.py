@@ -117,7 +117,9 @@ def test_backups_of_another_cluster_are_not_judged(tmp_path: Path) -> None:
     archive(storage, tmp_path, "b" * 16)
     found = check_destination(storage, ["a" * 16], SystemClock(), lambda n: n.cluster == "shop")
     assert not levels(found, "warn")
-    assert found[0].text == "list works; no backup is there yet, and 1 backup of other clusters"
+    assert (
+        found[0].text == "listing works; there are no backups yet, and 1 backup of other clusters"
+    )
 
 
 def test_destination_that_omits_objects_from_listings_fails() -> None:

@@ -63,9 +63,9 @@ def test_rehearsal_survives_resume_restart_and_online_restore(
 def test_real_cluster_cannot_become_a_rehearsal(node: StoppedNode, archive: Path) -> None:
     (refusal,) = planned(archive, node.local(), RestoreOptions(rehearsal=True)).refusals
     assert "needs an empty data directory" in refusal.message
-    with pytest.raises(UsageError, match="--rehearsal excludes"):
+    with pytest.raises(UsageError, match="--rehearsal cannot be combined"):
         RestoreOptions(rehearsal=True, online=True)
-    with pytest.raises(UsageError, match="--rehearsal excludes"):
+    with pytest.raises(UsageError, match="--rehearsal cannot be combined"):
         RestoreOptions(rehearsal=True, force_bootstrap=True)
 
 

@@ -201,7 +201,7 @@ def test_damaged_receipt_blocks_until_it_is_moved_away(node: StoppedNode, archiv
     for act in (lambda: planned(archive, node.local()), lambda: open_as_node(node)):
         with pytest.raises(Damaged, match=r"receipt\.json") as caught:
             act()
-        assert f"move {path} away" in str(caught.value.hint)
+        assert f"move {path} aside" in str(caught.value.hint)
     path.unlink()
     open_as_node(node)
     assert read_json(path) == report.receipt
