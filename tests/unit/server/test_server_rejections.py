@@ -180,9 +180,16 @@ def test_overload_is_rejected_while_health_checks_succeed(served: ServedNode) ->
 
 
 @pytest.mark.parametrize("route", [r for r in ROUTES if r.is_nonblocking], ids=lambda r: r.template)
-def test_nonblocking_route_does_not_block_the_event_loop(served: ServedNode, route: Route) -> None:
+def test_nonblocking_route_does_not_block_the_event_loop(
+    served: ServedNode, route: Route, monkeypatch: pytest.MonkeyPatch
+) -> None:
     documents = {path.split("/")[2]: body for path, body in DOCUMENTS}
     documents["locks"] = {"lease": "0" * 32, "holder": "web", "ttl_s": 10}
+    documents["lock-turns"] = {"session": "0" * 16, "lock": "x"}
+    documents["lock-withdrawals"] = {"waiters": {"0" * 32: "x"}}
+    # These two routes send a renewal instead of a write, so make it stall like a write.
+    propose = served.node.replicator.propose
+    monkeypatch.setattr(served.node.replicator, "renew_leases", lambda _: propose(b"", b""))
     path = route.path.replace("{name:.+}", "x") + ("?lease=" + "0" * 32) * ("lease" in route.query)
     body = documents.get(path.split("/")[2], {"status": {}}) if route.takes_body else None
     served.node.replicator.stall()
