@@ -13,8 +13,11 @@ from functools import cached_property
 from importlib import import_module
 from pathlib import Path
 
+import pytest
+
 import heroctl_core
-from heroctl_core import ControlPlane, Extension, generate_key_file
+from heroctl_core import Client, ControlPlane, Extension, generate_key_file
+from heroctl_core.base.deprecation import DeprecatedAlias
 from heroctl_core.state.command_kinds import KINDS
 
 ROOT = Path(__file__).parents[1]
@@ -171,8 +174,45 @@ def declare(node: ControlPlane, client: Client, aio: AsyncClient) -> None:
 """
 
 
-def test_documentation_examples_pass_mypy(tmp_path: Path) -> None:
-    """Each code block in the docs, and a program that uses exported types, passes strict mypy."""
+def list_shared_calls(node: object, client: object, path: str = "cp") -> list[str]:
+    """Return a call, with its required arguments, of each method that both objects have."""
+    calls = []
+    for name in sorted({*dir(node)} & {*dir(client)}):
+        if name.startswith("_") or isinstance(
+            inspect.getattr_static(node, name), DeprecatedAlias | type
+        ):
+            continue
+        member = getattr(node, name)
+        if inspect.ismethod(member):
+            arguments = [
+                f"{p.name}=given" if p.kind is p.KEYWORD_ONLY else "given"
+                for p in inspect.signature(member).parameters.values()
+                if p.default is p.empty
+            ]
+            calls.append(f"{path}.{name}({', '.join(arguments)})")
+        elif type(member).__module__.startswith("heroctl_core"):
+            calls += list_shared_calls(member, getattr(client, name), f"{path}.{name}")
+    return calls
+
+
+@pytest.fixture(scope="module")
+def shared_calls(tmp_path_factory: pytest.TempPathFactory) -> list[str]:
+    """Return every call that a Cluster offers."""
+    with ControlPlane.open(data_dir=tmp_path_factory.mktemp("node")) as node:
+        return list_shared_calls(node, Client("unix:unused.sock"))
+
+
+@pytest.fixture(scope="module")
+def mypy_run(
+    tmp_path_factory: pytest.TempPathFactory, shared_calls: list[str]
+) -> subprocess.CompletedProcess[str]:
+    """Run strict mypy once on the programs above, the shared calls and the docs' code blocks."""
+    tmp_path = tmp_path_factory.mktemp("programs")
+    (tmp_path / "shared_calls.py").write_text(
+        "from typing import Any\nfrom heroctl_core import Cluster\n"
+        "def use(cp: Cluster, given: Any) -> None:\n"
+        + "".join(f"    reveal_type(lambda: {call})\n" for call in shared_calls)
+    )
     (tmp_path / "program.py").write_text(PROGRAM)
     (tmp_path / "task_program.py").write_text(TASK_PROGRAM)
     pages = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
@@ -181,10 +221,35 @@ def test_documentation_examples_pass_mypy(tmp_path: Path) -> None:
             if "heroctl_core" in code:  # Other blocks show code that does not use HeroCtl.
                 (tmp_path / f"{page.stem.replace('-', '_')}_{number}.py").write_text(code)
     assert len(list(tmp_path.iterdir())) > 10
-    process = subprocess.run(
+    return subprocess.run(
         [sys.executable, "-m", "mypy", "--config-file", ROOT / "pyproject.toml", tmp_path],
         cwd=ROOT,
         capture_output=True,
         text=True,
     )
-    assert process.returncode == 0, process.stdout
+
+
+def test_documentation_examples_pass_mypy(mypy_run: subprocess.CompletedProcess[str]) -> None:
+    """Each code block in the docs, and a program that uses exported types, passes strict mypy."""
+    assert mypy_run.returncode == 0, mypy_run.stdout
+
+
+# A node and a client return different classes here. PROGRAM uses what they have in common.
+RESULT_DIFFERS = re.compile(
+    r"cp\.(status|watch|snapshot\.restore|[\w.]+\.(\w+_command|expectation))\("
+)
+
+
+def test_every_call_of_a_cluster_has_one_precise_result_type(
+    mypy_run: subprocess.CompletedProcess[str], shared_calls: list[str]
+) -> None:
+    """`Cluster` is a union, so a result is a union too if the two annotations drift apart."""
+    types = re.findall(r'shared_calls.py.*Revealed type is "def \(\)(.*)"', mypy_run.stdout)
+    assert len(shared_calls) > 100
+    imprecise = {
+        call: result
+        for call, result in zip(shared_calls, types, strict=True)
+        if re.search(r"(?<!str, )\bAny\b", result)
+        or ("|" in re.sub(r"def \[.*\]| \| None", "", result) and not RESULT_DIFFERS.match(call))
+    }
+    assert not imprecise, "\n".join(map(str, imprecise.items()))

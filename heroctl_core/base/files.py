@@ -83,7 +83,7 @@ class AtomicFile:
 
     def __init__(self, path: Path | str, *, mode: int = 0o600, overwrite: bool = True) -> None:
         self.path = Path(path)
-        if not self.path.name or self.path.parts[0] == "~":
+        if not self.path.name or self.path.parts[0] == "~" or "\0" in str(path):
             raise UsageError(
                 f"{str(path)!r} is not a file name",
                 hint="specify a file name; ~ is expanded only by a shell",

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+from pathlib import Path
 from types import NoneType, UnionType
 from typing import Any, Final
 
@@ -157,3 +158,26 @@ def validate_confirm_cluster(name: object) -> str:
             hint="pass the name of the cluster to overwrite, as in cp.config.cluster.name",
         )
     return name
+
+
+def validate_section_names(without: object) -> tuple[str, ...]:
+    """Return the sections to leave out of a restore, or raise UsageError."""
+    if isinstance(without, Iterable) and not isinstance(without, str):
+        names = tuple(without)
+        if all(isinstance(name, str) for name in names):
+            return names
+    raise UsageError(f"without is {quote(without)}, not a list of section names")
+
+
+def parse_path_argument(name: str, value: object) -> Path:
+    """Convert the argument `name` to a path, raising UsageError if it is likely a mistake.
+
+    An empty string would mean the working directory, and an unexpanded ~ would create a directory
+    of that name.
+    """
+    text = str(value) if isinstance(value, str | Path) else ""
+    if not text or "\0" in text or Path(text).parts[:1] == ("~",):
+        raise UsageError(
+            f"{name} is {value!r}, not a path", hint="for a path with ~: Path(...).expanduser()"
+        )
+    return Path(text)

@@ -135,4 +135,6 @@ def _find_violated_rule(option: Option, value: Any) -> str | None:
 def _parse_absolute_path(text: str) -> Path:
     if not text.startswith("/"):
         raise ValueError(f"{text!r} is not an absolute path; it must start with /")
+    if "\0" in text:
+        raise ValueError("a path cannot contain a null character")
     return Path(text)

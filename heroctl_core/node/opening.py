@@ -10,6 +10,7 @@ from typing import Final
 
 from .. import limits
 from ..catalogue.rotation import KeyringSource
+from ..catalogue.values import parse_path_argument
 from ..config.model import Api, Backup, Cluster, Config, Node
 from ..errors import NodeFault, NotApplied, UsageError
 from ..raft.runtime import RaftSettings, Runtime
@@ -91,20 +92,6 @@ def resolve_config(
         backup=Backup(encryption_key_file=keys),
     )
     return default_config, False
-
-
-def parse_path_argument(name: str, value: object) -> Path:
-    """Convert the argument `name` to a path, raising UsageError if it is likely a mistake.
-
-    An empty string would mean the working directory, and an unexpanded ~ would create a directory
-    of that name.
-    """
-    text = str(value) if isinstance(value, str | Path) else ""
-    if not text or "\0" in text or Path(text).parts[:1] == ("~",):
-        raise UsageError(
-            f"{name} is {value!r}, not a path", hint="for a path with ~: Path(...).expanduser()"
-        )
-    return Path(text)
 
 
 def wait_until_serving(runtime: Runtime, keyring: KeyringSource) -> None:

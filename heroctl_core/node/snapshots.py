@@ -15,11 +15,11 @@ from ..backup.save import Snapshot
 from ..backup.save import SnapshotSaver as Saving
 from ..base.file_objects import check_binary_file, copy_to_temporary_file
 from ..catalogue.access_control.authorization import OPERATOR, Actor, check_permission
-from ..catalogue.values import validate_confirm_cluster
+from ..catalogue.values import parse_path_argument, validate_confirm_cluster, validate_section_names
 from ..config.model import Config
 from ..crypto.keys import load_key_file
 from .lifecycle import DryRunResult, Lifecycle
-from .opening import parse_path_argument, resolve_config
+from .opening import resolve_config
 
 if TYPE_CHECKING:
     from ..recovery.plan_json import RestoreReport
@@ -119,7 +119,7 @@ class Snapshots:
             revoke_tokens=revoke_tokens,
             paused=paused,
             by=actor.name,
-            without=tuple(without),
+            without=validate_section_names(without),
         )
         with _as_archive_path(source, self._spool_dir) as archive:
             if force_bootstrap:
@@ -192,7 +192,7 @@ def restore(
         paused=paused,
         in_service=True,
         rehearsal=rehearsal,
-        without=tuple(without),
+        without=validate_section_names(without),
     )
     name, keys, clock = resolved_config.cluster.name, local.load_all_keys(), SystemClock()
     with (

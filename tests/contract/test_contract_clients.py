@@ -6,9 +6,10 @@ import asyncio
 import inspect
 import io
 import json
+import os
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from copy import deepcopy
 from dataclasses import replace
 from operator import attrgetter
@@ -39,7 +40,10 @@ from heroctl_core.catalogue import backup_records as records
 from heroctl_core.catalogue.audit import verify_chain
 from heroctl_core.client.aio import resources as async_resources
 from heroctl_core.client.blocking import resources as blocking_resources
+from heroctl_core.server.route import Router
+from heroctl_core.testing.local_cluster import LocalCluster
 from tests.harness.blocking_adapter import BlockingAdapter
+from tests.harness.polling import wait
 
 KINDS: Final = ("alone", "member", "client", "async client")
 
@@ -589,3 +593,124 @@ def test_tokens_are_paged_by_name(cp: Any) -> None:
         assert "".join(t.name[-1] for t in cp.acl.tokens.page("paged-", **options)) == expected
     for name in "zamb":
         cp.acl.tokens.delete(f"paged-{name}")
+
+
+def test_snapshot_calls_refuse_unusable_arguments(cp: Any, tmp_path: Path) -> None:
+    """A pipe has no size, so a client cannot announce how much it will upload."""
+    os.mkfifo(pipe := tmp_path / "pipe")
+    for source in ("", "a\0b", "~/now.tar.gz"):
+        with pytest.raises(UsageError, match="not a path"):
+            cp.snapshot.restore(source, confirm_cluster="x")
+    for source in (tmp_path, pipe):
+        with pytest.raises(errors.NotAnArchive, match="not a regular file"):
+            cp.snapshot.restore(source, confirm_cluster="x")
+    for without in ("metrics", None, [1]):
+        with pytest.raises(UsageError, match="not a list of section names"):
+            cp.snapshot.restore(tmp_path / "none", confirm_cluster="x", without=without)
+    with pytest.raises(UsageError, match="not a file name"):
+        cp.snapshot.save(tmp_path / "a\0b")
+    with Path("/dev/full").open("wb", 0) as full, pytest.raises(errors.FileFault, match="no space"):
+        cp.snapshot.save(full)
+
+
+def test_authors_of_more_revisions_than_fit_in_a_url_are_found(cp: Any) -> None:
+    revision = cp.jobs.put("web", {}).revision
+    assert list(cp.audit.authors([*range(10**17, 10**17 + 1000), revision])) == [revision]
+
+
+def test_filters_of_the_wrong_type_are_refused(cp: Any) -> None:
+    """In a URL, a number and its text would look the same."""
+    for call, arguments in (
+        (cp.audit.list, {"after": "1"}),
+        (cp.audit.list, {"contains": 5}),
+        (cp.jobs.page, {"before": 5}),
+    ):
+        with pytest.raises(UsageError, match="not of type"):
+            call(**arguments)
+
+
+@pytest.mark.parametrize("kind", ["client", "async client"])
+def test_backup_history_of_an_older_node_asks_for_an_upgrade(
+    planes: dict[str, Any], kind: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Release 0.5.0 lacks the route, and its NotFound would suggest that there are no backups."""
+
+    def refuse(_: object, method: str, path: str) -> None:
+        raise errors.CommandRejected("not_found", f"no route {method} {path}")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Router, "find_route", refuse)
+        cp = planes[kind]
+        for call in (cp.backups.runs, cp.restore_tests.list, cp.continuous_backup.flush):
+            with pytest.raises(errors.NotApplied, match="too old") as caught:
+                call()
+            assert caught.value.hint == "upgrade the nodes"
+
+
+@contextmanager
+def connect_as(kind: str, node: ControlPlane) -> Iterator[Any]:
+    """Yield the node itself, or a client of the given kind on its Unix socket."""
+    address = f"unix:{node.config.socket_path()}"
+    if kind == "member":
+        yield node
+    elif kind == "client":
+        with Client(address) as client:
+            yield client
+    else:
+        loop = asyncio.new_event_loop()
+        with closing(loop), BlockingAdapter(AsyncClient(address), loop) as client:
+            yield client
+
+
+@pytest.mark.parametrize("kind", KINDS[2:])
+def test_member_is_removed_and_a_lost_quorum_is_replaced(kind: str, tmp_path: Path) -> None:
+    with LocalCluster(tmp_path) as cluster, connect_as(kind, leader := cluster.leader) as cp:
+        removed, lost = (node for node in cluster.nodes if node is not leader)
+        cp.jobs.put("kept", {})
+        cp.snapshot.save(file := tmp_path / "now.tar.gz")
+        assert cp.members.remove(removed.config.node.name) is None
+        assert {m.name for m in cp.members.list()} == {n.config.node.name for n in (leader, lost)}
+        cp.jobs.put("lost", {})
+        removed.close()
+        lost.close()
+        wait(lambda: not leader.status().has_quorum)
+        name = leader.status().cluster
+        report = cp.snapshot.restore(file, confirm_cluster=name, force_bootstrap=True)
+        assert report.receipt["generation"] == 2
+        assert [job.name for job in cp.jobs.list()] == ["kept"]
+        assert [member.name for member in cp.members.list()] == [leader.config.node.name]
+
+
+@pytest.fixture(scope="module")
+def backed_up_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:
+    """Yield a node with continuous backup to the destination `far`, which has a snapshot."""
+    directory = tmp_path_factory.mktemp("backed-up")
+    generate_key_file(key_file := directory / "backup.key")
+    (directory / "far").mkdir()
+    (config := directory / "node.yaml").write_text(
+        f"node: {{data_dir: {directory}/node}}\n"
+        f"raft: {{listen: '127.0.0.1:{find_free_ports(1)[0]}'}}\n"
+        f"backup: {{enabled: true, encryption_key_file: {key_file}, continuous: {{every_s: 3600}},"
+        f" storage: {{type: local, name: far, path: {directory}/far}}}}\n"
+    )
+    with ControlPlane.open(config, bootstrap=True, socket=True) as node:
+        wait(node.planned.request_run)
+        wait(lambda: any(run.state == "done" for run in node.backups.runs()), 60)
+        yield node
+
+
+@pytest.mark.parametrize("kind", KINDS[1:])
+def test_flush_stores_the_latest_write(kind: str, backed_up_node: ControlPlane) -> None:
+    with connect_as(kind, backed_up_node) as cp:
+        revision = cp.jobs.put(kind.replace(" ", "-"), {}).revision
+        position = cp.continuous_backup.flush()
+    assert position.stored["far"] >= revision
+    assert not position.behind
+
+
+@pytest.mark.parametrize("kind", KINDS[2:])
+def test_started_restore_test_is_listed(kind: str, backed_up_node: ControlPlane) -> None:
+    with connect_as(kind, backed_up_node) as cp:
+        name = wait(cp.restore_tests.start)  # The previous test may still be cleaning up.
+        [test] = wait(lambda: [test for test in cp.restore_tests.list() if test.name == name])
+    assert (test.verdict, test.destination) == ("passed", "far"), test.error

@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import builtins
 from collections.abc import Collection, Mapping
-from typing import Any
+from typing import Any, Final
 
 from ...alerts.alert import Alert, Severity
 from ...catalogue.audit import DEFAULT_LIMIT, AuditRecord
@@ -17,6 +17,8 @@ from ...raft.interface import Member
 from ..documents import Document, parse_record, parse_time_ms
 from ..wire import build_path
 from .resources import Consistency, RemoteService
+
+_REVISIONS_PER_REQUEST: Final = 300  # A request line is limited to about 8 KB.
 
 
 class Members(RemoteService):
@@ -57,6 +59,8 @@ class AuditLog(RemoteService):
     ) -> builtins.list[AuditRecord]:
         """Return the newest records, or those after a given one. Times are whole seconds."""
         check_limit(limit)
+        check_type("after", after, int | None)
+        check_type("contains", contains, str)
         # The API has no `after=0`, so read all records and keep the oldest ones.
         page = await self._fetch_body(
             "/v1/audit",
@@ -73,10 +77,12 @@ class AuditLog(RemoteService):
 
     async def authors(self, revisions: Collection[int]) -> dict[int, str]:
         """Look up the actor who created each revision that is still in the audit log."""
-        if not revisions:
-            return {}
-        body = await self._fetch_body("/v1/audit/authors", revisions=",".join(map(str, revisions)))
-        return {int(revision): author for revision, author in body["authors"].items()}
+        numbers, authors = [*map(str, revisions)], dict[int, str]()
+        for start in range(0, len(numbers), _REVISIONS_PER_REQUEST):
+            batch = ",".join(numbers[start : start + _REVISIONS_PER_REQUEST])
+            body = await self._fetch_body("/v1/audit/authors", revisions=batch)
+            authors |= {int(revision): author for revision, author in body["authors"].items()}
+        return authors
 
     async def chain(self, *, consistency: Consistency = "linearizable") -> bytes:
         """Export the audit log as the hash chain that `heroctl audit verify` checks."""

@@ -4,8 +4,8 @@
 from __future__ import annotations
 
 import builtins
-from collections.abc import Sequence
-from contextlib import nullcontext
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from time import monotonic
 from typing import Any, BinaryIO
@@ -16,8 +16,12 @@ from ...base.file_objects import check_binary_file, copy_to_temporary_file
 from ...base.files import AtomicFile, wrap_os_errors
 from ...catalogue import backup_records as records
 from ...catalogue.backup_records import Archive, Pruned, RestoreTest, RetentionHold, Run
-from ...catalogue.values import check_type, validate_confirm_cluster
-from ...errors import UsageError
+from ...catalogue.values import (
+    parse_path_argument,
+    validate_confirm_cluster,
+    validate_section_names,
+)
+from ...errors import NotAnArchive, NotApplied, NotFound, UsageError
 from ..documents import RemoteRestoreReport, parse_record
 from .resources import RemoteService
 
@@ -61,26 +65,27 @@ class Snapshots(RemoteService):
 
         The node decrypts the archive with its own keys. `force_bootstrap` needs the unix socket.
         """
-        if not hasattr(source, "read"):
-            check_type("source", source, str | Path)
+        is_stream = hasattr(source, "read")
         query = {
             "confirm_cluster": validate_confirm_cluster(confirm_cluster),
             "expect_sha256": expect_sha256,
             "unencrypted": not encrypted,
             "revoke_tokens": revoke_tokens,
             "paused": paused,
-            "without": ",".join(without) or None,
+            "without": ",".join(validate_section_names(without)) or None,
         }
         route = "/v1/restore" if force_bootstrap else "/v1/snapshot"
         with (
-            nullcontext(Path(source))
-            if isinstance(source, str | Path)
-            else copy_to_temporary_file(source) as path,
+            copy_to_temporary_file(source)
+            if is_stream
+            else nullcontext(parse_path_argument("source", source)) as path,
             wrap_os_errors(path),
-            path.open("rb") as file,
         ):
-            query["archive_name"] = str(source) if isinstance(source, str | Path) else path.name
-            body = (self._client.upload(route, query, file, path.stat().st_size)).body
+            if path.exists() and not path.is_file():  # A pipe or a device has no size to announce.
+                raise NotAnArchive(f"{path} is not a regular file")
+            query["archive_name"] = path.name if is_stream else str(source)
+            with path.open("rb") as file:
+                body = (self._client.upload(route, query, file, path.stat().st_size)).body
         safety_copy = body["safety_copy"] and Path(body["safety_copy"])
         return parse_record(RemoteRestoreReport, body, safety_copy=safety_copy, _document=body)
 
@@ -115,7 +120,8 @@ class Backups(RemoteService):
         return int(self._fetch_history("tested_ms"))
 
     def _fetch_history(self, key: str) -> Any:
-        return (self._fetch_body("/v1/backup/history"))[key]
+        with _require_new_node("reading the backup history"):
+            return (self._fetch_body("/v1/backup/history"))[key]
 
 
 class ContinuousBackup(RemoteService):
@@ -123,11 +129,13 @@ class ContinuousBackup(RemoteService):
 
     def flush(self) -> ClusterPosition:
         """Store all changes made so far, without waiting for the next interval."""
-        return ClusterPosition.from_json(self._post("/v1/backup/flush"))
+        with _require_new_node("continuous backup"):
+            return ClusterPosition.from_json(self._post("/v1/backup/flush"))
 
     def position(self) -> ClusterPosition:
         """Return the cluster's position without flushing."""
-        return ClusterPosition.from_json(self._fetch_body("/v1/backup/position"))
+        with _require_new_node("continuous backup"):
+            return ClusterPosition.from_json(self._fetch_body("/v1/backup/position"))
 
 
 class RestoreTests(RemoteService):
@@ -140,3 +148,14 @@ class RestoreTests(RemoteService):
     def list(self) -> builtins.list[RestoreTest]:
         """List the finished restore tests, newest first."""
         return self._client.backups.restore_tests()
+
+
+@contextmanager
+def _require_new_node(feature: str) -> Iterator[None]:
+    """Report a route that the node's release lacks, where NotFound would mean a missing backup."""
+    try:
+        yield
+    except NotFound as error:
+        if not error.message.startswith("no route "):
+            raise
+        raise NotApplied(f"the node is too old for {feature}", hint="upgrade the nodes") from error

@@ -12,7 +12,13 @@ from ...base.quoting import quote
 from ...cache.blocking_cache import LocalCopy, open_cache
 from ...cache.contents import OnChange
 from ...cache.mapping import check_follow_arguments
-from ...catalogue.values import check_expect, check_name, check_new_name, validate_text_map
+from ...catalogue.values import (
+    check_expect,
+    check_name,
+    check_new_name,
+    check_type,
+    validate_text_map,
+)
 from ...errors import CommandRejected, NotFound, UsageError
 from ...state.names import find_name_error
 from ...values.rows import Written
@@ -132,6 +138,7 @@ class RemoteCollection(RemoteService, Generic[V]):
         consistency: Consistency = "linearizable",
     ) -> builtins.list[V]:
         """Return resources as `list` does, or with `before` the last ones before that name."""
+        check_type("before", before, str | None)
         query = {"prefix": prefix or None, "consistency": consistency, **build_label_query(labels)}
         documents = fetch_all_pages(self._request, f"/v1/{self.place}", after, limit, query, before)
         return [parse_value(self.value, document) for document in documents]

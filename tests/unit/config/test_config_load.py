@@ -110,6 +110,7 @@ def test_all_errors_are_listed_in_file_order(tmp_path: Path) -> None:
         ("node: {name: a b}", "1:14", "is not a valid name; allowed: 1 to 63 letters"),
         ("node: {name: a, name: b}", "1:17", "duplicate key, first in line 1"),
         ("node: {data_dir: state}", "1:18", "is not an absolute path; it must start with /"),
+        ('node: {data_dir: "/a\\0b"}', "1:18", "a path cannot contain a null character"),
         ("node: 3", "1:7", "is 3; allowed: a mapping"),
         ("backup: {enabled: yes}", "1:19", "write true, or quote this"),
         ("backup: {enabled: 'true'}", "1:19", "allowed: true or false, without quotes"),
