@@ -33,13 +33,14 @@ ENGINE_INTERFACE = {"raft.interface", "raft.members.membership", "raft.waiter_id
 OFFLINE_CLI = (
     *("backups.archives", "backups.reporter", "backups.restores", "backups.running"),
     *("backups.saves", "backups.states", "backups.stored_commands", "cluster.local*"),
-    *("commands.acl", "commands.audit", "commands.backup", "commands.cluster", "commands.config"),
-    *("commands.dev", "commands.diff", "commands.export", "commands.key", "commands.restore*"),
-    *("commands.rewrap", "commands.server", "commands.snapshot", "commands.tls"),
-    *("commands.version", "terminal.logs"),
+    *("commands.acl_reset", "commands.audit_verify", "commands.backup_doctor"),
+    *("commands.cluster_setup", "commands.config", "commands.dev", "commands.diff"),
+    *("commands.export", "commands.key", "commands.restore*", "commands.rewrap"),
+    *("commands.server", "commands.snapshot", "commands.tls", "commands.version", "terminal.logs"),
 )
-# These run a lock session of their own around a child process.
-LOCK_RUNNER_CLI = ("commands.lock", "commands.task", "terminal.under_lock")
+# This checks permissions before it serves, and cuts a run short on a second signal. The public
+# `task` offers neither, so it runs a lock session of its own.
+TASK_RUNNER_CLI = ("commands.task_serve",)
 # The rest of the CLI imports the public names, and these helpers, which never contact a node.
 CLI_HELPERS = (
     *("base", "base.*", "errors", "interpreter", "kinds", "limits", "client.discovery"),
@@ -184,7 +185,7 @@ def _check_layer_import(module: str, layer: str, target: str) -> Iterator[str]:
 
 
 def _may_cli_import(module: str, target: str) -> bool:
-    if _matches(module.removeprefix("heroctl_cli."), OFFLINE_CLI + LOCK_RUNNER_CLI):
+    if _matches(module.removeprefix("heroctl_cli."), OFFLINE_CLI + TASK_RUNNER_CLI):
         return get_layer(target) not in ("state", "raft")
     return target == "heroctl_core" or _matches(target, CLI_HELPERS)
 
@@ -227,6 +228,15 @@ def test_every_module_follows_the_import_rules() -> None:
         )
     ]
     assert not violations, "\n" + "\n".join(violations)
+
+
+def test_cli_does_not_use_private_attributes_of_a_client() -> None:
+    """The import rules cannot see this way around the public API."""
+    private = re.compile(r"(\bclient|\bconnect\(.*\))\._[a-z]")
+    users = {module for module, (_, source) in read_sources().items() if private.search(source)}
+    assert {m.removeprefix("heroctl_cli.") for m in users if m.startswith("heroctl_cli.")} == {
+        *TASK_RUNNER_CLI
+    }
 
 
 def find_cycle(graph: Mapping[str, set[str]]) -> list[str]:

@@ -2,26 +2,20 @@
 
 from __future__ import annotations
 
-import os
-from dataclasses import replace
-from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import click
 
 from heroctl_core import build_path
-from heroctl_core.base.files import chown_like
-from heroctl_core.client.local_socket import get_login_name
-from heroctl_core.config.model import Api
-from heroctl_core.errors import REJECT_REASONS, NotApplied, Unreachable, UsageError
+from heroctl_core.errors import REJECT_REASONS, UsageError
 
-from ..cluster import connection, local
+from ..cluster import connection
 from ..cluster.names import add_name_argument
 from ..resource import build_resource_group
 from ..terminal import output
+from .acl_reset import print_bootstrap_token, reset_tokens
 
 _DENIED_EXIT_CODE: Final = REJECT_REASONS["denied"][0]
-_STARTUP_TIMEOUT_S: Final = 10.0  # Enough time for an election and for running peers to connect.
 ACTIONS: Final = ("delete", "list", "read", "restore", "save", "status", "write")
 
 _policy_group = build_resource_group(
@@ -49,68 +43,7 @@ _token_group = build_resource_group(
 @connection.add_connection_options
 def _bootstrap_acl(addr: str | None) -> None:
     with connection.connect(addr) as client:
-        _print_bootstrap_token(client.request("POST", build_path("acl", "bootstrap"), body={}).body)
-
-
-@click.command(
-    "reset", help="Revoke all tokens and print a new bootstrap token. Run this on a node's machine."
-)
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@local.data_dir_option
-@connection.add_connection_options
-def _reset_tokens(addr: str | None, data_dir: Path | None, *, yes: bool) -> None:
-    output.confirm("revoke every token of the cluster?", yes=yes)
-    try:
-        client = connection.connect(addr, data_dir=data_dir)
-    except Unreachable:
-        machine = local.resolve_local_machine(data_dir)
-        if connection.is_cluster_specified(addr) or not machine.has_node:
-            raise
-        output.print_notice(
-            f"no node is reachable: temporarily starting the node in {machine.data_dir}"
-        )
-        _print_bootstrap_token(_reset_tokens_offline(machine))
-    else:
-        with client:
-            _print_bootstrap_token(client.request("POST", build_path("acl", "reset"), body={}).body)
-
-
-def _reset_tokens_offline(machine: local.LocalMachine) -> dict[str, Any]:
-    """Reset the tokens of a stopped node and return the new bootstrap token.
-
-    This also works for an embedded node without a configuration file. The node runs for this one
-    write with the API disabled, so that no client can use an old token in the meantime. As with any
-    write, a member of a larger cluster needs a quorum, and raises NotApplied without one.
-    """
-    from heroctl_core import ControlPlane  # This import is slow.
-    from heroctl_core.server.http.auth import authenticate_local_user as operator
-
-    config, directory = machine.config, machine.data_dir
-    if config is not None and config.node.data_dir != directory:
-        config = None
-    if config is not None:
-        config = replace(config, api=Api(socket=config.api.socket))
-    with ControlPlane.open(
-        config, data_dir=None if config else directory, wait_s=_STARTUP_TIMEOUT_S
-    ) as plane:
-        try:
-            return plane.acl.reset(actor=operator(os.getuid(), get_login_name())).to_json()
-        except NotApplied as error:
-            error.hint = (
-                "start the other nodes first; if they are permanently lost: heroctl snapshot "
-                "restore FILE --force-bootstrap --revoke-tokens, then heroctl acl bootstrap"
-            )
-            raise
-        finally:
-            chown_like(directory, directory)
-
-
-def _print_bootstrap_token(written: dict[str, Any]) -> None:
-    def print_text() -> None:
-        click.echo(written["token"])
-        output.print_notice("save the token now: it will not be shown again")
-
-    output.print_result(written, text=print_text)
+        print_bootstrap_token(client.request("POST", build_path("acl", "bootstrap"), body={}).body)
 
 
 def _complete_action(_: click.Context, __: click.Parameter, prefix: str) -> list[str]:
@@ -177,6 +110,6 @@ command = click.Group(
         _bootstrap_acl,
         _check_permission,
         _list_authorized_tokens,
-        _reset_tokens,
+        reset_tokens,
     ],
 )

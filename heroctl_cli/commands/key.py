@@ -9,21 +9,17 @@ still exists.
 from __future__ import annotations
 
 import sys
-import time
 from pathlib import Path
-from typing import Any, Final
 
 import click
 
 from heroctl_core import build_path, limits
-from heroctl_core.base.formatting import format_count
 from heroctl_core.crypto.keys import BackupKey, generate_key_file, load_key_file, parse_key
 from heroctl_core.errors import NoKey, UsageError
 
 from ..cluster import connection, local
 from ..terminal import output
-
-_POLL_S: Final = 0.5
+from .key_rotate import rotate_secrets_key
 
 
 @click.command(
@@ -114,36 +110,6 @@ def _print_recipient(file: Path) -> None:
     )
 
 
-def _describe_rotation_progress(progress: dict[str, Any]) -> str:
-    if progress["left"]:
-        return f"{progress['left']} of {progress['secrets']} secrets still use the old key"
-    return "all secrets use the new key; the old key is removed once no pending write can need it"
-
-
-@click.command(
-    "rotate",
-    help="Re-encrypt all secrets with a new key. Waits until the old key has been removed.",
-)
-@connection.add_connection_options
-def _rotate_secrets_key(addr: str | None) -> None:
-    with connection.connect(addr) as client:
-        progress = client.request("POST", build_path("keyring", "rotate"), body={}).body
-        output.print_notice("the leader continues the rotation even if this command is interrupted")
-        last_remaining = None
-        while not progress["done"]:
-            if progress["left"] != last_remaining:
-                last_remaining = progress["left"]
-                output.print_notice(_describe_rotation_progress(progress))
-            time.sleep(_POLL_S)
-            progress = client.get(build_path("keyring")).body
-    output.print_result(
-        progress,
-        text=lambda: output.print_line(
-            f"{format_count(progress['secrets'], 'secret')} re-encrypted with a new key"
-        ),
-    )
-
-
 command = click.Group(
     "key",
     help="Manage backup keys and rotate the key that encrypts secrets.",
@@ -152,6 +118,6 @@ command = click.Group(
         _print_key_id,
         _confirm_key_copy,
         _print_recipient,
-        _rotate_secrets_key,
+        rotate_secrets_key,
     ],
 )

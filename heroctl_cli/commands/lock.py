@@ -5,17 +5,14 @@ from __future__ import annotations
 import os
 import signal
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
 import click
 
-from heroctl_core import build_path, limits
-from heroctl_core.client.remote_locks import RemoteLocks
+from heroctl_core import Client, Lock, build_path, limits
 from heroctl_core.errors import CommandRejected, NotApplied, OutcomeUnknown
-from heroctl_core.locks.lock import RENEWALS_PER_TTL, Lock
-from heroctl_core.locks.session import LockSession
 
 from ..cluster import connection
 from ..cluster.names import add_name_argument
@@ -79,11 +76,9 @@ def _run_with_lock(
     limit: int | None,
     conflict_exit_code: int,
 ) -> int:
-    client = connection.connect(addr, timeout_s=ttl / RENEWALS_PER_TTL)
-    locks = RemoteLocks(client._calls, ttl / RENEWALS_PER_TTL)
-    session = LockSession(locks, connection.get_process_name())
+    client = connection.connect(addr)
     try:
-        lock = _acquire_lock(session, name, ttl, wait, limit)
+        lock = _acquire_lock(client, name, ttl, wait, limit)
         try:  # A `with` block would report the loss of the lock a second time.
             return _run_child_process(lock, command)
         finally:
@@ -93,16 +88,16 @@ def _run_with_lock(
             error.exit_code = conflict_exit_code
         raise
     finally:
-        session.close()
-        locks.close()
         client.close()
 
 
 def _acquire_lock(
-    session: LockSession, name: str, ttl_s: float, wait_s: float | None, limit: int | None
+    client: Client, name: str, ttl_s: float, wait_s: float | None, limit: int | None
 ) -> Lock:
     """Acquire the lock, printing the reason if the caller has to wait."""
-    acquire = partial(session.acquire, name, ttl_s=ttl_s, limit=limit)
+    acquire: Callable[..., Lock] = partial(client.lock, name, ttl_s=ttl_s)
+    if limit is not None:
+        acquire = partial(client.semaphore, name, ttl_s=ttl_s, limit=limit)
     try:
         return acquire(wait_s=0)
     except (CommandRejected, NotApplied, OutcomeUnknown) as error:

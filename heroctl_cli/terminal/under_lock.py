@@ -9,9 +9,9 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from heroctl_core import Lock
 from heroctl_core.base.clock import seconds_since_boot
 from heroctl_core.errors import LockLost
-from heroctl_core.locks.lock import RENEWALS_PER_TTL, Lock
 
 from . import launch, output
 
@@ -55,7 +55,7 @@ def supervise_command(
     """
     guard = _start_process_group_guard(child)
     # SIGTERM is sent this long before the lease expires.
-    terminate_margin_s, is_terminating = lock.ttl_s / RENEWALS_PER_TTL, False
+    terminate_margin_s, is_terminating = lock.renewal_interval_s, False
     while (code := child.poll()) is None:
         remaining_s = lock.until_s - seconds_since_boot()
         if remaining_s <= _KILL_MARGIN_S:

@@ -32,8 +32,8 @@ class RemoteLocks:
 
     poll_interval_s = 1.0  # `count_changes` is constant, so frequent polling is pointless.
 
-    def __init__(self, calls: ClientTransport, within_s: float = REQUEST_TIMEOUT_S) -> None:
-        self._calls, self._timeout_s = calls, within_s
+    def __init__(self, calls: ClientTransport) -> None:
+        self._calls, self._timeout_s = calls, REQUEST_TIMEOUT_S
         self.reset_after_fork()
         register_fork_cleanup(self)
 
@@ -42,9 +42,8 @@ class RemoteLocks:
         self._threads = DaemonThreadPool(_THREADS, "heroctl-locks")
 
     def _send_write(self, method: str, path: str, body: object = None, **options: Any) -> Any:
-        return self._calls.request(
-            build_call(method, path, body=body, **options), self._timeout_s
-        ).body
+        call = build_call(method, path, body=body, **options)
+        return self._calls.request(call, self._timeout_s).body
 
     def take(
         self, name: str, lease: bytes, holder: str, ttl_s: float, note: str, request_id: bytes

@@ -68,7 +68,7 @@ class Lock:
         self.lease = lease
         self.ttl_s = ttl_s
         self.until_s = sent_s + ttl_s * USABLE_TTL_FRACTION
-        self.renew_s = sent_s + ttl_s / RENEWALS_PER_TTL
+        self.renew_s = sent_s + self.renewal_interval_s
         self._on_release = give_back
         self._is_released = False
         self._loss_reason = ""
@@ -81,6 +81,11 @@ class Lock:
     def __repr__(self) -> str:
         state = "held" if self.is_held else "lost" if self.lost.is_set() else "released"
         return f"<Lock {self.name}, fence {self.fence}, {state}>"
+
+    @property
+    def renewal_interval_s(self) -> float:
+        """The seconds between two renewals of the lease."""
+        return self.ttl_s / RENEWALS_PER_TTL
 
     @property
     def is_held(self) -> bool:

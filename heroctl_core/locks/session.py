@@ -29,7 +29,7 @@ from ..raft.interface import Renewal, Waiter
 from ..raft.waiter_ids import SESSION_BYTES, compute_lease_prefix, make_waiter_id
 from ..state.locks import LEASE_BYTES
 from .acquisition import Acquisition, LocalWaiter, LockRequest
-from .lock import RENEWALS_PER_TTL, Lock
+from .lock import Lock
 
 WAITER_REPORT_INTERVAL_S: Final = 1.0  # How often waiters report to the leader.
 _RELEASE_TIMEOUT_S: Final = 6.0
@@ -327,7 +327,7 @@ class LockSession:
         During a leader election, the next renewal may complete sooner than this one.
         """
         for lock in held:
-            lock.renew_s = now_s + lock.ttl_s / RENEWALS_PER_TTL
+            lock.renew_s = now_s + lock.renewal_interval_s
         leases = {lock.lease: lock.name for lock in held}
         waiting = [waiter.to_waiter(self.holder, now_s) for waiter in queued]
         try:

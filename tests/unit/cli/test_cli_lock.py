@@ -92,14 +92,14 @@ def test_limit_takes_a_free_slot_of_a_semaphore(
 def test_wait_retries_after_an_unknown_outcome(
     cli: Callable[..., Any], served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    take, faults = LockSession.acquire, [OutcomeUnknown("no answer")]
+    take, faults = LockSession.acquire_request, [OutcomeUnknown("no answer")]
 
-    def lossy(session: LockSession, name: str, **more: Any) -> Lock:
+    def lossy(session: LockSession, request: Any, **more: Any) -> Lock:
         if faults:
             raise faults.pop()
-        return take(session, name, **more)
+        return take(session, request, **more)
 
-    monkeypatch.setattr(LockSession, "acquire", lossy)
+    monkeypatch.setattr(LockSession, "acquire_request", lossy)
     done = cli("lock", "deploy", "--wait", 60, "--", "true")
     assert (done.code, done.err) == (0, "waiting: no answer\n")
 

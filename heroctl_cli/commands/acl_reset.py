@@ -1,0 +1,82 @@
+"""`heroctl acl reset`: revoke all tokens, through a running node or in a stopped one."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from heroctl_core import build_path
+from heroctl_core.base.files import chown_like
+from heroctl_core.client.local_socket import get_login_name
+from heroctl_core.config.model import Api
+from heroctl_core.errors import NotApplied, Unreachable
+
+from ..cluster import connection, local
+from ..terminal import output
+
+_STARTUP_TIMEOUT_S: Final = 10.0  # Enough time for an election and for running peers to connect.
+
+
+@click.command(
+    "reset", help="Revoke all tokens and print a new bootstrap token. Run this on a node's machine."
+)
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@local.data_dir_option
+@connection.add_connection_options
+def reset_tokens(addr: str | None, data_dir: Path | None, *, yes: bool) -> None:
+    output.confirm("revoke every token of the cluster?", yes=yes)
+    try:
+        client = connection.connect(addr, data_dir=data_dir)
+    except Unreachable:
+        machine = local.resolve_local_machine(data_dir)
+        if connection.is_cluster_specified(addr) or not machine.has_node:
+            raise
+        output.print_notice(
+            f"no node is reachable: temporarily starting the node in {machine.data_dir}"
+        )
+        print_bootstrap_token(_reset_tokens_offline(machine))
+    else:
+        with client:
+            print_bootstrap_token(client.request("POST", build_path("acl", "reset"), body={}).body)
+
+
+def _reset_tokens_offline(machine: local.LocalMachine) -> dict[str, Any]:
+    """Reset the tokens of a stopped node and return the new bootstrap token.
+
+    This also works for an embedded node without a configuration file. The node runs for this one
+    write with the API disabled, so that no client can use an old token in the meantime. As with any
+    write, a member of a larger cluster needs a quorum, and raises NotApplied without one.
+    """
+    from heroctl_core import ControlPlane  # This import is slow.
+    from heroctl_core.server.http.auth import authenticate_local_user as operator
+
+    config, directory = machine.config, machine.data_dir
+    if config is not None and config.node.data_dir != directory:
+        config = None
+    if config is not None:
+        config = replace(config, api=Api(socket=config.api.socket))
+    with ControlPlane.open(
+        config, data_dir=None if config else directory, wait_s=_STARTUP_TIMEOUT_S
+    ) as plane:
+        try:
+            return plane.acl.reset(actor=operator(os.getuid(), get_login_name())).to_json()
+        except NotApplied as error:
+            error.hint = (
+                "start the other nodes first; if they are permanently lost: heroctl snapshot "
+                "restore FILE --force-bootstrap --revoke-tokens, then heroctl acl bootstrap"
+            )
+            raise
+        finally:
+            chown_like(directory, directory)
+
+
+def print_bootstrap_token(written: dict[str, Any]) -> None:
+    def print_text() -> None:
+        click.echo(written["token"])
+        output.print_notice("save the token now: it will not be shown again")
+
+    output.print_result(written, text=print_text)

@@ -1,0 +1,58 @@
+"""`heroctl backup doctor`: check the backup setup, on a node or from server.yaml."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import click
+
+from heroctl_core.errors import Unreachable
+from heroctl_core.limits import TRANSFER_TIMEOUT_S
+
+from ..cluster import connection, local
+from ..terminal import output
+
+
+@click.command("doctor", help="Check the backup keys, destinations, disk and schedule.")
+@click.option(
+    "--config",
+    "path",
+    type=click.Path(path_type=Path),
+    help="Check this server.yaml locally, without contacting a node.",
+)
+@connection.add_connection_options
+def diagnose_backups(addr: str | None, path: Path | None) -> int:
+    """Diagnose the backup setup. Exit with code 1 if a check fails, but not for warnings."""
+    findings = _collect_findings(addr, path)
+    output.print_result(findings, text=lambda: _print_findings(findings))
+    return int(any(finding["level"] == "fail" for finding in findings))
+
+
+def _collect_findings(addr: str | None, path: Path | None) -> list[dict[str, Any]]:
+    """Run the checks on a node, or locally if `path` is given or no node is reachable."""
+    try:
+        if path is None:
+            with connection.connect(addr, timeout_s=TRANSFER_TIMEOUT_S) as client:
+                results = client.request("POST", "/v1/backup/doctor", body={}).body["items"]
+                return list(results)
+        config = local.resolve_local_machine(None, config_file=path).config
+    except Unreachable:
+        config = local.resolve_local_machine(None).config
+        if connection.is_cluster_specified(addr) or config is None:
+            raise
+        output.print_notice("no node is reachable: checking server.yaml locally")
+    from heroctl_core.node.doctor import examine_backup_setup  # This imports every storage backend.
+
+    assert config is not None
+    return [finding.to_json() for finding in examine_backup_setup(config)]
+
+
+def _print_findings(findings: list[dict[str, Any]]) -> None:
+    width = max(len(finding["subject"]) for finding in findings)
+    for finding in findings:
+        output.print_line(
+            f"{finding['level']:<4}  {finding['subject']:<{width}}  {finding['text']}"
+        )
+        if finding["action"]:
+            output.print_line(f"{'':<4}  {'':<{width}}  -> {finding['action']}")

@@ -1,0 +1,66 @@
+"""`heroctl cluster bootstrap` and `join`: give an empty data directory its cluster."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import click
+
+from heroctl_core import build_path
+from heroctl_core.errors import Unreachable
+
+from ..cluster import connection, local
+from ..terminal import output
+
+
+@click.command(
+    "join",
+    help="Join the local node to an existing cluster. HOST:PORT is the Raft address of a member. "
+    "The local data directory must be empty.",
+)
+@click.argument("address", metavar="HOST:PORT")
+@output.add_output_option
+def join_cluster(address: str) -> None:
+    """Join the cluster of the member at `address`. A stopped node joins when it starts."""
+    try:
+        with connection.connect_to_local_node() as client:
+            client.request("POST", build_path("cluster", "join"), body={"address": address})
+        text = f"joining the cluster at {address}"
+    except Unreachable:
+        from heroctl_core.node import offline
+
+        offline.join(local.resolve_local_machine(None).describe_stopped_node(), address)
+        text = f"the node will join the cluster at {address} when you start it: heroctl server"
+    output.print_result({"joining": address}, text=lambda: output.print_line(text))
+
+
+@click.command(
+    "bootstrap",
+    help="Create a new cluster with only the local node. The data directory must be empty. Start "
+    "the server afterward.",
+)
+@click.option(
+    "--config",
+    "config_file",
+    type=click.Path(path_type=Path),
+    help="Path to the node's server.yaml (HEROCTL_CONFIG).",
+)
+@output.add_output_option
+def bootstrap_cluster(config_file: Path | None) -> None:
+    """Initialize an empty data directory as a single-node cluster."""
+    from heroctl_core.node import first_start, offline
+
+    machine = local.resolve_local_machine(None, config_file=config_file)
+    offline.bootstrap(stopped := machine.describe_stopped_node())
+    if machine.config and (
+        warning := first_start.describe_old_backups(machine.config, is_running=False)
+    ):
+        output.warn(warning)
+    text = (
+        f"created cluster {stopped.cluster_name} with node {stopped.node_name}: now start its "
+        "server"
+    )
+    output.print_result(
+        {"cluster": stopped.cluster_name, "node": stopped.node_name},
+        text=lambda: output.print_line(text),
+    )
