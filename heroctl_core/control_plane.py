@@ -13,6 +13,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Self
 
 from .base.clock import Clock, SystemClock
+from .base.service import attach_service, attach_services
 from .catalogue.access_control.authorization import OPERATOR, Actor
 from .node.coordination import NodeCoordination
 
@@ -128,6 +129,8 @@ class ControlPlane(NodeCoordination):
         self._reseal_task = PeriodicRunner(self.rotation.advance, every_s=INTERVAL_S / 5)
         self.alerts = self._build_alerts(clock)
         self._hooks = ExtensionHooks(self._runtime, extensions)
+        attach_services(catalogue, self)
+        attach_services(self, self)
 
     def _start(self) -> None:
         self._runtime.start(self._keyring.get_stored)
@@ -216,7 +219,8 @@ class ControlPlane(NodeCoordination):
         """The service that saves the state to an archive and restores it."""
         from .node.snapshots import Snapshots
 
-        return Snapshots(self._snapshot_saver, self.lifecycle, self._data_dir.spool)
+        snapshots = Snapshots(self._snapshot_saver, self.lifecycle, self._data_dir.spool)
+        return attach_service(snapshots, self)
 
     @cached_property
     def _snapshot_saver(self) -> Saving:
@@ -241,24 +245,26 @@ class ControlPlane(NodeCoordination):
         from .node.destinations import open_stored_backups
 
         backups, keys = self._catalogue.backups, self._keys.all_keys
-        return open_stored_backups(self.config, self._runtime, backups, self._data_dir, keys)
+        stored = open_stored_backups(self.config, self._runtime, backups, self._data_dir, keys)
+        return attach_service(stored, self)
 
     @cached_property
     def continuous_backup(self) -> ContinuousBackup:
         """The service that flushes changes to the backup destinations and reports their lag."""
-        return self._node_backups.open_continuous_backup()
+        return attach_service(self._node_backups.open_continuous_backup(), self)
 
     @property
     def repository(self) -> BackupRepository:
         """The backup repository, whose `recover` method performs point-in-time recovery."""
         from .recovery.repository import BackupRepository
 
-        return BackupRepository.open(
+        repository = BackupRepository.open(
             self.config,
             keys=self._keys.backup,
             locate=self._node_backups.locate_for_recovery,
             spool_dir=self._data_dir.spool,
         )
+        return attach_service(repository, self)
 
     @property
     def planned(self) -> Planned:
@@ -266,7 +272,7 @@ class ControlPlane(NodeCoordination):
         from .backup.planned import Planned  # This import loads croniter.
         from .node.destinations import open_local_storage
 
-        return Planned(
+        planned = Planned(
             self._runtime,
             self.backups,
             self.config.backup,
@@ -274,6 +280,7 @@ class ControlPlane(NodeCoordination):
             local=lambda: open_local_storage(self.config, self._data_dir),
             sent=self._node_backups.uploaded_bytes,
         )
+        return attach_service(planned, self)
 
     @cached_property
     def doctor(self) -> Doctor:
@@ -282,7 +289,7 @@ class ControlPlane(NodeCoordination):
         from .node.doctor import Doctor
 
         key_ids = [wrapper.key_id for wrapper in self._keys.wrappers]
-        return Doctor(
+        doctor = Doctor(
             lambda: self.config,
             self.backups,
             key_ids,
@@ -293,6 +300,7 @@ class ControlPlane(NodeCoordination):
             lambda: [member.name for member in self._runtime.status().members],
             lambda: refuse_in_rehearsal(self._runtime),
         )
+        return attach_service(doctor, self)
 
     # -- Watches, restore tests and status
 
@@ -319,13 +327,14 @@ class ControlPlane(NodeCoordination):
         """The service that runs other clusters' restore tests, if this cluster may be wiped."""
         from .node.restore_test_host import DrillHost
 
-        return DrillHost(
+        host = DrillHost(
             lambda: self.config,
             self._runtime,
             self.lifecycle,
             self._catalogue,
             self._keys.all_keys,
         )
+        return attach_service(host, self)
 
     def _finish_restore_test(self) -> None:
         from .catalogue.backups import TEST_HOST_RECORD
@@ -338,7 +347,7 @@ class ControlPlane(NodeCoordination):
     @property
     def restore_tests(self) -> RestoreTests:
         """The service that tests backups by restoring them to a scratch node or another cluster."""
-        return self._node_backups.restore_tests
+        return attach_service(self._node_backups.restore_tests, self)
 
     @property
     def spool_dir(self) -> Path:

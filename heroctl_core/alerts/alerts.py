@@ -23,6 +23,7 @@ from ..backup.rehearsal import refuse_in_rehearsal
 from ..base.clock import Clock
 from ..base.deprecation import warn_renamed
 from ..base.periodic import INTERVAL_S, PeriodicRunner, PeriodicTask
+from ..base.service import Service
 from ..catalogue.access_control.authorization import OPERATOR, Actor, check_permission
 from ..errors import CommandRejected
 from ..raft.interface import RaftStatus, Replicator
@@ -76,7 +77,7 @@ def choose_sender(status: RaftStatus, leaderless_s: float) -> str | None:
     return min(status.member_id, *reachable)
 
 
-class Alerts:
+class Alerts(Service):
     """The alerts of one node and their delivery to notification channels. Thread-safe."""
 
     def __init__(

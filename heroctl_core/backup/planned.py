@@ -11,6 +11,7 @@ from typing import Any, Final
 from ..base.clock import rfc3339
 from ..base.deprecation import DeprecatedAlias
 from ..base.schedule import Schedule
+from ..base.service import Service
 from ..catalogue.access_control.authorization import OPERATOR, Actor, check_permission
 from ..catalogue.backup_records import Archive, Copy, Run, RunState, to_json
 from ..catalogue.backups import RUN_PREFIX, Backups
@@ -93,7 +94,7 @@ class RunProgress:
         return {"name": self.run.name, **_serialize_record(self.run), **details}
 
 
-class Planned:
+class Planned(Service):
     """The service for requesting and inspecting the cluster's backup runs. Thread-safe."""
 
     def __init__(

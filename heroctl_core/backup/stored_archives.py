@@ -16,6 +16,7 @@ from typing import Any, Final, TypeVar
 
 from ..base.clock import rfc3339
 from ..base.deprecation import DeprecatedAlias, warn_renamed
+from ..base.service import Service
 from ..catalogue.access_control.authorization import OPERATOR, Actor, check_actor, check_permission
 from ..catalogue.backup_records import (
     LOCAL_PREFIX,
@@ -134,7 +135,7 @@ class BackupOverview:
         }
 
 
-class StoredBackups:
+class StoredBackups(Service):
     """The service for the backups at the destinations and in this node's backup directory.
 
     Thread-safe. Methods that contact destinations block until all have responded, for up to 20

@@ -8,6 +8,7 @@ from itertools import islice, takewhile
 from typing import Any, Final
 
 from ..base.clock import rfc3339
+from ..base.service import Service
 from ..errors import Damaged, UsageError
 from ..state.audit import Audit, describe_action
 from .access_control.authorization import OPERATOR, Actor, check_actor, check_permission
@@ -59,7 +60,7 @@ class AuditRecord:
         }
 
 
-class AuditLog:
+class AuditLog(Service):
     """Read access to the audit log. Requires read permission on `operator/audit`. Thread-safe."""
 
     def __init__(self, reader: StateReader) -> None:

@@ -11,6 +11,7 @@ from typing import Any, Final, TypeVar
 
 from ..base.clock import is_future_dated
 from ..base.codec import pack_canonical, unpack
+from ..base.service import Service
 from ..errors import CommandRejected
 from ..state.cluster_commands import DeleteBackupRecord, PutBackupRecord
 from ..state.rows import BACKUPS
@@ -54,7 +55,7 @@ TEST_HOST_RECORD: Final = "drill"  # The member that is hosting a restore test f
 _MAX_ATTEMPTS: Final = 5  # Concurrent writers may update the same record.
 
 
-class Backups:
+class Backups(Service):
     """The cluster's backup history, read from this node's local state.
 
     Reads do not wait for a quorum, so they also work without one. Thread-safe.

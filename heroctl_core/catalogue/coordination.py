@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Literal, Protocol, TypeVar, cas
 
 from ..base.files import register_fork_cleanup
 from ..base.quoting import quote
+from ..base.service import attach_service
 from ..errors import UsageError
 from ..values.tasks import DEFAULT_BACKOFF_S, DEFAULT_GRACE_S
 
@@ -101,7 +102,7 @@ class CoordinationMixin:
         from ..locks.groups import Groups
 
         plane = cast("Any", self)  # A node or a client, whose services have different types.
-        return Groups(self._get_lock_session, plane.locks.list, plane.watch)
+        return attach_service(Groups(self._get_lock_session, plane.locks.list, plane.watch), self)
 
     def lock(
         self,

@@ -11,6 +11,7 @@ from typing import Final
 from ..base.deprecation import DeprecatedAlias
 from ..base.futures import map_future
 from ..base.quoting import as_text, quote
+from ..base.service import Service
 from ..errors import NoLeader
 from ..raft.interface import READ_TIMEOUT_S, Renewal, Replicator, Waiter
 from ..raft.waiter_ids import make_turn_request, make_withdrawal
@@ -106,7 +107,7 @@ class Locks(ReadOnlyResource[HeldLock], kind="lock"):
         return [replace(lock, waiting=tuple(waiting.get(lock.name, ()))) for lock in locks]
 
 
-class Leases:
+class Leases(Service):
     """The lease operations behind local locks and the HTTP API; implements `LockService`."""
 
     poll_interval_s = 0.05

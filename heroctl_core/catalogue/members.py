@@ -9,6 +9,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from .. import limits
+from ..base.service import Service
 from ..errors import CommandRejected, NotApplied, OutcomeUnknown
 from ..raft.interface import SYNC_TIME, AdminOperation, Member, Replicator
 from ..raft.members.membership import CERTIFICATE_PREFIX
@@ -24,7 +25,7 @@ _TIMEOUT_S: Final = 12.0
 log = logging.getLogger("heroctl.raft")
 
 
-class Members:
+class Members(Service):
     """The Raft members of the cluster. Requests are forwarded to the leader. Thread-safe."""
 
     def __init__(self, replicator: Replicator, writer: CommandWriter) -> None:

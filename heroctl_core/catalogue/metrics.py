@@ -16,6 +16,7 @@ from .. import limits
 from ..base.cancellation import iter_cancellable
 from ..base.codec import unpack
 from ..base.quoting import as_text, quote
+from ..base.service import Service
 from ..errors import CommandRejected
 from ..raft.interface import Replicator
 from ..state.commands import AppendMetrics, Command, DeleteMetrics, ExpireMetrics
@@ -48,7 +49,7 @@ if TYPE_CHECKING:
     from ..state.machine import View
 
 
-class Metrics:
+class Metrics(Service):
     """The metric history: append, query, list, delete and expire time series. Thread-safe."""
 
     def __init__(self, writer: CommandWriter, reader: StateReader, shares: SeriesShares) -> None:

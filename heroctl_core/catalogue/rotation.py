@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from ..base.codec import unpack
 from ..base.deprecation import warn_renamed
+from ..base.service import Service
 from ..crypto.keys import BackupKey
 from ..crypto.sealed import Keyring
 from ..errors import CommandRejected
@@ -114,7 +115,7 @@ class Progress:
         return {"secrets": self.secrets, "left": self.left, "done": self.is_done}
 
 
-class Rotation:
+class Rotation(Service):
     """Rotation of the data key that encrypts secrets. Thread-safe.
 
     Any node can start a rotation, and the leader carries it out.

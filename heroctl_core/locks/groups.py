@@ -13,6 +13,7 @@ from typing import Any, Final, Self
 
 from .. import limits
 from ..base.quoting import quote
+from ..base.service import Service
 from ..errors import CommandRejected, HeroctlError
 from ..values.rows import HeldLock
 from .acquisition import LockRequest, check_lock_name
@@ -93,7 +94,7 @@ class Membership:
                 log.warning("membership %s could not be restored: %s", request.name, error)
 
 
-class Groups:
+class Groups(Service):
     """Groups of live processes, for service discovery. Thread-safe."""
 
     def __init__(

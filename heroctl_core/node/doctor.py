@@ -27,6 +27,7 @@ from ..backup.storage.factory import open_segment_storage, open_storage
 from ..backup.storage.s3_errors import S3RetryPolicy
 from ..base.clock import Clock, SystemClock, rfc3339
 from ..base.deprecation import warn_renamed
+from ..base.service import Service
 from ..base.thread_pool import DaemonThreadPool
 from ..catalogue.access_control.authorization import Actor, check_permission
 from ..catalogue.backup_records import LOCAL_PREFIX
@@ -154,7 +155,7 @@ def _check_destinations(
         ]
 
 
-class Doctor:
+class Doctor(Service):
     """Backup health checks for a running node, and the record of backup key copies.
 
     All methods are thread-safe.

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from ..base.clock import Clock
 from ..base.files import has_systemd_unit
+from ..base.service import Service
 from ..catalogue.access_control.authorization import LEADER, OPERATOR, Actor, check_permission
 from ..catalogue.backups import ORIGIN
 from ..catalogue.catalogue import Catalogue
@@ -60,7 +61,7 @@ class DryRunResult:
         return {**serialize_plan(self.plan), "dry_run": True}
 
 
-class Lifecycle:
+class Lifecycle(Service):
     """Operations that change the cluster, generation or whole state of a running node.
 
     All methods block until the operation is complete.

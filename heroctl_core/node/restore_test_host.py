@@ -18,6 +18,7 @@ from typing import Any, Final
 
 from ..backup.save import unwrap_keyring
 from ..base.secret_files import read_secret
+from ..base.service import Service
 from ..catalogue.access_control.authorization import Actor
 from ..catalogue.backup_records import Check
 from ..catalogue.backups import TEST_HOST_RECORD
@@ -38,7 +39,7 @@ _WAIT_HINT: Final = "wait until it is done"
 _LOST_AFTER_S: Final = 5.0
 
 
-class DrillHost:
+class DrillHost(Service):
     """A service that runs other clusters' restore tests on this cluster.
 
     All methods are thread-safe.

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, BinaryIO
 from ..backup.save import Snapshot
 from ..backup.save import SnapshotSaver as Saving
 from ..base.file_objects import check_binary_file, copy_to_temporary_file
+from ..base.service import Service
 from ..catalogue.access_control.authorization import OPERATOR, Actor, check_permission
 from ..catalogue.values import parse_path_argument, validate_confirm_cluster, validate_section_names
 from ..config.model import Config
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
     from .offline import LocalSettings
 
 
-class Snapshots:
+class Snapshots(Service):
     """The snapshot service of a running node, available as `cp.snapshot`.
 
     All methods are thread-safe and do their work on the calling thread.

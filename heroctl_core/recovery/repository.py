@@ -36,6 +36,7 @@ from ..backup.timelines import (
 from ..base.clock import rfc3339
 from ..base.files import AtomicFile, wrap_os_errors
 from ..base.formatting import format_count
+from ..base.service import Service
 from ..catalogue.reads import check_type
 from ..config.model import Config
 from ..crypto.keys import BackupKey, load_key_file
@@ -121,7 +122,7 @@ class RecoveredState:
     stored_ends: StoredEnds | None = None
 
 
-class BackupRepository:
+class BackupRepository(Service):
     """The backups of one cluster at all its destinations. Methods block, and are thread-safe."""
 
     def __init__(

@@ -11,6 +11,7 @@ from typing import Final
 from ..backup.restore_test_history import is_repeat_due
 from ..base.deprecation import DeprecatedAlias, warn_renamed
 from ..base.schedule import Schedule
+from ..base.service import Service
 from ..catalogue.access_control.authorization import OPERATOR, Actor, check_permission
 from ..catalogue.backup_records import RestoreTest
 from ..catalogue.backups import TEST_PREFIX, Backups
@@ -25,7 +26,7 @@ _POLL_S: Final = 0.1
 log: Final = logging.getLogger("heroctl.restore_test")
 
 
-class RestoreTests:
+class RestoreTests(Service):
     """The restore test service of a node.
 
     It runs one test at a time, in a background thread. All methods are thread-safe.

@@ -572,6 +572,16 @@ def test_reprs_identify_the_object_and_hide_secrets(planes: dict[str, Any]) -> N
             assert " at 0x" not in repr((plane, plane.jobs, plane.extensions["flags"], watch))
 
 
+def test_every_service_names_its_node_or_client(planes: dict[str, Any]) -> None:
+    client, member = planes["client"], planes["member"]
+    for plane in (member, client, AsyncClient(member.config.api.listen)):
+        parts = [getattr(plane, name) for name in dir(plane) if name[0] != "_" and name != "config"]
+        services = [part for part in parts if type(part).__module__.startswith("heroctl_core")]
+        assert plane.metrics in services
+        for service in (*services, plane.acl.tokens):
+            assert repr(service) == f"<{type(service).__name__} of {plane!r}>"
+
+
 def test_typed_table_converts_commands_and_rows(cp: Any) -> None:
     typed = TypedExtension(
         "flags", lambda *_: {}, serialize=str.encode, deserialize=lambda row: row == b"on"

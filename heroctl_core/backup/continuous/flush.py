@@ -12,6 +12,7 @@ from contextlib import suppress
 from typing import Final, Protocol
 
 from ...base.clock import Clock
+from ...base.service import Service
 from ...catalogue.access_control.authorization import OPERATOR, Actor, check_permission
 from ...catalogue.backups import FLUSH, Backups
 from ...catalogue.reads import call_between_entries
@@ -38,7 +39,7 @@ class SegmentThreads(Protocol):
         """Make the threads check for work now."""
 
 
-class ContinuousBackup:
+class ContinuousBackup(Service):
     """The continuous backup of a running cluster, seen from one node. Thread-safe."""
 
     def __init__(

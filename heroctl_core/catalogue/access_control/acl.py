@@ -14,6 +14,7 @@ from typing import Final
 
 from ... import limits
 from ...base.quoting import as_text
+from ...base.service import Service
 from ...errors import CommandRejected, UsageError
 from ...state.permissions import ACTIONS, POLICY_PREFIX, RESOURCES, ROLE_PREFIX, TOKEN_PREFIX
 from ...values.permissions import Decision, Policy, Token, TokenWritten
@@ -34,7 +35,7 @@ ANONYMOUS: Final = "anonymous"  # Callers without a token get this policy, if it
 _TOKEN_PATTERN: Final = re.compile(r"heroctl_([a-z0-9]{1,64})_([A-Za-z0-9_-]{43})")
 
 
-class Acl:
+class Acl(Service):
     """Access control: policies, roles, tokens and authentication. Thread-safe.
 
     `put_policy`, `get_token` and similar attributes are shortcuts for the methods of `policies` and

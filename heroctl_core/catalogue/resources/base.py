@@ -13,6 +13,7 @@ from typing import ClassVar, Generic, overload
 from ...base.codec import unpack
 from ...base.deprecation import DeprecatedAlias
 from ...base.quoting import as_text
+from ...base.service import Service
 from ...base.text import find_character_error
 from ...cache.blocking_cache import LocalCopy
 from ...errors import CommandRejected, NotFound, UsageError
@@ -37,7 +38,7 @@ from ..writes import CommandWriter, document_write
 from .selectors import SelectorTerm, parse_selector
 
 
-class ReadOnlyResource(Generic[V]):
+class ReadOnlyResource(Service, Generic[V]):
     """Read access to the resources of one type. Thread-safe."""
 
     noun: ClassVar[str]  # For example "job", as in "job web does not exist".
@@ -185,9 +186,6 @@ class ReadOnlyResource(Generic[V]):
                 of each later change. It runs on the cache's thread and delays further updates.
         """
         return self.followers.follow(self, lambda value: value, prefix, on_change)
-
-    def __repr__(self) -> str:
-        return f"<{type(self).__name__} of a ControlPlane>"
 
     def _add_live_fields(self, resources: builtins.list[V], _: Consistency) -> builtins.list[V]:
         """Add the fields that are not stored in rows. By default there are none."""

@@ -20,6 +20,7 @@ from ... import limits
 from ...base.codec import pack
 from ...base.deprecation import DeprecatedAlias, warn_renamed
 from ...base.quoting import quote
+from ...base.service import Service
 from ...errors import (
     CommandRejected,
     Compacted,
@@ -51,7 +52,7 @@ class _UnknownRevision(CommandRejected):
     """A cursor refers to a revision that the cluster has not reached."""
 
 
-class Watches:
+class Watches(Service):
     """The registry of all watches on one node. Thread-safe."""
 
     def __init__(

@@ -12,6 +12,7 @@ from concurrent.futures import wait
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Final, Literal, TypedDict, TypeVar, Unpack, cast
 
+from ...base.service import attach_service
 from ...errors import LockLost, NotFound, UsageError
 from ..blocking.calls import ClientTransport
 from .locks import AsyncLock as AsyncLock
@@ -101,7 +102,8 @@ class ClientCoordination:
         from .groups import AsyncGroups
 
         client = cast("Any", self)  # AsyncClient provides the services.
-        return AsyncGroups(self._get_lock_session, client.locks.list, client.watch)
+        groups = AsyncGroups(self._get_lock_session, client.locks.list, client.watch)
+        return attach_service(groups, self)
 
     def lock(
         self,
@@ -199,10 +201,10 @@ class ClientCoordination:
             The election. This process is a candidate until it or the client is closed.
 
         Raises:
-            UsageError: `work` is not a coroutine function.
+            UsageError: `work` is not a coroutine function, or no event loop is running.
         """
         _check_coroutine_function(work)
-        loop = asyncio.get_running_loop()
+        loop = _get_running_loop(f"election {name}")
 
         def run_as_leader(lock: Lock) -> None:
             _run_while_held(loop, lock, lambda: work(AsyncLock(lock)))
@@ -225,11 +227,12 @@ class ClientCoordination:
 
         Raises:
             Invalid: The name, the schedule or an option is not valid.
-            UsageError: The decorated function is not a coroutine function.
+            UsageError: The function is not a coroutine function, or no event loop is running.
         """
         from ...locks.work import adapt_arguments
 
-        loop, register_blocking = asyncio.get_running_loop(), self._blocking.task(name, cron, **how)
+        loop = _get_running_loop(f"task {name}")
+        register_blocking = self._blocking.task(name, cron, **how)
 
         def register(work: W) -> W:
             _check_coroutine_function(work)
@@ -247,6 +250,16 @@ class ClientCoordination:
     async def _end_coordination(self) -> None:
         if "_blocking" in vars(self):
             await await_in_thread(self._blocking._end_coordination)
+
+
+def _get_running_loop(subject: str) -> asyncio.AbstractEventLoop:
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        raise UsageError(
+            f"{subject} needs a running event loop",
+            hint="register it in a coroutine, such as your startup function, not at import time",
+        ) from None
 
 
 def _check_coroutine_function(work: Callable[..., object]) -> None:

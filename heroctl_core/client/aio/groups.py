@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mappin
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self
 
+from ...base.service import Service
 from ...locks.groups import (
     GroupMember,
     Membership,
@@ -47,7 +48,7 @@ class AsyncMembership:
         await self.leave()
 
 
-class AsyncGroups:
+class AsyncGroups(Service):
     """Groups of live processes, for service discovery; see `Groups`."""
 
     def __init__(

@@ -8,6 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Literal, TypeVar, overload
 
 from ...base.quoting import quote
+from ...base.service import Service, attach_service
 from ...cache.async_cache import AsyncLocalCopy, open_cache
 from ...cache.contents import OnChange
 from ...cache.mapping import check_follow_arguments
@@ -36,14 +37,12 @@ Consistency = Literal["linearizable", "stale"]
 SendRequest = Callable[..., Awaitable[Answer]]
 
 
-class RemoteService:
+class RemoteService(Service):
     """The base class of a client's services."""
 
     def __init__(self, client: AsyncClient) -> None:
         self._client, self._request = client, client.request
-
-    def __repr__(self) -> str:
-        return f"<{type(self).__name__} of {self._client!r}>"
+        attach_service(self, client)
 
     async def _fetch_body(self, path: str, **query: object) -> Any:
         return (await self._request("GET", path, query=query)).body

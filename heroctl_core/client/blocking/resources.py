@@ -9,6 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Literal, TypeVar, overload
 
 from ...base.quoting import quote
+from ...base.service import Service, attach_service
 from ...cache.blocking_cache import LocalCopy, open_cache
 from ...cache.contents import OnChange
 from ...cache.mapping import check_follow_arguments
@@ -37,14 +38,12 @@ Consistency = Literal["linearizable", "stale"]
 SendRequest = Callable[..., Answer]
 
 
-class RemoteService:
+class RemoteService(Service):
     """The base class of a client's services."""
 
     def __init__(self, client: Client) -> None:
         self._client, self._request = client, client.request
-
-    def __repr__(self) -> str:
-        return f"<{type(self).__name__} of {self._client!r}>"
+        attach_service(self, client)
 
     def _fetch_body(self, path: str, **query: object) -> Any:
         return (self._request("GET", path, query=query)).body

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -107,3 +108,13 @@ def test_async_task_runs_on_request(served: ServedNode) -> None:
             await asyncio.wait_for(ran.wait(), WAIT_S)
 
     asyncio.run(main())
+
+
+def test_async_task_and_election_explain_a_missing_event_loop(tmp_path: Path) -> None:
+    async def work(_: object) -> None: ...
+
+    client = AsyncClient(f"unix:{tmp_path}/absent.sock")
+    with pytest.raises(UsageError, match="task sync needs a running event loop"):
+        client.task("sync", "@daily")
+    with pytest.raises(UsageError, match="election pool needs a running event loop"):
+        client.elect("pool", work)
