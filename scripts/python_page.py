@@ -78,6 +78,7 @@ _COMMON_TEXTS: Final = ("The caller whose permissions", '"linearizable", or', "A
 INTERNAL: Final = {
     *("ages", "api_tls", "change", "change_archive", "expire", "forget", "go_on", "has_room"),
     *("is_operators", "push", "put_first", "put_run", "record", "records"),
+    *("enter_block", "exit_block", "is_entered", "lose", "nest", "reset_after_fork"),
     *("View.release", "TableView.release"),
     *("add_missed", "confirm_renewal", "is_unfiltered", "schedule_notification"),
     *("tell", "to_json", "wants", "Watch.begin", "Watch.end", "ControlPlane.alerts.start"),
@@ -226,7 +227,8 @@ def entry(name: Name) -> str:
         return ""
     taken = "" if function is not value else f"({', '.join(arguments(function))})"
     returned = exported(function.__annotations__.get("return", "None"), function)
-    return f"- `{last}{taken} -> {returned}` – {textwrap.indent(doc(function), '  ').lstrip()}"
+    signature = f"{'async ' * inspect.iscoroutinefunction(function)}{last}{taken} -> {returned}"
+    return f"- `{signature}` – {textwrap.indent(doc(function), '  ').lstrip()}"
 
 
 def arguments(function: Any) -> Iterator[str]:

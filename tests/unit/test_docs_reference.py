@@ -95,3 +95,10 @@ def test_python_reference_has_lists_and_no_deprecated_aliases() -> None:
     assert "  Arguments:\n\n  - `path`: The file to create.\n" in page
     assert not re.findall(r"(?m)^ *(?:Args|Attributes|Returns|Raises):\n +\S.*", page)
     assert not re.findall(r"`(?:look|of_row|tell)\(|[Dd]eprecated", page)
+
+
+def test_python_reference_marks_coroutines_and_omits_lock_internals() -> None:
+    page = (ROOT / "docs/reference/python.md").read_text()
+    assert "- `async release() -> None`" in page
+    assert "- `release() -> None`" in page
+    assert "enter_block" not in page
