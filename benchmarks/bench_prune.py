@@ -10,7 +10,7 @@ from benchmarks.report import Line, show
 from heroctl_core.backup.names import build_archive_name
 from heroctl_core.backup.retention import DAY_MS, plan_retention
 from heroctl_core.config.model import Keep
-from heroctl_core.config.retention_policy import Policy
+from heroctl_core.config.retention_policy import RetentionPolicy
 
 OBJECTS: Final = 10_000
 ROUNDS: Final = 5
@@ -27,7 +27,7 @@ def main(as_json: bool) -> int:
         )
         for age in range(OBJECTS)
     ]
-    policy = Policy(30, 3, Keep(daily=60, weekly=8, monthly=12, yearly=3))
+    policy = RetentionPolicy(30, 3, Keep(daily=60, weekly=8, monthly=12, yearly=3))
 
     def plan() -> float:
         started = time.perf_counter()

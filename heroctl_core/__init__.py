@@ -65,7 +65,7 @@ if TYPE_CHECKING:
     from .cluster import Cluster
     from .config.model import Config
     from .config.model import Keep as RetentionPeriods
-    from .config.retention_policy import Policy as RetentionPolicy
+    from .config.retention_policy import RetentionPolicy
     from .control_plane import ControlPlane
     from .crypto.keys import BackupKey, generate_key_file
     from .errors import (
@@ -263,7 +263,6 @@ _ORIGINAL_NAMES: Final = {
     "PrunedArchive": "Pruned",
     "RestoreTestVerdict": "Verdict",
     "RetentionPeriods": "Keep",
-    "RetentionPolicy": "Policy",
     "RotationProgress": "Progress",
 }
 

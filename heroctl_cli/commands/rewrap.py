@@ -13,7 +13,7 @@ import click
 
 from heroctl_core import build_path
 from heroctl_core.base.formatting import format_count, shell_quote
-from heroctl_core.config.retention_policy import Policy
+from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.errors import ArchiveError, HeroctlError, StorageDenied, StorageError, UsageError
 from heroctl_core.snapshot.archive import rewrap as rewrap_file
 
@@ -98,7 +98,7 @@ def _rewrap_destinations(machine: local.LocalMachine, dest: str) -> dict[str, di
         _request_archive_rescan()
     for location in locations:
         _warn_if_former_key_needed(
-            location, machine, Policy.from_config(machine.config.backup).changes_days
+            location, machine, RetentionPolicy.from_config(machine.config.backup).changes_days
         )
     for error in errors:
         output.warn(error.message)

@@ -26,7 +26,7 @@ from ..base.formatting import format_age, format_count, format_size
 from ..base.schedule import Schedule
 from ..catalogue.backup_records import LOCAL_PREFIX, Archive, Copy, CopyState
 from ..config.model import Backup
-from ..config.retention_policy import Policy
+from ..config.retention_policy import RetentionPolicy
 from ..errors import HeroctlError, StorageDenied, StorageError
 from .destination_contents import check_redundancy, describe_destinations
 from .former_keys import find_former_key_uses
@@ -320,7 +320,7 @@ def check_schedule(
         off = "automatic backups are off: no scheduled backups are made"
         findings = [Finding(Level.WARN, "schedule", off, "set backup.enabled: true")]
     gap_ms = schedule.longest_gap_ms()
-    kept_days = Policy.from_config(backup).days
+    kept_days = RetentionPolicy.from_config(backup).days
     text = f"{kept_days} days, with up to {format_age(gap_ms // 1000)} between two backups"
     if kept_days * _DAY_MS < 2 * gap_ms:
         action = "keep backups for at least two runs: raise backup.retention_days"
@@ -348,7 +348,7 @@ def check_space(directory: Path, backup: Backup) -> Finding:
     sizes = [path.stat().st_size for path in (directory / "backups").glob("heroctl-*.tar.gz")]
     newest = max(sizes, default=0)
     first_ms, *_, last_ms = islice(Schedule(backup.schedule).iter_due_after(0), _SAMPLED_RUNS + 1)
-    kept_ms = Policy.from_config(backup).days * _DAY_MS
+    kept_ms = RetentionPolicy.from_config(backup).days * _DAY_MS
     kept = max(kept_ms * _SAMPLED_RUNS // (last_ms - first_ms), backup.keep_at_least)
     needed = newest * (max(kept - len(sizes), 0) + _SPOOL_COPIES)
     text = f"{format_size(free)} free in {directory}, backups will take {format_size(needed)} more"
@@ -461,7 +461,7 @@ def check_former_key(
     action = "that key is not configured: add it to backup.encryption_key_file, after the new one"
     findings = []
     for use in uses:
-        text = use.describe(Policy.from_config(backup).changes_days)
+        text = use.describe(RetentionPolicy.from_config(backup).changes_days)
         if set(use.key_ids) & set(key_ids):
             findings.append(ok_finding(snapshots.name, text))
         else:

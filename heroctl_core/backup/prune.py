@@ -27,7 +27,7 @@ from ..catalogue.backups import (
     TEST_PREFIX,
     Backups,
 )
-from ..config.retention_policy import Policy
+from ..config.retention_policy import RetentionPolicy
 from ..crypto.keys import BackupKey
 from ..errors import ObjectMissing, StorageDenied
 from ..raft.interface import Replicator
@@ -102,7 +102,7 @@ class Retention:
         replicator: Replicator,
         backups: Backups,
         storage: BackupStorage,
-        policy: Policy,
+        policy: RetentionPolicy,
         *,
         node: str,
         keys: Sequence[BackupKey] = (),

@@ -17,7 +17,7 @@ from ..base.deprecation import DeprecatedAlias
 from ..base.formatting import format_count
 from ..catalogue.backup_records import RestoreTest, RetentionHold, Run
 from ..config.model import Keep
-from ..config.retention_policy import Policy
+from ..config.retention_policy import RetentionPolicy
 from .names import ArchiveName, parse_archive_name, strip_version
 from .restore_test_history import RestoreTestFailure, find_failures
 from .segment_retention import SegmentPrunePlan
@@ -125,7 +125,7 @@ class _OwnSnapshot:
 
 def plan_retention(
     names: Iterable[str],
-    policy: Policy,
+    policy: RetentionPolicy,
     now_ms: int,
     *,
     cluster_id: str,
@@ -230,8 +230,8 @@ def is_holding_segments(hold: RetentionHold, now_ms: int) -> bool:
 
 
 def get_policy_in_force(
-    configured: Policy, hold: RetentionHold | None, destinations: Iterable[str]
-) -> Policy | None:
+    configured: RetentionPolicy, hold: RetentionHold | None, destinations: Iterable[str]
+) -> RetentionPolicy | None:
     """Return the policy to store in a new snapshot, or None if a hold keeps older backups forever.
 
     A hold counts until it has ended at all `destinations`. Otherwise a second restore into an empty
@@ -269,7 +269,9 @@ def plan_versions(
     )
 
 
-def _apply_policy(present: list[_OwnSnapshot], policy: Policy, now_ms: int) -> dict[str, str]:
+def _apply_policy(
+    present: list[_OwnSnapshot], policy: RetentionPolicy, now_ms: int
+) -> dict[str, str]:
     """Map each snapshot that the policy keeps to the reason. `present` is newest first."""
     kept: dict[str, str] = {}
     verified = [archive for archive in present if archive.verified]

@@ -21,7 +21,7 @@ from ..catalogue.access_control.authorization import OPERATOR, Actor, check_perm
 from ..catalogue.backups import REPLACES
 from ..catalogue.reads import call_between_entries
 from ..catalogue.writes import CommandWriter
-from ..config.retention_policy import Policy
+from ..config.retention_policy import RetentionPolicy
 from ..crypto.keys import BackupKey
 from ..crypto.sealed import Keyring
 from ..errors import ArchiveError, Damaged, HeroctlError, NoKey, NotApplied, ReadOnly, UsageError
@@ -83,7 +83,7 @@ class SnapshotSaver:
         cluster: str,
         node: str,
         extensions: Sequence[Extension] = (),
-        retention: Callable[[], Policy | None] = lambda: None,
+        retention: Callable[[], RetentionPolicy | None] = lambda: None,
     ) -> None:
         """Set up the writer.
 

@@ -14,7 +14,7 @@ from enum import StrEnum
 from typing import Any
 
 from ..base.quoting import escape_surrogates
-from ..config.retention_policy import Policy
+from ..config.retention_policy import RetentionPolicy
 from ..values.value import build_dataclass
 
 # Followed by the name of the node that has the archive in its data directory.
@@ -177,7 +177,7 @@ class RetentionHold:
     generation: int
     revision: int
     restored_ms: int
-    policy: Policy | None
+    policy: RetentionPolicy | None
     ended_at: tuple[str, ...] = ()
 
     def covers(self, generation: int, revision: int) -> bool:
@@ -356,7 +356,7 @@ def parse_pruned(record: Mapping[str, Any]) -> Pruned:
 
 def parse_hold(record: Mapping[str, Any]) -> RetentionHold:
     """Parse a stored retention hold, as written by `to_json`."""
-    policy = None if record["policy"] is None else Policy.parse(record["policy"])
+    policy = None if record["policy"] is None else RetentionPolicy.parse(record["policy"])
     ended_at = tuple(record["ended_at"])
     return build_dataclass(RetentionHold, {**record, "policy": policy, "ended_at": ended_at})
 

@@ -15,7 +15,7 @@ from ..base.addresses import API_PORT
 from ..errors import HeroctlError, NodeFault, NotApplied, OutcomeUnknown, Overloaded, Unreachable
 from .dialing import NodeAddress
 from .response_parser import MalformedResponse
-from .wire import ApiCall, ConnectFailed, ForeignResponse, ResponseLost
+from .wire import ClientRequest, ConnectFailed, ForeignResponse, ResponseLost
 
 REQUEST_TIMEOUT_S: Final = 15.0
 FIRST_BYTE_TIMEOUT_S: Final = 1.0
@@ -75,7 +75,7 @@ class RetryState:
 
     def __init__(
         self,
-        call: ApiCall,
+        call: ClientRequest,
         nodes: NodeSelector,
         until_s: float,
         *,

@@ -41,7 +41,7 @@ _RAISE_BODY_LIMIT: Final = "raise the proxy's limit (nginx: client_max_body_size
 
 
 @dataclass(frozen=True, slots=True)
-class ApiCall:
+class ClientRequest:
     """One HTTP request, which every attempt sends unchanged.
 
     `target` is the path with its query, and `headers` consists of complete header lines.
@@ -165,7 +165,7 @@ def build_call(
     expect: int | None = None,
     request_id: bytes | str | None = None,
     headers: Mapping[str, str] | None = None,
-) -> ApiCall:
+) -> ClientRequest:
     """Build a request, or raise UsageError if the arguments cannot be sent over HTTP."""
     if method not in _METHODS:
         raise UsageError(f"method is {method!r}; allowed: {', '.join(_METHODS)}")
@@ -194,7 +194,7 @@ def build_call(
         except (RecursionError, TypeError, ValueError) as error:
             raise UsageError(f"the body cannot be encoded as JSON: {error}") from error
     request = f"{method} {path}?"
-    return ApiCall(
+    return ClientRequest(
         method,
         with_query(path, query),
         lines,
@@ -289,7 +289,7 @@ def parse_error_response(head: ResponseHead, body: bytes) -> HeroctlError:
     return problem
 
 
-def check_base_path(call: ApiCall, base_path: str, head: ResponseHead, body: bytes) -> None:
+def check_base_path(call: ClientRequest, base_path: str, head: ResponseHead, body: bytes) -> None:
     """Raise ForeignResponse if the node received the address's path as part of the route.
 
     Otherwise the node's 404 for the route would claim that the requested resource does not exist.

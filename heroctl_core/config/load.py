@@ -22,7 +22,7 @@ from . import model, values
 from .documents import read_documents, read_text_file
 from .options import list_keys
 from .secret_paths import SECRET_KEYS, is_secret_path
-from .validation import Validator
+from .validation import ConfigValidator
 from .yaml_hints import describe_non_mapping
 from .yaml_text import ParsedDocument, Value, format_key_path, format_problem, walk_scalars
 
@@ -156,7 +156,7 @@ def _validate_document(
     """Return the blocks of a document by name, or raise ConfigError that lists every error."""
     # A key without a value counts as omitted, so a block's contents can be commented out.
     tree = {k: v for k, v in document.value.items() if v is not None}  # type: ignore[union-attr]
-    validator = Validator(document, substituted)
+    validator = ConfigValidator(document, substituted)
     blocks = validator.read_keys(model.Config, tree, ())
     reported_paths = {path for _, path, _ in document.problems}
     problems = document.problems + [p for p in validator.problems if p[1] not in reported_paths]

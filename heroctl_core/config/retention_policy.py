@@ -11,7 +11,7 @@ from .model import Backup, Keep
 
 
 @dataclass(frozen=True, slots=True)
-class Policy:
+class RetentionPolicy:
     """The rules that decide which backups are kept.
 
     Attributes:
@@ -37,7 +37,7 @@ class Policy:
             )
 
     @classmethod
-    def from_config(cls, block: Backup) -> Policy:
+    def from_config(cls, block: Backup) -> RetentionPolicy:
         """Return the policy that a `backup:` block configures.
 
         Args:
@@ -47,7 +47,7 @@ class Policy:
         return cls(block.retention_days, block.keep_at_least, block.keep, days)
 
     @classmethod
-    def parse(cls, stored: object) -> Policy:
+    def parse(cls, stored: object) -> RetentionPolicy:
         """Build a policy from its `dataclasses.asdict` form, ignoring unknown keys.
 
         Args:
@@ -74,13 +74,13 @@ class Policy:
         """
         return max(self.retention_days, self.changes_days)
 
-    def union(self, other: Policy) -> Policy:
+    def union(self, other: RetentionPolicy) -> RetentionPolicy:
         """Return the policy that keeps every backup that either policy keeps.
 
         Args:
             other: The policy to combine with this one.
         """
-        return Policy(
+        return RetentionPolicy(
             max(self.retention_days, other.retention_days),
             max(self.keep_at_least, other.keep_at_least),
             Keep(*map(max, astuple(self.keep), astuple(other.keep))),

@@ -18,7 +18,7 @@ from .options import REQUIRED, Key, Option, list_keys
 from .yaml_text import ParsedDocument, parse_bool_or_int
 
 
-class Validator:
+class ConfigValidator:
     """Read the values of one document, and collect every error in `problems`.
 
     Types are strict: a quoted number is not a number. The exception is a value that comes from the

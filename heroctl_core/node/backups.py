@@ -14,7 +14,7 @@ from ..catalogue.backup_records import LOCAL_PREFIX, Archive
 from ..catalogue.backups import HOLD, KEY_PREFIX, ORIGIN, Backups
 from ..catalogue.rotation import KeyringSource
 from ..config.model import Backup, Config
-from ..config.retention_policy import Policy
+from ..config.retention_policy import RetentionPolicy
 from ..config.values import compute_config_digest
 from ..errors import NotApplied
 from ..raft.datadir.directory import DataDirectory
@@ -166,7 +166,7 @@ class NodeBackups:
         if block.test_restore.enabled or (block.enabled and self._backups.restore_tests()):
             self.restore_tests.begin_due()
 
-    def get_retention_policy(self) -> Policy | None:
+    def get_retention_policy(self) -> RetentionPolicy | None:
         """Return the policy to store in a new snapshot, or None if no policy deletes backups."""
         block = self._config.backup
         if not block.enabled:
@@ -177,7 +177,7 @@ class NodeBackups:
             LOCAL_PREFIX + self._config.node.name
         ]
         return get_policy_in_force(
-            Policy.from_config(block), self._backups.retention_hold(), destinations
+            RetentionPolicy.from_config(block), self._backups.retention_hold(), destinations
         )
 
     def publish_config_digest(self) -> None:

@@ -25,7 +25,7 @@ from ..backup.timeline_survey import TimelineSurveyor
 from ..catalogue.backup_records import LOCAL_PREFIX
 from ..catalogue.backups import Backups
 from ..config.model import Config
-from ..config.retention_policy import Policy
+from ..config.retention_policy import RetentionPolicy
 from ..crypto.keys import BackupKey
 from ..raft.datadir.directory import DataDirectory
 from ..raft.interface import Replicator
@@ -40,7 +40,7 @@ def open_retention(
     keys: Sequence[BackupKey] = (),
 ) -> Retention:
     """Build the retention service for one destination. `keys` decrypt its archives."""
-    policy, node = Policy.from_config(config.backup), config.node.name
+    policy, node = RetentionPolicy.from_config(config.backup), config.node.name
     changes = {entry.name: open_segment_storage(entry) for entry in config.backup.storage}.get(
         storage.name
     )

@@ -38,7 +38,7 @@ from .resource_routes import get_service
 from .resources import DOCUMENTS, PUT_ROUTES
 from .route import Retry
 from .schemas import NAME, PROBLEM, Json, Schema, any_of, choice, closed, get_fields
-from .validation import Validator, compile_schema
+from .validation import SchemaValidator, compile_schema
 from .wire import ApiCall, ApiReply
 
 T = TypeVar("T")
@@ -79,7 +79,7 @@ _Reads = list[Annotated[Json, _READ]]
 
 
 @cache
-def _build_validators() -> dict[str, Validator]:
+def _build_validators() -> dict[str, SchemaValidator]:
     validators = (compile_schema(schema.json) for schema in (*_WRITES, *_CHECKS))
     return {validator.kind: validator for validator in validators if validator is not None}
 

@@ -15,7 +15,7 @@ from ..state.commands import Command
 from .node_interface import ApiNode
 from .query import Query
 from .schemas import JsonSchema, to_json_schema
-from .validation import Validator, compile_schema
+from .validation import SchemaValidator, compile_schema
 from .wire import ApiCall, ApiReply
 
 RouteHandler = Callable[[ApiNode, Actor, ApiCall], ApiReply | Command | Future[ApiReply]]
@@ -90,7 +90,7 @@ class Route:
         return to_json_schema(self.returns)
 
     @cached_property
-    def _validator(self) -> Validator | None:
+    def _validator(self) -> SchemaValidator | None:
         return compile_schema(self.body)
 
     @property

@@ -33,15 +33,15 @@ _Mismatch = tuple[tuple[str | int, ...], str]  # The path of a value and a descr
 
 
 @dataclass(frozen=True, slots=True)
-class Validator:
+class SchemaValidator:
     """The types that a schema allows for one value and for the values inside it."""
 
     kind: str  # The kind of the document, or "" if the schema does not fix one.
     types: frozenset[type]
     expected: str  # The allowed types, as named in error messages.
-    fields: Mapping[str, Validator | None]
-    entries: Validator | None  # The validator for the values of a map with arbitrary keys.
-    items: Validator | None
+    fields: Mapping[str, SchemaValidator | None]
+    entries: SchemaValidator | None  # The validator for the values of a map with arbitrary keys.
+    items: SchemaValidator | None
 
     def check(self, body: object, name: object = None) -> None:
         """Check a decoded body. `name` is the name of the object that it describes, if any.
@@ -92,7 +92,7 @@ class Validator:
         return None
 
 
-def compile_schema(schema: JsonSchema) -> Validator | None:
+def compile_schema(schema: JsonSchema) -> SchemaValidator | None:
     """Return the validator for a schema, or None if the schema allows any value.
 
     If `anyOf` offers several kinds of objects, their fields are not checked: the route has to pick
@@ -107,7 +107,7 @@ def compile_schema(schema: JsonSchema) -> Validator | None:
         _find_only_alternative(alternatives, "array"),
     )
     fields = as_map.get("properties", {})
-    return Validator(
+    return SchemaValidator(
         kind=fields.get("kind", {}).get("const", ""),
         types=frozenset(python_type for name in names for python_type in _TYPES[name][0]),
         expected=" or ".join(_TYPES[name][1] for name in names if name != "null"),

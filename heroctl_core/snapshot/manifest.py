@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from .. import limits
 from ..base.clock import rfc3339
-from ..config.retention_policy import Policy
+from ..config.retention_policy import RetentionPolicy
 from ..errors import Damaged, UnsupportedVersion
 from ..state.extensions import BUILTIN_SECTIONS, is_extension
 from ..version import __version__
@@ -97,7 +97,7 @@ class ManifestHeader:
     compression_level: int = 1  # On catalogs, this is twice as fast as level 3 and about 5% larger.
     heroctl_version: str = __version__
     made_of: MadeOf | None = None
-    retention: Policy | None = None
+    retention: RetentionPolicy | None = None
     replaces: tuple[tuple[str, int], ...] = ()
 
     @property
@@ -316,7 +316,7 @@ def _parse_header(tree: dict[str, Any], writer: str) -> ManifestHeader:
         compression_level=level,
         heroctl_version=writer,
         made_of=_parse_made_of(tree) if "made_of" in tree else None,
-        retention=Policy.parse(tree["retention"]) if "retention" in tree else None,
+        retention=RetentionPolicy.parse(tree["retention"]) if "retention" in tree else None,
         replaces=_read_replaces(tree) if "replaces" in tree else (),
     )
 

@@ -32,7 +32,7 @@ from heroctl_core.catalogue.backup_records import LOCAL_PREFIX
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.catalogue.rotation import KeyringSource, Rotation
 from heroctl_core.config.model import Backup, Config, Limits, Node
-from heroctl_core.config.retention_policy import Policy
+from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import CommandRejected, RecoveryError, UsageError
@@ -182,7 +182,7 @@ class MemoryNode(CatalogueParts):
             self.replicator,
             self.backups,
             self.far,
-            Policy(30, keep_at_least=3),
+            RetentionPolicy(30, keep_at_least=3),
             node=CLUSTER,
             changes=self.changes,
         )

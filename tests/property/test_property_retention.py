@@ -12,7 +12,7 @@ from heroctl_core.backup.retention import DAY_MS, plan_retention
 from heroctl_core.base.clock import CLOCK_SKEW_MS
 from heroctl_core.catalogue.backup_records import Run, RunState
 from heroctl_core.config.model import Keep
-from heroctl_core.config.retention_policy import Policy
+from heroctl_core.config.retention_policy import RetentionPolicy
 
 OURS, THEIRS = "a1" * 16, "b2" * 16
 START_MS = 1_797_390_000_000
@@ -41,7 +41,7 @@ def situations(draw: st.DrawFn) -> tuple[set[str], dict[str, Any]]:
     run = Run(began_ms, began_ms, "n1", "m1", state=RunState.DONE, archive=newest)
     period = st.integers(0, 3)
     known = {
-        "policy": Policy(
+        "policy": RetentionPolicy(
             draw(st.integers(1, 99)),
             draw(st.integers(1, 5)),
             draw(st.builds(Keep, period, period, period, period)),
@@ -86,7 +86,7 @@ def test_nothing_is_deleted_automatically_after_clock_went_back(
     behind_ms = START_MS - min(ages) * HALF_DAY_MS - CLOCK_SKEW_MS - 1000 - back * HALF_DAY_MS
     newest = build_archive_name("c1", OURS, 1, 1001, behind_ms, "ab" * 32)
     run = Run(behind_ms, behind_ms, "n1", "m1", state=RunState.DONE, archive=newest)
-    names, policy = history | {newest}, Policy(retention_days, 1)
+    names, policy = history | {newest}, RetentionPolicy(retention_days, 1)
     for now_ms in (behind_ms, START_MS):
         plan = plan_retention(names, policy, now_ms, cluster_id=OURS, verified=names, last_run=run)
         assert plan.doubt or not plan.deletes

@@ -17,7 +17,7 @@ from heroctl_core.backup.retention import DAY_MS, plan_retention
 from heroctl_core.backup.segment_retention import plan_segment_deletion
 from heroctl_core.backup.storage.base import ListedObject
 from heroctl_core.catalogue.backup_records import Run, RunState
-from heroctl_core.config.retention_policy import Policy
+from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.snapshot.change_segment import SegmentHeader
 
 OURS = "a1" * 16
@@ -41,13 +41,13 @@ def make_segment(hour: int) -> ListedObject:
 @given(
     every_h=st.sampled_from([12, 24, 48, 7 * 24, 10 * 24]),
     policy=st.builds(
-        Policy, st.integers(1, 20), st.integers(1, 3), changes_days=st.integers(1, 10)
+        RetentionPolicy, st.integers(1, 20), st.integers(1, 3), changes_days=st.integers(1, 10)
     ),
     days=st.integers(1, 60),
     failed=st.sets(st.integers(0, 60), max_size=10),
 )
 def test_recovery_window_stays_restorable(
-    every_h: int, policy: Policy, days: int, failed: set[int]
+    every_h: int, policy: RetentionPolicy, days: int, failed: set[int]
 ) -> None:
     """This holds with rare, short-lived or unverified snapshots, and storage stays bounded."""
     snapshots, verified, segments = set[str](), set[str](), dict[str, ListedObject]()

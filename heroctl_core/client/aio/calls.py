@@ -19,7 +19,7 @@ from ..response_parser import MalformedResponse, ResponseHead, ResponseParser
 from ..retry import NodeSelector, RetryState
 from ..wire import (
     Answer,
-    ApiCall,
+    ClientRequest,
     ConnectFailed,
     EventParser,
     ForeignResponse,
@@ -34,7 +34,9 @@ from .backend import RequestSlots, SocketStream, dial, get_connection_owner, sle
 
 T = TypeVar("T")
 
-_CONNECT_ONLY: Final = ApiCall("GET", "")  # A placeholder for when only a connection is needed.
+_CONNECT_ONLY: Final = ClientRequest(
+    "GET", ""
+)  # A placeholder for when only a connection is needed.
 
 MAX_CONNECTIONS: Final = 16  # Per node. Event streams have their own connections.
 IDLE_TIMEOUT_S: Final = 30.0  # For event streams. A node sends an event at least every two seconds.
@@ -53,7 +55,7 @@ class HttpConnection:
         self.close, self.abort = stream.close, stream.abort
 
     async def request(
-        self, call: ApiCall, timeout_s: float, until_s: float
+        self, call: ClientRequest, timeout_s: float, until_s: float
     ) -> tuple[ResponseHead, bytes]:
         """Send a request, and return the head and the body of its response.
 
@@ -68,7 +70,7 @@ class HttpConnection:
         return head, body
 
     async def send(
-        self, call: ApiCall, timeout_s: float, body: bytes, size: int | None = None
+        self, call: ClientRequest, timeout_s: float, body: bytes, size: int | None = None
     ) -> None:
         """Send a request. If `size` is given, the caller sends the body later with `send_bytes`."""
         self._parser.reset()
@@ -202,11 +204,11 @@ class ClientTransport:
         self._owner: object = None
         self._pools: dict[NodeAddress, ConnectionPool] = {}
 
-    async def request(self, call: ApiCall, timeout_s: float) -> Answer:
+    async def request(self, call: ClientRequest, timeout_s: float) -> Answer:
         """Send a request with retries and failover, and return its response or raise its error."""
         return await self._run_with_retries(call, timeout_s, self._attempt_request)
 
-    async def open_event_stream(self, call: ApiCall, timeout_s: float) -> EventStream:
+    async def open_event_stream(self, call: ClientRequest, timeout_s: float) -> EventStream:
         """Open an event stream on the first node that accepts it within `timeout_s`."""
         return await self._run_with_retries(call, timeout_s, self._attempt_event_stream)
 
@@ -227,7 +229,7 @@ class ClientTransport:
                 while True:
                     pool.idle.pop().close()
 
-    def create_retry_state(self, call: ApiCall, timeout_s: float) -> RetryState:
+    def create_retry_state(self, call: ClientRequest, timeout_s: float) -> RetryState:
         """Return the retry state for a request that starts now."""
         return RetryState(
             call,
@@ -239,9 +241,9 @@ class ClientTransport:
 
     async def _run_with_retries(
         self,
-        call: ApiCall,
+        call: ClientRequest,
         timeout_s: float,
-        attempt: Callable[[ApiCall, NodeAddress, RetryState], Awaitable[T]],
+        attempt: Callable[[ClientRequest, NodeAddress, RetryState], Awaitable[T]],
     ) -> T:
         tries = self.create_retry_state(call, timeout_s)
         while True:
@@ -262,7 +264,9 @@ class ClientTransport:
             if pause_s:
                 await sleep(pause_s)
 
-    async def _attempt_request(self, call: ApiCall, node: NodeAddress, tries: RetryState) -> Answer:
+    async def _attempt_request(
+        self, call: ClientRequest, node: NodeAddress, tries: RetryState
+    ) -> Answer:
         pool, connection = self._get_pool(node), None
         avoid_until_s = self.nodes.avoid_until_s[node]
         try:
@@ -297,7 +301,7 @@ class ClientTransport:
         return parse_response(head, body, call.target)
 
     async def _attempt_event_stream(
-        self, call: ApiCall, node: NodeAddress, tries: RetryState
+        self, call: ClientRequest, node: NodeAddress, tries: RetryState
     ) -> EventStream:
         connection = await self._connect(call, node, tries)
         try:
@@ -315,7 +319,9 @@ class ClientTransport:
             connection.close()
             raise
 
-    async def _connect(self, _: ApiCall, node: NodeAddress, tries: RetryState) -> HttpConnection:
+    async def _connect(
+        self, _: ClientRequest, node: NodeAddress, tries: RetryState
+    ) -> HttpConnection:
         """Open a new connection, or raise ConnectFailed if the node is unreachable."""
         context = self._credentials.get_tls_context(node)
         try:

@@ -16,7 +16,7 @@ from ..intermediaries import parse_media_type
 from ..response_parser import ResponseHead
 from ..wire import (
     Answer,
-    ApiCall,
+    ClientRequest,
     Download,
     DownloadSink,
     ForeignResponse,
@@ -226,7 +226,7 @@ class EndpointMixin:
                 await self._calls.request(ready, self._timeout_s)
 
     async def _begin_transfer(
-        self, call: ApiCall, upload_bytes: int | None = None
+        self, call: ClientRequest, upload_bytes: int | None = None
     ) -> tuple[HttpConnection, ResponseHead | None]:
         """Send the head of a transfer on its own connection, and repeat it after a 429.
 

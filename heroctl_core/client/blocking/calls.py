@@ -20,7 +20,7 @@ from ..response_parser import MalformedResponse, ResponseHead, ResponseParser
 from ..retry import NodeSelector, RetryState
 from ..wire import (
     Answer,
-    ApiCall,
+    ClientRequest,
     ConnectFailed,
     EventParser,
     ForeignResponse,
@@ -35,7 +35,9 @@ from .backend import RequestSlots, SocketStream, dial, get_connection_owner, sle
 
 T = TypeVar("T")
 
-_CONNECT_ONLY: Final = ApiCall("GET", "")  # A placeholder for when only a connection is needed.
+_CONNECT_ONLY: Final = ClientRequest(
+    "GET", ""
+)  # A placeholder for when only a connection is needed.
 
 MAX_CONNECTIONS: Final = 16  # Per node. Event streams have their own connections.
 IDLE_TIMEOUT_S: Final = 30.0  # For event streams. A node sends an event at least every two seconds.
@@ -54,7 +56,7 @@ class HttpConnection:
         self.close, self.abort = stream.close, stream.abort
 
     def request(
-        self, call: ApiCall, timeout_s: float, until_s: float
+        self, call: ClientRequest, timeout_s: float, until_s: float
     ) -> tuple[ResponseHead, bytes]:
         """Send a request, and return the head and the body of its response.
 
@@ -68,7 +70,9 @@ class HttpConnection:
         self.is_new = False
         return head, body
 
-    def send(self, call: ApiCall, timeout_s: float, body: bytes, size: int | None = None) -> None:
+    def send(
+        self, call: ClientRequest, timeout_s: float, body: bytes, size: int | None = None
+    ) -> None:
         """Send a request. If `size` is given, the caller sends the body later with `send_bytes`."""
         self._parser.reset()
         length = len(body) if size is None else size
@@ -201,11 +205,11 @@ class ClientTransport:
         self._owner: object = None
         self._pools: dict[NodeAddress, ConnectionPool] = {}
 
-    def request(self, call: ApiCall, timeout_s: float) -> Answer:
+    def request(self, call: ClientRequest, timeout_s: float) -> Answer:
         """Send a request with retries and failover, and return its response or raise its error."""
         return self._run_with_retries(call, timeout_s, self._attempt_request)
 
-    def open_event_stream(self, call: ApiCall, timeout_s: float) -> EventStream:
+    def open_event_stream(self, call: ClientRequest, timeout_s: float) -> EventStream:
         """Open an event stream on the first node that accepts it within `timeout_s`."""
         return self._run_with_retries(call, timeout_s, self._attempt_event_stream)
 
@@ -226,7 +230,7 @@ class ClientTransport:
                 while True:
                     pool.idle.pop().close()
 
-    def create_retry_state(self, call: ApiCall, timeout_s: float) -> RetryState:
+    def create_retry_state(self, call: ClientRequest, timeout_s: float) -> RetryState:
         """Return the retry state for a request that starts now."""
         return RetryState(
             call,
@@ -238,9 +242,9 @@ class ClientTransport:
 
     def _run_with_retries(
         self,
-        call: ApiCall,
+        call: ClientRequest,
         timeout_s: float,
-        attempt: Callable[[ApiCall, NodeAddress, RetryState], T],
+        attempt: Callable[[ClientRequest, NodeAddress, RetryState], T],
     ) -> T:
         tries = self.create_retry_state(call, timeout_s)
         while True:
@@ -261,7 +265,7 @@ class ClientTransport:
             if pause_s:
                 sleep(pause_s)
 
-    def _attempt_request(self, call: ApiCall, node: NodeAddress, tries: RetryState) -> Answer:
+    def _attempt_request(self, call: ClientRequest, node: NodeAddress, tries: RetryState) -> Answer:
         pool, connection = self._get_pool(node), None
         avoid_until_s = self.nodes.avoid_until_s[node]
         try:
@@ -296,7 +300,7 @@ class ClientTransport:
         return parse_response(head, body, call.target)
 
     def _attempt_event_stream(
-        self, call: ApiCall, node: NodeAddress, tries: RetryState
+        self, call: ClientRequest, node: NodeAddress, tries: RetryState
     ) -> EventStream:
         connection = self._connect(call, node, tries)
         try:
@@ -314,7 +318,7 @@ class ClientTransport:
             connection.close()
             raise
 
-    def _connect(self, _: ApiCall, node: NodeAddress, tries: RetryState) -> HttpConnection:
+    def _connect(self, _: ClientRequest, node: NodeAddress, tries: RetryState) -> HttpConnection:
         """Open a new connection, or raise ConnectFailed if the node is unreachable."""
         context = self._credentials.get_tls_context(node)
         try:

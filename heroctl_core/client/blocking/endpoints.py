@@ -17,7 +17,7 @@ from ..intermediaries import parse_media_type
 from ..response_parser import ResponseHead
 from ..wire import (
     Answer,
-    ApiCall,
+    ClientRequest,
     Download,
     DownloadSink,
     ForeignResponse,
@@ -227,7 +227,7 @@ class EndpointMixin:
                 self._calls.request(ready, self._timeout_s)
 
     def _begin_transfer(
-        self, call: ApiCall, upload_bytes: int | None = None
+        self, call: ClientRequest, upload_bytes: int | None = None
     ) -> tuple[HttpConnection, ResponseHead | None]:
         """Send the head of a transfer on its own connection, and repeat it after a 429.
 

@@ -13,7 +13,7 @@ from heroctl_core.backup.storage.base import BackupStorage
 from heroctl_core.catalogue.backup_records import Archive, Copy, CopyState, Run, RunState
 from heroctl_core.catalogue.backups import Backups
 from heroctl_core.catalogue.catalogue import Catalogue
-from heroctl_core.config.retention_policy import Policy
+from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.snapshot.archive import Outline
@@ -86,7 +86,7 @@ class Shop:
         changes_days: int = 0,
     ) -> Retention:
         """Return a node's retention for a destination."""
-        policy = Policy(days, keep_at_least=3, changes_days=changes_days)
+        policy = RetentionPolicy(days, keep_at_least=3, changes_days=changes_days)
         return Retention(
             *(self.replicator, self.backups, storage, policy),
             node=node,

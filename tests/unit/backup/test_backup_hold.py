@@ -14,11 +14,11 @@ from heroctl_core.backup.stored_archives import StoredBackups
 from heroctl_core.catalogue.backup_records import RetentionHold
 from heroctl_core.catalogue.backups import HOLD
 from heroctl_core.config.model import Keep
-from heroctl_core.config.retention_policy import Policy
+from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.snapshot.change_segment import SegmentHeader
 from tests.harness.memory_storage import MemoryStorage
 
-MONTHLY = Policy(5, 3, Keep(monthly=3))
+MONTHLY = RetentionPolicy(5, 3, Keep(monthly=3))
 RESTORED_DAYS_AGO = 6.5
 
 
@@ -27,7 +27,7 @@ def shop(tmp_path: Path) -> Shop:
     return Shop(tmp_path)
 
 
-def put_hold(shop: Shop, policy: Policy | None) -> RetentionHold:
+def put_hold(shop: Shop, policy: RetentionPolicy | None) -> RetentionHold:
     header = outline_of(RESTORED_DAYS_AGO).manifest.header
     hold = RetentionHold(1, header.revision, header.created_ms, policy)
     shop.backups.change(HOLD, lambda _: hold)
@@ -41,10 +41,11 @@ def fill(shop: Shop, storage: MemoryStorage) -> dict[int, str]:
 
 
 @pytest.mark.parametrize(
-    ("stored", "held"), [(MONTHLY, [20, 50]), (None, [20, 25, 50, 100]), (Policy(5, 3), [])]
+    ("stored", "held"),
+    [(MONTHLY, [20, 50]), (None, [20, 25, 50, 100]), (RetentionPolicy(5, 3), [])],
 )
 def test_older_backups_are_deleted_only_if_both_policies_allow_it(
-    shop: Shop, stored: Policy | None, held: list[int]
+    shop: Shop, stored: RetentionPolicy | None, held: list[int]
 ) -> None:
     far = MemoryStorage("far")
     names = fill(shop, far)
@@ -95,7 +96,7 @@ def test_older_segments_are_kept_for_the_stored_window(
         changes.put_bytes(segments[days], b"changes")
     shop.clock.set_time_ms(NOW_MS)
     shop.fill(far, range(7))
-    put_hold(shop, None if stored_days is None else Policy(5, 3, changes_days=stored_days))
+    put_hold(shop, None if stored_days is None else RetentionPolicy(5, 3, changes_days=stored_days))
     retention = shop.retention(far, changes=changes, changes_days=2)
     automatic, manual = retention.plan_all().segments, retention.plan_all(manual=True).segments
     assert automatic is not None and manual is not None
@@ -104,9 +105,9 @@ def test_older_segments_are_kept_for_the_stored_window(
 
 
 def test_new_snapshots_store_both_policies_until_the_hold_has_ended_everywhere() -> None:
-    configured, hold = Policy(30, 2), RetentionHold(2, 100, 0, MONTHLY, ended_at=("near",))
+    configured, hold = RetentionPolicy(30, 2), RetentionHold(2, 100, 0, MONTHLY, ended_at=("near",))
     both = ["near", "far"]
-    assert get_policy_in_force(configured, hold, both) == Policy(30, 3, Keep(monthly=3))
+    assert get_policy_in_force(configured, hold, both) == RetentionPolicy(30, 3, Keep(monthly=3))
     assert get_policy_in_force(configured, replace(hold, policy=None), both) is None
     assert get_policy_in_force(configured, hold, ["near"]) == configured
     assert get_policy_in_force(configured, None, both) == configured
@@ -116,6 +117,6 @@ def test_new_snapshots_store_both_policies_until_the_hold_has_ended_everywhere()
     "change", [{"retention_days": 0}, {"keep_at_least": True}, {"keep": []}, {"keep": {}}]
 )
 def test_invalid_stored_policy_is_rejected(change: dict[str, object]) -> None:
-    assert Policy.parse({**asdict(MONTHLY), "added_later": 1}) == MONTHLY
+    assert RetentionPolicy.parse({**asdict(MONTHLY), "added_later": 1}) == MONTHLY
     with pytest.raises(ValueError, match="retention"):
-        Policy.parse({**asdict(MONTHLY), **change})
+        RetentionPolicy.parse({**asdict(MONTHLY), **change})

@@ -8,12 +8,12 @@ from heroctl_core.backup.names import build_archive_name
 from heroctl_core.backup.retention import DAY_MS, RetentionPlan, plan_retention, plan_versions
 from heroctl_core.catalogue.backup_records import RestoreTest, Run, RunState, Verdict
 from heroctl_core.config.model import Keep
-from heroctl_core.config.retention_policy import Policy
+from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.errors import ConfigError
 
 NOW_MS = 1_797_390_000_000  # 2026-12-16T03:00:00Z
 OURS, THEIRS = "a1" * 16, "b2" * 16
-MONTH = Policy(retention_days=30, keep_at_least=3)
+MONTH = RetentionPolicy(retention_days=30, keep_at_least=3)
 
 
 def archive(days_ago: float, *, cluster_id: str = OURS, revision: int | None = None) -> str:
@@ -36,7 +36,7 @@ def run(made: str | None, days_ago: float = 0) -> Run:
 
 
 def plan(
-    names: list[str], policy: Policy = MONTH, now_ms: int = NOW_MS, **known: object
+    names: list[str], policy: RetentionPolicy = MONTH, now_ms: int = NOW_MS, **known: object
 ) -> RetentionPlan:
     """Plan retention with every copy verified and the first name from the last run."""
     facts = {"cluster_id": OURS, "verified": set(names), "last_run": run(names[0]), **known}
@@ -113,7 +113,7 @@ def test_noncurrent_versions_follow_the_same_policy() -> None:
 def test_newest_backup_is_not_chosen_by_name() -> None:
     renamed = build_archive_name("a-new-name", OURS, 1, 10_000, NOW_MS, "0" * 64)
     old = [archive(age) for age in (40, 50, 60)]
-    found = plan([renamed, *old], Policy(30, 1))
+    found = plan([renamed, *old], RetentionPolicy(30, 1))
     assert found.deletes == tuple(reversed(old))
     assert reason(found, renamed) == "the newest verified backup"
 
@@ -152,7 +152,7 @@ def test_unverified_newest_copy_blocks_deletion() -> None:
 
 def test_keep_at_least_prefers_verified_backups() -> None:
     names = [archive(30 * month) for month in range(6)]
-    found = plan(names, Policy(7, 3), verified={names[0], names[3], names[4]})
+    found = plan(names, RetentionPolicy(7, 3), verified={names[0], names[3], names[4]})
     assert set(found.deletes) == {names[1], names[2], names[5]}
     assert reason(found, names[4]) == "kept by keep_at_least: 3"
 
@@ -160,11 +160,11 @@ def test_keep_at_least_prefers_verified_backups() -> None:
 def test_policy_that_keeps_nothing_is_rejected() -> None:
     for days, least in ((0, 3), (30, 0), (-1, 1)):
         with pytest.raises(ConfigError, match="would delete every backup"):
-            Policy(days, least)
+            RetentionPolicy(days, least)
 
 
 def test_much_shorter_policy_needs_confirmation() -> None:
-    found = plan(daily(30), Policy(3, 1))
+    found = plan(daily(30), RetentionPolicy(3, 1))
     assert len(found.deletes) == 27
     assert found.doubt == (
         "27 of 30 backups would be deleted in one pass, which suggests a changed retention policy "
@@ -221,7 +221,7 @@ def test_newest_state_is_kept_despite_an_old_date() -> None:
 def test_last_backup_of_each_period_is_kept() -> None:
     names = daily(800)
     keep = Keep(daily=2, weekly=2, monthly=3, yearly=5)
-    found = plan(names, Policy(1, 1, keep))
+    found = plan(names, RetentionPolicy(1, 1, keep))
     kept = {v.name[13:21]: v.reason for v in found.verdicts if not v.delete}
     assert kept == {
         "20261216": "the newest verified backup",

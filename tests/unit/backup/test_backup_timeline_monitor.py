@@ -21,7 +21,7 @@ from heroctl_core.backup.timeline_survey import TimelineSurveyor
 from heroctl_core.backup.timelines import format_timeline_id
 from heroctl_core.catalogue.backups import CONFLICT, ORIGIN
 from heroctl_core.config.model import Keep
-from heroctl_core.config.retention_policy import Policy
+from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.errors import StorageDenied, StorageUnavailable
 from heroctl_core.raft.interface import Generation
 from heroctl_core.snapshot.archive import outline
@@ -93,7 +93,7 @@ class Leader(BackedUp):
         """Return retention at `far` or at `storage`. It keeps one day and at least one snapshot."""
         return Retention(
             *(self.node.replicator, self.backups, storage or self.stores["far"]),
-            Policy(1, **{"keep_at_least": 1, **policy}),
+            RetentionPolicy(1, **{"keep_at_least": 1, **policy}),
             node="memory",
             check_timelines=self.surveyor.check_before_deleting,
         )

@@ -12,7 +12,7 @@ from backed_up import DAY_MS, BackedUp
 from heroctl_core.backup.prune import Retention
 from heroctl_core.backup.scheduler import UNREACHABLE_AFTER_S
 from heroctl_core.catalogue.backup_records import Archive, Copy, CopyState, RunState, with_copy
-from heroctl_core.config.retention_policy import Policy
+from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.errors import StorageDenied, StorageUnavailable
 from heroctl_core.raft.interface import RaftStatus
 from tests.harness.memory_storage import MemoryStorage
@@ -36,7 +36,9 @@ def test_deliberately_deleted_copy_is_not_uploaded_again(node: BackedUp) -> None
     node.planner.run_due()
     node.store()
     far = node.stores["far"]
-    retention = Retention(node.node.replicator, node.backups, far, Policy(30, 1), node="memory")
+    retention = Retention(
+        node.node.replicator, node.backups, far, RetentionPolicy(30, 1), node="memory"
+    )
     retention.prune_due()
     assert retention.delete([node.newest.name]).names == (node.newest.name,)
     node.store()

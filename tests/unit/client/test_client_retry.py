@@ -8,7 +8,7 @@ import pytest
 
 from heroctl_core.client.dialing import NodeAddress
 from heroctl_core.client.retry import REQUEST_TIMEOUT_S, NodeSelector, RetryState
-from heroctl_core.client.wire import ApiCall, ConnectFailed, ResponseLost, build_call
+from heroctl_core.client.wire import ClientRequest, ConnectFailed, ResponseLost, build_call
 from heroctl_core.errors import (
     CommandRejected,
     HeroctlError,
@@ -28,7 +28,7 @@ ONCE = build_call("POST", "/v1/acl/reset")
 STATUS = build_call("GET", "/v1/status")
 
 
-def start_call(call: ApiCall, *targets: NodeAddress) -> tuple[RetryState, NodeSelector]:
+def start_call(call: ClientRequest, *targets: NodeAddress) -> tuple[RetryState, NodeSelector]:
     """Return the retry state and node selector of a call that starts at time 0."""
     nodes = NodeSelector(targets or (A, B, C))
     nodes.order.sort(key=lambda node: node.text)

@@ -12,7 +12,7 @@ from heroctl_core import ControlPlane, generate_key_file
 from heroctl_core import restore as restore_directory
 from heroctl_core.catalogue.backups import HOLD
 from heroctl_core.config.model import Backup, Keep
-from heroctl_core.config.retention_policy import Policy
+from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.snapshot.archive import outline
 from heroctl_core.state.rows import BACKUPS
 
@@ -24,7 +24,7 @@ def enable_backups(plane: ControlPlane, key: Path, keep: Keep) -> None:
 
 def test_stored_policy_survives_repeated_restores(tmp_path: Path) -> None:
     generate_key_file(key := tmp_path / "key")
-    policy, new = Policy(30, 3, Keep(yearly=3)), tmp_path / "new"
+    policy, new = RetentionPolicy(30, 3, Keep(yearly=3)), tmp_path / "new"
     with ControlPlane.open(data_dir=tmp_path / "lost", key_file=key) as plane:
         plane.snapshot.save(without_policy := tmp_path / "without-policy")
         enable_backups(plane, key, policy.keep)
