@@ -12,7 +12,7 @@ from ..base.deprecation import DeprecatedAlias
 from ..base.futures import map_future
 from ..base.quoting import as_text, quote
 from ..base.service import Service
-from ..errors import NoLeader
+from ..errors import Conflict, LockHeld, NoLeader
 from ..raft.interface import READ_TIMEOUT_S, Renewal, Replicator, Waiter
 from ..raft.waiter_ids import make_turn_request, make_withdrawal
 from ..state.commands import Command
@@ -160,10 +160,16 @@ class Leases(Service):
             The fencing token.
 
         Raises:
-            Conflict: Another process holds the lock.
+            LockHeld: Another process holds the lock or is ahead in its queue.
+            Conflict: `lease` already holds a lock.
         """
         command = self.take_command(name, lease, holder, ttl_s, note)
-        return self._writer.write(command, OPERATOR, request_id).revision
+        try:
+            return self._writer.write(command, OPERATOR, request_id).revision
+        except Conflict as error:
+            if lease in self._replicator.machine.leases:
+                raise
+            raise LockHeld(error.message, hint=error.hint) from None
 
     def renew(
         self,

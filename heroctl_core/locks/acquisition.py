@@ -15,7 +15,7 @@ from typing import Final, Protocol
 
 from .. import limits
 from ..base.clock import is_seconds, seconds_since_boot
-from ..base.quoting import as_text, quote
+from ..base.quoting import as_text, escape_surrogates, quote
 from ..errors import (
     CommandRejected,
     HeroctlError,
@@ -49,6 +49,8 @@ class LockRequest:
     timeout_s: float = math.inf  # The longest time for one attempt.
 
     def __post_init__(self) -> None:
+        if self.note is None:  # A client has always accepted this.
+            object.__setattr__(self, "note", "")
         if not isinstance(self.name, str):
             raise CommandRejected("invalid", f"lock name {quote(self.name)} is not text")
         wait_s = 0 if self.wait_s is None else self.wait_s
@@ -62,21 +64,21 @@ class LockRequest:
             check_limit(self.limit)
             check_lock_name("semaphore", self.name)
             check_lock_name("lock", self.lock_names[-1])
+        if problem := self._find_option_error():
+            noun = "lock" if self.limit is None else "semaphore"
+            raise CommandRejected("invalid", f"{noun} {escape_surrogates(self.name)}: {problem}")
 
-    def check_ahead(self) -> None:
-        """Raise what the cluster would reject, for a request that is sent in the background."""
-        check_lock_name("lock", self.name)
+    def _find_option_error(self) -> str | None:
+        """Return what the cluster would reject, which it may notice only once the lock is free."""
         min_s, max_s = (ms / 1000 for ms in TTL_MS)
         note = self.note
         if not min_s <= self.ttl_s <= max_s:
-            problem = f"ttl_s is {quote(self.ttl_s)}; allowed: {min_s:g} to {max_s:g}"
-        elif not isinstance(note, str) or has_hidden_characters(note):
-            problem = "note must be text without control or invisible characters"
-        elif len(note.encode()) > limits.NAME_BYTES:
-            problem = f"note has {len(note.encode())} bytes, the limit is {limits.NAME_BYTES}"
-        else:
-            return
-        raise CommandRejected("invalid", f"lock {self.name}: {problem}")
+            return f"ttl_s is {quote(self.ttl_s)}; allowed: {min_s:g} to {max_s:g}"
+        if not isinstance(note, str) or has_hidden_characters(note):
+            return "note must be text without control or invisible characters"
+        if len(note.encode()) > limits.NAME_BYTES:
+            return f"note has {len(note.encode())} bytes, the limit is {limits.NAME_BYTES}"
+        return None
 
     @property
     def lock_names(self) -> list[str]:
@@ -108,6 +110,7 @@ class LocalWaiter:
     since_s: float
     notify: Callable[[], object]
     has_turn: bool = False
+    was_reported: bool = False
 
     def to_waiter(self, holder: str, now_s: float) -> Waiter:
         """Return the report for the leader."""
@@ -222,9 +225,10 @@ class Acquisition:
 
     def _take_any(self) -> Lock:
         request = self._request
-        candidates = [waiter for waiter in self._waiters if waiter.has_turn] or self._waiters
-        for waiter in candidates:
-            had_turn, waiter.has_turn = waiter.has_turn, False
+        notified = [waiter for waiter in self._waiters if waiter.has_turn]
+        for waiter in notified:
+            waiter.has_turn = False
+        for waiter in notified or self._waiters:
             try:
                 lock = self._session.try_acquire(waiter, request, self._owner)
             except CommandRejected as error:
@@ -233,7 +237,7 @@ class Acquisition:
                 continue
             if self._is_queued:
                 self._is_queued = False
-                self._session.dequeue(self._waiters, served=waiter if had_turn else None)
+                self._session.dequeue(self._waiters, served=waiter if notified else None)
             return lock
         raise CommandRejected(
             "conflict", f"semaphore {request.name} has no free slot (the limit is {request.limit})"

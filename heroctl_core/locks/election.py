@@ -11,7 +11,7 @@ from typing import Final
 
 from ..errors import HeroctlError, NotFound, UsageError
 from ..values.rows import HeldLock
-from .acquisition import LockRequest
+from .acquisition import LockRequest, check_lock_name
 from .lock import Lock
 from .session import LockSession
 
@@ -38,7 +38,9 @@ class Election:
         get_lock: Callable[[str], HeldLock] | None = None,
     ) -> None:
         self._request, self._get_lock = LockRequest(name, ttl_s, note=note), get_lock
-        self._request.check_ahead()
+        check_lock_name("lock", name)
+        if session.is_closed:
+            raise UsageError("this control plane is closed")
         self._session, self._name, self._work = session, name, work
         self._closed = threading.Event()
         self._lock: Lock | None = None

@@ -32,6 +32,7 @@ from .acquisition import Acquisition, LocalWaiter, LockRequest
 from .lock import Lock
 
 WAITER_REPORT_INTERVAL_S: Final = 1.0  # How often waiters report to the leader.
+_REPORTED_WAITERS: Final = 1_000  # More could make a renewal too large to be sent.
 _RELEASE_TIMEOUT_S: Final = 6.0
 _REVOKED: Final = "it was revoked, for example by heroctl lock break"
 _UPGRADE_CHECK_INTERVAL_S: Final = 5.0  # How often to ask an earlier release for turns again.
@@ -150,7 +151,6 @@ class LockSession:
         self._lock, self._wake = threading.Lock(), threading.Event()
         self._held_by_name: dict[str, Lock] = {}
         self._queue: dict[bytes, LocalWaiter] = {}
-        self._unreported: list[LocalWaiter] = []
         self._listen_s = -math.inf  # When to ask for a turn; infinite while a request is pending.
         self._thread: threading.Thread | None = None
         self.before_close: set[Callable[[], object]] = set()  # Group members leave through this.
@@ -204,7 +204,6 @@ class LockSession:
         """Report `waiters` to the leader now and every second, until they are dequeued."""
         with self._lock:
             self._queue |= {waiter.waiter: waiter for waiter in waiters}
-            self._unreported += waiters
             self._schedule_wakeup(-math.inf)
 
     def dequeue(
@@ -217,6 +216,8 @@ class LockSession:
         """Stop reporting `waiters`, and withdraw them. The leader removes a `served` one itself."""
         with self._lock:
             queued = [waiter for waiter in waiters if self._queue.pop(waiter.waiter, None)]
+            if len(self._queue) + len(queued) > _REPORTED_WAITERS:
+                self._schedule_wakeup(-math.inf)  # Others can now be reported in their place.
         if withdrawn := {waiter.waiter: waiter.lock for waiter in queued if waiter is not served}:
             # On failure, the leader drops them when their reports stop.
             with suppress(HeroctlError, TimeoutError, CancelledError):
@@ -259,8 +260,6 @@ class LockSession:
         while not self.is_closed:
             with self._lock:
                 now_s, queued = seconds_since_boot(), list(self._queue.values())
-                unreported = [w for w in self._unreported if w.waiter in self._queue]
-                self._unreported = []
                 held = [lock for lock in self._held.values() if lock.is_held]
                 listen_s = self._listen_s if queued else math.inf
                 is_polling = now_s < listen_s < math.inf
@@ -275,9 +274,10 @@ class LockSession:
                 expiry_s = min([lock.until_s for lock in held], default=math.inf)
                 poll_s = now_s + self._service.poll_interval_s if is_polling else math.inf
                 self._next_wakeup_s = min(due_s, expiry_s, poll_s, listen_s)
+            reported = _select_reported_waiters(queued)
             if due_s == now_s:
-                self._send_renewal(held, queued, now_s)
-            elif unreported:
+                self._send_renewal(held, reported, now_s)
+            elif unreported := [waiter for waiter in reported if not waiter.was_reported]:
                 self._send_renewal([], unreported, now_s)
             elif listen_s <= now_s:
                 self._request_turn(queued[0].lock)
@@ -326,6 +326,10 @@ class LockSession:
 
         During a leader election, the next renewal may complete sooner than this one.
         """
+        if not held and not queued:  # The leader would respond with the waiters of every lock.
+            return
+        for waiter in queued:
+            waiter.was_reported = True
         for lock in held:
             lock.renew_s = now_s + lock.renewal_interval_s
         leases = {lock.lease: lock.name for lock in held}
@@ -355,3 +359,17 @@ class LockSession:
             else:
                 lock.lose(_REVOKED)
         self._notify_waiters(renewal.may_try)
+
+
+def _select_reported_waiters(queued: Sequence[LocalWaiter]) -> list[LocalWaiter]:
+    """Return the waiters to report: the first ones for each lock, and at least one.
+
+    A waiter that has not used its turn, such as a task of a blocked event loop, is left out. It
+    would return to the front of the queue each time that the leader skips it.
+    """
+    by_lock: dict[str, list[LocalWaiter]] = {}
+    for waiter in queued:
+        if not waiter.has_turn:
+            by_lock.setdefault(waiter.lock, []).append(waiter)
+    count = max(1, _REPORTED_WAITERS // max(1, len(by_lock)))
+    return [waiter for waiters in by_lock.values() for waiter in waiters[:count]]

@@ -10,6 +10,7 @@ from contextlib import AbstractAsyncContextManager, suppress
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 
+from ...errors import UsageError
 from ..threads import start_in_thread
 
 if TYPE_CHECKING:
@@ -45,6 +46,18 @@ class _LazyCoroutine(Coroutine[Any, Any, T]):
 
 class PendingEntry(_LazyCoroutine[T]):
     """A lock or a group membership that is yet to be acquired. Use `async with` or `await`."""
+
+    _is_awaited = False
+
+    def __await__(self) -> Generator[Any, None, T]:
+        # A second task would resume the first one's coroutine, and nobody would release its lock.
+        if self._is_awaited:
+            raise UsageError(
+                "the result of this call has already been awaited or entered",
+                hint="call lock(), semaphore() or join() again for each `async with` block",
+            )
+        self._is_awaited = True
+        return super().__await__()
 
     async def __aenter__(self) -> T:
         self._entered = cast("AbstractAsyncContextManager[T]", await self)

@@ -15,6 +15,7 @@ import pytest
 from heroctl_core import (
     AsyncClient,
     Client,
+    Conflict,
     ControlPlane,
     HeroctlError,
     Invalid,
@@ -25,6 +26,7 @@ from heroctl_core import (
 )
 from heroctl_core.client.blocking.calls import ClientTransport
 from heroctl_core.locks import session
+from heroctl_core.locks.acquisition import Acquisition, LocalWaiter, LockRequest
 from tests.harness.polling import wait
 
 WAIT_S = 20
@@ -74,6 +76,75 @@ def test_waiter_that_gives_up_leaves_the_queue(cp: Plane) -> None:
             pool.submit(cp.lock, "impatient", wait_s=0.2).result()
         assert cp.locks.get("impatient").waiting == ()
     cp.lock("impatient", wait_s=0).release()
+
+
+def test_waiters_that_ignore_their_turns_do_not_block_the_queue(node: ControlPlane) -> None:
+    """They behave like the tasks of a blocked event loop, whose process still reports them."""
+    locks, request = node._lock_session, LockRequest("stuck")
+    stuck = [Acquisition(locks, request, object(), lambda: None) for _ in range(4)]
+    with node.lock("stuck"):
+        assert not any(acquisition.attempt() for acquisition in stuck)
+        wait(lambda: len(node.locks.get("stuck").waiting) == 4)
+    node.lock("stuck", wait_s=WAIT_S).release()
+    for acquisition in stuck:
+        wait(acquisition.attempt).release()
+
+
+def test_many_waiters_do_not_stop_renewals_or_other_waiters(
+    node: ControlPlane, address: str
+) -> None:
+    """A thousand callers of a semaphore with ten slots make this many waiters."""
+    with Client(address) as client, node.lock("crowded"), ThreadPoolExecutor(1) as pool:
+        locks = client._lock_session
+        crowd = [LocalWaiter(locks.new_waiter_id(), "crowded", 0, bool) for _ in range(10_000)]
+        locks.enqueue(crowd)
+        with client.lock("kept", ttl_s=5) as lock:
+            until_s = lock.until_s
+            wait(lambda: lock.until_s > until_s or not lock.is_held)
+            lock.check()
+            other = pool.submit(client.lock, "kept", wait_s=WAIT_S)
+            wait(lambda: node.locks.get("kept").waiting)
+        other.result().release()
+
+
+def test_waiters_beyond_the_reported_ones_move_up_without_polling(
+    node: ControlPlane, address: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(session, "WAITER_REPORT_INTERVAL_S", 3600.0)
+    monkeypatch.setattr(session, "_REPORTED_WAITERS", 1)
+    with Client(address) as client, ThreadPoolExecutor(4) as pool:
+        with node.lock("window"):
+            calls = [pool.submit(lambda: client.lock("window").release()) for _ in range(4)]
+            wait(lambda: len(client._lock_session._queue) == 4)
+            assert len(wait(lambda: node.locks.get("window").waiting)) == 1
+        try:
+            wait(lambda: all(call.done() for call in calls))
+        finally:
+            client.close()
+        assert not any(call.exception() for call in calls)
+
+
+@pytest.mark.parametrize("note", ["a\nb", "a" * 300], ids=["newline", "long"])
+def test_invalid_note_fails_without_waiting_for_the_lock(cp: Plane, note: str) -> None:
+    with cp.lock("noted"), ThreadPoolExecutor(1) as pool, pytest.raises(Invalid, match="note"):
+        pool.submit(cp.lock, "noted", note=note, wait_s=1).result()
+
+
+def test_low_level_attempt_on_a_held_lock_raises_lock_held(node: ControlPlane) -> None:
+    leases = node.leases
+    with node.lock("low") as lock:
+        with pytest.raises(LockHeld, match="is held by"):
+            leases.take("low", bytes(16), "me", 5, "", leases.new_request_id())
+        with pytest.raises(Conflict, match="this lease holds low") as caught:
+            leases.take("free", lock.lease, "me", 5, "", leases.new_request_id())
+        assert not isinstance(caught.value, LockHeld)
+
+
+def test_closed_client_refuses_an_election(address: str) -> None:
+    with Client(address) as client:
+        client.lock("closing").release()
+    with pytest.raises(UsageError, match="closed"):
+        client.elect("closing", print)
 
 
 def test_lock_object_cannot_be_entered_again_or_shared(cp: Plane) -> None:
@@ -206,6 +277,22 @@ def test_asyncio_waiters_need_no_threads(address: str) -> None:
             assert threading.active_count() < before + 20
             tasks.pop(0).cancel()
         assert len(set(await asyncio.gather(*tasks))) == 29
+
+    run_with_client(address, main)
+
+
+def test_asyncio_lock_call_cannot_be_shared_or_used_again(address: str) -> None:
+    async def main(cp: AsyncClient) -> None:
+        async def work() -> None:
+            async with shared:
+                pass
+
+        shared = cp.lock("shared")
+        first, second = await asyncio.gather(work(), work(), return_exceptions=True)
+        assert first is None and isinstance(second, UsageError)
+        assert await cp.locks.list("shared") == []
+        with pytest.raises(UsageError, match="already"):
+            await work()
 
     run_with_client(address, main)
 
