@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import signal
 import sys
@@ -12,7 +13,7 @@ from typing import Any, Final
 import click
 
 from heroctl_core import Client, Lock, build_path, limits
-from heroctl_core.errors import CommandRejected, NotApplied, OutcomeUnknown
+from heroctl_core.errors import CommandRejected, NotApplied, OutcomeUnknown, UsageError
 
 from ..cluster import connection
 from ..cluster.names import add_name_argument
@@ -76,6 +77,9 @@ def _run_with_lock(
     limit: int | None,
     conflict_exit_code: int,
 ) -> int:
+    for option, seconds in (("--wait", wait), ("--ttl", ttl)):
+        if seconds is not None and math.isnan(seconds):  # It passes click's range check.
+            raise UsageError(f"{option} is nan, not a number of seconds")
     client = connection.connect(addr)
     try:
         lock = _acquire_lock(client, name, ttl, wait, limit)

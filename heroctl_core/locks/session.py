@@ -356,7 +356,7 @@ class LockSession:
         for lock in held:
             if lock.lease in renewal.alive:
                 lock.confirm_renewal(sent_s)
-            else:
+            elif lock.is_held:  # Otherwise its release may have overtaken this renewal.
                 lock.lose(_REVOKED)
         self._notify_waiters(renewal.may_try)
 

@@ -89,6 +89,14 @@ def test_limit_takes_a_free_slot_of_a_semaphore(
             assert read_line(process) == "mine"
 
 
+@pytest.mark.parametrize("option", ["wait", "ttl"])
+def test_time_that_is_not_a_number_is_refused_by_name(
+    cli: Callable[..., Any], served: ServedNode, option: str
+) -> None:
+    refused = cli("lock", "deploy", f"--{option}", "nan", "--", "no-such-command")
+    assert refused.code == 2 and f"--{option} is nan" in refused.err
+
+
 def test_wait_retries_after_an_unknown_outcome(
     cli: Callable[..., Any], served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:

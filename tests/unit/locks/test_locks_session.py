@@ -148,6 +148,18 @@ def test_lost_event_is_set_on_failed_renewal_and_on_expiry(
     assert held[0].lost.wait(10)
 
 
+def test_renewal_that_a_release_overtakes_does_not_report_a_loss(
+    service: FakeLeaseService, locks: LockSession, clock: ManualClock
+) -> None:
+    with locks.acquire("a", strict=True) as held:
+        advance_and_wake(locks, clock, 3.0)
+        *_, response = wait(lambda: service.asked)[0]
+        held.release()
+        response.set_result(Renewal(frozenset()))
+        locks.close()  # This waits for the thread, which may be handling the response.
+    assert not held.lost.is_set()
+
+
 def test_lost_outcome_is_retried_with_the_same_lease_and_id(
     service: FakeLeaseService, locks: LockSession
 ) -> None:
