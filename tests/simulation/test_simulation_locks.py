@@ -99,8 +99,8 @@ MET_BY_SEEDS = {
     "lock-order": (0, "served out of order"),
     "lock-own-clock": (17, "two have the lock"),
     "lock-from-sending": (56, "two have the lock"),
-    "lock-restore-wait": (17, "two have the lock"),
-    "lock-restore-revision": (8, "came after"),
+    "lock-restore-wait": (5, "two have the lock"),
+    "lock-restore-revision": (2, "came after"),
     "lock-restore-online": (18, "two have the lock"),
 }
 
@@ -131,8 +131,8 @@ def test_every_rule_is_tested() -> None:
 
 def test_seeds_exercise_lock_handovers() -> None:
     stats: Counter[str] = Counter()
-    for run in map(run_once, range(20)):
+    for run in map(run_once, range(30)):
         stats.update(run.stats)
-    least = {"granted": 40, "renewed": 80, "released": 10, "died": 3, "told to try": 10}
-    least |= {"restored": 5, "restored online": 10, "suspended": 10, "served in order": 40}
+    least = {"granted": 60, "renewed": 120, "released": 10, "died": 5, "told to try": 15}
+    least |= {"restored": 8, "restored online": 15, "suspended": 15, "served in order": 60}
     assert not {what: stats[what] for what, count in least.items() if stats[what] < count}
