@@ -640,10 +640,10 @@ def test_filters_of_the_wrong_type_are_refused(cp: Any) -> None:
 
 
 @pytest.mark.parametrize("kind", ["client", "async client"])
-def test_backup_history_of_an_older_node_asks_for_an_upgrade(
+def test_call_that_an_older_node_lacks_asks_for_an_upgrade(
     planes: dict[str, Any], kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Release 0.5.0 lacks the route, and its NotFound would suggest that there are no backups."""
+    """Release 0.5.0 lacks these routes, and its NotFound would suggest that there are no backups."""
 
     def refuse(_: object, method: str, path: str) -> None:
         raise errors.CommandRejected("not_found", f"no route {method} {path}")
@@ -651,7 +651,7 @@ def test_backup_history_of_an_older_node_asks_for_an_upgrade(
     with monkeypatch.context() as patch:
         patch.setattr(Router, "find_route", refuse)
         cp = planes[kind]
-        for call in (cp.backups.runs, cp.restore_tests.list, cp.continuous_backup.flush):
+        for call in (cp.backups.runs, cp.continuous_backup.flush, cp.members.sync_time):
             with pytest.raises(errors.NotApplied, match="too old") as caught:
                 call()
             assert caught.value.hint == "upgrade the nodes"

@@ -57,11 +57,8 @@ class Locks(RemoteCollection[HeldLock]):
             OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
             Unreachable: No node responded.
         """
-        query = {"now": True} if now else {}
-        response = self._request(
-            "DELETE", self._build_path(name), query=query, request_id=request_id
-        )
-        return Written((await response).body["revision"])
+        path, query = self._build_path(name), {"now": True} if now else {}
+        return await self._send_write("DELETE", path, query=query, request_id=request_id)
 
 
 class Tasks(RemoteResource[Task]):
@@ -217,8 +214,7 @@ class Metrics(RemoteService):
                 "batch must consist of series, labels, and pairs of time and value"
             ) from error
         body = to_plain_json("metrics", documents)
-        response = await self._request("POST", "/v1/metrics", body=body, request_id=request_id)
-        return Written(response.body["revision"])
+        return await self._send_write("POST", "/v1/metrics", body=body, request_id=request_id)
 
     async def get(
         self,
@@ -317,9 +313,8 @@ class Metrics(RemoteService):
         check_type("series", series, str)
         query = build_label_query(validate_text_map(f"labels of {series}", labels))
         path = build_path("metrics", series)
-        response = await self._request("DELETE", path, query=query, request_id=request_id)
-        return Written(response.body["revision"])
+        return await self._send_write("DELETE", path, query=query, request_id=request_id)
 
     async def _fetch_series(self, path: str, **query: Any) -> builtins.list[MetricSeries]:
-        page = (await self._request("GET", path, query=query)).body
+        page = await self._fetch_body(path, **query)
         return [parse_series(document) for document in page["items"]]

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import builtins
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, nullcontext
+from collections.abc import Sequence
+from contextlib import nullcontext
 from pathlib import Path
 from time import monotonic
 from typing import Any, BinaryIO
@@ -20,7 +20,7 @@ from ...catalogue.values import (
     validate_confirm_cluster,
     validate_section_names,
 )
-from ...errors import NotAnArchive, NotApplied, NotFound, UsageError
+from ...errors import NotAnArchive, UsageError
 from ..documents import RemoteRestoreReport, parse_record
 from .resources import RemoteService
 
@@ -119,8 +119,7 @@ class Backups(RemoteService):
         return int(await self._fetch_history("tested_ms"))
 
     async def _fetch_history(self, key: str) -> Any:
-        with _require_new_node("reading the backup history"):
-            return (await self._fetch_body("/v1/backup/history"))[key]
+        return (await self._fetch_body("/v1/backup/history"))[key]
 
 
 class ContinuousBackup(RemoteService):
@@ -128,13 +127,11 @@ class ContinuousBackup(RemoteService):
 
     async def flush(self) -> ClusterPosition:
         """Store all changes made so far, without waiting for the next interval."""
-        with _require_new_node("continuous backup"):
-            return ClusterPosition.from_json(await self._post("/v1/backup/flush"))
+        return ClusterPosition.from_json(await self._post("/v1/backup/flush"))
 
     async def position(self) -> ClusterPosition:
         """Return the cluster's position without flushing."""
-        with _require_new_node("continuous backup"):
-            return ClusterPosition.from_json(await self._fetch_body("/v1/backup/position"))
+        return ClusterPosition.from_json(await self._fetch_body("/v1/backup/position"))
 
 
 class RestoreTests(RemoteService):
@@ -147,14 +144,3 @@ class RestoreTests(RemoteService):
     async def list(self) -> builtins.list[RestoreTest]:
         """List the finished restore tests, newest first."""
         return await self._client.backups.restore_tests()
-
-
-@contextmanager
-def _require_new_node(feature: str) -> Iterator[None]:
-    """Report a route that the node's release lacks, where NotFound would mean a missing backup."""
-    try:
-        yield
-    except NotFound as error:
-        if not error.message.startswith("no route "):
-            raise
-        raise NotApplied(f"the node is too old for {feature}", hint="upgrade the nodes") from error

@@ -103,8 +103,7 @@ class Jobs(RemoteVersionedResource[Job]):
         """
         path = build_path("job-status", check_name("job", name))
         body = {"status": to_plain_json(f"status of job {as_text(name)}", status)}
-        response = await self._request("PUT", path, body=body, request_id=request_id)
-        return Written(response.body["revision"])
+        return await self._send_write("PUT", path, body=body, request_id=request_id)
 
 
 class Secrets(RemoteVersionedResource[Secret]):

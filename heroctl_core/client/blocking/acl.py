@@ -179,8 +179,7 @@ class Acl(RemoteService):
             Unreachable: No node responded.
         """
         question = {"token": token, "action": action, "resource": resource, "name": name}
-        query = {**question, "consistency": consistency}
-        body = (self._request("GET", "/v1/acl/can", query=query)).body
+        body = self._fetch_body("/v1/acl/can", **question, consistency=consistency)
         expired = body["why"] == Decision(allowed=False, expired=True).why
         return Decision(**{k: v for k, v in body.items() if k != "why"}, expired=expired)
 

@@ -58,11 +58,8 @@ class Locks(RemoteCollection[HeldLock]):
             OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
             Unreachable: No node responded.
         """
-        query = {"now": True} if now else {}
-        response = self._request(
-            "DELETE", self._build_path(name), query=query, request_id=request_id
-        )
-        return Written((response).body["revision"])
+        path, query = self._build_path(name), {"now": True} if now else {}
+        return self._send_write("DELETE", path, query=query, request_id=request_id)
 
 
 class Tasks(RemoteResource[Task]):
@@ -218,8 +215,7 @@ class Metrics(RemoteService):
                 "batch must consist of series, labels, and pairs of time and value"
             ) from error
         body = to_plain_json("metrics", documents)
-        response = self._request("POST", "/v1/metrics", body=body, request_id=request_id)
-        return Written(response.body["revision"])
+        return self._send_write("POST", "/v1/metrics", body=body, request_id=request_id)
 
     def get(
         self,
@@ -318,9 +314,8 @@ class Metrics(RemoteService):
         check_type("series", series, str)
         query = build_label_query(validate_text_map(f"labels of {series}", labels))
         path = build_path("metrics", series)
-        response = self._request("DELETE", path, query=query, request_id=request_id)
-        return Written(response.body["revision"])
+        return self._send_write("DELETE", path, query=query, request_id=request_id)
 
     def _fetch_series(self, path: str, **query: Any) -> builtins.list[MetricSeries]:
-        page = (self._request("GET", path, query=query)).body
+        page = self._fetch_body(path, **query)
         return [parse_series(document) for document in page["items"]]

@@ -20,7 +20,7 @@ from ...catalogue.values import (
     check_type,
     validate_text_map,
 )
-from ...errors import CommandRejected, NotFound, UsageError
+from ...errors import CommandRejected, NotApplied, NotFound, UsageError
 from ...state.names import find_name_error
 from ...values.rows import Written
 from ...values.value import NO_DEFAULT, D, V
@@ -46,10 +46,23 @@ class RemoteService(Service):
         attach_service(self, client)
 
     def _fetch_body(self, path: str, **query: object) -> Any:
-        return (self._request("GET", path, query=query)).body
+        return self._send_request("GET", path, query=query)
 
     def _post(self, path: str, **body: object) -> Any:
-        return (self._request("POST", path, body=body)).body
+        return self._send_request("POST", path, body=body)
+
+    def _send_write(self, method: str, path: str, **options: Any) -> Written:
+        return Written((self._send_request(method, path, **options))["revision"])
+
+    def _send_request(self, method: str, path: str, **options: Any) -> Any:
+        """Return the response's body. A route that the node lacks is not a missing resource."""
+        try:
+            return (self._request(method, path, **options)).body
+        except NotFound as error:
+            if not error.message.startswith("no route "):
+                raise
+            message = f"the node is too old for {method} {path}"
+            raise NotApplied(message, hint="upgrade the nodes") from error
 
     def _follow(
         self,
@@ -343,8 +356,7 @@ class RemoteVersionedResource(RemoteResource[V]):
         check_expect(expect)
         path = build_path(f"{self.noun}-revert", check_name(self.noun, name))
         body = {"version": to}
-        response = self._request("POST", path, body=body, expect=expect, request_id=request_id)
-        return Written(response.body["revision"])
+        return self._send_write("POST", path, body=body, expect=expect, request_id=request_id)
 
 
 def fetch_all_pages(
