@@ -328,7 +328,7 @@ NODE_ONLY: Final = {
     "rotation": "advance look",
     "secrets": "revert_command",
     "settings": "revert_command",
-    "tasks": "claim here list_local note_end record_end",
+    "tasks": "claim here list_local measure_idle note_end record_end",
 }
 ROW_DECODERS: Final = "build_value decode_row get_row_name may_see name_of of_bytes of_row"
 
@@ -643,7 +643,7 @@ def test_filters_of_the_wrong_type_are_refused(cp: Any) -> None:
 def test_call_that_an_older_node_lacks_asks_for_an_upgrade(
     planes: dict[str, Any], kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Release 0.5.0 lacks these routes, and its NotFound would suggest that there are no backups."""
+    """Release 0.5.0 lacks these routes. Its NotFound would suggest that there are no backups."""
 
     def refuse(_: object, method: str, path: str) -> None:
         raise errors.CommandRejected("not_found", f"no route {method} {path}")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Iterator
+from collections.abc import Coroutine, Iterator
 from typing import Any
 
 WRAPPED_MODULES = ("heroctl_core.client.aio", "heroctl_core.cache.async_cache")
@@ -38,7 +38,7 @@ class BlockingAdapter:
         self._loop.run_until_complete(self._inner.__aexit__(None, None, None))
 
     def _wrap_value(self, value: Any) -> Any:
-        if inspect.iscoroutine(value):
+        if isinstance(value, Coroutine):
             return self._wrap_value(self._loop.run_until_complete(value))
         if inspect.ismethod(value):
             return lambda *args, **kwargs: self._wrap_value(value(*args, **kwargs))
