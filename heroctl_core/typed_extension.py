@@ -132,6 +132,9 @@ class TypedExtension(Extension, Generic[C, R]):
     def encode_command(self, command: C) -> bytes:
         """Return the payload for a command, as `cp.extensions[NAME]` and the HTTP API take it.
 
+        Args:
+            command: A value of the type `command_type`.
+
         Raises:
             Invalid: The command has the wrong type or cannot be serialized.
         """
@@ -142,6 +145,9 @@ class TypedExtension(Extension, Generic[C, R]):
 
     def decode_row(self, row: bytes) -> R:
         """Return the value of a stored row, such as one from a watch, upgrading it if it is old.
+
+        Args:
+            row: The bytes of the row, as they are stored.
 
         Raises:
             UnsupportedVersion: A newer version of the extension wrote the row.
@@ -225,20 +231,56 @@ class TypedTable(_BoundTable[C, R]):
     """The table of a TypedExtension. Its calls block and fail as those of ExtensionTable do."""
 
     def call(self, command: C, *, request_id: bytes | str | None = None) -> Written:
-        """Replicate a command, which `apply` handles on every node, and return the revision."""
+        """Replicate a command, which `apply` handles on every node.
+
+        Args:
+            command: The command to pass to `apply`.
+            request_id: An idempotency key. Reuse it when you retry the write.
+
+        Returns:
+            The revision of the write.
+
+        Raises:
+            Invalid: The command cannot be serialized, or `apply` fails on it or refuses it as
+                `invalid`.
+            Conflict, NotFound: `apply` returned a Refusal with that reason.
+            Denied: The caller lacks permission.
+            NotApplied: The write had no effect. It is safe to retry.
+            OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
+        """
         payload = self._extension.encode_command(command)
         written: Written = self._table.call(payload, request_id=request_id)
         return written
 
     def get(self, key: str, *, consistency: Consistency = "linearizable") -> R | None:
-        """Return the value of one row, or None if it does not exist."""
+        """Return the value of one row, or None if it does not exist.
+
+        Args:
+            key: The key of the row.
+            consistency: "linearizable", or "stale" to read the node's local state.
+
+        Raises:
+            Denied: The caller lacks permission.
+            NotApplied: The read is linearizable, and the cluster has no leader or no quorum.
+            UnsupportedVersion: A newer version of the extension wrote the row.
+        """
         row = self._table.get(key, consistency=consistency)
         return None if row is None else self._extension.decode_row(row)
 
     def to_dict(
         self, prefix: str = "", *, consistency: Consistency = "linearizable"
     ) -> dict[str, R]:
-        """Return the values of the rows whose keys start with `prefix`, sorted by key."""
+        """Return the values of the rows whose keys start with `prefix`, sorted by key.
+
+        Args:
+            prefix: The start of the keys. The default selects all rows.
+            consistency: "linearizable", or "stale" to read the node's local state.
+
+        Raises:
+            Denied: The caller lacks permission.
+            NotApplied: The read is linearizable, and the cluster has no leader or no quorum.
+            UnsupportedVersion: A newer version of the extension wrote one of the rows.
+        """
         rows = self._table.list(prefix, consistency=consistency)
         return {row.name: self._extension.decode_row(row.row) for row in rows}
 
@@ -247,19 +289,55 @@ class AsyncTypedTable(_BoundTable[C, R]):
     """The table of a TypedExtension for an AsyncClient."""
 
     async def call(self, command: C, *, request_id: bytes | str | None = None) -> Written:
-        """Replicate a command, which `apply` handles on every node, and return the revision."""
+        """Replicate a command, which `apply` handles on every node.
+
+        Args:
+            command: The command to pass to `apply`.
+            request_id: An idempotency key. Reuse it when you retry the write.
+
+        Returns:
+            The revision of the write.
+
+        Raises:
+            Invalid: The command cannot be serialized, or `apply` fails on it or refuses it as
+                `invalid`.
+            Conflict, NotFound: `apply` returned a Refusal with that reason.
+            Denied: The caller lacks permission.
+            NotApplied: The write had no effect. It is safe to retry.
+            OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
+        """
         payload = self._extension.encode_command(command)
         written: Written = await self._table.call(payload, request_id=request_id)
         return written
 
     async def get(self, key: str, *, consistency: Consistency = "linearizable") -> R | None:
-        """Return the value of one row, or None if it does not exist."""
+        """Return the value of one row, or None if it does not exist.
+
+        Args:
+            key: The key of the row.
+            consistency: "linearizable", or "stale" to read the node's local state.
+
+        Raises:
+            Denied: The caller lacks permission.
+            NotApplied: The read is linearizable, and the cluster has no leader or no quorum.
+            UnsupportedVersion: A newer version of the extension wrote the row.
+        """
         row = await self._table.get(key, consistency=consistency)
         return None if row is None else self._extension.decode_row(row)
 
     async def to_dict(
         self, prefix: str = "", *, consistency: Consistency = "linearizable"
     ) -> dict[str, R]:
-        """Return the values of the rows whose keys start with `prefix`, sorted by key."""
+        """Return the values of the rows whose keys start with `prefix`, sorted by key.
+
+        Args:
+            prefix: The start of the keys. The default selects all rows.
+            consistency: "linearizable", or "stale" to read the node's local state.
+
+        Raises:
+            Denied: The caller lacks permission.
+            NotApplied: The read is linearizable, and the cluster has no leader or no quorum.
+            UnsupportedVersion: A newer version of the extension wrote one of the rows.
+        """
         rows = await self._table.list(prefix, consistency=consistency)
         return {row.name: self._extension.decode_row(row.row) for row in rows}

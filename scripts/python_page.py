@@ -79,7 +79,8 @@ INTERNAL: Final = {
     *("ages", "api_tls", "change", "change_archive", "expire", "forget", "go_on", "has_room"),
     *("is_operators", "push", "put_first", "put_run", "record", "records"),
     *("enter_block", "exit_block", "is_entered", "lose", "nest", "reset_after_fork"),
-    *("View.release", "TableView.release"),
+    *("View.release", "TableView.release", "RestoreTest.name_of"),
+    *(f"Lock.{method}" for method in ("enter_block", "exit_block", "lose", "nest", "renewed")),
     *("add_missed", "confirm_renewal", "is_unfiltered", "schedule_notification"),
     *("tell", "to_json", "wants", "Watch.begin", "Watch.end", "ControlPlane.alerts.start"),
     *(f"ControlPlane.{part}.close" for part in ("alerts", "restore_tests", "watches")),
@@ -214,10 +215,15 @@ def format_option(part: Any) -> str:
     return declaration if default == "REQUIRED" else f"{declaration} = {default}"
 
 
+def is_internal(name: Name) -> bool:
+    """Return whether the page leaves out `name` because only HeroCtl itself uses it."""
+    return bool({name.path, name.path.rpartition(".")[2]} & INTERNAL)
+
+
 def entry(name: Name) -> str:
     """Describe a method or property, or return "" if it is internal or deprecated."""
     value, last = name.value, name.path.rpartition(".")[2]
-    if {last, name.path} & INTERNAL:
+    if is_internal(name):
         return ""
     function = getattr(value, "fget", getattr(value, "func", value))
     # A function under a second name is an alias.

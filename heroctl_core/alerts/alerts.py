@@ -156,7 +156,11 @@ class Alerts(Service):
         return {notifier.channel.name: notifier.delivery for notifier in self._notifiers}
 
     def list(self, *, actor: Actor = OPERATOR) -> builtins.list[Alert]:
-        """Return the active alerts that `actor` may see, with their acknowledgements."""
+        """Return the active alerts that `actor` may see, with their acknowledgements.
+
+        Args:
+            actor: The caller whose permissions are checked.
+        """
         return [*visible_alerts(self.current, actor)]
 
     def list_warnings(self) -> builtins.list[str]:

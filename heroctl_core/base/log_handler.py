@@ -91,7 +91,11 @@ class NonBlockingLogHandler(logging.Handler):
         threading.Thread(target=self._run_writer, name="heroctl-log", daemon=True).start()
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Write or queue one record, or count it as dropped."""
+        """Write or queue one record, or count it as dropped.
+
+        Args:
+            record: The log record to format and write.
+        """
         try:
             with self._changed:
                 if not self._repeats.allows(record):

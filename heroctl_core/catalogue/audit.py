@@ -44,7 +44,11 @@ class AuditRecord:
     revision: int
 
     def has(self, text: str) -> bool:
-        """Return whether `text` occurs in the actor, the operations or the result."""
+        """Return whether `text` occurs in the actor, the operations or the result.
+
+        Args:
+            text: The text to look for. Case matters.
+        """
         return any(text in field for field in (self.actor, *self.what, self.result))
 
     def to_json(self) -> dict[str, Any]:

@@ -181,7 +181,12 @@ class RetentionHold:
     ended_at: tuple[str, ...] = ()
 
     def covers(self, generation: int, revision: int) -> bool:
-        """Return whether a backup of that state was made before the restore."""
+        """Return whether a backup of that state was made before the restore.
+
+        Args:
+            generation: The generation of the state in the backup.
+            revision: The revision of the state in the backup.
+        """
         return generation < self.generation or revision < self.revision
 
 

@@ -109,7 +109,11 @@ class Backups(Service):
         return [*self._load_records(ALERT_PREFIX, parse_acknowledgement).values()]
 
     def run_created_at(self, revision: int) -> Run | None:
-        """Return the run whose record was created at `revision`, or None."""
+        """Return the run whose record was created at `revision`, or None.
+
+        Args:
+            revision: The revision of the write that created the run's record.
+        """
         for _, row in self._reader.view("stale").by_name(BACKUPS, RUN_PREFIX):
             fields = unpack(row)
             if fields["created_revision"] == revision:

@@ -63,7 +63,8 @@ class ExtensionTable:
             The revision of the write.
 
         Raises:
-            CommandRejected: The extension returned a Refusal, or it fails on the payload.
+            Invalid: `apply` fails on the payload or refuses it as `invalid`.
+            Conflict, NotFound: `apply` returned a Refusal with that reason.
             NotApplied: A voter has not registered the extension.
         """
         check_permission(
@@ -79,6 +80,9 @@ class ExtensionTable:
 
         Args:
             payload: The bytes to pass to `apply`.
+
+        Returns:
+            The command. Nothing has been written yet.
 
         Raises:
             Invalid: `apply` fails on the payload.

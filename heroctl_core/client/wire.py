@@ -221,7 +221,17 @@ def new_request_id() -> bytes:
 
 
 def build_path(*parts: str) -> str:
-    """Join `parts` into an API path, quoting each one because names may contain slashes."""
+    """Join `parts` into an API path, quoting each one because names may contain slashes.
+
+    Args:
+        *parts: The unquoted segments of the path, such as "jobs" and the name of a job.
+
+    Returns:
+        The percent-encoded path, which starts with "/v1/".
+
+    Raises:
+        UsageError: A part is empty or cannot be encoded as UTF-8.
+    """
     if "" in parts:
         raise UsageError("the name is empty", hint="check for an unset shell variable")
     try:
@@ -303,6 +313,12 @@ def check_base_path(call: ClientRequest, base_path: str, head: ResponseHead, bod
 
 def parse_problem(document: Any) -> HeroctlError:
     """Convert a decoded problem document, as in the results of /v1/read, to an error.
+
+    Args:
+        document: The decoded JSON object, with at least `reason` and `detail`.
+
+    Returns:
+        The error, which is not raised. An unknown reason gives a plain HeroctlError.
 
     Raises:
         KeyError, TypeError: `document` is not a problem document.

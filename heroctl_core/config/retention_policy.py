@@ -53,6 +53,9 @@ class RetentionPolicy:
         Args:
             stored: The mapping to read.
 
+        Returns:
+            The retention policy.
+
         Raises:
             ValueError: A key is missing or has an invalid value.
         """

@@ -119,7 +119,8 @@ class Groups(Service):
             The membership. Use it in a `with` block, or call `leave`.
 
         Raises:
-            CommandRejected: An argument is not valid (`invalid`), or `data` is too large.
+            Invalid: An argument is not valid.
+            TooLarge: `data` is too large.
             NotApplied: The cluster has no quorum.
         """
         return Membership(self._get_session(), build_join_request(group, data, ttl_s))

@@ -225,7 +225,7 @@ class Lifecycle(Service):
             stored: The (revision, time in milliseconds) pairs found at the destinations.
 
         Raises:
-            CommandRejected: The rows keep changing during the operation.
+            Conflict: The rows keep changing during the operation.
         """
         from ..recovery.revisions import choose_revision
 

@@ -161,6 +161,9 @@ class BackupRepository(Service):
             locate: Asks the running cluster for its position. The default assumes that none runs.
             spool_dir: Where temporary files go. The default is the system's temporary directory.
 
+        Returns:
+            The repository.
+
         Raises:
             NoKey: A configured key file cannot be read.
         """
@@ -185,6 +188,10 @@ class BackupRepository(Service):
     ) -> Catalog:
         """Return a new catalog of the backups at one destination, or at all of them.
 
+        Args:
+            destination: The name of one destination, or None or "all" for all of them.
+            reporter: The receiver of warnings.
+
         Raises:
             UsageError: The destination is unknown.
         """
@@ -192,9 +199,16 @@ class BackupRepository(Service):
         return Catalog(locations, self._cluster, self._keys, (reporter or Reporter()).warn)
 
     def fetch(self, name: str, folder: Path) -> Path:
-        """Download the snapshot called `name` into `folder`, and return the path of the file.
+        """Download the snapshot called `name` into `folder`.
 
         The first intact copy is used, starting with the node's own directory.
+
+        Args:
+            name: The file name of the snapshot.
+            folder: The directory to download it into.
+
+        Returns:
+            The path of the downloaded file.
 
         Raises:
             ObjectMissing: No destination has the snapshot.
@@ -207,7 +221,14 @@ class BackupRepository(Service):
         )
 
     def read_file_key(self, archive: Path) -> bytes | None:
-        """Return the key that opens only this archive, or None if it is not encrypted."""
+        """Return the key that opens only this archive, or None if it is not encrypted.
+
+        Args:
+            archive: The path of the archive.
+
+        Raises:
+            ArchiveError: The file is not a readable archive, or no backup key opens it.
+        """
         with open_archive(archive, self._keys, allow_unencrypted=True) as opened:
             return None if opened.file_keys is None else opened.file_keys.file_key
 
@@ -219,6 +240,14 @@ class BackupRepository(Service):
 
         A running cluster first flushes its pending changes, unless the latest state is requested:
         that would store the very mistake that the restore is meant to undo.
+
+        Args:
+            request: The state to recover, and the destination to read it from.
+            reporter: The receiver of warnings and notes.
+
+        Yields:
+            The recovered state. Use its archive inside the `with` block, which removes the
+            temporary files when it ends.
 
         Raises:
             RecoveryError: Timelines conflict, the time is ambiguous, or the target is not stored.
@@ -256,10 +285,23 @@ class BackupRepository(Service):
         *,
         overwrite: bool = False,
     ) -> Outline:
-        """Write the requested state to `file` as an ordinary archive, and return its outline.
+        """Write the requested state to `file` as an ordinary archive.
 
-        The file appears only when it is complete. Raises what `recover` raises, and an error if
-        the file exists and `overwrite` is not set.
+        The file appears only when it is complete.
+
+        Args:
+            request: The state to recover, and the destination to read it from.
+            file: The file to create.
+            reporter: The receiver of warnings and notes.
+            overwrite: Whether to replace an existing file.
+
+        Returns:
+            The outline of the new archive.
+
+        Raises:
+            UsageError: `file` is not a valid file name, or it exists and `overwrite` is not set.
+            Busy: Another writer is creating the same file.
+            HeroctlError: Any error that `recover` raises.
         """
         with (
             AtomicFile(file, overwrite=overwrite) as target,
@@ -270,8 +312,13 @@ class BackupRepository(Service):
     def describe_timelines(self, destination: str | None = None) -> TimelineReport:
         """Return the restorable ranges, gaps, required keys and conflicts of all timelines.
 
-        This trusts names and manifests; `verify` authenticates them. Raises UsageError for an
-        unknown destination.
+        This trusts names and manifests; `verify` authenticates them.
+
+        Args:
+            destination: The name of one destination, or None or "all" for all of them.
+
+        Raises:
+            UsageError: The destination is unknown.
         """
         return describe_timelines(self.open_catalog(destination), self._keys)
 
@@ -280,6 +327,10 @@ class BackupRepository(Service):
 
         A rehearsal or an old partition stored them. A snapshot without a readable manifest is not
         included.
+
+        Args:
+            cluster_id: The id of the cluster.
+            lineage: The lineage of the cluster's current state.
         """
         points = [p for p in self.open_catalog().snapshot_points if p.cluster_id == cluster_id]
         abandoned = find_abandoned_points(points, list_ancestry(cluster_id, lineage))
@@ -288,7 +339,17 @@ class BackupRepository(Service):
     def fetch_segments(
         self, snapshot: Path, directory: Path, progress: ProgressCallback, warn: Warn
     ) -> int:
-        """Download the change segments after `snapshot` into `directory`, and return their number.
+        """Download the change segments after `snapshot` into `directory`.
+
+        Args:
+            snapshot: The path of the snapshot archive.
+            directory: A directory that does not exist yet. It is created only if there are
+                segments.
+            progress: A function that receives the number of newly downloaded bytes.
+            warn: A function that receives each warning.
+
+        Returns:
+            The number of change segments that were downloaded.
 
         Raises:
             StorageError: A destination did not answer. A denied listing is not an error, because
@@ -311,8 +372,17 @@ class BackupRepository(Service):
     ) -> VerificationReport:
         """Download and authenticate every object, and look for gaps at each destination.
 
-        Damage and unreachable destinations are in the report. Raises UsageError for an unknown
-        destination.
+        Damage and unreachable destinations are in the report.
+
+        Args:
+            destination: The name of one destination, or None or "all" for all of them.
+            reporter: The receiver of warnings and notes.
+
+        Returns:
+            The report of the verification.
+
+        Raises:
+            UsageError: The destination is unknown.
         """
         catalog = self.open_catalog(destination)
         return verify_destinations(catalog, self._keys, reporter or Reporter(), self._spool_dir)

@@ -43,7 +43,7 @@ def parse_target_time(text: str, now_ms: int, zone: tzinfo | None = None) -> int
         zone: The zone of a time that names none. The default is that of this machine.
 
     Raises:
-        CommandRejected: The text is not a time, or a clock change makes it ambiguous or skips it.
+        Invalid: The text is not a time, or a clock change makes it ambiguous or skips it.
     """
     if is_relative_time(text):
         return _parse_relative_time(text, now_ms)

@@ -95,7 +95,7 @@ def validate_fields(
     """Return the request body after checking its kind, its name and its field names.
 
     Raises:
-        CommandRejected: The body has the wrong kind or name, or a field that is not in `fields`.
+        Invalid: The body has the wrong kind or name, or a field that is not in `fields`.
     """
     body: dict[str, Any] = call.body  # The route has already checked its type.
     if body.get("kind", kind) != kind:

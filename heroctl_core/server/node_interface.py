@@ -69,7 +69,7 @@ class SnapshotInterface(Protocol):
         """Write a verified archive to `path`, using this node's local state if there is no quorum.
 
         Raises:
-            CommandRejected: The actor lacks permission.
+            Denied: The actor lacks permission.
             NoKey: No backup key is available.
             FileFault: The file cannot be written.
         """
@@ -99,8 +99,7 @@ class LifecycleInterface(Protocol):
         Raises:
             RecoveryError: The cluster still has a quorum.
             ArchiveError: The archive cannot be read.
-            CommandRejected: `options.plan`, from a dry run on this node, is no longer valid (reason
-                `conflict`).
+            Conflict: `options.plan`, from a dry run on this node, is no longer valid.
         """
 
     def restore_online(
@@ -109,8 +108,8 @@ class LifecycleInterface(Protocol):
         """Replace the cluster's state with the archive's, on all nodes at once.
 
         Raises:
-            CommandRejected: The actor lacks permission (`denied`), or another restore is in
-                progress or `options.plan` is no longer valid (`conflict`).
+            Denied: The actor lacks permission.
+            Conflict: Another restore is in progress, or `options.plan` is no longer valid.
             RecoveryError: The restore was refused.
             ArchiveError: The archive cannot be read.
             NotApplied: The cluster did not apply the restore.
@@ -214,7 +213,7 @@ class ApiNode(Protocol):
         """Propose a write and return a future for its outcome.
 
         Raises:
-            CommandRejected: The actor lacks permission. This is raised directly, not through the
+            Denied: The actor lacks permission. This is raised directly, not through the
                 future.
         """
 

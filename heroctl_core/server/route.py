@@ -167,7 +167,7 @@ class Router:
         """Return the route for a method and an undecoded path, and the path's parameters.
 
         Raises:
-            CommandRejected: No route matches (reason `not_found`). The status is 405 if the path
+            NotFound: No route matches. The status is 405 if the path
                 exists for another method.
         """
         path, names = self._match_path(raw_path)

@@ -47,7 +47,7 @@ class SchemaValidator:
         """Check a decoded body. `name` is the name of the object that it describes, if any.
 
         Raises:
-            CommandRejected: With the reason `invalid` and the path of the first wrong value.
+            Invalid: The body is not valid. The message has the path of the first wrong value.
         """
         mismatch = self._find_mismatch(body)
         if mismatch is None:

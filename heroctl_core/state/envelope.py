@@ -41,6 +41,13 @@ def new_request_id(time_ms: int, random: bytes) -> bytes:
 
     A retry thus carries the time of the first attempt. If the outcome is no longer remembered, the
     retry can be rejected instead of being applied twice.
+
+    Args:
+        time_ms: The time of the first attempt, in milliseconds since the Unix epoch.
+        random: At least 10 random bytes. The rest is ignored.
+
+    Returns:
+        The request id, which has 16 bytes.
     """
     return time_ms.to_bytes(_STAMP_BYTES) + random[: REQUEST_ID_BYTES - _STAMP_BYTES]
 

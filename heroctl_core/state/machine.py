@@ -118,7 +118,11 @@ class View:
         return _collect_extension_versions(self.tables)
 
     def rows(self) -> Iterator[Row]:
-        """Yield (kind, key, row) for every row, table by table."""
+        """Yield (kind, key, row) for every row, table by table.
+
+        Yields:
+            The name of the table, the key and the encoded row.
+        """
         for kind, table in self.tables.items():
             for key, row in table.items():
                 yield kind, key, row

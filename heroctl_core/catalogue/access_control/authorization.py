@@ -96,6 +96,9 @@ class Actor:
         """Return whether the actor may see every row of the type `resource` in a list.
 
         This returns False if the answer depends on the names of the rows.
+
+        Args:
+            resource: The resource type, such as "job".
         """
         rules = [rule for policy in self.policies for rule in policy.rules]
         relevant = [
@@ -129,7 +132,12 @@ class Actor:
         return Decision(allowed=True, policy=allowing[0], rule=allowing[1])
 
     def may_see(self, resource: str, name: str) -> bool:
-        """Return whether the actor may see the row `name` of the type `resource` in a list."""
+        """Return whether the actor may see the row `name` of the type `resource` in a list.
+
+        Args:
+            resource: The resource type, such as "job".
+            name: The name of the row.
+        """
         return self.may("list", resource, name) or self.may("read", resource, name)
 
     def depends_on(self, kind: str, name: str) -> bool:

@@ -204,6 +204,9 @@ class ReadOnlyResource(Service, Generic[V]):
             name: The name of the resource.
             revision: The revision that it must have, or 0 if it must not exist.
 
+        Returns:
+            The precondition. It is checked only when the transaction is applied.
+
         Raises:
             Invalid: An argument is not valid.
         """

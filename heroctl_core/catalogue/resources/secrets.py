@@ -56,6 +56,9 @@ class Secrets(Versioned[Secret], kind="secret"):
             expect: The revision that the row must have, 0 if it must not exist, or None for any.
             actor: The caller who will submit the command.
 
+        Returns:
+            The command, which holds the encrypted value. The secret has not been written yet.
+
         Raises:
             Denied: The actor lacks permission.
             Invalid: An argument is not valid.

@@ -58,7 +58,8 @@ class WatchableCollections:
         """Resolve a watch prefix to a table and a key prefix.
 
         Raises:
-            CommandRejected: The prefix is invalid, or the actor may see nothing under it.
+            Invalid: The prefix is not valid.
+            Denied: The actor may see nothing under it.
         """
         if not isinstance(prefix, str):
             raise invalid_input(f"the watch prefix is {quote(prefix)}, not text")

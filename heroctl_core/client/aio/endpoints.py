@@ -47,7 +47,10 @@ class EndpointMixin:
         return self._calls.nodes.order[0].text
 
     async def connect(self) -> Self:
-        """Connect now rather than on the first request, and return the client.
+        """Connect now rather than on the first request.
+
+        Returns:
+            This client.
 
         Raises:
             Unreachable: No node responded.
@@ -90,7 +93,20 @@ class EndpointMixin:
         return await self._calls.request(call, self._timeout_s)
 
     async def get(self, path: str, query: Mapping[str, object] | None = None) -> Answer:
-        """Send a GET request. This is short for `request("GET", path, query=query)`."""
+        """Send a GET request. This is short for `request("GET", path, query=query)`.
+
+        Args:
+            path: The percent-encoded path, such as `build_path("jobs", name)`.
+            query: The query parameters. Those that are None are omitted.
+
+        Returns:
+            The node's response.
+
+        Raises:
+            CommandRejected: The request was refused, as Denied, Invalid or NotFound.
+            NotApplied: The cluster has no leader or no quorum.
+            Unreachable: No node responded.
+        """
         return await self.request("GET", path, query=query)
 
     async def download(
@@ -107,6 +123,9 @@ class EndpointMixin:
             query: The query parameters.
             sink: A binary stream that receives the archive.
             on_size: A function that is called with the size in bytes before the first one arrives.
+
+        Returns:
+            The size and SHA-256 digest of the archive, and the node's summary of it.
 
         Raises:
             Damaged: The download is incomplete or does not match the node's digest.
@@ -166,6 +185,9 @@ class EndpointMixin:
             size_bytes: The size of the archive.
             headers: Additional request headers.
 
+        Returns:
+            The node's response.
+
         Raises:
             OutcomeUnknown: The connection was lost, so the request may have been applied.
             Unreachable: No node responded.
@@ -192,6 +214,9 @@ class EndpointMixin:
         Args:
             path: The percent-encoded path, such as "/v1/watch".
             query: The query parameters. To resume, pass the last cursor as `since`.
+
+        Yields:
+            Each event, in the order in which the node sent it.
 
         Raises:
             HeroctlError: The node ended the stream with this error.

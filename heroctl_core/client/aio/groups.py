@@ -68,6 +68,14 @@ class AsyncGroups(Service):
             group: The name of the group.
             data: What other processes should know about this member, up to 253 bytes as JSON.
             ttl_s: How long a dead member remains listed, from 5 to 120 seconds.
+
+        Returns:
+            An object that joins the group and gives the membership when it is awaited or entered.
+
+        Raises:
+            Invalid: An argument is not valid.
+            TooLarge: `data` is too large.
+            NotApplied: The cluster has no quorum.
         """
         request = build_join_request(group, data, ttl_s)
 

@@ -40,7 +40,17 @@ class Watch:
         self.is_closed = False
 
     async def begin(self) -> Self:
-        """Open the stream, so that every later change is delivered, and return the watch."""
+        """Open the stream, so that every later change is delivered.
+
+        Returns:
+            This watch.
+
+        Raises:
+            Compacted: The changes after the cursor are no longer available.
+            Denied: The caller may see nothing under the prefix.
+            Invalid: The prefix or the cursor is not valid.
+            Unreachable: No node responded.
+        """
         await self._fill_buffer()
         self.cursor = self._events.popleft().cursor  # The first event is a bookmark.
         return self

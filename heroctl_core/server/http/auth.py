@@ -52,7 +52,7 @@ def authenticate_bearer_token(acl: Acl, header: str | None, *, source: str) -> A
     A request without the header gets the anonymous actor if an anonymous policy exists.
 
     Raises:
-        CommandRejected: The token is missing or invalid (reason `denied`, status 401).
+        Denied: The token is missing or invalid (status 401).
     """
     scheme, _, token = (header or "").partition(" ")
     if header is None and (anonymous := acl.anonymous(source=source)) is not None:
