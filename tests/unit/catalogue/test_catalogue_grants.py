@@ -151,7 +151,9 @@ def test_acl_write_permission_does_not_allow_escalation(
     catalogue: Catalogue, ci: Actor, call: Callable[[Catalogue, Actor], Any]
 ) -> None:
     before = catalogue.reader.view("stale").revision
-    with pytest.raises(CommandRejected, match="involves a permission that bot lacks: ") as caught:
+    with pytest.raises(
+        CommandRejected, match="involves a permission that bot does not have: "
+    ) as caught:
         call(catalogue, ci)
     assert caught.value.reason == "denied" and caught.value.hint
     assert catalogue.reader.view("stale").revision == before

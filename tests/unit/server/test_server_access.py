@@ -55,7 +55,9 @@ def test_acl_write_permission_does_not_allow_privilege_escalation(served: Served
         ("DELETE", "/v1/acl/tokens/operator", None),
     ]
     for method, path, body in refused:
-        with pytest.raises(CommandRejected, match="a permission that test lacks: ") as caught:
+        with pytest.raises(
+            CommandRejected, match="a permission that test does not have: "
+        ) as caught:
             client.request(method, path, body=body)
         assert (caught.value.reason, caught.value.exit_code) == ("denied", 5), path
         assert caught.value.hint is not None
