@@ -189,11 +189,11 @@ def test_denied_grant_does_not_quote_a_policy_that_the_token_may_not_read(
     acl.put_policy("other", rules)
     _, narrow = grant(served, "write acl shop")
     _, reader = grant(served, "write acl shop", "read acl other", name="reader")
-    with pytest.raises(CommandRejected, match=r"lacks: \(hidden\)\n"):
+    with pytest.raises(CommandRejected, match=r"does not have: \(hidden\)\n"):
         acl.put_token("shop", ["other"], actor=narrow)
-    with pytest.raises(CommandRejected, match=r"lacks: read secret payroll-\*\n"):
+    with pytest.raises(CommandRejected, match=r"does not have: read secret payroll-\*\n"):
         acl.put_token("shop", ["other"], actor=reader)
-    with pytest.raises(CommandRejected, match=r"lacks: read secret payroll-\*\n"):
+    with pytest.raises(CommandRejected, match=r"does not have: read secret payroll-\*\n"):
         acl.put_policy("shop", rules, actor=narrow)
 
 
