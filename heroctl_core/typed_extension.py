@@ -169,6 +169,15 @@ class TypedExtension(Extension, Generic[C, R]):
             return data
         return _VERSION_MARK + self.version.to_bytes(2) + data
 
+    def _encode_row(self, key: str, value: R) -> bytes:
+        """Encode a row and read it back, so that a faulty codec fails before a row is stored."""
+        row = self._encode(self._rows, value)
+        try:
+            self.decode_row(row)
+        except (TypeError, ValueError, LookupError, AttributeError) as error:
+            raise ValueError(f"row {key} cannot be read back: {error}") from error
+        return row
+
     def _apply_payload(
         self, rows: TableView, payload: bytes, stamp: CallStamp
     ) -> dict[str, bytes | None] | Refusal:
@@ -187,7 +196,7 @@ class TypedExtension(Extension, Generic[C, R]):
         if isinstance(changes, Refusal):
             return changes
         return {
-            key: None if value is None else writer._encode(writer._rows, value)
+            key: None if value is None else writer._encode_row(key, value)
             for key, value in changes.items()
         }
 

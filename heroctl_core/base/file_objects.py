@@ -8,16 +8,25 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 from ..errors import UsageError
 from .files import wrap_os_errors
 
 
-def check_binary_file(name: str, file: object) -> None:
-    """Raise UsageError if the argument `name` is a file that is closed or in text mode."""
-    if isinstance(file, io.TextIOBase) or getattr(file, "closed", False) is True:
-        raise UsageError(f"{name} is not an open binary file", hint='open it with "rb" or "wb"')
+def check_binary_file(name: str, file: object, wanted_mode: Literal["rb", "wb"] = "wb") -> None:
+    """Raise UsageError if the argument `name` is a file that is closed or has the wrong mode."""
+    # Wrappers such as NamedTemporaryFile have no `io` base class, and many custom streams do not
+    # override `writable`, so the attributes decide.
+    mode = getattr(file, "mode", None)
+    is_wrapped_text = isinstance(mode, str) and "b" not in mode and hasattr(file, "newlines")
+    is_text = isinstance(file, io.TextIOBase) or is_wrapped_text
+    is_reversed = mode in (("rb",) if wanted_mode == "wb" else ("wb", "ab", "xb"))
+    if is_text or is_reversed or getattr(file, "closed", False) is True:
+        purpose = "writing" if wanted_mode == "wb" else "reading"
+        raise UsageError(
+            f"{name} is not an open binary file for {purpose}", hint=f'open it with "{wanted_mode}"'
+        )
 
 
 @contextmanager
@@ -26,9 +35,11 @@ def copy_to_temporary_file(source: Any, parent: Path | None = None) -> Iterator[
 
     A restore needs the archive's size and reads it several times, which a pipe does not allow.
     """
-    check_binary_file("source", source)
+    check_binary_file("source", source, "rb")
     with tempfile.TemporaryDirectory(prefix="heroctl-", dir=parent) as directory:
         path = Path(directory, "stream.tar.gz")
         with wrap_os_errors(path), path.open("wb") as copy:
             shutil.copyfileobj(source, copy)
+        if not path.stat().st_size:
+            raise UsageError("source has no data to read", hint="after writing it, call seek(0)")
         yield path

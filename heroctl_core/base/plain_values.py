@@ -5,9 +5,9 @@ Pydantic models are recognized by their methods, so pydantic is not imported.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Set
 from dataclasses import fields, is_dataclass
-from enum import EnumType
+from enum import Enum, EnumType
 from types import NoneType, UnionType
 from typing import Any, Literal, NamedTuple, Union, get_args, get_origin, get_type_hints
 
@@ -38,7 +38,7 @@ def build_converter(annotation: Any) -> Converter:
         )
     if kind in (bool, int, float, str, bytes):
         accepted = (int, float) if kind is float else kind
-        return Converter(*[lambda value: kind(_require(value, accepted, kind))] * 2)
+        return Converter(*[lambda value: kind(_unwrap_enum(_require(value, accepted, kind)))] * 2)
     if kind is list or (kind is tuple and arguments[1:] == (...,)):
         item = build_converter(arguments[0] if arguments else Any)
         return Converter(
@@ -54,21 +54,45 @@ def build_converter(annotation: Any) -> Converter:
     if isinstance(kind, EnumType):
         return Converter(lambda value: _require(value, kind, kind).value, kind)
     if hasattr(kind, "model_validate"):
+        _check_model_part(kind, kind.__name__, set())
         return Converter(
-            lambda value: _require(value, kind, kind).model_dump(mode="json", by_alias=True),
+            lambda value: _require_class(value, kind).model_dump(mode="json", by_alias=True),
             kind.model_validate,
         )
     if isinstance(kind, type) and is_dataclass(kind):
         hints = get_type_hints(kind)
         parts = {item.name: build_converter(hints[item.name]) for item in fields(kind) if item.init}
+
+        def dump(value: Any) -> Any:
+            _require_class(value, kind)
+            return {name: part.dump(getattr(value, name)) for name, part in parts.items()}
+
         return Converter(
-            lambda value: {
-                name: part.dump(getattr(_require(value, kind, kind), name))
-                for name, part in parts.items()
-            },
+            dump,
             lambda plain: kind(**{name: parts[name].load(each) for name, each in plain.items()}),
         )
     raise TypeError(f"{annotation!r} cannot be stored")
+
+
+def _check_model_part(annotation: Any, path: str, seen: set[type]) -> None:
+    """Raise TypeError if pydantic would dump a part of a model incompletely or in random order."""
+    for argument in get_args(annotation):
+        _check_model_part(argument, path, seen)
+    kind = get_origin(annotation) or annotation
+    if not isinstance(kind, type) or kind in seen:
+        return
+    seen.add(kind)
+    if issubclass(kind, Set):
+        raise TypeError(f"{path} holds a set, whose order differs between nodes; use a list")
+    if hasattr(kind, "get_secret_value"):
+        raise TypeError(f"{path} holds a secret, which pydantic replaces with asterisks")
+    for name, field in getattr(kind, "model_fields", {}).items():
+        if field.exclude:
+            raise TypeError(f"{kind.__name__}.{name} is excluded, so its value would be lost")
+        _check_model_part(field.annotation, f"{kind.__name__}.{name}", seen)
+    if is_dataclass(kind) or issubclass(kind, dict | tuple):  # TypedDict and NamedTuple, too.
+        for name, hint in get_type_hints(kind).items():
+            _check_model_part(hint, f"{kind.__name__}.{name}", seen)
 
 
 def _build_union_converter(members: list[Any]) -> Converter:
@@ -91,3 +115,15 @@ def _require(value: Any, accepted: Any, kind: type) -> Any:
     if not isinstance(value, accepted):
         raise TypeError(f"expected {kind.__name__}, not {type(value).__name__}")
     return value
+
+
+def _require_class(value: Any, kind: type) -> Any:
+    """Refuse subclasses too, because they would be loaded as `kind` without their own fields."""
+    if type(value) is not kind:
+        raise TypeError(f"expected {kind.__name__}, not {type(value).__name__}")
+    return value
+
+
+def _unwrap_enum(value: Any) -> Any:
+    """Return the value of an enum member, whose `str` would be its name."""
+    return value.value if isinstance(value, Enum) else value

@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import io
 import json
+import tempfile
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum
 from pathlib import Path
 from typing import Any, Literal
+from uuid import UUID, uuid4
 
 import pytest
-from pydantic import BaseModel
+from pydantic import BaseModel, Field, SecretStr
 
 from heroctl_core import (
     CallStamp,
+    Client,
     Conflict,
     ControlPlane,
     Invalid,
@@ -145,3 +148,88 @@ def test_rows_from_an_older_snapshot_are_upgraded(tmp_path: Path) -> None:
 def test_invalid_definition_is_refused(options: dict[str, Any], message: str) -> None:
     with pytest.raises(ValueError, match=message):
         TypedExtension("counters", count, **options)
+
+
+class Tagged(BaseModel):
+    tags: dict[str, set[str]] | None
+
+
+class Login(BaseModel):
+    password: SecretStr
+
+
+class Account(BaseModel):
+    parent: Account | None
+    logins: list[Login]
+
+
+class Stamped(BaseModel):
+    token: UUID = Field(default_factory=uuid4, exclude=True)
+
+
+@pytest.mark.parametrize(
+    ("model", "message"),
+    [
+        (Tagged, "Tagged.tags holds a set"),
+        (Account, "Login.password holds a secret"),
+        (Stamped, "Stamped.token is excluded"),
+    ],
+)
+def test_model_that_would_diverge_or_lose_data_is_refused(model: type, message: str) -> None:
+    with pytest.raises(ValueError, match=message):
+        TypedExtension("store", count, row_type=model)
+
+
+def test_command_of_another_class_is_refused_rather_than_converted() -> None:
+    @dataclass
+    class Nothing:
+        pass
+
+    @dataclass
+    class AddLater(Add):
+        delay_s: int
+
+    for declared, command in ((Nothing, "text"), (Add, AddLater("a", 1, 60))):
+        with pytest.raises(Invalid, match=f"expected {declared.__name__}"):
+            TypedExtension("store", count, command_type=declared).encode_command(command)
+
+
+def test_text_enum_in_a_text_field_is_stored_as_its_value() -> None:
+    key = Enum("Key", {"A": "a"}, type=str).A
+    assert V1.encode_command(Add(key, 1)) == V1.encode_command(Add("a", 1))
+
+
+def test_row_that_cannot_be_read_back_is_not_written(tmp_path: Path) -> None:
+    """A later command that reads such a row would raise, which can stop every node."""
+
+    class Renamed(BaseModel):
+        user_name: str = Field(serialization_alias="userName")
+
+    store = TypedExtension(
+        "store", lambda _, name, __: {"key": Renamed(user_name=name)}, row_type=Renamed
+    )
+    with ControlPlane.open(data_dir=tmp_path, extensions=[store]) as cp:
+        with pytest.raises(Invalid, match="cannot be read back"):
+            store.bind(cp).call("ann")
+        assert store.bind(cp).to_dict() == {}
+
+
+def test_file_in_the_wrong_mode_is_refused(tmp_path: Path) -> None:
+    key, path = tmp_path / "key", tmp_path / "archive"
+    generate_key_file(key)
+    with (
+        ControlPlane.open(data_dir=tmp_path / "node", key_file=key, socket=True) as node,
+        Client(f"unix:{node.config.socket_path()}") as client,
+        path.open("wb") as write_only,
+        path.open("rb") as read_only,
+        tempfile.NamedTemporaryFile("w+", dir=tmp_path) as text,
+    ):
+        for cp in (node, client):
+            for target in (read_only, text):
+                with pytest.raises(UsageError, match="target is not an open binary file"):
+                    cp.snapshot.save(target)
+            for source in (write_only, text):
+                with pytest.raises(UsageError, match="source is not an open binary file"):
+                    cp.snapshot.restore(source, confirm_cluster="heroctl")
+            with pytest.raises(UsageError, match=r"seek\(0\)"):
+                cp.snapshot.restore(read_only, confirm_cluster="heroctl")
