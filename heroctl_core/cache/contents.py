@@ -13,7 +13,7 @@ from typing import Generic, TypeVar
 
 from ..base.clock import seconds_since_boot
 from ..errors import HeroctlError
-from .frozen import freeze
+from .frozen import freeze, register_yaml_representers
 
 T = TypeVar("T")
 
@@ -30,6 +30,7 @@ class CacheContents(Generic[T]):
     """
 
     def __init__(self, on_change: OnChange[T] | None = None) -> None:
+        register_yaml_representers()
         self._on_change = on_change
         self._is_loaded = False  # Whether the first load, which is not reported, is complete.
         self.rows: dict[str, T] = {}  # Read-only. Fetch it once for related reads.

@@ -31,6 +31,13 @@ class _ReadOnlyList(list[Any]):
         return list, (self.copy(),)
 
 
+def register_yaml_representers() -> None:
+    """Make PyYAML, which selects by exact type, write the read-only containers as plain ones."""
+    from ..config.yaml_text import represent_as_builtin
+
+    represent_as_builtin({_ReadOnlyDict: dict, _ReadOnlyList: list})
+
+
 def freeze(value: Any) -> Any:
     """Return a deep, read-only copy of a row's value, which watchers may share."""
     kind = type(value)

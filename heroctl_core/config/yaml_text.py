@@ -476,3 +476,12 @@ def _describe_ambiguous_value(text: str, kind: str, *, is_secret: bool = False) 
         return f"the value {reading} quote this"
     alternative = f"write {boolean}, or " if kind == "bool" else ""
     return f'{text} {reading} {alternative}quote this, as in "{text}"'
+
+
+def represent_as_builtin(builtin_by_subclass: dict[type, type]) -> None:
+    """Make every standard dumper of this process write each subclass like its built-in type."""
+    for name in ("SafeDumper", "Dumper", "CSafeDumper", "CDumper"):
+        if dumper := getattr(yaml, name, None):
+            # `add_representer` would detach the dumper from later changes to its base class.
+            for subclass, builtin in builtin_by_subclass.items():
+                dumper.yaml_representers[subclass] = dumper.yaml_representers[builtin]

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import pytest
+import yaml
 
 from heroctl_core.cache import contents as module
 from heroctl_core.cache.contents import CacheContents
@@ -44,3 +47,12 @@ def test_reload_reports_only_the_differences() -> None:
             contents.apply_change("", 5, name, value)
         contents.advance_to("1.5", 0.0)
     assert seen == [("changed", 2), ("gone", None), ("new", 1)]
+
+
+@pytest.mark.parametrize("dump", [yaml.safe_dump, yaml.dump])
+def test_cached_value_is_written_as_plain_yaml(dump: Callable[[object], str]) -> None:
+    contents, value = CacheContents(), {"ports": [80, {"tls": 443}]}
+    contents.begin_reload()
+    contents.apply_change("", 5, "web", value)
+    contents.advance_to("1.5", 0.0)
+    assert dump(contents.rows["web"]) == dump(value)
