@@ -153,13 +153,23 @@ def anywhere(node: ControlPlane, client: Client) -> int:
 
 # Strict mypy reports an ignore comment that is not needed, so each marked line must be an error.
 TASK_PROGRAM = """
+import subprocess
+from concurrent.futures import Executor
 from datetime import timedelta
+from pathlib import Path
 from heroctl_core import ActiveRun, AsyncClient, Client, ControlPlane
 
 def plain(run: ActiveRun) -> int:
     return run.attempt
 
 async def coroutine() -> None: ...
+
+def ignore_results(client: Client, pool: Executor) -> None:
+    client.task("a", "@daily")(lambda: subprocess.run(["true"]))
+    client.task("a", "@daily")(lambda: pool.submit(print))
+    client.task("a", "@daily")(lambda: Path("a").rename("b"))
+    client.task("a", "@daily")(lambda: timedelta(1))
+    client.task("a", "@daily")(lambda: open("a"))
 
 def declare(node: ControlPlane, client: Client, aio: AsyncClient) -> None:
     node.task("a", every=timedelta(seconds=30), retries=3)(plain)

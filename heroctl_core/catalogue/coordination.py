@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import Callable, Sized
+from collections.abc import Callable, Iterable, Sized
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, Protocol, TypeVar, cast
 
@@ -15,10 +15,15 @@ from ..base.files import register_fork_cleanup
 from ..base.quoting import quote
 from ..base.service import attach_service
 from ..errors import UsageError
+from ..state.tasks import TASK_LOCK_PREFIX
 from ..values.tasks import DEFAULT_BACKOFF_S, DEFAULT_GRACE_S
 
 if TYPE_CHECKING:
-    from datetime import datetime, timedelta, timezone
+    from concurrent.futures import Future
+    from contextlib import AbstractContextManager
+    from datetime import date, datetime, timedelta, timezone
+    from enum import Enum
+    from subprocess import CompletedProcess
     from zoneinfo import ZoneInfo
 
     from ..locks.acquisition import LockRequest
@@ -28,13 +33,15 @@ if TYPE_CHECKING:
     from ..locks.session import LockService, LockSession
     from ..tasks.runner import ActiveRun, TaskRunner, TaskService
 
+    class _Dataclass(Protocol):
+        __dataclass_fields__: ClassVar[dict[str, Any]]
 
-class _Dataclass(Protocol):
-    __dataclass_fields__: ClassVar[dict[str, Any]]
+    # A task's result is ignored. Types cannot express "not a coroutine", so this lists usual ones.
+    _Result = (
+        float | Sized | Iterable[Any] | _Dataclass | Enum | date | timedelta | os.PathLike[Any]
+        | Future[Any] | CompletedProcess[Any] | AbstractContextManager[Any] | None
+    )  # fmt: skip
 
-
-# A task's result is ignored. Types cannot express "not a coroutine", so this lists the usual ones.
-_Result = float | Sized | _Dataclass | None
 W = TypeVar("W", bound="Callable[[ActiveRun], _Result] | Callable[[], _Result]")
 
 
@@ -260,7 +267,7 @@ class CoordinationMixin:
         Raises:
             Invalid: The name, the schedule or an option is not valid.
             UsageError: `max_s` or `grace_s` is not valid, the function is a coroutine function or
-                needs more arguments, or this process has already registered the task.
+                needs more arguments, the task is already registered, or `close()` was called.
         """
         from ..locks.work import adapt_blocking_work
         from ..tasks.declaration import check_time_limits, declare_plan  # This loads croniter.
@@ -268,10 +275,13 @@ class CoordinationMixin:
         from .values import check_new_name
 
         check_new_name("task", name)
+        check_new_name("lock", TASK_LOCK_PREFIX + name)
         plan = declare_plan(cron, every, at, zone, late_s, on_lost, retries, backoff_s)
         check_time_limits(max_s, grace_s)
 
         def register(work: W) -> W:
+            if self._lock_session.is_closed:
+                raise UsageError(f"task {name} cannot be registered: this control plane is closed")
             call, service = adapt_blocking_work(f"task {name}", work), self._get_task_service()
             runner = TaskRunner(name, call, plan, max_s, service, self._holder_name, grace_s)
             if self._task_runners.setdefault(name, runner) is not runner:

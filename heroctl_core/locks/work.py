@@ -30,7 +30,8 @@ def adapt_blocking_work(label: str, work: Callable[..., object]) -> Callable[[An
         if inspect.isawaitable(result):
             import asyncio
 
-            asyncio.run(_await(result))
+            if not asyncio.isfuture(result):  # A future already runs, on its own event loop.
+                asyncio.run(_await(result))
         elif inspect.isgenerator(result) or inspect.isasyncgen(result):
             raise UsageError(f"{label}: the function returned a generator instead of running")
 

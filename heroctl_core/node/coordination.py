@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from ..catalogue.accessors import CatalogueParts
 from ..catalogue.coordination import CoordinationMixin
+from ..errors import UsageError
 
 if TYPE_CHECKING:
     from ..catalogue.catalogue import Catalogue
@@ -20,9 +21,16 @@ class NodeCoordination(CoordinationMixin, CatalogueParts):
     def __init__(self, catalogue: Catalogue, node: str) -> None:
         super().__init__(catalogue)
         self._holder_name = f"{node}, pid {os.getpid()}"
+        self._is_closing = False
 
     def _get_lock_service(self) -> Leases:
         return self.leases
 
     def _get_task_service(self) -> Tasks:
+        if self._is_closing:
+            raise UsageError("this control plane is closed")
         return self.tasks
+
+    def _close_locks(self) -> None:
+        self._is_closing = True
+        super()._close_locks()

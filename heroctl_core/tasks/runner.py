@@ -6,6 +6,7 @@ Runs are claimed through a `TaskService`, which can be local or reached over HTT
 from __future__ import annotations
 
 import logging
+import math
 import threading
 import time
 from collections.abc import Callable, Collection
@@ -94,6 +95,7 @@ class TaskRunner:
         self._service, self._runner = service, runner
         self._last_error = ""  # Why the last claim failed.
         self._grace_s = grace_s
+        self._grace_ends_s = math.inf  # Only the first shutdown starts the grace period.
         self._is_stopping: Callable[[], bool] = lambda: False
         self._busy = threading.Lock()  # Held from a claim until the result is recorded.
         self._thread: threading.Thread | None = None  # The thread of the latest run.
@@ -122,7 +124,8 @@ class TaskRunner:
         """Block until no run is in progress, at most until `grace_s` after `stopped_s`."""
         if self._thread is threading.current_thread():
             return  # The task's own function is shutting the process down.
-        left_s = max(0.0, stopped_s + self._grace_s - time.monotonic())
+        self._grace_ends_s = min(self._grace_ends_s, stopped_s + self._grace_s)
+        left_s = max(0.0, self._grace_ends_s - time.monotonic())
         if self._busy.acquire(timeout=min(left_s, threading.TIMEOUT_MAX)):
             self._busy.release()
         elif self._thread is not None and self._thread.is_alive():

@@ -65,8 +65,9 @@ def build_plan(
         problem = problem if isinstance(cron, str) else "is not text"
         raise CommandRejected("invalid", f"cron is {quote(cron)}: it {problem}")
     if not isinstance(zone, str) or (problem := find_timezone_error(zone)):
-        raise CommandRejected("invalid", f"zone {quote(zone)} {problem or 'is not text'}")
-    if late_s is not None and (type(late_s) is not int or late_s < 0):
+        problem = problem or "is not text; allowed: a name or a ZoneInfo"
+        raise CommandRejected("invalid", f"zone {quote(zone)} {problem}")
+    if late_s is not None and (type(late_s) is not int or not 0 <= late_s < 2**63):
         raise CommandRejected(
             "invalid", f"late_s is {quote(late_s)}, not a number of seconds or None"
         )

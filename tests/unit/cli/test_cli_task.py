@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import signal
 import subprocess
 import sys
@@ -207,3 +208,20 @@ def test_serve_retries_and_lets_the_run_finish_after_sigterm(served: ServedNode)
 def test_serve_rejects_an_invalid_schedule(cli: Cli, words: tuple[str, ...], message: str) -> None:
     result = cli("task", "serve", "mails", *words)
     assert result.code == 2 and message in result.err
+
+
+@pytest.mark.usefixtures("cli")
+def test_second_signal_stops_the_run_of_serve(served: ServedNode) -> None:
+    script = "echo $$; kill -TERM $PPID; read word"
+    options = ("--at", "2001-01-01T00:00:00Z", "--grace", "inf")
+    command = [sys.executable, "-m", "heroctl_cli", "task", "serve", "once", *options]
+    pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+    with subprocess.Popen([*command, "--", "sh", "-c", script], text=True, **pipes) as process:
+        child_pid = int(process.stdout.readline())
+        assert any("the run may finish" in line for line in process.stderr)
+        process.send_signal(signal.SIGINT)
+        assert process.wait(30) == 0
+        with pytest.raises(ProcessLookupError):
+            os.kill(child_pid, 0)
+    assert served.node.tasks.get("once").runs[0].state != "done"
+    assert served.node.locks.list() == []

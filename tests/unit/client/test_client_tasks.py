@@ -7,8 +7,12 @@ import functools
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -17,6 +21,8 @@ from heroctl_core import (
     ActiveRun,
     AsyncClient,
     Client,
+    ControlPlane,
+    Invalid,
     NotFound,
     OutcomeUnknown,
     TaskRunState,
@@ -206,3 +212,39 @@ def test_forked_child_has_its_own_identity_and_tasks(served: ServedNode) -> None
     command = [sys.executable, "-c", FORKING_PROGRAM, f"unix:{served.socket}"]
     process = subprocess.run(command, capture_output=True, text=True, timeout=60)
     assert process.stdout == "True\n", process.stderr
+
+
+def test_refused_task_is_not_left_registered(cp: Client) -> None:
+    """The name is valid for a task, but too long for its lock."""
+    for _ in range(2):
+        with pytest.raises(Invalid, match="the limit is 253"):
+            cp.task("a" * 253, "@daily")(lambda: None)
+
+
+def test_task_is_refused_after_close(cp: Client, tmp_path: Path) -> None:
+    cp.task("before-close", "@yearly")(lambda: None)
+    for closed in (cp, ControlPlane.open(data_dir=tmp_path)):
+        closed.close()
+        with pytest.raises(UsageError, match="closed"):
+            closed.task("after-close", "@yearly")(lambda: None)
+    assert not any("after-close" in thread.name for thread in threading.enumerate())
+
+
+def test_second_close_grants_no_second_grace_period(
+    cp: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cp.task("closed-twice", "@yearly", grace_s=100)(lambda: None)
+    task_runner, timeouts = cp._task_runners["closed-twice"], []
+    cp.close()
+    busy = SimpleNamespace(acquire=lambda timeout: timeouts.append(timeout))
+    monkeypatch.setattr(task_runner, "_busy", busy)
+    monkeypatch.setattr(runner, "time", SimpleNamespace(monotonic=lambda: time.monotonic() + 100))
+    cp.close()
+    assert timeouts == [0]
+
+
+def test_returned_future_of_another_event_loop_is_not_a_failure(cp: Client) -> None:
+    """A function may hand its work to the service's loop, as `lambda: loop.create_task(...)`."""
+    with closing(asyncio.new_event_loop()) as loop:
+        cp.task("handed-over", "@yearly")(loop.create_future)
+        assert cp.tasks.run_and_wait("handed-over").state is TaskRunState.DONE

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime, timedelta, timezone
 from typing import Any
 from zoneinfo import ZoneInfo
 
@@ -64,6 +64,8 @@ def live(
         ({"every": timedelta(seconds=1.5)}, "whole seconds"),
         ({"at": START.replace(tzinfo=None)}, "with a time zone"),
         ({"cron": "@daily", "retries": -1}, "retries is -1"),
+        ({"cron": "@daily", "late_s": 2**63}, "late_s is 9223372036854775808"),
+        ({"cron": "@daily", "zone": timezone(timedelta(hours=2))}, "a name or a ZoneInfo"),
         ({"cron": "@daily", "backoff_s": float("nan")}, "backoff_s is nan"),
     ],
 )
