@@ -7,10 +7,10 @@ import sys
 
 PROGRAM = """
 from pathlib import Path
-from heroctl_core.client.local_socket import login_name
+from heroctl_core.client.local_socket import get_login_name
 
 Path("/proc/self/loginuid").write_text("1234")  # as pam_loginuid does
-print(login_name())
+print(get_login_name())
 """
 
 

@@ -22,10 +22,10 @@ from ...base.deprecation import DeprecatedAlias, warn_renamed
 from ...base.quoting import quote
 from ...base.service import Service
 from ...errors import (
-    CommandRejected,
     Compacted,
     EpochChanged,
     HeroctlError,
+    Invalid,
     NodeFault,
     NotApplied,
     Overloaded,
@@ -48,7 +48,7 @@ _EVENT_BATCH_SIZE: Final = 1000
 log = logging.getLogger("heroctl.watch")
 
 
-class _UnknownRevision(CommandRejected):
+class _UnknownRevision(Invalid):
     """A cursor refers to a revision that the cluster has not reached."""
 
 
@@ -277,7 +277,7 @@ class Watches(Service):
         """Wait until this node has reached a cursor, and return the cursor.
 
         Raises:
-            CommandRejected: The cluster has not reached it either, so the watch would wait forever.
+            Invalid: The cluster has not reached it either, so the watch would wait forever.
             NotApplied: The cluster has no leader or no quorum.
         """
         machine = self._replicator.machine

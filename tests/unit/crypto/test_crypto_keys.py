@@ -47,7 +47,7 @@ def test_install_script_creates_the_key_with_mode_600(tmp_path: Path) -> None:
     script = (Path(__file__).parents[3] / "scripts" / "install").read_text()
     (line,) = (line for line in script.splitlines() if "openssl rand" in line)
     path = tmp_path / "backup.key"
-    command = line.partition(":   ")[2].replace("/etc/heroctl/backup.key", str(path))
+    command = line.partition("): ")[2].replace("/etc/heroctl/backup.key", str(path))
     subprocess.run(f"umask 022; {command}", shell=True, check=True)
     assert path.stat().st_mode & 0o777 == 0o600
 

@@ -210,7 +210,7 @@ def test_client_that_does_not_read_gets_backpressure(
             for _ in range(50):  # The non-reading client could have had as many responses.
                 other.sendall(f"{get}\r\n".encode())
                 assert read_response(other)[0] == 200
-        answered = [vars(record)["request_id"] for record in caplog.records]
+        answered = [vars(record).get("request_id") for record in caplog.records]
     assert 0 < answered.count("deaf") < 10
 
 
