@@ -57,7 +57,7 @@ def heroctl(folder: Path, *arguments: str) -> str:
 
 
 def test_nightly_job_runs_manually_as_documented(tmp_path: Path) -> None:
-    service, _ = BLOCKS
+    service = BLOCKS[0]
     [(arguments, response)] = re.findall(
         r"^\$ HEROCTL_DATA_DIR=state heroctl (.+)\n(.+)$", PAGE, re.M
     )
@@ -68,7 +68,7 @@ def test_nightly_job_runs_manually_as_documented(tmp_path: Path) -> None:
 
 
 def test_one_gunicorn_worker_holds_the_task(tmp_path: Path) -> None:
-    _, configuration = BLOCKS
+    configuration = BLOCKS[-1]
     (tmp_path / "gunicorn.conf.py").write_text(configuration)
     with run_program(tmp_path, "-c", ARBITER) as process:
         assert heroctl(tmp_path, "task", "run", "invoices") == "task invoices: done\n"

@@ -104,7 +104,7 @@ def test_extension_rows_survive_restore_and_hooks_fire(tmp_path: Path) -> None:
 def test_older_extension_version_refuses_newer_rows(tmp_path: Path) -> None:
     newer, arguments = (
         replace(FLAGS, version=2),
-        "written by version 2, but this node has version 1",
+        "written by version 2, (but )?this node has version 1",
     )
     key_file, archive = tmp_path / "backup.key", tmp_path / "now.tar.gz"
     generate_key_file(key_file)

@@ -35,7 +35,6 @@ def test_frozen_node_is_reported_as_disconnected_everywhere(tmp_path: Path, role
             assert cp.jobs.get("web").revision == written.revision
             with cp.lock("deploy", wait_s=0) as lock:
                 cp.transaction([cp.jobs.put_command("web", {"n": 2})], under=lock)
-            cp.close()
             for name in others:
                 cluster.wait(
                     lambda name=name: _reports_disconnected(cluster, name, frozen),
@@ -47,7 +46,7 @@ def test_frozen_node_is_reported_as_disconnected_everywhere(tmp_path: Path, role
             {"n": 1},
             {"n": 2},
         ]
-        watch.close()
+        cp.close()
         cluster.wait_for_all_voters()
 
 
