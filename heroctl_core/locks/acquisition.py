@@ -69,7 +69,10 @@ class LockRequest:
             raise CommandRejected("invalid", f"{noun} {escape_surrogates(self.name)}: {problem}")
 
     def _find_option_error(self) -> str | None:
-        """Return what the cluster would reject, which it may notice only once the lock is free."""
+        """Return why the TTL or the note is invalid, or None if both are valid.
+
+        The cluster checks these too, but possibly only once the lock is free.
+        """
         min_s, max_s = (ms / 1000 for ms in TTL_MS)
         note = self.note
         if not min_s <= self.ttl_s <= max_s:
@@ -82,7 +85,7 @@ class LockRequest:
 
     @property
     def lock_names(self) -> list[str]:
-        """The locks of which the caller needs one."""
+        """The names of the locks to try: the lock itself, or one for each semaphore slot."""
         if self.limit is None:
             return [self.name]
         return [f"semaphore/{self.name}/{slot + 1}" for slot in range(self.limit)]
@@ -113,7 +116,7 @@ class LocalWaiter:
     was_reported: bool = False
 
     def to_waiter(self, holder: str, now_s: float) -> Waiter:
-        """Return the report for the leader."""
+        """Return the `Waiter` record that tells the leader how long this caller has waited."""
         return Waiter(self.waiter, self.lock, holder, max(0, int((now_s - self.since_s) * 1000)))
 
 
@@ -174,10 +177,10 @@ class Acquisition:
 
     def attempt(self) -> Lock | None:
         """Try to acquire the lock, and join its queue if that fails and there is time to wait."""
-        if not self._is_queued and (nested := self._check_own_locks()) is not None:
+        if not self._is_queued and (nested := self._reenter_or_reject_self_deadlock()) is not None:
             return nested
         try:
-            return self._take_any()
+            return self._acquire_any_free_lock()
         except (CommandRejected, NotApplied, OutcomeUnknown, Unreachable) as error:
             is_held = error.reason == "conflict"
             # An unreachable address fails immediately, but a node that responded before is expected
@@ -201,13 +204,21 @@ class Acquisition:
         return None
 
     def cancel(self, timeout_s: float = 0.0) -> None:
-        """Leave the queues, waiting up to `timeout_s` for the leader to confirm it. Idempotent."""
+        """Stop waiting for the lock. Safe to call more than once.
+
+        This blocks for up to `timeout_s` until the leader has removed the caller from the lock's
+        queue.
+        """
         if self._is_queued:
             self._is_queued = False
             self._session.dequeue(self._waiters, timeout_s=timeout_s)
 
-    def _check_own_locks(self) -> Lock | None:
-        """Return a nested hold if one is allowed. Raise if the caller would wait for itself."""
+    def _reenter_or_reject_self_deadlock(self) -> Lock | None:
+        """Return a nested hold if the caller already holds the lock and `reentrant` is set.
+
+        Raises:
+            LockHeld: The caller is inside the lock's `with` block and would wait for itself.
+        """
         request = self._request
         own = [self._session.find_lock(waiter.lock, self._owner) for waiter in self._waiters]
         if request.reentrant and own[0] is not None:
@@ -223,7 +234,7 @@ class Acquisition:
             log.warning("%s: the caller acquired it earlier, and may wait for itself", message)
         return None
 
-    def _take_any(self) -> Lock:
+    def _acquire_any_free_lock(self) -> Lock:
         request = self._request
         notified = [waiter for waiter in self._waiters if waiter.has_turn]
         for waiter in notified:

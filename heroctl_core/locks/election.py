@@ -72,7 +72,7 @@ class Election:
         except NotFound:
             return None
 
-    def _withdraw(self) -> None:
+    def _withdraw_candidacy(self) -> None:
         self._closed.set()
         if (lock := self._lock) is not None:
             self._takeover_s = min(self._takeover_s, time.monotonic() + lock.ttl_s)
@@ -85,7 +85,7 @@ class Election:
         Running work loses its lock, and `lock.lost` is set. This blocks until the work has ended,
         but no longer than until another process may take over.
         """
-        self._withdraw()
+        self._withdraw_candidacy()
         if self._thread is not threading.current_thread():
             left_s = max(0.0, self._takeover_s - time.monotonic())
             self._thread.join(min(left_s, threading.TIMEOUT_MAX))
@@ -116,6 +116,6 @@ class Election:
 def close_all(elections: Sequence[Election]) -> None:
     """Close several elections together, so that their work shuts down in parallel."""
     for election in elections:
-        election._withdraw()
+        election._withdraw_candidacy()
     for election in elections:
         election.close()

@@ -53,7 +53,7 @@ class Membership:
         self._session, self._has_left = session, threading.Event()
         self._lock = session.acquire_request(request)
         self._thread = threading.Thread(
-            target=self._stay_joined,
+            target=self._rejoin_group_until_left,
             args=(replace(request, wait_s=None),),
             name="heroctl-group",
             daemon=True,
@@ -78,7 +78,7 @@ class Membership:
     def __exit__(self, *_: object) -> None:
         self.leave()
 
-    def _stay_joined(self, request: LockRequest) -> None:
+    def _rejoin_group_until_left(self, request: LockRequest) -> None:
         while True:
             if not self._has_left.is_set():
                 self._lock.lost.wait()
@@ -142,14 +142,14 @@ class Groups(Service):
         """
         path = f"locks/{build_group_prefix(group)}"
 
-        def generate() -> Iterator[list[GroupMember]]:
+        def iter_member_lists() -> Iterator[list[GroupMember]]:
             with self._watch(path) as changes:
                 yield list(members := self.members(group))
                 for _ in changes:
                     if (current := self.members(group)) != members:
                         yield list(members := current)
 
-        return generate()
+        return iter_member_lists()
 
 
 def build_group_prefix(group: str) -> str:
@@ -177,7 +177,10 @@ def build_join_request(group: str, data: Mapping[str, Any] | None, ttl_s: float)
 
 
 def parse_members(prefix: str, locks: Iterable[HeldLock]) -> list[GroupMember]:
-    """Return the members among `locks`, without nested groups or locks that `join` did not make."""
+    """Return the group members that the held `locks` under `prefix` represent.
+
+    Locks of nested groups, and locks that `join` did not create, are skipped.
+    """
     members = []
     for lock in sorted(locks, key=lambda lock: lock.revision):
         member_id = lock.name.removeprefix(prefix)

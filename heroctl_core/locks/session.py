@@ -61,7 +61,10 @@ class LockService(Protocol):
         """Renew `leases`, which maps lease ids to lock names; see `Replicator.renew_leases`."""
 
     def await_turn(self, session: bytes, name: str) -> Future[frozenset[bytes] | None]:
-        """Return a future for the session's waiters that are next; see `Leases.await_turn`."""
+        """Return a future for the ids of the session's waiters that may now acquire a lock.
+
+        See `Leases.await_turn` for details.
+        """
 
     def withdraw(self, waiters: Mapping[bytes, str]) -> Future[Any]:
         """Remove `waiters`, which maps waiter ids to lock names, from their queues."""
@@ -158,7 +161,7 @@ class LockSession:
     # The methods below serve `Acquisition`.
 
     def new_waiter_id(self) -> bytes:
-        """Return an id from which the leader can tell this session."""
+        """Return a new lock waiter id, which embeds the id of this session."""
         return make_waiter_id(self._id, next(self._numbers))
 
     def find_lock(self, name: str, owner: object) -> Lock | None:
@@ -167,9 +170,10 @@ class LockSession:
         return lock if lock is not None and lock.owner is owner and lock.is_held else None
 
     def try_acquire(self, waiter: LocalWaiter, request: LockRequest, owner: object) -> Lock:
-        """Try to acquire the waiter's lock with a single lease and request id.
+        """Try to acquire the lock that `waiter` waits for, without queueing.
 
-        The TTL counts from the first request, so a response that arrives after it is useless.
+        An attempt with an unknown outcome is retried with the same lease and request id. The TTL
+        counts from the first request, so a lock that is granted too late is released again.
         """
         name, ttl_s, prefix = waiter.lock, request.ttl_s, compute_lease_prefix(waiter.waiter)
         lease = prefix + os.urandom(LEASE_BYTES - len(prefix))
@@ -213,7 +217,10 @@ class LockSession:
         served: LocalWaiter | None = None,
         timeout_s: float = 0.0,
     ) -> None:
-        """Stop reporting `waiters`, and withdraw them. The leader removes a `served` one itself."""
+        """Remove `waiters` from this session and from the leader's lock queues.
+
+        `served` is the waiter that acquired its lock, which the leader removes without being asked.
+        """
         with self._lock:
             queued = [waiter for waiter in waiters if self._queue.pop(waiter.waiter, None)]
             if len(self._queue) + len(queued) > _REPORTED_WAITERS:
@@ -274,18 +281,18 @@ class LockSession:
                 expiry_s = min([lock.until_s for lock in held], default=math.inf)
                 poll_s = now_s + self._service.poll_interval_s if is_polling else math.inf
                 self._next_wakeup_s = min(due_s, expiry_s, poll_s, listen_s)
-            reported = _select_reported_waiters(queued)
+            reported = _select_waiters_to_report(queued)
             if due_s == now_s:
                 self._send_renewal(held, reported, now_s)
             elif unreported := [waiter for waiter in reported if not waiter.was_reported]:
                 self._send_renewal([], unreported, now_s)
             elif listen_s <= now_s:
-                self._request_turn(queued[0].lock)
+                self._start_lock_turn_long_poll(queued[0].lock)
             else:
                 self._wake.wait(min(self._next_wakeup_s - now_s, threading.TIMEOUT_MAX))
                 self._wake.clear()
 
-    def _request_turn(self, name: str) -> None:
+    def _start_lock_turn_long_poll(self, name: str) -> None:
         """Start the one long poll that serves all waiters of this session."""
         self._listen_s = math.inf
         try:
@@ -293,9 +300,9 @@ class LockSession:
         except HeroctlError as error:
             response = Future()
             response.set_exception(error)
-        response.add_done_callback(self._handle_turn)
+        response.add_done_callback(self._handle_lock_turn_response)
 
-    def _handle_turn(self, response: Future[frozenset[bytes] | None]) -> None:
+    def _handle_lock_turn_response(self, response: Future[frozenset[bytes] | None]) -> None:
         delay_s = 0.0
         if (error := response.exception()) is not None:
             log.info("lock waiters poll until the leader can notify them: %s", error)
@@ -313,36 +320,38 @@ class LockSession:
         self._listen_s = seconds_since_boot() + delay_s
         self._wake.set()
 
-    def _notify_waiters(self, may_try: Collection[bytes]) -> None:
-        for waiter in may_try:
+    def _notify_waiters(self, waiter_ids: Collection[bytes]) -> None:
+        for waiter in waiter_ids:
             if (queued := self._queue.get(waiter)) is not None:
                 queued.has_turn = True
                 queued.notify()
 
     def _send_renewal(
-        self, held: Sequence[Lock], queued: Sequence[LocalWaiter], now_s: float
+        self, held_locks: Sequence[Lock], queued_waiters: Sequence[LocalWaiter], now_s: float
     ) -> None:
         """Send one renewal for all locks and waiters, without waiting for the response.
 
         During a leader election, the next renewal may complete sooner than this one.
         """
-        if not held and not queued:  # The leader would respond with the waiters of every lock.
+        if (
+            not held_locks and not queued_waiters
+        ):  # The leader would respond with the waiters of every lock.
             return
-        for waiter in queued:
+        for waiter in queued_waiters:
             waiter.was_reported = True
-        for lock in held:
+        for lock in held_locks:
             lock.renew_s = now_s + lock.renewal_interval_s
-        leases = {lock.lease: lock.name for lock in held}
-        waiting = [waiter.to_waiter(self.holder, now_s) for waiter in queued]
+        leases = {lock.lease: lock.name for lock in held_locks}
+        waiting = [waiter.to_waiter(self.holder, now_s) for waiter in queued_waiters]
         try:
             response = self._service.renew(leases, waiting)
         except HeroctlError as error:
             log.info("locks could not be renewed: %s", error)
             return
-        response.add_done_callback(partial(self._handle_renewal, held, now_s))
+        response.add_done_callback(partial(self._handle_renewal_response, held_locks, now_s))
 
-    def _handle_renewal(
-        self, held: Sequence[Lock], sent_s: float, response: Future[Renewal]
+    def _handle_renewal_response(
+        self, held_locks: Sequence[Lock], sent_s: float, response: Future[Renewal]
     ) -> None:
         if response.cancelled():  # The service was closed.
             return
@@ -353,7 +362,7 @@ class LockSession:
                 self.wake()
             return
         renewal = response.result()
-        for lock in held:
+        for lock in held_locks:
             if lock.lease in renewal.alive:
                 lock.confirm_renewal(sent_s)
             elif lock.is_held:  # Otherwise its release may have overtaken this renewal.
@@ -361,14 +370,15 @@ class LockSession:
         self._notify_waiters(renewal.may_try)
 
 
-def _select_reported_waiters(queued: Sequence[LocalWaiter]) -> list[LocalWaiter]:
-    """Return the waiters to report: the first ones for each lock, and at least one.
+def _select_waiters_to_report(queued_waiters: Sequence[LocalWaiter]) -> list[LocalWaiter]:
+    """Return the lock waiters to report to the leader: the first ones for each lock.
 
-    A waiter that has not used its turn, such as a task of a blocked event loop, is left out. It
-    would return to the front of the queue each time that the leader skips it.
+    A waiter that was offered its lock but has not tried to acquire it, such as a task of a blocked
+    event loop, is left out. Reporting that waiter would put it back at the front of the queue after
+    the leader skipped it.
     """
     by_lock: dict[str, list[LocalWaiter]] = {}
-    for waiter in queued:
+    for waiter in queued_waiters:
         if not waiter.has_turn:
             by_lock.setdefault(waiter.lock, []).append(waiter)
     count = max(1, _REPORTED_WAITERS // max(1, len(by_lock)))

@@ -24,37 +24,43 @@ def adapt_blocking_work(label: str, work: Callable[..., object]) -> Callable[[An
         )
     call = adapt_arguments(label, work)
 
-    def run_to_end(argument: object) -> None:
+    def run_work_to_completion(argument: object) -> None:
         # A decorator can hide what kind of function it wraps, so the result is checked as well.
         result = call(argument)
         if inspect.isawaitable(result):
             import asyncio
 
             if not asyncio.isfuture(result):  # A future already runs, on its own event loop.
-                asyncio.run(_await(result))
+                asyncio.run(_await_as_coroutine(result))
         elif inspect.isgenerator(result) or inspect.isasyncgen(result):
             raise UsageError(f"{label}: the function returned a generator instead of running")
 
-    return run_to_end
+    return run_work_to_completion
 
 
 def adapt_arguments(label: str, work: Callable[..., Any]) -> Callable[[Any], Any]:
-    """Return a function of one argument that calls `work` with it, or without any if it must.
+    """Wrap the user's function `work` so that it can always be called with one argument.
+
+    The argument is dropped if `work` takes none.
 
     Raises:
-        UsageError: `work` needs more arguments.
+        UsageError: `work` needs more than one argument.
     """
     # A decorator that takes `*args` leaves the decision to the function that it wraps.
     for is_unwrapped in (False, True):
-        takes_none = _accepts(work, 0) and _accepts(work, 0, is_unwrapped=is_unwrapped)
-        if takes_none and not _accepts(work, 1, is_unwrapped=is_unwrapped):
+        takes_none = _accepts_argument_count(work, 0) and _accepts_argument_count(
+            work, 0, is_unwrapped=is_unwrapped
+        )
+        if takes_none and not _accepts_argument_count(work, 1, is_unwrapped=is_unwrapped):
             return lambda _: work()
-    if not _accepts(work, 1):
+    if not _accepts_argument_count(work, 1):
         raise UsageError(f"{label}: {quote(work)} must take one argument or none")
     return work
 
 
-def _accepts(function: Callable[..., object], count: int, *, is_unwrapped: bool = False) -> bool:
+def _accepts_argument_count(
+    function: Callable[..., object], count: int, *, is_unwrapped: bool = False
+) -> bool:
     try:
         inspect.signature(function, follow_wrapped=is_unwrapped).bind(*[None] * count)
     except TypeError:
@@ -64,5 +70,5 @@ def _accepts(function: Callable[..., object], count: int, *, is_unwrapped: bool 
     return True
 
 
-async def _await(awaitable: Awaitable[object]) -> None:
+async def _await_as_coroutine(awaitable: Awaitable[object]) -> None:
     await awaitable

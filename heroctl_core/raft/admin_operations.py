@@ -64,7 +64,10 @@ class AdminExecutor:
     def start_request(
         self, operation: AdminOperation, member: str, respond: Callable[[bytes], object]
     ) -> None:
-        """Queue a request. `respond` is called later, or never if this node steps down."""
+        """Queue an admin request for this leader to execute.
+
+        `respond` is called later with the encoded result, or never if this node steps down first.
+        """
         if len(self._tasks) >= _REQUESTS_MAX:
             respond(
                 encode_response(
@@ -83,25 +86,25 @@ class AdminExecutor:
 
     def process_requests(self, now: float) -> None:
         """Advance the leadership transfer and all pending requests."""
-        self._advance_transfer(now)
+        self._advance_leadership_transfer(now)
         # Requesters stop waiting at the deadline.
         self._tasks = [task for task in self._tasks if now < task.until_s]
         for task in list(self._tasks):
             try:
-                outcome = self._advance_task(task)
+                outcome = self._advance_admin_task(task)
             except HeroctlError as error:
-                self._finish_task(task, error)
+                self._finish_admin_task(task, error)
             else:
                 if outcome is not None:
-                    self._finish_task(task, outcome)
+                    self._finish_admin_task(task, outcome)
 
-    def _finish_task(
+    def _finish_admin_task(
         self, task: AdminTask, outcome: Members | NodeHeartbeats | HeroctlError
     ) -> None:
         self._tasks.remove(task)
         task.respond(encode_response(outcome))
 
-    def _advance_task(self, task: AdminTask) -> Members | NodeHeartbeats | None:
+    def _advance_admin_task(self, task: AdminTask) -> Members | NodeHeartbeats | None:
         """Return the result of `task`, or None while it is still in progress.
 
         Raises:
@@ -112,12 +115,12 @@ class AdminExecutor:
                 self._node.leadership.sync_time()
             return self._node.list_members()
         if task.operation is AdminOperation.HEARTBEAT:
-            return self._handle_heartbeat(task.member)
+            return self._record_or_list_node_heartbeats(task.member)
         if task.operation is AdminOperation.REMOVE:
             return self._remove_member(task)
         return self._transfer_leadership(task)
 
-    def _handle_heartbeat(self, name: str) -> NodeHeartbeats:
+    def _record_or_list_node_heartbeats(self, name: str) -> NodeHeartbeats:
         """Record a heartbeat from node `name`, or list all heartbeats if it is empty."""
         now = self._node.clock.monotonic_s()
         listening_s = now - self._node.leadership.listening_since_s
@@ -142,7 +145,10 @@ class AdminExecutor:
     # -- Leadership transfer
 
     def _transfer_leadership(self, task: AdminTask) -> Members | None:
-        """Start a leadership transfer. If it succeeds, the new leader is the result."""
+        """Start or follow the leadership transfer that `task` requests.
+
+        Returns this node's member status if this node is already the target, and None otherwise.
+        """
         node = self._node
         if task.transfer is None:
             target = self._choose_transfer_target(task.member)
@@ -184,7 +190,7 @@ class AdminExecutor:
             )
         return member_id
 
-    def _advance_transfer(self, now: float) -> None:
+    def _advance_leadership_transfer(self, now: float) -> None:
         node, transfer = self._node, self.transfer
         if transfer is None:
             return

@@ -66,7 +66,7 @@ class PendingAdminRequest:
 
 @dataclass(slots=True, eq=False)
 class PendingRenewal(PendingAdminRequest):
-    """A pending lease renewal, which has leases and waiters instead of an operation."""
+    """A lock lease renewal that is waiting for the leader's response."""
 
     leases: tuple[bytes, ...] = ()
     waiters: tuple[Waiter, ...] = ()
@@ -86,7 +86,10 @@ class AdminRequests:
     """
 
     def __init__(self, node: RaftNode, wake: Callable[[], None], number: int) -> None:
-        """Start numbering requests after `number`, which must differ on every boot."""
+        """Create an empty queue whose request numbers start after `number`.
+
+        `number` must differ on every boot, so that a late response cannot match a new request.
+        """
         self._node = node
         self._wake = wake
         self._number = number
@@ -133,7 +136,7 @@ class AdminRequests:
         while self._inbox:
             request = self._inbox.popleft()
             if isinstance(request, PendingRenewal) and parse_turn_request(request.leases):
-                self._add_turn_request(request)
+                self._queue_lock_turn_request(request)
                 continue
             same_kind = [
                 w for w in self._pending if (w.operation is None) == (request.operation is None)
@@ -161,7 +164,7 @@ class AdminRequests:
             ):
                 self._send_request(request, leader)
 
-    def _add_turn_request(self, request: PendingRenewal) -> None:
+    def _queue_lock_turn_request(self, request: PendingRenewal) -> None:
         self._turn_requests = [r for r in self._turn_requests if not r.future.done()]
         if len(self._turn_requests) < _TURN_REQUESTS_MAX:
             self._turn_requests.append(request)
@@ -285,7 +288,7 @@ def encode_response(outcome: Members | NodeHeartbeats | Renewal | HeroctlError) 
 
 
 def split_renewal(renewal: Renewal) -> Iterator[Renewal]:
-    """Split a response whose list of waiters may exceed one frame into parts that do not."""
+    """Split a lease renewal response into parts that each fit in one network frame."""
     start = size_bytes = 0
     for position, waiter in enumerate(renewal.waiting):
         waiter_bytes = len(codec.pack(_encode_waiter(waiter)))
@@ -363,5 +366,5 @@ _MEMBER_FIELDS: Final[dict[str, tuple[type, ...]]] = {
 
 def _decode_member(row: list[Any]) -> Member:
     if len(row) != len(_MEMBER_FIELDS) or not all(map(isinstance, row, _MEMBER_FIELDS.values())):
-        raise ValueError("a member has unexpected fields")
+        raise ValueError("cannot decode the member list: a member has unexpected fields")
     return Member(**dict(zip(_MEMBER_FIELDS, row, strict=True)))

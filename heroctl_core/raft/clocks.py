@@ -48,12 +48,13 @@ class EntryClock:
     slack_ms: int = limits.LEADER_TIME_SLACK_MS
 
     @classmethod
-    def from_last_known(cls, known: TimeSample | None) -> Self:
-        """Create the clock of a new leader from the last known state time.
+    def from_last_known(cls, last_sample: TimeSample | None) -> Self:
+        """Create a new leader's clock from the last known time of the replicated state.
 
-        It starts without slack; otherwise repeated elections could bypass the bound.
+        The clock starts with no allowance for jumping forward (`slack_ms`). Otherwise every
+        election would allow another jump.
         """
-        return cls() if known is None else cls(known.at_s, known.time_ms, 0)
+        return cls() if last_sample is None else cls(last_sample.at_s, last_sample.time_ms, 0)
 
     def next_timestamp_ms(self, clock_ms: int, monotonic_s: float, state_ms: int) -> int:
         """Return the timestamp for the next entry, which is never before `state_ms`."""
@@ -90,7 +91,8 @@ class StateTime:
     def record_up_to_date(self, term: int) -> None:
         """Record that this node is up to date with the leader of `term`.
 
-        The last entry of that term is then known to be recent, not replayed from an old log.
+        If the last applied entry belongs to `term`, its timestamp is then known to be recent rather
+        than replayed from an old log.
         """
         if self._last_applied[0] == term:
             self.last_current_sample = self._last_applied[1]
@@ -133,7 +135,7 @@ class Clocks:
         self._next_report_s = 0.0
 
     def get_state_time_ms(self) -> int:
-        """Return the current state time, as described in `Replicator.time_ms`."""
+        """Return the replicated state's current time in Unix milliseconds."""
         node, now = self._node, self._node.clock.monotonic_s()
         if (
             self._is_up_to_date(now)
@@ -162,7 +164,7 @@ class Clocks:
         return (int(node.clock.monotonic_s() * 1000) + ahead_ms - self.get_real_time_ms()) / 1000
 
     def create_entry_clock(self) -> EntryClock:
-        """Create the entry clock for a leadership that starts now."""
+        """Create the clock that timestamps log entries while this node is the leader."""
         return EntryClock.from_last_known(self.state.last_current_sample)
 
     def record_protocol(self, member_id: str, protocol: int) -> None:

@@ -66,18 +66,18 @@ class Compaction:
             self.dumps.free_entries(old)
         loaded = self.dumps.poll_loaded()
         if isinstance(loaded, InstallableDump):
-            self._install_dump(loaded)
+            self._install_raft_snapshot(loaded)
         elif loaded is not None:  # Send no response, so that the leader sends the snapshot again.
             self.failed_installs += 1
             self._failed_install = (node.core.applied_index, loaded.reason)
             node.receiver.reset()
-        is_due = self._is_dump_due()
+        is_due = self._is_raft_snapshot_due()
         if self.dumps.write_error is not None:
             is_due = node.clock.monotonic_s() >= self._retry_at_s
         if is_due and not self.dumps.is_writing:
             self.begin_dump()
 
-    def _is_dump_due(self) -> bool:
+    def _is_raft_snapshot_due(self) -> bool:
         """Check whether the log since the last snapshot is large or slow to apply."""
         node = self._node
         last_dump_index = node.log.dump.index if node.log.dump else node.log.entries[0][1]
@@ -89,9 +89,10 @@ class Compaction:
         )
 
     def _has_lagging_followers(self) -> bool:
-        """Check whether a live follower still needs entries that compaction would drop.
+        """Check whether a live follower still needs log entries that compaction would drop.
 
-        Otherwise a follower that is loading a snapshot would need another one, and so on.
+        Compacting too early would force a follower that is still loading one Raft snapshot to fetch
+        another.
         """
         node = self._node
         if not node.leading:
@@ -115,8 +116,11 @@ class Compaction:
         configuration = node.configurations.get_at_index(applied)
         self.dumps.start_write(applied, term, configuration, node.machine)
 
-    def _install_dump(self, loaded: InstallableDump) -> None:
-        """Install a verified Raft snapshot from the leader (guard case 9)."""
+    def _install_raft_snapshot(self, loaded: InstallableDump) -> None:
+        """Install a verified Raft snapshot from the leader.
+
+        This is case 9 under "The guard" in docs/explanation/raft.md.
+        """
         node = self._node
         leader, ref = node.receiver.loading_for, loaded.ref
         node.receiver.reset()
@@ -131,12 +135,12 @@ class Compaction:
                 if leader is not None and leader == node.core.leader_id:
                     node.core.receive_append(leader, commit_notice)
             else:
-                self._replace_log(loaded)
+                self._replace_log_with_snapshot(loaded)
             committed = ref.index
         if leader is not None:
             node.queue_append_response(leader, committed + 1, success=True)
 
-    def _replace_log(self, loaded: InstallableDump) -> None:
+    def _replace_log_with_snapshot(self, loaded: InstallableDump) -> None:
         node = self._node
         node.log.install(loaded.ref)
         loaded.machine.register(node.machine.extensions)

@@ -42,11 +42,14 @@ class DivergenceDetector:
         self.warning: str | None = None
 
     def on_become_leader(self) -> None:
-        """Schedule the first check after this node becomes leader."""
+        """Schedule the first state comparison after this node becomes leader."""
         self._due_s = self._node.clock.monotonic_s() + self.every_s
 
     def append_check_if_due(self, now: float) -> None:
-        """Append a check entry if one is due and entries were applied since the last one."""
+        """Append a log entry that makes all nodes compare their state, if one is due.
+
+        Nothing is appended if no entry was applied since the previous comparison.
+        """
         node = self._node
         if now < self._due_s or len(node.configuration.voters) == 1:
             return
@@ -107,7 +110,9 @@ class DivergenceDetector:
             self.warning = f"{others} had a different state at log index {self._index}"
         else:
             others = _join_names(names[m] for m, p in reports.items() if p == fingerprints)
-            difference = _describe_difference(self._own_fingerprints, fingerprints, others)
+            difference = _describe_fingerprint_differences(
+                self._own_fingerprints, fingerprints, others
+            )
             raise NodeFault(
                 f"this node's state differs from the majority's at log index {self._index}: "
                 f"{difference}",
@@ -121,7 +126,9 @@ def _join_names(names: Iterable[str]) -> str:
     return " and ".join(sorted(names))
 
 
-def _describe_difference(local: Fingerprints, remote: Fingerprints, other_nodes: str) -> str:
+def _describe_fingerprint_differences(
+    local: Fingerprints, remote: Fingerprints, other_nodes: str
+) -> str:
     """Describe each fingerprint that differs, with both values."""
     local_values, remote_values = dict(local), dict(remote)
     differences = []

@@ -51,9 +51,9 @@ class Timing:
 
     @property
     def missing_s(self) -> float:
-        """The silence after which a new node with the same name may replace a member.
+        """The seconds a member must be silent before a new node of that name may replace it.
 
-        It must comfortably exceed a restart, because a replaced member can never rejoin.
+        The period must comfortably exceed a restart, because a replaced member can never rejoin.
         """
         return self.missing_timeouts * self.election_timeout_s
 

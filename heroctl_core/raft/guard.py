@@ -91,7 +91,7 @@ class AppendVerdict(NamedTuple):
 
 
 def find_format_error(message: AppendEntries) -> str | None:
-    """Return why no correct leader could have sent `message`, or None (case 0)."""
+    """Return why an AppendEntries `message` is malformed, or None if it is valid."""
     previous = message.prev_term
     if not message.entries:
         return (
@@ -120,7 +120,7 @@ def find_format_error(message: AppendEntries) -> str | None:
 def evaluate_append_entries(
     sender: str, message: AppendEntries, local: LocalRaftState
 ) -> AppendVerdict:
-    """Decide how to handle an AppendEntries request from `sender` (cases 0 to 8)."""
+    """Decide whether to forward, answer or reject an AppendEntries request from `sender`."""
     if problem := find_format_error(message):
         return AppendVerdict(disconnect_reason=problem)
     if message.term < local.term:
@@ -134,9 +134,9 @@ def evaluate_append_entries(
         )  # 2
     committed = local.committed
     if message.prev_index is None:
-        return _make_direct_response(message, committed, committed + 1, success=False)  # 8
+        return _make_direct_append_response(message, committed, committed + 1, success=False)  # 8
     if message.last_index <= committed:  # 3
-        return _find_committed_conflict(message, local) or _make_direct_response(
+        return _find_committed_conflict(message, local) or _make_direct_append_response(
             message, committed, committed + 1, success=True
         )
     if message.prev_index < committed:  # 4
@@ -151,17 +151,17 @@ def evaluate_append_entries(
 
 
 def _evaluate_uncommitted_entries(message: AppendEntries, local: LocalRaftState) -> AppendVerdict:
-    """Handle a request whose `prev_index` is not below the commit index (cases 5 to 7)."""
+    """Decide how to handle an AppendEntries request that starts after the committed entries."""
     committed, last, previous = local.committed, local.last_index, message.prev_index
     assert previous is not None
     if previous > last:
-        return _make_direct_response(message, committed, last + 1, success=False)  # 5
+        return _make_direct_append_response(message, committed, last + 1, success=False)  # 5
     if local.term_at(previous) != message.prev_term:  # 6
         if previous == committed:
             return AppendVerdict(
                 fatal_reason=f"committed entry {previous} differs from the leader's"
             )
-        return _make_direct_response(
+        return _make_direct_append_response(
             message, committed, _find_first_index_of_term(previous, local), success=False
         )
     verified = min(message.commit_index, message.last_index)
@@ -173,15 +173,18 @@ def _evaluate_uncommitted_entries(message: AppendEntries, local: LocalRaftState)
                     message.term, index - 1, prev_term, message.entries[offset:], verified
                 )
             )
-    return _make_direct_response(message, verified, message.last_index + 1, success=True)  # 7a
+    return _make_direct_append_response(
+        message, verified, message.last_index + 1, success=True
+    )  # 7a
 
 
-def _make_direct_response(
+def _make_direct_append_response(
     message: AppendEntries, commit_index: int, next_index: int, *, success: bool
 ) -> AppendVerdict:
-    """Respond directly, and pass only the term and a verified commit index to pysyncobj.
+    """Return a verdict that answers the leader without passing any entries to pysyncobj.
 
-    docs/explanation/raft.md writes this as H(commit_index).
+    pysyncobj receives only the term and the verified `commit_index`. docs/explanation/raft.md
+    writes this as H(commit_index).
     """
     return AppendVerdict(
         AppendEntries(message.term, None, 0, (), commit_index), AppendResponse(next_index, success)

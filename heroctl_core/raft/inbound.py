@@ -96,17 +96,17 @@ def _handle_append_entries(
     if was_leading:
         node.on_step_down()
     if node.lost_below:
-        _check_lost_entries_recovered(node, message, verdict)
+        _resume_voting_if_lost_entries_recovered(node, message, verdict)
     return None
 
 
-def _check_lost_entries_recovered(
+def _resume_voting_if_lost_entries_recovered(
     node: RaftNode, message: guard.AppendEntries, verdict: guard.AppendVerdict
 ) -> None:
-    """Let this node vote again once it has recovered entries that it may have lost.
+    """Let this node vote again once it has recovered log entries that its disk lost.
 
-    If the log has an entry that the leader committed in its own term, it also has everything that
-    earlier leaders committed, whichever index a `held` frame named.
+    Recovery is complete when the log has an entry that the leader committed in the leader's own
+    term, because the log then also has everything that earlier leaders committed.
     """
     assert verdict.forward is not None
     if verdict.forward.prev_index is None and not (verdict.response and verdict.response.success):
@@ -223,7 +223,7 @@ def _handle_forwarded_proposals(node: RaftNode, sender: str, commands: list[byte
         accepted = [
             command
             for command, parts in pairs
-            if not _reject_if_invalid(node, sender, command, parts)
+            if not _reject_forwarded_command_if_invalid(node, sender, command, parts)
         ]
         if node.proposals.accept_forwarded(accepted) == len(accepted):
             return None
@@ -231,7 +231,9 @@ def _handle_forwarded_proposals(node: RaftNode, sender: str, commands: list[byte
     return None
 
 
-def _reject_if_invalid(node: RaftNode, sender: str, command: bytes, envelope: list[Any]) -> bool:
+def _reject_forwarded_command_if_invalid(
+    node: RaftNode, sender: str, command: bytes, envelope: list[Any]
+) -> bool:
     """Return whether a forwarded command must stay out of the log, and tell the sender why.
 
     The sender may run a release that does not validate commands, or may be unaware of a voter that
@@ -342,7 +344,9 @@ def _handle_timeout_now(node: RaftNode, sender: str, term: int) -> None:
         node.elections.timeout_now_term = term
 
 
-def _handle_acknowledged_index(node: RaftNode, sender: str, term: int, index: int) -> None:
+def _stop_voting_if_acknowledged_entries_lost(
+    node: RaftNode, sender: str, term: int, index: int
+) -> None:
     """Stop voting if the log lacks a committed `index` that this node once acknowledged.
 
     The sender is a current or former leader that saw the acknowledgement.
@@ -352,7 +356,7 @@ def _handle_acknowledged_index(node: RaftNode, sender: str, term: int, index: in
         node.lost_below = max(node.lost_below, index)
 
 
-def _handle_fingerprints(
+def _handle_state_fingerprints(
     node: RaftNode, sender: str, index: int, fingerprints: list[list[Any]]
 ) -> None:
     node.divergence.record_member_fingerprints(
@@ -406,8 +410,11 @@ _FRAMES: Final[dict[str, tuple[Callable[..., str | None], tuple[object, ...]]]] 
     "renew": (_handle_lease_renewal, (int, [bytes], [(bytes, str, str, int)])),
     "told": (_handle_admin_response, (int, bytes)),  # number, response encoded by admin_requests
     "timeout": (_handle_timeout_now, (int,)),  # term
-    "held": (_handle_acknowledged_index, (int, int)),  # term, index
-    "print": (_handle_fingerprints, (int, [(str, bytes)])),  # index, (kind, fingerprint) pairs
+    "held": (_stop_voting_if_acknowledged_entries_lost, (int, int)),  # term, index
+    "print": (
+        _handle_state_fingerprints,
+        (int, [(str, bytes)]),
+    ),  # index, (kind, fingerprint) pairs
     "clock": (_handle_clock_report, (int,)),  # milliseconds since 1970
     "ping": (_handle_ping, ()),
     "pong": (_handle_pong, ()),

@@ -60,7 +60,7 @@ class Leadership:
         self._node.locks.on_become_leader()
 
     def sync_time(self) -> None:
-        """Let the next entry use the real time, however far it is ahead of state time."""
+        """Let the next log entry use the real time, even if that is a large jump forward."""
         self._entry_clock = EntryClock()
 
     def reset_sent_commit_index(self) -> None:
@@ -109,7 +109,7 @@ class Leadership:
         node, now = self._node, self._node.clock.monotonic_s()
         if callers := node.proposals.undelivered_count:
             self._group_commit.record_answered_callers(now, callers, node.proposals.unsent_count)
-        if not self.has_capacity() or self._get_batch_delay(now) is not None:
+        if not self.has_capacity() or self._get_write_batch_delay(now) is not None:
             return
         commands = node.proposals.take_batch(limits.ENTRY_BYTES - limits.ENTRY_OVERHEAD_BYTES)
         self._group_commit.on_batch_sent()
@@ -128,7 +128,7 @@ class Leadership:
         )
         return node.core.append(_REGULAR + codec.pack([time_ms, commands]))
 
-    def _get_batch_delay(self, now: float) -> BatchDelay | None:
+    def _get_write_batch_delay(self, now: float) -> BatchDelay | None:
         node = self._node
         if node.is_only_voter() or node.proposals.has_full_batch():
             return None  # There is no replication to wait for, or the batch is already full.
@@ -147,7 +147,7 @@ class Leadership:
             or not self.has_capacity()
         ):
             return math.inf
-        if (hold := self._get_batch_delay(now)) is not None:
+        if (hold := self._get_write_batch_delay(now)) is not None:
             # The next response may commit an in-flight entry.
             is_done = self._node.log.entries[-1][1] == self._node.core.commit_index
             self.awaits_callers = is_done and self._group_commit.awaits_callers
@@ -183,7 +183,7 @@ class Leadership:
         node.replication.broadcast_append(node.connected, heartbeat=send_heartbeat)
         node.flush()  # Flush now, so that followers sync while this node continues.
         if node.reads.awaits_quorum:
-            self._confirm_reads()
+            self._confirm_linearizable_reads()
         node.admin_executor.process_requests(now)
         snapshot_recipients = node.replication.needs_snapshot & node.connected
         node.sender.send_chunks(snapshot_recipients, node.log.dump, node.core.term)
@@ -214,14 +214,15 @@ class Leadership:
         self._commit_sent = commit
         return True
 
-    def _confirm_reads(self) -> None:
+    def _confirm_linearizable_reads(self) -> None:
         node = self._node
 
-        def respond(member_id: str, number: int, index: int) -> None:
+        def send_read_index(member_id: str, number: int, index: int) -> None:
             node.send(member_id, ["readok", number, index])
 
         node.reads.confirm_read_rounds(
-            node.replication.get_quorum_acked_seq(node.configuration, node.member_id), respond
+            node.replication.get_quorum_acked_seq(node.configuration, node.member_id),
+            send_read_index,
         )
         node.reads.complete_applied_reads(node.core.applied_index)
 
@@ -281,7 +282,7 @@ class Leadership:
 
 
 class BatchDelay(NamedTuple):
-    """An instruction to delay pending writes until `until_s` or until there are `enough`."""
+    """A delay of queued writes, until the time `until_s` or until `enough` are queued."""
 
     until_s: float
     enough: int
@@ -307,16 +308,21 @@ class GroupCommit:
     _since_s: float | None = None  # When the oldest pending write was first seen.
 
     def record_answered_callers(self, now_s: float, callers: int, unsent: int) -> None:
-        """Record that `callers` local callers are being answered while `unsent` writes wait."""
+        """Record that local callers just received results and may soon write again.
+
+        `callers` is the number of those callers, and `unsent` is the number of writes already
+        queued.
+        """
         if now_s >= self._paused_until_s:
             self._expected = min(unsent + callers, CALLERS_AWAITED_MAX)
             self._return_until_s = now_s + CALLERS_WAIT_S
 
     def get_delay(self, now_s: float, unsent: int, *, in_flight: bool) -> BatchDelay | None:
-        """Return how long to delay `unsent` writes, or None to send them now.
+        """Return how long to delay the next batch of writes, or None to send it now.
 
-        `in_flight` means that an entry has been sent but is not committed. An empty batch is also
-        delayed while answered callers may submit again.
+        `unsent` is the number of queued writes. `in_flight` means that a log entry has been sent
+        but is not committed. Even an empty batch is delayed while callers that just received
+        results may write again.
         """
         if unsent and self._since_s is None:
             self._since_s = now_s

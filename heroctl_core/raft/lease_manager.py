@@ -56,25 +56,25 @@ class LeaseManager:
 
     def __init__(self, node: RaftNode) -> None:
         self._node = node
-        self._leases, self._wait_queues = LeaseTracker(), LockWaitQueues(self._find_holder)
+        self._leases, self._wait_queues = LeaseTracker(), LockWaitQueues(self._find_lock_holder)
         self._lock_changes = 0  # The state's counter when the queues last advanced.
         # No locks are granted before this time; see `markers.compute_lock_grant_time_s`.
         self.grants_from_s = -math.inf
 
     def on_become_leader(self) -> None:
         """Forget all renewals and waiters after this node becomes leader."""
-        self._leases, self._wait_queues = LeaseTracker(), LockWaitQueues(self._find_holder)
+        self._leases, self._wait_queues = LeaseTracker(), LockWaitQueues(self._find_lock_holder)
 
     def renew_leases(
         self,
         leases: Collection[bytes],
-        waiting: Collection[Waiter],
+        waiters: Collection[Waiter],
         respond: Callable[[Renewal], object],
     ) -> None:
-        """Record a lease renewal; see `Replicator.renew_leases`.
+        """Record a renewal of lock leases, and call `respond` with the result.
 
-        `respond` is called once a quorum confirms that this node still leads, and never otherwise.
-        A turn request is the exception: its response renews nothing, so it needs no quorum.
+        `respond` is called only after a quorum confirms that this node still leads. The exception
+        is a long poll for a lock waiter's turn, which renews nothing and so needs no quorum.
         """
         node, tracker = self._node, self._leases
         if (session := parse_turn_request(leases)) is not None:
@@ -84,23 +84,23 @@ class LeaseManager:
             return
         tracker.record_renewals(leases, node.machine.leases, node.clock.monotonic_s())
 
-        def on_confirmed() -> None:
+        def respond_if_still_leader() -> None:
             if node.leading and tracker is self._leases:
-                respond(self._build_renewal_response(leases, waiting))
+                respond(self._build_renewal_response(leases, waiters))
 
-        node.reads.submit(ReadWithCallback(on_confirmed))
+        node.reads.submit(ReadWithCallback(respond_if_still_leader))
 
     def _build_renewal_response(
-        self, leases: Collection[bytes], waiting: Collection[Waiter]
+        self, leases: Collection[bytes], waiters: Collection[Waiter]
     ) -> Renewal:
         node, now = self._node, self._node.clock.monotonic_s()
         alive = self._leases.filter_valid_leases(leases, node.machine.leases)
-        if not leases and not waiting:
+        if not leases and not waiters:
             return Renewal(alive, waiting=self._wait_queues.list_waiters(now))
         self._wait_queues.withdraw(parse_withdrawals(leases), now)
-        return Renewal(alive, self._wait_queues.poll_waiters(waiting, now))
+        return Renewal(alive, self._wait_queues.poll_waiters(waiters, now))
 
-    def _find_holder(self, name: str) -> Claim | None:
+    def _find_lock_holder(self, name: str) -> Claim | None:
         return find_holder(self._node.machine, name)
 
     def notify_waiters(self, now: float, *, due: bool) -> None:
@@ -136,10 +136,10 @@ class LeaseManager:
         return find_lock_conflict(self._node.machine, self._wait_queues, command)
 
     def filter_rejected_commands(self, commands: list[bytes]) -> list[bytes]:
-        """Fail the lock attempts in `commands` that must be rejected and return the rest.
+        """Fail the lock acquisitions in `commands` that cannot succeed, and return the rest.
 
-        This is needed while the generation grants no locks yet, because some commands were queued
-        before this node became leader.
+        A restored cluster grants no locks at first. Commands that were queued before this node
+        became leader have not been checked against that rule yet.
         """
         kept = []
         for command in commands:
@@ -161,10 +161,10 @@ def find_holder(machine: StateMachine, name: str) -> Claim | None:
 def find_lock_conflict(
     machine: StateMachine, queues: LockWaitQueues, command: bytes
 ) -> CommandRejected | None:
-    """Return a conflict error if another lease holds a TakeLock's lock, or a waiter comes first.
+    """Return a conflict error if the lock that `command` requests is not available.
 
-    A retry by the current holder passes, because the state machine knows its outcome. This function
-    is thread-safe.
+    A lock is unavailable if another lease holds it or another waiter is first in its queue. A retry
+    by the current holder is not a conflict. This function is thread-safe.
     """
     name, lease, holder, *_ = decode_parts(command)[6]
     if type(name) is not str or type(lease) is not bytes:

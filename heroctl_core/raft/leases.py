@@ -27,38 +27,44 @@ class LeaseTracker:
         self._dropped: set[bytes] = set()
         self.next_check_s = 0.0  # When `collect_expired` must run next.
 
-    def record_renewals(self, leases: Iterable[bytes], held: HeldLeases, now_s: float) -> None:
+    def record_renewals(
+        self, leases: Iterable[bytes], held_leases: HeldLeases, now_s: float
+    ) -> None:
         """Record that the holders of `leases` are alive.
 
         Unknown leases are ignored, so false claims use no memory. A lease that is not applied yet
         starts its TTL when it appears in the state.
         """
         self._renewed_at_s |= {
-            lease: now_s for lease in leases if lease in held and not held[lease][2]
+            lease: now_s for lease in leases if lease in held_leases and not held_leases[lease][2]
         }
 
-    def filter_valid_leases(self, leases: Iterable[bytes], held: HeldLeases) -> frozenset[bytes]:
+    def filter_valid_leases(
+        self, leases: Iterable[bytes], held_leases: HeldLeases
+    ) -> frozenset[bytes]:
         """Return those of `leases` that hold a lock and may keep it."""
         return frozenset(
             lease
             for lease in leases
-            if lease in held and not held[lease][2] and lease not in self._dropped
+            if lease in held_leases and not held_leases[lease][2] and lease not in self._dropped
         )
 
     def collect_expired(
-        self, held: HeldLeases, now_s: float, listening_since_s: float
+        self, held_leases: HeldLeases, now_s: float, listening_since_s: float
     ) -> list[list[str | bytes]]:
         """Return [lock, lease] for each expired lease, in the format of DropLocks.
 
         The caller must append the DropLocks command in the same iteration. No TTL starts before
         `listening_since_s`, because the leader could not receive renewals earlier.
         """
-        self._dropped &= held.keys()
+        self._dropped &= held_leases.keys()
         previous = self._renewed_at_s
-        self._renewed_at_s = renewed_at_s = {lease: previous.get(lease, now_s) for lease in held}
+        self._renewed_at_s = renewed_at_s = {
+            lease: previous.get(lease, now_s) for lease in held_leases
+        }
         due_s = now_s + SCAN_INTERVAL_S
         expired: list[bytes] = []
-        for lease, (_, ttl_ms, _) in held.items():
+        for lease, (_, ttl_ms, _) in held_leases.items():
             end_s = max(renewed_at_s[lease], listening_since_s) + ttl_ms / 1000
             if end_s < due_s and lease not in self._dropped:
                 if end_s <= now_s and len(expired) < limits.TRANSACTION_OPERATIONS:
@@ -67,4 +73,4 @@ class LeaseTracker:
                     due_s = end_s
         self._dropped.update(expired)
         self.next_check_s = due_s
-        return [[held[lease][0], lease] for lease in expired]
+        return [[held_leases[lease][0], lease] for lease in expired]

@@ -40,7 +40,10 @@ class _Entry:
     notified_s: float = math.inf  # When it was told that the lock is free.
 
     def has_made(self, claim: Claim) -> bool:
-        """Check whether `claim` comes from this waiter. One of 0.5.0 is known only by its name."""
+        """Check whether this waiter made the lock attempt described by `claim`.
+
+        A waiter from release 0.5.0 can be matched only by its holder name.
+        """
         if get_session(self.waiter.waiter) is None:
             return claim.holder == self.waiter.holder
         return claim.lease.startswith(compute_lease_prefix(self.waiter.waiter))
@@ -70,46 +73,55 @@ class LockWaitQueues:
         first = queue.entries[:1] if queue else ()  # The engine thread may empty the list.
         return next((entry.waiter for entry in first if not entry.has_made(claim)), None)
 
-    def poll_waiters(self, waiting: Collection[Waiter], now_s: float) -> frozenset[bytes]:
-        """Record a report from each waiter and return those that may try to acquire now."""
+    def poll_waiters(self, waiters: Collection[Waiter], now_s: float) -> frozenset[bytes]:
+        """Record that `waiters` are still waiting, and return the ids of those next in line.
+
+        Only waiters whose lock is free are returned.
+        """
         self._drop_stale_waiters(now_s)
-        for waiter in waiting:
+        for waiter in waiters:
             self._record_waiter(waiter, now_s)
-        self._update_queues({waiter.lock for waiter in waiting}, now_s)
-        return frozenset(waiter.waiter for waiter in waiting if self._offer_turn(waiter, now_s))
+        self._sync_queues_with_lock_holders({waiter.lock for waiter in waiters}, now_s)
+        return frozenset(
+            waiter.waiter for waiter in waiters if self._offer_lock_if_first_in_queue(waiter, now_s)
+        )
 
     def withdraw(self, waiters: Iterable[bytes], now_s: float) -> None:
-        """Remove waiters that have given up, and pass their turns on."""
+        """Remove waiters that gave up from their lock queues, and notify the next in line."""
         names = set()
         for waiter in waiters:
-            self._remember_departure(waiter, now_s)
+            self._record_waiter_left_queue(waiter, now_s)
             if (entry := self._entries.get(waiter)) is not None:
-                self._remove(entry)
+                self._remove_waiter(entry)
                 names.add(entry.waiter.lock)
-        self._update_queues(names, now_s)
+        self._sync_queues_with_lock_holders(names, now_s)
 
     def listen(self, session: bytes, listener: TurnListener, now_s: float) -> None:
-        """Call `listener` once: with a waiter of `session` that is next, or empty after a while.
+        """Register `listener` to be told when a waiter of `session` may acquire its lock.
 
-        Call `advance` afterward, because such a waiter may be next already.
+        The listener is called once: with a set that holds the waiter's id, or with an empty set
+        after TURN_WAIT_S seconds. Call `advance` afterward, because the lock may already be free.
         """
         self._notify_session(session, frozenset())
         self._listeners[session] = (now_s + TURN_WAIT_S, listener)
 
-    def advance(self, held: Container[bytes], now_s: float) -> None:
-        """Notify the first waiter of each free lock. `held` contains the leases that hold locks."""
+    def advance(self, held_leases: Container[bytes], now_s: float) -> None:
+        """Notify the first waiter of each free lock, and end long polls that timed out.
+
+        `held_leases` contains the ids of the leases that currently hold locks.
+        """
         self._drop_stale_waiters(now_s)
-        names = [name for name, queue in self._queues.items() if queue.lease not in held]
-        self._update_queues(names, now_s)
+        names = [name for name, queue in self._queues.items() if queue.lease not in held_leases]
+        self._sync_queues_with_lock_holders(names, now_s)
         for session in [s for s, (until_s, _) in self._listeners.items() if until_s <= now_s]:
             self._notify_session(session, frozenset())
 
     def list_waiters(self, now_s: float) -> tuple[Waiter, ...]:
-        """Return the last report of every waiter that is not yet notified, longest waiter first."""
+        """Return the lock waiters that have not been offered their lock, longest wait first."""
         return tuple(
             entry.waiter
             for entry in sorted(self._entries.values(), key=_SINCE)
-            if entry.notified_s > now_s and not _is_stale(entry, now_s)
+            if entry.notified_s > now_s and not _has_waiter_timed_out(entry, now_s)
         )
 
     def _record_waiter(self, waiter: Waiter, now_s: float) -> None:
@@ -124,46 +136,51 @@ class LockWaitQueues:
             if entries[0] is entry and len(entries) > 1:
                 entries[1].notified_s = math.inf
 
-    def _update_queues(self, names: Iterable[str], now_s: float) -> None:
+    def _sync_queues_with_lock_holders(self, names: Iterable[str], now_s: float) -> None:
         for name in names:
             if (queue := self._queues.get(name)) is None:
                 continue
             holder = self._find_holder(name)
             if holder is None:
-                self._notify_first(queue, now_s)
+                self._notify_first_waiter(queue, now_s)
             elif holder.lease != queue.lease:
-                self._remove_served(queue, holder, now_s)
+                self._remove_waiter_that_acquired_lock(queue, holder, now_s)
             queue.lease = None if holder is None else holder.lease
 
-    def _remove_served(self, queue: _WaitQueue, holder: Claim, now_s: float) -> None:
+    def _remove_waiter_that_acquired_lock(
+        self, queue: _WaitQueue, holder: Claim, now_s: float
+    ) -> None:
         queue.entries[0].notified_s = math.inf
         served = next((entry for entry in queue.entries if entry.has_made(holder)), None)
         # In a new queue, a matching name only means that another thread of that process waits.
         if served is not None and (queue.lease != b"" or get_session(served.waiter.waiter)):
-            self._remember_departure(served.waiter.waiter, now_s)
-            self._remove(served)
+            self._record_waiter_left_queue(served.waiter.waiter, now_s)
+            self._remove_waiter(served)
 
-    def _notify_first(self, queue: _WaitQueue, now_s: float) -> None:
+    def _notify_first_waiter(self, queue: _WaitQueue, now_s: float) -> None:
         while queue.entries:
             first = queue.entries[0]
             waiter = first.waiter.waiter
             if now_s - first.notified_s >= TURN_S:
-                self._remember_departure(waiter, now_s)
-            elif not _is_stale(first, now_s):
+                self._record_waiter_left_queue(waiter, now_s)
+            elif not _has_waiter_timed_out(first, now_s):
                 session = get_session(waiter)
                 if first.notified_s > now_s and self._notify_session(session, frozenset([waiter])):
                     first.notified_s = now_s
                 return
-            self._remove(first)
+            self._remove_waiter(first)
 
     def _notify_session(self, session: bytes | None, waiters: frozenset[bytes]) -> bool:
-        """Respond to the session's pending turn request. Return False if it has none."""
+        """Answer a client session's long poll with the `waiters` that may acquire a lock.
+
+        Returns False if the session has no pending long poll.
+        """
         if session is None or session not in self._listeners:
             return False
         self._listeners.pop(session)[1](waiters)
         return True
 
-    def _offer_turn(self, waiter: Waiter, now_s: float) -> bool:
+    def _offer_lock_if_first_in_queue(self, waiter: Waiter, now_s: float) -> bool:
         if (queue := self._queues.get(waiter.lock)) is None:  # The waiter is not tracked.
             return self._find_holder(waiter.lock) is None
         first = queue.entries[0]
@@ -172,14 +189,14 @@ class LockWaitQueues:
         first.notified_s = min(first.notified_s, now_s)
         return True
 
-    def _remove(self, entry: _Entry) -> None:
+    def _remove_waiter(self, entry: _Entry) -> None:
         del self._entries[entry.waiter.waiter]
         entries = self._queues[entry.waiter.lock].entries
         entries.remove(entry)
         if not entries:
             del self._queues[entry.waiter.lock]
 
-    def _remember_departure(self, waiter: bytes, now_s: float) -> None:
+    def _record_waiter_left_queue(self, waiter: bytes, now_s: float) -> None:
         if len(self._left_s) < limits.LOCK_WAITERS:
             self._left_s[waiter] = now_s
 
@@ -187,10 +204,12 @@ class LockWaitQueues:
         if now_s < self._next_cleanup_s:
             return
         self._next_cleanup_s = now_s + WAITER_TIMEOUT_S / 4
-        for entry in [entry for entry in self._entries.values() if _is_stale(entry, now_s)]:
-            self._remove(entry)
+        for entry in [
+            entry for entry in self._entries.values() if _has_waiter_timed_out(entry, now_s)
+        ]:
+            self._remove_waiter(entry)
         self._left_s = {w: at_s for w, at_s in self._left_s.items() if now_s - at_s < TURN_S}
 
 
-def _is_stale(entry: _Entry, now_s: float) -> bool:
+def _has_waiter_timed_out(entry: _Entry, now_s: float) -> bool:
     return now_s - entry.reported_s > WAITER_TIMEOUT_S

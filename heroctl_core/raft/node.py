@@ -283,7 +283,7 @@ class RaftNode:
 
     @property
     def awaits_callers(self) -> bool:
-        """Whether the leader is waiting only for recently answered callers to submit again."""
+        """Whether the leader is delaying a batch only so that local callers can write again."""
         return self.leading and self.leadership.awaits_callers
 
     # -- Event-loop iteration
@@ -373,7 +373,10 @@ class RaftNode:
     # -- Leadership changes
 
     def on_become_leader(self) -> None:
-        """Initialize the leader state once the no-op is durable, before anything is sent."""
+        """Initialize the leader state after this node wins an election.
+
+        This runs after the new term's no-op entry is durable and before anything is sent.
+        """
         now = self.clock.monotonic_s()
         members = [m for m in self.configuration.members if m != self.member_id]
         self.replication.on_become_leader(members, now)
@@ -414,7 +417,7 @@ class RaftNode:
         return self.configuration.voters == {self.member_id}
 
     def _detect_leader_change(self) -> None:
-        """Detect a new leader or term, and resend what the previous leader had received."""
+        """Detect a new leader or term, and requeue the requests sent to the previous leader."""
         leader = self.core.leader_id
         leader_and_term = (leader, self.core.term) if leader is not None else None
         if leader_and_term != self._known_leader:

@@ -123,12 +123,13 @@ class Proposals:
         """Check whether the unsent writes would fill a whole log entry."""
         return self._queued_bytes >= limits.ENTRY_BYTES - limits.ENTRY_OVERHEAD_BYTES
 
-    def defer_wakeup_until(self, enough: int) -> bool:
-        """Suppress wakeups until `enough` writes are unsent or `drain_inbox` runs.
+    def defer_wakeup_until(self, write_count: int) -> bool:
+        """Do not wake the engine thread for new writes until `write_count` are queued.
 
-        Returns False if there are enough writes already.
+        The next call of `drain_inbox` cancels the deferral. Returns False if that many writes are
+        already queued.
         """
-        self._wake_at = max(1, enough - len(self._queue) - len(self._forwarded))
+        self._wake_at = max(1, write_count - len(self._queue) - len(self._forwarded))
         return len(self._inbox) < self._wake_at  # Check last, so that no `submit` is missed.
 
     @property
@@ -207,7 +208,7 @@ class Proposals:
         The state machine deduplicates by request id, so only one copy is applied. A follower waits
         `after_s` seconds before forwarding again if the leader rejected the writes.
         """
-        self._drop_forwarded()  # The followers that forwarded them resend them too.
+        self._drop_forwarded_commands()  # The followers that forwarded them resend them too.
         self._forward_after_s = self._clock.monotonic_s() + after_s if after_s else -math.inf
         to_resend = [w for group in self._by_id.values() for w in group if not w.queued]
         for write in to_resend:
@@ -215,13 +216,13 @@ class Proposals:
         self._queue.extendleft(reversed(to_resend))
         self._queued_bytes += sum(len(write.command) for write in to_resend)
 
-    def _drop_forwarded(self) -> None:
+    def _drop_forwarded_commands(self) -> None:
         self._queued_bytes -= sum(map(len, self._forwarded))
         self._forwarded.clear()
 
     def fail_sent(self, reason: str) -> None:
         """Fail all writes that were already sent with OutcomeUnknown."""
-        self._drop_forwarded()
+        self._drop_forwarded_commands()
         for group in list(self._by_id.values()):
             for write in list(group):
                 if write.sent:

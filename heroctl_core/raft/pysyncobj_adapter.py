@@ -255,7 +255,7 @@ class RaftCore(SyncObj):  # type: ignore[misc]
     def append(self, data: bytes) -> int:
         """Append an entry in the current term and return its index. Leader only."""
         if not self.leads:
-            raise AssertionError("only the leader may append entries")
+            raise AssertionError("cannot append on a follower: only the leader may append entries")
         index: int = self._log.entries[-1][1] + 1
         self._SyncObj__raftLog.add(data, index, self.term)
         return index

@@ -22,7 +22,10 @@ from .reply import EngineFuture, fail_if_pending
 
 @dataclass(slots=True)
 class _ReadRound:
-    """The reads of one leader iteration, confirmed by responses to messages after `seq`."""
+    """A batch of linearizable reads that is waiting for a quorum to confirm the leader.
+
+    Only responses to messages with a sequence number above `seq` count as confirmation.
+    """
 
     index: int
     seq: int

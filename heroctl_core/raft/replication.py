@@ -161,7 +161,10 @@ class Replication:
         return None
 
     def record_acknowledged_indexes(self) -> None:
-        """Record the committed index that each follower has on disk, for later terms too."""
+        """Record the highest committed index that each follower has acknowledged.
+
+        The values outlive the current term, so that a follower that lost entries can be detected.
+        """
         commit_index = self._core.commit_index
         for member_id in self.followers:
             index = min(self._core.match_index(member_id), commit_index)

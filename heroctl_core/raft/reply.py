@@ -114,7 +114,9 @@ class BlockingReply:
     def _store_outcome(self, outcome: Outcome | BaseException) -> None:
         with _COMPLETION_LOCK:
             if self._outcome is not None:
-                raise InvalidStateError("this write has already completed")
+                raise InvalidStateError(
+                    "cannot set a second outcome: this write has already completed"
+                )
             self._outcome = outcome
 
     def result(self, timeout_s: float) -> Outcome:

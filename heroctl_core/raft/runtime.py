@@ -246,10 +246,11 @@ class Runtime:
         self._transport.close_all()
 
     def thaw(self) -> None:
-        """Resume a frozen node in the generation that CURRENT names.
+        """Resume a node that `freeze` suspended for a forced bootstrap.
 
-        This is the new generation, or the old one if the restore failed. The node stops itself if
-        it cannot resume. A node that is not frozen is unaffected.
+        The node reopens the generation (Raft history) that the CURRENT file names: the restored
+        one, or the old one if the restore failed. The node stops itself if it cannot resume. A node
+        that is not frozen is unaffected.
         """
         if not self._frozen:
             return
@@ -263,7 +264,7 @@ class Runtime:
     # -- Switching generations. Engine thread only.
 
     def reopen(self) -> None:
-        """Close the Raft node and reopen it in the generation that CURRENT names."""
+        """Close the Raft node and reopen it from the data directory's current generation."""
         self._frozen = False
         self.close_generation()
         self._directory.reload()
@@ -278,7 +279,7 @@ class Runtime:
             self.node = None
 
     def schedule_generation_check(self) -> None:
-        """Evaluate the generation rules in this iteration, after news from another node."""
+        """Make this event-loop iteration decide whether to join, suspend or leave a cluster."""
         self._next_check_s = 0.0
 
     def disconnect_member(self, member_id: str) -> None:
@@ -290,7 +291,7 @@ class Runtime:
         self._transport.close_all()
 
     def _open_generation(self) -> None:
-        """Open the Raft node of the generation that CURRENT names, if there is one."""
+        """Open the Raft node from the data directory's current generation, if there is one."""
         settings = self._settings
         if self._directory.header is None and self.generations.bootstraps_alone:
             self.generations.bootstrap_cluster([])
@@ -326,7 +327,7 @@ class Runtime:
                 except LogFull as error:
                     self._pause_until_disk_space(error)
                 except FileLost as error:
-                    self._stop_writing(error)
+                    self._become_read_only_after_file_loss(error)
             if self.node is not None and self._fault is None:
                 self.node.log.sync_commit()
         except HeroctlError as error:
@@ -359,7 +360,7 @@ class Runtime:
         self._free_space.record_disk_full(error, self._clock.monotonic_s())
         self._withdraw_from_cluster()
 
-    def _stop_writing(self, error: FileLost) -> None:
+    def _become_read_only_after_file_loss(self, error: FileLost) -> None:
         """Become read-only instead of stopping: memory may hold the only copy of the state."""
         self._files.check_directory()
         log.critical("%s: this node is read-only", error, extra={"hint": error.hint})
@@ -406,7 +407,7 @@ class Runtime:
             self._wait_s = 0.0  # A sole voter is elected immediately.
 
     def _apply_generation_rules(self, now: float) -> None:
-        """Apply the generation rules to the known peers and publish the status."""
+        """Decide from the known peers whether to join, suspend or leave; publish the status."""
         node = self.node
         if node is None or node.core.applied_index == node.core.commit_index:
             # Skip intermediate states during log replay, because their key may no longer exist.
@@ -422,16 +423,16 @@ class Runtime:
 
     def publish_status(self) -> None:
         """Update the value that `status` returns. Call only from the engine thread."""
-        before = self._observed
+        previous_sample = self._observed
         self._observed = sample_status(
-            before,
+            previous_sample,
             self.generations,
             self._clock,
             problems=[e for e in (self._fault, self._lost, self._free_space.shortage) if e],
             has_ended=self._has_ended,
             peers_cut_off=self._transport.cut_off,
         )
-        if message := describe_status_change(before.value, self._observed.value):
+        if message := describe_status_change(previous_sample.value, self._observed.value):
             log.info("%s", message)
 
     def _stop_with_error(self, error: HeroctlError) -> None:

@@ -38,7 +38,7 @@ class StatusSample:
 
 
 def sample_status(
-    before: StatusSample,
+    previous_sample: StatusSample,
     generations: GenerationActions,
     clock: Clock,
     *,
@@ -46,12 +46,13 @@ def sample_status(
     has_ended: bool,
     peers_cut_off: int,
 ) -> StatusSample:
-    """Sample the status to publish.
+    """Build a new sample of the Raft engine's status for other threads to read.
 
-    The start time of the mode is kept while the mode is unchanged and that time is in the past.
-    `problems` are errors of the engine itself.
+    If the availability mode is the same as in `previous_sample`, the mode keeps its start time,
+    unless that time is in the future. `problems` are errors of the engine itself, such as a full
+    disk.
     """
-    node, header, old = generations.host.node, generations.directory.header, before.value
+    node, header, old = generations.host.node, generations.directory.header, previous_sample.value
     empty = StatusSample.without_node(clock)
     now_s, time_ms = empty.at_s, empty.value.mode_since_ms
     mode = Mode.READ_ONLY if has_ended or problems else _determine_mode(node, now_s)
@@ -66,34 +67,38 @@ def sample_status(
         cluster_id=header.cluster_id if header else "",
         warnings=(*map(str, problems), *(node.warnings if node else ()), *generations.warnings),
         peers_cut_off=peers_cut_off,
-        read_only_s=old.read_only_s + (now_s - before.at_s if old.mode is Mode.READ_ONLY else 0.0),
+        read_only_s=old.read_only_s
+        + (now_s - previous_sample.at_s if old.mode is Mode.READ_ONLY else 0.0),
     )
     return StatusSample(now_s, value)
 
 
-def describe_status_change(before: RaftStatus, now: RaftStatus) -> str | None:
+def describe_status_change(previous: RaftStatus, current: RaftStatus) -> str | None:
     """Return a log message if the mode or the leader has changed, or None."""
-    if now.role == "stopped" or (before.mode, before.leader_id) == (now.mode, now.leader_id):
+    if current.role == "stopped" or (previous.mode, previous.leader_id) == (
+        current.mode,
+        current.leader_id,
+    ):
         return None
     leader = next(
-        (member.name for member in now.members if member.member_id == now.leader_id), None
+        (member.name for member in current.members if member.member_id == current.leader_id), None
     )
-    return f"mode {now.mode.name}, " + (
-        f"leader {leader}, term {now.term}" if leader else "no leader"
+    return f"mode {current.mode.name}, " + (
+        f"leader {leader}, term {current.term}" if leader else "no leader"
     )
 
 
-def _collect_node_status(node: RaftNode, empty: StatusSample) -> RaftStatus:
+def _collect_node_status(node: RaftNode, empty_sample: StatusSample) -> RaftStatus:
     """Return the status fields that come from the Raft node itself."""
     return replace(
-        empty.value,
+        empty_sample.value,
         leader_id=node.leader_id,
         term=node.core.term,
         commit_index=node.core.commit_index,
         applied_index=node.core.applied_index,
         first_index=node.log.entries[0][1],
         last_index=node.log.entries[-1][1],
-        last_contact_s=compute_staleness_s(node, empty.at_s),
+        last_contact_s=compute_staleness_s(node, empty_sample.at_s),
         members=node.list_members(),
         diverged=node.divergence.warning,
         leader_changes=node.leader_changes,

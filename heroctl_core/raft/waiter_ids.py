@@ -25,7 +25,10 @@ def make_waiter_id(session: bytes, number: int) -> bytes:
 
 
 def get_session(waiter: bytes) -> bytes | None:
-    """Return the session of a waiter, or None if the waiter can only poll."""
+    """Return the client session id embedded in a lock waiter's id.
+
+    Returns None for a waiter from release 0.5.0, whose id contains no session.
+    """
     is_in_session = waiter.startswith(_SESSION_WAITER)
     return waiter[len(_SESSION_WAITER) :][:SESSION_BYTES] if is_in_session else None
 
@@ -36,26 +39,34 @@ def compute_lease_prefix(waiter: bytes) -> bytes:
 
 
 def make_turn_request(session: bytes) -> bytes:
-    """Return the marker that makes the leader respond when a waiter of `session` is next."""
+    """Return a pseudo lease id that asks the leader to report when a lock becomes free.
+
+    The leader answers a renewal with this id when a waiter of `session` is next in line.
+    """
     return _AWAIT_TURN + session
 
 
 def parse_turn_request(leases: Collection[bytes]) -> bytes | None:
-    """Return the session if the lease ids of a renewal are a turn request, or None otherwise."""
-    return next(_parse_markers(leases, _AWAIT_TURN), None) if len(leases) == 1 else None
+    """Return the session id if a lease renewal is a long poll for a lock, or None.
+
+    Such a renewal holds only the pseudo lease id from `make_turn_request`.
+    """
+    return (
+        next(_parse_markers_in_lease_ids(leases, _AWAIT_TURN), None) if len(leases) == 1 else None
+    )
 
 
 def make_withdrawal(waiter: bytes) -> bytes:
-    """Return the marker that removes a waiter from its queue."""
+    """Return a pseudo lease id that asks the leader to remove `waiter` from its lock queue."""
     return _WITHDRAW + waiter
 
 
 def parse_withdrawals(leases: Collection[bytes]) -> Iterator[bytes]:
-    """Yield the waiters that the markers among the lease ids of a renewal withdraw."""
-    return _parse_markers(leases, _WITHDRAW)
+    """Yield the ids of the lock waiters that a lease renewal asks to remove from queues."""
+    return _parse_markers_in_lease_ids(leases, _WITHDRAW)
 
 
-def _parse_markers(leases: Collection[bytes], kind: bytes) -> Iterator[bytes]:
+def _parse_markers_in_lease_ids(leases: Collection[bytes], kind: bytes) -> Iterator[bytes]:
     return (
         marker.removeprefix(kind)
         for marker in leases

@@ -34,14 +34,14 @@ class _AnyRoundLeaseManager(LeaseManager):
     def renew_leases(
         self,
         leases: Collection[bytes],
-        waiting: Collection[Waiter],
+        waiters: Collection[Waiter],
         respond: Callable[[Renewal], object],
     ) -> None:
         node = self._node
         self._leases.record_renewals(leases, node.machine.leases, node.clock.monotonic_s())
 
         node.reads.submit(
-            ReadWithCallback(lambda: respond(self._build_renewal_response(leases, waiting)))
+            ReadWithCallback(lambda: respond(self._build_renewal_response(leases, waiters)))
         )
 
 
@@ -51,12 +51,12 @@ class _NoRoundLeaseManager(LeaseManager):
     def renew_leases(
         self,
         leases: Collection[bytes],
-        waiting: Collection[Waiter],
+        waiters: Collection[Waiter],
         respond: Callable[[Renewal], object],
     ) -> None:
         node = self._node
         self._leases.record_renewals(leases, node.machine.leases, node.clock.monotonic_s())
-        respond(self._build_renewal_response(leases, waiting))
+        respond(self._build_renewal_response(leases, waiters))
 
 
 class _QueuedDropLeaseManager(LeaseManager):
@@ -77,8 +77,10 @@ class _QueuedDropLeaseManager(LeaseManager):
 class _RenewDroppedTracker(LeaseTracker):
     """A lease tracker that renews leases that it is about to drop."""
 
-    def filter_valid_leases(self, leases: Iterable[bytes], held: HeldLeases) -> frozenset[bytes]:
-        return frozenset(lease for lease in leases if lease in held)
+    def filter_valid_leases(
+        self, leases: Iterable[bytes], held_leases: HeldLeases
+    ) -> frozenset[bytes]:
+        return frozenset(lease for lease in leases if lease in held_leases)
 
 
 class _RenewDroppedLeaseManager(LeaseManager):
@@ -91,10 +93,12 @@ class _NoGraceTracker(LeaseTracker):
     """A lease tracker that expires every lease whose renewal it has not seen itself."""
 
     def collect_expired(
-        self, held: HeldLeases, now_s: float, listening_since_s: float
+        self, held_leases: HeldLeases, now_s: float, listening_since_s: float
     ) -> list[list[str | bytes]]:
-        self._renewed_at_s = {lease: self._renewed_at_s.get(lease, now_s - TTL_S) for lease in held}
-        return super().collect_expired(held, now_s, 0.0)
+        self._renewed_at_s = {
+            lease: self._renewed_at_s.get(lease, now_s - TTL_S) for lease in held_leases
+        }
+        return super().collect_expired(held_leases, now_s, 0.0)
 
 
 class _NoGraceLeaseManager(LeaseManager):
@@ -113,7 +117,7 @@ class _UnorderedQueues(LockWaitQueues):
 class _UnorderedLeaseManager(LeaseManager):
     def on_become_leader(self) -> None:
         super().on_become_leader()
-        self._wait_queues = _UnorderedQueues(self._find_holder)
+        self._wait_queues = _UnorderedQueues(self._find_lock_holder)
 
 
 def _make_node_class(manager_class: type[LeaseManager]) -> type[RaftNode]:

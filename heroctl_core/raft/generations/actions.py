@@ -104,15 +104,15 @@ class GenerationActions:
         self._report_split_brain(rules.find_split_brain_node(situation))
         step = self._decide(situation)
         if step.kind is not StepKind.WAIT:
-            self._execute_step(step, now_s)
+            self._execute_generation_step(step, now_s)
 
     def _report_split_brain(self, other: Hello | None) -> None:
         """Log a new split brain with `other`, which only an operator can resolve."""
-        before, self._split_brain_warning = (
+        previous_warning, self._split_brain_warning = (
             self._split_brain_warning,
             None if other is None else messages.describe_split_brain(other),
         )
-        if self._split_brain_warning not in (None, before):
+        if self._split_brain_warning not in (None, previous_warning):
             log.critical("%s", self._split_brain_warning)
 
     def refresh_peer_state(self, now_s: float) -> None:
@@ -171,13 +171,13 @@ class GenerationActions:
         return judgement
 
     def handle_key_mismatch(self, remote: Greeting) -> None:
-        """Handle a dialed node that uses a different secrets key.
+        """Handle a dialed node that reports a different secrets key.
 
-        The claim is unauthenticated, but an empty node has nothing to lose, and only addresses from
-        its own configuration can make the claim.
+        The report is unauthenticated, so only a node without data acts on it. Such a node has
+        nothing to lose, and dials only addresses from its own configuration.
 
         Raises:
-            WrongKey: This node is empty and can never join that node's cluster with its key.
+            WrongKey: This node is empty and can never join the remote cluster with its key.
         """
         joinable = self.neighbours.get_hellos_by_relation(Relation.HOST)
         if self.directory.header is None and remote.has_cluster and not joinable:
@@ -196,10 +196,11 @@ class GenerationActions:
         return known | {str(joining["address"])} if joining else known
 
     def get_addresses_to_dial(self, now_s: float) -> set[str]:
-        """Return the peer addresses, plus this node's own address if it needs testing.
+        """Return the peer addresses, plus this node's own address if that needs testing.
 
-        The node dials itself when no peer connects, to see what the peers see. It also does so when
-        its address has changed, because the cluster adopts a new address only if it leads here.
+        The node dials itself when no peer connects to it, to learn whether its address is
+        reachable. It also dials itself after its address has changed, because the cluster adopts
+        only a verified address.
         """
         addresses, node = self.get_peer_addresses(), self.host.node
         own = node.configuration.members.get(node.member_id) if node is not None else None
@@ -225,7 +226,7 @@ class GenerationActions:
 
     @property
     def confirmed(self) -> bool:
-        """Whether no older generation can commit any more.
+        """Whether the cluster from before the last restore can no longer commit writes.
 
         A node without a Raft listener always counts as confirmed, because no peer can reach it.
         """
@@ -332,7 +333,7 @@ class GenerationActions:
 
     # -- Step execution
 
-    def _execute_step(self, step: GenerationStep, now_s: float) -> None:
+    def _execute_generation_step(self, step: GenerationStep, now_s: float) -> None:
         match step, self.host.node:
             case GenerationStep(StepKind.BOOTSTRAP), None:
                 self.bootstrap_cluster(step.others)
@@ -352,7 +353,7 @@ class GenerationActions:
             case GenerationStep(StepKind.LEAVE, Hello() as peer), RaftNode() as node:
                 self.leave_generation(node, peer)
             case GenerationStep(StepKind.CONTEST, Hello() as peer), RaftNode() as node:
-                self._enter_contested_state(node, peer)
+                self._suspend_for_generation_conflict(node, peer)
             case GenerationStep(StepKind.REMOVED, Hello() as peer), _:
                 self.directory.write_marker(
                     "removed", {"index": dict(peer.removed)[self.directory.member_id]}
@@ -381,7 +382,7 @@ class GenerationActions:
         self.neighbours.requery_own_generation(self.get_peer_addresses())
         self.host.disconnect_all()  # The next handshake informs the peers.
 
-    def _enter_contested_state(self, node: RaftNode, peer: Hello) -> None:
+    def _suspend_for_generation_conflict(self, node: RaftNode, peer: Hello) -> None:
         header = self.directory.header
         assert header is not None
         self.contested = messages.describe_conflict(header, self.settings.node_name, peer)
@@ -391,10 +392,11 @@ class GenerationActions:
         self.host.disconnect_all()
 
     def leave_generation(self, node: RaftNode, peer: Hello, *, yielded: bool = False) -> str:
-        """Quarantine this generation to join that of `peer`, and return a summary (rule 4).
+        """Set this node's Raft history aside in order to join the history that `peer` serves.
 
-        The steps are: write the marker, close the log, rename the directory and take a new member
-        id. The node then joins like any empty node.
+        The node writes a marker file, closes the log, moves the generation's directory to
+        quarantine and takes a new member id. It then joins like any empty node. Returns a summary
+        for the operator. See rule 4 in docs/explanation/generations.md.
         """
         header = self.directory.header
         assert header is not None

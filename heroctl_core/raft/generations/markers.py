@@ -22,10 +22,11 @@ log = logging.getLogger("heroctl.raft")
 
 
 def is_confirmed(directory: DataDirectory) -> bool:
-    """Check whether no older generation can ever commit again.
+    """Check whether the cluster from before the last restore can never commit again.
 
-    This holds once a majority of the parent's voters has left it, or an operator has confirmed it.
-    A restore into an empty directory knows no voters, so it needs the operator.
+    This holds once a majority of the previous cluster's voters has left it, or an operator has
+    declared them destroyed. After a restore into an empty directory those voters are unknown, so
+    only the operator can confirm.
     """
     header = directory.header
     if header is None or len(header.lineage) == 1 or directory.read_marker("confirmed") is not None:
@@ -36,7 +37,7 @@ def is_confirmed(directory: DataDirectory) -> bool:
 
 
 def confirm_generation(directory: DataDirectory, reason: str) -> None:
-    """Durably mark the current generation as confirmed."""
+    """Durably record that the cluster from before the last restore can no longer commit."""
     header = directory.header
     assert header is not None
     directory.write_marker("confirmed", {"why": reason})
@@ -44,10 +45,11 @@ def confirm_generation(directory: DataDirectory, reason: str) -> None:
 
 
 def compute_lock_grant_time_s(directory: DataDirectory, now_s: float, time_ms: int) -> float:
-    """Return the monotonic time from which a confirmed generation may grant locks.
+    """Return the monotonic time from which a restored cluster may grant locks.
 
-    Holders in the previous generation may rely on their locks for up to the maximum TTL after their
-    last renewal. `now_s` is the monotonic time and `time_ms` is the state time.
+    Clients of the cluster from before the restore may rely on their locks for up to the maximum TTL
+    after their last renewal. `now_s` is the monotonic time, and `time_ms` is the replicated state's
+    time.
     """
     header = directory.header
     if header is None or len(header.lineage) == 1:

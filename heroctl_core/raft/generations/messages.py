@@ -52,16 +52,20 @@ def describe_conflict(header: Header, name: str, rival: Hello) -> str:
     )
 
 
-def describe_earlier_conflict(silent: Iterable[str]) -> str:
-    """Explain why a node that was contested before a restart is not serving yet."""
+def describe_earlier_conflict(silent_addresses: Iterable[str]) -> str:
+    """Explain that a node is not serving because it saw a split brain before its restart."""
     return (
         "CONTESTED before this start: this node will serve once each of these addresses has "
-        f"responded or refused the connection: {', '.join(silent)}. If those nodes are {_DESTROYED}"
+        f"responded or refused the connection: {', '.join(silent_addresses)}. "
+        f"If those nodes are {_DESTROYED}"
     )
 
 
-def describe_unconfirmed_generation(header: Header, departed: frozenset[str]) -> str:
-    """List the parent's voters that must still be fenced; those in `departed` have left."""
+def describe_unconfirmed_generation(header: Header, departed_voters: frozenset[str]) -> str:
+    """Return a warning that names the voters that have not yet joined a restored cluster.
+
+    `departed_voters` are the voters of the cluster before the restore that have already left it.
+    """
     if not header.parent_voters:
         return (
             "UNCONFIRMED: backups are on hold. The voters of the generation before the restore "
@@ -74,7 +78,7 @@ def describe_unconfirmed_generation(header: Header, departed: frozenset[str]) ->
         if len(before) == 1
         else f"the last confirmed generation before {header.generation}"
     )
-    missing = sorted(s.name for m, s in header.parent.members.items() if m not in departed)
+    missing = sorted(s.name for m, s in header.parent.members.items() if m not in departed_voters)
     return (
         f"UNCONFIRMED: backups are on hold. Waiting for {len(missing)} of "
         f"{len(header.parent_voters)} voters of {generation} to rejoin: {', '.join(missing)}. "
@@ -90,10 +94,10 @@ def describe_split_brain(other: Hello) -> str:
     )
 
 
-def describe_pending_join(left: DepartureRecord) -> str:
-    """Explain that an empty node joins only the generation that it left for."""
+def describe_pending_join(departure: DepartureRecord) -> str:
+    """Return a warning that this node left its cluster and is waiting for the restored one."""
     return (
-        f"this node has left its generation for restore {left.followed} and is waiting for a "
+        f"this node has left its generation for restore {departure.followed} and is waiting for a "
         "node that serves it; to join a different generation, run: heroctl cluster yield NODE"
     )
 

@@ -167,7 +167,7 @@ class PeerTracker:
         if address is not None:
             self._unanswered.discard(address)
         peer_key = _get_peer_key(remote)
-        before = self._hellos.pop(peer_key, None)
+        previous_record = self._hellos.pop(peer_key, None)
         if judgement.relation is not Relation.REFUSED:
             judgement = self._processes.check_boot_nonce(
                 peer_key, remote.boot_nonce, judgement, now_s
@@ -178,7 +178,11 @@ class PeerTracker:
         else:
             self._refusals.pop(remote.name, None)
         if judgement.relation is not Relation.REFUSED:
-            known = before is not None and before.reached and before.hello.address == remote.address
+            known = (
+                previous_record is not None
+                and previous_record.reached
+                and previous_record.hello.address == remote.address
+            )
             reached = known or address == remote.address
             self._hellos[peer_key] = _HelloRecord(remote, judgement.relation, now_s, reached)
             if len(self._hellos) > _REMEMBERED_MAX:
@@ -202,7 +206,7 @@ class PeerTracker:
             self._refusals.pop(next(iter(self._refusals)))
 
     def record_accepted(self, source: str, now_s: float) -> None:
-        """Expire an earlier refusal soon, now that `source` has connected successfully.
+        """Make the warning about a refused peer expire soon, because `source` has now connected.
 
         The warning stays if the refusal is repeated, for example by another node on the same host.
         """

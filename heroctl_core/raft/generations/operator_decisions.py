@@ -34,9 +34,10 @@ def is_conflict_check_complete(generations: GenerationActions, now_s: float) -> 
 def resume_generation(
     generations: GenerationActions, now_s: float, *, others_destroyed: bool
 ) -> None:
-    """Reopen a contested generation so that the conflict is evaluated again.
+    """Reopen a node that a split-brain conflict suspended, so that it checks its peers again.
 
-    With `others_destroyed`, the generation is also confirmed permanently.
+    With `others_destroyed`, also record permanently that the cluster from before the restore is
+    gone.
 
     Raises:
         RecoveryError: A conflicting node is still running, or there is nothing to resume.
@@ -63,7 +64,7 @@ def resume_generation(
         generations.directory.clear_marker("contested")
     elif not contested:
         raise RecoveryError(
-            "this node is not contested: there is nothing to resume",
+            "this node is not contested (no split-brain conflict): there is nothing to resume",
             hint="its generation is confirmed: continue with the next step"
             if generations.confirmed
             else "run heroctl status to see its state",

@@ -57,10 +57,13 @@ class GenerationStep:
 
 @dataclass(frozen=True, slots=True)
 class DepartureRecord:
-    """An empty node's record of the generation that it left and the one that it must join.
+    """A node's record of the generation (Raft history) it left and the one it must join.
 
-    `restore_id` identifies the former and `followed` the latter. `yielded` is true if an operator
-    made the node leave; it then never joins a descendant of the generation that it left.
+    Attributes:
+        restore_id: The id of the generation that the node left.
+        followed: The id of the generation that the node must join.
+        yielded: Whether an operator made the node leave. If so, the node never joins a descendant
+            of the generation that it left.
     """
 
     restore_id: str
@@ -100,12 +103,12 @@ WAIT: Final = GenerationStep(StepKind.WAIT)
 def decide_next_step(situation: RuleInputs) -> GenerationStep:
     """Return the step that a node with these inputs should take next."""
     if not situation.local.cluster_id:
-        return _decide_for_empty_node(situation)
+        return _decide_join_or_bootstrap(situation)
     if removed := _get_recent_hellos(situation, Relation.REMOVED):
         return GenerationStep(StepKind.REMOVED, removed[0])
     newer = _find_newer_generation(situation)
     if newer and situation.suspended and not _has_quorum_without_this_node(situation):
-        return _decide_leaving(situation, newer)
+        return _decide_whether_to_leave_generation(situation, newer)
     if situation.local.contested:
         return WAIT  # Only an operator can end a conflict.
     if (
@@ -134,10 +137,10 @@ def decide_next_step(situation: RuleInputs) -> GenerationStep:
 
 
 def find_conflicting_node(situation: RuleInputs) -> Hello | None:
-    """Return a node that conflicts with this unconfirmed generation, or None.
+    """Return a node whose cluster competes with this newly restored one, or None.
 
-    That is a node in a live quorum of a generation that must be fenced, or in a fork (rules 3, 6
-    and 7).
+    Such a node either still has a quorum in the cluster from before the restore, or comes from an
+    independent restore. See rules 3, 6 and 7 in docs/explanation/generations.md.
     """
     if situation.confirmed:
         return None
@@ -162,15 +165,16 @@ def find_split_brain_node(situation: RuleInputs) -> Hello | None:
     return next((h for h in others if h.has_quorum and not h.suspended), None)
 
 
-def _must_be_fenced(situation: RuleInputs, older: Hello) -> bool:
-    """Check whether `older` belongs to a generation that must not keep running.
+def _must_be_fenced(situation: RuleInputs, older_node: Hello) -> bool:
+    """Check whether `older_node` belongs to a cluster that must stop after this restore.
 
-    That is the direct parent or any of the recorded parent voters. A restore into an empty
-    directory has no such record, so it conflicts with every ancestor.
+    That applies to the cluster directly before the restore, and to each voter that the restore
+    recorded. A restore into an empty directory records no voters, so it applies to every earlier
+    cluster.
     """
     parents = situation.parent_voters
-    direct = older.lineage == situation.local.lineage[:-1]
-    return direct or not parents or older.member_id in parents
+    direct = older_node.lineage == situation.local.lineage[:-1]
+    return direct or not parents or older_node.member_id in parents
 
 
 def _get_recent_hellos(
@@ -184,7 +188,7 @@ def _get_recent_hellos(
     ]
 
 
-def _decide_for_empty_node(situation: RuleInputs) -> GenerationStep:
+def _decide_join_or_bootstrap(situation: RuleInputs) -> GenerationStep:
     left = situation.left
     hosts = [h for h in _get_recent_hellos(situation, Relation.HOST) if not h.suspended]
     if left is not None:
@@ -242,7 +246,7 @@ def _has_quorum_without_this_node(situation: RuleInputs) -> bool:
 
 
 def _find_contested_peer(situation: RuleInputs) -> Hello | None:
-    """Return a contested node of this generation, whose conflict applies to all members."""
+    """Return a node of this cluster that reports a split-brain conflict, or None."""
     if situation.confirmed:
         return None
     return next((h for h in _get_recent_hellos(situation, *_SAME_GENERATION) if h.contested), None)
@@ -251,20 +255,20 @@ def _find_contested_peer(situation: RuleInputs) -> Hello | None:
 _SAME_GENERATION: Final = (Relation.PEER, Relation.SUSPENDED_PEER)
 
 
-def _decide_leaving(situation: RuleInputs, newer: Hello) -> GenerationStep:
-    """Decide whether a suspended node should leave its generation (rule 4)."""
+def _decide_whether_to_leave_generation(situation: RuleInputs, newer_node: Hello) -> GenerationStep:
+    """Decide whether a suspended node should leave its cluster for the restored one."""
     if situation.since_quorum_s < LEAVE_AFTER_NO_QUORUM_S:
         return WAIT
     if situation.has_unanswered_queries and situation.since_queried_s < PEERS_WAIT_S:
         return WAIT  # A node that has not responded yet may belong to a fork.
-    if not _extends_all_lineages(newer, _get_recent_hellos(situation, Relation.NEWER)):
+    if not _extends_all_lineages(newer_node, _get_recent_hellos(situation, Relation.NEWER)):
         return WAIT  # Follow neither side of a fork (rule 7).
     voters = situation.configuration.voters
     same_generation = _get_recent_hellos(situation, *_SAME_GENERATION)
     if any(h.member_id in voters and not h.suspended for h in same_generation):
         return WAIT
-    removed = situation.local.member_id in dict(newer.removed)
-    return GenerationStep(StepKind.REMOVED if removed else StepKind.LEAVE, newer)
+    removed = situation.local.member_id in dict(newer_node.removed)
+    return GenerationStep(StepKind.REMOVED if removed else StepKind.LEAVE, newer_node)
 
 
 def _extends_all_lineages(newest: Hello, others: Iterable[Hello]) -> bool:

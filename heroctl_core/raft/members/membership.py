@@ -174,15 +174,17 @@ def plan_next_membership_change(
         missing: The members that have been silent long enough to be replaced.
         index: The log index that the change would have.
     """
-    changes = _iter_desired_changes(current, candidates, caught_up & answering, missing, index)
+    changes = _iter_desired_membership_changes(
+        current, candidates, caught_up & answering, missing, index
+    )
     return next((change for change in changes if change.is_quorum(answering)), None)
 
 
-def _iter_desired_changes(
+def _iter_desired_membership_changes(
     current: Configuration,
     candidates: Mapping[str, Candidate],
-    ready: frozenset[str],
-    missing: frozenset[str],
+    ready_members: frozenset[str],
+    missing_members: frozenset[str],
     index: int,
 ) -> Iterator[Configuration]:
     """Yield the desirable membership changes in order of priority.
@@ -193,7 +195,7 @@ def _iter_desired_changes(
     A removed member never returns.
     """
     for member_id, spec in sorted(current.members.items()):
-        if not spec.voter and member_id in ready:
+        if not spec.voter and member_id in ready_members:
             yield current.with_member(member_id, replace(spec, voter=True))
     by_name = {spec.name: m for m, spec in current.members.items()}
     for member_id, candidate in sorted(candidates.items()):
@@ -209,7 +211,7 @@ def _iter_desired_changes(
         elif old is None:
             spec = MemberSpec(candidate.name, candidate.address, voter=False)
             yield current.with_member(member_id, spec)
-        elif old in missing:
+        elif old in missing_members:
             yield current.without_member(old, index)
 
 
