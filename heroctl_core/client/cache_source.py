@@ -40,12 +40,12 @@ class HttpCacheSource(Generic[T]):
 
     def stream_into(self, contents: CacheContents[T], updated: threading.Event) -> None:
         """Stream changes into `contents`. The node decides whether to resume or send all rows."""
-        stream = self._open_stream(contents.cursor)
+        stream = self._open_watch_stream(contents.cursor)
         self._active_stream, self._has_new_changes = (get_connection_owner(), stream), True
         try:
             while not self._is_closed:
                 for event in stream.read_events(_IDLE_TIMEOUT_S):
-                    self._apply_event(contents, event)
+                    self._apply_watch_event(contents, event)
                 updated.set()
         except (ResponseLost, NodeFault) as error:
             self._calls.nodes.mark_failed(stream.node, monotonic())
@@ -54,7 +54,7 @@ class HttpCacheSource(Generic[T]):
             self._active_stream = None
             stream.close()
 
-    def _open_stream(self, cursor: str | None) -> EventStream:
+    def _open_watch_stream(self, cursor: str | None) -> EventStream:
         query = {"prefix": self._prefix, "rows": 1, "since": cursor}
         nodes = self._calls.nodes
         try:
@@ -69,7 +69,7 @@ class HttpCacheSource(Generic[T]):
             raise NotApplied(message, hint="upgrade the nodes") from error
 
     def wake(self) -> None:
-        """Do nothing: the node pushes changes immediately and its position every two seconds."""
+        """Do nothing, because the node pushes changes to the cache without being polled."""
 
     def close(self) -> None:
         """Stop streaming, and abort the connection if this process owns it."""
@@ -79,7 +79,7 @@ class HttpCacheSource(Generic[T]):
             if owner == get_connection_owner():  # Otherwise the parent process is still using it.
                 stream.abort()
 
-    def _apply_event(self, contents: CacheContents[T], event: ServerSentEvent) -> None:
+    def _apply_watch_event(self, contents: CacheContents[T], event: ServerSentEvent) -> None:
         body: Any = event.body
         if event.name == "rows":
             contents.begin_reload()

@@ -78,5 +78,7 @@ class ClientCredentials:
 def _validate_token(token: str | None) -> str | None:
     """Return the token if it can be sent in a header unchanged, or raise UsageError."""
     if token and not (token.isascii() and token.isprintable()):
-        raise UsageError("the token is not one line of ASCII", hint="copy it again")
+        raise UsageError(
+            "cannot send the token because it is not one line of ASCII", hint="copy it again"
+        )
     return token

@@ -78,7 +78,7 @@ def load_contexts(path: Path) -> dict[str, ClusterContext]:
     try:
         return {name: _parse_context(name, settings) for name, settings in contexts.items()}
     except _InvalidContext as error:
-        raise ConfigError(f"{path}:{_find_line_number(text, error.keys)}: {error}") from error
+        raise ConfigError(f"{path}:{_find_config_key_line(text, error.keys)}: {error}") from error
 
 
 class _InvalidContext(ValueError):
@@ -89,7 +89,7 @@ class _InvalidContext(ValueError):
         self.keys = ("contexts", *keys)
 
 
-def _find_line_number(text: str, keys: tuple[str, ...]) -> int:
+def _find_config_key_line(text: str, keys: tuple[str, ...]) -> int:
     from ..config.documents import read_documents
 
     return read_documents(text, name="")[0].locate(keys)[0]
@@ -129,7 +129,7 @@ def discover_settings() -> ConnectionSettings:
         return ConnectionSettings(
             split_addresses(addr),
             token_value and read_env_token(),
-            _read_path_variable("HEROCTL_TOKEN_FILE"),
+            _read_path_from_env("HEROCTL_TOKEN_FILE"),
             read_env_tls(),
         )
     if name := os.environ.get("HEROCTL_CONTEXT"):
@@ -153,10 +153,10 @@ def resolve_settings(
     token_file: str | Path | None,
     tls_files: tuple[str | Path | None, str | Path | None, str | Path | None],
 ) -> ConnectionSettings:
-    """Combine a program's explicit arguments with the environment.
+    """Return the connection settings from a client's arguments and the environment.
 
-    Omitted credentials come from the environment only if the addresses do too, because that token
-    may belong to another cluster.
+    If `addresses` is given, no credentials are taken from the environment, because a token found
+    there may belong to another cluster.
     """
     default_tls = ClientTls(named_in="ca_file")
     settings = (
@@ -187,17 +187,17 @@ def find_socket_paths(data_dir: Path | None = None) -> Iterator[Path]:
     """
     from ..config.model import DEFAULT_CONFIG_FILE, DEFAULT_DATA_DIR, RUN_SOCKET, SOCKET_NAME
 
-    directory = data_dir or _read_path_variable("HEROCTL_DATA_DIR")
-    config_path = _read_path_variable("HEROCTL_CONFIG")
+    directory = data_dir or _read_path_from_env("HEROCTL_DATA_DIR")
+    config_path = _read_path_from_env("HEROCTL_CONFIG")
     if directory is not None:
         yield directory / SOCKET_NAME
     elif config_path is not None:
-        yield _load_socket_path(config_path)
+        yield _load_socket_path_from_config(config_path)
     else:
         if RUN_SOCKET.exists():
             yield RUN_SOCKET
         if os.access(DEFAULT_CONFIG_FILE, os.R_OK):
-            yield _load_socket_path(DEFAULT_CONFIG_FILE)
+            yield _load_socket_path_from_config(DEFAULT_CONFIG_FILE)
         yield DEFAULT_DATA_DIR / SOCKET_NAME
 
 
@@ -228,16 +228,16 @@ def read_token_file(path: Path, name: str) -> str:
 def read_env_tls() -> ClientTls:
     """Return the TLS files that the environment variables specify."""
     names = ("HEROCTL_CACERT", "HEROCTL_CLIENT_CERT", "HEROCTL_CLIENT_KEY")
-    ca_file, cert_file, key_file = map(_read_path_variable, names)
+    ca_file, cert_file, key_file = map(_read_path_from_env, names)
     return ClientTls(ca_file, cert_file, key_file)
 
 
-def _read_path_variable(variable: str) -> Path | None:
+def _read_path_from_env(variable: str) -> Path | None:
     value = os.environ.get(variable)
     return Path(value) if value else None
 
 
-def _load_socket_path(path: Path) -> Path:
+def _load_socket_path_from_config(path: Path) -> Path:
     from ..config.load import load
 
     return load(path).socket_path()

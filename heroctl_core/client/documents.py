@@ -89,14 +89,17 @@ def to_plain_json(field: str, value: object) -> Any:
 
 def parse_value(kind: type[V], document: Document) -> V:
     """Convert an API document to a value of type `kind`, flattening `meta` and parsing times."""
-    row = _convert_times({**document, **document.get("meta", {})})
+    row = _convert_time_fields_to_ms({**document, **document.get("meta", {})})
     if kind in _FIELD_CONVERTERS:
         row |= _FIELD_CONVERTERS[kind](row)
     return build_row_value(kind, row)
 
 
-def parse_record(kind: type[T], document: Document, **fields: object) -> T:
-    """Build a dataclass from the keys of `document` that it has, and from further `fields`."""
+def parse_dataclass(kind: type[T], document: Document, **fields: object) -> T:
+    """Build the dataclass `kind` from a JSON document, ignoring unknown keys.
+
+    The keyword arguments in `fields` add to or override the document's values.
+    """
     values = {key: tuple(v) if isinstance(v, list) else v for key, v in document.items()}
     return build_dataclass(kind, values | fields)
 
@@ -129,7 +132,7 @@ _KINDS: Final[Mapping[str, type[Any]]] = {
 _UNIX_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
-def _convert_times(document: Document) -> dict[str, Any]:
+def _convert_time_fields_to_ms(document: Document) -> dict[str, Any]:
     """Replace each `*_at` time string with a `*_ms` field in Unix milliseconds."""
     return dict(
         (f"{name[:-3]}_ms", parse_time_ms(value)) if name.endswith("_at") else (name, value)
@@ -139,7 +142,7 @@ def _convert_times(document: Document) -> dict[str, Any]:
 
 def parse_run_document(document: Document) -> TaskRun:
     """Convert an API document to a task run."""
-    return parse_task_run(_convert_times(document))
+    return parse_task_run(_convert_time_fields_to_ms(document))
 
 
 def parse_change(event: Document) -> Change:

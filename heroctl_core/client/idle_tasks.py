@@ -1,4 +1,4 @@
-"""Spare a client the claims of tasks that have nothing to do."""
+"""Track which scheduled tasks have no run due, so that a client need not poll them."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ log = logging.getLogger("heroctl.tasks")
 
 
 class IdleTasks:
-    """Knows which tasks need no claim, because nothing is due and their records are unchanged.
+    """Tracks the scheduled tasks that have no run due, so that a client can skip polling them.
 
-    One watch reports the changes, such as a manual run. While it is not open, no task counts as
-    idle, so the runners poll. Thread-safe.
+    A watch on the tasks reports changes, such as a request for a manual run. While the watch is not
+    open, no task counts as idle, so every task is polled. Thread-safe.
     """
 
     def __init__(self, calls: ClientTransport) -> None:
@@ -33,28 +33,31 @@ class IdleTasks:
         self._lock, self._closed = threading.Lock(), threading.Event()
 
     def is_idle(self, name: str) -> bool:
-        """Check whether a claim for the task would find nothing to do."""
+        """Return whether the task is known to have no run due, so that it need not be polled."""
         revision, until_s = self._idle.get(name, (0, 0.0))
         return seconds_since_boot() < until_s and self._changed.get(name, 0) <= revision
 
     def mark_idle(self, name: str, revision: int, seconds: float) -> None:
-        """Note a node's statement that the task's record at `revision` needs no claim for now."""
+        """Record that the task has no run due for `seconds`, unless it changes after `revision`.
+
+        While no watch on the tasks is open, nothing is recorded. The first call starts that watch.
+        """
         with self._lock:
             if self._watch is not None:
                 self._idle[name] = revision, seconds_since_boot() + seconds
             elif self._thread is None:
                 self._thread = threading.Thread(
-                    target=self._follow_changes, name="heroctl-task-watch", daemon=True
+                    target=self._watch_task_changes, name="heroctl-task-watch", daemon=True
                 )
                 self._thread.start()
 
     def close(self) -> None:
-        """End the watch."""
+        """Stop watching the tasks for changes."""
         self._closed.set()
         if (watch := self._watch) is not None:
             watch.close()
 
-    def _follow_changes(self) -> None:
+    def _watch_task_changes(self) -> None:
         while not self._closed.is_set():
             try:
                 self._watch = watch = Watch(self._calls, "tasks/", None, _OPEN_TIMEOUT_S).begin()

@@ -54,13 +54,13 @@ class RemoteLocks:
         return int(self._send_write("PUT", path, body, request_id=request_id)["revision"])
 
     def renew(self, leases: Mapping[bytes, str], waiting: Collection[Waiter]) -> Future[Renewal]:
-        """Send a renewal in the background, and return a future for the response."""
+        """Renew lock leases in the background, and return a future for the response."""
         waiters = [
             {"waiter": w.waiter.hex(), "lock": w.lock, "holder": w.holder, "waited_ms": w.waited_ms}
             for w in waiting
         ]
         body = {"leases": {lease.hex(): name for lease, name in leases.items()}, "waiting": waiters}
-        return self._submit(self._send_renewal, body)
+        return self._submit_to_thread_pool(self._send_renewal, body)
 
     def _send_renewal(self, body: dict[str, Any]) -> Renewal:
         response = self._send_write("POST", build_path("lock-renewals"), body)
@@ -68,10 +68,17 @@ class RemoteLocks:
         return Renewal(frozenset(alive), frozenset(may_try))
 
     def await_turn(self, session: bytes, name: str) -> Future[frozenset[bytes] | None]:
-        """Start a long poll for the session's next turn, in a thread that no renewal needs."""
+        """Start a long poll that ends when a waiter of `session` may try to acquire its lock.
+
+        The poll has its own thread, so that it cannot delay lease renewals.
+
+        Returns:
+            A future for the ids of the waiters that are first in line, which is empty if the poll
+            timed out. Its result is None if the cluster is too old to support long polls.
+        """
         call = build_call("POST", "/v1/lock-turns", body={"session": session.hex(), "lock": name})
 
-        def poll() -> frozenset[bytes] | None:
+        def poll_for_lock_turn() -> frozenset[bytes] | None:
             try:
                 response = self._calls.request(call, REQUEST_TIMEOUT_S).body
             except CommandRejected as error:
@@ -81,15 +88,17 @@ class RemoteLocks:
             may_try = frozenset(map(bytes.fromhex, response["may_try"]))
             return None if response["must_poll"] else may_try
 
-        return start_in_thread(poll)
+        return start_in_thread(poll_for_lock_turn)
 
     def withdraw(self, waiters: Mapping[bytes, str]) -> Future[Any]:
         """Withdraw waiters in the background, and return a future for the response."""
         body = {"waiters": {waiter.hex(): name for waiter, name in waiters.items()}}
-        return self._submit(self._send_write, "POST", build_path("lock-withdrawals"), body)
+        return self._submit_to_thread_pool(
+            self._send_write, "POST", build_path("lock-withdrawals"), body
+        )
 
     def limit_time(self, timeout_s: float) -> RemoteLocks:
-        """Return a view of this service whose requests take at most `timeout_s`."""
+        """Return a copy of this lock service whose requests take at most `timeout_s`."""
         limited = copy(self)
         limited._timeout_s = min(self._timeout_s, timeout_s)
         return limited
@@ -97,9 +106,11 @@ class RemoteLocks:
     def release(self, name: str, lease: bytes) -> Future[Any]:
         """Release a lock in the background, and return a future for the response."""
         path, query = build_path("lock-leases", name), {"lease": lease.hex()}
-        return self._submit(self._send_write, "DELETE", path, query=query)
+        return self._submit_to_thread_pool(self._send_write, "DELETE", path, query=query)
 
-    def _submit(self, function: Callable[..., T], *args: Any, **options: Any) -> Future[T]:
+    def _submit_to_thread_pool(
+        self, function: Callable[..., T], *args: Any, **options: Any
+    ) -> Future[T]:
         try:
             return self._threads.submit(function, *args, **options)
         except RuntimeError as error:  # The client's locks expire after their TTL.

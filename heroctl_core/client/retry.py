@@ -53,7 +53,7 @@ class NodeSelector:
         self.avoid_until_s[node] = 0.0
         self.order = [node, *(other for other in self.order if other != node)]
 
-    def has_available(self, now_s: float, candidates: Iterable[NodeAddress]) -> bool:
+    def has_available_node(self, now_s: float, candidates: Iterable[NodeAddress]) -> bool:
         """Return whether any of the `candidates` has not failed recently."""
         return any(self.avoid_until_s[node] <= now_s for node in candidates)
 
@@ -99,15 +99,16 @@ class RetryState:
     def next_node(self, now_s: float) -> NodeAddress:
         """Return the node for the next attempt."""
         if self._node is None or not self._call.is_bound:
-            self._node = self._nodes.choose(now_s, self._candidates)
+            self._node = self._nodes.choose(now_s, self._candidate_nodes)
         return self._node
 
     @property
-    def _candidates(self) -> list[NodeAddress]:
-        """The nodes that may still be tried.
+    def _candidate_nodes(self) -> list[NodeAddress]:
+        """The nodes to which this request may still be sent.
 
-        A write with an unknown outcome cannot move between a unix socket and TCP, because the
-        caller would differ and request ids are per caller.
+        A write whose outcome is unknown is not moved between a unix socket and TCP. The server
+        would see a different caller and, because it deduplicates per caller, could apply the write
+        twice.
         """
         left = [node for node in self._nodes.order if node not in self._excluded]
         if self.may_be_done and self._node is not None:
@@ -120,7 +121,7 @@ class RetryState:
 
     def connect_timeout_s(self, now_s: float) -> float:
         """Return the timeout for connecting, including the TLS handshake."""
-        is_last = not self._is_patient and len(self._candidates) == 1
+        is_last = not self._is_patient and len(self._candidate_nodes) == 1
         return min(
             self.remaining_s(now_s),
             LAST_NODE_CONNECT_TIMEOUT_S if is_last else self._attempt_timeout_s,
@@ -128,7 +129,9 @@ class RetryState:
 
     def first_byte_timeout_s(self, now_s: float) -> float:
         """Return the timeout for the first byte of the response."""
-        can_move = self._call.may_repeat and not self._call.is_bound and len(self._candidates) > 1
+        can_move = (
+            self._call.may_repeat and not self._call.is_bound and len(self._candidate_nodes) > 1
+        )
         return min(
             self.remaining_s(now_s),
             self._attempt_timeout_s if can_move else self.remaining_s(now_s),
@@ -142,7 +145,7 @@ class RetryState:
         self._unreachable[node] = error.why
         self._nodes.mark_failed(node, now_s)
         self._excluded |= {node} if error.is_lasting or not self._is_patient else set()
-        self._extend_timeout(error)
+        self._extend_attempt_timeout(error)
         return self._schedule_retry(now_s)
 
     def handle_lost_response(self, node: NodeAddress, error: ResponseLost, now_s: float) -> float:
@@ -167,7 +170,7 @@ class RetryState:
             self._excluded |= set() if self._is_patient and not is_lasting else {node}
             if self._call.is_bound:
                 self._raise_final_error()
-        self._extend_timeout(error)
+        self._extend_attempt_timeout(error)
         return self._schedule_retry(now_s)
 
     def _handle_proxy_refusal(
@@ -176,7 +179,7 @@ class RetryState:
         """Handle a request that a proxy refused: like a failed connection, it had no effect."""
         error = response.to_error(node.text)
         if not isinstance(error, Unreachable):
-            raise self._build_unknown_outcome(error) if self.may_be_done else error
+            raise self._build_outcome_unknown_error(error) if self.may_be_done else error
         return self.handle_connect_failure(
             node, ConnectFailed(error, is_lasting=response.is_lasting), now_s
         )
@@ -192,20 +195,20 @@ class RetryState:
         )
         has_quorum = isinstance(error, Overloaded)
         if not is_transient or (self._call.is_bound and not has_quorum):
-            raise self._build_unknown_outcome(error) if is_unknown else error
+            raise self._build_outcome_unknown_error(error) if is_unknown else error
         self._last_rejection = node, error
         pause_s = max(getattr(error, "retry_after_s", 0), self._next_backoff_s())
         if has_quorum and not self._is_patient:
             self._overload_retries -= 1
             if self._overload_retries < 0 or pause_s >= self.remaining_s(now_s):
-                raise self._build_unknown_outcome(error) if self.may_be_done else error
+                raise self._build_outcome_unknown_error(error) if self.may_be_done else error
             return pause_s
         if not has_quorum:
             self._nodes.mark_failed(node, now_s)
             self._excluded |= set() if self._is_patient else {node}
         return self._schedule_retry(now_s, pause_s)
 
-    def _extend_timeout(self, error: ResponseLost | ConnectFailed) -> None:
+    def _extend_attempt_timeout(self, error: ResponseLost | ConnectFailed) -> None:
         """Double the attempt timeout after a timeout. Other failures say nothing about latency."""
         if isinstance(error.__cause__, TimeoutError):
             self._attempt_timeout_s *= 2
@@ -216,14 +219,14 @@ class RetryState:
         return pause_s
 
     def _schedule_retry(self, now_s: float, pause_s: float | None = None) -> float:
-        if not self._candidates:
+        if not self._candidate_nodes:
             self._raise_final_error()
         if not self._is_patient:
             return 0.0
         if pause_s is None:
             pause_s = (
                 0.0
-                if self._nodes.has_available(now_s, self._candidates)
+                if self._nodes.has_available_node(now_s, self._candidate_nodes)
                 else self._next_backoff_s()
             )
         if pause_s >= self.remaining_s(now_s):
@@ -239,12 +242,12 @@ class RetryState:
             node, error = self._last_rejection
             self._nodes.prefer(node)  # It is reachable, so it can serve a stale read.
         raise (
-            self._build_unknown_outcome(failures[0] if failures else error)
+            self._build_outcome_unknown_error(failures[0] if failures else error)
             if self.may_be_done
             else error
         )
 
-    def _build_unknown_outcome(self, error: HeroctlError) -> OutcomeUnknown:
+    def _build_outcome_unknown_error(self, error: HeroctlError) -> OutcomeUnknown:
         request_id = self._call.request_id
         assert request_id is not None
         message = error.message.removesuffix(f", request id {request_id.hex()}")

@@ -18,11 +18,11 @@ def start_in_thread(function: Callable[[], T]) -> Future[T]:
     future: Future[T] = Future()
     future.set_running_or_notify_cancel()
 
-    def run() -> None:
+    def run_and_resolve_future() -> None:
         try:
             future.set_result(function())
         except BaseException as error:  # noqa: BLE001 – the future passes it to the caller
             future.set_exception(error)
 
-    threading.Thread(target=run, name="heroctl-client", daemon=True).start()
+    threading.Thread(target=run_and_resolve_future, name="heroctl-client", daemon=True).start()
     return future

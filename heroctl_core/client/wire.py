@@ -171,13 +171,17 @@ def build_call(
         raise UsageError(f"method is {method!r}; allowed: {', '.join(_METHODS)}")
     is_read = method == "GET"
     lines = "".join(
-        f"{name}: {_check_header_value(name, value)}\r\n" for name, value in (headers or {}).items()
+        f"{name}: {_require_ascii_header_value(name, value)}\r\n"
+        for name, value in (headers or {}).items()
     )
     sent_id = None
     if not is_read:
         sent_id = new_request_id() if request_id is None else normalize_request_id(request_id)
         if type(sent_id) is not bytes or len(sent_id) != 16:
-            raise CommandRejected("invalid", "a request id has 16 bytes, or is text such as a UUID")
+            raise CommandRejected(
+                "invalid",
+                "invalid request_id: a request id has 16 bytes, or is text such as a UUID",
+            )
         lines += f"Idempotency-Key: {sent_id.hex()}\r\n"
         if "Content-Type" not in (headers or {}):
             lines += "Content-Type: application/json\r\n"
@@ -205,17 +209,17 @@ def build_call(
     )
 
 
-def _check_header_value(name: str, value: str) -> str:
+def _require_ascii_header_value(name: str, value: str) -> str:
     if not _HEADER.fullmatch(value):
-        raise UsageError(f"{name} is not one line of ASCII")
+        raise UsageError(f"cannot send the request: header {name} is not one line of ASCII")
     return value
 
 
 def new_request_id() -> bytes:
-    """Return a random request id, under which a write can be retried for ten minutes.
+    """Return a random idempotency key, with which a write can be retried for ten minutes.
 
-    The first byte keeps nodes from reading a timestamp from it. With a wrong clock, a timestamp
-    would make every write appear expired.
+    The first byte is 0xff, which tells nodes that the key contains no timestamp. A timestamp from a
+    wrong client clock would make every write appear expired.
     """
     return b"\xff" + os.urandom(15)
 
@@ -250,14 +254,19 @@ def with_query(path: str, query: Mapping[str, object] | None) -> str:
     try:
         text = urlencode([(k, int(v) if isinstance(v, bool) else v) for k, v in parameters])
     except UnicodeEncodeError as error:
-        raise UsageError(f"{quoting.quote(error.object)} is not UTF-8") from error
+        raise UsageError(f"query parameter {quoting.quote(error.object)} is not UTF-8") from error
     except (RecursionError, ValueError) as error:
         raise UsageError("a query parameter is too deeply nested or too large a number") from error
     return f"{path}{'&' if '?' in path else '?'}{text}"
 
 
 def parse_response(head: ResponseHead, body: bytes, target: str) -> Answer:
-    """Parse a response, or raise the error that it describes or ForeignResponse."""
+    """Parse an HTTP response from a node into an `Answer`.
+
+    Raises:
+        HeroctlError: The response describes this error.
+        ForeignResponse: The response came from a proxy or another server instead of a node.
+    """
     read = head.headers.get
     if head.status >= 300:
         raise parse_error_response(head, body)
@@ -265,10 +274,10 @@ def parse_response(head: ResponseHead, body: bytes, target: str) -> Answer:
         is_json, text = "json" in read("content-type", ""), body.decode()
         answer = Answer(
             json.loads(text) if is_json and text else text,
-            _parse_number(read("x-heroctl-revision"), int),
-            _parse_number(read("x-heroctl-generation"), int),
+            _parse_optional_number(read("x-heroctl-revision"), int),
+            _parse_optional_number(read("x-heroctl-generation"), int),
             read("x-heroctl-leader") or None,
-            _parse_number(read("x-heroctl-age"), float),
+            _parse_optional_number(read("x-heroctl-age"), float),
         )
     except (ValueError, RecursionError) as error:
         raise ForeignResponse(head) from error
@@ -277,7 +286,7 @@ def parse_response(head: ResponseHead, body: bytes, target: str) -> Answer:
     return answer
 
 
-def _parse_number(text: str | None, kind: Callable[[str], Any]) -> Any:
+def _parse_optional_number(text: str | None, kind: Callable[[str], Any]) -> Any:
     return None if text is None else kind(text)
 
 
@@ -299,10 +308,13 @@ def parse_error_response(head: ResponseHead, body: bytes) -> HeroctlError:
     return problem
 
 
-def check_base_path(call: ClientRequest, base_path: str, head: ResponseHead, body: bytes) -> None:
-    """Raise ForeignResponse if the node received the address's path as part of the route.
+def check_base_path_was_stripped(
+    call: ClientRequest, base_path: str, head: ResponseHead, body: bytes
+) -> None:
+    """Raise ForeignResponse if a reverse proxy failed to strip `base_path` from the request.
 
-    Otherwise the node's 404 for the route would claim that the requested resource does not exist.
+    In that case the node answers 404 for an unknown route, which the caller would otherwise mistake
+    for a missing resource.
     """
     if not base_path or head.status != 404:
         return
@@ -327,14 +339,14 @@ def parse_problem(document: Any) -> HeroctlError:
     hint = document.get("hint")
     if reason in REJECT_REASONS:
         return CommandRejected(reason, detail, hint=hint)
-    error = _index_error_classes().get(reason, HeroctlError)(detail, hint=hint)
+    error = _map_reasons_to_error_classes().get(reason, HeroctlError)(detail, hint=hint)
     error.hint = hint
     if reason != error.reason:  # A newer node sent an unknown reason; use its exit code.
         error.reason, error.exit_code = reason, int(document.get("exit_code", 1))
     return error
 
 
-def _index_error_classes() -> dict[str, type[HeroctlError]]:
+def _map_reasons_to_error_classes() -> dict[str, type[HeroctlError]]:
     """Return the error class for each reason, except the reasons of CommandRejected."""
     classes: dict[str, type[HeroctlError]] = {}
     waiting: list[type[HeroctlError]] = [HeroctlError]

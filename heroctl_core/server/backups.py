@@ -165,18 +165,21 @@ def get_backup_status(node: ApiNode, actor: Actor) -> Json:
     return body | {"exposure": None if lag is None else lag.to_json()}
 
 
-def _describe_record(kind: type) -> Json:
-    """Declare the fields of a stored record. Only those of simple types get a specific schema."""
+def _build_backup_record_schema(kind: type) -> Json:
+    """Return the response schema for the fields of the backup record class `kind`.
+
+    Fields of simple types keep their type. Any other field may hold any JSON value.
+    """
     simple = (int, str, bool, int | None, str | None)
     return {name: hint if hint in simple else Any for name, hint in get_type_hints(kind).items()}
 
 
 _HISTORY: Final = {
-    "runs": [_describe_record(Run)],
-    "archives": [_describe_record(Archive)],
-    "restore_tests": [_describe_record(RestoreTest)],
-    "pruned": map_of(_describe_record(Pruned)),
-    "retention_hold": Schema(_describe_record(RetentionHold)) | None,
+    "runs": [_build_backup_record_schema(Run)],
+    "archives": [_build_backup_record_schema(Archive)],
+    "restore_tests": [_build_backup_record_schema(RestoreTest)],
+    "pruned": map_of(_build_backup_record_schema(Pruned)),
+    "retention_hold": Schema(_build_backup_record_schema(RetentionHold)) | None,
     "tested_ms": int,
 }
 
@@ -199,19 +202,19 @@ def get_backup_history(node: ApiNode, actor: Actor) -> Json:
 
 @operation("GET /v1/backup/position", returns=_POSITION, is_bound=True)
 def get_backup_position(node: ApiNode, actor: Actor) -> Json:
-    """Return the cluster's timeline and the highest revision stored at each destination."""
+    """Return the id of the cluster's history and the latest revision at each destination."""
     return node.continuous_backup.position(actor=actor).to_json()
 
 
 @operation("POST /v1/backup/flush", returns=_POSITION, is_bound=True)
 def flush_backup(node: ApiNode, actor: Actor) -> Json:
-    """Upload pending changes to every destination now, and return the position of each."""
+    """Upload pending changes now, and return the latest revision at each destination."""
     return node.continuous_backup.flush(actor=actor).to_json()
 
 
 @operation("GET /v1/backup/timeline", returns=_TIMELINES, is_bound=True)
 def get_backup_timeline(node: ApiNode, actor: Actor, dest: _Destination) -> Json:
-    """Return the restorable ranges, gaps, required keys and conflicts of the stored timelines."""
+    """Return the restorable ranges, gaps, required keys and conflicts of stored backups."""
     actor.check("list", "backup", "*")
     return node.repository.describe_timelines(dest).to_json()
 

@@ -189,7 +189,7 @@ def resume_cluster(node: ApiNode, actor: Actor, *, others_destroyed: bool = Fals
     is_bound=True,
 )
 def yield_generation(node: ApiNode, *, to: str, confirm_cluster: str) -> Json:
-    """Abandon this node's generation in favor of another node's."""
+    """Resolve a split brain by abandoning this node's generation for that of the node `to`."""
     return {"done": node.lifecycle.yield_to(to, confirm_cluster=confirm_cluster)}
 
 

@@ -45,7 +45,11 @@ _CONTEXT: Final = ("node", "actor", "call", "request_id", "expect")
 
 
 class Document(NamedTuple):
-    """A body that also publishes `kind`, `name` and `meta`, so that a read can be written back."""
+    """Marks a request body as a resource document of the given kind.
+
+    Such a body also accepts `kind`, `name` and `meta`, so that a client can send back a document
+    that it has read.
+    """
 
     kind: str
     title: str = ""
@@ -78,7 +82,7 @@ def operation(
     method, path = request.split()
     in_path = re.findall(r"\{(\w+)", path)
 
-    def declare(function: Handler) -> Route:
+    def build_route(function: Handler) -> Route:
         parameters = signature(function).parameters
         own = {
             name: parameter.annotation
@@ -92,21 +96,23 @@ def operation(
         in_query = {name: get_args(types[name])[1] for name in own if name not in fields}
         all_query = {**in_query, **(query or {})}
         defaults = [parameters[name].default for name in in_query]
-        # `handle` lists every available argument in this order.
+        # `handle_call` lists every available argument in this order.
         available = [*_CONTEXT, *in_query, *in_path]
         positions = [available.index(name) for name in parameters if name not in fields]
         select = itemgetter(*positions, 0, 0)  # With two more items, it always returns a tuple.
-        body_schema, read_body = _declare_body(body, fields, types)
+        body_schema, read_body = _build_body_schema_and_reader(body, fields, types)
         may_be_stale = "consistency" in all_query
 
-        def handle(
+        def handle_call(
             node: ApiNode, actor: Actor, call: ApiCall
         ) -> ApiReply | Command | Future[ApiReply]:
             if guard is not None:
                 guard(actor)
             values: list[object] = [node, actor, call, call.request_id, call.expect]
             if in_query:
-                values += map(_apply_default, read_query(in_query, call).values(), defaults)
+                values += map(
+                    _apply_parameter_default, read_query(in_query, call).values(), defaults
+                )
             values += call.names.values()
             result = function(*select(values)[:-2], **read_body(call))
             if isinstance(result, dict):
@@ -118,7 +124,7 @@ def operation(
         return Route(
             method,
             path,
-            handle,
+            handle_call,
             id or function.__name__,
             " ".join((function.__doc__ or "").split()),
             retry or (Retry.SAFE if method == "GET" else Retry.NEVER),
@@ -129,10 +135,10 @@ def operation(
             **flags,
         )
 
-    return declare
+    return build_route
 
 
-def declare_stream(
+def declare_streaming_route(
     request: str, handler: StreamRoute, name: str, query: Json, returns: object = Any, **flags: bool
 ) -> Route:
     """Declare an operation that streams its request or response. `name` is the operation id."""
@@ -141,11 +147,11 @@ def declare_stream(
     return Route(method, path, handler, name, handler.value, retry, query, Any, returns, **flags)
 
 
-def _apply_default(value: object, default: object) -> object:
+def _apply_parameter_default(value: object, default: object) -> object:
     return default if value is None and default is not Parameter.empty else value
 
 
-def _declare_body(
+def _build_body_schema_and_reader(
     body: str | Document | Schema, fields: Mapping[str, Parameter], types: Json
 ) -> tuple[Schema, Callable[[ApiCall], Json]]:
     """Return the schema of a body, and a function that checks and returns its fields."""
@@ -154,7 +160,7 @@ def _declare_body(
     if isinstance(body, Schema):
         return body, lambda _: {}
     if not body:
-        return IGNORED, documents.refuse_fields
+        return IGNORED, documents.require_empty_body
     required = [name for name, field in fields.items() if field.default is Parameter.empty]
     declared = {name + "?" * (name not in required): types[name] for name in fields}
     kind, title = body if isinstance(body, Document) else (body, "")
@@ -163,7 +169,7 @@ def _declare_body(
 
     allowed, needed = frozenset(fields), frozenset(required)
 
-    def read_fields(call: ApiCall) -> Json:
+    def read_body_fields(call: ApiCall) -> Json:
         given: Json = call.body
         if not allowed.issuperset(given):
             documents.validate_fields(call, kind, fields)
@@ -176,7 +182,7 @@ def _declare_body(
                 values[name] = None if is_null else documents.require_field(given, kind, name)
         return values
 
-    return closed(declared, **({"title": title} if title else {})), read_fields
+    return closed(declared, **({"title": title} if title else {})), read_body_fields
 
 
 def collect_routes(*modules: ModuleType) -> Iterator[Route]:

@@ -52,11 +52,14 @@ def serialize_resource(resource: JsonConvertible) -> dict[str, Any]:
 
 def encode_document(content: dict[str, Any]) -> bytes:
     """Return a document as JSON, even if a stored value in it is not valid in JSON."""
-    return encode_if_valid(content) or encode(make_encodable(content))
+    return encode_if_valid(content) or encode(make_json_encodable(content))
 
 
-def make_encodable(content: dict[str, Any]) -> dict[str, Any]:
-    """Return the document with text in place of non-JSON values, noting that in `meta.problem`."""
+def make_json_encodable(content: dict[str, Any]) -> dict[str, Any]:
+    """Return a document in which values that JSON cannot represent are replaced by text.
+
+    If a value was replaced, the field `meta.problem` of the result says so.
+    """
     if encode_if_valid(content) is not None:
         return content
     result: dict[str, Any] = replace_non_json(content)
@@ -120,15 +123,23 @@ def validate_fields(
     return body
 
 
-def refuse_fields(call: ApiCall) -> dict[str, Any]:
-    """Return no fields. Raise CommandRejected if there are any, so that none is ignored."""
+def require_empty_body(call: ApiCall) -> dict[str, Any]:
+    """Check that the request body is empty, and return an empty dict of fields.
+
+    Raises:
+        CommandRejected: The body has fields, which would otherwise be silently ignored.
+    """
     if call.body is not None and call.body != {}:
         raise make_invalid_error("this request takes no fields in its body; send {}")
     return {}
 
 
 def _quote_unless_secret(value: object, kind: str) -> str:
-    """Quote the kind or name of a document, unless a typo may have put a secret into it."""
+    """Format the kind or name of a document for an error message.
+
+    In a secret's document, anything but a plain word is hidden, because a typo may have moved the
+    secret value into that field.
+    """
     if isinstance(value, dict | list):
         return f"({describe_type(value)})"
     is_safe = kind != "secret" or (isinstance(value, str) and is_plain_word(value))

@@ -23,7 +23,7 @@ from . import documents
 from .declaration import operation
 from .node_interface import ApiNode
 from .query import Query, flag
-from .resource_routes import declare_reads
+from .resource_routes import declare_read_routes
 from .route import Retry
 from .schemas import META, NAME, Json, Schema, choice, closed
 from .wire import ApiReply
@@ -46,7 +46,7 @@ _LOCK: Final = Schema(
     title="Lock",
 )
 
-READS: Final = declare_reads("lock", _LOCK)
+READS: Final = declare_read_routes("lock", _LOCK)
 
 
 @operation(
@@ -98,7 +98,7 @@ def renew_locks(
     try:
         renewal = future.result(READ_TIMEOUT_S + _GRACE_S)
     except TimeoutError as error:
-        raise NoLeader("no leader answered the renewal") from error
+        raise NoLeader("cannot renew the lock leases: no leader answered the renewal") from error
     ids_by_field = {"alive": renewal.alive, "may_try": renewal.may_try}
     return {field: sorted(map(bytes.hex, ids)) for field, ids in ids_by_field.items()}
 
@@ -117,20 +117,21 @@ def await_lock_turn(
     session: Annotated[str, Schema(str, pattern=_SESSION_PATTERN.pattern)],
     lock: Annotated[str, NAME],
 ) -> Future[ApiReply]:
-    """Wait about two seconds at most until a waiter of the session is next for a free lock.
+    """Wait up to about two seconds until a waiter of the session may acquire its lock.
 
-    `lock` is one of the locks for which the session waits. With `must_poll`, the leader has not
-    been upgraded yet, and only renewals report turns.
+    `lock` names one of the locks for which the session waits. `may_try` lists the waiters that are
+    first in line for a free lock. If `must_poll` is true, the leader runs an older release, and the
+    client must poll with lock renewals instead.
     """
     if not _SESSION_PATTERN.fullmatch(session):
         raise documents.make_invalid_error(f"session: {session[:40]!r} is not 16 hex digits")
 
-    def build_reply(may_try: frozenset[bytes] | None) -> ApiReply:
+    def build_lock_turn_reply(may_try: frozenset[bytes] | None) -> ApiReply:
         waiters = sorted(map(bytes.hex, may_try or ()))
         return ApiReply({"may_try": waiters, "must_poll": may_try is None})
 
     turn = node.leases.await_turn(bytes.fromhex(session), check_name("lock", lock), actor=actor)
-    return map_future(turn, build_reply)
+    return map_future(turn, build_lock_turn_reply)
 
 
 @operation(

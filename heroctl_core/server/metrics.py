@@ -31,11 +31,10 @@ Samples = Mapping[tuple[str, ...], float]
 def collect_backup_metrics(
     archives: Iterable[Archive], destinations: Sequence[str], now_ms: int
 ) -> Mapping[str, Samples]:
-    """Return the backup metrics by name, with the labels that `FAMILIES` declares.
+    """Return the samples of each backup metric, by metric name.
 
-    `archives` must be limited to the copies that are within reach (see
-    catalogue/backup_records.py). A destination that never had a copy reports the time 0, because
-    alerting rules cannot match a missing sample.
+    `archives` must contain only copies at locations that the cluster still uses. A destination that
+    never had a copy reports the time 0, because alerting rules cannot match a missing sample.
     """
     copies = [
         (name, archive, copy) for archive in archives for name, copy in archive.copies.items()
@@ -45,14 +44,14 @@ def collect_backup_metrics(
     for name, archive in verified:
         sizes[name] += archive.size_bytes
     return {
-        "heroctl_backup_last_success_timestamp_seconds": _find_latest_times(
+        "heroctl_backup_last_success_timestamp_seconds": _find_latest_time_per_label_set(
             (
                 *(((name,), 0) for name in destinations),
                 *(((name,), archive.created_ms) for name, archive in verified),
             ),
             now_ms,
         ),
-        "heroctl_backup_last_attempt_timestamp_seconds": _find_latest_times(
+        "heroctl_backup_last_attempt_timestamp_seconds": _find_latest_time_per_label_set(
             (((name,), copy.tried_ms) for name, _, copy in copies), now_ms
         ),
         "heroctl_backup_size_bytes": {(name,): size for name, size in sizes.items()},
@@ -69,7 +68,9 @@ def collect_restore_test_metrics(
     last = tests[0]
     passed = (((), test.ended_ms) for test in tests if test.verdict is Verdict.PASSED)
     return {
-        "heroctl_restore_test_last_success_timestamp_seconds": _find_latest_times(passed, now_ms),
+        "heroctl_restore_test_last_success_timestamp_seconds": _find_latest_time_per_label_set(
+            passed, now_ms
+        ),
         "heroctl_restore_test_last_verdict": {
             (str(verdict),): int(verdict is last.verdict) for verdict in Verdict
         },
@@ -89,7 +90,9 @@ def collect_task_metrics(tasks: Iterable[Task]) -> Mapping[str, Samples]:
     }
 
 
-def _find_latest_times(times: Iterable[tuple[tuple[str, ...], int]], now_ms: int) -> Samples:
+def _find_latest_time_per_label_set(
+    times: Iterable[tuple[tuple[str, ...], int]], now_ms: int
+) -> Samples:
     """Return the latest time for each set of labels, in seconds.
 
     Times that a wrong clock put in the future are ignored, because they would silence alerts about
@@ -273,7 +276,9 @@ def render_exposition(
             for name, value in values.items()
         }
     return "".join(
-        line + "\n" for name in FAMILIES for line in _render_family(name, values.get(name, {}))
+        line + "\n"
+        for name in FAMILIES
+        for line in _render_metric_family(name, values.get(name, {}))
     )
 
 
@@ -316,7 +321,7 @@ def _collect_certificate_expiry(status: Status) -> Samples:
     }
 
 
-def _render_family(name: str, value: MetricValue) -> Iterator[str]:
+def _render_metric_family(name: str, value: MetricValue) -> Iterator[str]:
     if value == {}:
         return
     family = FAMILIES[name]

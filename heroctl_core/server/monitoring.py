@@ -12,7 +12,7 @@ from ..catalogue.backup_records import filter_copies, list_active_locations
 from ..errors import CommandRejected, NodeFault, NotApplied, ReadOnly
 from ..raft.interface import Mode
 from . import metrics
-from .declaration import declare_stream, operation
+from .declaration import declare_streaming_route, operation
 from .node_interface import ApiNode
 from .query import PREFIX, SINCE, flag
 from .route import Route, StreamRoute
@@ -31,7 +31,9 @@ _EVENTS: Final = Schema(
 )
 _ROWS: Final = flag("send all rows first, unless the watch can resume from `since`")
 _WATCH_QUERY: Final = {"prefix": PREFIX, "since": SINCE, "rows": _ROWS}
-WATCH: Final = declare_stream("GET /v1/watch", StreamRoute.WATCH, "watch", _WATCH_QUERY, _EVENTS)
+WATCH: Final = declare_streaming_route(
+    "GET /v1/watch", StreamRoute.WATCH, "watch", _WATCH_QUERY, _EVENTS
+)
 
 
 @operation("GET /livez", returns={"status": str}, is_public=True, is_bound=True)
@@ -73,7 +75,7 @@ def _get_node_metrics_with_token(node: ApiNode, actor: Actor, _: ApiCall) -> Api
 
 
 def require_token_for_metrics(route: Route) -> Route:
-    """Return the route as it is served with `api.metrics_require_token`."""
+    """Return a variant of the `/metrics` route that needs a token; keep other routes as is."""
     if route is not get_node_metrics:
         return route
     return replace(route, handler=_get_node_metrics_with_token, is_public=False)

@@ -83,7 +83,7 @@ class RestoreReportInterface(Protocol):
 
 
 class LifecycleInterface(Protocol):
-    """Operations that change the generation of a running node."""
+    """Operations that join, restore or resume the cluster of a running node."""
 
     def join(self, address: str) -> None:
         """Join the cluster of the member at `address`. The data directory must be empty.
@@ -116,9 +116,10 @@ class LifecycleInterface(Protocol):
         """
 
     def resume(self, *, others_destroyed: bool, actor: Actor = ...) -> None:
-        """End a resolved split-brain conflict, or else the pause after a restore.
+        """End a resolved split-brain conflict or, if there is none, the pause after a restore.
 
-        With `others_destroyed`, the generation counts as confirmed.
+        `others_destroyed` declares that the members of the cluster from before the restore no
+        longer exist, so this node stops waiting for them to rejoin.
 
         Raises:
             RecoveryError: A rival generation is still running, or there is nothing to resume.

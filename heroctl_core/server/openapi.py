@@ -50,7 +50,7 @@ def build_openapi_document(routes: Iterable[Route]) -> dict[str, Any]:
     schemas: dict[str, Any] = {}
     paths: dict[str, dict[str, Any]] = {}
     for route in routes:
-        operation = _extract_titled_schemas(_build_operation(route), schemas)
+        operation = _extract_titled_schemas(_build_openapi_operation(route), schemas)
         paths.setdefault(route.template, {})[route.method.lower()] = operation
     problem = _extract_titled_schemas(_build_problem_response(), schemas)
     return {
@@ -81,27 +81,27 @@ def _extract_titled_schemas(part: Any, schemas: dict[str, Any]) -> Any:
     if not isinstance(name := part.get("title"), str):
         return resolved
     if schemas.setdefault(name, resolved) != resolved:
-        raise ValueError(f"two schemas have the title {name}")
+        raise ValueError(f"cannot build the OpenAPI document: two schemas have the title {name}")
     return {"$ref": f"#/components/schemas/{name}"}
 
 
-def _add_default_title(schema: JsonSchema, name: str) -> JsonSchema:
+def _add_default_schema_title(schema: JsonSchema, name: str) -> JsonSchema:
     """Give an object schema the title `name` unless it already has one."""
     return {"title": name, **schema} if schema.get("type") == "object" else schema
 
 
-def _build_operation(route: Route) -> dict[str, Any]:
+def _build_openapi_operation(route: Route) -> dict[str, Any]:
     title = route.id.title().replace("_", "")
     content = (
         _CONTENT_TYPES.get(route.handler) or _CONTENT_TYPES.get(route.path) or "application/json"
     )
-    response = _add_default_title(route.response, f"{title}Answer") or (
+    response = _add_default_schema_title(route.response, f"{title}Answer") or (
         to_json_schema(Any if content == "application/json" else str)
     )
     operation: dict[str, Any] = {
         "operationId": route.id,
         "summary": route.summary,
-        "parameters": list(_build_parameters(route)),
+        "parameters": list(_build_openapi_parameters(route)),
         "responses": {
             "200": {"description": "Success", "content": {content: {"schema": response}}},
             "default": {"$ref": "#/components/responses/Problem"},
@@ -110,14 +110,16 @@ def _build_operation(route: Route) -> dict[str, Any]:
     if route.handler in (StreamRoute.DRILL, StreamRoute.RESTORE, StreamRoute.RESTORE_ONLINE):
         operation["requestBody"] = {"content": {"application/octet-stream": {"schema": _BYTES}}}
     elif route.takes_body:
-        schema = {"application/json": {"schema": _add_default_title(route.body, f"{title}Body")}}
+        schema = {
+            "application/json": {"schema": _add_default_schema_title(route.body, f"{title}Body")}
+        }
         operation["requestBody"] = {"required": True, "content": schema}
     if route.is_public:
         operation["security"] = []
     return operation
 
 
-def _build_parameters(route: Route) -> Iterable[dict[str, Any]]:
+def _build_openapi_parameters(route: Route) -> Iterable[dict[str, Any]]:
     for name in _PATH_PARAMETER.findall(route.template):
         yield {"name": name, "in": "path", "required": True, "schema": NAME.json}
     headers = {name: _HEADERS[name] for name in route.headers}

@@ -47,7 +47,7 @@ _TRANSACTION_KINDS: Final = tuple(kind for kind in PUT_ROUTES if kind in TRANSAC
 _CHECK_KINDS: Final = (*PUT_ROUTES, "metrics")
 
 
-def _describe_operation(kind: str, title: str, *actions: str) -> Schema:
+def _build_operation_schema(kind: str, title: str, *actions: str) -> Schema:
     """Return the type of a batch operation: a document of this kind with an action."""
     body = series.DOCUMENT.json if kind == "metrics" else PUT_ROUTES[kind].body
     key = "series" if kind == "metrics" else "name"
@@ -59,10 +59,13 @@ def _describe_operation(kind: str, title: str, *actions: str) -> Schema:
 _FENCE: Final = Schema(int, description="the fencing token of the lock")
 _LOCK: Final = {"action": choice("expect"), "kind": choice("lock"), "name": NAME, "expect": _FENCE}
 _WRITES: Final = [
-    *(_describe_operation(k, "Operation", "put", "delete", "expect") for k in _TRANSACTION_KINDS),
+    *(
+        _build_operation_schema(k, "Operation", "put", "delete", "expect")
+        for k in _TRANSACTION_KINDS
+    ),
     closed(_LOCK, title="LockOperation"),
 ]
-_CHECKS: Final = [_describe_operation(k, "Check", "put", "delete") for k in _CHECK_KINDS]
+_CHECKS: Final = [_build_operation_schema(k, "Check", "put", "delete") for k in _CHECK_KINDS]
 _READ: Final = closed(
     {"action": choice("get"), "kind": choice(*DOCUMENTS), "name": NAME}, title="Named"
 )
@@ -79,7 +82,7 @@ _Reads = list[Annotated[Json, _READ]]
 
 
 @cache
-def _build_validators() -> dict[str, SchemaValidator]:
+def _build_validators_by_kind() -> dict[str, SchemaValidator]:
     validators = (compile_schema(schema.json) for schema in (*_WRITES, *_CHECKS))
     return {validator.kind: validator for validator in validators if validator is not None}
 
@@ -97,9 +100,9 @@ class BatchOperation(NamedTuple):
         """The name of the row that the operation refers to."""
         return self.call.names["name"]
 
-    def check_types(self) -> None:
+    def check_field_types(self) -> None:
         """Raise CommandRejected if a field's type does not match the schema of its kind."""
-        _build_validators()[self.kind].check(
+        _build_validators_by_kind()[self.kind].check(
             {**self.call.body, "expect": self.call.expect}, self.name
         )
 
@@ -149,10 +152,12 @@ def transact(node: ApiNode, actor: Actor, *, operations: _Writes) -> Command:
     """Apply all operations atomically, with a single revision."""
     kinds, limit = (*_TRANSACTION_KINDS, "lock"), limits.TRANSACTION_OPERATIONS
     items = parse_operations(operations, "transaction", "put delete expect", kinds, limit)
-    return Transaction([to_operation(_build_numbered_part(node, actor, item)) for item in items])
+    return Transaction(
+        [to_operation(_build_part_with_numbered_errors(node, actor, item)) for item in items]
+    )
 
 
-def _build_numbered_part(
+def _build_part_with_numbered_errors(
     node: ApiNode, actor: Actor, item: BatchOperation
 ) -> Command | Expectation:
     """Build one part of a transaction, prefixing any error with the operation's number."""
@@ -166,7 +171,7 @@ def _build_numbered_part(
 def _build_transaction_part(
     node: ApiNode, actor: Actor, item: BatchOperation
 ) -> Command | Expectation:
-    item.check_types()
+    item.check_field_types()
     call = item.call
     service = get_service(node, item.kind)
     if item.action != "expect" and not isinstance(service, Resource):
@@ -206,7 +211,7 @@ def read_documents(
         # ArchiveError means that a secret cannot be decrypted.
         except (CommandRejected, ArchiveError) as error:
             if error.reason != "not_found":
-                refused.append({"operation": item.number, **_describe_rejection(error, call)})
+                refused.append({"operation": item.number, **_build_rejection_document(error, call)})
                 continue
         else:
             encoded.append(documents.encode_document(documents.serialize_resource(resource)))
@@ -216,11 +221,11 @@ def read_documents(
     return ApiReply(b'{"items":[%b],"refused":%b,"next":%b}' % parts)
 
 
-def _describe_rejection(error: HeroctlError, call: ApiCall) -> dict[str, Any]:
-    """Return the problem document for a failed operation.
+def _build_rejection_document(error: HeroctlError, call: ApiCall) -> dict[str, Any]:
+    """Return the problem document (RFC 9457) for a failed operation of a batch.
 
-    A denial is raised instead if this node's permissions may be out of date, so that the request is
-    retried.
+    If the error is a permission denial and this node's ACL may be out of date, the error is raised
+    instead, so that the server retries the request after catching up.
     """
     if error.reason == "denied" and call.may_be_behind and not call.is_stale:
         raise error
@@ -239,7 +244,7 @@ def check_operations(node: ApiNode, actor: Actor, call: ApiCall, *, operations: 
     items = list(parse_operations(operations, "check", "put delete", _CHECK_KINDS, limit))
     view = node.view()
     # Denied operations are rejected without reading any rows.
-    allowed = [item for item in items if _is_permitted(actor, item)]
+    allowed = [item for item in items if _is_operation_permitted(actor, item)]
     dry_run = create_dry_run_catalogue(
         view, _select_affected_rows(view, allowed), node.acl.time_ms()
     )
@@ -247,19 +252,19 @@ def check_operations(node: ApiNode, actor: Actor, call: ApiCall, *, operations: 
     # Ingress deletions come first, because another route may replace them in the same transaction.
     for item in sorted(items, key=lambda each: (each.action, each.kind) != ("delete", "ingress")):
         try:
-            _apply_to_dry_run(dry_run, actor, item)
+            _apply_operation_in_dry_run(dry_run, actor, item)
         except HeroctlError as error:
-            refused[item.number] = _describe_rejection(error, call)
+            refused[item.number] = _build_rejection_document(error, call)
     return {"items": [{"operation": number, **refused[number]} for number in sorted(refused)]}
 
 
-def _is_permitted(actor: Actor, item: BatchOperation) -> bool:
+def _is_operation_permitted(actor: Actor, item: BatchOperation) -> bool:
     action = "write" if item.action == "put" else "delete"
     return actor.may(action, DOCUMENT_KINDS[item.kind].resource, str(item.name))
 
 
-def _apply_to_dry_run(dry_run: Catalogue, actor: Actor, item: BatchOperation) -> None:
-    item.check_types()
+def _apply_operation_in_dry_run(dry_run: Catalogue, actor: Actor, item: BatchOperation) -> None:
+    item.check_field_types()
     node = cast("ApiNode", CatalogueParts(dry_run))  # These operations use only the catalogue.
     if item.action == "delete":
         if item.kind == "metrics":
@@ -274,9 +279,10 @@ def _apply_to_dry_run(dry_run: Catalogue, actor: Actor, item: BatchOperation) ->
 
 
 def _select_affected_rows(view: View, operations: Sequence[BatchOperation]) -> Iterator[Row]:
-    """Yield the rows that are needed to validate the operations.
+    """Yield the rows of the state that are needed to validate the operations in a dry run.
 
-    Ingress routes that the operations overwrite are left out, because two routes may swap places.
+    Ingress routes that the operations overwrite are left out, so that two routes can swap their
+    host and path without a false conflict.
     """
     names_by_kind: dict[str, set[str]] = {kind: set() for kind in _CHECK_KINDS}
     for item in operations:

@@ -13,7 +13,10 @@ _SWITCH: Final = Schema(choice("0", "1"), title="Switch")
 
 
 class Query(NamedTuple):
-    """A query parameter, which is text by default. `read` returns None if it is absent."""
+    """The declaration of a URL query parameter: its description, type and parser.
+
+    By default, `read` returns the parameter's text, or None if the request omits it.
+    """
 
     description: str
     type: object = str

@@ -42,7 +42,7 @@ def get_service(node: ApiNode, kind: str) -> Any:
     return _SERVICE_GETTERS[kind](node)
 
 
-def declare_reads(
+def declare_read_routes(
     kind: str, document: Schema, filters: Mapping[str, Query] | None = None
 ) -> list[Route]:
     """Declare the operations that list the resources of a kind and read one of them."""
@@ -86,7 +86,9 @@ def declare_reads(
     @operation(f"GET {path}/{{name:.+}}", id=f"get_{kind}", returns=document)
     def get_resource(node: ApiNode, actor: Actor, name: str, consistency: Consistency) -> ApiReply:
         """Return the resource with this name."""
-        return _build_reply(get_service(node, kind).get(name, consistency=consistency, actor=actor))
+        return _build_resource_reply(
+            get_service(node, kind).get(name, consistency=consistency, actor=actor)
+        )
 
     return [list_resources, get_resource]
 
@@ -123,7 +125,7 @@ def encode_page(kind: str, items: Sequence[Any], limit: int, total: int | None =
     return b'{"kind":%b,"items":[%b],"next":%b%b}' % parts
 
 
-def _build_reply(resource: documents.JsonConvertible) -> ApiReply:
+def _build_resource_reply(resource: documents.JsonConvertible) -> ApiReply:
     """Return a reply with the resource's document and its revision as the ETag.
 
     There is no ETag if the document includes a job's status or a node's state. These change without
@@ -135,8 +137,12 @@ def _build_reply(resource: documents.JsonConvertible) -> ApiReply:
     return ApiReply(body, revision=meta["revision"] if has_etag else None)
 
 
-def declare_delete(kind: str, *, is_nonblocking: bool) -> Route:
-    """Declare the operation that deletes a resource. `is_nonblocking` needs a single command."""
+def declare_delete_route(kind: str, *, is_nonblocking: bool) -> Route:
+    """Return the route that deletes a resource of the given kind.
+
+    Set `is_nonblocking` only if the deletion is a single Raft command, which the server can then
+    propose from its event loop.
+    """
 
     @operation(
         f"DELETE {build_collection_path(kind)}/{{name:.+}}",
@@ -157,8 +163,11 @@ def declare_delete(kind: str, *, is_nonblocking: bool) -> Route:
     return delete_resource
 
 
-def declare_versions(kind: str, document: Schema) -> list[Route]:
-    """Declare the operations of a `Versioned` service. The first replaces the ordinary read."""
+def declare_version_routes(kind: str, document: Schema) -> list[Route]:
+    """Return the routes to get, list and revert the versions of a kind of resource.
+
+    The first route, which gets one version, is used instead of the kind's ordinary GET route.
+    """
     path = build_collection_path(kind)
 
     @operation(f"GET {path}/{{name:.+}}", id=f"get_{kind}", returns=document)
@@ -167,7 +176,7 @@ def declare_versions(kind: str, document: Schema) -> list[Route]:
     ) -> ApiReply:
         """Return the current or an earlier version of the resource with this name."""
         service = get_service(node, kind)
-        return _build_reply(
+        return _build_resource_reply(
             service.get(name, version=version, consistency=consistency, actor=actor)
         )
 
@@ -182,7 +191,7 @@ def declare_versions(kind: str, document: Schema) -> list[Route]:
         read it.
         """
         versions = get_service(node, kind).history(name, consistency=consistency, actor=actor)
-        items = [documents.make_encodable(documents.serialize_resource(v)) for v in versions]
+        items = [documents.make_json_encodable(documents.serialize_resource(v)) for v in versions]
         authors = node.audit.authors([version.revision for version in versions], actor=actor)
         for item, previous in zip_longest(items, items[1:]):
             meta = item["meta"]

@@ -20,9 +20,9 @@ from .query import CONSISTENCY, LABELS, SELECTOR, Query, flag, read_query
 from .resource_routes import (
     BEFORE,
     build_collection_path,
-    declare_delete,
-    declare_reads,
-    declare_versions,
+    declare_delete_route,
+    declare_read_routes,
+    declare_version_routes,
 )
 from .route import Retry, Route
 from .schemas import (
@@ -41,7 +41,7 @@ from .schemas import (
 )
 from .wire import ApiCall, ApiReply, build_write_reply
 
-# The PUT route and the type of a document of each kind. `_resource` fills these in.
+# The PUT route and the type of a document of each kind. `_declare_resource_routes` adds them.
 PUT_ROUTES: Final[dict[str, Route]] = {}
 DOCUMENTS: Final[dict[str, Schema]] = {}
 
@@ -54,16 +54,16 @@ _LABEL_FILTERS: Final = {**LABELS, "selector": SELECTOR, **_FILTERS}
 _LACKS_COPIES: Final = flag("only jobs whose status has fewer `running` than `replicas`")
 
 
-def _resource(
+def _declare_resource_routes(
     *,
     filters: Mapping[str, Query] = _FILTERS,
     returns: object = WRITTEN,
     retry: Retry = Retry.WITH_KEY,
     is_nonblocking: bool = False,
 ) -> Callable[[Handler], list[Route]]:
-    """Declare all operations of a kind of resource, given its function `put_KIND`."""
+    """Return a decorator that builds all routes of a resource from its `put_KIND` handler."""
 
-    def declare(function: Handler) -> list[Route]:
+    def build_resource_routes(function: Handler) -> list[Route]:
         kind = function.__name__.removeprefix("put_")
         request = f"PUT {build_collection_path(kind)}/{{name:.+}}"
         body = Document(kind, f"{kind.title()}Document")
@@ -73,15 +73,17 @@ def _resource(
         fields = {**get_fields(put.body), "kind": choice(kind), "name": NAME, "meta": META}
         document = DOCUMENTS[kind] = Schema(fields, title=kind.title())
         query = {"consistency": CONSISTENCY, **filters}
-        list_all, get = declare_reads(kind, document, query)
-        delete = declare_delete(kind, is_nonblocking=is_nonblocking)
-        get, *versions = declare_versions(kind, document) if KINDS[kind].is_versioned else [get]
+        list_all, get = declare_read_routes(kind, document, query)
+        delete = declare_delete_route(kind, is_nonblocking=is_nonblocking)
+        get, *versions = (
+            declare_version_routes(kind, document) if KINDS[kind].is_versioned else [get]
+        )
         return [list_all, get, put, delete, *versions]
 
-    return declare
+    return build_resource_routes
 
 
-@_resource(
+@_declare_resource_routes(
     filters={**_LABEL_FILTERS, "lacks_copies": _LACKS_COPIES},
     is_nonblocking=True,
 )
@@ -104,7 +106,7 @@ def put_job_status(node: ResourceServices, name: str, *, status: Json) -> Comman
 
 
 # Writing a secret can block while it waits for the keyring.
-@_resource()
+@_declare_resource_routes()
 def put_secret(
     node: ResourceServices,
     actor: Actor,
@@ -120,7 +122,7 @@ def put_secret(
     return node.secrets.put_command(name, data, metadata=metadata, expect=expect, actor=actor)
 
 
-@_resource(is_nonblocking=True)
+@_declare_resource_routes(is_nonblocking=True)
 def put_setting(node: ResourceServices, name: str, expect: int | None, *, value: Any) -> Command:
     """Create or update a setting."""
     return node.settings.put_command(name, value, expect=expect)
@@ -133,7 +135,7 @@ _Rules = list[Annotated[Json, _RULE]]
 
 
 # ACL writes can block while they wait for current rows.
-@_resource()
+@_declare_resource_routes()
 def put_policy(
     node: ApiNode, actor: Actor, name: str, expect: int | None, call: ApiCall, *, rules: _Rules
 ) -> Json:
@@ -145,7 +147,7 @@ def put_policy(
     return written.to_json() | warnings
 
 
-@_resource()
+@_declare_resource_routes()
 def put_role(
     node: ApiNode,
     actor: Actor,
@@ -165,7 +167,7 @@ _EXPIRY: Final = any_of(TIME, Schema(str, pattern="^[0-9]{1,6}[smhd]$"), INTEGER
 _FIRST_TOKEN: Final = Schema({"revision": int, "accessor token": str}, title="FirstToken")
 
 
-@_resource(
+@_declare_resource_routes(
     filters={"before": BEFORE},
     returns=Schema({"revision": int, "accessor token?": str}, title="TokenWritten"),
     retry=Retry.MANUAL,  # A new token's secret is returned only once, so a retry cannot recover it.
@@ -193,7 +195,7 @@ def put_token(
     return build_write_reply(written)
 
 
-@_resource(is_nonblocking=True)
+@_declare_resource_routes(is_nonblocking=True)
 def put_ingress(
     node: ResourceServices,
     name: str,
@@ -214,7 +216,7 @@ def put_ingress(
     )
 
 
-@_resource(filters=_LABEL_FILTERS, is_nonblocking=True)
+@_declare_resource_routes(filters=_LABEL_FILTERS, is_nonblocking=True)
 def put_node(
     node: ResourceServices,
     name: str,

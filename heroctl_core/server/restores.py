@@ -14,7 +14,7 @@ from ..catalogue.access_control.authorization import Actor
 from ..errors import NotApplied, UsageError
 from ..recovery.facts import RestoreOptions
 from .backups import CHECK, EVIDENCE
-from .declaration import IGNORED, declare_stream, operation
+from .declaration import IGNORED, declare_streaming_route, operation
 from .node_interface import ApiNode
 from .query import DESTINATION, Query, flag, integer, read_query
 from .route import StreamRoute
@@ -61,7 +61,7 @@ _SAVE_QUERY: Final = {"unencrypted": _UNENCRYPTED, "upload": _UPLOAD, "with_key"
 _TEST_RESULT: Final = {"checks": [CHECK], "seconds": dict[str, float]}
 
 
-def _describe_report() -> Json:
+def _build_restore_report_schema() -> Json:
     """Return the type of a restore's response. A dry run returns only the plan."""
     from ..recovery.plan_json import PlanJson, RestoreReportJson  # This loads the restore planner.
 
@@ -70,22 +70,26 @@ def _describe_report() -> Json:
 
 
 TRANSFERS: Final = [
-    declare_stream("GET /v1/snapshot", StreamRoute.SNAPSHOT, "get_snapshot", _SAVE_QUERY),
-    declare_stream("GET /v1/backup/export", StreamRoute.EXPORT, "export_backup", _EXPORT_QUERY),
-    declare_stream(
+    declare_streaming_route("GET /v1/snapshot", StreamRoute.SNAPSHOT, "get_snapshot", _SAVE_QUERY),
+    declare_streaming_route(
+        "GET /v1/backup/export", StreamRoute.EXPORT, "export_backup", _EXPORT_QUERY
+    ),
+    declare_streaming_route(
         "POST /v1/snapshot",
         StreamRoute.RESTORE_ONLINE,
         "restore_snapshot",
         _ONLINE_QUERY,
-        _describe_report,
+        _build_restore_report_schema,
     ),
-    declare_stream("POST /v1/drill", StreamRoute.DRILL, "drill", {}, _TEST_RESULT, is_public=True),
-    declare_stream(
+    declare_streaming_route(
+        "POST /v1/drill", StreamRoute.DRILL, "drill", {}, _TEST_RESULT, is_public=True
+    ),
+    declare_streaming_route(
         "POST /v1/restore",
         StreamRoute.RESTORE,
         "force_bootstrap",
         _RESTORE_QUERY,
-        _describe_report,
+        _build_restore_report_schema,
         is_bound=True,
     ),
 ]
@@ -145,7 +149,10 @@ def parse_restore_options(
 
 
 @operation(
-    "POST /v1/backup/restore/{name}", body=IGNORED, query=_STORED_QUERY, returns=_describe_report
+    "POST /v1/backup/restore/{name}",
+    body=IGNORED,
+    query=_STORED_QUERY,
+    returns=_build_restore_report_schema,
 )
 def restore_backup(node: ApiNode, actor: Actor, name: str, call: ApiCall) -> Json:
     """Replace the running cluster's state with a stored backup, or preview it with `dry_run`.
@@ -161,11 +168,17 @@ def restore_backup(node: ApiNode, actor: Actor, name: str, call: ApiCall) -> Jso
         return node.lifecycle.restore_online(archive, options, actor).to_json()
 
 
-def export_state(node: ApiNode, call: ApiCall, file: Path) -> tuple[str, dict[str, object]]:
-    """Write the requested stored state to `file`. Return its digest and a summary for the caller.
+def export_backed_up_state(
+    node: ApiNode, call: ApiCall, file: Path
+) -> tuple[str, dict[str, object]]:
+    """Write the backed-up state that the request selects to the archive `file`.
 
-    The caller has checked the `restore` permission. With `with_key`, the summary has the key that
-    opens this one archive, so the backup key never leaves the node.
+    The caller must already have checked the `restore` permission.
+
+    Returns:
+        The archive's SHA-256 digest, and a summary for the client. If the request sets `with_key`,
+        the summary includes a key that decrypts only this archive, so the backup key never leaves
+        the node.
     """
     from ..recovery.downloads import Reporter  # Imported late because they load the archive format.
     from ..recovery.repository import RecoveryRequest

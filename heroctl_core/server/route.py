@@ -113,7 +113,10 @@ class Route:
     def run(
         self, node: ApiNode, actor: Actor, call: ApiCall
     ) -> ApiReply | Command | Future[ApiReply]:
-        """Call the handler of a route that does not stream. The body's types must be checked."""
+        """Call the handler of this non-streaming route and return its result.
+
+        The caller must already have validated the request body with `check_body`.
+        """
         assert callable(self.handler)
         return self.handler(node, actor, call)
 

@@ -105,7 +105,7 @@ def map_of(value: object) -> Schema:
 
 
 def closed(fields: Json, **keywords: object) -> Schema:
-    """Return the type of an object in a request. Unlike a response, it allows no other fields."""
+    """Return the schema of a JSON object that allows only the given fields."""
     return Schema(fields, additionalProperties=False, **keywords)
 
 
@@ -121,7 +121,10 @@ def page_of(item: Schema) -> Schema:
 
 
 def get_fields(schema: JsonSchema, *, optional: bool = False) -> Json:
-    """Return the fields of an object's JSON schema, in the form that declares an object."""
+    """Convert an object's JSON schema to a dict that maps each field name to its `Schema`.
+
+    The name of an optional field ends in `?`. With `optional`, every field is made optional.
+    """
     return {
         name + "?" * (optional or name not in schema["required"]): Schema(**field)
         for name, field in schema["properties"].items()

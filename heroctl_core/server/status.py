@@ -241,11 +241,15 @@ class Status:
                 *([_PAUSED_REHEARSAL_WARNING] if self.is_paused and self.is_rehearsal else ()),
                 *filter(None, [self.stall]),
                 *self.process_warnings,
-                *get_member_warnings(_omit_unconfirmed(raft) if self.is_rehearsal else raft, actor),
-                *_filter_warnings(self.tls.warnings if self.tls else (), "operator", actor),
-                *_filter_warnings(self.exposed, "acl", actor, ANONYMOUS),
-                *_filter_warnings(self.backup, "backup", actor),
-                *_filter_warnings(failed_channels, "operator", actor, "alerts"),
+                *get_member_warnings(
+                    _omit_unconfirmed_restore_warning(raft) if self.is_rehearsal else raft, actor
+                ),
+                *_hide_warnings_unless_permitted(
+                    self.tls.warnings if self.tls else (), "operator", actor
+                ),
+                *_hide_warnings_unless_permitted(self.exposed, "acl", actor, ANONYMOUS),
+                *_hide_warnings_unless_permitted(self.backup, "backup", actor),
+                *_hide_warnings_unless_permitted(failed_channels, "operator", actor, "alerts"),
             ],
         }
 
@@ -265,23 +269,26 @@ class Status:
         return {**lag, "text": text, "destinations": visible}
 
 
-def _omit_unconfirmed(raft: RaftStatus) -> RaftStatus:
-    """Drop the advice to confirm the generation. A rehearsal's former members are production."""
+def _omit_unconfirmed_restore_warning(raft: RaftStatus) -> RaftStatus:
+    """Return the Raft status without the warning that old members have not rejoined.
+
+    In a restore rehearsal, the old members are the production cluster and must keep running.
+    """
     warnings = tuple(text for text in raft.warnings if not text.startswith("UNCONFIRMED"))
     return replace(raft, warnings=warnings)
 
 
 def get_member_warnings(raft: RaftStatus, actor: Actor) -> list[str]:
     """Return the warnings about Raft and other members, which can contain addresses."""
-    return _filter_warnings(raft.warnings, "operator", actor)
+    return _hide_warnings_unless_permitted(raft.warnings, "operator", actor)
 
 
-def _filter_warnings(
+def _hide_warnings_unless_permitted(
     warnings: Sequence[str], resource: str, actor: Actor, name: str = ""
 ) -> list[str]:
-    """Return the warnings if `actor` may read `name`, or else one line that counts them.
+    """Return the warnings if `actor` may read their subject, or else one line with a count.
 
-    Without a name the actor must be able to read all objects of the resource.
+    The subject is the object `name` of type `resource`, or all such objects if `name` is empty.
     """
     is_readable = actor.may_see(resource, name) if name else actor.sees_all(resource)
     if is_readable or not warnings:

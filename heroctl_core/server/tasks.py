@@ -13,7 +13,7 @@ from ..values.tasks import DEFAULT_BACKOFF_S, TaskRun, TaskRunState
 from . import documents
 from .declaration import IGNORED, operation
 from .node_interface import ApiNode
-from .resource_routes import declare_delete, declare_reads
+from .resource_routes import declare_delete_route, declare_read_routes
 from .route import Retry
 from .schemas import META, NAME, TIME, Json, Schema, any_of, choice, get_fields
 
@@ -50,8 +50,8 @@ _CLAIMED: Final = {
     "by error": str | None,
 }
 
-READS: Final = declare_reads("task", _TASK)
-DELETE: Final = declare_delete("task", is_nonblocking=False)
+READS: Final = declare_read_routes("task", _TASK)
+DELETE: Final = declare_delete_route("task", is_nonblocking=False)
 
 
 # Clients do not repeat this request, because a node of release 0.5.0 ignores its key.
@@ -93,9 +93,10 @@ def claim_task(
     retries: int = 0,
     backoff_s: float = DEFAULT_BACKOFF_S,
 ) -> Json:
-    """Claim the due run for the holder of the task's lock. `run` is null if none is due.
+    """Claim a task's due run for the holder of its lock. `run` is null if none is due.
 
-    `idle` says for how many seconds no claim is needed, unless the task changes after `revision`.
+    If no run is due, the client may skip further claims for `idle.seconds`, unless the task changes
+    after the revision `idle.revision`.
     """
     from ..tasks.scheduling import TaskHolder, build_plan  # This loads croniter.
 

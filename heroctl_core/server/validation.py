@@ -49,7 +49,7 @@ class SchemaValidator:
         Raises:
             Invalid: The body is not valid. The message has the path of the first wrong value.
         """
-        mismatch = self._find_mismatch(body)
+        mismatch = self._find_type_mismatch(body)
         if mismatch is None:
             return
         path, problem = mismatch
@@ -64,7 +64,7 @@ class SchemaValidator:
             "invalid", f"{location.removeprefix('.') or 'the body'}{owner} {problem}"
         )
 
-    def _find_mismatch(self, value: Any) -> _Mismatch | None:
+    def _find_type_mismatch(self, value: Any) -> _Mismatch | None:
         kind = type(value)
         if kind not in self.types:
             can_quote = str in self.types and kind in (int, float, bool)
@@ -81,11 +81,11 @@ class SchemaValidator:
                     inner = self.entries
                 if inner is None or (type(item) is str and str in inner.types):
                     continue  # Most values are text, which needs no further check.
-                if mismatch := inner._find_mismatch(item):
+                if mismatch := inner._find_type_mismatch(item):
                     return (key, *mismatch[0]), mismatch[1]
         elif kind is list and self.items is not None:
             for index, item in enumerate(value):
-                if mismatch := self.items._find_mismatch(item):
+                if mismatch := self.items._find_type_mismatch(item):
                     return (index, *mismatch[0]), mismatch[1]
         elif kind is int and float not in self.types and value not in _INTEGERS:
             return (), "is outside the range of 64-bit integers"
@@ -100,11 +100,11 @@ def compile_schema(schema: JsonSchema) -> SchemaValidator | None:
     """
     if not schema:
         return None
-    alternatives = list(_flatten_alternatives(schema))
+    alternatives = list(_flatten_schema_alternatives(schema))
     names = dict.fromkeys(name for name, _ in alternatives)
     as_map, as_list = (
-        _find_only_alternative(alternatives, "object"),
-        _find_only_alternative(alternatives, "array"),
+        _find_only_schema_of_type(alternatives, "object"),
+        _find_only_schema_of_type(alternatives, "array"),
     )
     fields = as_map.get("properties", {})
     return SchemaValidator(
@@ -117,17 +117,17 @@ def compile_schema(schema: JsonSchema) -> SchemaValidator | None:
     )
 
 
-def _flatten_alternatives(schema: JsonSchema) -> Iterator[tuple[str, JsonSchema]]:
+def _flatten_schema_alternatives(schema: JsonSchema) -> Iterator[tuple[str, JsonSchema]]:
     """Yield each type that the schema allows, with the part of the schema that describes it."""
     if "anyOf" in schema:
         for alternative in schema["anyOf"]:
-            yield from _flatten_alternatives(alternative)
+            yield from _flatten_schema_alternatives(alternative)
     else:
         names = schema["type"]
         yield from ((name, schema) for name in ([names] if isinstance(names, str) else names))
 
 
-def _find_only_alternative(
+def _find_only_schema_of_type(
     alternatives: Iterable[tuple[str, JsonSchema]], type_name: str
 ) -> JsonSchema:
     matching = [schema for name, schema in alternatives if name == type_name]

@@ -21,7 +21,7 @@ from ...catalogue.values import (
     validate_section_names,
 )
 from ...errors import NotAnArchive, UsageError
-from ..documents import RemoteRestoreReport, parse_record
+from ..documents import RemoteRestoreReport, parse_dataclass
 from .resources import RemoteService
 
 
@@ -46,7 +46,7 @@ class Snapshots(RemoteService):
             else nullcontext(target)
         ) as sink:
             received = await self._client.download("/v1/snapshot", query, sink)
-        return parse_record(Snapshot, received.summary, duration_s=monotonic() - started_s)
+        return parse_dataclass(Snapshot, received.summary, duration_s=monotonic() - started_s)
 
     async def restore(
         self,
@@ -86,7 +86,7 @@ class Snapshots(RemoteService):
             with path.open("rb") as file:
                 body = (await self._client.upload(route, query, file, path.stat().st_size)).body
         safety_copy = body["safety_copy"] and Path(body["safety_copy"])
-        return parse_record(RemoteRestoreReport, body, safety_copy=safety_copy, _document=body)
+        return parse_dataclass(RemoteRestoreReport, body, safety_copy=safety_copy, _document=body)
 
 
 class Backups(RemoteService):
@@ -94,31 +94,35 @@ class Backups(RemoteService):
 
     async def runs(self) -> list[Run]:
         """Return all backup runs, newest first."""
-        return [*map(records.parse_run, await self._fetch_history("runs"))]
+        return [*map(records.parse_run, await self._fetch_backup_history_field("runs"))]
 
     async def archives(self) -> list[Archive]:
         """Return the archives with their copies, newest first."""
-        return [*map(records.parse_archive, await self._fetch_history("archives"))]
+        return [*map(records.parse_archive, await self._fetch_backup_history_field("archives"))]
 
     async def pruned(self) -> dict[str, Pruned]:
         """Return the result of the latest retention pass, by destination."""
-        results = (await self._fetch_history("pruned")).items()
+        results = (await self._fetch_backup_history_field("pruned")).items()
         return {destination: records.parse_pruned(result) for destination, result in results}
 
     async def retention_hold(self) -> RetentionHold | None:
-        """Return the hold on backups from before a restore, or None if there is none."""
-        hold = await self._fetch_history("retention_hold")
+        """Return the hold that keeps retention from deleting pre-restore backups, or None."""
+        hold = await self._fetch_backup_history_field("retention_hold")
         return None if hold is None else records.parse_hold(hold)
 
     async def restore_tests(self) -> list[RestoreTest]:
         """Return the finished restore tests, newest first."""
-        return [*map(records.parse_restore_test, await self._fetch_history("restore_tests"))]
+        return [
+            *map(
+                records.parse_restore_test, await self._fetch_backup_history_field("restore_tests")
+            )
+        ]
 
     async def tested_ms(self) -> int:
         """Return when a restore test last passed, in Unix milliseconds, or 0 if none has."""
-        return int(await self._fetch_history("tested_ms"))
+        return int(await self._fetch_backup_history_field("tested_ms"))
 
-    async def _fetch_history(self, key: str) -> Any:
+    async def _fetch_backup_history_field(self, key: str) -> Any:
         return (await self._fetch_body("/v1/backup/history"))[key]
 
 
@@ -130,7 +134,7 @@ class ContinuousBackup(RemoteService):
         return ClusterPosition.from_json(await self._post("/v1/backup/flush"))
 
     async def position(self) -> ClusterPosition:
-        """Return the cluster's position without flushing."""
+        """Return the cluster's revision and the latest revision stored at each destination."""
         return ClusterPosition.from_json(await self._fetch_body("/v1/backup/position"))
 
 

@@ -203,11 +203,11 @@ class ClientCoordination:
         Raises:
             UsageError: `work` is not a coroutine function, or no event loop is running.
         """
-        _check_coroutine_function(work)
+        _require_coroutine_function(work)
         loop = _get_running_loop(f"election {name}")
 
         def run_as_leader(lock: Lock) -> None:
-            _run_while_held(loop, lock, lambda: work(AsyncLock(lock)))
+            _run_while_lock_held(loop, lock, lambda: work(AsyncLock(lock)))
 
         election = self._blocking.elect(name, run_as_leader, ttl_s=ttl_s, note=note)
         return AsyncElection(election, lambda: cast("Any", self).locks.get(name))
@@ -234,18 +234,18 @@ class ClientCoordination:
         loop = _get_running_loop(f"task {name}")
         register_blocking = self._blocking.task(name, cron, **how)
 
-        def register(work: W) -> W:
-            _check_coroutine_function(work)
+        def register_task_function(work: W) -> W:
+            _require_coroutine_function(work)
             call = adapt_arguments(f"task {name}", work)
 
             def run_task(active: ActiveRun) -> None:
-                _run_while_held(loop, active.lock, lambda: call(active))
+                _run_while_lock_held(loop, active.lock, lambda: call(active))
 
             register_blocking(run_task)
             self._blocking._task_runners[name].stop(when=loop.is_closed)
             return work
 
-        return register
+        return register_task_function
 
     async def _end_coordination(self) -> None:
         if "_blocking" in vars(self):
@@ -262,12 +262,12 @@ def _get_running_loop(subject: str) -> asyncio.AbstractEventLoop:
         ) from None
 
 
-def _check_coroutine_function(work: Callable[..., object]) -> None:
+def _require_coroutine_function(work: Callable[..., object]) -> None:
     if not asyncio.iscoroutinefunction(inspect.unwrap(work, stop=asyncio.iscoroutinefunction)):
-        raise UsageError(f"work is {work!r}, not a coroutine function")
+        raise UsageError(f"cannot run the work: {work!r} is not a coroutine function")
 
 
-def _run_while_held(
+def _run_while_lock_held(
     loop: asyncio.AbstractEventLoop, lock: Lock, work: Callable[[], Awaitable[object]]
 ) -> None:
     """Run `work` on the loop and block until it ends, cancelling it if the lock is lost.

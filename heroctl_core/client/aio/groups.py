@@ -106,11 +106,11 @@ class AsyncGroups(Service):
         """
         path = f"locks/{build_group_prefix(group)}"
 
-        async def generate() -> AsyncIterator[list[GroupMember]]:
+        async def yield_member_lists() -> AsyncIterator[list[GroupMember]]:
             async with await self._watch(path) as changes:
                 yield list(members := await self.members(group))
                 async for _ in changes:
                     if (current := await self.members(group)) != members:
                         yield list(members := current)
 
-        return generate()
+        return yield_member_lists()

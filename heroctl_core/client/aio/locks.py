@@ -68,7 +68,11 @@ class PendingEntry(_LazyCoroutine[T]):
 
 
 class _LossWait(_LazyCoroutine[bool]):
-    """The result of `lost.wait()` in an event loop. Unawaited, it is true only after a loss."""
+    """The awaitable that `lock.lost.wait()` returns inside an event loop.
+
+    If a caller forgets `await` and tests the object itself, it is true only if the lock was already
+    lost.
+    """
 
     is_lost = False
 
@@ -105,13 +109,13 @@ class LostEvent(threading.Event):
             asyncio.get_running_loop()
         except RuntimeError:
             return self._lock.lost.wait(timeout)
-        waiting = _LossWait(partial(self._await_loss, timeout))
+        waiting = _LossWait(partial(self._await_lock_loss, timeout))
         waiting.is_lost = self.is_set()
         return waiting
 
-    async def _await_loss(self, timeout_s: float | None) -> bool:
+    async def _await_lock_loss(self, timeout_s: float | None) -> bool:
         lost = asyncio.Event()
-        self._lock.loss_listeners.add(notify := _make_notifier(lost))
+        self._lock.loss_listeners.add(notify := _make_threadsafe_event_setter(lost))
         try:
             if not self.is_set():
                 await _wait_for_event(lost, timeout_s)
@@ -160,7 +164,9 @@ async def acquire_lock(session: LockSession, request: LockRequest) -> AsyncLock:
     from ...locks.acquisition import Acquisition
 
     turn = asyncio.Event()
-    acquisition = Acquisition(session, request, asyncio.current_task(), _make_notifier(turn))
+    acquisition = Acquisition(
+        session, request, asyncio.current_task(), _make_threadsafe_event_setter(turn)
+    )
     while True:
         attempt = start_in_thread(acquisition.attempt)
         try:
@@ -168,7 +174,7 @@ async def acquire_lock(session: LockSession, request: LockRequest) -> AsyncLock:
                 return AsyncLock(lock)
             await _wait_for_event(turn, acquisition.remaining_s)
         except asyncio.CancelledError:
-            start_in_thread(partial(_abandon, acquisition, attempt))
+            start_in_thread(partial(_abandon_lock_acquisition, acquisition, attempt))
             raise
         turn.clear()
 
@@ -178,21 +184,21 @@ async def await_in_thread(function: Callable[[], T]) -> T:
     return await asyncio.wrap_future(start_in_thread(function))
 
 
-def _abandon(acquisition: Acquisition, attempt: Future[Lock | None]) -> None:
+def _abandon_lock_acquisition(acquisition: Acquisition, attempt: Future[Lock | None]) -> None:
     if attempt.exception() is None and (lock := attempt.result()) is not None:
         lock.release()
     acquisition.cancel()
 
 
-def _make_notifier(event: asyncio.Event) -> Callable[[], None]:
+def _make_threadsafe_event_setter(event: asyncio.Event) -> Callable[[], None]:
     """Return a function that sets `event` from any thread."""
     loop = asyncio.get_running_loop()
 
-    def notify() -> None:
+    def set_event_threadsafe() -> None:
         with suppress(RuntimeError):  # The loop is closed, so no task is waiting.
             loop.call_soon_threadsafe(event.set)
 
-    return notify
+    return set_event_threadsafe
 
 
 async def _wait_for_event(event: asyncio.Event, timeout_s: float | None) -> None:

@@ -54,7 +54,11 @@ class RemoteService(Service):
         return Written((await self._send_request(method, path, **options))["revision"])
 
     async def _send_request(self, method: str, path: str, **options: Any) -> Any:
-        """Return the response's body. A route that the node lacks is not a missing resource."""
+        """Send an API request and return the body of the response.
+
+        If the node is too old to have the route, raise NotApplied instead of NotFound, which would
+        suggest that the resource does not exist.
+        """
         try:
             return (await self._request(method, path, **options)).body
         except NotFound as error:
@@ -374,7 +378,11 @@ async def fetch_all_pages(
     query: Mapping[str, object],
     before: str | None = None,
 ) -> list[dict[str, Any]]:
-    """Fetch the first `limit` documents of a list page by page, or the last `before` a name."""
+    """Fetch up to `limit` documents from a paginated list, in name order.
+
+    Return the first documents whose names sort after `after` or, if `before` is given, the last
+    ones whose names sort before it.
+    """
     if limit is not None and (type(limit) is not int or limit < 1):
         raise UsageError(f"limit is {quote(limit)}, not a positive integer")
     documents: list[dict[str, Any]] = []

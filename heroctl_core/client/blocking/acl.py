@@ -45,7 +45,7 @@ class Policies(RemoteResource[Policy]):
             OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
             Unreachable: No node responded.
         """
-        items = to_list(rules)
+        items = iterable_to_list(rules)
         if isinstance(items, list):
             items = [rule.to_json() if isinstance(rule, Rule) else rule for rule in items]
         document = {"rules": to_plain_json(f"rules of policy {as_text(name)}", items)}
@@ -84,7 +84,9 @@ class Roles(RemoteResource[Role]):
             Unreachable: No node responded.
         """
         document = {
-            "policies": to_plain_json(f"policies of role {as_text(name)}", to_list(policies))
+            "policies": to_plain_json(
+                f"policies of role {as_text(name)}", iterable_to_list(policies)
+            )
         }
         return self._write(self._build_put(name, document, expect), request_id)
 
@@ -127,8 +129,10 @@ class Tokens(RemoteResource[Token]):
             Unreachable: No node responded.
         """
         document = {
-            "policies": to_plain_json(f"policies of token {as_text(name)}", to_list(policies)),
-            "roles": to_plain_json(f"roles of token {as_text(name)}", to_list(roles)),
+            "policies": to_plain_json(
+                f"policies of token {as_text(name)}", iterable_to_list(policies)
+            ),
+            "roles": to_plain_json(f"roles of token {as_text(name)}", iterable_to_list(roles)),
             "expires": expires_ms,
         }
         body = self._send(self._build_put(name, document, expect), request_id)
@@ -184,7 +188,7 @@ class Acl(RemoteService):
         return Decision(**{k: v for k, v in body.items() if k != "why"}, expired=expired)
 
 
-def to_list(given: object) -> object:
+def iterable_to_list(given: object) -> object:
     """Convert an iterable to a list. Return anything else unchanged, for validation to reject."""
     if isinstance(given, str | bytes | Mapping) or not isinstance(given, Iterable):
         return given

@@ -15,7 +15,7 @@ from ...catalogue.reads import check_limit, check_type
 from ...catalogue.rotation import Progress
 from ...limits import AUDIT_ROWS
 from ...raft.interface import Member
-from ..documents import Document, parse_record, parse_time_ms
+from ..documents import Document, parse_dataclass, parse_time_ms
 from ..wire import build_path
 from .resources import Consistency, RemoteService
 
@@ -72,7 +72,7 @@ class AuditLog(RemoteService):
             consistency=consistency,
         )
         return [
-            parse_record(AuditRecord, item, time_ms=parse_time_ms(item["time"]))
+            parse_dataclass(AuditRecord, item, time_ms=parse_time_ms(item["time"]))
             for item in page["items"][:limit]
         ]
 
@@ -114,17 +114,17 @@ class Rotation(RemoteService):
     def begin(self, *, request_id: bytes | str | None = None) -> Progress:
         """Start rotating the data key, unless a rotation is already in progress."""
         response = self._request("POST", "/v1/keyring/rotate", body={}, request_id=request_id)
-        return parse_record(Progress, response.body, is_done=response.body["done"])
+        return parse_dataclass(Progress, response.body, is_done=response.body["done"])
 
     def progress(self) -> Progress:
         """Return the progress of the rotation."""
         body = self._fetch_body("/v1/keyring")
-        return parse_record(Progress, body, is_done=body["done"])
+        return parse_dataclass(Progress, body, is_done=body["done"])
 
 
 def _parse_member(item: Document) -> Member:
     address, connected, leads = item["address"] or "", item["is_connected"], item["is_leader"]
-    return parse_record(Member, item, address=address, connected=connected, leads=leads)
+    return parse_dataclass(Member, item, address=address, connected=connected, leads=leads)
 
 
 def _parse_alert(item: Document) -> Alert:
@@ -132,4 +132,4 @@ def _parse_alert(item: Document) -> Alert:
     if seen := item.get("acknowledged"):
         at_ms = parse_time_ms(seen["at"]) or 0
         fields["acknowledged"] = Acknowledgement(item["name"], item["subject"], seen["by"], at_ms)
-    return parse_record(Alert, item, severity=Severity(item["severity"]), **fields)
+    return parse_dataclass(Alert, item, severity=Severity(item["severity"]), **fields)

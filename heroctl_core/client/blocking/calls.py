@@ -26,7 +26,7 @@ from ..wire import (
     ForeignResponse,
     ResponseLost,
     ServerSentEvent,
-    check_base_path,
+    check_base_path_was_stripped,
     parse_error_response,
     parse_problem,
     parse_response,
@@ -99,7 +99,7 @@ class HttpConnection:
         until_s = monotonic() + timeout_s
         while not self._parser.is_continued and self._parser.head is None:
             try:
-                self._receive(until_s - monotonic())
+                self._receive_into_parser(until_s - monotonic())
             except ResponseLost as error:
                 if not isinstance(error.__cause__, TimeoutError):
                     raise
@@ -109,22 +109,22 @@ class HttpConnection:
     def read_head(self, until_s: float) -> ResponseHead:
         """Read the status and the headers of the response."""
         while self._parser.head is None:
-            self._receive(until_s - monotonic())
+            self._receive_into_parser(until_s - monotonic())
         return self._parser.head
 
     def read_body(self, until_s: float) -> bytes:
         """Read the rest of the response body."""
         while not self._parser.is_complete:
-            self._receive(until_s - monotonic())
+            self._receive_into_parser(until_s - monotonic())
         return self._parser.take_body()
 
     def read_chunk(self, timeout_s: float) -> bytes:
         """Read the next chunk of the response body, or empty bytes at its end."""
         while not (data := self._parser.take_body()) and not self._parser.is_complete:
-            self._receive(timeout_s)
+            self._receive_into_parser(timeout_s)
         return data
 
-    def _receive(self, timeout_s: float) -> None:
+    def _receive_into_parser(self, timeout_s: float) -> None:
         try:
             self._parser.feed(self._stream.receive(timeout_s))
         except (OSError, MalformedResponse) as error:
@@ -296,7 +296,7 @@ class ClientTransport:
             if connection is not None:
                 connection.close()
             pool.slots.release()
-        check_base_path(call, node.url.base_path, head, body)
+        check_base_path_was_stripped(call, node.url.base_path, head, body)
         return parse_response(head, body, call.target)
 
     def _attempt_event_stream(
@@ -312,7 +312,7 @@ class ClientTransport:
             if head.status < 300:
                 raise ForeignResponse(head)
             body = connection.read_body(tries.until_s)
-            check_base_path(call, node.url.base_path, head, body)
+            check_base_path_was_stripped(call, node.url.base_path, head, body)
             raise parse_error_response(head, body)
         except BaseException:
             connection.close()

@@ -157,7 +157,7 @@ class EndpointMixin:
                 raise Damaged(message) from error
             raise _convert_transfer_error(error, connection, is_upload=False) from error
         finally:
-            self._end_stream(connection)
+            self._close_stream_connection(connection)
         expected, actual = head.headers.get("repr-digest", ""), format_repr_digest(digest.digest())
         if expected != actual:
             raise Damaged(
@@ -197,7 +197,7 @@ class EndpointMixin:
         call = build_call("POST", path, query=query, headers={**defaults, **(headers or {})})
         connection, early_response = self._begin_transfer(call, size_bytes)
         try:
-            while early_response is None and (chunk := _read_chunk(source)):
+            while early_response is None and (chunk := _read_upload_chunk(source)):
                 connection.send_bytes(chunk, TRANSFER_TIMEOUT_S)
             until_s = monotonic() + TRANSFER_TIMEOUT_S
             head = connection.read_head(until_s)
@@ -205,7 +205,7 @@ class EndpointMixin:
         except ResponseLost as error:
             raise _convert_transfer_error(error, connection, is_upload=True) from error
         finally:
-            self._end_stream(connection)
+            self._close_stream_connection(connection)
 
     def stream_events(
         self, path: str, query: Mapping[str, object] | None = None
@@ -237,7 +237,7 @@ class EndpointMixin:
         except RightsChanged as error:
             raise error.__cause__ or error from None
         finally:
-            self._end_stream(stream.connection)
+            self._close_stream_connection(stream.connection)
 
     def abort_streams(self) -> None:
         """Make every active `download`, `upload` and `stream_events` of this client fail."""
@@ -274,15 +274,15 @@ class EndpointMixin:
                     return connection, head
                 body = connection.read_body(monotonic() + self._timeout_s)
             except BaseException as error:
-                self._end_stream(connection)
+                self._close_stream_connection(connection)
                 if isinstance(error, ResponseLost):
                     raise _convert_transfer_error(error, connection, is_upload=is_upload) from error
                 raise
-            self._end_stream(connection)
+            self._close_stream_connection(connection)
             refusal = parse_error_response(head, body)
             sleep(tries.handle_error_response(connection.node, refusal, monotonic()))
 
-    def _end_stream(self, connection: HttpConnection) -> None:
+    def _close_stream_connection(self, connection: HttpConnection) -> None:
         self._streaming.discard(connection)
         connection.close()
 
@@ -298,7 +298,7 @@ def _convert_transfer_error(
     return Unreachable(f"the download from {address} was interrupted: {error}")
 
 
-def _read_chunk(source: UploadSource) -> bytes:
+def _read_upload_chunk(source: UploadSource) -> bytes:
     """Read the next chunk to upload, reporting a disk error as a file error, not a network one."""
     with wrap_os_errors(getattr(source, "name", "the archive")):
         return source.read(MIB)

@@ -131,12 +131,12 @@ class RequestAuthenticator:
         """
         if is_public or "authorization" not in request.headers:
             if not request.connection.is_local:
-                self._limit_unauthenticated_request(request)
+                self._enforce_unauthenticated_rate_limit(request)
             return NO_ACTOR if is_public else self.authenticate(request)
         try:
             actor = self.authenticate(request)
         except CommandRejected:
-            self._limit_unauthenticated_request(request)
+            self._enforce_unauthenticated_rate_limit(request)
             raise
         if not actor.operator and not self._token_limiter.try_acquire(actor.name, time.monotonic()):
             max_per_s = self._limit.api_requests_per_s
@@ -167,7 +167,7 @@ class RequestAuthenticator:
             self._actor_cache[key] = actor, now_s + ttl_s
         return actor
 
-    def _limit_unauthenticated_request(self, request: IncomingRequest) -> None:
+    def _enforce_unauthenticated_rate_limit(self, request: IncomingRequest) -> None:
         address = request.connection.remote
         if not self._address_limiter.try_acquire(address, time.monotonic()):
             max_per_s = self._limit.api_strangers_per_s

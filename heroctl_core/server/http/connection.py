@@ -105,7 +105,7 @@ class ApiConnection(asyncio.BufferedProtocol):
         self._half_closed_at_s = self._manager.now_s()
         return True
 
-    def check_open(self) -> None:
+    def check_client_connected(self) -> None:
         """Raise ConnectionError if the client is no longer waiting for a response.
 
         A client that has disconnected looks the same as one that has only stopped sending, so a
@@ -159,7 +159,7 @@ class ApiConnection(asyncio.BufferedProtocol):
             self._manager.handle_request(self._active_request)
 
     def finish_request(self, request: IncomingRequest) -> None:
-        """Move on to the next request once the first is both answered and fully received."""
+        """Start the next queued request once `request` is both answered and fully received."""
         if not request.is_complete and self._parser.error is None:
             self.deadline_s = self._manager.now_s() + _DISCARD_TIMEOUT_S
             self.apply_backpressure()
@@ -299,10 +299,10 @@ class ApiConnectionManager:
             del self._by_caller[connection.caller]
 
     def _evict_connections(self) -> None:
-        """Abort an idle connection of the caller with the most, so that no caller can hold all.
+        """Make room for a new connection by aborting one of the caller that has the most.
 
-        If none is idle, abort one that is waiting for a request body. Unauthenticated connections
-        have a separate limit.
+        This keeps one caller from occupying every connection. An idle connection is preferred to
+        one that is waiting for a request body. Unauthenticated connections have a separate limit.
         """
         for caller_connections in sorted(self._by_caller.values(), key=len, reverse=True):
             waiting = (

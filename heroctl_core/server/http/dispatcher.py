@@ -109,7 +109,7 @@ class RequestDispatcher:
     def handle_request(self, request: IncomingRequest) -> None:
         """Start processing a request. A HeroctlError is sent as a problem document."""
         exchange = HttpExchange(request, self._node_headers)
-        self._run_step(exchange, partial(self._route_request, exchange))
+        self._run_request_step(exchange, partial(self._route_request, exchange))
 
     def set_limits(self, limit: Limits) -> None:
         """Apply new limits to all subsequent requests."""
@@ -123,14 +123,14 @@ class RequestDispatcher:
         self._scrape_pool.close()
         self._transfers.close()
 
-    def _run_step(self, exchange: HttpExchange, step: Callable[[], StepResult]) -> None:
+    def _run_request_step(self, exchange: HttpExchange, step: Callable[[], StepResult]) -> None:
         """Run one processing step, then send its reply, propose its command or report its error."""
         try:
             result = step()
             if isinstance(result, wire.ApiReply):
                 exchange.send_reply(result)
             elif isinstance(result, Future):
-                send_reply = partial(self._run_step, exchange, result.result)
+                send_reply = partial(self._run_request_step, exchange, result.result)
                 result.add_done_callback(lambda _: self._inbox.post_callback(send_reply))
             elif result is not None:
                 self._propose_command(exchange, result)
@@ -138,7 +138,7 @@ class RequestDispatcher:
             if error.reason == "denied" and exchange.may_be_behind:
                 self._retry_after_catch_up(exchange, error)
             else:
-                self._report_error(exchange, error)
+                self._send_error_or_disconnect(exchange, error)
         except (ConnectionError, asyncio.CancelledError):
             # The client disconnected or the server is stopping.
             exchange.request.connection.abort()
@@ -147,7 +147,7 @@ class RequestDispatcher:
             internal_error = HeroctlError(
                 "internal server error", hint="see the server's log for details"
             )
-            self._report_error(exchange, internal_error)
+            self._send_error_or_disconnect(exchange, internal_error)
 
     def _retry_after_catch_up(self, exchange: HttpExchange, denial: HeroctlError) -> None:
         """Retry a denied request after this node has caught up with the cluster.
@@ -167,11 +167,11 @@ class RequestDispatcher:
         exchange.may_be_behind = False
         self._node.acl.catch_up().add_done_callback(
             lambda future: self._inbox.post_callback(
-                lambda: self._run_step(exchange, partial(retry_request, future))
+                lambda: self._run_request_step(exchange, partial(retry_request, future))
             )
         )
 
-    def _report_error(self, exchange: HttpExchange, error: HeroctlError) -> None:
+    def _send_error_or_disconnect(self, exchange: HttpExchange, error: HeroctlError) -> None:
         if exchange.request.is_streaming:  # A partial response must not look complete.
             exchange.request.connection.abort()
             return
@@ -211,15 +211,17 @@ class RequestDispatcher:
             request.connection.set_caller(exchange.actor.name)
         if isinstance(route.handler, StreamRoute):
             stream_handler = self._stream_handlers[route.handler]
-            self._continue_in_task(exchange, stream_handler(exchange, exchange.build_call(names)))
+            self._continue_request_in_task(
+                exchange, stream_handler(exchange, exchange.build_call(names))
+            )
             return None
         if not route.takes_body:
-            return self._call_handler(exchange, route, names, None)
-        exchange.check_body_headers(self._max_body_bytes)
+            return self._call_route_handler(exchange, route, names, None)
+        exchange.check_body_type_and_size(self._max_body_bytes)
         request.send_100_continue()
         request.call_when_complete(
             self._max_body_bytes,
-            lambda: self._run_step(
+            lambda: self._run_request_step(
                 exchange, partial(self._handle_complete_body, exchange, route, names)
             ),
         )
@@ -231,9 +233,9 @@ class RequestDispatcher:
         data = exchange.read_body()
         # The token may have been revoked while the body was arriving.
         exchange.actor = self._authenticator.authenticate(exchange.request)
-        return self._call_handler(exchange, route, names, data)
+        return self._call_route_handler(exchange, route, names, data)
 
-    def _call_handler(
+    def _call_route_handler(
         self, exchange: HttpExchange, route: Route, names: dict[str, str], data: bytes | None
     ) -> StepResult:
         def run_handler() -> StepResult:
@@ -245,33 +247,35 @@ class RequestDispatcher:
             # A write completes even if the client disconnects.
             if exchange.request.method != "GET":
                 return route.run(self._node, exchange.actor, call)
-            with cancellation_scope(exchange.request.connection.check_open):
+            with cancellation_scope(exchange.request.connection.check_client_connected):
                 return route.run(self._node, exchange.actor, call)
 
         if route.is_scrape:
-            self._continue_in_task(exchange, self._scrape_pool.run(run_handler))
+            self._continue_request_in_task(exchange, self._scrape_pool.run(run_handler))
             return None
         # Health checks must be answered even when every thread is busy.
         if route.is_public or (route.is_nonblocking and len(data or b"") <= _INLINE_BODY_BYTES_MAX):
             return run_handler()
-        self._continue_in_task(exchange, self._pool.run(run_handler))
+        self._continue_request_in_task(exchange, self._pool.run(run_handler))
         return None
 
-    def _continue_in_task(self, exchange: HttpExchange, work: Awaitable[StepResult]) -> None:
+    def _continue_request_in_task(
+        self, exchange: HttpExchange, work: Awaitable[StepResult]
+    ) -> None:
         async def await_result() -> StepResult:
             return await work
 
         task = self._loop.create_task(await_result())
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
-        task.add_done_callback(lambda _: self._run_step(exchange, task.result))
+        task.add_done_callback(lambda _: self._run_request_step(exchange, task.result))
 
     def _propose_command(self, exchange: HttpExchange, command: Command) -> None:
         """Propose a write and send the response when it completes, without blocking a thread."""
 
         def post_outcome(future: Future[Outcome]) -> None:
             self._inbox.post_callback(
-                lambda: self._run_step(
+                lambda: self._run_request_step(
                     exchange, partial(_build_write_reply, future, exchange.actor)
                 )
             )

@@ -27,9 +27,9 @@ class ChangeEventEncoder:
 
     def encode_changes(self, changes: Iterable[Change], mark: str) -> bytes:
         """Return the encoded events for `changes`, with `mark` appended to each cursor."""
-        return b"".join([self._encode_cached(change, mark) for change in changes])
+        return b"".join([self._encode_change_with_cache(change, mark) for change in changes])
 
-    def _encode_cached(self, change: Change, mark: str) -> bytes:
+    def _encode_change_with_cache(self, change: Change, mark: str) -> bytes:
         key = (change.cursor, change.revision, change.kind, change.name, mark)
         event = self._cache.get(key)
         if event is None:
@@ -42,7 +42,10 @@ class ChangeEventEncoder:
 
 
 def append_cursor_mark(cursor: str, mark: str) -> str:
-    """Append `mark` to a cursor. Only watchers that maintain a local cache have a mark."""
+    """Return the watch cursor with the suffix `mark`, or unchanged if `mark` is empty.
+
+    Only watches that feed a client's local cache use such a suffix.
+    """
     return f"{cursor}.{mark}" if mark else cursor
 
 
@@ -58,12 +61,15 @@ def encode_change_event(change: Change, cursor: str) -> bytes:
     }
     data = wire.encode_if_valid(payload)
     if data is None:
-        data = wire.encode({**payload, "value": documents.make_encodable(payload["value"])})
-    return _frame_event(change.action, data, cursor)
+        data = wire.encode({**payload, "value": documents.make_json_encodable(payload["value"])})
+    return _frame_server_sent_event(change.action, data, cursor)
 
 
 def encode_rows_event(revision: int) -> bytes:
-    """Encode the `rows` event, which announces all rows at `revision` and then a bookmark."""
+    """Encode the `rows` event, which tells a watcher that a full copy of the rows follows.
+
+    The rows are those at `revision`. A `bookmark` event marks their end.
+    """
     return _encode_event("rows", {"cursor": "", "revision": revision}, "")
 
 
@@ -88,9 +94,9 @@ def encode_end_event(error: HeroctlError) -> bytes:
 
 
 def _encode_event(name: str, body: dict[str, Any], cursor: str | None) -> bytes:
-    return _frame_event(name, wire.encode(body), cursor)
+    return _frame_server_sent_event(name, wire.encode(body), cursor)
 
 
-def _frame_event(name: str, data: bytes, cursor: str | None) -> bytes:
+def _frame_server_sent_event(name: str, data: bytes, cursor: str | None) -> bytes:
     head = f"event: {name}\n" + ("" if cursor is None else f"id: {cursor}\n")
     return head.encode() + b"data: " + data + b"\n\n"

@@ -38,17 +38,17 @@ class NodeStateHeaders:
     @property
     def age_s(self) -> float | None:
         """The number of seconds by which this node may be behind, or None if unknown."""
-        self._refresh()
+        self._refresh_node_status()
         return self._age_s
 
     def build_headers(self, *, stale: bool) -> dict[str, str]:
         """Return a new dict of headers. If `stale` is set, include the age of the node's state."""
-        self._refresh(force=stale)
+        self._refresh_node_status(force=stale)
         if stale and self._age_s is not None:
             return {**self._add_revision_header(), "X-Heroctl-Age": f"{self._age_s:.3f}"}
         return self._add_revision_header()
 
-    def _refresh(self, *, force: bool = False) -> None:
+    def _refresh_node_status(self, *, force: bool = False) -> None:
         now_s = time.monotonic()
         if force or now_s >= self._refresh_at_s:
             status = self._node.status()
@@ -124,7 +124,7 @@ class HttpExchange:
                 raise UsageError(f"query parameter {name[:40]!r} is repeated; specify it only once")
             query[name] = value
 
-    def check_body_headers(self, max_bytes: int) -> None:
+    def check_body_type_and_size(self, max_bytes: int) -> None:
         """Reject the request if its headers announce a body that is not JSON or is too large."""
         headers = self.request.headers
         content_type = headers.get("content-type", "missing").partition(";")[0].strip().lower()

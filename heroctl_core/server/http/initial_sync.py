@@ -54,7 +54,7 @@ class InitialSyncSender:
             ConnectionError: The client has disconnected.
             TimeoutError: The client did not read a chunk in time.
         """
-        await self._acquire_slot(request, watch)
+        await self._acquire_sync_slot(request, watch)
         try:
             # The rows include every acknowledged write. Without a quorum, they are this node's
             # local state.
@@ -68,7 +68,7 @@ class InitialSyncSender:
         finally:
             self._slots.release()
 
-    async def _acquire_slot(self, request: IncomingRequest, watch: Watch) -> None:
+    async def _acquire_sync_slot(self, request: IncomingRequest, watch: Watch) -> None:
         self._waiter_count += 1
         try:
             while True:

@@ -39,14 +39,14 @@ class UnauthenticatedApiConnections:
         )  # A closed connection may have had the same descriptor.
         self._connections[descriptor] = connection
         if len(self._connections) > _CONNECTIONS_MAX:
-            self._drop_oldest()
+            self._drop_oldest_connection()
 
-    def evict_oldest(self) -> None:
+    def evict_oldest_connection(self) -> None:
         """Close the oldest open connection that has not authenticated, if there is one."""
-        while self._connections and not self._drop_oldest():
+        while self._connections and not self._drop_oldest_connection():
             pass
 
-    def _drop_oldest(self) -> bool:
+    def _drop_oldest_connection(self) -> bool:
         """Forget and shut down the oldest connection; return False if it was closed already."""
         try:
             self._connections.pop(next(iter(self._connections))).shutdown(socket.SHUT_RDWR)
@@ -71,7 +71,11 @@ class Listener(socket.socket):
     _has_failed = False
 
     def accept(self) -> tuple[socket.socket, Any]:
-        """Accept a connection. BlockingIOError ends asyncio's round of accepting."""
+        """Accept a connection, reporting a lack of file descriptors only once per attempt.
+
+        The call after such a failure raises BlockingIOError, so that asyncio stops calling `accept`
+        for the rest of its backlog.
+        """
         if self._has_failed:
             self._has_failed = False
             raise BlockingIOError
@@ -110,7 +114,7 @@ class TcpListener(Listener):
         connection, address = super().accept()
         if is_reserved(connection.fileno()):
             connection.close()
-            self.unauthenticated.evict_oldest()  # Make room for the client's next attempt.
+            self.unauthenticated.evict_oldest_connection()  # Make room for the client's retry.
             accept_failures.record(self.label, "too many open files")
             raise BlockingIOError
         self.unauthenticated.track_connection(connection)
@@ -164,11 +168,15 @@ def create_reloading_tls_context(
     # limit.
     SSLProtocol.max_size = _READ_BYTES
 
-    def select_context(connection: ssl.SSLObject, _: str | None, __: ssl.SSLContext) -> None:
+    def select_current_tls_context(
+        connection: ssl.SSLObject, _: str | None, __: ssl.SSLContext
+    ) -> None:
         if (context := get_context()) is not None:
             connection.context = context
 
     outer = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     outer.minimum_version = ssl.TLSVersion.TLSv1_3
-    outer.sni_callback = select_context  # This is called for every handshake, even without SNI.
+    outer.sni_callback = (
+        select_current_tls_context  # This is called for every handshake, even without SNI.
+    )
     return outer

@@ -80,20 +80,20 @@ class IncomingRequest:
         self._chunks.append(chunk)
         self._buffered_bytes += len(chunk)
         if self._max_bytes is None:
-            self._notify_consumer()
+            self._notify_body_consumer()
         elif self._buffered_bytes > self._max_bytes:
             self.fail(make_body_too_large_error(self._buffered_bytes, self._max_bytes))
 
     def mark_body_complete(self) -> None:
         """Mark the body as complete and notify the consumer."""
         self.is_complete = True
-        self._notify_consumer()
+        self._notify_body_consumer()
 
     def fail(self, error: Exception) -> None:
         """Record that the body will never be complete because of `error`."""
         if not self.is_complete and self.error is None:
             self.error, self.keep_alive = error, False
-            self._notify_consumer()
+            self._notify_body_consumer()
 
     def call_when_complete(self, max_bytes: int, callback: Callable[[], object]) -> None:
         """Call `callback` once, now or later, when the body is complete or has failed.
@@ -144,7 +144,7 @@ class IncomingRequest:
             del self.headers["expect"]
             self.connection.write(b"HTTP/1.1 100 Continue\r\n\r\n")
 
-    def _notify_consumer(self) -> None:
+    def _notify_body_consumer(self) -> None:
         if self._on_body_ready is not None:
             self._on_body_ready()
 
@@ -157,7 +157,7 @@ class IncomingRequest:
         self.connection.write(head if self.method == "HEAD" or status == 304 else head + body)
         self._mark_answered()
 
-    async def start_stream(self, headers: Mapping[str, str]) -> None:
+    async def start_streamed_response(self, headers: Mapping[str, str]) -> None:
         """Send the head of a streamed response."""
         self.is_streaming = True
         length = ""
@@ -178,7 +178,7 @@ class IncomingRequest:
         self.connection.write(b"%x\r\n%b\r\n" % (len(chunk), chunk) if self._is_chunked else chunk)
         await self.connection.drain(timeout_s)
 
-    def finish_stream(self) -> None:
+    def finish_streamed_response(self) -> None:
         """Complete a streamed response."""
         if self._is_chunked:
             self.connection.write(b"0\r\n\r\n")

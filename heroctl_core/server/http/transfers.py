@@ -50,7 +50,7 @@ class ArchiveTransfers:
         self, exchange: HttpExchange, call: wire.ApiCall
     ) -> wire.ApiReply | None:
         """Write and verify a snapshot in the spool, then stream it with its digest."""
-        self._check_spool_limit(exchange)
+        self._check_concurrent_transfer_limit(exchange)
         async with self._create_spool_directory() as directory:
             path, saved, summary = await self._pool.run(
                 lambda: restores.save_snapshot(self._node, exchange.actor, call, directory)
@@ -59,18 +59,18 @@ class ArchiveTransfers:
             return None
 
     async def send_export(self, exchange: HttpExchange, call: wire.ApiCall) -> wire.ApiReply | None:
-        """Build a stored state in the spool, then stream it with its digest."""
+        """Rebuild a backed-up state as a temporary archive, and stream it to the client."""
         exchange.actor.check("restore", "snapshot", "*")
-        self._check_spool_limit(exchange)
+        self._check_concurrent_transfer_limit(exchange)
         async with self._create_spool_directory() as directory:
             path = directory / "export"
             sha256, summary = await self._pool.run(
-                lambda: restores.export_state(self._node, call, path)
+                lambda: restores.export_backed_up_state(self._node, call, path)
             )
             await self._send_archive(exchange, path, sha256, summary)
             return None
 
-    def _check_spool_limit(self, exchange: HttpExchange) -> None:
+    def _check_concurrent_transfer_limit(self, exchange: HttpExchange) -> None:
         if self._spooled_count >= _SPOOLED_MAX and not exchange.actor.operator:
             raise Overloaded(f"{_SPOOLED_MAX} archive transfers are already in progress")
 
@@ -84,7 +84,7 @@ class ArchiveTransfers:
         stale: bool = False,
     ) -> None:
         request = exchange.request
-        await request.start_stream(
+        await request.start_streamed_response(
             {
                 **exchange.build_response_headers(stale=stale),
                 "Content-Type": wire.SNAPSHOT_TYPE,
@@ -96,7 +96,7 @@ class ArchiveTransfers:
         with path.open("rb") as file:
             while chunk := await self._pool.run_without_limit(lambda: file.read(limits.MIB)):
                 await request.write_chunk(chunk)
-        request.finish_stream()
+        request.finish_streamed_response()
         exchange.log_request()
 
     async def force_bootstrap(
@@ -104,8 +104,8 @@ class ArchiveTransfers:
     ) -> wire.ApiReply | None:
         """Force a bootstrap from the archive in the request body."""
         exchange.actor.check_operator("a running node can change its generation")
-        return await self._receive_and_restore(
-            exchange, call, _bind_file_key(exchange, restores.force_bootstrap)
+        return await self._receive_and_restore_archive(
+            exchange, call, _bind_archive_key_from_header(exchange, restores.force_bootstrap)
         )
 
     async def restore_online(
@@ -113,8 +113,8 @@ class ArchiveTransfers:
     ) -> wire.ApiReply | None:
         """Replace the running cluster's state with the archive in the request body."""
         exchange.actor.check("restore", "snapshot", "*")
-        return await self._receive_and_restore(
-            exchange, call, _bind_file_key(exchange, restores.restore_online)
+        return await self._receive_and_restore_archive(
+            exchange, call, _bind_archive_key_from_header(exchange, restores.restore_online)
         )
 
     async def run_restore_test(
@@ -136,9 +136,9 @@ class ArchiveTransfers:
         ) -> wire.ApiReply:
             return wire.ApiReply(asdict(host.test(archive, key)))
 
-        return await self._receive_and_restore(exchange, call, run_restore_test)
+        return await self._receive_and_restore_archive(exchange, call, run_restore_test)
 
-    async def _receive_and_restore(
+    async def _receive_and_restore_archive(
         self, exchange: HttpExchange, call: wire.ApiCall, restore: _RestoreHandler
     ) -> wire.ApiReply | None:
         # The request cannot be retried from here on, because the archive is sent only once.
@@ -177,7 +177,7 @@ class ArchiveTransfers:
             await self._pool.run_without_limit(directory.cleanup)
 
 
-def _bind_file_key(
+def _bind_archive_key_from_header(
     exchange: HttpExchange, restore: Callable[..., wire.ApiReply]
 ) -> _RestoreHandler:
     """Bind the archive's file key to `restore` if the request includes one."""

@@ -63,7 +63,7 @@ class WatchHandler:
         # Set this first, so that a watch that is being opened now is ended too.
         self._has_ended = True
         for watch in tuple(self._watches):
-            watch.end(_make_stopping_error())
+            watch.end(_make_node_stopping_error())
 
     async def __call__(self, exchange: HttpExchange, call: wire.ApiCall) -> None:
         """Stream changes from a cursor or from now on, preceded by all rows if requested."""
@@ -87,14 +87,16 @@ class WatchHandler:
             watch.change_of = watches.collections.shared_change
             self._watches.add(watch)
             if self._has_ended:
-                watch.end(_make_stopping_error())
+                watch.end(_make_node_stopping_error())
             return watch
 
         watch = await open_watch(watches.resume if call.parse_flag("rows") else watches.open, since)
         mark = watch.mark
         try:
             self._check_permissions_unchanged(exchange)
-            await request.start_stream({**exchange.build_response_headers(), **_STREAM_HEADERS})
+            await request.start_streamed_response(
+                {**exchange.build_response_headers(), **_STREAM_HEADERS}
+            )
             try:
                 if watch.needs_rows:
                     since = await self._send_initial_rows(request, watch, prefix, exchange.actor)
@@ -104,7 +106,7 @@ class WatchHandler:
                 await self._stream_changes(exchange, watch, mark, changes_ready)
             except HeroctlError as error:
                 await request.write_chunk(events.encode_end_event(error), _READ_TIMEOUT_S)
-                request.finish_stream()
+                request.finish_streamed_response()
         except (ConnectionError, TimeoutError):  # The client disconnected or stopped reading.
             request.connection.abort()
         finally:
@@ -121,7 +123,7 @@ class WatchHandler:
         Once it is open, the watch detects such changes itself.
         """
         # The caller of a closed connection cannot be identified.
-        exchange.request.connection.check_open()
+        exchange.request.connection.check_client_connected()
         if self._authenticator.authenticate(exchange.request) != exchange.actor:
             raise RightsChanged("policies or tokens changed while the watch was being opened")
 
@@ -137,7 +139,7 @@ class WatchHandler:
         request, timer = exchange.request, _BookmarkTimer(changes_ready.set)
         request.connection.on_close = timer.expire_now
 
-        def build_bookmark() -> bytes:
+        def build_bookmark_event() -> bytes:
             # With a backlog the age is unknown; the next bookmark, which follows soon, reports it.
             is_behind = watch.wait(0)
             if not is_behind:
@@ -147,7 +149,7 @@ class WatchHandler:
             )
 
         try:
-            chunk = build_bookmark()
+            chunk = build_bookmark_event()
             while True:
                 await request.write_chunk(chunk, _READ_TIMEOUT_S)
                 changes = await _wait_for_changes(watch, changes_ready, timer)
@@ -158,20 +160,20 @@ class WatchHandler:
                         await asyncio.sleep(0)
                 if timer.is_due:
                     await request.connection.drain()  # This raises if the client has disconnected.
-                    chunk += build_bookmark()
+                    chunk += build_bookmark_event()
         finally:
             timer.cancel()
 
 
-def _make_stopping_error() -> NodeFault:
+def _make_node_stopping_error() -> NodeFault:
     return NodeFault("this node is stopping", hint="watch another node")
 
 
 class _BookmarkTimer:
-    """A timer that calls `on_due` when a bookmark is due.
+    """A timer that calls `on_due` when a watch should send its next progress event.
 
-    Rescheduling an event-loop timer for each bookmark would cost more than sending the bookmark, so
-    this timer is rescheduled only when it fires too early.
+    Rescheduling an event-loop timer for each such `bookmark` event would cost more than sending the
+    event, so this timer is rescheduled only when it fires too early.
     """
 
     def __init__(self, on_due: Callable[[], object]) -> None:
