@@ -226,7 +226,9 @@ def convert_click_error(error: click.ClickException) -> UsageError:
         if takes_secrets and command.name == "put":
             hint = f"a secret's value is read from a file: {path} NAME --from-file FILE|-; {hint}"
         return UsageError(
-            _hide_arguments(_normalize_click_message(message), takes_secrets=takes_secrets),
+            _redact_secret_arguments(
+                _normalize_click_message(message), takes_secrets=takes_secrets
+            ),
             hint=hint,
         )
     if isinstance(error, click.MissingParameter):
@@ -243,7 +245,7 @@ def convert_click_error(error: click.ClickException) -> UsageError:
     return UsageError(f"{_format_parameter_name(parameter, context)} {reason}", hint=hint)
 
 
-def _hide_arguments(message: str, *, takes_secrets: bool) -> str:
+def _redact_secret_arguments(message: str, *, takes_secrets: bool) -> str:
     """Redact user input from a usage message if it might be a secret."""
     if message.endswith(_EXTRA_ARGUMENT_SUFFIX):
         arguments = message.removesuffix(_EXTRA_ARGUMENT_SUFFIX).split(" ")

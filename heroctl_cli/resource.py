@@ -124,11 +124,11 @@ def _print_resource_pages(
     def get_cell_value(item: Any, column: str | Callable[[dict[str, Any]], object]) -> object:
         return column(item) if callable(column) else reduce(dict.get, column.split("."), item)
 
-    def build_row(item: Any) -> list[object]:
+    def build_resource_table_row(item: Any) -> list[object]:
         output.warn_if_incomplete(item)
         return [get_cell_value(item, column) for column in columns.values()]
 
-    output.print_pages(pages, list(columns), build_row, empty_message=empty_message)
+    output.print_pages(pages, list(columns), build_resource_table_row, empty_message=empty_message)
 
 
 def describe_empty_list(kind: str, *, is_filtered: bool) -> str:
@@ -220,15 +220,15 @@ def _build_put_command(kind: str) -> click.Command:
     return run_put
 
 
-def _print_written_resources(written: list[dict[str, Any]]) -> None:
-    def print_text() -> None:
-        for item in written:
+def _print_written_resources(write_results: list[dict[str, Any]]) -> None:
+    def print_revisions_and_tokens() -> None:
+        for item in write_results:
             output.print_line(f"{item['kind']} {item['name']}: revision {item['revision']}")
             if "token" in item:
                 output.print_line(f"token: {item['token']}")
                 output.print_notice("save the token now: it will not be shown again")
 
-    output.print_result(written, text=print_text)
+    output.print_result(write_results, text=print_revisions_and_tokens)
 
 
 def _build_delete_command(kind: str) -> click.Command:
@@ -358,14 +358,16 @@ def build_watch_command(kind: str) -> click.Command:
     @click.option("--since", metavar="CURSOR", help="Resume from this cursor (default: start now).")
     @connection.add_connection_options
     def run_watch(addr: str | None, prefix: str, since: str | None) -> None:
-        for event in _stream_events(addr, f"{reading.get_watch_name(kind)}/{prefix}", since):
+        for event in _stream_watch_events(addr, f"{reading.get_watch_name(kind)}/{prefix}", since):
             if event.name != "bookmark":
-                output.print_stream_item(event.body, text=_format_change)
+                output.print_stream_item(event.body, text=_format_watch_event)
 
     return run_watch
 
 
-def _stream_events(addr: str | None, prefix: str, cursor: str | None) -> Iterator[ServerSentEvent]:
+def _stream_watch_events(
+    addr: str | None, prefix: str, cursor: str | None
+) -> Iterator[ServerSentEvent]:
     """Yield each watch event exactly once, reconnecting to any available node.
 
     Raise an error if events were lost (Compacted, EpochChanged), or if no node responds within
@@ -400,7 +402,7 @@ def _wait_before_reconnect(error: HeroctlError, disconnected_at_s: float, cursor
     time.sleep(_RECONNECT_DELAY_S)
 
 
-def _format_change(change: dict[str, Any]) -> str:
+def _format_watch_event(change: dict[str, Any]) -> str:
     return f"{change['action']} {change['kind']} {change['name']}: revision {change['revision']}"
 
 

@@ -43,7 +43,7 @@ def reject_path_in_data_directory(file: str) -> None:
             )
 
 
-def _find_source(file: str) -> ObjectLocation | None:
+def _parse_stored_object_location(file: str) -> ObjectLocation | None:
     """Parse `s3://BUCKET/KEY` or `DESTINATION/OBJECT`. An existing file is always a path."""
     if "/" not in file or os.path.lexists(file):
         return None
@@ -56,7 +56,7 @@ def _find_source(file: str) -> ObjectLocation | None:
     return sources.resolve_location(file, [*machine.config.backup.storage, local_storage])
 
 
-def _is_destination(name: str) -> bool:
+def _is_configured_destination(name: str) -> bool:
     config = local.resolve_local_machine(None).config
     return config is not None and name in {storage.name for storage in config.backup.storage}
 
@@ -65,7 +65,7 @@ def get_archive_name(file: str) -> str:
     """Return the archive's name for restore reports, as valid Unicode of limited length."""
     if file == "-":
         return "stdin"
-    if _find_source(file) is not None:
+    if _parse_stored_object_location(file) is not None:
         return file[-_NAME_MAX:]
     return os.fsencode(Path(file).absolute()).decode(errors="replace")[-_NAME_MAX:]
 
@@ -78,7 +78,7 @@ def provide_archive_file(file: str) -> Iterator[Path]:
     the block.
     """
     if file != "-":
-        if (source := _find_source(file)) is not None:
+        if (source := _parse_stored_object_location(file)) is not None:
             from heroctl_core.backup.storage.factory import open_storage
             from heroctl_core.recovery.downloads import download_object
 
@@ -94,7 +94,7 @@ def provide_archive_file(file: str) -> Iterator[Path]:
             hint = (
                 "check the path; for a backup shown by heroctl snapshot list, use DESTINATION/NAME"
             )
-            if _is_destination(file):
+            if _is_configured_destination(file):
                 name = shell_quote(file)
                 hint = (
                     f"this is a destination: use {name}/OBJECT, or restore --latest --dest {name}"
@@ -104,7 +104,8 @@ def provide_archive_file(file: str) -> Iterator[Path]:
         return
     if sys.stdin.isatty():
         raise UsageError(
-            "stdin is a terminal", hint="give a FILE, or pipe an archive into this command"
+            "cannot read an archive: stdin is a terminal",
+            hint="give a FILE, or pipe an archive into this command",
         )
     with TemporaryDirectory(prefix="heroctl-") as directory:
         path = Path(directory) / "stdin"
@@ -114,10 +115,11 @@ def provide_archive_file(file: str) -> Iterator[Path]:
             yield path
 
 
-def serialize_outline(outline: Outline, keys: Sequence[BackupKey]) -> dict[str, Any]:
-    """Serialize an archive's outline, including the files of the `keys` that can open it.
+def serialize_archive_metadata(outline: Outline, keys: Sequence[BackupKey]) -> dict[str, Any]:
+    """Serialize the metadata of an archive that can be read without a key.
 
-    The JSON field names are a stable interface.
+    The result names the key file of each key in `keys` that can decrypt the archive. The JSON field
+    names are a stable interface.
     """
     header = outline.manifest.header
     return {
@@ -139,7 +141,7 @@ def serialize_outline(outline: Outline, keys: Sequence[BackupKey]) -> dict[str, 
     }
 
 
-def _format_key(metadata: dict[str, Any], key_id: str) -> str:
+def _format_key_id_with_file(metadata: dict[str, Any], key_id: str) -> str:
     """Format a key id together with its local key file, if there is one."""
     return f"{key_id} ({metadata['key_files'].get(key_id, 'no local key file')})"
 
@@ -154,7 +156,9 @@ def print_archive_metadata(metadata: dict[str, Any]) -> None:
         if metadata["stale"]
         else "complete",
         "version": f"heroctl {metadata['heroctl_version']}",
-        "key": ", ".join(_format_key(metadata, key_id) for key_id in metadata["key_ids"])
+        "key": ", ".join(
+            _format_key_id_with_file(metadata, key_id) for key_id in metadata["key_ids"]
+        )
         or "none: not encrypted",
         "size": format_size(metadata["size_bytes"]),
         "sha256": metadata["sha256"],

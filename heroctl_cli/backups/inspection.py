@@ -36,14 +36,17 @@ _EXIT_CODES: Final = {  # The first of these kinds that occurs determines the ex
 @local.key_file_option
 @connection.add_connection_options
 def show_timelines(addr: str | None, dest: str, key_files: tuple[Path, ...]) -> int:
-    """Show the restorable timelines. Exit with code 10 if the report is incomplete."""
-    if (repository := _open_repository(addr, key_files)) is not None:
+    """Show the restorable times of each timeline (one branch of the cluster's history).
+
+    Exit with code 10 if the report is incomplete.
+    """
+    if (repository := _open_local_backup_repository(addr, key_files)) is not None:
         report = repository.describe_timelines(dest).to_json()
     else:
-        report = _request_report(addr, "GET", "timeline", dest, TRANSFER_TIMEOUT_S)
+        report = _fetch_backup_report_from_node(addr, "GET", "timeline", dest, TRANSFER_TIMEOUT_S)
     for warning in report["warnings"]:
         output.warn(warning)
-    output.print_result(report, text=lambda: _print_timelines(report))
+    output.print_result(report, text=lambda: _print_restorable_ranges(report))
     return StorageError.exit_code if report["warnings"] else 0
 
 
@@ -57,13 +60,15 @@ def verify_backups(addr: str | None, dest: str, key_files: tuple[Path, ...]) -> 
 
     Exit with code 7 for damage or a gap, 8 for a missing key, and 10 if a read failed.
     """
-    if (repository := _open_repository(addr, key_files)) is not None:
+    if (repository := _open_local_backup_repository(addr, key_files)) is not None:
         from .reporter import TerminalReporter
 
         report = repository.verify(dest, TerminalReporter()).to_json()
     else:
-        report = _request_report(addr, "POST", "verify", dest, _VERIFY_TIMEOUT_S)
-    output.print_result(report, text=lambda: _print_verification(report["destinations"]))
+        report = _fetch_backup_report_from_node(addr, "POST", "verify", dest, _VERIFY_TIMEOUT_S)
+    output.print_result(
+        report, text=lambda: _print_backup_verification_results(report["destinations"])
+    )
     kinds = {
         problem["kind"]
         for destination in report["destinations"]
@@ -72,9 +77,15 @@ def verify_backups(addr: str | None, dest: str, key_files: tuple[Path, ...]) -> 
     return next((code for kind, code in _EXIT_CODES.items() if kind in kinds), int(bool(kinds)))
 
 
-def _open_repository(addr: str | None, key_files: tuple[Path, ...]) -> BackupRepository | None:
-    """Open the destinations of server.yaml, or return None if a node has to read them."""
-    machine = states.resolve_reader_settings(addr, key_files)
+def _open_local_backup_repository(
+    addr: str | None, key_files: tuple[Path, ...]
+) -> BackupRepository | None:
+    """Open the backup destinations that the local server.yaml defines.
+
+    Return None if there is no such file or a cluster address was given. The caller must then ask a
+    node to read the backups.
+    """
+    machine = states.resolve_backup_reader_settings(addr, key_files)
     if machine.config is None:
         if key_files:
             raise UsageError(
@@ -90,7 +101,9 @@ def _open_repository(addr: str | None, key_files: tuple[Path, ...]) -> BackupRep
     )
 
 
-def _request_report(addr: str | None, method: str, name: str, dest: str, timeout_s: float) -> Any:
+def _fetch_backup_report_from_node(
+    addr: str | None, method: str, name: str, dest: str, timeout_s: float
+) -> Any:
     path, query = build_path("backup", name), {"dest": dest}
     with states.connect_to_backup_reader(
         lambda: connection.connect(addr, timeout_s=timeout_s)
@@ -109,7 +122,7 @@ def _request_report(addr: str | None, method: str, name: str, dest: str, timeout
             ) from error
 
 
-def _print_timelines(report: Mapping[str, Any]) -> None:
+def _print_restorable_ranges(report: Mapping[str, Any]) -> None:
     if not report["timelines"]:
         output.print_line("no backup was found")
     for number, entry in enumerate(report["timelines"]):
@@ -119,17 +132,18 @@ def _print_timelines(report: Mapping[str, Any]) -> None:
         if entry["ranges"]:
             columns = ["FROM", "TO", "REVISIONS", "SNAPSHOTS", "SEGMENTS", "KEYS"]
             output.print_table(
-                columns, [_format_range(time_range) for time_range in entry["ranges"]]
+                columns,
+                [_format_restorable_range_row(time_range) for time_range in entry["ranges"]],
             )
         for gap in entry["gaps"]:
             output.print_line(f"gap: {gap['text']}")
     if report["missing_keys"]:
-        output.print_line(f"missing keys: {_format_keys(report['missing_keys'])}")
+        output.print_line(f"missing keys: {_format_alternative_key_ids(report['missing_keys'])}")
     if report["conflict"]:
         output.print_line(f"conflict: {report['conflict']}")
 
 
-def _format_range(time_range: Mapping[str, Any]) -> list[Any]:
+def _format_restorable_range_row(time_range: Mapping[str, Any]) -> list[Any]:
     revisions = "-".join(
         dict.fromkeys([str(time_range["first_revision"]), str(time_range["last_revision"])])
     )
@@ -139,15 +153,15 @@ def _format_range(time_range: Mapping[str, Any]) -> list[Any]:
         revisions,
         time_range["snapshots"],
         time_range["segments"],
-        _format_keys(time_range["keys"]) or None,
+        _format_alternative_key_ids(time_range["keys"]) or None,
     ]
 
 
-def _format_keys(groups: Iterable[Sequence[str]]) -> str:
+def _format_alternative_key_ids(groups: Iterable[Sequence[str]]) -> str:
     return ", ".join(" or ".join(group) for group in groups)
 
 
-def _print_verification(destinations: Sequence[Mapping[str, Any]]) -> None:
+def _print_backup_verification_results(destinations: Sequence[Mapping[str, Any]]) -> None:
     for destination in destinations:
         problems = destination["problems"]
         result = format_count(len(problems), "problem") if problems else "ok"

@@ -23,7 +23,11 @@ RestoreRequester = Callable[[Mapping[str, object]], "PlanJson"]
 def build_upload_requester(
     client: Client, archive: Path, key_headers: dict[str, str], *, online: bool
 ) -> RestoreRequester:
-    """Return a request function that uploads `archive` along with its file key, if any."""
+    """Return a function that sends a restore request with `archive` as its body.
+
+    `key_headers` are the HTTP headers that carry the key to decrypt this one archive. They are
+    empty if the node is to use its own backup keys.
+    """
 
     def send_upload_request(query: Mapping[str, object]) -> PlanJson:
         with wrap_os_errors(archive), archive.open("rb") as source:
@@ -36,14 +40,18 @@ def build_upload_requester(
                 try:
                     body: PlanJson = client.upload(path, query, stream, size, key_headers).body
                 except WrongKey as error:
-                    raise _add_key_hint(error, has_key=bool(key_headers)) from error
+                    raise _add_backup_key_hint(error, has_key=bool(key_headers)) from error
             return body
 
     return send_upload_request
 
 
-def _add_key_hint(error: WrongKey, *, has_key: bool) -> WrongKey:
-    """Return `error` with a hint on supplying the key. Older nodes ignore the file key."""
+def _add_backup_key_hint(error: WrongKey, *, has_key: bool) -> WrongKey:
+    """Return a copy of `error` with a hint on how to supply the right backup key.
+
+    `has_key` means that the archive's key was sent with the request, in which case the node is too
+    old to use it.
+    """
     hint = "give the backup key of the cluster that created the archive: --key-file FILE"
     if has_key:
         hint = (
@@ -89,7 +97,7 @@ def restore_through_node(
     if restores.is_verbose():
         output.print_notice(f"the running node at {client.address} will perform the restore")
     plan = send_request({**query, "dry_run": True})
-    restores.review_plan(plan, options, dry_run=dry_run, yes=yes)
+    restores.review_restore_plan(plan, options, dry_run=dry_run, yes=yes)
     if dry_run:
         return plan
     # An operator who passed --yes without seeing the plan accepts losing writes made since then.

@@ -101,7 +101,9 @@ def write_report(path: Path | None, evidence: dict[str, Any]) -> None:
         write_atomic(path, text.encode(errors="backslashreplace"), overwrite=False)
 
 
-def review_plan(plan: PlanJson, options: RestoreOptions, *, dry_run: bool, yes: bool) -> None:
+def review_restore_plan(
+    plan: PlanJson, options: RestoreOptions, *, dry_run: bool, yes: bool
+) -> None:
     """Print the plan's warnings and, unless this is a dry run, ask for confirmation.
 
     Raise an error if the restore is refused or is not confirmed.
@@ -116,7 +118,7 @@ def review_plan(plan: PlanJson, options: RestoreOptions, *, dry_run: bool, yes: 
             output.warn(warning)
     if plan["refusals"] and dry_run:
         print_plan(plan, err=True)
-    raise_if_refused(plan)
+    raise_if_restore_refused(plan)
     if not dry_run:
         confirm_restore(plan, yes=yes, confirm_cluster=options.confirm_cluster)
 
@@ -135,7 +137,7 @@ def confirm_restore(plan: PlanJson, *, yes: bool, confirm_cluster: str | None) -
         f"the id of the archive's cluster ({expected})" if foreign else f"its name ({name})"
     )
 
-    def show_plan() -> None:
+    def show_restore_plan() -> None:
         # If there is no prompt, the report follows immediately and has the same information.
         if is_verbose() or not yes or confirm_cluster is None:
             print_plan(plan, err=True, brief=not is_verbose())
@@ -145,7 +147,7 @@ def confirm_restore(plan: PlanJson, *, yes: bool, confirm_cluster: str | None) -
         expected,
         yes=yes,
         confirm_cluster=confirm_cluster,
-        show_details=show_plan,
+        show_details=show_restore_plan,
     )
     if not is_valid_confirmation(entered, name, cluster_id, foreign=foreign):
         raise UsageError(f"{entered!r} does not match {expected}: nothing was changed")
@@ -161,8 +163,8 @@ def read_confirmation(
 ) -> str:
     """Return the cluster name or id that the operator gave as confirmation.
 
-    It comes from --confirm-cluster or from a prompt. `show_details` is called first, to print what
-    is being confirmed. Raise UsageError if a prompt is needed and there is no terminal.
+    The value comes from --confirm-cluster or from a prompt. `show_details` is called first, to
+    print what is being confirmed. Raise UsageError if a prompt is needed and there is no terminal.
     """
     if not (yes and confirm_cluster is not None) and not sys.stdin.isatty():
         raise UsageError(
@@ -175,8 +177,11 @@ def read_confirmation(
     return output.run_prompt(lambda: str(click.prompt(question, err=True))).strip()
 
 
-def raise_if_refused(plan: PlanJson) -> None:
-    """Raise RecoveryError for the plan's first refusal, if any, and print the others."""
+def raise_if_restore_refused(plan: PlanJson) -> None:
+    """Raise RecoveryError if the restore plan lists any reason to refuse the restore.
+
+    The error carries the first reason. Any further reasons are printed to stderr.
+    """
     for refusal in plan["refusals"][1:]:
         output.print_notice(f"also refused: {refusal['message']}")
     for refusal in plan["refusals"][:1]:
@@ -236,7 +241,7 @@ def print_plan(plan: PlanJson, *, err: bool = False, brief: bool = False) -> Non
         output.print_line(f"{name:<12} {value}", err=err)
     if plan.get("rehearsal"):  # An older node does not send this key.
         output.print_line(_REHEARSAL, err=err)
-    for line in _describe_changes(plan, brief=brief):
+    for line in _describe_restore_effects(plan, brief=brief):
         output.print_line(line, err=err)
 
 
@@ -252,15 +257,15 @@ def print_report(report: RestoreReportJson, *, with_losses: bool = True) -> None
         output.print_line(
             f"the {source} is {format_age(report['age_s'])} old: {report['archive_created_at']}"
         )
-        for line in _describe_changes(report, brief=not is_verbose()):
+        for line in _describe_restore_effects(report, brief=not is_verbose()):
             output.print_line(line)
-    _print_safety_copy(report)
+    _print_pre_restore_backup_location(report)
     output.print_line("next:")
-    for step in _merge_steps(report["next_steps"]):
+    for step in _merge_identical_next_steps(report["next_steps"]):
         output.print_line(f"  {step}")
 
 
-def _print_safety_copy(report: RestoreReportJson) -> None:
+def _print_pre_restore_backup_location(report: RestoreReportJson) -> None:
     from heroctl_core.recovery.execution import WAS_EMPTY
 
     copy, omission_reason = report["safety_copy"], report["no_safety_copy"]
@@ -276,15 +281,15 @@ def _print_safety_copy(report: RestoreReportJson) -> None:
         output.print_line(f"{label}: {omission_reason}")
 
 
-def _merge_steps(steps: Sequence[str]) -> list[str]:
+def _merge_identical_next_steps(steps: Sequence[str]) -> list[str]:
     """Merge consecutive steps that run the same command on different nodes."""
 
-    def extract_command(step: str) -> str:
+    def strip_node_prefix(step: str) -> str:
         match = _OTHER_NODE_STEP.fullmatch(step)
         return match[2] if match else step
 
     merged = []
-    for command, group in groupby(steps, extract_command):
+    for command, group in groupby(steps, strip_node_prefix):
         nodes = [match[1] for step in group if (match := _OTHER_NODE_STEP.fullmatch(step))]
         merged.append(f"on {', '.join(nodes)}, {command}" if nodes else command)
     return merged
@@ -299,7 +304,7 @@ def format_resource_counts(counts: Mapping[str, int]) -> str:
     return ", ".join([*standard, *optional])
 
 
-def _describe_changes(plan: PlanJson, *, brief: bool) -> list[str]:
+def _describe_restore_effects(plan: PlanJson, *, brief: bool) -> list[str]:
     """Describe what a restore deletes, rolls back and recreates.
 
     Unless `brief` is set, also list the data that archives never contain.

@@ -1,4 +1,4 @@
-"""Ask the running cluster for its position, or for a stored state that the node builds itself."""
+"""Ask a running node for the cluster's current revision, or for a backed-up state."""
 
 from __future__ import annotations
 
@@ -40,7 +40,11 @@ def is_export_unsupported(error: UsageError) -> bool:
 
 
 def fetch_cluster_position(connect: Connect, flush: bool) -> ClusterPosition | None:
-    """Return the position of the running cluster, or None if no node can report it."""
+    """Return the running cluster's position: its branch of history and current revision.
+
+    If `flush` is set, first ask the cluster to upload its pending changes to the backup
+    destinations. Return None if no node can report the position.
+    """
     from heroctl_core.backup.position import ClusterPosition
 
     try:
@@ -64,10 +68,13 @@ def fetch_cluster_position(connect: Connect, flush: bool) -> ClusterPosition | N
         return None
 
 
-def download_state(
+def download_backed_up_state(
     client: Client, request: RecoveryRequest, file: Path, *, with_key: bool
 ) -> tuple[str, FileKeys | None]:
-    """Download the requested state to `file`. Return its name and, if wanted, its file key."""
+    """Download an archive of the backed-up state that `request` selects to `file`.
+
+    Return the archive's name and, if `with_key` is set, the keys that decrypt this one archive.
+    """
     query = {
         "at_ms": request.at_ms,
         "before_revision": request.before,
@@ -100,9 +107,11 @@ def download_state(
 
 
 def find_snapshot_on_old_node(client: Client, request: RecoveryRequest) -> str:
-    """Return the name of the snapshot that a node without `export` should restore.
+    """Return the name of the newest verified snapshot that matches `request`.
 
-    With continuous backup a snapshot is not the requested state, so that is refused.
+    This is the fallback for nodes of release 0.5.0 or older, which cannot export a point in time.
+    Raise RecoveryError if continuous backup is enabled, because a snapshot alone would then omit
+    changes that the caller asked for.
     """
     status = client.get(build_path("backup", "status")).body
     if status.get("exposure") is not None or request.timeline is not None:

@@ -67,7 +67,7 @@ def save_snapshot(
         output.print_notice(
             f"no node is reachable: saving offline from the data directory {machine.data_dir}"
         )
-        summary: Mapping[str, Any] = _save_offline(
+        summary: Mapping[str, Any] = _save_snapshot_from_stopped_node(
             machine.describe_stopped_node(),
             file,
             overwrite=overwrite,
@@ -76,7 +76,7 @@ def save_snapshot(
         )
     else:
         with client:
-            summary = _save_online(
+            summary = _save_snapshot_from_running_node(
                 client,
                 file,
                 overwrite=overwrite,
@@ -85,7 +85,7 @@ def save_snapshot(
                 with_key=with_key,
             )
             if upload:
-                summary = _wait_for_uploads(client, summary)
+                summary = _wait_for_snapshot_uploads(client, summary)
     if summary["stale"]:
         output.warn(
             "no quorum: this snapshot has only one node's local state; later writes may be missing"
@@ -95,8 +95,11 @@ def save_snapshot(
     return summary
 
 
-def _wait_for_uploads(client: Client, summary: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Wait for the uploads, and return `summary` with the copies instead of the run name."""
+def _wait_for_snapshot_uploads(client: Client, summary: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Wait until each backup destination has stored the snapshot or failed.
+
+    Return the snapshot's `summary`, extended with the state of the copy at each destination.
+    """
     fields = dict(summary)
     name = fields.pop("run", None)
     run = (
@@ -107,7 +110,7 @@ def _wait_for_uploads(client: Client, summary: Mapping[str, Any]) -> Mapping[str
     return {**fields, "copies": run["copies"], "stalled": run["stalled"]}
 
 
-def _save_online(
+def _save_snapshot_from_running_node(
     client: Client, file: str, *, overwrite: bool, unencrypted: bool, upload: bool, with_key: bool
 ) -> Mapping[str, Any]:
     """Download a snapshot, verify it, publish it as `file`, and return its summary."""
@@ -124,14 +127,14 @@ def _save_online(
         with wrap_os_errors(gettempdir()), TemporaryFile() as spool:
             received = download_snapshot(spool)
             spool.flush()
-            summary = _verify_and_summarize(received, spool.fileno())
+            summary = _verify_and_summarize_snapshot(received, spool.fileno())
             spool.seek(0)
             with _open_binary_stdout() as pipe:
                 shutil.copyfileobj(spool, pipe)
             return summary
     archives.reject_path_in_data_directory(file)
     with AtomicFile(file, overwrite=overwrite) as target:
-        return _verify_and_summarize(download_snapshot(target), target.fd)
+        return _verify_and_summarize_snapshot(download_snapshot(target), target.fd)
 
 
 @contextmanager
@@ -141,12 +144,12 @@ def _open_binary_stdout() -> Iterator[BinaryIO]:
         yield pipe
 
 
-def _verify_and_summarize(received: Download, descriptor: int) -> dict[str, Any]:
-    verify_download(received, descriptor)
-    return {**received.summary, "size_bytes": received.size_bytes, "sha256": received.sha256}
+def _verify_and_summarize_snapshot(download: Download, descriptor: int) -> dict[str, Any]:
+    verify_download(download, descriptor)
+    return {**download.summary, "size_bytes": download.size_bytes, "sha256": download.sha256}
 
 
-def _save_offline(
+def _save_snapshot_from_stopped_node(
     stopped: LocalSettings,
     file: str,
     *,
@@ -181,11 +184,11 @@ def _save_offline(
     return summary
 
 
-def verify_download(received: Download, descriptor: int) -> None:
+def verify_download(download: Download, descriptor: int) -> None:
     """Raise Damaged unless the downloaded file's checksums match what the node sent."""
     actual = outline(descriptor)
-    if actual.sha256 != received.sha256:
-        raise Damaged(f"the file's sha256 is {actual.sha256}, but the node sent {received.sha256}")
+    if actual.sha256 != download.sha256:
+        raise Damaged(f"the file's sha256 is {actual.sha256}, but the node sent {download.sha256}")
 
 
 @click.command("run", help="Run a backup now and wait until it is uploaded.")
@@ -199,7 +202,7 @@ def verify_download(received: Download, descriptor: int) -> None:
 def run_backup(addr: str | None, *, accept_older: bool) -> None:
     with connection.connect(addr) as client:
         try:
-            started = _request_run(client, accept_older=accept_older)
+            started = _request_backup_run(client, accept_older=accept_older)
             backup_run = wait_for_backup_run(client, started["name"])
         except KeyboardInterrupt as interrupt:
             hint = "a backup that has already started will continue: see heroctl backup status"
@@ -208,10 +211,10 @@ def run_backup(addr: str | None, *, accept_older: bool) -> None:
     check_all_copies_stored(backup_run)
 
 
-def _request_run(client: Client, *, accept_older: bool) -> Any:
-    """Request a backup run, after waiting for one that is in progress.
+def _request_backup_run(client: Client, *, accept_older: bool) -> Any:
+    """Request a new backup run, after waiting for any run in progress to finish.
 
-    That run may have started before the caller's last write, so it cannot stand in for this one.
+    A run in progress cannot be reused, because it may have started before the caller's last write.
     """
     progressed_s, announced = time.monotonic(), False
     while True:
@@ -272,7 +275,7 @@ def _poll_backup_run(client: Client, name: str, bar: progress.ProgressCounter) -
                 "detail": f"the backup failed: {backup_run['error']}",
             }
             raise parse_problem(problem)
-        if state == "done" and not any(map(_is_uploading, backup_run["copies"].values())):
+        if state == "done" and not any(map(_is_copy_uploading, backup_run["copies"].values())):
             return backup_run
         has_started = state in ("running", "done")
         if has_started and not backup_run["stalled"]:
@@ -305,23 +308,23 @@ def update_upload_progress(backup_run: Mapping[str, Any], bar: progress.Progress
     """
     size, all_copies = backup_run["size_bytes"], backup_run["copies"].items()
     copies = [copy for destination, copy in all_copies if not destination.startswith(LOCAL_PREFIX)]
-    if size is None or any(_is_uploading(c) and c["sent_bytes"] is None for c in copies):
+    if size is None or any(_is_copy_uploading(c) and c["sent_bytes"] is None for c in copies):
         return
     bar.set_total(size * len(copies))
     stored = sum(size if copy["state"] == "ok" else copy["sent_bytes"] or 0 for copy in copies)
     bar(stored - bar.done)
 
 
-def _is_uploading(copy: Mapping[str, Any]) -> bool:
+def _is_copy_uploading(copy: Mapping[str, Any]) -> bool:
     return copy["state"] == "pending" and copy["error"] is None
 
 
 def _print_backup_run(backup_run: Mapping[str, Any]) -> None:
     output.print_line(f"backup saved: {backup_run['archive']}")
-    print_copies(backup_run["copies"])
+    print_backup_copies(backup_run["copies"])
 
 
-def print_copies(copies: Mapping[str, Any]) -> None:
+def print_backup_copies(copies: Mapping[str, Any]) -> None:
     """Print a table with the state of each copy of a backup."""
     rows = [
         [destination, _format_copy_state(copy), copy["error"]]
@@ -343,10 +346,10 @@ def show_schedule(addr: str | None) -> None:
         response = client.get("/v1/backup/schedule").body
     if not response["enabled"]:
         output.warn("backup.enabled is false on this node: no backups run while it is the leader")
-    output.print_result(response, text=lambda: _print_schedule(response))
+    output.print_result(response, text=lambda: _print_backup_schedule(response))
 
 
-def _print_schedule(response: dict[str, Any]) -> None:
+def _print_backup_schedule(response: dict[str, Any]) -> None:
     output.print_line("\n".join([response["words"], *response["next_at"]]))
     if response.get("next_test_at"):  # Older nodes do not send this field.
         output.print_line(f"next restore test: {response['next_test_at']}")

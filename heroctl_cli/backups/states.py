@@ -94,16 +94,19 @@ def add_state_options(function: F) -> F:
 def split_arguments(
     selection: StateOptions, file: str | None, other: str | None
 ) -> tuple[str | None, str]:
-    """Return FILE and the second argument. FILE is None if an option replaces it."""
+    """Return a command's two positional arguments: the archive FILE and the one after it.
+
+    FILE is None if --latest, --at or --before selects the archive instead.
+    """
     if other is None:
         file, other = None, file
-    require_one_source(file, selection)
+    require_one_archive_source(file, selection)
     if other is None:
-        raise UsageError("an argument is missing", hint="see --help")
+        raise UsageError("a positional argument is missing", hint="see --help")
     return file, other
 
 
-def require_one_source(file: str | None, selection: StateOptions) -> None:
+def require_one_archive_source(file: str | None, selection: StateOptions) -> None:
     """Raise UsageError unless exactly one archive or stored state was named."""
     named = [
         file is not None,
@@ -140,11 +143,13 @@ class SelectedArchive:
     stored_ends: StoredEnds | None = None
 
 
-def resolve_reader_settings(addr: str | None, key_files: tuple[Path, ...]) -> local.LocalMachine:
-    """Return the local settings with which to read the backups.
+def resolve_backup_reader_settings(
+    addr: str | None, key_files: tuple[Path, ...]
+) -> local.LocalMachine:
+    """Return the local key files and configuration with which to read the backups.
 
-    If a cluster was named, server.yaml is omitted, because it may belong to another cluster. The
-    node then reads the backups.
+    If --addr or --context selects a cluster, the local server.yaml is left out, because it may
+    belong to another cluster. A node of the selected cluster then has to read the backups.
     """
     machine = local.resolve_local_machine(None, key_files)
     return replace(machine, config=None) if connection.is_cluster_specified(addr) else machine
@@ -153,14 +158,14 @@ def resolve_reader_settings(addr: str | None, key_files: tuple[Path, ...]) -> lo
 def build_recovery_request(
     selection: StateOptions,
     machine: local.LocalMachine,
-    confirmed: str | None = None,
+    confirmed_cluster: str | None = None,
     *,
     pinned: bool = False,
 ) -> RecoveryRequest:
-    """Convert the command-line options to a recovery request.
+    """Convert the command-line options to a request for a backed-up state.
 
-    `confirmed` is a cluster name or id. `pinned` means that the operator gave the digest of a
-    stored snapshot.
+    `confirmed_cluster` is the cluster name or id given with --confirm-cluster. `pinned` means that
+    the operator gave the SHA-256 digest of a stored snapshot.
     """
     from heroctl_core.client.documents import format_time_ms
     from heroctl_core.recovery.repository import RecoveryRequest  # This import is slow.
@@ -177,17 +182,17 @@ def build_recovery_request(
             f"machine's clock shows {rfc3339(now_ms)}, and a time without a zone is local time"
         )
     # Without a server.yaml the cluster's name is unknown here, so the node tells it from an id.
-    is_name = confirmed is None or (
-        machine.config is not None and confirmed == machine.cluster_name
+    is_name = confirmed_cluster is None or (
+        machine.config is not None and confirmed_cluster == machine.cluster_name
     )
-    cluster_id = "" if is_name else str(confirmed)
+    cluster_id = "" if is_name else str(confirmed_cluster)
     return RecoveryRequest(
         until_ms, selection.before, selection.timeline, cluster_id, selection.dest, pinned
     )
 
 
 @contextmanager
-def provide_state_file(
+def provide_selected_archive(
     file: str | None,
     selection: StateOptions,
     machine: local.LocalMachine,
@@ -195,7 +200,7 @@ def provide_state_file(
     data_dir: Path | None = None,
 ) -> Iterator[SelectedArchive]:
     """Yield the archive that FILE or the options select, for a command that reads it."""
-    require_one_source(file, selection)
+    require_one_archive_source(file, selection)
     connect = partial(connection.connect, addr, data_dir=data_dir, timeout_s=TRANSFER_TIMEOUT_S)
     wanted = build_recovery_request(selection, machine) if file is None else file
     with provide_archive(wanted, machine, connect, with_key=True) as selected:
@@ -210,11 +215,11 @@ def provide_archive(
     *,
     with_key: bool = False,
 ) -> Iterator[SelectedArchive]:
-    """Yield a named archive, or one that is built from the requested state.
+    """Yield the archive that `wanted` names, or build one for the point in time it selects.
 
-    With a server.yaml, this machine reads the destinations. Otherwise the node that `connect`
-    reaches reads them. `connect` is None for a restore into a node that is stopped or has no
-    quorum.
+    If there is a local server.yaml, this process reads the backup destinations itself. Otherwise it
+    calls `connect` and asks a running node to read them. `connect` is None for a restore into a
+    node that is stopped or has no quorum.
     """
     if isinstance(wanted, str):
         with archives.provide_archive_file(wanted) as path:
@@ -240,13 +245,19 @@ def provide_archive(
         with TemporaryDirectory(prefix="heroctl-") as directory:
             path = Path(directory, "export")
             with connect_to_backup_reader(connect) as client:
-                name, file_keys = running.download_state(client, wanted, path, with_key=with_key)
+                name, file_keys = running.download_backed_up_state(
+                    client, wanted, path, with_key=with_key
+                )
             with report_errors_as(name, path):
                 yield SelectedArchive(name, path, file_keys)
 
 
 def connect_to_backup_reader(connect: running.Connect | None) -> Client:
-    """Connect to the node that reads the backups. Raises UsageError if none was named or runs."""
+    """Connect to a node that can read the backups on behalf of this command.
+
+    Raise UsageError if `connect` is None, or if no cluster address was given and no local node is
+    running.
+    """
     error = UsageError(
         "no local server.yaml defines a backup destination",
         hint="set HEROCTL_CONFIG to the path of server.yaml",

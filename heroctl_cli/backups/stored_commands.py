@@ -114,7 +114,7 @@ def prune_backups(addr: str | None, dest: str, *, versions: bool, yes: bool) -> 
             | _prune_change_segments(client, destination, plan.get("changes"), versions=versions)
             for destination, plan in plans.items()
         }
-    output.print_result(results, text=lambda: _print_deletions(results))
+    output.print_result(results, text=lambda: _print_deleted_backup_counts(results))
     return _report_deletion_warnings(results) or code
 
 
@@ -139,7 +139,7 @@ def _print_retention_plans(plans: Mapping[str, Any], empty_message: str) -> None
     delete_count = sum(archive["delete"] for plan in plans.values() for archive in plan["archives"])
     for destination, plan in plans.items():
         if changes := plan.get("changes"):
-            output.print_line(f"{destination}: {_describe_segment_plan(changes)}")
+            output.print_line(f"{destination}: {_describe_segment_retention_plan(changes)}")
             delete_count += changes["delete"]
     summary = f"{format_count(delete_count, 'object')} would be deleted; pass --yes to delete"
     output.print_notice(summary if delete_count else f"nothing to delete at {', '.join(plans)}")
@@ -185,7 +185,7 @@ def _prune_change_segments(
     """Delete the change segments that a plan selects, and return the outcome, if any."""
     if not changes or not changes["delete"]:
         return {}
-    output.print_notice(f"{destination}: {_describe_segment_plan(changes)}")
+    output.print_notice(f"{destination}: {_describe_segment_retention_plan(changes)}")
     body, deleted = {"delete": [], "changes": changes["base"], "versions": versions}, 0
     while True:
         response = client.request(
@@ -202,8 +202,8 @@ def _prune_change_segments(
     return {"changes": {"deleted": deleted, "left": response["changes"]["left"]}, **warning}
 
 
-def _describe_segment_plan(changes: Mapping[str, Any]) -> str:
-    """Summarize the plan for change segments on one line, as there may be thousands."""
+def _describe_segment_retention_plan(changes: Mapping[str, Any]) -> str:
+    """Summarize on one line how many change segments retention would delete, and why."""
     delete_count = changes["delete"]
     action = (
         f"delete {format_count(delete_count, 'change segment')}"
@@ -226,12 +226,12 @@ def delete_backup(addr: str | None, name: str, dest: str, *, newest: bool, yes: 
         query = {**_build_destination_query(dest), "newest": newest}
         path = build_path("backup", "archives", name)
         results = client.request("DELETE", path, query=query).body
-    output.print_result(results, text=lambda: _print_deletions(results))
+    output.print_result(results, text=lambda: _print_deleted_backup_counts(results))
     was_skipped = any(response["skipped"] for response in results.values())
     return _report_deletion_warnings(results) or (PartialCopy.exit_code if was_skipped else 0)
 
 
-def _print_deletions(results: Mapping[str, Any]) -> None:
+def _print_deleted_backup_counts(results: Mapping[str, Any]) -> None:
     for destination, response in results.items():
         output.print_line(
             f"{destination}: {format_count(len(response['deleted']), 'backup')} deleted"

@@ -36,7 +36,7 @@ class ArchiveParamType(click.Path):
             with ctx.scope(cleanup=False):
                 known = [
                     n
-                    for n, copies in _fetch_copy_states().items()
+                    for n, copies in _fetch_backup_copy_states().items()
                     if copies.get(destination) in _READABLE_STATES
                 ]
             if candidates := [f"{destination}/{name}" for name in known if name.startswith(prefix)]:
@@ -52,7 +52,7 @@ def is_stored_backup_name(text: str) -> bool:
 def complete_backup_name(context: click.Context, _: click.Parameter, prefix: str) -> list[str]:
     """Return the backup names that start with `prefix`, newest first."""
     with context.scope(cleanup=False):
-        return [name for name in _fetch_copy_states() if name.startswith(prefix)]
+        return [name for name in _fetch_backup_copy_states() if name.startswith(prefix)]
 
 
 def complete_destination_name(context: click.Context, _: click.Parameter, prefix: str) -> list[str]:
@@ -61,7 +61,7 @@ def complete_destination_name(context: click.Context, _: click.Parameter, prefix
     If the cluster reports none, use the destinations in the local server.yaml.
     """
     with context.scope(cleanup=False):
-        candidates = list(chain.from_iterable(_fetch_copy_states().values()))
+        candidates = list(chain.from_iterable(_fetch_backup_copy_states().values()))
     if not candidates:
         with suppress(HeroctlError):
             config = local.resolve_local_machine(None).config
@@ -74,7 +74,7 @@ def complete_destination_name(context: click.Context, _: click.Parameter, prefix
     ]
 
 
-def _fetch_copy_states() -> dict[str, dict[str, str]]:
+def _fetch_backup_copy_states() -> dict[str, dict[str, str]]:
     """Return the copy states by snapshot name, or nothing if no node responds in time."""
     status = names.fetch_with_short_timeout(build_path("backup", "status")) or {"snapshots": []}
     return {snapshot["name"]: snapshot["copies"] for snapshot in status["snapshots"]}

@@ -75,7 +75,7 @@ def connect(
     Raises:
         Unreachable: No node responded. The message lists every address that was tried.
     """
-    context = _resolve_context(addr)
+    context = _resolve_cluster_context(addr)
     _warn_if_environment_conflicts()
     if context is not None:
         token = (
@@ -158,7 +158,7 @@ def connect_to_local_node(
 
 def is_cluster_specified(addr: str | None) -> bool:
     """Check whether an address or context was given, which rules out offline fallbacks."""
-    return bool(addr) or _resolve_context(addr) is not None
+    return bool(addr) or _resolve_cluster_context(addr) is not None
 
 
 def reject_cluster_options(hint: str) -> None:
@@ -169,8 +169,11 @@ def reject_cluster_options(hint: str) -> None:
         raise UsageError(message, hint=hint)
 
 
-def _resolve_context(addr: str | None) -> discovery.ClusterContext | None:
-    """Return the selected context, or None if none is set or something overrides it."""
+def _resolve_cluster_context(addr: str | None) -> discovery.ClusterContext | None:
+    """Return the named cluster that --context or HEROCTL_CONTEXT selects, if any.
+
+    An explicit address or data directory takes precedence over HEROCTL_CONTEXT.
+    """
     flags = _find_explicit_flags("addr", "data_dir")
     name = _get_context_option()
     if name is not None and flags:

@@ -67,12 +67,15 @@ class LocalMachine:
         """Load the backup keys. Raise NoKey if a key file is unusable."""
         return [load_key_file(path) for path in self.key_files]
 
-    def load_key_wrappers(self) -> list[KeyWrapper]:
-        """Return the keys that new archives are encrypted for: the first key and recipients."""
-        return [*self.load_keys()[:1], *self.parse_recipients()]
+    def load_encryption_keys(self) -> list[KeyWrapper]:
+        """Return the keys that new archives are encrypted for.
 
-    def parse_recipients(self) -> list[Recipient]:
-        """Return the public-key recipients in the backup configuration."""
+        These are the first backup key and all public keys in `backup.encryption_recipients`.
+        """
+        return [*self.load_keys()[:1], *self.parse_encryption_public_keys()]
+
+    def parse_encryption_public_keys(self) -> list[Recipient]:
+        """Return the additional public keys that backups are configured to be encrypted for."""
         backup = None if self.config is None else self.config.backup
         return [] if backup is None else [*map(Recipient.parse, backup.encryption_recipients)]
 
@@ -98,7 +101,7 @@ class LocalMachine:
         return LocalSettings(
             self.data_dir,
             self.load_keys(),
-            self.parse_recipients(),
+            self.parse_encryption_public_keys(),
             wrapping=None if wrapping is None else load_key_file(wrapping),
             node_name=config.node.name,
             cluster_name=config.cluster.name,

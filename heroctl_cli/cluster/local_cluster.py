@@ -134,11 +134,14 @@ class LocalCluster:
             generate_key_file(self.key_file)
         layout_file = self.directory / "cluster.json"
         if not layout_file.exists():
-            nodes = _assign_addresses(node_prefix, size, ports)
+            nodes = _assign_node_addresses(node_prefix, size, ports)
             write_atomic(layout_file, json.dumps({"name": name, "nodes": nodes}, indent=2).encode())
         layout = json.loads(layout_file.read_bytes())
         if len(layout["nodes"]) != size:
-            raise UsageError(f"{self.directory} has {len(layout['nodes'])} nodes, not {size}")
+            raise UsageError(
+                f"cannot reuse the cluster directory: {self.directory} has "
+                f"{len(layout['nodes'])} nodes, not {size}"
+            )
         self.nodes = {
             node["name"]: LocalNode(
                 node["name"], self.directory / node["name"], node["api"], node["raft"]
@@ -221,14 +224,14 @@ class LocalCluster:
         """Delete a stopped node's data directory, to simulate a disk failure."""
         node = self.nodes[name]
         if node.is_running:
-            raise UsageError(f"{name} is running")
+            raise UsageError(f"cannot delete the data directory: {name} is running")
         shutil.rmtree(node.data_dir, ignore_errors=True)
 
     def wait_ready(self, *names: str, timeout_s: float = READY_TIMEOUT_S) -> None:
         """Wait until the named nodes (default: all) accept writes."""
         for node in self._select_nodes(names):
             self.wait(
-                lambda node=node: self._is_ready(node),  # type: ignore[misc]
+                lambda node=node: self._is_node_ready(node),  # type: ignore[misc]
                 f"{node.name} is ready",
                 timeout_s=timeout_s,
             )
@@ -315,7 +318,7 @@ class LocalCluster:
         command = [sys.executable, "-m", "heroctl_cli", *arguments]
         with node.log_file.open("ab") as log:
             return subprocess.Popen(
-                [*_build_parent_death_prefix(), *node.command_prefix, *command],
+                [*_build_exit_with_parent_command(), *node.command_prefix, *command],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
@@ -336,7 +339,7 @@ class LocalCluster:
                     f"{self.read_log_tail(node.name)}"
                 )
 
-    def _is_ready(self, node: LocalNode) -> bool:
+    def _is_node_ready(self, node: LocalNode) -> bool:
         with node.client() as client:
             client.get("/readyz")
         return True
@@ -423,7 +426,7 @@ def _reserve_port_range(first: int) -> bool:
     return True
 
 
-def _assign_addresses(
+def _assign_node_addresses(
     node_prefix: str, size: int, ports: Iterable[int] | None
 ) -> list[dict[str, str]]:
     """Assign a name and addresses to each node, using `ports` if all of them are free."""
@@ -450,7 +453,7 @@ def _is_port_free(port: int) -> bool:
     return True
 
 
-def _build_parent_death_prefix() -> list[str]:
+def _build_exit_with_parent_command() -> list[str]:
     """Return a command prefix that stops a node when this process dies, if available."""
     setpriv = shutil.which("setpriv")
     return [setpriv, "--pdeathsig", "TERM", "--"] if setpriv and os.name == "posix" else []

@@ -44,19 +44,19 @@ def add_name_argument(
     similar names.
     """
 
-    def complete_name(
+    def complete_resource_name(
         context: click.Context, _: click.Parameter, prefix: str
     ) -> list[CompletionItem]:
         with context.scope(cleanup=False):
             return [
                 CompletionItem(name)
-                for name in _fetch_names(kind, prefix)
+                for name in _fetch_resource_names(kind, prefix)
                 if not _SHELL_METACHARACTER.search(name)
             ]
 
-    def decorate(function: F) -> F:
+    def add_argument_to_command(function: F) -> F:
         @wraps(function)
-        def run_with_suggestions(*args: Any, **kwargs: Any) -> Any:
+        def run_with_name_suggestions(*args: Any, **kwargs: Any) -> Any:
             _reject_token_secret(kwargs[argument])
             try:
                 return function(*args, **kwargs)
@@ -67,11 +67,11 @@ def add_name_argument(
                     error.hint = f"did you mean {' or '.join(suggestions)}?"
                 raise
 
-        return click.argument(argument, shell_complete=complete_name, **argument_options)(
-            cast("F", run_with_suggestions)
+        return click.argument(argument, shell_complete=complete_resource_name, **argument_options)(
+            cast("F", run_with_name_suggestions)
         )
 
-    return decorate
+    return add_argument_to_command
 
 
 def _reject_token_secret(name: str | None) -> None:
@@ -88,11 +88,11 @@ def _find_similar_names(kind: str, name: str) -> list[str]:
 
     Return an empty list if `name` exists, because the error was then about something else.
     """
-    names = _fetch_names(kind, name[:1])
+    names = _fetch_resource_names(kind, name[:1])
     return [] if name in names else get_close_matches(name, names)
 
 
-def _fetch_names(kind: str, prefix: str) -> list[str]:
+def _fetch_resource_names(kind: str, prefix: str) -> list[str]:
     """Return the visible names that start with `prefix`, using a stale read.
 
     Return an empty list if no node responds in time.
@@ -110,7 +110,7 @@ def fetch_with_short_timeout(path: str, query: Mapping[str, object] | None = Non
     context = click.get_current_context()
     try:
         with (
-            _limit_duration(_LOOKUP_TIMEOUT_S),
+            _interrupt_block_after(_LOOKUP_TIMEOUT_S),
             connection.connect(context.params.get("addr")) as client,
         ):
             return client.get(path, query).body
@@ -119,7 +119,7 @@ def fetch_with_short_timeout(path: str, query: Mapping[str, object] | None = Non
 
 
 @contextmanager
-def _limit_duration(seconds: float) -> Iterator[None]:
+def _interrupt_block_after(seconds: float) -> Iterator[None]:
     """Raise TimeoutError in the block after `seconds`, even if it is blocked in a call."""
 
     def raise_timeout(_: int, __: FrameType | None) -> None:

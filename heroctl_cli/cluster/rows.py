@@ -48,7 +48,7 @@ def read_rows(
     while offset < len(keys):
         batch = keys[offset : offset + batch_size]
         try:
-            processed = _read_batch(client, batch, rows)
+            processed = _read_resource_batch(client, batch, rows)
         except CommandRejected as error:
             if error.reason == "too_large" and len(batch) > 1:
                 batch_size = len(batch) // 2
@@ -56,13 +56,13 @@ def read_rows(
             if error.reason != "not_found":
                 raise
             # Older nodes have no route for batched reads.
-            processed = _read_individually(client, batch, rows)
+            processed = _read_resources_individually(client, batch, rows)
         offset += processed
         on_progress(processed)
     return rows
 
 
-def _read_batch(client: Client, batch: Sequence[RowKey], rows: BatchReadResult) -> int:
+def _read_resource_batch(client: Client, batch: Sequence[RowKey], rows: BatchReadResult) -> int:
     """Read a batch into `rows` and return how many of its keys were processed.
 
     The response has a size limit, so it may cover only the start of the batch.
@@ -76,7 +76,9 @@ def _read_batch(client: Client, batch: Sequence[RowKey], rows: BatchReadResult) 
     return len(batch) if response["next"] is None else int(response["next"]) - 1
 
 
-def _read_individually(client: Client, batch: Sequence[RowKey], rows: BatchReadResult) -> int:
+def _read_resources_individually(
+    client: Client, batch: Sequence[RowKey], rows: BatchReadResult
+) -> int:
     for row in batch:
         try:
             rows.documents[row] = client.get(get_resource_path(*row)).body

@@ -74,9 +74,9 @@ def _reset_tokens_offline(machine: local.LocalMachine) -> dict[str, Any]:
             chown_like(directory, directory)
 
 
-def print_bootstrap_token(written: dict[str, Any]) -> None:
-    def print_text() -> None:
-        click.echo(written["token"])
+def print_bootstrap_token(response: dict[str, Any]) -> None:
+    def print_token_text() -> None:
+        click.echo(response["token"])
         output.print_notice("save the token now: it will not be shown again")
 
-    output.print_result(written, text=print_text)
+    output.print_result(response, text=print_token_text)

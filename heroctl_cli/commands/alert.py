@@ -15,7 +15,7 @@ from ..terminal import output
 
 @click.command("test", help="Send a test message to each of a node's alert channels.")
 @connection.add_connection_options
-def _test_channels(addr: str | None) -> None:
+def _test_alert_channels(addr: str | None) -> None:
     with connection.connect(addr) as client:
         channels = client.request("POST", build_path("alerts", "test"), body={}).body["channels"]
     if not channels:
@@ -69,5 +69,5 @@ def _acknowledge_alert(addr: str | None, name: str, subject: str) -> None:
 command = click.Group(
     "alert",
     help="List, acknowledge and test alerts.",
-    commands=[_list_alerts, _acknowledge_alert, _test_channels],
+    commands=[_list_alerts, _acknowledge_alert, _test_alert_channels],
 )

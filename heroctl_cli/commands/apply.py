@@ -53,37 +53,41 @@ def apply_documents(
             f"{shell_quote(name)}"
         )
         raise UsageError("--prune needs the name of a set", hint=hint)
-    loaded = reading.load_documents(
+    loaded_documents = reading.load_documents(
         sources, progress=progress.track_progress("read", unit="documents")
     )
     with connection.connect(addr) as client:
-        record = _read_set_record(client, set_name, loaded) if set_name else None
-        with progress.track_progress("compare", len(loaded.documents), unit="rows") as on_progress:
+        record = (
+            _read_managed_resource_list(client, set_name, loaded_documents) if set_name else None
+        )
+        with progress.track_progress(
+            "compare", len(loaded_documents.documents), unit="rows"
+        ) as on_progress:
             steps = applying.plan_steps(
-                client, loaded.documents, record, loaded.unread, on_progress
+                client, loaded_documents.documents, record, loaded_documents.unread, on_progress
             )
         with progress.track_progress(
             "check", len(applying.select_write_steps(steps)), unit="rows"
         ) as on_progress:
             applying.validate_plan(client, steps, record, on_progress)
         if dry_run:
-            _print_apply_result(loaded, steps, applying.ApplyResult(), dry_run=True)
+            _print_apply_result(loaded_documents, steps, applying.ApplyResult(), dry_run=True)
             return
-        _print_plan(steps)
+        _print_planned_changes(steps)
         if yes and record:
             owned.reject_unrelated_directory(record, steps)
         _confirm_deletions(steps, yes=yes)
-        _apply_plan(client, loaded, steps, record)
+        _apply_plan(client, loaded_documents, steps, record)
 
 
-def _read_set_record(
-    client: Client, name: str, loaded: reading.LoadedDocuments
+def _read_managed_resource_list(
+    client: Client, name: str, loaded_documents: reading.LoadedDocuments
 ) -> records.SetRecord:
-    rows = {(document.kind, document.name) for document in loaded.documents}
-    return records.read_set_record(client, name, rows)
+    rows = {(document.kind, document.name) for document in loaded_documents.documents}
+    return records.read_managed_resource_list(client, name, rows)
 
 
-def _print_plan(steps: Sequence[PlanStep]) -> None:
+def _print_planned_changes(steps: Sequence[PlanStep]) -> None:
     """Print the steps about to be applied, omitting creations if there are many."""
     created = sum(step.action == "create" for step in steps)
     hidden = {"unchanged"} if created <= _MAX_CREATIONS_SHOWN else {"unchanged", "create"}
@@ -100,7 +104,7 @@ def _confirm_deletions(steps: Sequence[PlanStep], *, yes: bool) -> None:
 
 def _apply_plan(
     client: Client,
-    loaded: reading.LoadedDocuments,
+    loaded_documents: reading.LoadedDocuments,
     steps: Sequence[PlanStep],
     record: records.SetRecord | None,
 ) -> None:
@@ -126,7 +130,7 @@ def _apply_plan(
         raise
     finally:
         completed = [s for s in steps if s.action == "unchanged" or (s.kind, s.name) in result.rows]
-        _print_apply_result(loaded, completed, result)
+        _print_apply_result(loaded_documents, completed, result)
 
 
 def _report_unwritten_steps(
@@ -141,12 +145,12 @@ def _report_unwritten_steps(
     else:
         output.print_notice(
             f"{'' if is_outcome_known else 'possibly '}not written: "
-            f"{_format_kind_counts(remaining)}"
+            f"{_format_resource_counts_by_kind(remaining)}"
         )
 
 
 def _print_apply_result(
-    loaded: reading.LoadedDocuments,
+    loaded_documents: reading.LoadedDocuments,
     steps: Sequence[PlanStep],
     result: applying.ApplyResult,
     *,
@@ -154,7 +158,7 @@ def _print_apply_result(
 ) -> None:
     changes = [step for step in steps if step.action != "unchanged"]
 
-    def print_text() -> None:
+    def print_changes_as_text() -> None:
         for name, token in result.tokens.items():
             output.print_line(f"token {name}: {token}")
         if dry_run:
@@ -163,20 +167,22 @@ def _print_apply_result(
         for action, label in _ACTION_LABELS.items():
             matching = [step for step in steps if step.action == action]
             if matching and (action == "unchanged" or not dry_run):
-                output.print_line(f"{label}: {_format_kind_counts(matching)}")
+                output.print_line(f"{label}: {_format_resource_counts_by_kind(matching)}")
 
     report = {
         "dry_run": dry_run,
         "changes": [step.to_json() for step in changes],
         "unchanged": len(steps) - len(changes),
         "tokens": result.tokens,
-        "files": loaded.files,
-        "skipped": [{"file": entry.file, "why": entry.reason} for entry in loaded.skipped],
+        "files": loaded_documents.files,
+        "skipped": [
+            {"file": entry.file, "why": entry.reason} for entry in loaded_documents.skipped
+        ],
     }
-    output.print_result(report, text=print_text)
+    output.print_result(report, text=print_changes_as_text)
 
 
-def _format_kind_counts(steps: Sequence[PlanStep]) -> str:
+def _format_resource_counts_by_kind(steps: Sequence[PlanStep]) -> str:
     """Count the steps by resource kind, for example "2 jobs, 1 secret"."""
     singular = {"ingress": "ingress route", "metrics": "metric series"}
     kinds = Counter(step.kind for step in steps)

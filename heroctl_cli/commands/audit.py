@@ -47,7 +47,7 @@ def _tail_audit_log(
             "items"
         ]
         if not follow:
-            rows = list(map(_format_record_cells, records))
+            rows = list(map(_format_audit_record_cells, records))
             headings = [name.upper() for name in _COLUMNS]
             output.print_result(
                 records,
@@ -58,7 +58,7 @@ def _tail_audit_log(
             return
         while True:
             for record in records:
-                output.print_stream_item(record, text=_format_record_line)
+                output.print_stream_item(record, text=_format_audit_record_line)
                 query = {"limit": limits.AUDIT_ROWS, **filters, "after": record["number"]}
             time.sleep(_POLL_INTERVAL_S)
             records = connection.read_with_stale_fallback(client, build_path("audit"), query).body[
@@ -66,11 +66,11 @@ def _tail_audit_log(
             ]
 
 
-def _format_record_line(record: dict[str, Any]) -> str:
-    return "  ".join(_format_record_cells(record))
+def _format_audit_record_line(record: dict[str, Any]) -> str:
+    return "  ".join(_format_audit_record_cells(record))
 
 
-def _format_record_cells(record: dict[str, Any]) -> list[str]:
+def _format_audit_record_cells(record: dict[str, Any]) -> list[str]:
     """Format an audit record as table cells. A rejected request has no revision."""
     revision = record["revision"] if record["result"] == "applied" else None
     fields = {

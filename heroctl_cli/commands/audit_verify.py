@@ -30,7 +30,7 @@ def verify_audit_log(
     from heroctl_core.catalogue.audit import verify_chain
 
     head = (
-        _read_archived_audit_head(file, key_files, unencrypted=unencrypted)
+        _read_audit_chain_head_from_archive(file, key_files, unencrypted=unencrypted)
         if file is not None
         else b""
     )
@@ -43,10 +43,13 @@ def verify_audit_log(
     )
 
 
-def _read_archived_audit_head(
+def _read_audit_chain_head_from_archive(
     file: str, key_files: tuple[Path, ...], *, unencrypted: bool
 ) -> bytes:
-    """Return the audit chain head stored in an archive. Raise UsageError if it has none."""
+    """Return the head (newest link) of the audit log's hash chain, as stored in an archive.
+
+    Raise UsageError if the archive has no audit log.
+    """
     from heroctl_core.snapshot.archive import open_archive
 
     keys = local.resolve_local_machine(None, key_files).load_keys()
@@ -56,5 +59,7 @@ def _read_archived_audit_head(
     ):
         head = archive.audit_head()
     if not head:
-        raise UsageError(f"{file} was created by a release without an audit log")
+        raise UsageError(
+            f"cannot compare with the archive: {file} was created by a release without an audit log"
+        )
     return head

@@ -26,12 +26,12 @@ def flush_changes(addr: str | None) -> None:
     with connection.connect(addr, timeout_s=TRANSFER_TIMEOUT_S) as client:
         position = client.request("POST", "/v1/backup/flush", body={}).body
 
-    def print_position() -> None:
+    def print_stored_revisions() -> None:
         for name, revision in position["stored"].items():
             state = "behind" if name in position["behind"] else "up to date"
             output.print_line(f"{name}: {state}, stored up to revision {revision}")
 
-    output.print_result(position, text=print_position)
+    output.print_result(position, text=print_stored_revisions)
     if position["behind"]:
         raise PartialCopy(
             f"some changes are not yet stored at {', '.join(position['behind'])}",

@@ -24,12 +24,12 @@ from ..terminal import output
 @connection.add_connection_options
 def diagnose_backups(addr: str | None, path: Path | None) -> int:
     """Diagnose the backup setup. Exit with code 1 if a check fails, but not for warnings."""
-    findings = _collect_findings(addr, path)
-    output.print_result(findings, text=lambda: _print_findings(findings))
+    findings = _run_backup_setup_checks(addr, path)
+    output.print_result(findings, text=lambda: _print_backup_check_results(findings))
     return int(any(finding["level"] == "fail" for finding in findings))
 
 
-def _collect_findings(addr: str | None, path: Path | None) -> list[dict[str, Any]]:
+def _run_backup_setup_checks(addr: str | None, path: Path | None) -> list[dict[str, Any]]:
     """Run the checks on a node, or locally if `path` is given or no node is reachable."""
     try:
         if path is None:
@@ -48,7 +48,7 @@ def _collect_findings(addr: str | None, path: Path | None) -> list[dict[str, Any
     return [finding.to_json() for finding in examine_backup_setup(config)]
 
 
-def _print_findings(findings: list[dict[str, Any]]) -> None:
+def _print_backup_check_results(findings: list[dict[str, Any]]) -> None:
     width = max(len(finding["subject"]) for finding in findings)
     for finding in findings:
         output.print_line(

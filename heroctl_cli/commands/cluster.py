@@ -131,12 +131,12 @@ def _resume_cluster(addr: str | None, *, others_destroyed: bool) -> None:
 )
 @click.option("--confirm-cluster", metavar="NAME", help="Confirm by giving the cluster's name.")
 @connection.add_connection_options
-def _yield_generation(
+def _abandon_restore_and_join(
     addr: str | None, node: str, confirm_cluster: str | None, *, yes: bool
 ) -> None:
     with connection.connect(addr) as client:
         status = client.get(build_path("status")).body
-        _reject_same_generation(status, node)
+        _reject_target_in_same_generation(status, node)
         cluster, number = status["cluster"], status["generation"]
         question = (
             f"this puts generation {number} of node {status['node']} into quarantine: type the "
@@ -148,8 +148,8 @@ def _yield_generation(
     output.print_result(result, text=lambda: output.print_line(result["done"]))
 
 
-def _reject_same_generation(status: dict[str, Any], node: str) -> None:
-    """Raise RecoveryError if `node` is a connected member of this node's generation."""
+def _reject_target_in_same_generation(status: dict[str, Any], node: str) -> None:
+    """Raise RecoveryError if `node` is already a connected member of this node's cluster."""
     for member in status["members"]:
         if member["is_connected"] and node in (member["name"], member["member_id"]):
             raise RecoveryError(
@@ -169,6 +169,6 @@ command = click.Group(
         sync_time,
         transfer_leader,
         _resume_cluster,
-        _yield_generation,
+        _abandon_restore_and_join,
     ],
 )

@@ -44,7 +44,7 @@ config_option = click.option(
 )
 @config_option
 @output.add_output_option
-def _check_config(path: Path) -> None:
+def _validate_config_file(path: Path) -> None:
     loaded = load_with_origins(path)
     for warning in loaded.warnings:
         output.warn(warning)
@@ -86,7 +86,7 @@ def _show_config(context: click.Context, path: Path, *, origin: bool) -> None:
         rows = [
             _describe_config_path(context, path),
             *_list_environment_variables(),
-            *_list_value_origins(loaded),
+            *_list_config_value_origins(loaded),
         ]
         output.print_result(
             [dict(zip(("key", "value", "origin"), row, strict=True)) for row in rows],
@@ -112,20 +112,20 @@ def _list_environment_variables() -> Iterator[tuple[str, Any, str]]:
             yield name, HIDDEN if name == "HEROCTL_TOKEN" else redact(value), "environment"
 
 
-def _list_value_origins(loaded: LoadedConfig) -> Iterator[tuple[str, Any, str]]:
+def _list_config_value_origins(loaded_config: LoadedConfig) -> Iterator[tuple[str, Any, str]]:
     """Yield the key, value and origin of every configuration value."""
-    for key, value in flatten_config(loaded.config):
-        origin = loaded.origins.get(key) or loaded.origins.get(key.replace("[0]", ""))
+    for key, value in flatten_config(loaded_config.config):
+        origin = loaded_config.origins.get(key) or loaded_config.origins.get(key.replace("[0]", ""))
         yield key, to_json_value(value), origin or "default"
 
 
 @click.command("schema", help="Print the JSON Schema of server.yaml.")
-def _print_schema() -> None:
+def _print_config_schema() -> None:
     click.echo(json.dumps(build_json_schema(), indent=2))
 
 
 command = click.Group(
     "config",
     help="Validate and show the server configuration (server.yaml).",
-    commands=[_check_config, _print_schema, _show_config],
+    commands=[_validate_config_file, _print_config_schema, _show_config],
 )

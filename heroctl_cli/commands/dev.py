@@ -28,7 +28,7 @@ _BACKUP_DIR_NAME = "backups"  # The backup destination that all nodes share.
 _PORTS = (7100, 7101, 7200, 7201, 7300, 7301, 7400, 7401, 7500, 7501)
 
 
-def _get_default_directory() -> Path:
+def _get_default_dev_cluster_directory() -> Path:
     state = os.environ.get("XDG_STATE_HOME") or Path.home() / ".local" / "state"
     return Path(state) / "heroctl" / "dev"
 
@@ -40,7 +40,7 @@ def _get_default_directory() -> Path:
 @click.option(
     "--data-dir",
     type=click.Path(path_type=Path),
-    default=_get_default_directory,
+    default=_get_default_dev_cluster_directory,
     show_default="~/.local/state/heroctl/dev",
     help="Directory for configuration, keys and data. It is reused on the next run.",
 )
@@ -49,25 +49,25 @@ def run_dev_cluster(nodes: int, data_dir: Path) -> None:
     backups = data_dir.resolve() / _BACKUP_DIR_NAME
     # An existing server.yaml may have been edited, so only a new cluster gets the backup block.
     is_new = not any(data_dir.glob("*/server.yaml"))
-    blocks = {"backup": _build_backup_block(backups)} if is_new else None
+    blocks = {"backup": _build_backup_config_section(backups)} if is_new else None
     with LocalCluster(
         data_dir, size=nodes, name="dev", ports=_PORTS, tls=True, blocks=blocks
     ) as cluster:
         if is_new:
             with wrap_os_errors(backups):
                 backups.mkdir(mode=0o700, exist_ok=True)
-        _check_not_running(cluster)
+        _check_no_node_is_running(cluster)
         output.print_notice(f"starting {format_count(nodes, 'node')} in {cluster.directory}")
         cluster.start(bootstrap=nodes == 1)
         cluster.wait_ready()
         cluster.make_token()
         with web.serve_console(partial(_connect_to_cluster, cluster)) as link:
-            _print_instructions(cluster, link)
-            _monitor_nodes(cluster, signal_queue)
+            _print_connection_instructions(cluster, link)
+            _report_node_exits_until_signal(cluster, signal_queue)
         output.print_notice("stopping")
 
 
-def _build_backup_block(directory: Path) -> dict[str, object]:
+def _build_backup_config_section(directory: Path) -> dict[str, object]:
     storage = {"type": "local", "name": "disk", "path": str(directory)}
     return {"enabled": True, "continuous": {"every_s": 1}, "storage": storage}
 
@@ -79,7 +79,7 @@ def _connect_to_cluster(cluster: LocalCluster) -> Client:
     return connect_to_first_reachable(addresses, token=token, ca_file=ca_file)
 
 
-def _check_not_running(cluster: LocalCluster) -> None:
+def _check_no_node_is_running(cluster: LocalCluster) -> None:
     """Raise Busy if a node in this directory is already running."""
     for name in cluster.nodes:
         try:
@@ -93,7 +93,7 @@ def _check_not_running(cluster: LocalCluster) -> None:
         )
 
 
-def _monitor_nodes(cluster: LocalCluster, signal_queue: SimpleQueue[int]) -> None:
+def _report_node_exits_until_signal(cluster: LocalCluster, signal_queue: SimpleQueue[int]) -> None:
     """Report nodes that exit, until a signal arrives.
 
     Nodes are not restarted, because the user may have killed one to see how the others react.
@@ -109,7 +109,7 @@ def _monitor_nodes(cluster: LocalCluster, signal_queue: SimpleQueue[int]) -> Non
             output.print_notice(f"start it again with: heroctl server --config {config}")
 
 
-def _print_instructions(cluster: LocalCluster, link: str) -> None:
+def _print_connection_instructions(cluster: LocalCluster, link: str) -> None:
     for node in cluster.nodes.values():
         click.echo(f"{node.name}  api {node.api}  raft {node.raft}")
     click.echo(f"server.yaml, logs, keys and data are in {cluster.directory}")

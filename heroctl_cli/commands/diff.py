@@ -56,7 +56,7 @@ def diff_snapshots(
     before, after = states.split_arguments(selection, before, after)
     with ExitStack() as stack:
 
-        def open_side(name: str | None) -> DiffSide:
+        def open_state_to_compare(name: str | None) -> DiffSide:
             file_keys = None
             if name == _LIVE:
                 directory = stack.enter_context(TemporaryDirectory(prefix="heroctl-"))
@@ -66,7 +66,7 @@ def diff_snapshots(
                     file_keys = FileKeys.from_file_key(b64decode(file_key))
             if name is None:
                 chosen = stack.enter_context(
-                    states.provide_state_file(None, selection, machine, addr, data_dir)
+                    states.provide_selected_archive(None, selection, machine, addr, data_dir)
                 )
             else:
                 chosen = states.SelectedArchive(
@@ -77,7 +77,7 @@ def diff_snapshots(
             )
             return open_diff_side(stack.enter_context(opened), keys)
 
-        changes = list(compare_states(open_side(before), open_side(after)))
+        changes = list(compare_states(open_state_to_compare(before), open_state_to_compare(after)))
     listed_changes = sorted(
         (change for change in changes if change.kind != _COUNT_ONLY_KIND),
         key=lambda c: (c.kind, c.name),

@@ -45,7 +45,7 @@ def export_snapshot(
     if file == "-":
         raise UsageError("export does not write to stdout", hint="give the name of a file")
     archives.reject_path_in_data_directory(file)
-    machine = states.resolve_reader_settings(addr, key_files)
+    machine = states.resolve_backup_reader_settings(addr, key_files)
     request = states.build_recovery_request(selection, machine)
     connect = partial(connection.connect, addr, timeout_s=TRANSFER_TIMEOUT_S)
     with (

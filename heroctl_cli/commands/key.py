@@ -29,7 +29,7 @@ from .key_rotate import rotate_secrets_key
 )
 @click.argument("file", type=click.Path(path_type=Path))
 @output.add_output_option
-def _generate_key(file: Path) -> None:
+def _generate_backup_key(file: Path) -> None:
     if str(file) == "-":
         raise UsageError("a key cannot be written to stdout", hint="give the name of a new file")
     generate_key_file(file)
@@ -42,7 +42,7 @@ def _generate_key(file: Path) -> None:
     )
 
 
-def _read_key(file: str) -> BackupKey:
+def _read_backup_key(file: str) -> BackupKey:
     """Read a backup key from `file`, or from stdin or a prompt if `file` is `-`."""
     if file != "-":
         try:
@@ -67,7 +67,7 @@ def _read_key(file: str) -> BackupKey:
 @click.argument("file", type=click.Path(allow_dash=True))
 @output.add_output_option
 def _print_key_id(file: str) -> None:
-    key_id = _read_key(file).key_id
+    key_id = _read_backup_key(file).key_id
     output.print_result({"file": file, "key_id": key_id}, text=lambda: click.echo(key_id))
 
 
@@ -78,9 +78,9 @@ def _print_key_id(file: str) -> None:
 )
 @click.argument("copy", type=click.Path(allow_dash=True), default="-")
 @connection.add_connection_options
-def _confirm_key_copy(addr: str | None, copy: str) -> None:
+def _confirm_external_key_copy(addr: str | None, copy: str) -> None:
     """Record that an external copy of the backup key exists, sending only the key's id."""
-    key = _read_key(copy)
+    key = _read_backup_key(copy)
     node_key_files = [path for path in local.resolve_local_machine(None).key_files if path.exists()]
     if copy != "-" and any(path.samefile(copy) for path in node_key_files):
         raise UsageError(
@@ -101,7 +101,7 @@ def _confirm_key_copy(addr: str | None, copy: str) -> None:
 )
 @click.argument("file", type=click.Path(path_type=Path))
 @output.add_output_option
-def _print_recipient(file: Path) -> None:
+def _print_public_key(file: Path) -> None:
     key = load_key_file(file)
     public = str(key.recipient)
     output.print_result(
@@ -114,10 +114,10 @@ command = click.Group(
     "key",
     help="Manage backup keys and rotate the key that encrypts secrets.",
     commands=[
-        _generate_key,
+        _generate_backup_key,
         _print_key_id,
-        _confirm_key_copy,
-        _print_recipient,
+        _confirm_external_key_copy,
+        _print_public_key,
         rotate_secrets_key,
     ],
 )

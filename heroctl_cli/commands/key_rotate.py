@@ -16,7 +16,7 @@ from ..terminal import output
 _POLL_S: Final = 0.5
 
 
-def _describe_rotation_progress(progress: dict[str, Any]) -> str:
+def _describe_key_rotation_progress(progress: dict[str, Any]) -> str:
     if progress["left"]:
         return f"{progress['left']} of {progress['secrets']} secrets still use the old key"
     return "all secrets use the new key; the old key is removed once no pending write can need it"
@@ -35,7 +35,7 @@ def rotate_secrets_key(addr: str | None) -> None:
         while not progress["done"]:
             if progress["left"] != last_remaining:
                 last_remaining = progress["left"]
-                output.print_notice(_describe_rotation_progress(progress))
+                output.print_notice(_describe_key_rotation_progress(progress))
             time.sleep(_POLL_S)
             progress = client.get(build_path("keyring")).body
     output.print_result(

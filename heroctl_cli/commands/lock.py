@@ -121,15 +121,15 @@ def _run_child_process(lock: Lock, command: Sequence[str]) -> int:
     signal_queue = signals.create_signal_queue(signal.SIGCHLD, *_FORWARDED_SIGNALS)
     child = under_lock.start_command(lock, command, own_process_group=own_process_group)
 
-    def send_signal(number: int) -> None:
+    def send_signal_to_child(number: int) -> None:
         (os.killpg if own_process_group else os.kill)(child.pid, number)
 
     def wait_and_forward_signal(seconds: float) -> None:
         number = signals.wait_for_signal(signal_queue, seconds)
         if number in _FORWARDED_SIGNALS and (own_process_group or number != signal.SIGINT):
-            send_signal(number)
+            send_signal_to_child(number)
 
-    return under_lock.supervise_command(child, lock, send_signal, wait_and_forward_signal)
+    return under_lock.supervise_command(child, lock, send_signal_to_child, wait_and_forward_signal)
 
 
 @click.command("list", help="List locks with their holders and waiters.")
@@ -138,7 +138,7 @@ def _run_child_process(lock: Lock, command: Sequence[str]) -> int:
 def _list_locks(addr: str | None, prefix: str) -> None:
     columns = ["NAME", "HOLDER", "SINCE", "NOTE", "FENCE", "WAITING"]
 
-    def build_row(lock: dict[str, Any]) -> list[object]:
+    def build_lock_table_row(lock: dict[str, Any]) -> list[object]:
         return [
             *(lock["name"], lock["holder"], lock["meta"]["created_at"], lock["note"]),
             *(lock["meta"]["revision"], "; ".join(lock["waiting"])),
@@ -146,7 +146,9 @@ def _list_locks(addr: str | None, prefix: str) -> None:
 
     with connection.connect(addr) as client:
         lock_pages = fetch_pages(client, "lock", prefix=prefix)
-        output.print_pages(lock_pages, columns, build_row, empty_message="no lock is held")
+        output.print_pages(
+            lock_pages, columns, build_lock_table_row, empty_message="no lock is held"
+        )
 
 
 @click.command(

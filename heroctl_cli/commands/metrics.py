@@ -33,10 +33,10 @@ F = TypeVar("F", bound=Callable[..., Any])
 @click.command("list", help="List all series with their latest values.")
 @click.option("--prefix", default="", help="List only series with this prefix.")
 @connection.add_connection_options
-def _list_series(addr: str | None, prefix: str) -> None:
+def _list_metric_series(addr: str | None, prefix: str) -> None:
     columns = ["SERIES", "LABELS", "VALUE", "FIRST", "LAST"]
 
-    def build_row(item: dict[str, Any]) -> list[object]:
+    def build_series_table_row(item: dict[str, Any]) -> list[object]:
         meta = item["meta"]
         return [
             item["series"],
@@ -51,7 +51,7 @@ def _list_series(addr: str | None, prefix: str) -> None:
         output.print_pages(
             series_pages,
             columns,
-            build_row,
+            build_series_table_row,
             empty_message=describe_empty_list("metrics", is_filtered=bool(prefix)),
         )
 
@@ -82,7 +82,7 @@ def _build_label_query(
     for label in labels:
         key, equals, value = label.partition("=")
         if not equals or key.endswith("!"):
-            raise UsageError(f"--label {label!r}; allowed: KEY=VALUE")
+            raise UsageError(f"invalid --label {label!r}; allowed: KEY=VALUE")
         value = value.removeprefix("=")  # Accept KEY==VALUE too, as kubectl does.
         query[f"label.{key}"] = value
     return query
@@ -110,7 +110,7 @@ def _parse_time_option(
         datetime.fromisoformat(text)
     except ValueError as error:
         allowed = "an age such as 30m, 6h or 2d, or a time such as 2027-01-01T00:00:00Z"
-        raise UsageError(f"--{parameter.name} {text!r}; allowed: {allowed}") from error
+        raise UsageError(f"invalid --{parameter.name} {text!r}; allowed: {allowed}") from error
     return text
 
 
@@ -120,7 +120,7 @@ def _parse_duration_option(
     span = None if text is None else parse_duration_s(text)
     if text is not None and span is None:
         raise UsageError(
-            f"--{parameter.name} {text!r}; allowed: a duration such as 60s, 5m, 1h or 1d"
+            f"invalid --{parameter.name} {text!r}; allowed: a duration such as 60s, 5m, 1h or 1d"
         )
     return span
 
@@ -141,7 +141,7 @@ def _parse_duration_option(
     help="How to combine the samples in each interval (default: mean).",
 )
 @connection.add_connection_options
-def _show_samples(
+def _show_metric_samples(
     addr: str | None,
     series: str,
     labels: dict[str, str],
@@ -153,7 +153,7 @@ def _show_samples(
     if since and until and _parse_unix_seconds(since) > _parse_unix_seconds(until):
         raise UsageError(f"--since {since} is after --until {until}: the time range is empty")
     query = {"since": since, "until": until, "step_s": step, "aggregate": aggregate}
-    response = _fetch_samples(
+    response = _fetch_metric_samples(
         addr, series, {**query, **labels}, allow_empty=bool(labels or since or until)
     )
     rows = [
@@ -168,7 +168,7 @@ def _show_samples(
     )
 
 
-def _fetch_samples(
+def _fetch_metric_samples(
     addr: str | None, series: str, query: dict[str, Any], *, allow_empty: bool
 ) -> dict[str, Any]:
     """Fetch a metric's samples. An empty result is an error unless `allow_empty` is set."""
@@ -192,13 +192,15 @@ def _fetch_samples(
     help="Time range to draw, such as 30m, 6h or 7d (default: 1d).",
 )
 @connection.add_connection_options
-def _graph_series(addr: str | None, series: str, labels: dict[str, str], since: int) -> None:
+def _graph_metric_series(addr: str | None, series: str, labels: dict[str, str], since: int) -> None:
     step_s = max(60, since // _GRAPH_WIDTH)
     first = int(time.time() - since) // step_s
     query = {"since": rfc3339(first * step_s * 1000), "step_s": step_s, **labels}
-    items = _fetch_samples(addr, series, {**query, "aggregate": "last"}, allow_empty=False)["items"]
+    items = _fetch_metric_samples(addr, series, {**query, "aggregate": "last"}, allow_empty=False)[
+        "items"
+    ]
     if "min" not in items[0]["meta"]:
-        items = _add_value_ranges(addr, series, query, items)
+        items = _add_series_min_and_max(addr, series, query, items)
     rows = []
     for item in items:
         values = {_parse_unix_seconds(at) // step_s - first: value for at, value in item["samples"]}
@@ -208,7 +210,7 @@ def _graph_series(addr: str | None, series: str, labels: dict[str, str], since: 
     output.print_result({"items": items}, text=lambda: output.print_table(columns, rows))
 
 
-def _add_value_ranges(
+def _add_series_min_and_max(
     addr: str | None, series: str, query: dict[str, Any], items: list[dict[str, Any]]
 ) -> list[dict[str, Any]]:
     """Add each series' minimum and maximum, which older nodes report only on request.
@@ -218,7 +220,7 @@ def _add_value_ranges(
     for name, extreme in (("min", min), ("max", max)):
         samples_by_labels = {
             tuple(item["labels"].items()): item["samples"]
-            for item in _fetch_samples(
+            for item in _fetch_metric_samples(
                 addr, series, {**query, "aggregate": name}, allow_empty=False
             )["items"]
         }
@@ -252,21 +254,21 @@ def _draw_sparkline(values: dict[int, float]) -> str:
 )
 @reading.add_source_option(metavar="FILE|-")
 @connection.add_connection_options
-def _put_samples(addr: str | None, sources: tuple[str, ...]) -> None:
+def _put_metric_samples(addr: str | None, sources: tuple[str, ...]) -> None:
     documents = reading.load_documents(sources, kind="metrics").documents
     with connection.connect(addr) as client:
         put_documents(client, documents, _print_written_samples)
 
 
-def _print_written_samples(written: list[dict[str, Any]]) -> None:
-    def print_text() -> None:
-        for item in written:
+def _print_written_samples(write_results: list[dict[str, Any]]) -> None:
+    def print_sample_counts() -> None:
+        for item in write_results:
             output.print_line(
                 f"{item['name']}: {format_count(item['samples'], 'sample')}, "
                 f"revision {item['revision']}"
             )
 
-    output.print_result(written, text=print_text)
+    output.print_result(write_results, text=print_sample_counts)
 
 
 @click.command("delete", help="Delete all series of a metric, or those with the given labels.")
@@ -274,7 +276,9 @@ def _print_written_samples(written: list[dict[str, Any]]) -> None:
 @_add_label_option
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @connection.add_connection_options
-def _delete_series(addr: str | None, series: str, labels: dict[str, str], *, yes: bool) -> None:
+def _delete_metric_series(
+    addr: str | None, series: str, labels: dict[str, str], *, yes: bool
+) -> None:
     description = " ".join(
         [series, *(key.removeprefix("label.") + f"={labels[key]}" for key in labels)]
     )
@@ -289,5 +293,11 @@ def _delete_series(addr: str | None, series: str, labels: dict[str, str], *, yes
 command = click.Group(
     "metrics",
     help="Query and write recent metric history.",
-    commands=[_list_series, _show_samples, _graph_series, _put_samples, _delete_series],
+    commands=[
+        _list_metric_series,
+        _show_metric_samples,
+        _graph_metric_series,
+        _put_metric_samples,
+        _delete_metric_series,
+    ],
 )

@@ -33,7 +33,7 @@ from ..terminal import output
     help="Remove the machine from the catalog after it has been lost for this long.",
 )
 @connection.add_connection_options
-def _run_heartbeat(addr: str | None, name: str, every: int | None, ttl: int | None) -> None:
+def _run_heartbeat_command(addr: str | None, name: str, every: int | None, ttl: int | None) -> None:
     body = {} if ttl is None else {"ttl_s": ttl}
     while every is not None:
         try:
@@ -63,4 +63,4 @@ command = build_resource_group(
         "RESOURCES": "resources",
     },
 )
-command.add_command(_run_heartbeat)
+command.add_command(_run_heartbeat_command)

@@ -117,7 +117,7 @@ def restore_snapshot(
             "to restore into that cluster while it is running, add --online"
         )
     machine = local.resolve_local_machine(data_dir, key_files)
-    states.require_one_source(file, selection)
+    states.require_one_archive_source(file, selection)
     connect = partial(connection.connect, addr, data_dir=data_dir, timeout_s=TRANSFER_TIMEOUT_S)
     requested: str | RecoveryRequest
     if file is None:
@@ -141,7 +141,7 @@ def restore_snapshot(
         without=without,
     )
     with ExitStack() as stack:
-        source = _select_source(stack, requested, machine, connect if online else None)
+        source = _select_archive_to_restore(stack, requested, machine, connect if online else None)
         if isinstance(source, str):
             with connect() as node:
                 send_request = online_restore.build_fetch_requester(node, source)
@@ -155,7 +155,7 @@ def restore_snapshot(
                 client = connection.connect(addr, data_dir=data_dir)
             if client is not None:
                 with client:
-                    key_headers = _build_file_key_header(archive, machine)
+                    key_headers = _build_archive_key_http_header(archive, machine)
                     send_request = online_restore.build_upload_requester(
                         client, archive, key_headers, online=online
                     )
@@ -167,7 +167,7 @@ def restore_snapshot(
     restores.print_restore_result(result, report, dry_run=dry_run, yes=yes)
 
 
-def _select_source(
+def _select_archive_to_restore(
     stack: ExitStack,
     requested: str | RecoveryRequest,
     machine: local.LocalMachine,
@@ -222,7 +222,7 @@ def _restore_offline(
             thorough=dry_run,
         ) as opened:
             plan = serialize_plan(opened.plan)
-            restores.review_plan(plan, options, dry_run=dry_run, yes=yes)
+            restores.review_restore_plan(plan, options, dry_run=dry_run, yes=yes)
             return plan if dry_run else opened.execute(progress.report_step).to_json()
     except Busy as error:
         hint = f"stop it first: {STOP_INSTRUCTIONS[options.has_unit]}; "
@@ -236,11 +236,12 @@ def _restore_offline(
         raise Busy(error.message, hint=hint) from error
 
 
-def _build_file_key_header(archive: Path, machine: local.LocalMachine) -> dict[str, str]:
-    """Return the HTTP header with this archive's file key, if other key files were given.
+def _build_archive_key_http_header(archive: Path, machine: local.LocalMachine) -> dict[str, str]:
+    """Return an HTTP header with the key that decrypts this one archive.
 
-    A running node has only the backup keys in its server.yaml. It receives the key for this one
-    archive, but never the given backup keys themselves.
+    A running node has only the backup keys in its server.yaml, so it needs this header if the
+    operator gave other key files. The backup keys themselves are never sent. The result is empty if
+    the node is to use its own keys.
     """
     configured_keys = () if machine.config is None else machine.config.backup.encryption_key_file
     if machine.key_files == configured_keys:
@@ -314,7 +315,7 @@ def undo_restore(
     try:
         with open_undo(stopped, options, probe=machine.build_peer_probe(stopped)) as opened:
             plan = serialize_plan(opened.plan)
-            restores.review_plan(plan, options, dry_run=dry_run, yes=yes)
+            restores.review_restore_plan(plan, options, dry_run=dry_run, yes=yes)
             result = plan if dry_run else opened.execute(progress.report_step).to_json()
     except Busy as error:
         hint = (

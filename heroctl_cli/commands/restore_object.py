@@ -59,14 +59,16 @@ def restore_object(
 
     from ..documents import applying
 
-    file, objects = _split_arguments(selection, (file, object_, *more), deleted=deleted)
+    file, objects = _split_file_and_object_selectors(
+        selection, (file, object_, *more), deleted=deleted
+    )
     selectors = [ObjectSelector.parse(item) for item in objects]
-    documents = _load_selected_documents(
+    documents = _load_selected_objects_from_archive(
         addr, file, selection, selectors, key_files, unencrypted=unencrypted
     )
     is_bulk = deleted or {f"{item.kind}/{item.name}" for item in documents} != set(objects)
     with connection.connect(addr) as client:
-        plan = applying.plan_missing if deleted else applying.plan_steps
+        plan = applying.plan_missing_resource_creation if deleted else applying.plan_steps
         steps = plan(client, documents)
         writes = applying.select_write_steps(steps)
         for step in writes if is_bulk else steps:
@@ -88,17 +90,19 @@ def restore_object(
         for step, revision in zip(steps, revisions, strict=True)
     ]
 
-    def print_text() -> None:
+    def print_restored_objects() -> None:
         if not steps:
             output.print_line("nothing to restore: none of these objects has been deleted")
         for step, revision in zip(steps, revisions, strict=True):
             outcome = f"restored, revision {revision}" if revision else "nothing was changed"
             output.print_line(f"{step.kind} {step.name}: {outcome}")
 
-    output.print_result(results if is_bulk or len(results) > 1 else results[0], text=print_text)
+    output.print_result(
+        results if is_bulk or len(results) > 1 else results[0], text=print_restored_objects
+    )
 
 
-def _split_arguments(
+def _split_file_and_object_selectors(
     selection: states.StateOptions, arguments: Iterable[str | None], *, deleted: bool
 ) -> tuple[str | None, Sequence[str]]:
     """Split the arguments into FILE and object selectors.
@@ -114,11 +118,11 @@ def _split_arguments(
     else:
         has_file = len(positional) > (0 if deleted else 1)
     file = positional.pop(0) if has_file else None
-    states.require_one_source(file, selection)
+    states.require_one_archive_source(file, selection)
     return file, list(dict.fromkeys(positional))
 
 
-def _load_selected_documents(
+def _load_selected_objects_from_archive(
     addr: str | None,
     file: str | None,
     selection: states.StateOptions,
@@ -137,7 +141,7 @@ def _load_selected_documents(
     machine = local.resolve_local_machine(None, key_files)
     keys = machine.load_keys()
     with (
-        states.provide_state_file(file, selection, machine, addr) as chosen,
+        states.provide_selected_archive(file, selection, machine, addr) as chosen,
         open_archive(
             chosen.path, keys, allow_unencrypted=unencrypted, file_keys=chosen.file_keys
         ) as archive,

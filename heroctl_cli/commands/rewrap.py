@@ -1,7 +1,7 @@
 """`heroctl snapshot rewrap`: change the keys of archives in files or at destinations.
 
-The work is done locally, with the keys in this machine's server.yaml, because nodes that encrypt
-for public-key recipients may not have the key that opens an archive.
+The work is done locally, with the keys in this machine's server.yaml, because a node that encrypts
+backups with a public key may not have the key that decrypts them.
 """
 
 from __future__ import annotations
@@ -40,18 +40,18 @@ if TYPE_CHECKING:
 @progress.add_progress_option
 @output.add_output_option
 def rewrap_archives(file: Path | None, dest: str | None, key_files: tuple[Path, ...]) -> None:
-    """Rewrap archives for the first key file, using all key files to decrypt them."""
+    """Switch archives to the key in the first key file, trying all key files to decrypt."""
     if (file is None) == (dest is None):
         raise UsageError("give a FILE or --dest NAME")
     machine = local.resolve_local_machine(None, key_files)
-    key_ids = list(dict.fromkeys(wrapper.key_id for wrapper in machine.load_key_wrappers()))
+    key_ids = list(dict.fromkeys(wrapper.key_id for wrapper in machine.load_encryption_keys()))
     key = f"key {', '.join(key_ids)}"
     if file is not None:
-        changed = _rewrap_local_file(machine, file)
+        changed = _rekey_local_archive(machine, file)
         lines = [f"{file}: {'rewrapped' if changed else 'already encrypted'} for {key}"]
         result: dict[str, Any] = {"file": str(file), "changed": changed}
     else:
-        renamed = _rewrap_destinations(machine, dest or "")
+        renamed = _rekey_archives_at_destinations(machine, dest or "")
         lines = [
             f"{destination}: {format_count(len(names), 'archive')} rewrapped for {key}"
             for destination, names in renamed.items()
@@ -62,7 +62,7 @@ def rewrap_archives(file: Path | None, dest: str | None, key_files: tuple[Path, 
     )
 
 
-def _rewrap_local_file(machine: local.LocalMachine, file: Path) -> bool:
+def _rekey_local_archive(machine: local.LocalMachine, file: Path) -> bool:
     from heroctl_core.backup.storage.directory import METADATA_DIR
 
     if (metadata_file := file.parent / METADATA_DIR / f"{file.name}.json").exists():
@@ -72,14 +72,16 @@ def _rewrap_local_file(machine: local.LocalMachine, file: Path) -> bool:
             "NAME",
         )
     progress.report_step(f"rewrap {file}")
-    return rewrap_file(file, machine.load_keys(), machine.load_key_wrappers()) is not None
+    return rewrap_file(file, machine.load_keys(), machine.load_encryption_keys()) is not None
 
 
-def _rewrap_destinations(machine: local.LocalMachine, dest: str) -> dict[str, dict[str, str]]:
-    """Rewrap the archives at `dest`, and map old names to new names for each destination.
+def _rekey_archives_at_destinations(
+    machine: local.LocalMachine, dest: str
+) -> dict[str, dict[str, str]]:
+    """Switch the archives at `dest` to the current backup key.
 
-    An archive that cannot be opened does not stop the others. It is reported, and an error is
-    raised at the end.
+    Return a mapping from old to new archive names for each destination. An archive that cannot be
+    opened is reported and skipped, and an error is raised after all others have been processed.
     """
     from heroctl_core.backup.catalog import filter_locations, open_locations  # This import is slow.
 
@@ -91,13 +93,13 @@ def _rewrap_destinations(machine: local.LocalMachine, dest: str) -> dict[str, di
         )
     locations = filter_locations(open_locations(machine.config), dest)
     renamed = {
-        location.name: _rewrap_storage(location.snapshots, machine, errors)
+        location.name: _rekey_archives_in_storage(location.snapshots, machine, errors)
         for location in locations
     }
     if any(renamed.values()):
         _request_archive_rescan()
     for location in locations:
-        _warn_if_former_key_needed(
+        _warn_if_changes_need_old_key(
             location, machine, RetentionPolicy.from_config(machine.config.backup).changes_days
         )
     for error in errors:
@@ -110,12 +112,12 @@ def _rewrap_destinations(machine: local.LocalMachine, dest: str) -> dict[str, di
     return renamed
 
 
-def _warn_if_former_key_needed(
+def _warn_if_changes_need_old_key(
     location: Location, machine: local.LocalMachine, keep_days: int
 ) -> None:
     from heroctl_core.backup.former_keys import find_former_key_uses
 
-    key_ids = [wrapper.key_id for wrapper in machine.load_key_wrappers()]
+    key_ids = [wrapper.key_id for wrapper in machine.load_encryption_keys()]
     if location.segments is None or not key_ids:
         return
     try:
@@ -147,7 +149,7 @@ def _request_archive_rescan() -> None:
         )
 
 
-def _rewrap_storage(
+def _rekey_archives_in_storage(
     storage: BackupStorage, machine: local.LocalMachine, errors: list[ArchiveError | StorageDenied]
 ) -> dict[str, str]:
     from heroctl_core.backup.names import parse_archive_name
@@ -166,7 +168,7 @@ def _rewrap_storage(
             before = bar.done
             try:
                 new = rewrap_object(
-                    storage, listed.name, machine.load_keys(), machine.load_key_wrappers(), bar
+                    storage, listed.name, machine.load_keys(), machine.load_encryption_keys(), bar
                 )
                 renamed |= {listed.name: new} if new else {}
             except (ArchiveError, StorageDenied) as error:

@@ -74,7 +74,7 @@ def _run_node(
         # started after this one, so waiting for it here could block forever.
         notify_systemd("READY=1")
         watchdog = Watchdog(os.environ, SystemClock())
-        while _wait_for_signal(plane, watchdog, signal_queue) == signal.SIGHUP:
+        while _wait_for_signal_or_node_failure(plane, watchdog, signal_queue) == signal.SIGHUP:
             reload_config(path, plane)
         notify_systemd("STOPPING=1")
         _log.info("stopping")
@@ -91,7 +91,7 @@ def _open_node(path: Path, settings: output.CliSettings, *, bootstrap: bool) -> 
         _log.warning("%s: %s", path, warning)
     _raise_open_file_limit(config.limits.api_connections)
     let_threads_alternate()
-    _reject_root_user(config.node.data_dir)
+    _reject_root_on_other_users_directory(config.node.data_dir)
     return ControlPlane.open(config, socket=True, bootstrap=bootstrap, wait_s=0)
 
 
@@ -108,7 +108,7 @@ def _raise_open_file_limit(count: int) -> None:
         )
 
 
-def _reject_root_user(data_dir: Path) -> None:
+def _reject_root_on_other_users_directory(data_dir: Path) -> None:
     """Raise UsageError if running as root on another user's data directory.
 
     The service user could not read the files that root would create.
@@ -120,7 +120,7 @@ def _reject_root_user(data_dir: Path) -> None:
         )
 
 
-def _wait_for_signal(
+def _wait_for_signal_or_node_failure(
     plane: ControlPlane, watchdog: Watchdog, signal_queue: SimpleQueue[int]
 ) -> int:
     """Wait for the next signal. Raise the node's fatal error if it stops itself first."""

@@ -55,7 +55,10 @@ def _save_snapshot(
 ) -> None:
     started = time.monotonic()
     if file == "-" and sys.stdout.isatty():
-        raise UsageError("stdout is a terminal", hint="give a FILE, or redirect the output")
+        raise UsageError(
+            "cannot write the snapshot: stdout is a terminal",
+            hint="give a FILE, or redirect the output",
+        )
     summary = saves.save_snapshot(
         addr,
         file,
@@ -77,14 +80,14 @@ def _print_save_result(file: str, summary: Mapping[str, Any], duration_s: float)
         output.print_notice(f"snapshot saved: {format_size(summary['size_bytes'])}")
         return
 
-    def print_text() -> None:
+    def print_snapshot_summary() -> None:
         output.print_line(f"snapshot saved: {format_size(summary['size_bytes'])}")
         output.print_line(f"included: {restores.format_resource_counts(summary['counts'])}")
         output.print_line(f"duration: {duration_s:.1f}s")
         if summary.get("copies"):
-            saves.print_copies(summary["copies"])
+            saves.print_backup_copies(summary["copies"])
 
-    output.print_result(result, text=print_text)
+    output.print_result(result, text=print_snapshot_summary)
 
 
 @click.command(
@@ -98,7 +101,7 @@ def _inspect_archive(file: str, key_files: tuple[Path, ...]) -> None:
     with archives.provide_archive_file(file) as archive:
         archive_outline = outline(archive)
     keys = local.load_readable_keys(key_files) if archive_outline.key_ids else []
-    metadata = archives.serialize_outline(archive_outline, keys)
+    metadata = archives.serialize_archive_metadata(archive_outline, keys)
     output.print_result(metadata, text=lambda: archives.print_archive_metadata(metadata))
 
 
@@ -119,13 +122,13 @@ def _verify_archive(file: str, key_files: tuple[Path, ...], *, unencrypted: bool
         open_archive(path, keys, allow_unencrypted=unencrypted) as archive,
     ):
         archive.verify()
-        metadata = archives.serialize_outline(archive.outline, keys)
+        metadata = archives.serialize_archive_metadata(archive.outline, keys)
 
-    def print_text() -> None:
+    def print_verified_record_count() -> None:
         counts, name = metadata["sections"].values(), "stdin" if file == "-" else file
         output.print_line(f"{name}: ok, {sum(counts)} records in {len(counts)} sections")
 
-    output.print_result({**metadata, "verified": True}, text=print_text)
+    output.print_result({**metadata, "verified": True}, text=print_verified_record_count)
 
 
 command = click.Group(

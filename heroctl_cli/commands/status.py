@@ -44,7 +44,7 @@ def show_status(addr: str | None, *, exit_code: bool, verbose: bool) -> int:
     return ReadOnly.exit_code if exit_code and not status["is_ready"] else 0
 
 
-def _describe_health(status: dict[str, Any]) -> str:
+def _describe_cluster_health(status: dict[str, Any]) -> str:
     """Summarize whether the node accepts writes, and count its alerts and warnings."""
     counts = {"alert": len(status.get("alerts", ())), "warning": len(status["warnings"])}
     problems = " and ".join(format_count(count, noun) for noun, count in counts.items() if count)
@@ -61,14 +61,14 @@ def _describe_health(status: dict[str, Any]) -> str:
     return f"{health}, with {problems}" if problems else health
 
 
-def _describe_members(members: list[dict[str, Any]]) -> str:
+def _describe_member_connectivity(members: list[dict[str, Any]]) -> str:
     """Count the connected members, and name those that are not connected."""
     missing = [member["name"] for member in members if not member["is_connected"]]
     summary = f"{len(members) - len(missing)} of {len(members)} connected"
     return f"{summary} (missing: {', '.join(missing)})" if missing else summary
 
 
-def _print_fields(fields: dict[str, Any]) -> None:
+def _print_aligned_fields(fields: dict[str, Any]) -> None:
     for label, value in fields.items():
         output.print_line(f"{label:<{_LABEL_WIDTH}}  {output.format_cell(value)}")
     output.print_line()
@@ -77,15 +77,17 @@ def _print_fields(fields: dict[str, Any]) -> None:
 def _print_status(status: dict[str, Any], *, verbose: bool) -> None:
     # Older nodes may send neither field.
     recovery_point = status.get("exposure") or status.get("recovery_point")
-    _print_fields(
+    _print_aligned_fields(
         {
-            "health": _describe_health(status),
-            "members": _describe_members(status["members"]) if status["members"] else None,
+            "health": _describe_cluster_health(status),
+            "members": _describe_member_connectivity(status["members"])
+            if status["members"]
+            else None,
             "recovery point": recovery_point["text"] if recovery_point else "unknown",
         }
     )
     names = _FIELDS + _VERBOSE_FIELDS if verbose else _FIELDS
-    _print_fields({name: status[name] for name in names})
+    _print_aligned_fields({name: status[name] for name in names})
     _print_members(status)
     if status.get("alerts"):  # Older nodes do not send this field.
         output.print_line()

@@ -27,7 +27,7 @@ _START_TIMEOUT_S: Final = 30.0  # The process that served the task may have just
 def _list_tasks(addr: str | None) -> None:
     columns = ["NAME", "CRON", "ZONE", "NEXT", "LAST", "PROCESS"]
 
-    def build_row(task: dict[str, Any]) -> list[object]:
+    def build_task_table_row(task: dict[str, Any]) -> list[object]:
         output.warn_if_incomplete(task)
         return [
             task["name"],
@@ -41,7 +41,7 @@ def _list_tasks(addr: str | None) -> None:
     empty_message = "no tasks yet; create one with heroctl task serve, or with cp.task in Python"
     with connection.connect(addr) as client:
         output.print_pages(
-            fetch_pages(client, "task"), columns, build_row, empty_message=empty_message
+            fetch_pages(client, "task"), columns, build_task_table_row, empty_message=empty_message
         )
 
 
@@ -56,7 +56,7 @@ def _show_task_history(addr: str | None, name: str) -> None:
     columns = ["DUE", "STATE", "STARTED", "ENDED", "PROCESS", "BY", "ERROR"]
     rows = [
         [
-            _format_due_times(run),
+            _format_task_run_due_times(run),
             run["state"],
             run["noted_at"] if run["fence"] else None,
             run["ended_at"],
@@ -74,7 +74,7 @@ def _show_task_history(addr: str | None, name: str) -> None:
     )
 
 
-def _format_due_times(run: Mapping[str, Any]) -> str:
+def _format_task_run_due_times(run: Mapping[str, Any]) -> str:
     """Format a run's due time, or the range of due times that the entry covers."""
     first, last = run["first_at"], run["due_at"]
     return str(last) if first == last else f"{first} to {last}"
@@ -89,7 +89,7 @@ def _run_task_now(addr: str | None, name: str) -> None:
     with connection.connect(addr) as client:
         try:
             requested = client.request("POST", build_path("task-run", name), body={}).body
-            run = _wait_for_manual_run(client, name, requested["due_at"])
+            run = _wait_for_manual_task_run(client, name, requested["due_at"])
         except KeyboardInterrupt as interrupt:
             command = f"heroctl task history {quote_last_argument(name)}"
             hint = f"the requested run is not canceled; see: {command}"
@@ -105,7 +105,7 @@ def _run_task_now(addr: str | None, name: str) -> None:
         raise HeroctlError(f"the run of task {name} ended in state {run['state']}: {run['error']}")
 
 
-def _wait_for_manual_run(client: Client, name: str, due_at: str) -> dict[str, Any]:
+def _wait_for_manual_task_run(client: Client, name: str, due_at: str) -> dict[str, Any]:
     """Wait for the manual run requested at `due_at` to finish, and return it."""
     deadline_s = time.monotonic() + _START_TIMEOUT_S
     while True:
@@ -129,17 +129,17 @@ def _wait_for_manual_run(client: Client, name: str, due_at: str) -> dict[str, An
 @add_name_argument("task")
 @connection.add_connection_options
 def _pause_task(addr: str | None, name: str) -> None:
-    _set_paused(addr, name, is_paused=True)
+    _set_task_paused(addr, name, is_paused=True)
 
 
 @click.command("resume", help="Resume a paused task, starting at its next due time.")
 @add_name_argument("task")
 @connection.add_connection_options
 def _resume_task(addr: str | None, name: str) -> None:
-    _set_paused(addr, name, is_paused=False)
+    _set_task_paused(addr, name, is_paused=False)
 
 
-def _set_paused(addr: str | None, name: str, *, is_paused: bool) -> None:
+def _set_task_paused(addr: str | None, name: str, *, is_paused: bool) -> None:
     with connection.connect(addr) as client:
         client.request("PUT", build_path("task-pause", name), body={"paused": is_paused})
     state = "paused; use heroctl task resume to resume it" if is_paused else "resumed"

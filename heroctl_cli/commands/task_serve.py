@@ -112,13 +112,13 @@ def serve_task(
     check_time_limits(max_s, grace_s)
     calls = connection.connect(addr)._calls
 
-    def execute_run(run: ActiveRun) -> None:
+    def execute_task_run(run: ActiveRun) -> None:
         with context.scope(cleanup=False):
             if code := _run_task_command(run, command):
                 raise HeroctlError(f"{command[0]} exited with code {code}")
 
     locks, tasks = RemoteLocks(calls), RemoteTasks(calls)
-    runner = TaskRunner(name, execute_run, plan, max_s, tasks, process, grace_s)
+    runner = TaskRunner(name, execute_task_run, plan, max_s, tasks, process, grace_s)
     # These two calls change nothing. They report invalid arguments and missing permissions
     # immediately.
     locks.renew({_NO_LEASE: runner.lock}, ()).result()

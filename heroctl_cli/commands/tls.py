@@ -38,7 +38,7 @@ def _create_ca(cluster: str, out: Path) -> None:
     output.print_notice(
         f"keep {issued.key_file} off the nodes: anyone who has it can add a node to the cluster"
     )
-    _print_certificate({"cluster": cluster}, issued)
+    _print_issued_certificate_paths({"cluster": cluster}, issued)
 
 
 @click.command(
@@ -67,16 +67,18 @@ def _issue_certificate(node: str, addresses: tuple[str, ...], ca: Path, out: Pat
         f"copy {issued.cert_file}, {issued.key_file} and {ca / CA_CERTIFICATE} to {node}, and make "
         "them readable by the user that runs the server"
     )
-    _print_certificate({"node": node}, issued)
+    _print_issued_certificate_paths({"node": node}, issued)
 
 
-def _print_certificate(subject: dict[str, str], issued: IssuedCertificate) -> None:
-    expires_at = f"{issued.not_after:%Y-%m-%dT%H:%M:%SZ}"
-    paths = {"cert_file": str(issued.cert_file), "key_file": str(issued.key_file)}
+def _print_issued_certificate_paths(
+    subject: dict[str, str], certificate: IssuedCertificate
+) -> None:
+    expires_at = f"{certificate.not_after:%Y-%m-%dT%H:%M:%SZ}"
+    paths = {"cert_file": str(certificate.cert_file), "key_file": str(certificate.key_file)}
     output.print_result(
         {**subject, **paths, "not_after": expires_at},
         text=lambda: click.echo(
-            f"{issued.cert_file} and {issued.key_file}, valid until {expires_at}"
+            f"{certificate.cert_file} and {certificate.key_file}, valid until {expires_at}"
         ),
     )
 

@@ -1,4 +1,4 @@
-"""`heroctl version`: show the program version and those that determine compatibility."""
+"""`heroctl version`: show the versions of the program, its protocol and its formats."""
 
 from __future__ import annotations
 

@@ -18,7 +18,7 @@ from heroctl_core.errors import CommandRejected, HeroctlError, UsageError
 
 from . import guards
 from .cluster import ClusterApi
-from .layout import Sidebar, build_sidebar, describe_copy_age
+from .layout import Sidebar, build_sidebar, describe_local_state_age
 from .page import ConsolePage, PageRequest
 from .pages import access, audit, backups, ingress, job, jobs, locks, machines, overview, secrets
 from .rendering import render
@@ -115,7 +115,7 @@ class ConsoleApplication:
             return ConsoleResponse(303, headers={"Location": _HOME_PATH})
         if url.path == "/changes":
             events = {"Content-Type": "text/event-stream", "X-Accel-Buffering": "no"}
-            return ConsoleResponse(200, self._stream_changes(query.get("prefix", "")), events)
+            return ConsoleResponse(200, self._stream_change_events(query.get("prefix", "")), events)
         form = dict(parse_qsl(body.decode(errors="replace"))) if method == "POST" else {}
         request = PageRequest(url.path, "/".join(names[1:]), query, form, SystemClock().time_ms())
         route = names[0], len(names) > 1
@@ -125,13 +125,13 @@ class ConsoleApplication:
             return _build_error_response(
                 403, "Invalid form token", "Reload the page and try again."
             )
-        return self._handle_form(request, _ACTIONS.get(route))
+        return self._handle_form_submission(request, _ACTIONS.get(route))
 
     def _log_in(self, key: str, user: int | None) -> ConsoleResponse:
-        """Exchange the key of the login link for a session cookie.
+        """Exchange the one-time key of the login link for a session cookie.
 
-        The page forwards the browser itself. After an HTTP redirect, the browser would withhold the
-        cookie if the link had been clicked on another site.
+        The response is an HTML page that forwards the browser. An HTTP redirect would not work,
+        because the browser would withhold the cookie if the link had been clicked on another site.
         """
         if not key:
             return _build_error_response(
@@ -149,7 +149,7 @@ class ConsoleApplication:
             )
         return _build_html_response(200, "enter.html", {}, {"Set-Cookie": cookie})
 
-    def _stream_changes(self, prefix: str) -> Iterator[bytes]:
+    def _stream_change_events(self, prefix: str) -> Iterator[bytes]:
         """Yield a server-sent event for each change, with keep-alive comments in between.
 
         The stream lasts until the node ends the watch. The browser then reconnects on its own.
@@ -158,12 +158,14 @@ class ConsoleApplication:
             for event in client.stream_events("/v1/watch", {"prefix": prefix}):
                 yield b":\n\n" if event.name == "bookmark" else b"data:\n\n"
 
-    def _handle_form(self, request: PageRequest, act: FormHandler | None) -> ConsoleResponse:
+    def _handle_form_submission(
+        self, request: PageRequest, form_handler: FormHandler | None
+    ) -> ConsoleResponse:
         """Perform the action of a submitted form, then redirect to its page."""
-        if act is None:
+        if form_handler is None:
             return _build_error_response(405, "This page does not accept changes")
         try:
-            act(ClusterApi(self._client), request)
+            form_handler(ClusterApi(self._client), request)
         except HeroctlError as error:
             error_page = _build_error_page(error)
             # Live reloading would remove the error before the user can read it.
@@ -171,14 +173,14 @@ class ConsoleApplication:
         return ConsoleResponse(303, headers={"Location": request.path})
 
     def _render_page(
-        self, request: PageRequest, read: PageLoader | None, *, is_live: bool = True
+        self, request: PageRequest, load_page: PageLoader | None, *, is_live: bool = True
     ) -> ConsoleResponse:
         sidebar: Sidebar | None = None
         cluster: ClusterApi | None = None
         try:
             cluster = ClusterApi(self._client)
             sidebar = build_sidebar(cluster.status, request.now_ms)
-            page = _build_not_found_page() if read is None else read(cluster, request)
+            page = _build_not_found_page() if load_page is None else load_page(cluster, request)
         except HeroctlError as error:
             page = _build_error_page(error)
         return _build_html_response(
@@ -190,7 +192,7 @@ class ConsoleApplication:
                 "watch": page.watch,
                 "frame": sidebar,
                 "is_live": is_live,
-                "copy_age": describe_copy_age(cluster.age_s if cluster else None),
+                "copy_age": describe_local_state_age(cluster.age_s if cluster else None),
                 "path": request.path,
                 "token": self._session.compute_csrf_token(request.path),
                 "now_ms": request.now_ms,

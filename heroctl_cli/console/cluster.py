@@ -11,7 +11,7 @@ from heroctl_core.errors import CommandRejected, NotApplied
 from heroctl_core.limits import TRANSFER_TIMEOUT_S
 
 
-def _replace_unknown_age(age_s: float | None) -> float:
+def _treat_unknown_age_as_infinite(age_s: float | None) -> float:
     """Treat a node that has not been up to date since its start as infinitely far behind."""
     return math.inf if age_s is None else age_s
 
@@ -27,7 +27,7 @@ class ClusterApi:
         self._client = client
         self.status: Mapping[str, Any] = client.get("/v1/status").body
         has_quorum, age_s = self.status["has_quorum"], self.status["age_s"]
-        self.age_s: float | None = None if has_quorum else _replace_unknown_age(age_s)
+        self.age_s: float | None = None if has_quorum else _treat_unknown_age_as_infinite(age_s)
 
     def get(
         self, path: str, query: Mapping[str, object] | None = None, *, node_local: bool = False
@@ -63,7 +63,10 @@ class ClusterApi:
             return None
 
     def can_see_all_rows(self, *parts: str) -> bool:
-        """Return whether the user may see every row of a list: only then does the node count it."""
+        """Return whether the user may see every item of the collection at API path `parts`.
+
+        The node includes a total in its response only for such a user.
+        """
         return "total" in (self.get_if_permitted(build_path(*parts), {"limit": 1}) or {})
 
     def write(self, method: str, path: str, body: object, *, expect: int | None = None) -> Any:

@@ -61,7 +61,7 @@ def build_backup_table(backup_status: Mapping[str, Any], first: int, limit: int)
             "Node’s disk",
             *(f"{name}, offsite" if name in offsite else name for name in destinations),
         ),
-        tuple(_build_row(snapshot, destinations) for snapshot in visible),
+        tuple(_build_backup_row(snapshot, destinations) for snapshot in visible),
     )
 
 
@@ -77,14 +77,14 @@ def list_nodes_with_copy(snapshot: Mapping[str, Any]) -> list[str]:
     return [
         name.removeprefix(_LOCAL_PREFIX)
         for name, state in copies
-        if _is_local(name) and state == _OK
+        if _is_node_disk_location(name) and state == _OK
     ]
 
 
-def _build_row(snapshot: Mapping[str, Any], destinations: list[str]) -> BackupRow:
+def _build_backup_row(snapshot: Mapping[str, Any], destinations: list[str]) -> BackupRow:
     copies, unread = snapshot["copies"], snapshot.get("unread", ())
     local = min(
-        (state for name, state in copies.items() if _is_local(name)),
+        (state for name, state in copies.items() if _is_node_disk_location(name)),
         key=_STATES_BEST_FIRST.index,
         default="missing",
     )
@@ -100,5 +100,5 @@ def _build_row(snapshot: Mapping[str, Any], destinations: list[str]) -> BackupRo
     return BackupRow(snapshot["name"], created_at, size_bytes, cells, is_verified)
 
 
-def _is_local(name: str) -> bool:
+def _is_node_disk_location(name: str) -> bool:
     return name.startswith(_LOCAL_PREFIX)

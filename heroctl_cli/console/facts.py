@@ -102,9 +102,14 @@ def summarize_newest_backup(status: Status, backups: JsonObject, now_ms: int) ->
     is_late = any(alert["name"] in _BACKUP_ALERTS for alert in filter_alerts(status, "critical"))
     tone: Tone = "bad" if is_late else "ok"
     newest, name = snapshots[0], "Newest backup"
-    if offsite and not _is_stored_at(newest, offsite):
+    if offsite and not _is_stored_at_any_destination(newest, offsite):
         newest_offsite = next(
-            (snapshot for snapshot in snapshots if _is_stored_at(snapshot, offsite)), None
+            (
+                snapshot
+                for snapshot in snapshots
+                if _is_stored_at_any_destination(snapshot, offsite)
+            ),
+            None,
         )
         if newest_offsite is None:
             return SummaryTile("Newest backup offsite", "None yet", note, "bad")
@@ -115,7 +120,7 @@ def summarize_newest_backup(status: Status, backups: JsonObject, now_ms: int) ->
     )
 
 
-def _is_stored_at(snapshot: JsonObject, destinations: Sequence[str]) -> bool:
+def _is_stored_at_any_destination(snapshot: JsonObject, destinations: Sequence[str]) -> bool:
     return any(snapshot["copies"].get(name) == "ok" for name in destinations)
 
 
@@ -128,7 +133,7 @@ def summarize_copies(backups: JsonObject) -> SummaryTile:
     newest, shortfalls = backups["snapshots"][0], backups["lacks"]
     node_names, icons = (
         list_nodes_with_copy(newest),
-        _build_copy_icons(newest, backups.get("destinations", {})),
+        _build_backup_location_icons(newest, backups.get("destinations", {})),
     )
     if not shortfalls:
         note = "Three copies, two media, one offsite."
@@ -150,13 +155,16 @@ def summarize_copies(backups: JsonObject) -> SummaryTile:
     return SummaryTile("Copies", value, summary, tone, copies=icons)
 
 
-def _build_copy_icons(
-    newest: JsonObject, destinations: Mapping[str, JsonObject]
+def _build_backup_location_icons(
+    newest_snapshot: JsonObject, destinations: Mapping[str, JsonObject]
 ) -> tuple[CopyIcon, ...]:
     """Return the icons of the nodes and then of the destinations, with offsite ones last."""
     icons = [
         CopyIcon(
-            0, is_node=True, is_first_offsite=False, is_missing=not list_nodes_with_copy(newest)
+            0,
+            is_node=True,
+            is_first_offsite=False,
+            is_missing=not list_nodes_with_copy(newest_snapshot),
         )
     ]
     has_seen_offsite = False
@@ -164,7 +172,7 @@ def _build_copy_icons(
         is_first = destination["offsite"] and not has_seen_offsite
         has_seen_offsite = has_seen_offsite or is_first
         x = icons[-1].x + _WIDTH + (_GAP if is_first else 0)
-        is_missing = newest["copies"].get(name) != "ok"
+        is_missing = newest_snapshot["copies"].get(name) != "ok"
         icons.append(CopyIcon(x, is_node=False, is_first_offsite=is_first, is_missing=is_missing))
     return tuple(icons)
 

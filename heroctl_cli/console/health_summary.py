@@ -76,7 +76,7 @@ def summarize_health(
         cluster_note = "The cluster itself is healthy." if names.isdisjoint(_CLUSTER_ALERTS) else ""
         return HealthSummary(
             StatusBadge("bad", "Not safe"),
-            (*describe_data_loss(status), *_make_optional_sentence(cluster_note)),
+            (*describe_data_loss(status), *_make_sentence_unless_empty(cluster_note)),
         )
     if "recovery_point" not in status:
         explanation = "This node has just started, or its release does not report a recovery point."
@@ -84,7 +84,7 @@ def summarize_health(
     if is_restore_untested(status):
         return HealthSummary(
             StatusBadge("warn", "Not safe yet"),
-            (*describe_data_loss(status), *_make_optional_sentence(steps_left)),
+            (*describe_data_loss(status), *_make_sentence_unless_empty(steps_left)),
         )
     if status["recovery_point"]["seconds"] is None:
         return HealthSummary(StatusBadge("bad", "Not safe"), describe_data_loss(status))
@@ -151,7 +151,7 @@ def describe_data_loss(status: Status) -> Sentence:
     return prefix, SentencePart(f"{bound}the last "), lost, SentencePart(f" of changes{end}")
 
 
-def _make_optional_sentence(text: str) -> Sentence:
+def _make_sentence_unless_empty(text: str) -> Sentence:
     return (SentencePart(f" {text}"),) if text else ()
 
 

@@ -53,7 +53,7 @@ class Sidebar:
     links: tuple[MenuEntry, ...]
 
 
-def describe_copy_age(age_s: float | None) -> str:
+def describe_local_state_age(age_s: float | None) -> str:
     """Describe how old the node's local state is, or return "" if `age_s` is None."""
     if age_s is None:
         return ""

@@ -116,8 +116,8 @@ def fetch_list_page(
 ) -> DocumentPage:
     """Fetch the requested page of the collection at the API path `parts`, ordered by name.
 
-    `filters` are the API parameters for the active filter. `list_id` identifies the list on a page
-    that has several, so that each can be paged separately.
+    `filters` are the API query parameters of the filter that the user selected. If a web page shows
+    several lists, `list_id` tells them apart, so that each has its own pagination.
     """
     search, parameters = request.query.get("q", "").strip(), request.query
     is_selector = has_labels and not _SELECTOR_CHARACTERS.isdisjoint(search)

@@ -65,8 +65,8 @@ def _build_alert_item(alert: JsonObject, now_ms: int) -> AlertItem:
     parts = (cause, alert.get("advice", alert["action"]))
     return AlertItem(
         "bad" if alert["severity"] == "critical" else "warn",
-        _format_sentence(alert.get("what", alert["text"]), now_ms, subject).removesuffix("."),
-        " ".join(_format_sentence(part, now_ms) for part in parts if part),
+        _format_alert_sentence(alert.get("what", alert["text"]), now_ms, subject).removesuffix("."),
+        " ".join(_format_alert_sentence(part, now_ms) for part in parts if part),
         tuple(alert.get("commands", ())),
         alert["name"],
         subject,
@@ -75,13 +75,13 @@ def _build_alert_item(alert: JsonObject, now_ms: int) -> AlertItem:
     )
 
 
-def _format_sentence(text: str, now_ms: int, name: str = "") -> str:
+def _format_alert_sentence(text: str, now_ms: int, name: str = "") -> str:
     """Format alert text as a sentence, with readable times and backups named by their time.
 
     The first letter is capitalized unless the text starts with a name.
     """
     sentence = _ARCHIVE_NAME.sub(
-        lambda match: f"the backup of {_extract_creation_time(match[0])}", text
+        lambda match: f"the backup of {_parse_archive_creation_time(match[0])}", text
     )
     sentence = _TIME.sub(
         lambda match: lowercase_first(format_time(match[0], now_ms)), sentence
@@ -90,7 +90,7 @@ def _format_sentence(text: str, now_ms: int, name: str = "") -> str:
     return f"{sentence if is_name else sentence[:1].upper() + sentence[1:]}."
 
 
-def _extract_creation_time(name: str) -> str:
+def _parse_archive_creation_time(name: str) -> str:
     parsed = parse_archive_name(name)
     return name if parsed is None else rfc3339(parsed.created_ms)
 
@@ -131,7 +131,7 @@ def build_setup_steps(status: Status, backups: JsonObject) -> tuple[SetupStep, .
     has_unit = status.get("has_unit", True)  # Nodes of release 0.4.0 do not report this.
     reload_instruction = "reload it" if has_unit else "restart the node"
     return (
-        _build_nodes_step(status),
+        _build_cluster_size_setup_step(status),
         SetupStep(
             "A copy of the backup key is stored elsewhere",
             f"Confirmed by {confirmed_by[0]}.",
@@ -181,7 +181,7 @@ def describe_remaining_steps(setup_steps: Sequence[SetupStep]) -> str:
     return f"{spell_out_number(count)} step{' is' if count == 1 else 's are'} left."
 
 
-def _build_nodes_step(status: Status) -> SetupStep:
+def _build_cluster_size_setup_step(status: Status) -> SetupStep:
     names = [member["name"] for member in list_voters(status)]
     if len(names) < 3:
         text = "With three nodes, one can fail without stopping writes. On each new machine, run:"

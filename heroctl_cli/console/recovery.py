@@ -58,13 +58,15 @@ def build_recovery_chart(tests: Sequence[Mapping[str, Any]], now_ms: int) -> Rec
         at = datetime.fromisoformat(test["started_at"]).astimezone(UTC)
         newest.setdefault(at.year * 12 + at.month - 1, test)
     months = tuple(
-        _build_month(n, newest.get(n))
+        _build_monthly_test_result(n, newest.get(n))
         for n in range(current_month - _MONTHS + 1, current_month + 1)
     )
-    return RecoveryChart(months, *_build_svg_paths(months))
+    return RecoveryChart(months, *_build_recovery_chart_svg_paths(months))
 
 
-def list_recent_tests(tests: Sequence[Mapping[str, Any]], limit: int) -> tuple[RestoreTestRow, ...]:
+def list_recent_restore_tests(
+    tests: Sequence[Mapping[str, Any]], limit: int
+) -> tuple[RestoreTestRow, ...]:
     """Return table rows for the `limit` most recent restore tests."""
     return tuple(
         RestoreTestRow(
@@ -89,7 +91,7 @@ def find_last_recovery_time_s(tests: Sequence[Mapping[str, Any]]) -> int | None:
     )
 
 
-def _build_month(number: int, test: Mapping[str, Any] | None) -> RecoveryMonth:
+def _build_monthly_test_result(number: int, test: Mapping[str, Any] | None) -> RecoveryMonth:
     name = f"{datetime(2000, number % 12 + 1, 1, tzinfo=UTC):%b}"
     if test is None:
         return RecoveryMonth(name)
@@ -98,7 +100,7 @@ def _build_month(number: int, test: Mapping[str, Any] | None) -> RecoveryMonth:
     return RecoveryMonth(name, round_recovery_time_s(test))
 
 
-def _build_svg_paths(months: Sequence[RecoveryMonth]) -> tuple[str, str]:
+def _build_recovery_chart_svg_paths(months: Sequence[RecoveryMonth]) -> tuple[str, str]:
     """Return the SVG paths of the line and the dots. The line breaks at months without data."""
     longest = max((month.seconds or 0 for month in months), default=0) or 1
     points = [

@@ -90,26 +90,30 @@ class RestorePreviewCache:
 def build_restore_preview(response: Mapping[str, Any], now_ms: int) -> RestorePreview:
     """Summarize the response of a restore dry run for display."""
     counts, refusals = response["counts"], response["refusals"]
-    restored = [_format_count(counts[kind], kind) for kind in _KINDS if counts.get(kind)]
-    lost = [_describe_loss(loss) for loss in response["lost"] if loss["kind"] in _KINDS]
+    restored = [_format_resource_count(counts[kind], kind) for kind in _KINDS if counts.get(kind)]
+    lost = [
+        _describe_restore_data_loss(loss) for loss in response["lost"] if loss["kind"] in _KINDS
+    ]
     refused = "; ".join(refusal["message"] for refusal in refusals)
     return RestorePreview(
         ", ".join(restored) or "nothing", tuple(filter(None, lost)), refused, now_ms
     )
 
 
-def _describe_loss(loss: Mapping[str, Any]) -> str:
+def _describe_restore_data_loss(loss: Mapping[str, Any]) -> str:
     """Describe what a restore does to the rows of one kind, naming them if there are few."""
     descriptions = []
     for effect, label in _EFFECT_LABELS.items():
         if loss[effect]:
             names = loss["names"].get(effect)
             name_list = f": {', '.join(names)}" if names else ""
-            descriptions.append(f"{_format_count(loss[effect], loss['kind'])} {label}{name_list}")
+            descriptions.append(
+                f"{_format_resource_count(loss[effect], loss['kind'])} {label}{name_list}"
+            )
     return "; ".join(descriptions)
 
 
-def _format_count(count: int, kind: str) -> str:
+def _format_resource_count(count: int, kind: str) -> str:
     return f"{format_number(count)} {_KINDS[kind][count != 1]}"
 
 

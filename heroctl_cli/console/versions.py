@@ -50,7 +50,7 @@ def build_version_entries(history: Sequence[Mapping[str, Any]]) -> tuple[Version
             meta["revision"],
             meta["modified_at"],
             meta.get("by"),
-            _build_field_changes(meta["changes"]) if "changes" in meta else None,
+            _build_field_diffs(meta["changes"]) if "changes" in meta else None,
         )
         for meta in (item["meta"] for item in history)
     )
@@ -58,7 +58,11 @@ def build_version_entries(history: Sequence[Mapping[str, Any]]) -> tuple[Version
 
 @dataclass(frozen=True, slots=True)
 class PermittedWriters:
-    """The first tokens that may write a resource, with reasons, and the number of others."""
+    """The tokens that may write a resource.
+
+    `shown` lists up to ten token names, each with the reason why it is permitted. `more` is the
+    number of tokens beyond those.
+    """
 
     shown: tuple[tuple[str, str], ...]
     more: int
@@ -79,19 +83,26 @@ def fetch_permitted_writers(cluster: ClusterApi, kind: str, name: str) -> Permit
 
 
 def revert_to_version(cluster: ClusterApi, request: PageRequest, kind: str) -> None:
-    """Revert to the form's version `to`, unless the resource changed after the page loaded."""
+    """Revert a resource to the version that the submitted form selects.
+
+    The cluster rejects the write if the resource has changed since the page was loaded.
+    """
     body = {"version": int(request.form["to"])}
     expect = int(request.form["seen"])
     cluster.write("POST", build_path(f"{kind}-revert", request.name), body, expect=expect)
 
 
-def _build_field_changes(changes: Mapping[str, Sequence[Any]]) -> tuple[FieldDiff, ...]:
+def _build_field_diffs(changes: Mapping[str, Sequence[Any]]) -> tuple[FieldDiff, ...]:
     return tuple(diff_field(path, *pair) for path, pair in changes.items())
 
 
-def diff_field(path: str, before: Any, after: Any) -> FieldDiff:
+def diff_field(path: str, old_value: Any, new_value: Any) -> FieldDiff:
     """Return the difference between two values of a field, separating their common prefix."""
-    path, old, new = path.removeprefix("spec."), _format_value(before), _format_value(after)
+    path, old, new = (
+        path.removeprefix("spec."),
+        _format_field_value(old_value),
+        _format_field_value(new_value),
+    )
     if old is None or new is None or old == new:
         return FieldDiff(path, "", old, new)
     matching = takewhile(lambda pair: pair[0] == pair[1], zip(old, new, strict=False))
@@ -104,7 +115,7 @@ def diff_field(path: str, before: Any, after: Any) -> FieldDiff:
     return FieldDiff(path, prefix, old[start:], new[start:])
 
 
-def _format_value(value: Any) -> str | None:
+def _format_field_value(value: Any) -> str | None:
     if value is None or isinstance(value, str):
         return value
     return json.dumps(value, ensure_ascii=False)

@@ -52,18 +52,21 @@ def plan_steps(
 ) -> list[PlanStep]:
     """Compare `documents` with the cluster and return the ordered steps to apply them.
 
-    If the `record` of a set is given, also plan to delete its rows that no longer have a document.
-    Nothing is deleted while there are `unread` files.
+    `record` lists the resources that earlier runs of `apply --prune` wrote. If it is given, also
+    plan to delete listed resources that no longer have a document. Nothing is deleted if `unread`
+    names any file that was skipped.
     """
     keys = [(document.kind, document.name) for document in documents if document.kind != "metrics"]
     rows = read_rows(client, keys, on_progress)
-    steps = [_plan_document(rows, document) for document in documents]
+    steps = [_plan_write_for_document(rows, document) for document in documents]
     if record is not None:
         steps = list(owned.add_prune_steps(client, record, steps, unread))
     return sort_by_dependency(steps)
 
 
-def plan_missing(client: Client, documents: Sequence[ResourceDocument]) -> list[PlanStep]:
+def plan_missing_resource_creation(
+    client: Client, documents: Sequence[ResourceDocument]
+) -> list[PlanStep]:
     """Plan to create the documents whose objects do not exist, and leave the others alone.
 
     Raises CommandRejected denied if the caller may not find out whether one exists.
@@ -77,7 +80,7 @@ def plan_missing(client: Client, documents: Sequence[ResourceDocument]) -> list[
     return sort_by_dependency(steps)
 
 
-def _plan_document(rows: BatchReadResult, document: ResourceDocument) -> PlanStep:
+def _plan_write_for_document(rows: BatchReadResult, document: ResourceDocument) -> PlanStep:
     key = document.kind, document.name
     if document.kind == "metrics":
         return PlanStep("create", *key, document=document, reason="samples are added")
@@ -106,9 +109,10 @@ def validate_plan(
     record: SetRecord | None = None,
     on_progress: ProgressCallback = ignore_progress,
 ) -> None:
-    """Check that the cluster would accept the steps and the update of the set's record.
+    """Check that the cluster would accept all planned writes, without performing them.
 
-    Raise an error that lists the rejected steps otherwise.
+    This includes the update of `record`, the stored list of resources that `apply --prune` manages.
+    Raise an error that lists the rejected steps, if there are any.
     """
     writes = select_write_steps(steps)
     record_steps = SetRecordUpdater(record, steps).build_validation_steps(writes) if record else []
@@ -133,22 +137,22 @@ def execute_plan(
     try:
         for step in writes:
             if step.kind not in TRANSACTIONAL_KINDS:
-                _write_step(client, step, result)
+                _execute_single_plan_step(client, step, result)
                 if updater:
                     updater.mark_written([step], result.rows[step.kind, step.name])
                 on_progress(1)
         for first in range(0, len(transactional), batch_size):
             batch = transactional[first : first + batch_size]
-            _write_batch(client, batch, result, updater)
+            _execute_steps_in_transaction(client, batch, result, updater)
             on_progress(len(batch))
     except BaseException:
         with suppress(HeroctlError):  # The original error is more important.
-            _flush_set_record(client, updater)
+            _save_managed_resource_list(client, updater)
         raise
-    _flush_set_record(client, updater)
+    _save_managed_resource_list(client, updater)
 
 
-def _write_step(client: Client, step: PlanStep, result: ApplyResult) -> None:
+def _execute_single_plan_step(client: Client, step: PlanStep, result: ApplyResult) -> None:
     """Apply one step outside a transaction."""
     try:
         if step.document is None:
@@ -157,17 +161,18 @@ def _write_step(client: Client, step: PlanStep, result: ApplyResult) -> None:
         else:
             result.add(step, write_document(client, step.document, expect=step.expect))
     except HeroctlError as error:
-        raise _add_error_location(step, error) from error
+        raise _add_file_location_to_error(step, error) from error
 
 
-def _write_batch(
+def _execute_steps_in_transaction(
     client: Client, steps: Sequence[PlanStep], result: ApplyResult, updater: SetRecordUpdater | None
 ) -> None:
-    """Apply the steps and the matching update of the set's record in one transaction.
+    """Apply the steps in one transaction, splitting it if it exceeds one Raft log entry.
 
-    If the transaction is too large for one Raft log entry, it is split.
+    If `updater` is given, the transaction also updates the stored list of resources that `apply
+    --prune` manages.
     """
-    record_steps = updater.build_updates_for(steps) if updater else []
+    record_steps = updater.build_record_updates_for_steps(steps) if updater else []
     try:
         response = _commit_transaction(client, [*steps, *record_steps])
     except HeroctlError as error:
@@ -175,8 +180,8 @@ def _write_batch(
             raise
         if len(steps) > 1:
             half = len(steps) // 2
-            _write_batch(client, steps[:half], result, updater)
-            _write_batch(client, steps[half:], result, updater)
+            _execute_steps_in_transaction(client, steps[:half], result, updater)
+            _execute_steps_in_transaction(client, steps[half:], result, updater)
             return
         # The row and the record do not fit in one entry, so the record is written later.
         record_steps = []
@@ -187,10 +192,10 @@ def _write_batch(
         updater.mark_written([*steps, *record_steps], response["revision"])
 
 
-def _flush_set_record(client: Client, updater: SetRecordUpdater | None) -> None:
-    """Update the set's record for rows that were written without it."""
+def _save_managed_resource_list(client: Client, updater: SetRecordUpdater | None) -> None:
+    """Save any pending updates to the list of resources that `apply --prune` manages."""
     if updater:
-        for step in updater.build_remaining_updates():
+        for step in updater.build_remaining_record_updates():
             updater.mark_written([step], _commit_transaction(client, [step])["revision"])
 
 
@@ -200,24 +205,26 @@ def _commit_transaction(client: Client, steps: Sequence[PlanStep]) -> dict[str, 
     An error identifies the step that caused it.
     """
     try:
-        body = {"operations": [_build_operation(step) for step in steps]}
+        body = {"operations": [_build_transaction_operation(step) for step in steps]}
         response: dict[str, Any] = client.request("POST", build_path("transaction"), body=body).body
     except HeroctlError as error:
         match = _OPERATION_PREFIX.match(error.message)
         if len(steps) > 1 and (match is None or error.reason == "too_large"):
             raise
         error.message = error.message[match.end() if match else 0 :]
-        raise _add_error_location(steps[int(match[1]) - 1 if match else 0], error) from error
+        raise _add_file_location_to_error(
+            steps[int(match[1]) - 1 if match else 0], error
+        ) from error
     return response
 
 
-def _build_operation(step: PlanStep) -> dict[str, Any]:
+def _build_transaction_operation(step: PlanStep) -> dict[str, Any]:
     action = "put" if step.document else "delete"
     body = step.document.body if step.document else {}
     return {**body, "action": action, "kind": step.kind, "name": step.name, "expect": step.expect}
 
 
-def _add_error_location(step: PlanStep, error: HeroctlError) -> HeroctlError:
+def _add_file_location_to_error(step: PlanStep, error: HeroctlError) -> HeroctlError:
     """Prefix the error's message with the step's location, and return the error."""
     error.message = f"{step.location}: {error.message}"
     if error.reason == "conflict":

@@ -76,20 +76,20 @@ def _find_rejected_steps(
 ) -> Iterator[tuple[PlanStep, HeroctlError]]:
     """Yield each step that the cluster would reject, using several requests if needed."""
     planned_rows = {(step.kind, step.name) for step in steps if step.document}
-    for batch in _split_into_batches(steps):
-        yield from _validate_batch(
+    for batch in _split_steps_into_batches(steps):
+        yield from _find_rejected_steps_in_batch(
             client, batch, planned_rows, is_whole_plan=len(batch) == len(steps)
         )
         on_progress(len(batch))
 
 
-def _split_into_batches(steps: Sequence[PlanStep]) -> Iterator[Sequence[PlanStep]]:
+def _split_steps_into_batches(steps: Sequence[PlanStep]) -> Iterator[Sequence[PlanStep]]:
     """Split the steps into batches that each fit in one request.
 
     If there are several batches, each uses at most half of the size limit, which leaves room for
     placeholders of the resources that it refers to.
     """
-    sizes = [len(json.dumps(_build_operation(step))) + len(", ") for step in steps]
+    sizes = [len(json.dumps(_build_validation_operation(step))) + len(", ") for step in steps]
     max_bytes = _REQUEST_BYTES if sum(sizes) <= _REQUEST_BYTES else _REQUEST_BYTES // 2
     start = size = 0
     for number, step_bytes in enumerate(sizes):
@@ -100,12 +100,14 @@ def _split_into_batches(steps: Sequence[PlanStep]) -> Iterator[Sequence[PlanStep
     yield steps[start:]
 
 
-def _validate_batch(
+def _find_rejected_steps_in_batch(
     client: Client, steps: Sequence[PlanStep], planned_rows: Set[RowKey], *, is_whole_plan: bool
 ) -> Iterator[tuple[PlanStep, HeroctlError]]:
     """Yield the rejected steps of one batch, assuming that the `planned_rows` exist."""
-    placeholders = [] if is_whole_plan else list(_build_placeholders(steps, planned_rows))
-    operations = [*placeholders, *map(_build_operation, steps)]
+    placeholders = (
+        [] if is_whole_plan else list(_build_referenced_resource_placeholders(steps, planned_rows))
+    )
+    operations = [*placeholders, *map(_build_validation_operation, steps)]
     try:
         problems = client.request(
             "POST", build_path("check"), body={"operations": operations}
@@ -114,8 +116,12 @@ def _validate_batch(
         if error.reason != "too_large" or len(steps) < 2:
             raise
         half = len(steps) // 2  # This node's request size limit is below the default.
-        yield from _validate_batch(client, steps[:half], planned_rows, is_whole_plan=False)
-        yield from _validate_batch(client, steps[half:], planned_rows, is_whole_plan=False)
+        yield from _find_rejected_steps_in_batch(
+            client, steps[:half], planned_rows, is_whole_plan=False
+        )
+        yield from _find_rejected_steps_in_batch(
+            client, steps[half:], planned_rows, is_whole_plan=False
+        )
         return
     for problem in problems:
         number = problem["operation"] - len(placeholders) - 1
@@ -124,13 +130,13 @@ def _validate_batch(
             yield steps[number], parse_problem(problem)
 
 
-def _build_operation(step: PlanStep) -> dict[str, Any]:
+def _build_validation_operation(step: PlanStep) -> dict[str, Any]:
     if step.document is None:
         return {"action": "delete", "kind": step.kind, "name": step.name}
     return {**step.document.body, "action": "put"}
 
 
-def _build_placeholders(
+def _build_referenced_resource_placeholders(
     steps: Sequence[PlanStep], planned_rows: Set[RowKey]
 ) -> Iterator[dict[str, Any]]:
     """Yield placeholder operations for the `planned_rows` that these steps refer to."""
@@ -158,8 +164,9 @@ def put_documents(
 ) -> None:
     """Validate all documents with the cluster, then write them one at a time.
 
-    If a write still fails, the error identifies its document. `on_written` receives the completed
-    writes even then, because they may include a new token's secret, which is never shown again.
+    If a write fails, the error identifies the document. `on_written` is called with the results of
+    the completed writes even after a failure, because a result may include a new token's secret,
+    which is never shown again.
     """
     if len(documents) > 1:
         validate_steps(client, [PlanStep("create", d.kind, d.name, document=d) for d in documents])

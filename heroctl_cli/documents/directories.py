@@ -88,10 +88,10 @@ def _walk_directory(
         if stat.S_ISDIR(status.st_mode):
             yield from _walk_directory(path, {**ancestors, identity: path}, seen)
         else:
-            yield _classify_file(path, status)
+            yield _accept_or_skip_document_file(path, status)
 
 
-def _classify_file(path: Path, status: os.stat_result) -> Path | SkippedPath:
+def _accept_or_skip_document_file(path: Path, status: os.stat_result) -> Path | SkippedPath:
     if not stat.S_ISREG(status.st_mode):
         return SkippedPath(str(path), "not a regular file")
     if path.suffix.lower() in _SUFFIXES:

@@ -53,7 +53,7 @@ class EditorDraft:
             ) from error
         if code:
             raise HeroctlError(f"{editor} exited with code {code}: nothing was written")
-        if not self._is_changed() and time.monotonic() - started_s < _MIN_EDIT_DURATION_S:
+        if not self._is_file_modified() and time.monotonic() - started_s < _MIN_EDIT_DURATION_S:
             _wait_for_graphical_editor(editor)
         edited = reading.load_documents([str(self._path)], kind=self._kind).documents
         if [document.name for document in edited] != [self._name]:
@@ -66,14 +66,14 @@ class EditorDraft:
         return self
 
     def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
-        if error is None or not self._is_changed():
+        if error is None or not self._is_file_modified():
             shutil.rmtree(self._directory)
         elif isinstance(error, HeroctlError):
             error.hint = self._build_retry_hint(is_conflict=error.reason == "conflict")
         else:
             output.print_notice(f"your edits are saved in {self._path}")
 
-    def _is_changed(self) -> bool:
+    def _is_file_modified(self) -> bool:
         return (
             self._path.exists() and self._path.read_text("utf-8", "replace") != self._original_text
         )

@@ -24,15 +24,17 @@ from heroctl_core.errors import UsageError
 
 from ..cluster.rows import read_rows
 from .plan import PlanStep
-from .records import SetRecord, read_other_sets_rows
+from .records import SetRecord, read_resources_managed_by_other_sets
 
 
 def add_prune_steps(
     client: Client, record: SetRecord, steps: Sequence[PlanStep], unread: Sequence[str] = ()
 ) -> Iterator[PlanStep]:
-    """Yield `steps`, followed by steps for the set's rows that no longer have a document.
+    """Yield `steps`, followed by a step for each managed resource without a document.
 
-    Such rows are kept while there are `unread` files, which might contain their documents.
+    `record` lists the resources that earlier runs of `apply --prune` wrote. A listed resource is
+    deleted unless another writer has modified it, or `unread` names skipped files, which might
+    contain its document.
     """
     rows = record.rows
     for step in steps:
@@ -41,7 +43,7 @@ def add_prune_steps(
             # Rewrite the row unchanged, so that no other set considers it its own any longer.
             step = replace(step, action="adopt", reason=f"now managed by set {record.name}")
         yield step
-    get_other_sets_rows = cache(lambda: read_other_sets_rows(client, record.name))
+    get_other_sets_rows = cache(lambda: read_resources_managed_by_other_sets(client, record.name))
     removed = sorted(rows.keys() - {(step.kind, step.name) for step in steps})
     current = read_rows(client, removed)
     for kind, name in removed:
@@ -63,10 +65,11 @@ def add_prune_steps(
 
 
 def reject_unrelated_directory(record: SetRecord, steps: Sequence[PlanStep]) -> None:
-    """Raise UsageError if the plan deletes several rows and retains none of the set's.
+    """Raise UsageError if the plan would prune several resources and keep none.
 
-    In that case the directory is probably the wrong one, or two directories share a set name, so a
-    `--yes` given before seeing the plan is not enough. A single row may simply have been renamed.
+    `record` lists the resources that earlier runs of `apply --prune` wrote. If none of them has a
+    document, the directory is probably the wrong one, so `--yes` is not enough confirmation. A
+    single deletion is allowed, because the resource may simply have been renamed.
     """
     deleted = sum(step.action == "delete" for step in steps)
     if deleted > 1 and record.rows.keys().isdisjoint((s.kind, s.name) for s in steps if s.document):

@@ -109,7 +109,7 @@ def normalize_document(body: Mapping[str, Any]) -> dict[str, Any]:
     if "value_base64" in normalized:
         normalized["value"] = _decode_secret_value(normalized.pop("value_base64"))
     if isinstance(normalized.get("rules"), list):
-        normalized["rules"] = [_normalize_rule(rule) for rule in normalized["rules"]]
+        normalized["rules"] = [_normalize_acl_rule(rule) for rule in normalized["rules"]]
     for key in ("policies", "roles"):
         if isinstance(normalized.get(key), list):
             normalized[key] = sorted(set(map(str, normalized[key])))
@@ -122,7 +122,7 @@ def normalize_document(body: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-def _normalize_rule(rule: Any) -> Any:
+def _normalize_acl_rule(rule: Any) -> Any:
     if not isinstance(rule, dict) or not isinstance(rule.get("actions"), list):
         return rule  # The node reports the validation error.
     return {"effect": "allow", **rule, "actions": sorted(set(map(str, rule["actions"])))}

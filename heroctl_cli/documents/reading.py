@@ -121,11 +121,11 @@ def load_documents(
     with progress or nullcontext(lambda _: None) as on_progress:
         for source in sources:
             count = len(loaded.documents) + len(errors)
-            for file in _expand_source(source, loaded.skipped):
-                errors += _load_file(loaded, file, kind, on_progress)
+            for file in _expand_path_to_files(source, loaded.skipped):
+                errors += _load_documents_from_file(loaded, file, kind, on_progress)
             if len(loaded.documents) + len(errors) == count:
-                errors.append(f"{_format_source_name(source)}: contains no documents")
-    errors += _find_duplicates(loaded.documents)
+                errors.append(f"{_format_input_file_name(source)}: contains no documents")
+    errors += _find_duplicate_documents(loaded.documents)
     if any(source != "-" and Path(source).is_dir() for source in sources):
         output.print_notice(summarize_files(loaded.files, loaded.skipped))
     if errors:
@@ -133,25 +133,28 @@ def load_documents(
     return loaded
 
 
-def _load_file(
-    loaded: LoadedDocuments, file: str, kind: str | None, on_progress: Callable[[int], None]
+def _load_documents_from_file(
+    loaded_documents: LoadedDocuments,
+    file: str,
+    kind: str | None,
+    on_progress: Callable[[int], None],
 ) -> list[str]:
     """Add a file's documents to `loaded` and return any error messages."""
     try:
-        text = _read_source_text(file)
+        text = _read_file_or_stdin(file)
         if text.strip():
-            loaded.files += 1
-            documents = _parse_documents(_format_source_name(file), text, kind)
-            loaded.documents += documents
+            loaded_documents.files += 1
+            documents = _parse_documents(_format_input_file_name(file), text, kind)
+            loaded_documents.documents += documents
             on_progress(len(documents))
         else:
-            loaded.skipped.append(SkippedPath(file, "empty"))
+            loaded_documents.skipped.append(SkippedPath(file, "empty"))
     except ConfigError as error:
         return [error.message]
     return []
 
 
-def _find_duplicates(documents: Sequence[ResourceDocument]) -> Iterator[str]:
+def _find_duplicate_documents(documents: Sequence[ResourceDocument]) -> Iterator[str]:
     """Yield an error for each resource defined twice, since the last would silently win."""
     seen: dict[tuple[str, str], ResourceDocument] = {}
     for document in documents:
@@ -168,21 +171,21 @@ def load_mapping(sources: Sequence[str]) -> dict[str, Any]:
         value
         for source in sources
         for value in parse_values(
-            _read_source_text(source), name=_format_source_name(source), warn=output.warn
+            _read_file_or_stdin(source), name=_format_input_file_name(source), warn=output.warn
         )
     ]
     if len(values) != 1 or not isinstance(values[0], dict):
         raise ConfigError(
-            f"{', '.join(map(_format_source_name, sources))}: must contain exactly one mapping"
+            f"{', '.join(map(_format_input_file_name, sources))}: must contain exactly one mapping"
         )
     return values[0]
 
 
-def _format_source_name(source: str) -> str:
+def _format_input_file_name(source: str) -> str:
     return "stdin" if source == "-" else source
 
 
-def _expand_source(source: str, skipped: list[SkippedPath]) -> Iterator[str]:
+def _expand_path_to_files(source: str, skipped: list[SkippedPath]) -> Iterator[str]:
     """Yield the files of a source, adding unusable directory entries to `skipped`."""
     root = Path(source)
     if source == "-" or not root.is_dir():
@@ -195,7 +198,7 @@ def _expand_source(source: str, skipped: list[SkippedPath]) -> Iterator[str]:
             yield str(path)
 
 
-def _read_source_text(source: str) -> str:
+def _read_file_or_stdin(source: str) -> str:
     """Return the text of a file, or of stdin if `source` is `-`."""
     from heroctl_core.config.documents import read_text_file, read_text_stream
 
@@ -203,7 +206,7 @@ def _read_source_text(source: str) -> str:
         return read_text_file(source)
     if sys.stdin.isatty():
         output.print_notice("enter the documents, then press Ctrl-D on an empty line")
-    return read_text_stream(sys.stdin.buffer, name=_format_source_name(source))
+    return read_text_stream(sys.stdin.buffer, name=_format_input_file_name(source))
 
 
 def _parse_documents(name: str, text: str, expected_kind: str | None) -> list[ResourceDocument]:
@@ -214,7 +217,7 @@ def _parse_documents(name: str, text: str, expected_kind: str | None) -> list[Re
     values = parse_values(text, name=name, has_secrets=expected_kind == "secret", warn=output.warn)
     for number, value in enumerate(values):
         try:
-            documents.append(_build_document(value, expected_kind, name, text, number))
+            documents.append(_build_resource_document(value, expected_kind, name, text, number))
         except ValueError as error:
             errors.setdefault(str(error), []).append(number)
     if errors:
@@ -247,7 +250,7 @@ def _find_document_lines(text: str) -> list[int]:
     return [line for line, _ in locate_values(text, name="")]
 
 
-def _build_document(
+def _build_resource_document(
     value: object, expected_kind: str | None, file: str, text: str, number: int
 ) -> ResourceDocument:
     """Validate a parsed value and return it as a Document. Raise ValueError if invalid."""
@@ -255,13 +258,15 @@ def _build_document(
         from heroctl_core.config.yaml_hints import describe_non_mapping
 
         raise ValueError(f"must be a mapping with the key kind; {describe_non_mapping(value)}")
-    _check_key_case(value)
+    _reject_miscapitalized_keys(value)
     kind = value.get("kind", expected_kind)
     if kind is None:
         raise ValueError(f"kind is missing; allowed: {', '.join(KINDS)}")
     if kind not in KINDS:
         suggestion = did_you_mean(kind, KINDS)
-        raise ValueError(f"kind is {_quote_safely(kind)}{suggestion}; allowed: {', '.join(KINDS)}")
+        raise ValueError(
+            f"kind is {_quote_unless_secret(kind)}{suggestion}; allowed: {', '.join(KINDS)}"
+        )
     if expected_kind is not None and kind != expected_kind:
         raise ValueError(
             f"kind is {kind}; this command accepts only {expected_kind}; heroctl apply accepts all "
@@ -273,21 +278,24 @@ def _build_document(
         raise ValueError(f"{kind}: {key} is missing")
     if not isinstance(name, str) or not name:
         hint = ": quote this" if isinstance(name, int | float) else " that is not empty"
-        raise ValueError(f"{kind}: {key} is {_quote_safely(name)}; allowed: text{hint}")
+        raise ValueError(f"{kind}: {key} is {_quote_unless_secret(name)}; allowed: text{hint}")
     if kind == "secret" and " " in name and not {"value", "value_base64"} & value.keys():
         # Every later message would quote the name, which has probably swallowed the value.
         raise ValueError("secret: value is missing; check the comma or line break after the name")
     return ResourceDocument(file, kind, name, {**value, "kind": kind}, text, number)
 
 
-def _quote_safely(value: object) -> str:
-    """Quote a refused kind or name, unless a typo may have put a secret's value into it."""
+def _quote_unless_secret(value: object) -> str:
+    """Quote an invalid kind or name for an error message.
+
+    Hide the value if a YAML typo may have merged a secret into it.
+    """
     if isinstance(value, dict | list):
         return describe_type(value)
     return HIDDEN if isinstance(value, str) and " " in value.strip() else repr(value)
 
 
-def _check_key_case(value: dict[str, Any]) -> None:
+def _reject_miscapitalized_keys(value: dict[str, Any]) -> None:
     """Raise ValueError if a required key has the wrong case, such as `Kind` for `kind`."""
     for key in value:
         if key not in _REQUIRED_KEYS and key.lower() in _REQUIRED_KEYS:

@@ -35,7 +35,10 @@ _SAME_REVISION_AS_RECORD: Final = 0
 
 @dataclass(frozen=True, slots=True)
 class SetRecordPart:
-    """One secret of a set's record. A revision of 0 means that it does not exist yet."""
+    """One part of the list of resources that `apply --prune SET` manages.
+
+    Each part is stored as a secret. A revision of 0 means that the secret does not exist yet.
+    """
 
     revision: int = 0
     rows: Mapping[RowKey, int] = field(default_factory=dict)
@@ -43,7 +46,11 @@ class SetRecordPart:
 
 @dataclass(frozen=True, slots=True)
 class SetRecord:
-    """A set's record as read from the cluster. `count` is its declared number of parts."""
+    """The stored list of resources that `apply --prune SET` wrote, with their revisions.
+
+    A long list is split into several parts. `count` is the number of parts that the first part
+    declares.
+    """
 
     name: str
     parts: Sequence[SetRecordPart]
@@ -55,8 +62,13 @@ class SetRecord:
         return {row: revision for part in self.parts for row, revision in part.rows.items()}
 
 
-def read_set_record(client: Client, name: str, rows: Set[RowKey] = frozenset()) -> SetRecord:
-    """Read the record of the set `name`, with enough parts to hold `rows` as well.
+def read_managed_resource_list(
+    client: Client, name: str, rows: Set[RowKey] = frozenset()
+) -> SetRecord:
+    """Read the list of resources that `apply --prune` manages under the set `name`.
+
+    The list is stored in parts. The result has enough parts to hold the resources in `rows` as
+    well.
 
     Raises:
         UsageError: `name` is a label selector.
@@ -66,42 +78,45 @@ def read_set_record(client: Client, name: str, rows: Set[RowKey] = frozenset()) 
             f"--prune takes the name of a set, not the selector {name}",
             hint="choose a name for these resources and use it on every apply: --prune shop",
         )
-    key = "secret", _format_part_name(name, 0)
+    key = "secret", _format_record_part_secret_name(name, 0)
     first = read_rows(client, [key]).get(key)
     count = int(first["metadata"].get("parts", 1)) if first else 1
-    record = SetRecord(name, [_parse_part(first, key[1])], count)
-    while (needed := max(count, _count_required_parts(record, rows))) > len(record.parts):
-        keys = [("secret", _format_part_name(name, n)) for n in range(len(record.parts), needed)]
+    record = SetRecord(name, [_parse_record_part_from_secret(first, key[1])], count)
+    while (needed := max(count, _count_required_record_parts(record, rows))) > len(record.parts):
+        keys = [
+            ("secret", _format_record_part_secret_name(name, n))
+            for n in range(len(record.parts), needed)
+        ]
         secrets = read_rows(client, keys)
-        new_parts = [_parse_part(secrets.get(key), key[1]) for key in keys]
+        new_parts = [_parse_record_part_from_secret(secrets.get(key), key[1]) for key in keys]
         record = SetRecord(name, [*record.parts, *new_parts], count)
     return record
 
 
-def _count_required_parts(record: SetRecord, rows: Set[RowKey]) -> int:
-    """Return the number of parts needed for the recorded rows plus `rows`."""
+def _count_required_record_parts(record: SetRecord, rows: Set[RowKey]) -> int:
+    """Return how many secrets are needed to list the resources in `record` and `rows`."""
     all_rows = record.rows.keys() | rows
-    longest = _serialize_rows(dict.fromkeys(all_rows, _REVISION_MAX))
+    longest = _serialize_resource_revisions(dict.fromkeys(all_rows, _REVISION_MAX))
     if record.count == 1 and len(longest.encode()) <= _SINGLE_PART_MAX_BYTES:
         return 1
     return -(-len(all_rows) // _ROWS_PER_PART)
 
 
-def read_other_sets_rows(client: Client, name: str) -> set[tuple[RowKey, int]]:
-    """Return the (row, revision) pairs of all readable sets other than `name`."""
+def read_resources_managed_by_other_sets(client: Client, name: str) -> set[tuple[RowKey, int]]:
+    """Return the resources and revisions that `apply --prune` manages under other set names."""
     names = (secret["name"] for secret in fetch_all_items(client, "secret"))
     record_names = [n for n in names if (match := _PART_NAME.fullmatch(n)) and match[1] != name]
     secrets = read_rows(client, [("secret", n) for n in record_names])
     rows: set[tuple[RowKey, int]] = set()
     for (_, secret), document in secrets.documents.items():
         try:
-            rows.update(_parse_part(document, secret).rows.items())
+            rows.update(_parse_record_part_from_secret(document, secret).rows.items())
         except UsageError:  # This secret is not a set's record.
             continue
     return rows
 
 
-def _parse_part(secret: Mapping[str, Any] | None, name: str) -> SetRecordPart:
+def _parse_record_part_from_secret(secret: Mapping[str, Any] | None, name: str) -> SetRecordPart:
     if secret is None:
         return SetRecordPart()
     try:
@@ -121,7 +136,10 @@ def _parse_part(secret: Mapping[str, Any] | None, name: str) -> SetRecordPart:
 
 
 class SetRecordUpdater:
-    """The state needed to keep a set's record up to date while a plan is applied."""
+    """A tracker that updates the list of resources that `apply --prune SET` manages.
+
+    It builds the writes that keep the stored list correct while a plan is applied.
+    """
 
     def __init__(self, record: SetRecord, plan: Sequence[PlanStep]) -> None:
         self._name = record.name
@@ -142,35 +160,45 @@ class SetRecordUpdater:
         self._stale_parts: set[int] = set()  # Parts that do not yet list a row that was written.
 
     def build_validation_steps(self, steps: Sequence[PlanStep]) -> list[PlanStep]:
-        """Return steps for validating in advance that the affected parts can be written."""
+        """Return trial writes for the parts of the managed-resource list that `steps` change.
+
+        The caller has the cluster validate these writes before anything is applied.
+        """
         rows = set(map(_get_row_key, steps))
         numbers = range(len(self._parts))
         return [
-            self._build_part_step(n, {})
+            self._build_record_part_write_step(n, {})
             for n in numbers
-            if self._compute_part_rows(n, rows) != self._parts[n].rows
+            if self._compute_revisions_in_record_part(n, rows) != self._parts[n].rows
         ]
 
-    def build_updates_for(self, steps: Sequence[PlanStep]) -> list[PlanStep]:
-        """Return the record updates to write in the same transaction as `steps`."""
+    def build_record_updates_for_steps(self, steps: Sequence[PlanStep]) -> list[PlanStep]:
+        """Return the writes to the managed-resource list that must commit along with `steps`."""
         rows = set(map(_get_row_key, steps))
         numbers = self._stale_parts | {
             self._part_by_row[row] for row in rows if row in self._part_by_row
         }
         if numbers and self._count != len(self._parts):
             numbers.add(0)
-        return [self._build_part_step(n, self._compute_part_rows(n, rows)) for n in sorted(numbers)]
+        return [
+            self._build_record_part_write_step(n, self._compute_revisions_in_record_part(n, rows))
+            for n in sorted(numbers)
+        ]
 
-    def build_remaining_updates(self) -> Iterator[PlanStep]:
-        """Yield a separate step for each part that is still out of date."""
+    def build_remaining_record_updates(self) -> Iterator[PlanStep]:
+        """Yield a write for each part of the managed-resource list that is still out of date."""
         for number, part in enumerate(self._parts):
-            if (rows := self._compute_part_rows(number, set())) != part.rows:
-                yield self._build_part_step(number, rows)
+            if (rows := self._compute_revisions_in_record_part(number, set())) != part.rows:
+                yield self._build_record_part_write_step(number, rows)
 
     def mark_written(self, steps: Sequence[PlanStep], revision: int) -> None:
-        """Record that `steps`, which may include record updates, committed at `revision`."""
+        """Note that `steps` were committed at `revision`.
+
+        The steps may write resources, parts of the managed-resource list, or both.
+        """
         part_numbers = {
-            _format_part_name(self._name, number): number for number in range(len(self._parts))
+            _format_record_part_secret_name(self._name, number): number
+            for number in range(len(self._parts))
         }
         for row in map(_get_row_key, steps):
             if row in self._part_by_row:
@@ -181,29 +209,34 @@ class SetRecordUpdater:
         for step in steps:
             if step.kind == "secret" and (number := part_numbers.get(step.name)) is not None:
                 self._parts[number] = SetRecordPart(
-                    revision, self._compute_part_rows(number, set())
+                    revision, self._compute_revisions_in_record_part(number, set())
                 )
                 self._stale_parts.discard(number)
                 if number == 0:
                     self._count = len(self._parts)
 
-    def _compute_part_rows(self, number: int, batch_rows: Set[RowKey]) -> dict[RowKey, int]:
-        """Return the rows and revisions of a part, assuming that `batch_rows` commit with it."""
+    def _compute_revisions_in_record_part(
+        self, number: int, batch_rows: Set[RowKey]
+    ) -> dict[RowKey, int]:
+        """Return the resources and revisions that part `number` of the list should contain.
+
+        `batch_rows` are the resources that are written in the same transaction as the part.
+        """
         return {
             row: _SAME_REVISION_AS_RECORD if row in batch_rows else self._revisions[row]
             for row in self._rows[number]
             if (row not in self._deletes if row in batch_rows else row in self._revisions)
         }
 
-    def _build_part_step(self, number: int, rows: Mapping[RowKey, int]) -> PlanStep:
-        name = _format_part_name(self._name, number)
+    def _build_record_part_write_step(self, number: int, rows: Mapping[RowKey, int]) -> PlanStep:
+        name = _format_record_part_secret_name(self._name, number)
         metadata = {"heroctl": "what apply --prune wrote"}
         if number == 0 and len(self._parts) > 1:
             metadata["parts"] = str(len(self._parts))
         body = {
             "kind": "secret",
             "name": name,
-            "value": _serialize_rows(rows),
+            "value": _serialize_resource_revisions(rows),
             "metadata": metadata,
         }
         document = ResourceDocument(f"set {self._name}", "secret", name, body)
@@ -214,11 +247,11 @@ def _get_row_key(step: PlanStep) -> RowKey:
     return step.kind, step.name
 
 
-def _format_part_name(name: str, number: int) -> str:
+def _format_record_part_secret_name(name: str, number: int) -> str:
     return f"{name}.applied.{number + 1}" if number else f"{name}.applied"
 
 
-def _serialize_rows(rows: Mapping[RowKey, int]) -> str:
+def _serialize_resource_revisions(rows: Mapping[RowKey, int]) -> str:
     by_kind: dict[str, dict[str, int]] = {}
     for (kind, name), revision in sorted(rows.items()):
         by_kind.setdefault(kind, {})[name] = revision

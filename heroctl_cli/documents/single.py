@@ -72,7 +72,7 @@ def build_inline_document(
     is_secret = kind == "secret"
     if sources and set(arguments.values()) <= {None}:
         for source in sources if is_secret else ():
-            _check_secret_source(source)
+            _check_secret_argument_is_path(source)
         return None
     name, value = arguments["name"], arguments["from_file" if is_secret else "value"]
     value_usage = "--from-file FILE" if is_secret else "VALUE"
@@ -87,20 +87,20 @@ def build_inline_document(
     )
 
 
-def _check_secret_source(source: str) -> None:
+def _check_secret_argument_is_path(source: str) -> None:
     if source != "-":
         check_is_path(source)
 
 
 def _build_setting_document(name: str, text: str) -> ResourceDocument:
     if text == "-":
-        text = _read_stdin()
+        text = _read_setting_value_from_stdin()
     return ResourceDocument(
         "VALUE", "setting", name, {"kind": "setting", "value": _parse_setting_value(text)}
     )
 
 
-def _read_stdin() -> str:
+def _read_setting_value_from_stdin() -> str:
     """Read a setting's value from stdin, without the line ending that `echo` or an editor adds."""
     from heroctl_core.config.documents import read_text_stream
 
@@ -126,7 +126,7 @@ def _parse_setting_value(text: str) -> Any:
     try:
         value = json_text.load(text)
     except TextParseError as error:
-        if _is_wrapped_json(text):
+        if _is_json_with_surrounding_text(text):
             message = "VALUE is JSON with a comment, quotes or other text around it: remove that"
             raise UsageError(message, hint=f"or store it as {as_text}") from error
         if text.startswith("@") and (text == "@-" or os.path.lexists(text[1:])):
@@ -143,12 +143,13 @@ def _parse_setting_value(text: str) -> Any:
     # For example, the version 3.10 must not become 3.1.
     if type(value) in (int, float) and repr(value) != text.strip():
         raise UsageError(
-            f"VALUE {text} would become {value}", hint=f"write {value}, or store it as {as_text}"
+            f"cannot store the number exactly: VALUE {text} would become {value}",
+            hint=f"write {value}, or store it as {as_text}",
         )
     return value
 
 
-def _is_wrapped_json(text: str) -> bool:
+def _is_json_with_surrounding_text(text: str) -> bool:
     """Detect JSON after comment lines, a byte order mark, a Markdown fence or a stray quote."""
     inner = text[_JSON_WRAPPING.match(text).end() :]  # type: ignore[union-attr]
     if inner.strip() == text.strip():
@@ -161,7 +162,7 @@ def _is_wrapped_json(text: str) -> bool:
 
 
 def _build_secret_document(name: str, file: str) -> ResourceDocument:
-    _check_secret_source(file)
+    _check_secret_argument_is_path(file)
     value = _read_secret_value(file)
     if value.count(b"\n") == 1 and value.endswith(b"\n"):
         output.print_notice("the newline at the end of the file is part of the value")
@@ -178,10 +179,11 @@ def _read_secret_value(file: str) -> bytes:
             value = opened.read(limits.ROW_BYTES + 1)
     if not value:
         raise UsageError(
-            f"{file} is empty", hint="check whether the disk was full when the file was written"
+            f"cannot store the secret: {file} is empty",
+            hint="check whether the disk was full when the file was written",
         )
     if len(value) > limits.ROW_BYTES:
-        raise UsageError(f"{file} is larger than {limits.ROW_BYTES} bytes")
+        raise UsageError(f"cannot store the secret: {file} is larger than {limits.ROW_BYTES} bytes")
     return value
 
 

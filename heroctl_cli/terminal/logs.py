@@ -49,9 +49,11 @@ class _TextLogFormatter(logging.Formatter):
         self._journal = journal
 
     def format(self, record: logging.LogRecord) -> str:
-        fields = "".join(f" {name}={value}" for name, value in _get_extra_fields(record).items())
+        fields = "".join(
+            f" {name}={value}" for name, value in _get_extra_log_fields(record).items()
+        )
         line = escape_to_single_line(redact(super().format(record) + fields))
-        return _add_priority_prefix(record, line) if self._journal else line
+        return _add_journal_priority_prefix(record, line) if self._journal else line
 
 
 class _JsonLogFormatter(logging.Formatter):
@@ -75,10 +77,10 @@ class _JsonLogFormatter(logging.Formatter):
         }
         if record.exc_info:
             fields["exception"] = self.formatException(record.exc_info)
-        values = {**fields, **_get_extra_fields(record), **fields}
+        values = {**fields, **_get_extra_log_fields(record), **fields}
         values |= {key: redact(value) for key, value in values.items() if isinstance(value, str)}
         line = json.dumps(values, default=str)
-        return _add_priority_prefix(record, line) if self._journal else line
+        return _add_journal_priority_prefix(record, line) if self._journal else line
 
 
 def log_to_stderr() -> None:
@@ -89,7 +91,10 @@ def log_to_stderr() -> None:
 
 @contextmanager
 def server_logging() -> Iterator[None]:
-    """Log to stderr in this block, so that a blocked reader stops neither the node nor its exit."""
+    """Log to stderr without blocking for the duration of the block.
+
+    If the process that reads stderr stalls, the node keeps running and can still exit.
+    """
     log_to_stderr()
     # By default, warnings and the exceptions of threads are written directly to stderr.
     logging.captureWarnings(True)
@@ -137,13 +142,13 @@ def apply_log_config(log: Log, *, node: str) -> None:
     logging.getLogger("heroctl").setLevel(level)
 
 
-def _get_extra_fields(record: logging.LogRecord) -> dict[str, Any]:
+def _get_extra_log_fields(record: logging.LogRecord) -> dict[str, Any]:
     return {
         name: value for name, value in vars(record).items() if name not in _STANDARD_RECORD_FIELDS
     }
 
 
-def _add_priority_prefix(record: logging.LogRecord, line: str) -> str:
+def _add_journal_priority_prefix(record: logging.LogRecord, line: str) -> str:
     return f"<{_PRIORITIES.get(record.levelname, 6)}>{line}"
 
 

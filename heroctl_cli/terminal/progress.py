@@ -51,7 +51,7 @@ def track_progress(
 
     Call the yielded object with the amount of newly completed work, measured in `unit`.
     """
-    renderer = _choose_renderer()
+    renderer = _choose_progress_renderer()
     progress = ProgressCounter(label, total, renderer, unit)
     progress.render()
     try:
@@ -136,7 +136,7 @@ class ProgressCounter:
             self._renderer(self)
 
 
-def _choose_renderer() -> Callable[[ProgressCounter], None] | None:
+def _choose_progress_renderer() -> Callable[[ProgressCounter], None] | None:
     """Return the function that displays progress, or None if it should be hidden."""
     if output.get_settings().progress == "json":
         return _print_json_progress

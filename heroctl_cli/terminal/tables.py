@@ -39,16 +39,20 @@ class TableLayout:
         is_first = not self._columns
         if is_first:
             self._columns = range(len(self._headings))
-            if self._measure_overflow(_measure_column_widths(rows)) > 0:
+            if self._measure_excess_line_width(_measure_column_widths(rows)) > 0:
                 self._columns = _find_nonempty_columns(rows)
         rows = [[row[column] for column in self._columns] for row in rows]
         widths = _measure_column_widths(rows)
         self._widths = [max(pair) for pair in zip(widths, self._widths or widths, strict=True)]
-        if self._measure_overflow(self._widths) > 0:
+        if self._measure_excess_line_width(self._widths) > 0:
             self._shrink_columns(
-                [n for n, column in enumerate(zip(*rows, strict=True)) if _is_text_column(column)]
+                [
+                    n
+                    for n, column in enumerate(zip(*rows, strict=True))
+                    if _is_truncatable_column(column)
+                ]
             )
-        fit = _pad_cell if self._width is None else _fit_cell
+        fit = _pad_cell if self._width is None else _pad_or_truncate_cell
         return [
             _GAP.join(
                 fit(cell, cell_width) for cell, cell_width in zip(row, self._widths, strict=True)
@@ -56,7 +60,7 @@ class TableLayout:
             for row in rows[not is_first :]
         ]
 
-    def _measure_overflow(self, widths: Sequence[int]) -> int:
+    def _measure_excess_line_width(self, widths: Sequence[int]) -> int:
         """Return by how much a line with these column widths exceeds the maximum width."""
         if self._width is None:
             return 0
@@ -72,7 +76,7 @@ class TableLayout:
             for column in sorted(text_columns, key=lambda column: -self._widths[column]):
                 if column:
                     widths[column] -= max(
-                        0, min(self._measure_overflow(widths), widths[column] - min_width)
+                        0, min(self._measure_excess_line_width(widths), widths[column] - min_width)
                     )
         self._widths = widths
 
@@ -92,7 +96,7 @@ def _find_nonempty_columns(rows: Sequence[Row]) -> Sequence[int]:
     ]
 
 
-def _is_text_column(column: Row) -> bool:
+def _is_truncatable_column(column: Row) -> bool:
     """Check whether a column holds text that can be truncated.
 
     Times, numbers and addresses are useful only when they are complete.
@@ -104,7 +108,7 @@ def _pad_cell(cell: str, cell_width: int) -> str:
     return cell + " " * (cell_width - _measure_display_width(cell))
 
 
-def _fit_cell(cell: str, cell_width: int) -> str:
+def _pad_or_truncate_cell(cell: str, cell_width: int) -> str:
     """Pad or truncate a cell to exactly `cell_width` terminal columns.
 
     Paths and image names keep their end, which is the more informative part.

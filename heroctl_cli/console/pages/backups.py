@@ -88,7 +88,7 @@ def build_backups_page(
     )
     return BackupsPage(
         _describe_backup_count(len(verified), total),
-        _build_tiles(status, backup_status, schedule, now_ms),
+        _build_backup_summary_tiles(status, backup_status, schedule, now_ms),
         table,
         _build_pagination(first, len(table.rows), total, requested),
         first,
@@ -99,7 +99,7 @@ def build_backups_page(
         "?" + urlencode({"of": name, "from": first, "plan": name}),
         schedule.get("keeps", {}).get("every_second_days", 0),
         recovery.build_recovery_chart(tests, now_ms) if tests else None,
-        recovery.list_recent_tests(tests, _RECENT_TESTS),
+        recovery.list_recent_restore_tests(tests, _RECENT_TESTS),
     )
 
 
@@ -127,7 +127,7 @@ def _build_pagination(first: int, row_count: int, total: int, selected: str | No
     )
 
 
-def _build_tiles(
+def _build_backup_summary_tiles(
     status: Mapping[str, Any],
     backup_status: Mapping[str, Any],
     schedule: Mapping[str, Any],

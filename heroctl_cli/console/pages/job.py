@@ -148,29 +148,32 @@ def build_job_fields(values: Mapping[str, Any], headings: Mapping[str, str]) -> 
     known = {key: values[key] for key in headings if key in values}
     for key, value in {**known, **values}.items():
         yield JobField(
-            headings.get(key, key), tuple(_split_into_lines(value, is_secrets=key == "secrets"))
+            headings.get(key, key),
+            tuple(_split_job_field_into_lines(value, is_secrets=key == "secrets")),
         )
 
 
-def _split_into_lines(value: Any, *, is_secrets: bool = False) -> Iterator[FieldLine]:
+def _split_job_field_into_lines(value: Any, *, is_secrets: bool = False) -> Iterator[FieldLine]:
     if isinstance(value, dict):
         for key, item in value.items():
             is_name = is_secrets and isinstance(item, str)
             yield FieldLine(
-                _format_value(item), key, build_detail_url("secrets", item) if is_name else ""
+                _format_job_field_value(item),
+                key,
+                build_detail_url("secrets", item) if is_name else "",
             )
     elif isinstance(value, list) and all(_is_single_word(item) for item in value):
         yield FieldLine(", ".join(value))
     elif isinstance(value, list):
-        yield from (FieldLine(_format_value(item)) for item in value)
+        yield from (FieldLine(_format_job_field_value(item)) for item in value)
     else:
-        yield FieldLine(_format_value(value))
+        yield FieldLine(_format_job_field_value(value))
 
 
 def _is_single_word(value: Any) -> bool:
     return isinstance(value, str) and re.fullmatch(r"\w[\w.-]*", value) is not None
 
 
-def _format_value(value: Any) -> str:
+def _format_job_field_value(value: Any) -> str:
     """Format a value on one line, as it would appear in YAML."""
     return value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)

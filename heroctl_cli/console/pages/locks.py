@@ -46,8 +46,8 @@ class LocksPage:
 def load_locks_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     """Load the requested pages of the lock list and the task list."""
     locks, tasks = (
-        _fetch_if_permitted(cluster, request, "locks"),
-        _fetch_if_permitted(cluster, request, "tasks", "tasks"),
+        _fetch_list_page_if_permitted(cluster, request, "locks"),
+        _fetch_list_page_if_permitted(cluster, request, "tasks", "tasks"),
     )
     search = request.query.get("q", "")
     model = LocksPage(
@@ -72,10 +72,10 @@ def load_locks_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     return ConsolePage("Locks and tasks", "locks.html", model, watch="locks/")
 
 
-def _fetch_if_permitted(
+def _fetch_list_page_if_permitted(
     cluster: ClusterApi, request: PageRequest, collection: str, list_id: str = ""
 ) -> DocumentPage:
-    """Fetch one of the two lists, or an empty one if the user may not see it."""
+    """Fetch a page of locks or tasks, or an empty page if the user may not list them."""
     try:
         return fetch_list_page(cluster, request, collection, list_id=list_id)
     except CommandRejected as error:

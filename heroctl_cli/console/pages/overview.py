@@ -91,12 +91,12 @@ def load_overview_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage
     """Load the overview page."""
     week = {"step_s": charts.STEP_S, "since": rfc3339(request.now_ms - charts.WINDOW_MS)}
 
-    def fetch_series(name: str, aggregate: str) -> Sequence[Mapping[str, Any]]:
+    def fetch_metric_series(name: str, aggregate: str) -> Sequence[Mapping[str, Any]]:
         query = {**week, "aggregate": aggregate}
         response = cluster.get_if_permitted(build_path("metrics", name), query)
         return response["items"] if response else ()
 
-    def fetch_items(*parts: str, **query: object) -> Sequence[Mapping[str, Any]]:
+    def fetch_collection_items(*parts: str, **query: object) -> Sequence[Mapping[str, Any]]:
         response = cluster.get_if_permitted(
             build_path(*parts), query, node_local=parts[0] == "backup"
         )
@@ -106,11 +106,11 @@ def load_overview_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage
         cluster.status,
         cluster.get_if_permitted(build_path("backup", "status"), node_local=True),
         cluster.get_if_permitted(build_path("backup", "schedule"), node_local=True) or {},
-        fetch_items("backup", "tests"),
-        fetch_items("cluster", "members"),
-        fetch_items("audit", limit=_AUDIT_RECORDS),
+        fetch_collection_items("backup", "tests"),
+        fetch_collection_items("cluster", "members"),
+        fetch_collection_items("audit", limit=_AUDIT_RECORDS),
         {
-            name: fetch_series(name, aggregate)
+            name: fetch_metric_series(name, aggregate)
             for name, aggregate in {
                 _COMMIT_P99: "max",
                 _DISK_FREE: "min",
@@ -149,7 +149,7 @@ def build_overview_page(responses: OverviewResponses, now_ms: int) -> OverviewPa
         next_steps.build_alert_items(status, now_ms),
         tuple(status.get("warnings", ())),
         steps,
-        _build_tiles(responses, now_ms),
+        _build_overview_summary_tiles(responses, now_ms),
         copies.build_backup_table(backups, 1, _BACKUP_ROWS)
         if backups and backups["snapshots"]
         else None,
@@ -160,7 +160,9 @@ def build_overview_page(responses: OverviewResponses, now_ms: int) -> OverviewPa
     )
 
 
-def _build_tiles(responses: OverviewResponses, now_ms: int) -> tuple[facts.SummaryTile, ...]:
+def _build_overview_summary_tiles(
+    responses: OverviewResponses, now_ms: int
+) -> tuple[facts.SummaryTile, ...]:
     nodes, backups = facts.summarize_nodes(responses.status), responses.backups
     if backups is None:
         return (nodes,)
@@ -174,7 +176,11 @@ def _build_tiles(responses: OverviewResponses, now_ms: int) -> tuple[facts.Summa
 
 
 def _build_member_rows(responses: OverviewResponses, now_ms: int) -> tuple[MemberRow, ...]:
-    """Build the table of nodes from the leader's view and the queried node's clock offsets."""
+    """Build one table row per cluster member.
+
+    Roles and lag come from the leader if available. Clock offsets come from the node that the
+    console is connected to.
+    """
     local_view = responses.status["members"]
     clocks = {member["name"]: member["clock_ahead_s"] for member in local_view}
     return tuple(

@@ -107,7 +107,7 @@ def test_losing_concurrent_apply_writes_nothing(
     """Its resources would be in no set record and would never be pruned."""
     found = reading.load_documents([str(write("late.yaml", JOB.format("late")))]).documents
     with served.client() as client:
-        record = records.read_set_record(client, "shop")
+        record = records.read_managed_resource_list(client, "shop")
         steps = applying.plan_steps(client, found, record)
         cli("apply", "--prune", "shop", "-f", "-", stdin=JOB.format("first"))
         with pytest.raises(CommandRejected) as refused:

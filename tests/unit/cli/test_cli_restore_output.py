@@ -126,10 +126,10 @@ def test_report_shows_how_to_restore_from_the_safety_copy(
 
 
 def test_refusal_exits_9_and_prints_all_reasons(capsys: pytest.CaptureFixture[str]) -> None:
-    restores.raise_if_refused(PLAN)
+    restores.raise_if_restore_refused(PLAN)
     refusals = [{"message": "a", "hint": "do x"}, {"message": "b", "hint": "do y"}]
     with pytest.raises(RecoveryError, match="a") as caught:
-        restores.raise_if_refused({**PLAN, "refusals": refusals})
+        restores.raise_if_restore_refused({**PLAN, "refusals": refusals})
     assert (caught.value.exit_code, caught.value.hint) == (9, "do x")
     assert "also refused: b" in capsys.readouterr().err
 
