@@ -48,12 +48,12 @@ def create_ca(directory: Path, cluster: str, *, now: datetime | None = None) -> 
     Raises:
         UsageError: One of the files already exists.
     """
-    _check_subject_name(cluster)
+    _check_subject_name_is_valid(cluster)
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"HeroCtl {cluster[:40]}")])
     usage = _build_key_usage(key_cert_sign=True, crl_sign=True)
     builder = (
-        _start_certificate(name, name, key.public_key(), CA_DAYS, now or datetime.now(UTC))
+        _create_certificate_builder(name, name, key.public_key(), CA_DAYS, now or datetime.now(UTC))
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(usage, critical=True)
         .add_extension(_build_alternative_names(certificate_uri(cluster)), critical=False)
@@ -81,9 +81,9 @@ def issue_certificate(
     Raises:
         UsageError: One of the files already exists.
     """
-    _check_subject_name(node)
+    _check_subject_name_is_valid(node)
     ca = _read_certificate(ca_dir / CA_CERTIFICATE)
-    ca_key = _read_key(ca_dir / CA_KEY)
+    ca_key = _read_ca_private_key(ca_dir / CA_KEY)
     if ca_key.public_key() != ca.public_key():
         raise ConfigError(f"{ca_dir / CA_KEY} is not the key of {ca_dir / CA_CERTIFICATE}")
     key = ec.generate_private_key(ec.SECP256R1())
@@ -92,7 +92,7 @@ def issue_certificate(
     purposes = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
     signer = x509.AuthorityKeyIdentifier.from_issuer_public_key(ca_key.public_key())
     builder = (
-        _start_certificate(
+        _create_certificate_builder(
             name, ca.subject, key.public_key(), NODE_DAYS, now or datetime.now(UTC), ca
         )
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
@@ -108,14 +108,14 @@ def issue_certificate(
     )
 
 
-def _check_subject_name(name: str) -> None:
+def _check_subject_name_is_valid(name: str) -> None:
     try:
         check_name(name)
     except ValueError as error:
         raise UsageError(str(error)) from error
 
 
-def _start_certificate(
+def _create_certificate_builder(
     subject: x509.Name,
     issuer: x509.Name,
     key: ec.EllipticCurvePublicKey,
@@ -179,7 +179,7 @@ def _read_certificate(path: Path) -> x509.Certificate:
         raise ConfigError(f"{path} is not a PEM certificate", hint=hint) from error
 
 
-def _read_key(path: Path) -> ec.EllipticCurvePrivateKey:
+def _read_ca_private_key(path: Path) -> ec.EllipticCurvePrivateKey:
     text = read_private(path, max_bytes=limits.KEY_FILE_BYTES)
     try:
         key = serialization.load_pem_private_key(text, None)

@@ -31,9 +31,9 @@ _WRAP_LABEL: Final = b"heroctl recipient v1 wrap"
 
 @dataclass(frozen=True, slots=True)
 class Recipient:
-    """The public half of a backup key. Only that backup key can unwrap what it wraps.
+    """The public half of a backup key, which can encrypt but not decrypt.
 
-    `key_id` is the id of the backup key, so that a key has the same id everywhere.
+    Only the matching backup key can decrypt the result. `key_id` is the id of that backup key.
     """
 
     key_id: str
@@ -42,7 +42,10 @@ class Recipient:
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Parse the output of `str(recipient)`, or raise ValueError. A checksum catches typos."""
+        """Parse a public key from the text form that `str()` produces, or raise ValueError.
+
+        The text includes a checksum, which catches typos.
+        """
         try:
             data = from_base64(text)
         except ValueError:
@@ -59,11 +62,13 @@ class Recipient:
     def wrap(self, secret: bytes) -> bytes:
         """Wrap a random 32-byte key into 72 bytes: the ephemeral public key, then the AES wrap."""
         ephemeral = X25519PrivateKey.from_private_bytes(
-            _hkdf(secret, self.public, _EPHEMERAL_LABEL)
+            _derive_key_with_hkdf(secret, self.public, _EPHEMERAL_LABEL)
         )
         shared = ephemeral.exchange(X25519PublicKey.from_public_bytes(self.public))
         share = ephemeral.public_key().public_bytes_raw()
-        return share + aes_key_wrap(_hkdf(shared, share + self.public, _WRAP_LABEL), secret)
+        return share + aes_key_wrap(
+            _derive_key_with_hkdf(shared, share + self.public, _WRAP_LABEL), secret
+        )
 
     def __str__(self) -> str:
         body = self.public + bytes.fromhex(self.key_id)
@@ -81,10 +86,12 @@ def unwrap(private: bytes, wrapped: bytes) -> bytes:
     shared = X25519PrivateKey.from_private_bytes(private).exchange(
         X25519PublicKey.from_public_bytes(share)
     )
-    return aes_key_unwrap(_hkdf(shared, share + public, _WRAP_LABEL), wrapped[PUBLIC_BYTES:])
+    return aes_key_unwrap(
+        _derive_key_with_hkdf(shared, share + public, _WRAP_LABEL), wrapped[PUBLIC_BYTES:]
+    )
 
 
-def _hkdf(secret: bytes, salt: bytes, info: bytes) -> bytes:
+def _derive_key_with_hkdf(secret: bytes, salt: bytes, info: bytes) -> bytes:
     return HKDF(algorithm=SHA256(), length=32, salt=salt, info=info).derive(secret)
 
 

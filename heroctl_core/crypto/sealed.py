@@ -91,7 +91,7 @@ class Keyring:
             WrongKey: The data key is not in this keyring.
             Damaged: The bytes were modified or belong to another secret.
         """
-        key_id, nonce, ciphertext = _split_sealed(sealed, f"secret {name}")
+        key_id, nonce, ciphertext = _split_encrypted_value(sealed, f"secret {name}")
         key = self._keys.get(key_id)
         if key is None:
             raise WrongKey(
@@ -147,7 +147,7 @@ class Keyring:
             WrongKey: None of the keys wrapped it. The message lists the required and the given ids.
             Damaged: The bytes were modified.
         """
-        wrapped_by, nonce, ciphertext = _split_sealed(data, "wrapped keyring")
+        wrapped_by, nonce, ciphertext = _split_encrypted_value(data, "wrapped keyring")
         key = next((key for key in keys if key.key_id == wrapped_by.hex()), None)
         if key is None:
             needs = f"the keyring is wrapped by key {wrapped_by.hex()}"
@@ -171,7 +171,7 @@ def format_key_ids(keys: Sequence[BackupKey]) -> str:
 
 def read_wrapping_key_id(data: bytes) -> str:
     """Return the id of the backup key that wrapped a keyring, without decrypting it."""
-    return _split_sealed(data, "wrapped keyring")[0].hex()
+    return _split_encrypted_value(data, "wrapped keyring")[0].hex()
 
 
 def _make_read_only(keys: dict[bytes, bytes]) -> Mapping[bytes, bytes]:
@@ -187,7 +187,7 @@ def _build_associated_data(name: str, key_id: bytes) -> bytes:
     return _SECRET_LABEL + name.encode() + key_id
 
 
-def _split_sealed(data: bytes, description: str) -> tuple[bytes, bytes, bytes]:
+def _split_encrypted_value(data: bytes, description: str) -> tuple[bytes, bytes, bytes]:
     """Split sealed data into its key id, nonce and ciphertext."""
     start = len(_FORMAT) + KEY_ID_BYTES
     if len(data) < start + _NONCE_BYTES + _TAG_BYTES or data[:1] != _FORMAT:
@@ -196,14 +196,18 @@ def _split_sealed(data: bytes, description: str) -> tuple[bytes, bytes, bytes]:
 
 
 def _is_valid_keyring(
-    version: object, keyring_id: object, active: object, keys: dict[bytes, bytes], item_count: int
+    version: object,
+    keyring_id: object,
+    active_key_id: object,
+    keys: dict[bytes, bytes],
+    item_count: int,
 ) -> bool:
     return (
         version == 1
         and isinstance(keyring_id, bytes)
         and len(keyring_id) == KEYRING_ID_BYTES
-        and isinstance(active, bytes)
-        and active in keys
+        and isinstance(active_key_id, bytes)
+        and active_key_id in keys
         and len(keys) == item_count <= DATA_KEYS_MAX
         and all(
             isinstance(key, bytes) and len(key) == KEY_BYTES and _compute_data_key_id(key) == key_id

@@ -53,7 +53,7 @@ class Compaction:
     def poll(self) -> None:
         """Process finished snapshot writes and loads, and start a snapshot if one is due."""
         node = self._node
-        written = self.dumps.poll_written()
+        written = self.dumps.poll_written_dump()
         if written is not None:
             self._dump_duration_s = node.clock.monotonic_s() - self._dump_started_s
         # Ignore a local snapshot that a newer one from the leader has superseded (row 5).
@@ -64,7 +64,7 @@ class Compaction:
             node.log.compact(written, keep_from)
             self.dumps.delete_all_except(written)
             self.dumps.free_entries(old)
-        loaded = self.dumps.poll_loaded()
+        loaded = self.dumps.poll_loaded_dump()
         if isinstance(loaded, InstallableDump):
             self._install_raft_snapshot(loaded)
         elif loaded is not None:  # Send no response, so that the leader sends the snapshot again.

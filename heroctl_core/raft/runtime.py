@@ -362,7 +362,7 @@ class Runtime:
 
     def _become_read_only_after_file_loss(self, error: FileLost) -> None:
         """Become read-only instead of stopping: memory may hold the only copy of the state."""
-        self._files.check_directory()
+        self._files.check_directory_not_replaced()
         log.critical("%s: this node is read-only", error, extra={"hint": error.hint})
         self._lost = error
         self._withdraw_from_cluster()
@@ -453,7 +453,7 @@ class Runtime:
                 log.critical("the commit index could not be saved: %s", secondary_error)
         if isinstance(error, LogFault):
             try:
-                self._directory.mark_suspect(str(error))
+                self._directory.record_failed_disk_write(str(error))
             # It is the same disk, and the original error matters more.
             except HeroctlError as secondary_error:
                 log.critical(

@@ -25,8 +25,8 @@ from ..state.rows import KINDS
 from ..state.secrets import KEYRING_KEY
 from ..state.tables import row_digest
 from ..version import __version__
-from .file_keys import FILE_KEY_BYTES, FileKeys, KeySlot, KeyWrapper, open_file_key, read_slots
-from .manifest import newer_release_error, read_lineage, read_writer_version
+from .file_keys import FILE_KEY_BYTES, FileKeys, KeySlot, KeyWrapper, open_file_key, read_key_slots
+from .manifest import make_newer_release_error, read_lineage, read_writer_version
 from .sections import compress, inflate
 from .strict_json import load_json, read_text, read_uint
 
@@ -110,17 +110,17 @@ def encode_segment(
     """
     if not wrappers:
         raise NoKey("continuous backup needs a backup key")
-    segment = _to_stored_form(segment, keyring, unwrap_keyring)
+    segment = _convert_segment_for_storage(segment, keyring, unwrap_keyring)
     file_keys = FileKeys.from_file_key(secrets.token_bytes(FILE_KEY_BYTES))
-    head = _build_header_line(segment.head, file_keys, wrappers)
-    sealer = ChunkSealer(file_keys.data, _SECTION, hashlib.sha256(head).digest())
+    header_line = _build_header_line(segment.head, file_keys, wrappers)
+    sealer = ChunkSealer(file_keys.data, _SECTION, hashlib.sha256(header_line).digest())
     try:
         if unknown := _validate_segment(segment):
             raise ValueError(f"a change segment cannot hold rows of kind {', '.join(unknown)}")
-        sealed = [sealer.feed(part) for part in compress(_serialize_content(segment))]
+        sealed = [sealer.feed(part) for part in compress(_serialize_segment_content(segment))]
     except ValueError as error:
         raise UsageError(f"these changes cannot be stored: {error}") from error
-    return b"".join([head, *sealed, sealer.finish()])
+    return b"".join([header_line, *sealed, sealer.finish()])
 
 
 def parse_segment_header(data: bytes, location: str = "changes") -> SegmentHeader:
@@ -129,12 +129,12 @@ def parse_segment_header(data: bytes, location: str = "changes") -> SegmentHeade
     Raises NotAnArchive, Truncated, Damaged or UnsupportedVersion. Error messages start with
     `location`.
     """
-    return _parse_envelope(data, location).head
+    return _parse_segment_header_line(data, location).head
 
 
 def read_key_ids(data: bytes, location: str = "changes") -> tuple[str, ...]:
     """Return the ids of the keys that open a segment, given at least its first line."""
-    return tuple(slot.key_id for slot in _parse_envelope(data, location).slots)
+    return tuple(slot.key_id for slot in _parse_segment_header_line(data, location).slots)
 
 
 def decode_segment(
@@ -144,7 +144,7 @@ def decode_segment(
 
     Raises NoKey, WrongKey, NotAnArchive, Truncated, Damaged or UnsupportedVersion.
     """
-    envelope = _parse_envelope(data, location)
+    envelope = _parse_segment_header_line(data, location)
     file_keys = open_file_key(envelope.slots, keys, location)
     if file_keys.commit.hex() != envelope.key_check:
         raise Damaged(f"{location}: the wrapped key belongs to another file")
@@ -170,7 +170,7 @@ def decode_segment(
     except (ValueError, TypeError, AttributeError) as error:
         raise Damaged(f"{location}: invalid change segment content: {error}") from error
     if unknown:
-        raise newer_release_error(
+        raise make_newer_release_error(
             location,
             f"this heroctl does not support rows of kind {', '.join(unknown)}",
             envelope.writer,
@@ -190,23 +190,23 @@ class _SegmentEnvelope:
 
 
 def _build_header_line(
-    head: SegmentHeader, file_keys: FileKeys, wrappers: Sequence[KeyWrapper]
+    header: SegmentHeader, file_keys: FileKeys, encryption_keys: Sequence[KeyWrapper]
 ) -> bytes:
     fields = {
         "format": FORMAT,
         "heroctl_version": __version__,
-        "cluster_id": head.cluster_id,
-        "lineage": head.lineage,
-        "epoch": head.epoch,
-        "after": head.after,
-        "revision": head.revision,
+        "cluster_id": header.cluster_id,
+        "lineage": header.lineage,
+        "epoch": header.epoch,
+        "after": header.after,
+        "revision": header.revision,
         "key_check": file_keys.commit.hex(),
-        "keys": file_keys.build_key_slots(wrappers),
+        "keys": file_keys.build_key_slots(encryption_keys),
     }
     return json.dumps(fields, separators=(",", ":")).encode() + b"\n"
 
 
-def _parse_envelope(data: bytes, location: str) -> _SegmentEnvelope:
+def _parse_segment_header_line(data: bytes, location: str) -> _SegmentEnvelope:
     if not data.startswith(_HEADER_PREFIX):
         raise NotAnArchive(f"{location}: not a heroctl change segment", hint=_LOCATION_HINT)
     end = data.find(b"\n", 0, limits.ARCHIVE_JSON_BYTES) + 1
@@ -223,29 +223,35 @@ def _parse_envelope(data: bytes, location: str) -> _SegmentEnvelope:
             read_uint(fields, "revision"),
         )
         if head.after >= head.revision:
-            raise ValueError("revision must be greater than after")
-        key_check, slots = read_text(fields, "key_check"), read_slots(fields, location)
+            raise ValueError("the field revision must be greater than the field after")
+        key_check, slots = read_text(fields, "key_check"), read_key_slots(fields, location)
     except ValueError as error:
         raise Damaged(f"{location}: invalid header line: {error}") from error
     return _SegmentEnvelope(data[:end], head, writer, key_check, slots)
 
 
-def _to_stored_form(
+def _convert_segment_for_storage(
     segment: ChangeSegment,
     keyring: Keyring | None,
     unwrap_keyring: Callable[[bytes], Keyring | None],
 ) -> ChangeSegment:
-    """Return the segment with the keyring unwrapped and only the fingerprints that are stored."""
+    """Return a change segment in the form in which it is written to a file.
+
+    Keyring rows are decrypted, and the fingerprints of row kinds that segments do not hold are
+    dropped.
+    """
     fingerprints = {
         kind: fingerprint
         for kind, fingerprint in segment.fingerprints.items()
-        if _is_known_kind(kind)
+        if _is_known_row_kind(kind)
     }
     if keyring is not None:
         fingerprints[_KEYRING] = row_digest(_KEYRING, KEYRING_KEY, keyring.export())
     steps = tuple(
         step._replace(
-            changes=tuple(_unwrap_keyring_change(change, unwrap_keyring) for change in step.changes)
+            changes=tuple(
+                _decrypt_keyring_row_in_change(change, unwrap_keyring) for change in step.changes
+            )
         )
         if any(kind == _KEYRING for kind, _, _ in step.changes)
         else step
@@ -254,7 +260,7 @@ def _to_stored_form(
     return replace(segment, fingerprints=fingerprints, steps=steps)
 
 
-def _unwrap_keyring_change(
+def _decrypt_keyring_row_in_change(
     change: RowChange, unwrap_keyring: Callable[[bytes], Keyring | None]
 ) -> RowChange:
     kind, key, row = change
@@ -263,7 +269,7 @@ def _unwrap_keyring_change(
     return kind, key, keyring.export()
 
 
-def _is_known_kind(kind: str) -> bool:
+def _is_known_row_kind(kind: str) -> bool:
     return kind in SEGMENT_KINDS or is_extension(kind)
 
 
@@ -286,10 +292,10 @@ def _validate_segment(segment: ChangeSegment) -> list[str]:
                     f"revision {revision}: a change must have a string key and a bytes row"
                 )
             kinds.add(kind)
-    return sorted(kind for kind in kinds if not _is_known_kind(kind))
+    return sorted(kind for kind in kinds if not _is_known_row_kind(kind))
 
 
-def _serialize_content(segment: ChangeSegment) -> Iterator[bytes]:
+def _serialize_segment_content(segment: ChangeSegment) -> Iterator[bytes]:
     """Yield the uncompressed content of a segment in chunks of about 1 MiB."""
     fingerprints = {
         kind: fingerprint.to_bytes(32) for kind, fingerprint in segment.fingerprints.items()

@@ -100,9 +100,9 @@ class ContainerWriter:
         self._gzip.feed(bytes(-size % BLOCK))
         self._sums.append((name, digest.digest()))
 
-    def write_sums(self) -> bytes:
+    def write_checksums(self) -> bytes:
         """Write SHA256SUMS for the members written so far, and return its content."""
-        text = format_sums(self._sums)
+        text = format_checksums(self._sums)
         self.write_member(SUMS, len(text), [text])
         return text
 
@@ -112,7 +112,7 @@ class ContainerWriter:
         self._gzip.finish()
 
 
-def format_sums(sums: Iterable[tuple[str, bytes]]) -> bytes:
+def format_checksums(sums: Iterable[tuple[str, bytes]]) -> bytes:
     """Return the content of SHA256SUMS in the format that `sha256sum -c` reads."""
     return "".join(f"{digest.hex()}  {name}\n" for name, digest in sums).encode()
 
@@ -125,10 +125,10 @@ def read_members(gzip: GzipReader, location: str) -> Iterator[TarMember]:
     """
     time_s = None
     offset = count = 0
-    while any(header := _read_header_at(gzip, offset, location)):
+    while any(header := _read_tar_header_at(gzip, offset, location)):
         count += 1
         member_label = f"{location}: member {count}"
-        member = _read_member(gzip, offset, header, member_label, is_first=count == 1)
+        member = _read_tar_member(gzip, offset, header, member_label, is_first=count == 1)
         if time_s not in (None, member.time_s):
             raise Damaged(
                 f"{member_label} ({member.name}): timestamp differs from the other members"
@@ -145,14 +145,14 @@ def read_members(gzip: GzipReader, location: str) -> Iterator[TarMember]:
 
 
 def peek_first_member(read_start: Callable[[int], bytes], location: str, max_bytes: int) -> bytes:
-    """Return the content of the first member from the start of a file, without checking any sum.
+    """Return the content of an archive's first tar member, without verifying checksums.
 
-    `read_start` returns the given number of leading bytes of the file.
+    `read_start(n)` must return the first n bytes of the archive.
     """
     content = _strip_gzip(read_start(_PEEK_BYTES))
     if len(content) < BLOCK:
         raise Truncated(f"{location}: tar is truncated")
-    name, size, _ = _parse_header(content[:BLOCK], f"{location}: member 1", is_first=True)
+    name, size, _ = _parse_tar_header(content[:BLOCK], f"{location}: member 1", is_first=True)
     if size > max_bytes:
         raise Damaged(f"{location}: {name} has more than {max_bytes} bytes")
     end = BLOCK + size
@@ -163,20 +163,20 @@ def peek_first_member(read_start: Callable[[int], bytes], location: str, max_byt
     return content[BLOCK:end]
 
 
-def _strip_gzip(start: bytes) -> bytes:
-    if not start.startswith(HEADER):
-        return start
-    blocks = range(len(HEADER) + _BLOCK_HEAD.size, len(start), _BLOCK_STRIDE)
-    return b"".join(start[offset : offset + BLOCK_BYTES] for offset in blocks)
+def _strip_gzip(leading_bytes: bytes) -> bytes:
+    if not leading_bytes.startswith(HEADER):
+        return leading_bytes
+    blocks = range(len(HEADER) + _BLOCK_HEAD.size, len(leading_bytes), _BLOCK_STRIDE)
+    return b"".join(leading_bytes[offset : offset + BLOCK_BYTES] for offset in blocks)
 
 
-def _read_header_at(gzip: GzipReader, offset: int, location: str) -> bytes:
+def _read_tar_header_at(gzip: GzipReader, offset: int, location: str) -> bytes:
     if gzip.size - offset < BLOCK:
         raise Truncated(f"{location}: tar is truncated")
     return gzip.read(offset, BLOCK)
 
 
-def _parse_header(header: bytes, member_label: str, *, is_first: bool) -> tuple[str, int, int]:
+def _parse_tar_header(header: bytes, member_label: str, *, is_first: bool) -> tuple[str, int, int]:
     """Return the name, size and time from a tar header, rejecting non-canonical headers."""
     if is_first and header[257:262] != b"ustar":
         raise NotAnArchive(f"{member_label}: no ustar header")
@@ -187,7 +187,7 @@ def _parse_header(header: bytes, member_label: str, *, is_first: bool) -> tuple[
     except ValueError:
         is_exact = False
     if not is_exact:
-        if is_first and _is_foreign_header(header):
+        if is_first and _is_tar_header_from_other_program(header):
             raise NotAnArchive(f"{member_label}: not written by heroctl")
         raise Damaged(f"{member_label}: header is not plain ustar as heroctl writes it")
     if is_first and name != "manifest.json":
@@ -197,16 +197,16 @@ def _parse_header(header: bytes, member_label: str, *, is_first: bool) -> tuple[
     return name, size, time
 
 
-def _is_foreign_header(header: bytes) -> bool:
+def _is_tar_header_from_other_program(header: bytes) -> bool:
     """Check whether a non-canonical header has a valid checksum, so another program wrote it."""
     blank = header[:148] + b" " * 8 + header[156:]
     return header[148:154] == b"%06o" % sum(blank)
 
 
-def _read_member(
+def _read_tar_member(
     gzip: GzipReader, position: int, header: bytes, member_label: str, *, is_first: bool
 ) -> TarMember:
-    name, size, time_s = _parse_header(header, member_label, is_first=is_first)
+    name, size, time_s = _parse_tar_header(header, member_label, is_first=is_first)
     offset = position + BLOCK
     padding = -size % BLOCK
     if offset + size + padding > gzip.size:
@@ -256,8 +256,8 @@ class GzipWriter:
 class GzipReader:
     """Random access to the content of an archive, whose gzip layer is fully verified first.
 
-    Browsers and proxies may remove the gzip layer in transit. Because the layer has only one form,
-    such a file is accepted and reports the digest and size that it originally had.
+    Browsers and proxies may decompress a download. Such a plain tar file is accepted, and the
+    reader reports the digest and size of the original gzip file, which can be rebuilt exactly.
 
     `size` is the size of the content, and `sha256` is the hex digest of the whole file. The reader
     neither closes the descriptor nor moves its position.
@@ -272,14 +272,14 @@ class GzipReader:
         position, magic = _USTAR
         self._is_plain_tar = os.pread(fd, len(magic), position) == magic
         if self._is_plain_tar:
-            self._measure_original_file()
+            self._compute_gzipped_size_and_digest()
         else:
             self._verify_gzip_layer()
 
     def read(self, offset: int, length: int) -> bytes:
         """Return exactly `length` bytes of content, or raise Damaged if the file has shrunk."""
         if offset + length > self.size:
-            raise Damaged(f"{self._location}: content ends at {self.size}")
+            raise Damaged(f"{self._location}: cannot read: the content ends at {self.size}")
         if self._is_plain_tar:
             return self._pread(offset, length)
         chunks: list[bytes] = []
@@ -287,7 +287,9 @@ class GzipReader:
             block, skip = divmod(offset, BLOCK_BYTES)
             count = min(length, BLOCK_BYTES * _BLOCKS_PER_READ, self.size - offset)
             spanned = (skip + count - 1) // BLOCK_BYTES
-            raw = self._pread(_to_file_offset(block, skip), count + spanned * _BLOCK_HEAD.size)
+            raw = self._pread(
+                _gzip_block_to_file_offset(block, skip), count + spanned * _BLOCK_HEAD.size
+            )
             chunks += _strip_block_headers(raw, BLOCK_BYTES - skip)
             offset, length = offset + count, length - count
         return b"".join(chunks)
@@ -298,7 +300,7 @@ class GzipReader:
             raise Damaged(f"{self._location}: changed while it was read")
         return data
 
-    def _measure_original_file(self) -> None:
+    def _compute_gzipped_size_and_digest(self) -> None:
         """Compute the size and digest that the file had before its gzip layer was removed."""
         digest = hashlib.sha256()
         sizes: list[int] = []
@@ -317,7 +319,7 @@ class GzipReader:
     def _verify_gzip_layer(self) -> None:
         digest = hashlib.sha256()
         crc = 0
-        for raw, block in self._iter_blocks():
+        for raw, block in self._iter_gzip_blocks():
             digest.update(raw)
             crc = zlib.crc32(block, crc)
             self.size += len(block)
@@ -327,13 +329,13 @@ class GzipReader:
             raise Damaged(f"{self._location}: gzip checksum mismatch")
         self.sha256 = digest.hexdigest()
 
-    def _iter_blocks(self) -> Iterator[tuple[bytes, memoryview]]:
+    def _iter_gzip_blocks(self) -> Iterator[tuple[bytes, memoryview]]:
         """Yield the raw bytes and the content of the gzip header and of each block."""
         head = os.pread(self._fd, len(HEADER), 0)
         if head != HEADER[: len(head)]:
-            raise self._not_an_archive_error()
+            raise self._make_not_an_archive_error()
         if len(head) < len(HEADER):
-            raise self._truncated_error(len(head))
+            raise self._make_truncated_error(len(head))
         yield head, memoryview(b"")
         offset = len(HEADER)
         last = False
@@ -344,7 +346,7 @@ class GzipReader:
             yield raw_block, memoryview(raw_block)[_BLOCK_HEAD.size :]
             offset += len(raw_block)
         if self.file_size - offset < _TRAILER.size:
-            raise self._truncated_error(self.file_size)
+            raise self._make_truncated_error(self.file_size)
         if self.file_size - offset > _TRAILER.size:
             extra = self.file_size - offset - _TRAILER.size
             raise Damaged(f"{self._location}: {extra} bytes after the end of the archive")
@@ -352,36 +354,39 @@ class GzipReader:
     def _parse_block_header(self, raw: bytes, offset: int) -> tuple[int, bool]:
         """Return the length of the block at the start of `raw`, and whether it is the last."""
         if len(raw) < _BLOCK_HEAD.size:
-            raise self._truncated_error(self.file_size)
+            raise self._make_truncated_error(self.file_size)
         kind, length, complement = _BLOCK_HEAD.unpack_from(raw)
         is_last = kind == 1
         has_valid_length = length == BLOCK_BYTES or (is_last and length)
         if kind > 1 or complement != length ^ 0xFFFF or not has_valid_length:
             if offset == len(HEADER) and kind > 1:
-                raise self._not_an_archive_error()
+                raise self._make_not_an_archive_error()
             raise Damaged(f"{self._location}: invalid gzip block at byte {offset}")
         if len(raw) < _BLOCK_HEAD.size + length:
-            raise self._truncated_error(self.file_size)
+            raise self._make_truncated_error(self.file_size)
         return length, is_last
 
-    def _not_an_archive_error(self) -> NotAnArchive:
+    def _make_not_an_archive_error(self) -> NotAnArchive:
         hint = None
         if os.pread(self._fd, len(_GZIP_MAGIC), 0) == _GZIP_MAGIC:
             hint = "if it is a snapshot that was recompressed, gunzip it and use the result"
         return NotAnArchive(f"{self._location} is not a heroctl snapshot", hint=hint)
 
-    def _truncated_error(self, position: int) -> Truncated:
+    def _make_truncated_error(self, position: int) -> Truncated:
         return Truncated(f"{self._location} ends too early, after {position} bytes")
 
 
-def _to_file_offset(block: int, skip: int) -> int:
+def _gzip_block_to_file_offset(block: int, skip: int) -> int:
     return len(HEADER) + block * _BLOCK_STRIDE + _BLOCK_HEAD.size + skip
 
 
-def _strip_block_headers(raw: bytes, first: int) -> Iterator[bytes]:
-    """Yield the content of `raw` without block headers. The first block has `first` bytes left."""
-    yield raw[:first]
-    start = first + _BLOCK_HEAD.size
+def _strip_block_headers(raw: bytes, first_block_bytes: int) -> Iterator[bytes]:
+    """Yield the content of `raw` without the gzip block headers.
+
+    `raw` starts inside a block, of which `first_block_bytes` remain.
+    """
+    yield raw[:first_block_bytes]
+    start = first_block_bytes + _BLOCK_HEAD.size
     while start < len(raw):
         yield raw[start : start + BLOCK_BYTES]
         start += _BLOCK_STRIDE

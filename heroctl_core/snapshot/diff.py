@@ -99,24 +99,26 @@ def _iter_rows(side: DiffSide, kind: str) -> Iterator[Record]:
 
 
 def _pair_rows_by_key(
-    before: Iterator[Record], after: Iterator[Record]
+    old_records: Iterator[Record], new_records: Iterator[Record]
 ) -> Iterator[tuple[str, bytes | None, bytes | None]]:
     """Merge two sorted record streams, yielding each key with its old and new row."""
-    old, new = next(before, None), next(after, None)
+    old, new = next(old_records, None), next(new_records, None)
     while old is not None or new is not None:
         if old is not None and new is not None and old[0] == new[0]:
             yield old[0], old[1], new[1]
-            old, new = next(before, None), next(after, None)
-        elif new is None or (old is not None and _sort_key(old) < _sort_key(new)):
+            old, new = next(old_records, None), next(new_records, None)
+        elif new is None or (
+            old is not None and _get_record_sort_key(old) < _get_record_sort_key(new)
+        ):
             assert old is not None
             yield old[0], old[1], None
-            old = next(before, None)
+            old = next(old_records, None)
         else:
             yield new[0], None, new[1]
-            new = next(after, None)
+            new = next(new_records, None)
 
 
-def _sort_key(record: Record) -> tuple[int, str]:
+def _get_record_sort_key(record: Record) -> tuple[int, str]:
     return shard_for_key(record[0]), record[0]
 
 

@@ -26,10 +26,10 @@ _HEX_16: Final = re.compile(r"[0-9a-f]{16}")
 
 @dataclass(frozen=True, slots=True)
 class FileKeys:
-    """A file key and the keys that HKDF derives from it.
+    """The random key of one archive (the file key) and the subkeys derived from it.
 
-    They decrypt one archive, regardless of which backup keys wrap the file key. `commit` is public:
-    it is stored as `key_check` in the manifest.
+    These keys decrypt only that archive, whichever backup keys protect the file key. `commit` is a
+    public value that identifies the file key; the manifest stores it as `key_check`.
     """
 
     file_key: bytes
@@ -51,21 +51,21 @@ class FileKeys:
         return Encryption(self.commit.hex())
 
     def seal(self, sums: bytes) -> bytes:
-        """Return the content of SEAL: the hex HMAC-SHA256 of SHA256SUMS, and a newline."""
+        """Return the archive's MAC: the hex HMAC-SHA256 of the checksum list, and a newline."""
         return hmac.digest(self.mac, sums, "sha256").hex().encode() + b"\n"
 
     def build_keys_json(self, wrappers: Sequence[KeyWrapper]) -> bytes:
-        """Return the content of keys.json, with the file key wrapped for each of `wrappers`."""
+        """Return keys.json, which holds the archive's key encrypted for each key in `wrappers`."""
         return dump_json({"keys": self.build_key_slots(wrappers)})
 
     def build_key_slots(self, wrappers: Sequence[KeyWrapper]) -> list[dict[str, str]]:
-        """Return one JSON key slot for each distinct key in `wrappers`."""
+        """Return the archive's key, encrypted once per distinct key in `wrappers`, for JSON."""
         unique: dict[str, KeyWrapper] = {}
         for wrapper in wrappers:
             unique.setdefault(
                 wrapper.key_id, wrapper
             )  # A node may list its own key as a recipient.
-        return [_build_slot(self.file_key, wrapper) for wrapper in unique.values()]
+        return [_build_key_slot(self.file_key, wrapper) for wrapper in unique.values()]
 
     def __repr__(self) -> str:
         return "FileKeys()"
@@ -80,7 +80,7 @@ class KeySlot:
     wrapped: bytes
 
 
-def _build_slot(file_key: bytes, wrapper: KeyWrapper) -> dict[str, str]:
+def _build_key_slot(file_key: bytes, wrapper: KeyWrapper) -> dict[str, str]:
     return {
         "algorithm": wrapper.algorithm,
         "key_id": wrapper.key_id,
@@ -88,32 +88,32 @@ def _build_slot(file_key: bytes, wrapper: KeyWrapper) -> dict[str, str]:
     }
 
 
-def parse_slots(data: bytes, location: str) -> tuple[KeySlot, ...]:
+def parse_key_slots(data: bytes, location: str) -> tuple[KeySlot, ...]:
     """Parse the key slots in keys.json.
 
     Raises Damaged, or UnsupportedVersion for a wrapping algorithm from a later release.
     """
     try:
-        return read_slots(load_json(data), location)
+        return read_key_slots(load_json(data), location)
     except ValueError as error:
         raise Damaged(f"{location}: {error}") from error
 
 
-def read_slots(tree: dict[str, Any], location: str) -> tuple[KeySlot, ...]:
+def read_key_slots(tree: dict[str, Any], location: str) -> tuple[KeySlot, ...]:
     """Return the key slots in the JSON field `keys`, or raise ValueError if they are invalid."""
-    slots = tuple(_parse_slot(item, location) for item in read_list(tree, "keys", _SLOTS_MAX))
+    slots = tuple(_parse_key_slot(item, location) for item in read_list(tree, "keys", _SLOTS_MAX))
     if not slots:
-        raise ValueError("the list of keys is empty")
+        raise ValueError("cannot decrypt the file: the list of keys is empty")
     if len({slot.key_id for slot in slots}) < len(slots):
-        raise ValueError("a key is listed twice")
+        raise ValueError("key ids must be unique, but a key is listed twice")
     return slots
 
 
 def open_file_key(slots: Sequence[KeySlot], keys: Sequence[BackupKey], location: str) -> FileKeys:
-    """Unwrap an archive's file key with the first backup key that matches a slot.
+    """Decrypt an archive's file key with the first of `keys` that it was encrypted for.
 
-    Raises NoKey if `keys` is empty, and WrongKey if none matches. Verify the archive's checksums
-    first, or damage could be misreported as one of these errors.
+    Raises NoKey if `keys` is empty, and WrongKey if no key matches. Verify the archive's checksums
+    first, or a damaged archive could be reported as a wrong key.
     """
     required_ids = ", ".join(slot.key_id for slot in slots)
     if not keys:
@@ -134,7 +134,7 @@ def open_file_key(slots: Sequence[KeySlot], keys: Sequence[BackupKey], location:
         raise Damaged(f"{location}: keys.json: wrapped key damaged") from error
 
 
-def _parse_slot(item: Any, location: str) -> KeySlot:
+def _parse_key_slot(item: Any, location: str) -> KeySlot:
     if not isinstance(item, dict):
         raise ValueError("a key entry is not a JSON object")
     algorithm = read_text(item, "algorithm")
@@ -150,7 +150,9 @@ def _parse_slot(item: Any, location: str) -> KeySlot:
     try:
         wrapped = base64.b64decode(read_text(item, "wrapped"), validate=True)
     except binascii.Error as error:
-        raise ValueError("wrapped is not base64") from error
+        raise ValueError("the encrypted key in the field wrapped is not base64") from error
     if len(wrapped) != _WRAPPED_BYTES[algorithm]:
-        raise ValueError(f"wrapped has {len(wrapped)} bytes, not {_WRAPPED_BYTES[algorithm]}")
+        raise ValueError(
+            f"the field wrapped has {len(wrapped)} bytes, not {_WRAPPED_BYTES[algorithm]}"
+        )
     return KeySlot(algorithm, key_id, wrapped)

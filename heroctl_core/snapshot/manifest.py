@@ -213,7 +213,7 @@ def parse_manifest(data: bytes, location: str) -> Manifest:
         tree = load_json(data)
         writer = read_writer_version(tree, location, FORMAT)
         manifest = Manifest(
-            _parse_header(tree, writer),
+            _parse_manifest_header(tree, writer),
             tuple(
                 _parse_section_entry(item) for item in read_list(tree, "sections", _SECTIONS_MAX)
             ),
@@ -223,25 +223,25 @@ def parse_manifest(data: bytes, location: str) -> Manifest:
             _reject_newer_section(entry, location, writer)
         if any(entry.schema_version < 1 for entry in manifest.sections):
             raise ValueError("schema versions must be at least 1")
-        check_sections([entry.name for entry in manifest.sections])
+        check_section_names_and_order([entry.name for entry in manifest.sections])
     except ValueError as error:
         raise Damaged(f"{location}: {error}") from error
     return manifest
 
 
-def read_writer_version(tree: dict[str, Any], location: str, newest: int) -> str:
+def read_writer_version(tree: dict[str, Any], location: str, newest_format: int) -> str:
     """Return the heroctl version that wrote a file, after checking the file's format number.
 
-    Raises UnsupportedVersion if the format is newer than `newest`, and ValueError if the version or
-    the format number is invalid.
+    Raises UnsupportedVersion if the format exceeds `newest_format`, and ValueError if the version
+    or the format number is invalid.
     """
     writer = read_text(tree, "heroctl_version")
     if _VERSION.fullmatch(writer) is None:  # An error hint tells the user to install this version.
         raise ValueError("heroctl_version is not a valid version")
     number = read_uint(tree, "format")
-    if number > newest:
-        raise newer_release_error(
-            location, f"format {number}, this heroctl reads format {newest}", writer
+    if number > newest_format:
+        raise make_newer_release_error(
+            location, f"format {number}, this heroctl reads format {newest_format}", writer
         )
     if number < 1:
         raise ValueError("format must be at least 1")
@@ -253,11 +253,13 @@ def read_lineage(tree: dict[str, Any]) -> tuple[tuple[int, str], ...]:
     return tuple(_parse_lineage_pair(item) for item in read_list(tree, "lineage", 10_000))
 
 
-def check_sections(names: list[str]) -> None:
+def check_section_names_and_order(names: list[str]) -> None:
     """Raise ValueError unless `names` has every standard section in order, then extensions."""
     standard, extensions = names[: len(SECTIONS)], names[len(SECTIONS) :]
     if standard != list(SECTIONS):
-        raise ValueError(f"sections are {', '.join(names)}, not {', '.join(SECTIONS)}")
+        raise ValueError(
+            f"the archive's sections are {', '.join(names)}, not {', '.join(SECTIONS)}"
+        )
     for name in extensions:
         if not is_extension(name):
             raise ValueError(f"section {name!r} is not of the form ext-NAME")
@@ -269,28 +271,32 @@ def check_sections(names: list[str]) -> None:
         )
 
 
-def newer_release_error(location: str, problem: str, writer: str) -> UnsupportedVersion:
+def make_newer_release_error(
+    location: str, problem: str, writer_version: str
+) -> UnsupportedVersion:
     """Return the error for content that only a newer release can read."""
     return UnsupportedVersion(
-        f"{location}: {problem}; written by heroctl {writer}",
-        hint=f"install heroctl {writer} or newer and run this again",
+        f"{location}: {problem}; written by heroctl {writer_version}",
+        hint=f"install heroctl {writer_version} or newer and run this again",
     )
 
 
-def _reject_newer_section(entry: SectionEntry, location: str, writer: str) -> None:
+def _reject_newer_section(entry: SectionEntry, location: str, writer_version: str) -> None:
     if entry.is_extension:
         return  # The embedding service checks the versions of its extensions.
     newest = SECTIONS.get(entry.name)
     if newest is None:
-        raise newer_release_error(
-            location, f"section {entry.name!r} is not known to this heroctl", writer
+        raise make_newer_release_error(
+            location, f"section {entry.name!r} is not known to this heroctl", writer_version
         )
     if entry.schema_version > newest:
         problem = f"section {entry.name} has schema version {entry.schema_version}"
-        raise newer_release_error(location, f"{problem}, this heroctl reads up to {newest}", writer)
+        raise make_newer_release_error(
+            location, f"{problem}, this heroctl reads up to {newest}", writer_version
+        )
 
 
-def _parse_header(tree: dict[str, Any], writer: str) -> ManifestHeader:
+def _parse_manifest_header(tree: dict[str, Any], writer_version: str) -> ManifestHeader:
     cluster, raft = read_object(tree, "cluster"), read_object(tree, "raft")
     compression = read_object(tree, "compression")
     if compression.get("algorithm") != COMPRESSION:
@@ -300,7 +306,7 @@ def _parse_header(tree: dict[str, Any], writer: str) -> ManifestHeader:
         raise ValueError(f"compression level {level} is not between 1 and {LEVEL_MAX}")
     stale = tree.get("stale")
     if type(stale) is not bool:
-        raise ValueError("stale is neither true nor false")
+        raise ValueError("the field stale is neither true nor false")
     return ManifestHeader(
         cluster_name=read_text(cluster, "name"),
         cluster_id=read_text(cluster, "id"),
@@ -314,26 +320,26 @@ def _parse_header(tree: dict[str, Any], writer: str) -> ManifestHeader:
         node=read_text(tree, "node"),
         stale=stale,
         compression_level=level,
-        heroctl_version=writer,
-        made_of=_parse_made_of(tree) if "made_of" in tree else None,
+        heroctl_version=writer_version,
+        made_of=_parse_archive_sources(tree) if "made_of" in tree else None,
         retention=RetentionPolicy.parse(tree["retention"]) if "retention" in tree else None,
-        replaces=_read_replaces(tree) if "replaces" in tree else (),
+        replaces=_read_replaced_histories(tree) if "replaces" in tree else (),
     )
 
 
-def _read_replaces(tree: dict[str, Any]) -> tuple[tuple[str, int], ...]:
+def _read_replaced_histories(tree: dict[str, Any]) -> tuple[tuple[str, int], ...]:
     replaces = read_object(tree, "replaces")
     return tuple((timeline, read_uint(replaces, timeline)) for timeline in sorted(replaces))
 
 
-def _parse_made_of(tree: dict[str, Any]) -> MadeOf:
+def _parse_archive_sources(tree: dict[str, Any]) -> MadeOf:
     entry = read_object(tree, "made_of")
     return MadeOf(*(read_uint(entry, field.name) for field in fields(MadeOf)))
 
 
 def _parse_encryption(tree: dict[str, Any]) -> Encryption | None:
     if "encryption" not in tree:
-        raise ValueError("encryption is missing")
+        raise ValueError("the required field encryption is missing")
     if tree["encryption"] is None:
         return None
     entry = read_object(tree, "encryption")

@@ -29,11 +29,11 @@ from .container import (
     SUMS,
     GzipReader,
     TarMember,
-    format_sums,
+    format_checksums,
     peek_first_member,
     read_members,
 )
-from .file_keys import FileKeys, KeySlot, open_file_key, parse_slots
+from .file_keys import FileKeys, KeySlot, open_file_key, parse_key_slots
 from .manifest import DIGESTS, Manifest, parse_manifest
 from .sections import STEP_RECORDS, Pause, Record, decode_records, no_pause
 
@@ -95,7 +95,7 @@ def outline(path: Path | str | int) -> Outline:
     """
     file = _OpenFile(path)
     try:
-        return _read_envelope(file.fd, file.location).outline
+        return _read_and_verify_archive_structure(file.fd, file.location).outline
     finally:
         file.close()
 
@@ -116,7 +116,7 @@ def open_archive(
     allow_unencrypted: bool = False,
     file_keys: FileKeys | None = None,
 ) -> ArchiveReader:
-    """Open an archive after verifying its checksums, its key and its seal.
+    """Open an archive after verifying its checksums, its key and its MAC.
 
     Args:
         path: The path, or the descriptor of a regular file. The caller closes a descriptor.
@@ -130,7 +130,7 @@ def open_archive(
     """
     file = _OpenFile(path)
     try:
-        envelope = _read_envelope(file.fd, file.location)
+        envelope = _read_and_verify_archive_structure(file.fd, file.location)
         unlocked_keys = _unlock_file_keys(envelope, keys, file_keys, file.location)
         if unlocked_keys is None and not allow_unencrypted:
             raise NoKey(
@@ -205,11 +205,11 @@ class ArchiveReader:
                 ArchiveError for a bad one.
             pause: Called between short steps to let other threads run.
         """
-        digests = self._read_digests()
+        digests = self._read_section_fingerprints()
         for name in (entry.name for entry in self.manifest.sections):
             total = 0
             check = checks.get(name) if checks else None
-            for step in _split_batches(self._decode_batches(name)):
+            for step in _split_record_batches(self._decode_record_batches(name)):
                 if deep:
                     total += digest_sum(name, step)
                 if check is not None:
@@ -217,7 +217,9 @@ class ArchiveReader:
                         check(key, row)
                 pause()
             if deep and name != DIGESTS and total & FINGERPRINT_MASK != digests[name]:
-                raise self._damaged_error(name, "fingerprint does not match the digests section")
+                raise self._make_damaged_error(
+                    name, "fingerprint does not match the digests section"
+                )
         self._is_verified = self._is_verified or deep
 
     def records(self, section: str) -> Iterator[Record]:
@@ -227,7 +229,7 @@ class ArchiveReader:
         """
         if not self._is_verified:
             self.verify()
-        for batch in self._decode_batches(section):
+        for batch in self._decode_record_batches(section):
             yield from batch
 
     def unverified_records(self, section: str) -> Iterator[Record]:
@@ -235,14 +237,16 @@ class ArchiveReader:
 
         This saves a pass. Do not use the records until `verify_fingerprints` has succeeded.
         """
-        for batch in self._decode_batches(section):
+        for batch in self._decode_record_batches(section):
             yield from batch
 
     def verify_fingerprints(self, fingerprints: Mapping[str, int]) -> None:
         """Raise Damaged unless the caller's fingerprint of every section matches the archive's."""
-        for name, expected in self._read_digests().items():
+        for name, expected in self._read_section_fingerprints().items():
             if fingerprints[name] != expected:
-                raise self._damaged_error(name, "fingerprint does not match the digests section")
+                raise self._make_damaged_error(
+                    name, "fingerprint does not match the digests section"
+                )
         self._is_verified = True
 
     def audit_head(self) -> bytes:
@@ -259,16 +263,16 @@ class ArchiveReader:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _read_digests(self) -> dict[str, int]:
+    def _read_section_fingerprints(self) -> dict[str, int]:
         """Return the stored fingerprint of each section other than `digests`."""
-        rows = dict(record for batch in self._decode_batches(DIGESTS) for record in batch)
+        rows = dict(record for batch in self._decode_record_batches(DIGESTS) for record in batch)
         rows.pop(AUDIT_HEAD, None)
         expected = {entry.name for entry in self.manifest.sections} - {DIGESTS}
         if rows.keys() != expected or any(len(row) != FINGERPRINT_BYTES for row in rows.values()):
-            raise self._damaged_error(DIGESTS, "expected one fingerprint for each section")
+            raise self._make_damaged_error(DIGESTS, "expected one fingerprint for each section")
         return {name: int.from_bytes(row, "big") for name, row in rows.items()}
 
-    def _decode_batches(self, section: str) -> Iterator[list[Record]]:
+    def _decode_record_batches(self, section: str) -> Iterator[list[Record]]:
         names = [entry.name for entry in self.manifest.sections]
         if section not in names:
             raise UsageError(f"{self._location} has no section {section}")
@@ -297,11 +301,11 @@ class ArchiveReader:
         """Return a function that reads from a tar member by offset and length."""
         return lambda offset, length: self._envelope.gzip.read(member.offset + offset, length)
 
-    def _damaged_error(self, section: str, problem: str) -> Damaged:
+    def _make_damaged_error(self, section: str, problem: str) -> Damaged:
         return Damaged(f"{self._location}: section {section}: {problem}")
 
 
-def _split_batches(batches: Iterable[list[Record]]) -> Iterator[list[Record]]:
+def _split_record_batches(batches: Iterable[list[Record]]) -> Iterator[list[Record]]:
     for batch in batches:
         for start in range(0, len(batch), STEP_RECORDS):
             yield batch[start : start + STEP_RECORDS]
@@ -324,7 +328,10 @@ def _unlock_file_keys(
     given_file_keys: FileKeys | None,
     location: str,
 ) -> FileKeys | None:
-    """Unwrap the file key and verify the seal. Return None for an unencrypted archive."""
+    """Decrypt the archive's file key and verify the archive's MAC.
+
+    Returns None for an unencrypted archive.
+    """
     encryption = envelope.manifest.encryption
     if encryption is None:
         return None
@@ -339,13 +346,13 @@ def _unlock_file_keys(
     return file_keys
 
 
-def _read_envelope(fd: int, location: str) -> _ArchiveEnvelope:
+def _read_and_verify_archive_structure(fd: int, location: str) -> _ArchiveEnvelope:
     """Verify the gzip and tar layers, the member list and the checksums of an archive."""
     with wrap_os_errors(location):
-        return _parse_envelope(GzipReader(fd, location), location)
+        return _parse_archive_structure(GzipReader(fd, location), location)
 
 
-def _parse_envelope(gzip: GzipReader, location: str) -> _ArchiveEnvelope:
+def _parse_archive_structure(gzip: GzipReader, location: str) -> _ArchiveEnvelope:
     member_stream = read_members(gzip, location)
     first = next(member_stream)
     manifest = parse_manifest(
@@ -355,18 +362,18 @@ def _parse_envelope(gzip: GzipReader, location: str) -> _ArchiveEnvelope:
         raise Damaged(f"{location}: manifest.json: creation time differs from the tar headers")
     member_list = [first, *member_stream]
     names = [member.name for member in member_list]
-    _check_member_names(names, manifest, location)
+    _check_members_match_manifest(names, manifest, location)
     members = dict(zip(names, member_list, strict=True))
-    sums = _check_sums(gzip, members, names[: names.index(SUMS)], location)
+    sums = _verify_member_checksums(gzip, members, names[: names.index(SUMS)], location)
     slots: tuple[KeySlot, ...] = ()
     if manifest.encryption is not None:
-        slots = parse_slots(
+        slots = parse_key_slots(
             _read_small_member(gzip, members["keys.json"], location), f"{location}: keys.json"
         )
     return _ArchiveEnvelope(gzip, members, manifest, slots, sums)
 
 
-def _check_member_names(names: list[str], manifest: Manifest, location: str) -> None:
+def _check_members_match_manifest(names: list[str], manifest: Manifest, location: str) -> None:
     sections = [manifest.member_name(i + 1) for i in range(len(manifest.sections))]
     expected = ["manifest.json", *sections, SUMS]
     if manifest.encryption is not None:
@@ -375,16 +382,16 @@ def _check_member_names(names: list[str], manifest: Manifest, location: str) -> 
         raise Damaged(f"{location}: unexpected list of members: {', '.join(names)}")
 
 
-def _check_sums(
+def _verify_member_checksums(
     gzip: GzipReader, members: dict[str, TarMember], names: list[str], location: str
 ) -> bytes:
     """Verify SHA256SUMS against the members' digests, and return its content."""
     stored_sums = _read_small_member(gzip, members[SUMS], location)
-    if stored_sums == format_sums((name, members[name].sha256) for name in names):
+    if stored_sums == format_checksums((name, members[name].sha256) for name in names):
         return stored_sums
     lines = stored_sums.splitlines(keepends=True)
     for name, line in zip(names, lines, strict=False):
-        if line != format_sums([(name, members[name].sha256)]):
+        if line != format_checksums([(name, members[name].sha256)]):
             raise Damaged(f"{location}: {name}: sha256 mismatch")
     raise Damaged(f"{location}: {SUMS}: does not list every member once")
 

@@ -37,7 +37,7 @@ class RecordEncoder:
     """An encoder that packs, compresses and counts the records of one section."""
 
     def __init__(self, level: int) -> None:
-        self._frame = _new_frame(level, threads=1)
+        self._frame = _create_zstd_compressor(level, threads=1)
         self._packer = RecordPacker()
         self.count = 0
 
@@ -65,12 +65,12 @@ class RecordEncoder:
 
 def compress(plain: Iterable[bytes], level: int = 1) -> Iterator[bytes]:
     """Compress a small input into one zstd frame on the calling thread, yielding chunks."""
-    frame = _new_frame(level, threads=0)
+    frame = _create_zstd_compressor(level, threads=0)
     yield from map(frame.compress, plain)
     yield frame.flush()
 
 
-def _new_frame(level: int, threads: int) -> zstandard.ZstdCompressionObj:
+def _create_zstd_compressor(level: int, threads: int) -> zstandard.ZstdCompressionObj:
     return zstandard.ZstdCompressor(
         level=level,
         threads=threads,
@@ -94,21 +94,23 @@ def decode_records(chunks: Iterable[bytes], count: int, location: str) -> Iterat
         try:
             batch = unpacker.feed(plain)
         except ValueError as error:
-            raise _damaged_error(location, f"record {decoded_count + 1}: {error}") from error
+            raise _make_damaged_error(location, f"record {decoded_count + 1}: {error}") from error
         for key, _ in batch:
             position = (shard_for_key(key), key)
             if position <= previous:
-                raise _damaged_error(
+                raise _make_damaged_error(
                     location, f"record {decoded_count + 1}: not ordered by shard and key"
                 )
             previous = position
         decoded_count += len(batch)
         if decoded_count > count:
-            raise _damaged_error(location, f"more than the {count} records that the manifest lists")
+            raise _make_damaged_error(
+                location, f"more than the {count} records that the manifest lists"
+            )
         if batch:
             yield batch
     if unpacker.incomplete_bytes or decoded_count != count:
-        raise _damaged_error(location, f"{decoded_count} records, the manifest says {count}")
+        raise _make_damaged_error(location, f"{decoded_count} records, the manifest says {count}")
 
 
 def inflate(chunks: Iterable[bytes], location: str) -> Iterator[bytes]:
@@ -120,26 +122,26 @@ def inflate(chunks: Iterable[bytes], location: str) -> Iterator[bytes]:
     head = source.peek(_FRAME_HEAD_MAX)
     frame = zstandard.ZstdDecompressor(max_window_size=limits.ARCHIVE_WINDOW_BYTES).decompressobj()
     try:
-        _check_frame_header(head)
+        _check_zstd_parameters_supported(head)
         frame.decompress(source.take(zstandard.frame_header_size(head)))
         is_last = False
         while not is_last:
-            block, is_last = _read_next_block(source)
+            block, is_last = _read_next_zstd_block(source)
             yield frame.decompress(block)
     except (zstandard.ZstdError, ValueError) as error:
-        raise _damaged_error(location, f"zstd: {error}") from error
+        raise _make_damaged_error(location, f"zstd: {error}") from error
     if not frame.eof or source.peek(1):
-        raise _damaged_error(location, "zstd: extra bytes after the frame")
+        raise _make_damaged_error(location, "zstd: extra bytes after the frame")
 
 
-def _check_frame_header(head: bytes) -> None:
+def _check_zstd_parameters_supported(head: bytes) -> None:
     parameters = zstandard.get_frame_parameters(head)
     if head[4:5] != b"\x00" or parameters.window_size > limits.ARCHIVE_WINDOW_BYTES:
         # A zero descriptor byte means no content size, single-segment flag, checksum or dictionary.
         raise ValueError("unsupported frame parameters")
 
 
-def _read_next_block(source: _ChunkStream) -> tuple[bytes, bool]:
+def _read_next_zstd_block(source: _ChunkStream) -> tuple[bytes, bool]:
     """Return the next zstd block with its header, and whether it is the last (RFC 8878)."""
     head = source.take(_BLOCK_HEAD_BYTES)  # See section 3.1.1.2 of the RFC.
     number = int.from_bytes(head, "little")
@@ -176,5 +178,5 @@ class _ChunkStream:
         return data
 
 
-def _damaged_error(location: str, problem: str) -> Damaged:
+def _make_damaged_error(location: str, problem: str) -> Damaged:
     return Damaged(f"{location}: {problem}")

@@ -35,7 +35,7 @@ from .manifest import (
     Manifest,
     ManifestHeader,
     SectionEntry,
-    check_sections,
+    check_section_names_and_order,
     parse_manifest,
 )
 from .reader import AUDIT_HEAD, FINGERPRINT_BYTES, ArchiveReader, RecordCheck, open_archive
@@ -48,9 +48,9 @@ _COPY_BYTES: Final = 1024 * 1024
 class Section:
     """The input for one archive section: unique records, ordered by shard and key.
 
-    `count` is required if `records` has no length, because the manifest is bound to every encrypted
-    chunk and must be complete before the first record is read. `fingerprint` is the sum of the row
-    digests modulo 2^256. If it is omitted, the writer computes it, which doubles the time.
+    `count` is required if `records` has no length, because the manifest lists the count and must be
+    complete before encryption starts. `fingerprint` is the sum of the row digests modulo 2^256. If
+    `fingerprint` is omitted, the writer computes it, which doubles the time to write the section.
     """
 
     name: str
@@ -109,7 +109,7 @@ def write_archive(
         pause: Called between short steps to let other threads run.
     """
     if bool(wrappers) == unencrypted:
-        raise _key_argument_error(wrappers)
+        raise _make_encryption_options_error(wrappers)
     builder = _ArchiveBuilder(list(sections), header, wrappers, audit_head, file_key, pause)
     read_back = partial(read_archive_back, wrappers, builder.file_keys, checks=checks, pause=pause)
     if not isinstance(target, str | Path):
@@ -130,7 +130,8 @@ def read_archive_back(
 ) -> SavedArchive:
     """Verify a newly written archive by reading all of it, and return its summary.
 
-    If all `wrappers` are recipients, whose private keys are elsewhere, `file_keys` is used instead.
+    `wrappers` are the keys that the archive was encrypted for. If all of them are public keys,
+    which cannot decrypt, the archive is decrypted with `file_keys` instead.
     """
     keys = [wrapper for wrapper in wrappers if isinstance(wrapper, BackupKey)]
     # Using a backup key also proves that it decrypts the archive.
@@ -196,7 +197,7 @@ class _ArchiveBuilder:
             for number, span in sorted(spooled.items()):
                 name = self._manifest.member_name(number)
                 container.write_member(name, span.size, _read_spool_chunks(spool, span))
-            sums = container.write_sums()
+            sums = container.write_checksums()
             if self.file_keys is not None:
                 seal = self.file_keys.seal(sums)
                 container.write_member("SEAL", len(seal), [seal])
@@ -210,7 +211,7 @@ class _ArchiveBuilder:
         digests_index = len(SECTIONS) - 1
         entries.insert(digests_index, SectionEntry(DIGESTS, digests, SECTIONS[DIGESTS]))
         try:
-            check_sections([entry.name for entry in entries])
+            check_section_names_and_order([entry.name for entry in entries])
             encryption = None if self.file_keys is None else self.file_keys.encryption
             manifest = Manifest(header, tuple(entries), encryption)
             return parse_manifest(manifest.to_json(), "manifest.json")
@@ -228,7 +229,7 @@ class _ArchiveBuilder:
             spooled[numbers[section.name]] = self._spool_section(
                 spool, numbers[section.name], section
             )
-        digests = Section(DIGESTS, SECTIONS[DIGESTS], self._build_digest_records())
+        digests = Section(DIGESTS, SECTIONS[DIGESTS], self._build_fingerprint_records())
         spooled[numbers[DIGESTS]] = self._spool_section(spool, numbers[DIGESTS], digests)
         spool.flush()
         return spooled
@@ -237,7 +238,7 @@ class _ArchiveBuilder:
         start = spool.tell()
         encoder = RecordEncoder(self._manifest.header.compression_level)
         sealer = self.file_keys and ChunkSealer(self.file_keys.data, number, self._manifest_digest)
-        for chunk in encoder.encode(self._records_with_fingerprint(section), self._pause):
+        for chunk in encoder.encode(self._iter_records_and_save_fingerprint(section), self._pause):
             spool.write(sealer.feed(chunk) if sealer else chunk)
         if sealer:
             spool.write(sealer.finish())
@@ -253,7 +254,7 @@ class _ArchiveBuilder:
             )
         return _SpoolSpan(start, size)
 
-    def _records_with_fingerprint(self, section: Section) -> Iterable[Record]:
+    def _iter_records_and_save_fingerprint(self, section: Section) -> Iterable[Record]:
         """Return the section's records, saving its fingerprint by the time they are consumed."""
         if section.fingerprint is None:
             return self._hash_records(section)
@@ -267,7 +268,7 @@ class _ArchiveBuilder:
             yield key, row
         self._fingerprints[section.name] = total & FINGERPRINT_MASK
 
-    def _build_digest_records(self) -> list[Record]:
+    def _build_fingerprint_records(self) -> list[Record]:
         records = [
             (name, self._fingerprints[name].to_bytes(FINGERPRINT_BYTES, "big"))
             for name in (section.name for section in self._sections)
@@ -277,8 +278,8 @@ class _ArchiveBuilder:
         return sorted(records, key=lambda record: (shard_for_key(record[0]), record[0]))
 
 
-def _key_argument_error(wrappers: Sequence[KeyWrapper]) -> Exception:
-    if not wrappers:
+def _make_encryption_options_error(encryption_keys: Sequence[KeyWrapper]) -> Exception:
+    if not encryption_keys:
         return NoKey(
             "no backup key was given, and an unencrypted archive was not requested",
             hint="create a key: heroctl key generate FILE",
@@ -325,24 +326,24 @@ def rewrap(
             return None
         with AtomicFile(path) as file:
             chown_like(file.partial, path)  # The node must still be able to read its copies.
-            _write_rewrapped(archive, file_keys, wrappers, file.write)
+            _copy_archive_for_new_keys(archive, file_keys, wrappers, file.write)
             file.sync()
             return read_archive_back(wrappers, file_keys, file.partial)
 
 
-def _write_rewrapped(
+def _copy_archive_for_new_keys(
     archive: ArchiveReader,
     file_keys: FileKeys,
-    wrappers: Sequence[KeyWrapper],
+    new_keys: Sequence[KeyWrapper],
     write: Callable[[bytes], object],
 ) -> None:
     container = ContainerWriter(write, archive.manifest.header.created_ms // 1000)
     for name, size, chunks in archive.members():
         if name == "keys.json":
-            text = file_keys.build_keys_json(wrappers)
+            text = file_keys.build_keys_json(new_keys)
             container.write_member(name, len(text), [text])
         elif name == SUMS:
-            seal = file_keys.seal(container.write_sums())
+            seal = file_keys.seal(container.write_checksums())
             container.write_member("SEAL", len(seal), [seal])
             break  # Only the old seal follows.
         else:

@@ -179,7 +179,9 @@ class PeerInputFuzzer:
         acceptor = self._create_handshake(dialed=False, nonce=bytes(NONCE_BYTES))
         dialer.handle_frame(list(acceptor.build_greeting_frame()))
         body = value if isinstance(value, bytes) else codec.pack_frame(value)
-        return _encode_frame(greeting), _encode_frame(["hello", body, dialer.compute_proof(body)])
+        return _encode_frame(greeting), _encode_frame(
+            ["hello", body, dialer.compute_hello_hmac(body)]
+        )
 
     def _run_acceptor(self, data: bytes) -> Hello | None:
         """Run the acceptor's side of the handshake and return the hello that it accepts."""

@@ -44,7 +44,7 @@ class MemoryLog(LogState):
         return self._dirty
 
     def append(self, data: bytes, index: int, term: int) -> None:
-        self._check_append(index, term)
+        self._check_entry_follows_last(index, term)
         self.entries.append((data, index, term))
         self._dirty = True
 
@@ -75,7 +75,7 @@ class MemoryLog(LogState):
         self._dirty = False
 
     def compact(self, dump: DumpRef, keep_from: int) -> None:
-        self._check_compact(dump, keep_from)
+        self._check_compaction_in_range(dump, keep_from)
         self._dirty = True
         self.sync()
         self._drop_entries_before(keep_from, dump)

@@ -220,7 +220,7 @@ class SimulatedDumps:
     def is_writing(self) -> bool:
         return self._writing is not None
 
-    def poll_written(self) -> DumpRef | None:
+    def poll_written_dump(self) -> DumpRef | None:
         if self._writing is None:
             return None
         iterations_left, ref, stored = self._writing
@@ -234,16 +234,16 @@ class SimulatedDumps:
         self._disk.stored[ref.name] = self._sent[ref.name] = stored
         return ref
 
-    def open_source(self, ref: DumpRef) -> _PlaceholderDumpSource:
+    def open_dump_for_sending(self, ref: DumpRef) -> _PlaceholderDumpSource:
         return _PlaceholderDumpSource(self._disk.stored[ref.name])
 
-    def open_sink(self, ref: DumpRef, size: int) -> _CountingDumpSink:
+    def open_dump_for_receiving(self, ref: DumpRef, size: int) -> _CountingDumpSink:
         return _CountingDumpSink()
 
     def start_load(self, ref: DumpRef, sink: object) -> None:
         self._loading = (self._rng.randint(0, 5), ref)
 
-    def poll_loaded(self) -> InstallableDump | LoadFailed | None:
+    def poll_loaded_dump(self) -> InstallableDump | LoadFailed | None:
         if self._loading is None:
             return None
         iterations_left, ref = self._loading

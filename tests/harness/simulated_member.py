@@ -69,9 +69,9 @@ class HookedDataDirectory(DataDirectory):
         self.write_header(directory, header)
         self.make_current(header)
 
-    def _reset_to_empty(self) -> None:
+    def _reset_to_empty_node(self) -> None:
         self.step()
-        super()._reset_to_empty()
+        super()._reset_to_empty_node()
         self.step()
 
 
@@ -189,7 +189,7 @@ class Member:
         disk = DumpDisk()
         dumps = SimulatedDumps(disk, random.Random(0), self.world.sent_dumps(header.restore_id))
         dumps.start_write(2, 1, header.members, machine)
-        while (ref := dumps.poll_written()) is None:
+        while (ref := dumps.poll_written_dump()) is None:
             pass
         self.disks[header.directory_name] = Disk(MemoryLog.create(dump=ref), disk)
         generation_directory = directory.generations / header.directory_name

@@ -21,7 +21,7 @@ from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.crypto.stream import ChunkSealer
 from heroctl_core.snapshot.archive import KeyWrapper, Record, Section, open_archive, write_archive
-from heroctl_core.snapshot.container import GzipWriter, build_tar_header, format_sums
+from heroctl_core.snapshot.container import GzipWriter, build_tar_header, format_checksums
 from heroctl_core.snapshot.file_keys import FileKeys
 from heroctl_core.snapshot.manifest import ManifestHeader
 
@@ -158,7 +158,7 @@ def edited(header: bytes, offset: int, value: bytes) -> bytes:
 def signed(members: Members, *, file_key: bytes = FILE_KEY) -> bytes:
     """Return an archive of these members with valid checksums and, if encrypted, seal."""
     inner = {name: data for name, data in members.items() if name not in ("SHA256SUMS", "SEAL")}
-    sums = format_sums((name, sha256(data).digest()) for name, data in inner.items())
+    sums = format_checksums((name, sha256(data).digest()) for name, data in inner.items())
     inner["SHA256SUMS"] = sums
     if "keys.json" in inner:
         inner["SEAL"] = FileKeys.from_file_key(file_key).seal(sums)

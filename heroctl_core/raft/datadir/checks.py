@@ -72,7 +72,10 @@ def check_no_orphaned_data(path: Path) -> None:
 
 
 def read_current_generation_name(file: Path) -> str:
-    """Return the generation directory name in CURRENT, rejecting any other path."""
+    """Return the name of the Raft data subdirectory that the CURRENT file points to.
+
+    Raises Damaged unless the name has the form NUMBER-RESTOREID.
+    """
     with files.wrap_os_errors(file):
         name = file.read_bytes()[:200].decode(errors="replace").strip()
     number, _, restore_id = name.partition("-")
@@ -85,7 +88,7 @@ def read_current_generation_name(file: Path) -> str:
 
 
 def read_receipt(path: Path) -> dict[str, Any]:
-    """Return the receipt of the last restore into this directory, or an empty dict."""
+    """Return the record (receipt.json) of the last restore into `path`, or an empty dict."""
     file = path / RECEIPT_FILE
     hint = (
         f"move {file} aside: the next start recreates it from the copy in the restored generation"

@@ -133,7 +133,7 @@ class DataDirectory:
     def generation_directory(self) -> Path:
         """The directory of the current generation."""
         if self.header is None:
-            raise NodeFault(f"{self.path} does not contain a generation")
+            raise NodeFault(f"{self.path} does not contain a generation (a cluster's Raft data)")
         return self.generations / self.header.directory_name
 
     @property
@@ -171,7 +171,7 @@ class DataDirectory:
             return None
         name = read_current_generation_name(current)
         file = self.generations / name / "header.json"
-        if not file.parent.exists() and self._has_committed_to_leave():
+        if not file.parent.exists() and self._has_recorded_leaving_generation():
             # The process was killed right after the rename; `recover_and_clean_up` finishes the
             # job.
             return None
@@ -233,9 +233,9 @@ class DataDirectory:
         files.write_atomic(self.path / "CURRENT", f"{header.directory_name}\n".encode())
         self._markers.clear()
         self.reload()
-        self._sync_identity_with_header()
+        self._copy_cluster_id_to_identity_file()
 
-    def _sync_identity_with_header(self) -> None:
+    def _copy_cluster_id_to_identity_file(self) -> None:
         """Copy the header's cluster id into node.json.
 
         This keeps a directory whose CURRENT was lost from being mistaken for an empty one.
@@ -246,10 +246,10 @@ class DataDirectory:
             write_identity(self.path, self.identity)
 
     def quarantine_generation(self) -> Path:
-        """Move the current generation into quarantine/ and return its new path.
+        """Move the current generation (the node's Raft data) into quarantine/.
 
-        After a single rename, the node gets a new member id and is ready to join another
-        generation. If the process is killed in between, `open` finishes the job.
+        Returns the new path. The node then gets a new member id and can join a restored cluster. If
+        the process is killed after the move, the next `open` completes the remaining steps.
         """
         source = self.generation_directory
         quarantine = self.path / "quarantine"
@@ -259,10 +259,10 @@ class DataDirectory:
             source.rename(target)
         files.fsync_dir(quarantine)
         files.fsync_dir(self.generations)
-        self._reset_to_empty()
+        self._reset_to_empty_node()
         return target
 
-    def _reset_to_empty(self) -> None:
+    def _reset_to_empty_node(self) -> None:
         with files.wrap_os_errors(self.path):
             (self.path / "CURRENT").unlink(missing_ok=True)
         files.fsync_dir(self.path)
@@ -290,7 +290,10 @@ class DataDirectory:
     # -- Marker files
 
     def write_marker(self, name: str, value: Mapping[str, Any]) -> None:
-        """Durably write a marker file. Its key `of` identifies the current generation."""
+        """Durably write the marker file NAME.json, which keeps a flag across restarts.
+
+        The current restore id is added to `value` under the key `of`.
+        """
         value = {**value, "of": None if self.header is None else self.header.restore_id}
         write_json(self.path / f"{name}.json", value)
         self._markers[name] = value
@@ -318,7 +321,7 @@ class DataDirectory:
     def _is_for_current_generation(self, marker: Mapping[str, Any]) -> bool:
         return self.header is None or marker.get("of") == self.header.restore_id
 
-    def mark_suspect(self, reason: str) -> None:
+    def record_failed_disk_write(self, reason: str) -> None:
         """Block restarts until the next reboot, after a failed fsync.
 
         Until then, the page cache may show data that never reached the disk.
@@ -326,25 +329,33 @@ class DataDirectory:
         self.write_marker("suspect", {"boot_id": _read_boot_id(), "reason": reason})
 
     def get_own_departures(self) -> tuple[tuple[str, str], ...]:
-        """Return this node's (old member id, target restore id) pairs for the handshake."""
+        """Return the record of this node leaving its old cluster for a restored one, if any.
+
+        Each pair holds the node's old member id and the id of the restore that the node left for.
+        Peers receive the pairs in the handshake.
+        """
         marker = self.read_marker("left")
         return ((str(marker["member_id"]), str(marker["restore_id"])),) if marker else ()
 
-    def record_departures(self, left: tuple[tuple[str, str], ...]) -> None:
-        """Record the members that left the parent generation to join this one."""
+    def record_departures(self, departures: tuple[tuple[str, str], ...]) -> None:
+        """Record which members left the pre-restore cluster to join this restored one.
+
+        Each pair in `departures` holds an old member id and the id of the restore that the member
+        left for.
+        """
         if self.header is None or not self.header.parent_voters:
             return
-        departed = {m for m, restore_id in left if restore_id == self.header.restore_id}
+        departed = {m for m, restore_id in departures if restore_id == self.header.restore_id}
         known = self._read_departed_members()
         if departed & self.header.parent_voters - known:
             value = {"restore_id": self.header.restore_id, "members": sorted(known | departed)}
             self.write_marker("parent_left", value)
 
     def get_departed_parent_voters(self) -> frozenset[str]:
-        """Return the members that can never vote in the parent generation again.
+        """Return the members that can never again vote in the cluster from before the restore.
 
-        These are the members that reported leaving it, and the restored node itself, whose
-        directory now serves the new generation.
+        These are the members that reported leaving that cluster, and the restored node itself,
+        whose data directory now serves the restored cluster.
         """
         if self.header is None:
             return frozenset()
@@ -359,15 +370,15 @@ class DataDirectory:
 
     @property
     def is_leaving(self) -> bool:
-        """Whether this member has committed to leaving its generation but has not finished."""
+        """Whether this node began to leave its cluster for a restored one and has not finished."""
         marker = self.read_marker("left")
         return (
             marker is not None
-            and self._has_committed_to_leave()
+            and self._has_recorded_leaving_generation()
             and self._is_for_current_generation(marker)
         )
 
-    def _has_committed_to_leave(self) -> bool:
+    def _has_recorded_leaving_generation(self) -> bool:
         marker = self.read_marker("left")
         return marker is not None and marker["member_id"] == self.member_id
 
@@ -379,7 +390,7 @@ class DataDirectory:
         self.check_not_removed()
         self._recover_restore_receipt()
         self.finish_leaving_generation()
-        self._sync_identity_with_header()
+        self._copy_cluster_id_to_identity_file()
         with files.wrap_os_errors(self.spool):
             # The process may be killed right after this.
             shutil.rmtree(self.spool, ignore_errors=True)
@@ -392,9 +403,10 @@ class DataDirectory:
                 self._delete_old_generations(parent)
 
     def _recover_restore_receipt(self) -> None:
-        """Write receipt.json if a restore was killed before writing it.
+        """Write receipt.json, the record of the last restore, if a crash prevented that.
 
-        Once the node has run, restoring the same archive again must count as a new restore.
+        Without the file, a later restore of the same archive would not count as a new restore,
+        although the node has run since.
         """
         generation_receipt = (
             self.generation_directory / GENERATION_RECEIPT_FILE if self.header is not None else None
@@ -422,12 +434,12 @@ class DataDirectory:
         check_not_removed(self.path, self.identity.cluster_name, self.read_marker("removed"))
 
     def finish_leaving_generation(self) -> None:
-        """Finish leaving the generation if the process was killed while doing so."""
+        """Finish setting the old cluster's data aside, if a crash interrupted that step."""
         if self.is_leaving:
             if self.header is not None:
                 self.quarantine_generation()
             else:
-                self._reset_to_empty()
+                self._reset_to_empty_node()
 
     def _delete_old_generations(self, directory: Path) -> None:
         current = self.header.directory_name if self.header else ""

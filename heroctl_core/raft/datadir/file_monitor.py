@@ -38,10 +38,10 @@ class FileMonitor:
         if now_s < self._next_check_s:
             return
         self._next_check_s = now_s + _CHECK_EVERY_S
-        self.check_directory()
+        self.check_directory_not_replaced()
         if log is None:
             return
-        log.check_open_segment()
+        log.check_open_segment_not_replaced()
         if _get_file_id(self._lock_path) != self._lock_id:
             raise describe_lost_file(self._lock_path)
         root, generation = self._directory.path, self._directory.generation_directory
@@ -57,7 +57,7 @@ class FileMonitor:
             if _get_file_id(path) is None:
                 raise describe_lost_file(path)
 
-    def check_directory(self) -> None:
+    def check_directory_not_replaced(self) -> None:
         """Raise NodeFault if the path no longer leads to the directory that this node locked."""
         if _get_file_id(self._directory.path) != self._directory_id:
             raise NodeFault(

@@ -22,11 +22,11 @@ ORIGINS: Final = ("bootstrap", "restore", "join")
 
 @dataclass(frozen=True, slots=True)
 class Header:
-    """The description of one generation.
+    """The description of one generation: a cluster from its bootstrap or restore onward.
 
     Attributes:
-        members: The configuration with which the log starts.
-        parent: The voters of the generation before the restore.
+        members: The Raft membership with which the log starts.
+        parent: The voters of the parent generation (the cluster before the restore).
         known_index: The last log index of the parent generation that the restored node had.
     """
 
@@ -64,7 +64,7 @@ class Header:
 
     @property
     def parent_addresses(self) -> set[str]:
-        """The addresses of the other voters of the parent generation."""
+        """The addresses of the other voters of the cluster from before the restore."""
         return {s.address for m, s in self.parent.members.items() if m not in self.members.members}
 
     def to_value(self) -> dict[str, Any]:
@@ -118,9 +118,10 @@ def parse_header(value: Mapping[str, Any]) -> Header:
 
 
 def validate_hello_header(hello: Hello) -> None:
-    """Raise ValueError unless a hello's header matches its cluster id and lineage.
+    """Raise ValueError if a peer's handshake message contradicts the header it carries.
 
-    A joining node relies on this header.
+    The cluster id and the lineage (restore history) must match, because a joining node stores this
+    header as its own header.json.
     """
     if not hello.cluster_id:
         return

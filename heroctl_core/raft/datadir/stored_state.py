@@ -79,10 +79,11 @@ def read_stored_state(directory: Path, header: Header, *, include_uncommitted: b
 def read_state_until_failure(
     directory: Path, header: Header, *, include_uncommitted: bool
 ) -> StoredState:
-    """Read the state of a generation, up to the last entry that can be applied.
+    """Rebuild the state stored in `directory`, up to the last log entry that can be applied.
 
-    The caller must report `unapplied`. The commit index on disk may lag, except after a clean stop;
-    if this node was the only voter, every entry on its disk was committed.
+    The result's `unapplied` field describes the entries that were left out, and the caller must
+    report it. The commit index on disk may be outdated, except after a clean stop. If this node was
+    the only voter, every entry on its disk counts as committed.
 
     Raises:
         LogFault, Damaged: The log or the Raft snapshot cannot be read.

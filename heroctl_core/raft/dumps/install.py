@@ -64,7 +64,7 @@ class DumpStore(Protocol):
     ) -> None:
         """Start writing a Raft snapshot of the current state of `machine`."""
 
-    def poll_written(self) -> DumpRef | None:
+    def poll_written_dump(self) -> DumpRef | None:
         """Return the snapshot from `start_write` once it is durable and verified."""
 
     @property
@@ -72,15 +72,15 @@ class DumpStore(Protocol):
 
     @property
     def write_error(self) -> str | None:
-        """The reason why the last snapshot could not be written, which lets the log grow."""
+        """The reason why the last snapshot write failed. Until one succeeds, the log grows."""
 
-    def open_source(self, ref: DumpRef) -> DumpSource: ...
-    def open_sink(self, ref: DumpRef, size: int) -> DumpSink: ...
+    def open_dump_for_sending(self, ref: DumpRef) -> DumpSource: ...
+    def open_dump_for_receiving(self, ref: DumpRef, size: int) -> DumpSink: ...
 
     def start_load(self, ref: DumpRef, sink: DumpSink) -> None:
         """Start verifying and decoding a received snapshot."""
 
-    def poll_loaded(self) -> InstallableDump | LoadFailed | None: ...
+    def poll_loaded_dump(self) -> InstallableDump | LoadFailed | None: ...
 
     def delete_all_except(self, ref: DumpRef) -> None:
         """Delete all snapshots except `ref`."""
@@ -114,10 +114,11 @@ class DumpSender:
         self._transfers: dict[str, _OutgoingTransfer] = {}
 
     def send_chunks(self, members: set[str], ref: DumpRef | None, term: int) -> None:
-        """Send snapshot chunks to `members`, as far as their windows allow.
+        """Send the next Raft snapshot chunks to each follower in `members`.
 
-        A transfer to a follower that is no longer in `members` is kept for a while, so that it can
-        resume after a reconnect.
+        Only a few unacknowledged chunks are in flight per follower. A transfer to a follower that
+        is no longer in `members` is kept for a minute, so that the transfer can resume after a
+        reconnect.
         """
         if not members and not self._transfers:
             return
@@ -135,7 +136,9 @@ class DumpSender:
         for member_id in sorted(members):
             transfer = self._transfers.get(member_id)
             if transfer is None:
-                transfer = _OutgoingTransfer(ref, self._dumps.open_source(ref), last_s=now)
+                transfer = _OutgoingTransfer(
+                    ref, self._dumps.open_dump_for_sending(ref), last_s=now
+                )
                 self._transfers[member_id] = transfer
             elif transfer.is_away:
                 transfer.last_s, transfer.is_away = now, False
@@ -145,12 +148,14 @@ class DumpSender:
                 if transfer.acknowledged == transfer.source.size or transfer.ref != ref:
                     transfer.source.close()
                     transfer = self._transfers[member_id] = _OutgoingTransfer(
-                        ref, self._dumps.open_source(ref)
+                        ref, self._dumps.open_dump_for_sending(ref)
                     )
                 transfer.sent, transfer.last_s = transfer.acknowledged, now
-            self._fill_window(member_id, transfer, term)
+            self._send_chunks_until_window_full(member_id, transfer, term)
 
-    def _fill_window(self, member_id: str, transfer: _OutgoingTransfer, term: int) -> None:
+    def _send_chunks_until_window_full(
+        self, member_id: str, transfer: _OutgoingTransfer, term: int
+    ) -> None:
         window_end = transfer.acknowledged + _WINDOW_CHUNKS * limits.DUMP_CHUNK_BYTES
         while transfer.sent < min(transfer.source.size, window_end):
             chunk = transfer.source.read(transfer.sent, limits.DUMP_CHUNK_BYTES)
@@ -197,7 +202,7 @@ class DumpReceiver:
                 return 0
             self.abort_transfer()
             self._ref, self._size, self._offset = ref, size, 0
-            self._sink = self._dumps.open_sink(ref, size)
+            self._sink = self._dumps.open_dump_for_receiving(ref, size)
         if offset == self._offset and self._sink is not None:
             if offset + len(data) > size:
                 self.abort_transfer()

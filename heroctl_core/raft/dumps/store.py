@@ -197,7 +197,7 @@ class DiskDumpStore:
         future.add_done_callback(lambda _: self._wake())
         self._writing = (make_dump_name(self._lineage, index, term), future)
 
-    def poll_written(self) -> DumpRef | None:
+    def poll_written_dump(self) -> DumpRef | None:
         """Return the snapshot from `start_write` once it is durable and verified.
 
         A full disk does not stop the node: the log is kept, and the next snapshot may fit.
@@ -240,11 +240,11 @@ class DiskDumpStore:
 
     # -- Snapshot transfer
 
-    def open_source(self, ref: DumpRef) -> FileSource:
+    def open_dump_for_sending(self, ref: DumpRef) -> FileSource:
         """Open a snapshot for sending. It stays readable even if the file is deleted."""
         return FileSource(self._directory / ref.name)
 
-    def open_sink(self, ref: DumpRef, size: int) -> FileSink:
+    def open_dump_for_receiving(self, ref: DumpRef, size: int) -> FileSink:
         """Create the file for an incoming snapshot. Raise ValueError if its name is invalid."""
         if not is_dump_name(ref.name):
             raise ValueError(f"{ref.name!r} is not a valid Raft snapshot name")
@@ -253,7 +253,7 @@ class DiskDumpStore:
     def start_load(self, ref: DumpRef, sink: DumpSink) -> None:
         """Start verifying and decoding a received snapshot."""
         if not isinstance(sink, FileSink):
-            raise TypeError("the sink was not created by this store")
+            raise TypeError("cannot load the Raft snapshot: the sink was not created by this store")
         future = self._run_in_background(partial(self._finish_and_load_dump, ref, sink))
         future.add_done_callback(lambda _: self._wake())
         self._loading = (ref.name, future)
@@ -265,7 +265,7 @@ class DiskDumpStore:
         )
         return _make_installable_dump(ref, dump)
 
-    def poll_loaded(self) -> InstallableDump | LoadFailed | None:
+    def poll_loaded_dump(self) -> InstallableDump | LoadFailed | None:
         """Return the result of `start_load` once, or None if there is none yet."""
         if self._loading is None or not self._loading[1].done():
             return None

@@ -60,10 +60,10 @@ def write_dump(
     pause: Pause = yield_gil,
     is_fresh: bool = False,
 ) -> DumpRef:
-    """Write a durable, verified Raft snapshot of `state` and release its rows.
+    """Write a durable, verified Raft snapshot of `state`, then free the rows of `state`.
 
-    This may run on any thread. Rows may have been corrupted in memory over time, so they are hashed
-    again. Set `is_fresh` if they were just hashed; only the file's bytes are verified then.
+    This may run on any thread. The rows are hashed again to detect memory corruption. Set
+    `is_fresh` to skip that for rows that were just hashed; only the file's bytes are verified then.
 
     Raises:
         FileFault: The disk is full or broken.
@@ -130,7 +130,7 @@ def load_dump(
         except (ValueError, StateDefect) as error:
             raise Damaged(f"{path}: {error}", hint=CORRUPTION_HINT) from error
     actual = {kind: (machine.count(kind), machine.fingerprint(kind)) for kind in header.counts}
-    _check_counts_and_fingerprints(path, header, actual)
+    _check_rows_match_header(path, header, actual)
     return LoadedDump(header, machine)
 
 
@@ -192,10 +192,10 @@ def _verify_written_dump(
         if rehash:
             total = (total + digest_sum(kind, rows)) & FINGERPRINT_MASK
         actual[kind] = count + len(rows), total
-    _check_counts_and_fingerprints(path, reader.header, actual)
+    _check_rows_match_header(path, reader.header, actual)
 
 
-def _check_counts_and_fingerprints(
+def _check_rows_match_header(
     path: Path, header: DumpHeader, actual: dict[str, tuple[int, int]]
 ) -> None:
     for kind, (count, fingerprint) in actual.items():

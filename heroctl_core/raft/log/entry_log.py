@@ -80,9 +80,11 @@ class RaftLog(LogState):
         segment_bytes: int = SEGMENT_BYTES,
         disk: Disk | None = None,
     ) -> Self:
-        """Create a log in a new or empty directory, anchored at `dump` if one is given.
+        """Create a Raft log in a new or empty directory.
 
-        The parent directory is not synced; the caller makes the log visible by updating CURRENT.
+        If the Raft snapshot `dump` is given, the log starts at the snapshot's index. The parent
+        directory is not synced; the caller makes the log visible by updating the data directory's
+        CURRENT file.
         """
         directory, disk = Path(directory), disk or Disk()
         if directory.exists() and any(
@@ -135,8 +137,8 @@ class RaftLog(LogState):
         """The files that hold the log."""
         return [segment.path for segment in self._segments]
 
-    def check_open_segment(self) -> None:
-        """Raise FileLost unless the path of the open segment still leads to it, at full size."""
+    def check_open_segment_not_replaced(self) -> None:
+        """Raise FileLost if the open segment file was deleted, replaced or resized."""
         path = self._segments[-1].path
         try:
             status = path.stat()
@@ -150,21 +152,27 @@ class RaftLog(LogState):
             raise self._failed
 
     def append(self, data: bytes, index: int, term: int) -> None:
-        """Append an entry, whose term must not be below the last one's. Durable after `sync`."""
+        """Append a log entry, which becomes durable after `sync`.
+
+        `term` must not be lower than the term of the last entry.
+        """
         if self._failed is not None:
             self._raise_stored_error()
-        self._check_append(index, term)
+        self._check_entry_follows_last(index, term)
         self.entries.append((data, index, term))
         self._pending += (records.encode_entry_head(index, term, len(data)), data)
 
     def truncate_from(self, index: int) -> None:
-        """Delete the entries from `index` onward, never the anchor. Durable after `sync`."""
+        """Delete the log entries from `index` onward. The change is durable after `sync`.
+
+        The anchor (the placeholder entry at the start of the log) cannot be deleted.
+        """
         if self._failed is not None:
             self._raise_stored_error()
         if index > self.last_index:
             return
         self._truncate_entries(index)
-        self._cap_segment_indexes(index - 1)
+        self._limit_last_index_of_segments(index - 1)
         self._pending.append(records.encode_truncate(index, self.entries[-1][2]))
 
     def set_term(self, term: int, vote: str | None) -> None:
@@ -175,7 +183,7 @@ class RaftLog(LogState):
             if self._failed is not None:
                 self._raise_stored_error()
             return
-        self._sync_with_record(records.encode_term(term, vote))
+        self._append_record_and_sync(records.encode_term(term, vote))
         self.term, self.vote = term, vote
         self._synced_checkpoint = self._build_checkpoint(self._synced_checkpoint.commit_index)
 
@@ -190,22 +198,24 @@ class RaftLog(LogState):
     def install(self, dump: DumpRef) -> None:
         """Durably replace the whole log with the Raft snapshot `dump`.
 
-        The snapshot becomes the anchor. Its file must already be durable.
+        The log then starts at the snapshot's index. The snapshot file must already be durable.
         """
-        self._sync_with_record(records.encode_install(dump))
+        self._append_record_and_sync(records.encode_install(dump))
         self._reset_to_dump(dump)
-        self._cap_segment_indexes(0)
+        self._limit_last_index_of_segments(0)
         self._synced_checkpoint = self._build_checkpoint(dump.index)
         self._delete_oldest_segment()
 
     def compact(self, dump: DumpRef, keep_from: int) -> None:
         """Durably switch to the snapshot `dump` and drop the entries before `keep_from`.
 
-        `keep_from` becomes the anchor and must not exceed the snapshot's index. The snapshot's file
-        must already be durable.
+        The log then starts at `keep_from`, which must not exceed the snapshot's index. The snapshot
+        file must already be durable.
         """
-        self._check_compact(dump, keep_from)
-        self._sync_with_record(records.encode_compact(keep_from, self.term_at(keep_from), dump))
+        self._check_compaction_in_range(dump, keep_from)
+        self._append_record_and_sync(
+            records.encode_compact(keep_from, self.term_at(keep_from), dump)
+        )
         self._drop_entries_before(keep_from, dump)
         self._synced_checkpoint = self._build_checkpoint(
             max(self._synced_checkpoint.commit_index, dump.index)
@@ -253,7 +263,7 @@ class RaftLog(LogState):
         failed = self._failed or UsageError("the log is closed")
         raise type(failed)(failed.message, hint=failed.hint)
 
-    def _sync_with_record(self, record: bytes) -> None:
+    def _append_record_and_sync(self, record: bytes) -> None:
         """Sync `record` with all pending changes, or discard it if the disk is full."""
         if self._failed is not None:
             self._raise_stored_error()
@@ -273,25 +283,25 @@ class RaftLog(LogState):
                 data, crc = self._encode_next_frame(parts)
             self._partial_write_end = max(self._partial_write_end, self._end + len(data))
             self._disk.write(self._fd, data, self._end)
-            self._write_zeros(self._end + len(data), len(data))
+            self._write_zeros_after_frame(self._end + len(data), len(data))
         except OSError as error:
             self._raise_write_error(error)
         self._sync_data()
         # Check after the sync, because a deleted file accepts writes without an error.
-        self.check_open_segment()
+        self.check_open_segment_not_replaced()
         self._end += len(data)
         self._frame_number, self._frame_crc = self._frame_number + 1, crc
 
-    def _write_zeros(self, end: int, frame_bytes: int) -> None:
-        """Occasionally write zeros after a frame to make the following syncs cheaper.
+    def _write_zeros_after_frame(self, end: int, frame_bytes: int) -> None:
+        """Occasionally write zeros after a log frame to make the following syncs cheaper.
 
-        The first write to a preallocated block costs a file system journal commit, which the next
-        frames then avoid.
+        The first write to a preallocated block costs a file system journal commit. Writing zeros
+        ahead pays that cost once for many frames.
 
-        This is a separate write because it may run out of space. Combined with the frame, it could
-        fail after the whole frame was written, and the frame would count although the caller saw an
-        error. Large frames are skipped, because zero-filling for each would cost more than it
-        saves.
+        The zeros are written separately, because writing them may run out of disk space. A combined
+        write could fail after the whole frame was on disk, so the frame would be stored although
+        the caller saw an error. No zeros follow a large frame, because they would cost more than
+        they save.
         """
         if end <= self._zeroed or frame_bytes > ZEROS_AHEAD // 4:
             return
@@ -313,7 +323,8 @@ class RaftLog(LogState):
 
     def _start_next_segment(self, frame_bytes: int) -> None:
         """Switch to a new segment that is large enough for `frame_bytes`."""
-        self.check_open_segment()  # Otherwise the new segment could start in a replaced directory.
+        # Without this check, the new segment could start in a replaced directory.
+        self.check_open_segment_not_replaced()
         if self._partial_write_end > self._end:  # A later frame would make it look like damage.
             self._disk.write(self._fd, bytes(self._partial_write_end - self._end), self._end)
             self._sync_data()
@@ -349,15 +360,15 @@ class RaftLog(LogState):
         )
         raise self._failed from error
 
-    def _cap_segment_indexes(self, last_index: int) -> None:
+    def _limit_last_index_of_segments(self, last_index: int) -> None:
         for segment in self._segments:
             segment.last_index = min(segment.last_index, last_index)
 
     def _delete_oldest_segment(self) -> bool:
-        """Start deleting the oldest segment if none of its entries is after the anchor.
+        """Start deleting the oldest segment file if all of its entries were compacted away.
 
         Segments are deleted one at a time in the background, oldest first. The deletion is not
-        synced, because `scan_log` handles a file that reappears.
+        synced, because opening the log handles a file that reappears after a power failure.
         """
         oldest = self._segments[0]
         if len(self._segments) == 1 or oldest.last_index > self.first_index:

@@ -67,7 +67,7 @@ class LogCheckpoint(NamedTuple):
 def make_initial_checkpoint(
     anchor_index: int, anchor_term: int, dump: DumpRef | None
 ) -> LogCheckpoint:
-    """Return the checkpoint of an empty log, anchored at `dump` if one is given."""
+    """Return the checkpoint of an empty log, which starts at the snapshot `dump`, if any."""
     index, term = (anchor_index, anchor_term) if dump is None else (dump.index, dump.term)
     return LogCheckpoint(index, term, index, term, term, None, index, dump)
 
@@ -158,11 +158,17 @@ def decode_install(body: bytes) -> DumpRef:
     return _unpack_dump_ref(codec.unpack(body))
 
 
-def encode_checkpoint(base: LogCheckpoint) -> bytes:
-    dump = None if base.dump is None else _pack_dump_ref(base.dump)
-    numbers = [base.anchor_index, base.anchor_term, base.last_index, base.last_term]
+def encode_checkpoint(checkpoint: LogCheckpoint) -> bytes:
+    dump = None if checkpoint.dump is None else _pack_dump_ref(checkpoint.dump)
+    numbers = [
+        checkpoint.anchor_index,
+        checkpoint.anchor_term,
+        checkpoint.last_index,
+        checkpoint.last_term,
+    ]
     return _encode_record(
-        CHECKPOINT, codec.pack([*numbers, base.term, base.vote, base.commit_index, dump])
+        CHECKPOINT,
+        codec.pack([*numbers, checkpoint.term, checkpoint.vote, checkpoint.commit_index, dump]),
     )
 
 
@@ -204,10 +210,12 @@ class LogFrame:
     end: int
 
 
-def encode_frame(number: int, previous: int, records: list[bytes], salt: int) -> tuple[bytes, int]:
+def encode_frame(
+    number: int, previous_crc: int, records: list[bytes], salt: int
+) -> tuple[bytes, int]:
     """Return a frame's bytes and CRC. A record may span several items of `records`."""
     payload = b"".join(records)
-    head = _HEAD.pack(MAGIC, len(payload), number, previous)
+    head = _HEAD.pack(MAGIC, len(payload), number, previous_crc)
     head_crc = codec.crc32(head, salt)
     crc = codec.crc32(payload, head_crc)
     return b"".join((head, _U32.pack(head_crc), payload, _U32.pack(crc))), crc
@@ -241,9 +249,10 @@ def read_frame(data: bytes, offset: int, salt: int) -> LogFrame | None:
 
 
 def find_later_frame(data: bytes, offset: int, number: int, salt: int) -> int | None:
-    """Return the first position from `offset` of a frame numbered above `number`, or None.
+    """Search `data` from `offset` for a log frame numbered above `number`.
 
-    A valid frame head is enough, because it is written only after frame `number` is durable.
+    Returns the frame's position, or None. A valid frame header is enough, because a later frame is
+    written only after frame `number` is durable.
     """
     position = data.find(MAGIC, offset)
     while position >= 0:

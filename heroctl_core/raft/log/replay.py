@@ -40,7 +40,10 @@ class LogReplay:
         return first_needed if first_needed < self.first_known else None
 
     def list_entries(self) -> list[Entry]:
-        """Return the anchor and all entries after it. Valid only if none is missing."""
+        """Return the log's entries, starting with the placeholder for the compacted part.
+
+        The result is valid only if `find_missing_index` returns None.
+        """
         skip = self.anchor[0] + 1 - self.first_known
         return [(ANCHOR_DATA, *self.anchor), *self.known[max(skip, 0) :]]
 
@@ -65,9 +68,11 @@ class LogReplay:
     def _replay_append(self, data: bytes, index: int, term: int) -> None:
         last_index, last_term = self.last
         if index != last_index + 1:
-            raise ValueError(f"entry {index} follows entry {last_index}")
+            raise ValueError(
+                f"entry {index} follows entry {last_index}, but log indexes must be consecutive"
+            )
         if term < last_term:
-            raise ValueError(f"entry {index} has term {term} after term {last_term}")
+            raise ValueError(f"log entry {index} must have term {last_term} or later, got {term}")
         self.known.append((data, index, term))
         self.last = (index, term)
 
@@ -129,7 +134,7 @@ class LogState:
         return self.entries[-1][1]
 
     def term_at(self, index: int) -> int:
-        """Return the term of the entry at `index`, which may be the anchor."""
+        """Return the term of the log entry at `index`, from `first_index` to `last_index`."""
         position = index - self.entries[0][1]
         if not 0 <= position < len(self.entries):
             raise ValueError(f"entry {index} is not in {self.first_index}..{self.last_index}")
@@ -142,7 +147,7 @@ class LogState:
         positions = (anchor_index, anchor_term, last_index, last_term)
         return LogCheckpoint(*positions, self.term, self.vote, commit_index, self.dump)
 
-    def _check_append(self, index: int, term: int) -> None:
+    def _check_entry_follows_last(self, index: int, term: int) -> None:
         _, last_index, last_term = self.entries[-1]
         if index != last_index + 1 or term < last_term:
             raise ValueError(
@@ -156,7 +161,7 @@ class LogState:
         del self.entries[index - self.entries[0][1] :]
         self.synced_index = min(self.synced_index, index - 1)
 
-    def _check_compact(self, dump: DumpRef, keep_from: int) -> None:
+    def _check_compaction_in_range(self, dump: DumpRef, keep_from: int) -> None:
         if not self.first_index <= keep_from <= dump.index <= self.last_index:
             raise ValueError(
                 f"cannot compact to {keep_from} with a Raft snapshot at {dump.index}: the log "
@@ -171,7 +176,7 @@ class LogState:
         self.commit_index = max(self.commit_index, dump.index)
 
     def _reset_to_dump(self, dump: DumpRef) -> None:
-        """Replace all entries with an anchor at the Raft snapshot `dump`."""
+        """Replace all log entries with one placeholder at the index of the snapshot `dump`."""
         self.entries[:] = [(ANCHOR_DATA, dump.index, dump.term)]
         self.dump = dump
         self.commit_index = self.synced_index = dump.index

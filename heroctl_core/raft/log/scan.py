@@ -108,7 +108,7 @@ class _SegmentScanner:
                 segment.path, self._end, "the segment's first frame is invalid"
             )
         self._segments.append(segment)
-        while self._read_frame(segment, data, self._read_records):
+        while self._read_frame(segment, data, self._replay_frame_records):
             pass
         self._torn_bytes = self._measure_torn_tail(segment, data, is_last=is_last)
 
@@ -142,7 +142,7 @@ class _SegmentScanner:
         elif base != self._replay.build_checkpoint():
             raise ValueError("the checkpoint record does not match the previous segments")
 
-    def _read_records(self, data: bytes, frame: LogFrame) -> None:
+    def _replay_frame_records(self, data: bytes, frame: LogFrame) -> None:
         for kind, body in records.iter_records(data, frame.start, frame.stop):
             self._replay.apply_record(kind, body)
             if kind in (records.TRUNCATE, records.INSTALL):

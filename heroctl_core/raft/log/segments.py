@@ -39,7 +39,7 @@ CORRUPTION_HINT: Final = (
 
 @dataclass(slots=True)
 class Segment:
-    """A segment file. `last_index` is an upper bound on its entries that are still valid."""
+    """A file of the Raft log. It holds no valid entry with an index above `last_index`."""
 
     number: int
     path: Path

@@ -47,7 +47,7 @@ class Resolver:
         Raises:
             OSError: The address cannot be resolved.
         """
-        if is_numeric(address):
+        if needs_no_dns_lookup(address):
             return resolve(address)
         if address in self._results:
             answer = self._results.pop(address)
@@ -70,7 +70,7 @@ class Resolver:
         self._wake()
 
 
-def is_numeric(address: str) -> bool:
+def needs_no_dns_lookup(address: str) -> bool:
     """Check whether `address` needs no DNS lookup, because it is numeric or malformed."""
     host, colon, _ = address.rpartition(":")
     try:
@@ -259,7 +259,7 @@ class DialScheduler:
     def postpone_redundant_address(
         self, channel: PeerChannel, member_id: str, now_s: float
     ) -> None:
-        """Postpone an address that leads to this node or to an already connected peer."""
+        """Delay redialing an address that leads to this node or to an already connected peer."""
         if dial := self._dials.get(channel.address or ""):
             dial.next_s, dial.parked_at = now_s + _PARKED_S, member_id
 

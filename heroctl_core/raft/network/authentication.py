@@ -138,7 +138,7 @@ class PeerHandshake:
             return self._handle_refusal(frame[1])
         if len(frame) == 3 and kind == "hello" and self._remote_greeting is not None:
             hello = self._verify_hello(self._remote_greeting, frame[1], frame[2])
-            if reason := find_revocation_refusal(
+            if reason := find_revoked_certificate_reason(
                 self._get_local_hello(), hello.member_id, self._certificate
             ):
                 return HandshakeResult((["refused", reason],), refusal=reason)
@@ -174,12 +174,17 @@ class PeerHandshake:
 
     def _build_hello_frame(self) -> list[object]:
         body = codec.pack_frame(self._get_local_hello().to_value())
-        return ["hello", body, self.compute_proof(body)]
+        return ["hello", body, self.compute_hello_hmac(body)]
 
-    def compute_proof(self, body: bytes) -> bytes:
-        """Return this node's proof for an encoded hello. The peer must have greeted first."""
+    def compute_hello_hmac(self, body: bytes) -> bytes:
+        """Return the HMAC that authenticates this node's encoded hello message `body`.
+
+        The HMAC covers the peer's nonce, so the peer's greeting must have been received.
+        """
         assert self._remote_greeting is not None
-        return self._compute_role_proof(self._remote_greeting, body, by_dialer=self._dialed)
+        return self._compute_hello_hmac_for_role(
+            self._remote_greeting, body, by_dialer=self._dialed
+        )
 
     def derive_frame_key(self, remote: Hello) -> bytes | None:
         """Return the key that encrypts this connection's frames after the handshake.
@@ -195,7 +200,7 @@ class PeerHandshake:
         if not isinstance(body, bytes) or not isinstance(proof, bytes):
             raise ValueError("malformed hello: the body and proof must be bytes")
         if not hmac.compare_digest(
-            proof, self._compute_role_proof(remote, body, by_dialer=not self._dialed)
+            proof, self._compute_hello_hmac_for_role(remote, body, by_dialer=not self._dialed)
         ):
             raise ValueError(f"it does not have the secrets key {remote.key_id}")
         hello = parse_hello(codec.unpack(body))
@@ -204,7 +209,9 @@ class PeerHandshake:
             raise ValueError("malformed hello: it does not match the greeting")
         return hello
 
-    def _compute_role_proof(self, remote: Greeting, body: bytes, *, by_dialer: bool) -> bytes:
+    def _compute_hello_hmac_for_role(
+        self, remote: Greeting, body: bytes, *, by_dialer: bool
+    ) -> bytes:
         return self._compute_session_hmac(remote, "dialer" if by_dialer else "acceptor", body)
 
     def _compute_session_hmac(self, remote: Greeting, purpose: str, body: bytes) -> bytes:
@@ -238,13 +245,16 @@ def find_greeting_refusal(local: Hello, remote: Greeting, certificate: Certifica
         return f"it belongs to cluster {remote.cluster_name!r}, not {local.cluster_name!r}"
     # An empty node is not a member, removed or otherwise. It must not receive this node's hello, or
     # it would join.
-    return "" if remote.has_cluster else find_revocation_refusal(local, "", certificate)
+    return "" if remote.has_cluster else find_revoked_certificate_reason(local, "", certificate)
 
 
-def find_revocation_refusal(local: Hello, member_id: str, certificate: Certificate | None) -> str:
-    """Return a refusal with advice if `certificate` is revoked, or "" otherwise.
+def find_revoked_certificate_reason(
+    local: Hello, member_id: str, certificate: Certificate | None
+) -> str:
+    """Return the reason to refuse a peer whose certificate is revoked, or "" otherwise.
 
-    The removed member itself may finish the handshake, which tells it to stop.
+    Removing a member revokes its certificate. The removed member itself may still finish the
+    handshake, because that is how it learns that it must stop.
     """
     removed = dict(local.removed)
     if certificate is None or member_id in removed:

@@ -155,7 +155,10 @@ class PeerChannel:
         return self.handshake is not None and bool(self.handshake.name)
 
     def bind_to_peer(self, remote: Hello) -> None:
-        """Bind the connection to a member and its lineage; encrypt frames if TLS does not."""
+        """Record the authenticated peer of this connection and the tag its frames must carry.
+
+        Without TLS, this also turns on frame encryption.
+        """
         assert self.handshake is not None
         self.member_id, self.boot_nonce = remote.member_id, remote.boot_nonce
         self.tag = compute_frame_tag(remote.cluster_id, remote.lineage)

@@ -131,8 +131,9 @@ class TlsCredentials:
 class PeerCredentials:
     """The secrets with which members authenticate each other.
 
-    `key` is derived from the secrets key, and both ends of a connection prove that they have it.
-    Without `credentials` there is no TLS, and the node listens only on loopback.
+    Both ends of a connection prove that they have `key`, which is derived from the key that
+    encrypts the cluster's secrets. If `credentials` is None, TLS is off and the node listens only
+    on loopback.
     """
 
     key: bytes = field(repr=False)

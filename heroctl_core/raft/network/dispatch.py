@@ -37,9 +37,10 @@ class TransportDispatcher:
     def on_hello(
         self, address: str | None, remote: Hello, judgement: PeerClassification
     ) -> PeerClassification:
-        """Process another node's hello. Return `judgement`, or a refusal that overrides it.
+        """Process a peer's handshake message and return the peer's final classification.
 
-        `address` is the dialed address, or None for an incoming connection.
+        The result is `judgement`, unless the peer must be refused. `address` is the dialed address,
+        or None for an incoming connection.
         """
         now = self._clock.monotonic_s()
         reachability = self._runtime.generations.reachability

@@ -213,7 +213,7 @@ def classify_peer(local: Hello, remote: Hello) -> PeerClassification:
 
 
 def extends_lineage(longer: Lineage, shorter: Lineage) -> bool:
-    """Check whether lineage `longer` starts with lineage `shorter`."""
+    """Check whether the restore history `longer` starts with the history `shorter`."""
     return longer[: len(shorter)] == shorter
 
 
@@ -245,6 +245,6 @@ def describe_key_mismatch(remote_key_id: str, local_key_id: str) -> str:
 
 
 def compute_frame_tag(cluster_id: str, lineage: Lineage) -> bytes:
-    """Return the eight-byte tag that identifies a cluster and its latest generation."""
+    """Return the eight-byte tag that ties network frames to a cluster and its last restore."""
     number, restore_id = lineage[-1]
     return hashlib.sha256(f"{cluster_id} {number} {restore_id}".encode()).digest()[:8]

@@ -139,10 +139,10 @@ def _send_frame(sock: socket.socket, frame: list[object]) -> None:
 def _receive_frame(sock: socket.socket) -> list[Any]:
     length, _ = FRAME_HEAD.unpack(_read_exactly(sock, FRAME_HEAD.size))
     if length > limits.FRAME_BYTES:
-        raise ValueError("a frame is too long")
+        raise ValueError("the peer sent an invalid response: a frame is too long")
     frame = codec.unpack(_read_exactly(sock, length))
     if not isinstance(frame, list) or not frame:
-        raise ValueError("a frame is not a list")
+        raise ValueError("the peer sent an invalid response: a frame is not a list")
     return frame
 
 

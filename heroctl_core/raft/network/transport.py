@@ -75,7 +75,10 @@ class Transport:
         self._epoll.register(self._wakeup.fileno, select.EPOLLIN)
 
     def accept_connections(self) -> None:
-        """Start accepting connections. The log must be loaded first (row 12)."""
+        """Start accepting peer connections. The Raft log must be loaded first.
+
+        Row 12 of docs/explanation/pysyncobj.md explains why.
+        """
         if self._listening is not None:
             self._listening.open()
 
@@ -97,9 +100,10 @@ class Transport:
             self._flush_channel(channel)
 
     def poll(self, timeout_s: float, *, callers_first: bool = False) -> None:
-        """Wait for network events or a wakeup, then dispatch the events.
+        """Wait for network events or a wakeup from another thread, then dispatch the events.
 
-        With `callers_first`, the network is polled only if the timeout passes without a wakeup.
+        With `callers_first`, local threads have priority: the sockets are polled only if no thread
+        calls `wake` within `timeout_s`.
         """
         if callers_first:
             if self._wait_for_wakeup(timeout_s):
@@ -107,7 +111,7 @@ class Transport:
             timeout_s = 0.0
         now = self._clock.monotonic_s()
         if now >= self._next_maintenance_s:
-            self._next_maintenance_s = self._run_maintenance(now)
+            self._next_maintenance_s = self._dial_peers_and_expire_handshakes(now)
         unidentified = 0
         for fd, event in self._epoll.poll(min(timeout_s, self._next_maintenance_s - now)):
             if (channel := self._channels.get(fd)) is not None:
@@ -157,7 +161,7 @@ class Transport:
 
     # -- Dialing and accepting
 
-    def _run_maintenance(self, now: float) -> float:
+    def _dial_peers_and_expire_handshakes(self, now: float) -> float:
         """Start due dials, time out slow handshakes, and return when to run again."""
         for address, dial in self._dials.iter_due_dials(now):
             self._start_connecting(address, dial, now)
@@ -310,7 +314,7 @@ class Transport:
         if channel.address is not None:
             return "received a frame on a send-only connection"
         if tag != channel.tag:
-            return "received a frame from another lineage"
+            return "received a frame from another lineage (restore history)"
         return self._listener.on_frame_received(channel.member_id, frame)
 
     def _handle_handshake_frame(self, channel: PeerChannel, frame: list[Any]) -> None:
@@ -341,7 +345,9 @@ class Transport:
             self._listener.on_peer_accepted(channel.remote_label)
         if initial_judgement.relation is Relation.PEER:
             is_peer = judgement.relation is Relation.PEER
-            self._disconnect_other_processes(remote, remote.boot_nonce if is_peer else None)
+            self._disconnect_stale_processes_of_member(
+                remote, remote.boot_nonce if is_peer else None
+            )
         if judgement.relation is Relation.PEER:
             self._register_peer(channel, remote)
         elif channel.address is None:
@@ -351,8 +357,11 @@ class Transport:
         else:
             self._close_channel(channel)
 
-    def _disconnect_other_processes(self, remote: Hello, nonce: str | None) -> None:
-        """Disconnect every process of this member except the one with boot nonce `nonce`."""
+    def _disconnect_stale_processes_of_member(self, remote: Hello, nonce: str | None) -> None:
+        """Close a member's connections, except those of the process identified by `nonce`.
+
+        Each process chooses a random boot nonce when it starts.
+        """
         for other in list(self._channels.values()):
             if other.member_id == remote.member_id and other.boot_nonce != nonce:
                 self._close_channel(other)

@@ -57,7 +57,7 @@ def test_hello_without_the_key_is_rejected() -> None:
     dialer, acceptor = end(ME, dialed=True), end(OTHER, dialed=False, key=b"a guess")
     hello = exchange_greetings(dialer, acceptor)
     with pytest.raises(ValueError, match="does not have the secrets key"):
-        dialer.handle_frame(["hello", hello[1], acceptor.compute_proof(hello[1])])
+        dialer.handle_frame(["hello", hello[1], acceptor.compute_hello_hmac(hello[1])])
 
 
 def test_reflected_proof_is_rejected() -> None:
@@ -210,5 +210,9 @@ def test_frame_key_is_per_connection_and_differs_from_the_proofs() -> None:
         dialer, acceptor = end(ME, dialed=True), end(OTHER, dialed=False, nonce=nonce)
         exchange_greetings(dialer, acceptor)
         keys += [dialer.derive_frame_key(OTHER), acceptor.derive_frame_key(ME)]
-        assert keys[-1] not in (None, dialer.compute_proof(b""), acceptor.compute_proof(b""))
+        assert keys[-1] not in (
+            None,
+            dialer.compute_hello_hmac(b""),
+            acceptor.compute_hello_hmac(b""),
+        )
     assert keys[0] == keys[1] and keys[2] == keys[3] and keys[0] != keys[2]

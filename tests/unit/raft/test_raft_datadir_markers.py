@@ -101,7 +101,7 @@ def test_directory_is_refused_after_failed_fsync_until_reboot(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     folder = founded(tmp_path / "data")
-    folder.mark_suspect("fsync: Input/output error")
+    folder.record_failed_disk_write("fsync: Input/output error")
     folder.close()
     for _ in range(2):
         with pytest.raises(

@@ -55,20 +55,20 @@ class Node:
     def written(self, index: int, jobs: int = 3) -> DumpRef:
         self.begin(index, jobs)
         assert self.woken.wait(DEADLINE_S)
-        ref = self.dumps.poll_written()
+        ref = self.dumps.poll_written_dump()
         assert ref is not None
         return ref
 
     def load(self, ref: DumpRef, data: bytes) -> InstallableDump | LoadFailed:
-        sink = self.dumps.open_sink(ref, len(data))
+        sink = self.dumps.open_dump_for_receiving(ref, len(data))
         for at in range(0, len(data), 100):
             sink.write(data[at : at + 100])
         self.woken.clear()
         self.dumps.start_load(ref, sink)
         assert self.woken.wait(DEADLINE_S)
-        loaded = self.dumps.poll_loaded()
+        loaded = self.dumps.poll_loaded_dump()
         assert loaded is not None
-        assert self.dumps.poll_loaded() is None
+        assert self.dumps.poll_loaded_dump() is None
         return loaded
 
     def names(self) -> list[str]:
@@ -90,7 +90,7 @@ def other(tmp_path: Path) -> Iterator[Node]:
 
 
 def bytes_of(node: Node, ref: DumpRef) -> bytes:
-    source = node.dumps.open_source(ref)
+    source = node.dumps.open_dump_for_sending(ref)
     chunks = [source.read(at, 64) for at in range(0, source.size, 64)]
     source.close()
     source.close()
@@ -102,10 +102,10 @@ def test_snapshot_is_written_in_the_background(node: Node) -> None:
     node.begin(7)
     assert node.dumps.is_writing
     assert node.woken.wait(DEADLINE_S)
-    ref = node.dumps.poll_written()
+    ref = node.dumps.poll_written_dump()
     assert ref is not None
     assert ref.index == 7
-    assert (node.dumps.is_writing, node.dumps.poll_written()) == (False, None)
+    assert (node.dumps.is_writing, node.dumps.poll_written_dump()) == (False, None)
     loaded = node.dumps.read(ref)
     assert loaded.configuration == MEMBERS
     assert loaded.machine.count("jobs") == 3
@@ -122,7 +122,7 @@ def test_full_disk_is_reported_and_cleared_by_the_next_write(
         patch.setattr(store, "write_dump", full)
         node.begin(7)
         assert node.woken.wait(DEADLINE_S)
-        assert node.dumps.poll_written() is None
+        assert node.dumps.poll_written_dump() is None
     assert (node.dumps.is_writing, node.dumps.write_error) == (False, "no space left on device")
     node.written(8)
     assert node.dumps.write_error is None
@@ -139,7 +139,7 @@ def test_unexpected_write_error_is_raised_in_the_engine(
     node.begin(7)
     assert node.woken.wait(DEADLINE_S)
     with pytest.raises(ZeroDivisionError):
-        node.dumps.poll_written()
+        node.dumps.poll_written_dump()
 
 
 def test_received_snapshot_is_verified_and_loaded(node: Node, other: Node) -> None:
@@ -176,7 +176,7 @@ def test_received_snapshot_is_synced_before_rename(
 
 def test_open_source_survives_deletion_of_its_file(node: Node) -> None:
     ref = node.written(7)
-    source = node.dumps.open_source(ref)
+    source = node.dumps.open_dump_for_sending(ref)
     whole = (node.folder / ref.name).read_bytes()
     (node.folder / ref.name).unlink()
     assert source.read(0, source.size) == whole
@@ -221,12 +221,12 @@ def test_full_disk_fails_the_load_but_not_the_node(
 def test_name_outside_the_directory_is_rejected(node: Node, name: str) -> None:
     """The name comes from another node."""
     with pytest.raises(ValueError, match="is not a valid Raft snapshot name"):
-        node.dumps.open_sink(DumpRef(7, 1, "0" * 64, name), 10)
+        node.dumps.open_dump_for_receiving(DumpRef(7, 1, "0" * 64, name), 10)
 
 
 def test_aborted_transfer_leaves_no_file(node: Node, other: Node) -> None:
     ref = node.written(7)
-    sink = other.dumps.open_sink(ref, 1000)
+    sink = other.dumps.open_dump_for_receiving(ref, 1000)
     sink.write(b"half")
     assert other.names() == [ref.name + ".incoming"]
     sink.abort()
@@ -235,7 +235,7 @@ def test_aborted_transfer_leaves_no_file(node: Node, other: Node) -> None:
 
 def test_cleanup_keeps_the_current_and_incoming_snapshots(node: Node, other: Node) -> None:
     refs = [node.written(index) for index in (5, 6, 7)]
-    sink = node.dumps.open_sink(DumpRef(9, 1, "0" * 64, "1-abcdefgh-9-1.dump"), 10)
+    sink = node.dumps.open_dump_for_receiving(DumpRef(9, 1, "0" * 64, "1-abcdefgh-9-1.dump"), 10)
     node.dumps.delete_all_except(refs[1])
     node.dumps.close()
     assert node.names() == [refs[1].name, "1-abcdefgh-9-1.dump.incoming"]
@@ -257,7 +257,7 @@ def test_cleanup_keeps_a_snapshot_that_is_being_loaded(
 
     monkeypatch.setattr(store, "load_dump", slow)
     data = bytes_of(node, ref)
-    sink = other.dumps.open_sink(ref, len(data))
+    sink = other.dumps.open_dump_for_receiving(ref, len(data))
     sink.write(data)
     other.woken.clear()
     other.dumps.start_load(ref, sink)
@@ -265,7 +265,7 @@ def test_cleanup_keeps_a_snapshot_that_is_being_loaded(
     other.dumps.delete_all_except(own)
     gate.set()
     assert other.woken.wait(DEADLINE_S)
-    assert isinstance(other.dumps.poll_loaded(), InstallableDump)
+    assert isinstance(other.dumps.poll_loaded_dump(), InstallableDump)
     other.dumps.close()
     assert other.names() == [own.name, ref.name]
 

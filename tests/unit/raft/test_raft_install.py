@@ -32,7 +32,7 @@ class Ends:
     def written(dumps: SimulatedDumps, index: int) -> DumpRef:
         """Write a snapshot to the sender's disk."""
         dumps.start_write(index, 1, members("ab"), StateMachine())
-        while (ref := dumps.poll_written()) is None:
+        while (ref := dumps.poll_written_dump()) is None:
             pass
         return ref
 
@@ -60,7 +60,7 @@ def test_snapshot_is_sent_in_windows_of_chunks_and_loaded() -> None:
     assert ends.receiver.loading_for == "a"
     loaded = None
     while loaded is None:
-        loaded = ends.there.poll_loaded()
+        loaded = ends.there.poll_loaded_dump()
     assert isinstance(loaded, InstallableDump)
     assert loaded.ref == ends.new
 

@@ -108,7 +108,7 @@ def test_foreign_archive_needs_its_cluster_id(node: StoppedNode, tmp_path: Path)
 
 def test_directory_with_a_failed_fsync_is_refused(node: StoppedNode, archive: Path) -> None:
     folder = DataDirectory.open_existing(node.path)
-    folder.mark_suspect("Input/output error")
+    folder.record_failed_disk_write("Input/output error")
     folder.close()
     with pytest.raises(NodeFault, match="may be inconsistent after a failed write"):
         restore(archive, node.local())

@@ -242,7 +242,7 @@ def test_malformed_encrypted_content_is_damage(
 ) -> None:
     """Anyone with the public key can encrypt arbitrary content."""
     with monkeypatch.context() as patch:
-        patch.setattr(piece_module, "_serialize_content", lambda _: iter([content]))
+        patch.setattr(piece_module, "_serialize_segment_content", lambda _: iter([content]))
         data = encode_test_segment()
     with pytest.raises(Damaged, match="invalid change segment content"):
         decode_segment(data, [KEY])
