@@ -105,7 +105,7 @@ class ControlPlane(NodeCoordination):
         except BaseException:
             self._data_dir.close()
             raise
-        catalogue = Catalogue(self._runtime, self._current_keyring, extensions=extensions)
+        catalogue = Catalogue(self._runtime, self._get_or_create_keyring, extensions=extensions)
         super().__init__(catalogue, config.node.name)
         self._keyring = KeyringSource(self._runtime, catalogue.writer, self._keys.all_keys)
         self.rotation = Rotation(self._runtime, catalogue.writer, catalogue.reader, self._keyring)
@@ -336,7 +336,7 @@ class ControlPlane(NodeCoordination):
         )
         return attach_service(host, self)
 
-    def _finish_restore_test(self) -> None:
+    def _clean_up_interrupted_restore_test(self) -> None:
         from .catalogue.backups import TEST_HOST_RECORD
 
         if self.backups.record(
@@ -528,7 +528,7 @@ class ControlPlane(NodeCoordination):
         tasks += [
             self._node_backups.refresh_cache,
             self._node_backups.publish_config_digest,
-            self._finish_restore_test,
+            self._clean_up_interrupted_restore_test,
             self._close_watches_on_fault,
         ]
         if self._credentials is not None:
@@ -554,5 +554,5 @@ class ControlPlane(NodeCoordination):
             clock,
         )
 
-    def _current_keyring(self) -> Keyring:
+    def _get_or_create_keyring(self) -> Keyring:
         return self._keyring.get_or_create()

@@ -45,22 +45,22 @@ class Kind:
 
     @property
     def plural(self) -> str:
-        """The plural in messages."""
+        """The plural noun for this kind of resource, as used in messages."""
         return self.irregular_plural or self.collection
 
     @property
     def prefix(self) -> str:
-        """The prefix of its keys. Only the access control kinds share a table."""
+        """The prefix of this kind's row keys. It is empty except for access control kinds."""
         return f"{self.name}/" if self.table == "acl" else ""
 
     @property
     def resource(self) -> str:
-        """The resource type that policy rules use for it."""
+        """The resource type that policy rules use for this kind."""
         return "acl" if self.prefix else self.name
 
     @property
     def path(self) -> tuple[str, ...]:
-        """The segments of its API path after /v1/, which are also the attributes of a node."""
+        """The segments of this kind's API path after /v1/, such as ("acl", "tokens")."""
         return ("acl", self.collection) if self.prefix else (self.collection,)
 
 

@@ -1,6 +1,6 @@
 """Size and count limits.
 
-Each has an error that names it, and docs/reference/limits.md lists them.
+Exceeding a limit raises an error that names it. docs/reference/limits.md lists the limits.
 """
 
 from __future__ import annotations

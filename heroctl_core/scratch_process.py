@@ -25,7 +25,7 @@ from .errors import FileFault, HeroctlError, LogFault, LogFull, NotApplied
 from .node import offline
 from .node.restore_test_host import TEST_JOB
 from .recovery.chain import RecoveryTarget
-from .recovery.checks import check_state, examine_archive
+from .recovery.checks import examine_archive, verify_restored_state
 from .recovery.facts import RestoreOptions
 from .recovery.replay import rebuild_archive
 from .recovery.target import RestoreTestResult
@@ -64,7 +64,9 @@ def restore_and_verify(path: Path, keys: Sequence[BackupKey], directory: Path) -
         return RestoreTestResult((Check("restore", False, str(error)),), {})
     restored_s, started_s, written_s = (b - a for a, b in pairwise(times))
     return RestoreTestResult(
-        check_state(view, examined.rows, unwrap_keyring(view, [wrapping_key]), examined.metrics_ms),
+        verify_restored_state(
+            view, examined.rows, unwrap_keyring(view, [wrapping_key]), examined.metrics_ms
+        ),
         {"restore": restored_s, "start": started_s, "write": written_s},
     )
 

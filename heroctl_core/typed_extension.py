@@ -70,7 +70,7 @@ class TypedExtension(Extension, Generic[C, R]):
         upgrade: Callable[[Any, int], R] | None = None,
         **hooks: Any,
     ) -> None:
-        super().__init__(name, self._apply_payload, version, **hooks)
+        super().__init__(name, self._apply_encoded_command, version, **hooks)
         functions: dict[str, object] = {
             "apply": apply,
             "serialize": serialize,
@@ -139,7 +139,7 @@ class TypedExtension(Extension, Generic[C, R]):
             Invalid: The command has the wrong type or cannot be serialized.
         """
         try:
-            return self._encode(self._commands, command)
+            return self._encode_with_version_prefix(self._commands, command)
         except (TypeError, ValueError, AttributeError) as error:
             raise Invalid(f"extension {self.name} cannot store this command: {error}") from error
 
@@ -152,7 +152,7 @@ class TypedExtension(Extension, Generic[C, R]):
         Raises:
             UnsupportedVersion: A newer version of the extension wrote the row.
         """
-        version, data = _split_version(row)
+        version, data = _split_version_prefix(row)
         if (writer := self._versions.get(version)) is None:
             raise UnsupportedVersion(
                 f"version {version} of extension {self.name} wrote this row, not {self.version}",
@@ -161,7 +161,7 @@ class TypedExtension(Extension, Generic[C, R]):
         value: R = writer._rows.load(writer._functions["deserialize"](data))
         return value if writer is self else self._functions["upgrade"](value, version)
 
-    def _encode(self, converter: Converter, value: object) -> bytes:
+    def _encode_with_version_prefix(self, converter: Converter, value: object) -> bytes:
         data = self._functions["serialize"](converter.dump(value))
         if type(data) is not bytes:
             raise TypeError(f"serialize returned {type(data).__name__}, not bytes")
@@ -171,18 +171,18 @@ class TypedExtension(Extension, Generic[C, R]):
 
     def _encode_row(self, key: str, value: R) -> bytes:
         """Encode a row and read it back, so that a faulty codec fails before a row is stored."""
-        row = self._encode(self._rows, value)
+        row = self._encode_with_version_prefix(self._rows, value)
         try:
             self.decode_row(row)
         except (TypeError, ValueError, LookupError, AttributeError) as error:
             raise ValueError(f"row {key} cannot be read back: {error}") from error
         return row
 
-    def _apply_payload(
+    def _apply_encoded_command(
         self, rows: TableView, payload: bytes, stamp: CallStamp
     ) -> dict[str, bytes | None] | Refusal:
-        """Apply a command with the version that encoded it, so that all nodes write equal rows."""
-        version, data = _split_version(payload)
+        """Apply a command with the extension version that encoded it, so all nodes agree."""
+        version, data = _split_version_prefix(payload)
         if not 1 <= version <= stamp.version:  # Only `stamp.version` is known to be on every voter.
             return Refusal(
                 "invalid", f"the node does not have version {version} of extension {self.name}"
@@ -201,7 +201,7 @@ class TypedExtension(Extension, Generic[C, R]):
         }
 
 
-def _split_version(data: bytes) -> tuple[int, bytes]:
+def _split_version_prefix(data: bytes) -> tuple[int, bytes]:
     if not data.startswith(_VERSION_MARK):
         return 1, data
     return int.from_bytes(data[len(_VERSION_MARK) : _HEADER_BYTES]), data[_HEADER_BYTES:]

@@ -35,7 +35,7 @@ from ..recovery.online_target import StagingCluster
 from ..recovery.restore_test_runner import RestoreTestRunner
 from ..recovery.restore_tests import RestoreTests
 from ..recovery.target import RestoreTestTarget
-from .destinations import open_local_storage, open_retention, open_surveyor
+from .destinations import open_local_storage, open_retention, open_timeline_surveyor
 from .keys import NodeKeys
 from .scratch_node import ScratchNode, ScratchReplayer
 
@@ -61,7 +61,7 @@ def open_scheduler(
         data_dir.backups.mkdir(mode=0o700, exist_ok=True)
     local = open_local_storage(config, data_dir)
     storages = [open_storage(entry) for entry in block.storage]
-    surveyor = open_surveyor(config, replicator, [local, *storages], keys)
+    surveyor = open_timeline_surveyor(config, replicator, [local, *storages], keys)
     monitor = TimelineMonitor(replicator, backups, surveyor, clock, advance, node=node)
     runner = Runner(
         replicator,
@@ -78,7 +78,7 @@ def open_scheduler(
     schedule = Schedule(block.schedule, block.timezone)
     planner = RunPlanner(replicator, backups, runner, schedule, block.jitter_s)
 
-    def build_destination(storage: BackupStorage) -> DestinationTasks:
+    def build_destination_tasks(storage: BackupStorage) -> DestinationTasks:
         uploads = SnapshotUploader(
             replicator,
             backups,
@@ -105,14 +105,14 @@ def open_scheduler(
     # read once.
     return Scheduler(
         planner,
-        [build_destination(entry) for entry in (local, *storages)],
+        [build_destination_tasks(entry) for entry in (local, *storages)],
         closing,
         tally,
         monitor.request_check,
     )
 
 
-def open_continuous(
+def open_continuous_backup_service(
     config: Config,
     replicator: Replicator,
     backups: Backups,
@@ -153,7 +153,7 @@ def open_restore_tests(
         offsite_first = sorted(block.storage, key=lambda entry: not entry.offsite)
         storages = [open_storage(entry) for entry in offsite_first]
         keys = block.encryption_key_file
-        target = _build_test_target(config, data_dir) if keys else None
+        target = _build_restore_test_target(config, data_dir) if keys else None
         node = config.node.name
         return RestoreTestRunner(
             replicator,
@@ -175,7 +175,7 @@ def open_restore_tests(
     return RestoreTests(replicator, backups, block, open_test_runner)
 
 
-def _build_test_target(config: Config, data_dir: DataDirectory) -> RestoreTestTarget:
+def _build_restore_test_target(config: Config, data_dir: DataDirectory) -> RestoreTestTarget:
     """Return the restore test target: the configured cluster, or a local scratch node."""
     block = config.backup
     name = block.test_restore.target

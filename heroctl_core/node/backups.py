@@ -41,7 +41,7 @@ CONFIG_DIGEST_PREFIX: Final = (
 class NodeBackups:
     """The backup services of one node, kept in line with the latest configuration.
 
-    Use it from one thread. Only `warnings` and `restore_tests` are thread-safe.
+    Use it from one thread. Only `find_config_warnings` and `restore_tests` are thread-safe.
     """
 
     def __init__(
@@ -56,9 +56,10 @@ class NodeBackups:
         clock: Clock,
         advance: Advance,
     ) -> None:
-        """Create the services before the engine thread starts.
+        """Set up the node's backup services. Call this before the Raft engine thread starts.
 
-        The entries that the engine replays from the log at startup may still need to be uploaded.
+        Changes must be captured from the start, because log entries that the engine replays at
+        startup may not have been backed up yet.
         """
         self._replicator = replicator
         self._backups = backups
@@ -75,7 +76,7 @@ class NodeBackups:
         self._archives: Sequence[Archive] | None = None  # Cached by `refresh_cache`.
         self.tested_ms: int | None = None  # Cached by `refresh_cache` for the node status.
         self._config = config
-        self._config_check = self._create_config_check()
+        self._config_check = self._create_backup_config_comparison()
         if self._is_continuous_enabled:
             replicator.machine.ensure_journal()
 
@@ -89,7 +90,7 @@ class NodeBackups:
         if not self._config.backup.enabled:
             return
         # Import the archive code and croniter only when backups are enabled.
-        from .backup_threads import open_continuous, open_scheduler
+        from .backup_threads import open_continuous_backup_service, open_scheduler
 
         self._scheduler = open_scheduler(
             self._config,
@@ -103,7 +104,7 @@ class NodeBackups:
         )
         self._scheduler.start()
         if self._is_continuous_enabled:
-            self._continuous = open_continuous(
+            self._continuous = open_continuous_backup_service(
                 self._config,
                 self._replicator,
                 self._backups,
@@ -120,7 +121,7 @@ class NodeBackups:
         if failed_to_start or _get_backup_settings(config) != _get_backup_settings(self._config):
             self.close()
             self._config = config
-            self._config_check = self._create_config_check()
+            self._config_check = self._create_backup_config_comparison()
             if not self._is_continuous_enabled:
                 self._replicator.call(self._stop_change_journal)
             self.start()
@@ -149,10 +150,11 @@ class NodeBackups:
         )
 
     def locate_for_recovery(self, flush: bool) -> ClusterPosition:
-        """Return the cluster's position for a recovery request, flushing first if `flush` is set.
+        """Return the cluster's generation and revision for a point-in-time recovery.
 
-        A leader also checks its timeline, so that a conflict which refuses the request raises an
-        alert. The check runs in the background, because a slow listing must not delay a restore.
+        If `flush` is set, pending changes are uploaded first. A leader also starts a background
+        check for conflicting backup histories, so that such a conflict raises an alert without
+        delaying the restore.
         """
         if self._scheduler is not None:
             self._scheduler.request_timeline_check()
@@ -261,7 +263,7 @@ class NodeBackups:
         )
 
     def close(self) -> None:
-        """Stop the backup services and wait for them as `Scheduler.close` describes."""
+        """Stop scheduled backups, continuous backup and restore tests, and wait for them."""
         if self._continuous is not None:
             self._continuous.close()
             self._continuous = None
@@ -272,7 +274,7 @@ class NodeBackups:
             self._restore_tests.close()
             self._restore_tests = None
 
-    def _create_config_check(self) -> BackupConfigCheck:
+    def _create_backup_config_comparison(self) -> BackupConfigCheck:
         block = self._config.backup
         name, is_default = self._config.node.name, block == Backup()
         return BackupConfigCheck(
@@ -290,9 +292,9 @@ def _get_backup_settings(config: Config) -> tuple[object, ...]:
 
 
 class BackupConfigCheck:
-    """A check that all nodes have the same `backup:` block.
+    """A check that all nodes have the same `backup:` block in server.yaml.
 
-    Call `publish` from one thread only. `warnings` is thread-safe.
+    Call `publish_digest` from one thread only. `find_warnings` is thread-safe.
     """
 
     def __init__(

@@ -57,13 +57,13 @@ def open_retention(
     )
 
 
-def open_surveyor(
+def open_timeline_surveyor(
     config: Config,
     replicator: Replicator,
     storages: Sequence[BackupStorage],
     keys: Sequence[BackupKey],
 ) -> TimelineSurveyor:
-    """Return a surveyor of `storages` and of the change segments that belong to them."""
+    """Build the service that scans `storages` for conflicting backup histories."""
     segments = {
         destination.name: open_segment_storage(destination) for destination in config.backup.storage
     }
@@ -85,7 +85,7 @@ def open_stored_backups(
 ) -> StoredBackups:
     """Build the service for the backups at this node's destinations and on its own disk."""
     storages = [open_local_storage(config, data_dir), *map(open_storage, config.backup.storage)]
-    surveyor = open_surveyor(config, replicator, storages, keys)
+    surveyor = open_timeline_surveyor(config, replicator, storages, keys)
     return StoredBackups(
         replicator,
         backups,

@@ -79,13 +79,15 @@ def examine_backup_setup(
         )
     findings += check_schedule(backup, node.name, clock.time_ms(), next_ms)
     if backup.enabled:
-        findings.append(_check_channels(config, failing or {}))
+        findings.append(_check_alert_channels_work(config, failing or {}))
     if node.data_dir.is_dir():
         findings.append(check_space(node.data_dir, backup))
-    return findings + _check_destinations(config, [*key_ids, *recipient_ids], clock, cluster_id)
+    return findings + _diagnose_backup_destinations(
+        config, [*key_ids, *recipient_ids], clock, cluster_id
+    )
 
 
-def _check_channels(config: Config, failing: Mapping[str, str]) -> Finding:
+def _check_alert_channels_work(config: Config, failing: Mapping[str, str]) -> Finding:
     """Check that a working alert channel will report backup failures."""
     if failing:
         text = "; ".join(f"delivery to {name} failed: {error}" for name, error in failing.items())
@@ -112,7 +114,7 @@ def _load_key_ids(backup: Backup) -> tuple[list[str], list[Finding]]:
     return key_ids, findings
 
 
-def _check_destinations(
+def _diagnose_backup_destinations(
     config: Config, key_ids: Sequence[str], clock: Clock, cluster_id: str | None
 ) -> list[Finding]:
     """Check all destinations concurrently, and the local backup directory if it exists."""
@@ -122,7 +124,7 @@ def _check_destinations(
             return archive.cluster == config.cluster.name
         return archive.cluster_id == cluster_id[:12]
 
-    def check_one_destination(destination: Storage) -> list[Finding]:
+    def diagnose_destination(destination: Storage) -> list[Finding]:
         rule = build_lifecycle_rule(destination.prefix, config.backup.retention_days)
         advice = f"they use space until a lifecycle rule expires them, for example: {rule}"
         try:
@@ -150,7 +152,7 @@ def _check_destinations(
     with DaemonThreadPool(len(destinations) or 1) as threads:
         return [
             finding
-            for findings in threads.map(check_one_destination, destinations)
+            for findings in threads.map(diagnose_destination, destinations)
             for finding in findings
         ]
 

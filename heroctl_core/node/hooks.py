@@ -50,9 +50,9 @@ class ExtensionHooks:
         if self._thread.is_alive() and self._thread is not threading.current_thread():
             self._thread.join()
         if self._extensions:
-            self._write_final_dump()
+            self._write_raft_snapshot_on_close()
 
-    def _write_final_dump(self) -> None:
+    def _write_raft_snapshot_on_close(self) -> None:
         """Write a Raft snapshot that covers every applied entry.
 
         Offline commands read a stopped node's data directory without its extensions, so they could
@@ -60,7 +60,7 @@ class ExtensionHooks:
         """
         runtime, deadline_s = self._runtime, time.monotonic() + _DUMP_TIMEOUT_S
 
-        def is_dumped(index: int) -> bool:
+        def ensure_raft_snapshot_covers(index: int) -> bool:
             node = runtime.node
             if node is None:
                 return True
@@ -72,7 +72,9 @@ class ExtensionHooks:
 
         try:
             applied = runtime.call(get_applied_index).result(_DUMP_TIMEOUT_S)
-            while not runtime.call(lambda: is_dumped(applied)).result(_DUMP_TIMEOUT_S):
+            while not runtime.call(lambda: ensure_raft_snapshot_covers(applied)).result(
+                _DUMP_TIMEOUT_S
+            ):
                 if time.monotonic() > deadline_s:
                     return
                 time.sleep(0.005)

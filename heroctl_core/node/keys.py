@@ -75,7 +75,7 @@ class NodeKeys:
 
     @property
     def wrappers(self) -> list[BackupKey | Recipient]:
-        """The keys and recipients that can decrypt an archive written by this node."""
+        """The backup key and public keys with which this node's archives are encrypted."""
         return [*self.backup[:1], *self.recipients]
 
     @property

@@ -136,7 +136,7 @@ class Lifecycle(Service):
         with _open_restore_archive(archive, self._keys.all_keys, options) as opened:
             opened.verify()
             if options.dry_run:
-                return self._remember_plan(
+                return self._store_plan_for_confirmation(
                     self._prepare_forced_bootstrap(opened, archive.name, options).plan
                 )
             confirmed_plan = self._pop_confirmed_plan(options)
@@ -192,7 +192,7 @@ class Lifecycle(Service):
             target = self._create_online_target(actor, reports)
             source = make_archive_source(opened, options.archive_name or archive.name, keys)
             confirmed_plan = None if options.dry_run else self._pop_confirmed_plan(options)
-            options = replace(self._complete_options(options), online=True)
+            options = replace(self._add_node_details_to_restore_options(options), online=True)
             prepared = prepare_restore(
                 source,
                 target,
@@ -201,10 +201,10 @@ class Lifecycle(Service):
                 self._clock,
                 lambda _: (),
                 confirmed_plan=confirmed_plan,
-                find_ends=self._find_stored_ends,
+                find_ends=self._find_last_backed_up_revisions,
             )
             if options.dry_run:
-                return self._remember_plan(prepared.plan)
+                return self._store_plan_for_confirmation(prepared.plan)
             plan = prepared.plan
             if plan.is_foreign and not plan.refusals and self._get_latest_config().backup.enabled:
                 # Record the origin before the commit, because the leader takes a snapshot right
@@ -227,11 +227,13 @@ class Lifecycle(Service):
         Raises:
             Conflict: The rows keep changing during the operation.
         """
-        from ..recovery.revisions import choose_revision
+        from ..recovery.revisions import choose_unused_revision
 
         for _ in range(_ADVANCE_ATTEMPTS):
             now_ms, target = self._runtime.clock_ms(), self._create_online_target(LEADER)
-            revision = choose_revision(now_ms, [(self._runtime.machine.revision, now_ms), *stored])
+            revision = choose_unused_revision(
+                now_ms, [(self._runtime.machine.revision, now_ms), *stored]
+            )
             try:
                 if target.renumber(revision):
                     return
@@ -277,7 +279,7 @@ class Lifecycle(Service):
             reports=reports,
         )
 
-    def _remember_plan(self, plan: RestorePlan) -> DryRunResult:
+    def _store_plan_for_confirmation(self, plan: RestorePlan) -> DryRunResult:
         """Keep a dry run's plan so that the operator can confirm it later, and return it."""
         self._pending_plans[plan.effective_receipt["restore_id"]] = plan
         for old in list(self._pending_plans)[:-_PENDING_PLANS_MAX]:
@@ -342,7 +344,7 @@ class Lifecycle(Service):
         return report
 
     def _freeze_node(self) -> None:
-        """Freeze the node. If that times out, queue a call that undoes it once it completes."""
+        """Stop the node's Raft activity. On a timeout, queue a call that resumes it afterwards."""
         try:
             self._call_on_engine(lambda: self._runtime.freeze("forced bootstrap"))
         except OutcomeUnknown:
@@ -407,21 +409,24 @@ class Lifecycle(Service):
             make_archive_source(opened, options.archive_name or name, self._keys.all_keys),
             target,
             self._keys.all_keys,
-            replace(self._complete_options(options), force_bootstrap=True),
+            replace(self._add_node_details_to_restore_options(options), force_bootstrap=True),
             self._clock,
             self._probe_peers,
             sorted(config.raft.peers.values()),
             confirmed_plan=confirmed_plan,
-            find_ends=self._find_stored_ends,
+            find_ends=self._find_last_backed_up_revisions,
         )
 
-    def _find_stored_ends(self) -> StoredEnds:
+    def _find_last_backed_up_revisions(self) -> StoredEnds:
         from ..recovery.stored_ends import find_stored_ends
 
         return find_stored_ends(self._get_latest_config(), self._keys.backup)
 
-    def _complete_options(self, options: RestoreOptions) -> RestoreOptions:
-        """Add this node's details to the options, and drop those that a plan must not keep."""
+    def _add_node_details_to_restore_options(self, options: RestoreOptions) -> RestoreOptions:
+        """Return the restore options with this node's extension versions and systemd status.
+
+        The archive's name and file key are removed, because the stored plan must not keep them.
+        """
         versions = {
             extension.section: extension.version for extension in self._runtime.machine.extensions
         }

@@ -65,7 +65,7 @@ class LocalSettings:
 
     @property
     def wrappers(self) -> list[KeyWrapper]:
-        """The keys and recipients that can decrypt an archive written for this node."""
+        """The backup key and public keys with which this node's archives are encrypted."""
         return [*self.keys[:1], *self.recipients]
 
     def load_all_keys(self) -> list[BackupKey]:
@@ -138,7 +138,7 @@ def save(
     duration_s = time.monotonic() - started_s
     counts = count_objects(view)
     size_bytes, sha256 = saved.size_bytes, saved.sha256
-    warning = "; ".join(filter(None, (_describe_unapplied(stored), left_out))) or None
+    warning = "; ".join(filter(None, (_describe_unapplied_log_entries(stored), left_out))) or None
     return OfflineSnapshot(
         Snapshot(size_bytes, sha256, view.revision, True, counts, duration_s, warning),
         stored.uncommitted,
@@ -146,7 +146,7 @@ def save(
     )
 
 
-def _describe_unapplied(stored: StoredState) -> str | None:
+def _describe_unapplied_log_entries(stored: StoredState) -> str | None:
     """Return the warning for a snapshot that ends before an entry that cannot be applied."""
     if stored.unapplied is None:
         return None
@@ -229,7 +229,7 @@ def open_restore(
         archive = stack.enter_context(
             open_archive(archive_path, local.keys, allow_unencrypted=not options.encrypted)
         )
-        names = _resolve_names(local, data_dir, archive.manifest.header)
+        names = _resolve_node_and_cluster_names(local, data_dir, archive.manifest.header)
         yield prepare_restore(
             make_archive_source(archive, options.archive_name or str(archive_path), keys),
             _build_restore_target(local, data_dir, names, keys, stack),
@@ -301,7 +301,7 @@ def _build_restore_target(
     )
 
 
-def _resolve_names(
+def _resolve_node_and_cluster_names(
     local: LocalSettings, data_dir: DataDirectory | None, head: ManifestHeader
 ) -> tuple[str, str]:
     """Return the node and cluster names from the directory, configuration or archive."""
@@ -339,7 +339,7 @@ def bootstrap(local: LocalSettings) -> None:
     """
     if local.peers:
         raise UsageError(
-            f"raft.peers names {', '.join(local.peers)}",
+            f"cannot bootstrap a one-member cluster: raft.peers names {', '.join(local.peers)}",
             hint="start all the nodes instead: peers form their cluster automatically",
         )
     with _open_configured_data_dir(local) as (data_dir, node_name, cluster_name):

@@ -27,7 +27,12 @@ from ..config.model import Config
 from ..crypto.keys import BackupKey
 from ..errors import ArchiveError, Busy, CommandRejected, RecoveryError
 from ..raft.interface import Replicator
-from ..recovery.checks import ExpectedState, check_state, examine_archive, find_malformed_tables
+from ..recovery.checks import (
+    ExpectedState,
+    examine_archive,
+    find_malformed_tables,
+    verify_restored_state,
+)
 from ..recovery.facts import RestoreOptions
 from ..recovery.target import RestoreTestResult
 from ..state.backups import PAUSED
@@ -92,7 +97,7 @@ class DrillHost(Service):
             raise CommandRejected("denied", "the token does not match drill.token_file")
         if self._lock.locked():
             raise Busy("a restore test is in progress on this node", hint=_WAIT_HINT)
-        self._check_no_other_test(self._catalogue.backups.record(TEST_HOST_RECORD))
+        self._check_no_other_test_is_running(self._catalogue.backups.record(TEST_HOST_RECORD))
 
     def test(self, archive: Path, key: BackupKey) -> RestoreTestResult:
         """Restore an archive into this cluster, verify it, and wipe the cluster again.
@@ -117,8 +122,8 @@ class DrillHost(Service):
             examined = examine_archive(archive, [key])
             if isinstance(examined, Check):
                 return RestoreTestResult((examined,), {})
-            self._check_archive_is_foreign(examined)
-            self._claim_cluster()
+            self._check_archive_is_from_another_cluster(examined)
+            self._reserve_cluster_for_restore_test()
             try:
                 # Wipe first, too. The restore keeps a safety copy of the current state, and a test
                 # that was killed may have left production rows behind.
@@ -144,27 +149,29 @@ class DrillHost(Service):
             return
         try:
             with suppress(Busy):
-                self._claim_cluster()
+                self._reserve_cluster_for_restore_test()
                 if self._replicator.machine.is_paused and self._config().drill.may_be_wiped:
                     self._lifecycle.wipe(RESTORE_TEST_ACTOR)
                 self._catalogue.backups.change(TEST_HOST_RECORD, lambda _: None, RESTORE_TEST_ACTOR)
         finally:
             self._lock.release()
 
-    def _claim_cluster(self) -> None:
+    def _reserve_cluster_for_restore_test(self) -> None:
         """Record that this node runs a restore test, or raise Busy if another node does."""
         # Catch up first: this replica may be stale, especially after a start.
         self._catalogue.view()
         member_id = self._replicator.status().member_id
 
-        def claim_record(record: Mapping[str, Any] | None) -> dict[str, str]:
-            self._check_no_other_test(record)
+        def build_test_ownership_record(record: Mapping[str, Any] | None) -> dict[str, str]:
+            self._check_no_other_test_is_running(record)
             return {"member": member_id}
 
-        self._catalogue.backups.change(TEST_HOST_RECORD, claim_record, RESTORE_TEST_ACTOR)
+        self._catalogue.backups.change(
+            TEST_HOST_RECORD, build_test_ownership_record, RESTORE_TEST_ACTOR
+        )
 
-    def _check_no_other_test(self, record: Mapping[str, Any] | None) -> None:
-        """Raise Busy if the record names another member that is still alive."""
+    def _check_no_other_test_is_running(self, record: Mapping[str, Any] | None) -> None:
+        """Raise Busy if `record` shows that another live member is running a restore test."""
         status = self._replicator.status()
         others = {
             member.member_id: member.name
@@ -176,7 +183,7 @@ class DrillHost(Service):
         if record and (name := others.get(record["member"])):
             raise Busy(f"a restore test is in progress on {name}", hint=_WAIT_HINT)
 
-    def _check_archive_is_foreign(self, examined: ExpectedState) -> None:
+    def _check_archive_is_from_another_cluster(self, examined: ExpectedState) -> None:
         """Raise RecoveryError if the archive is a backup of this cluster.
 
         If production and staging share a server.yaml with a wrong address, production would
@@ -220,6 +227,8 @@ class DrillHost(Service):
         # Check the archive's own ACL, because its tokens were not restored into this cluster.
         for kind in rows:
             checked_view = examined.acl if kind == "acl" else view
-            checks += check_state(checked_view, {kind: rows[kind]}, keyring, examined.metrics_ms)
+            checks += verify_restored_state(
+                checked_view, {kind: rows[kind]}, keyring, examined.metrics_ms
+            )
         seconds = {"restore": times[1] - times[0], "write": times[2] - times[1]}
         return RestoreTestResult(tuple(checks), seconds)

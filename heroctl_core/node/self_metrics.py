@@ -59,7 +59,7 @@ class NodeMetricsRecorder:
         p99_s = (
             None if previous is None else status.commits.since(previous).quantile(_LATENCY_QUANTILE)
         )
-        values = [*self._sample_node(p99_s)]
+        values = [*self._sample_disk_space_and_commit_latency(p99_s)]
         if status.role == "leader":
             values += self._sample_backup_lag()
         time_ms = minute * _MINUTE_MS
@@ -67,7 +67,7 @@ class NodeMetricsRecorder:
             (name, labels, [(time_ms, value)]) for name, labels, value in values
         )
 
-    def _sample_node(self, p99_s: float | None) -> Iterator[MetricValue]:
+    def _sample_disk_space_and_commit_latency(self, p99_s: float | None) -> Iterator[MetricValue]:
         labels = {"node": self._node}
         with wrap_os_errors(self._data_dir):
             disk = os.statvfs(self._data_dir)

@@ -1,7 +1,8 @@
 """Apply change segments to a state, in order, up to a recovery target. This module does no I/O.
 
-Names tell which segments may come next, and fingerprints confirm it. Revisions alone prove nothing,
-because two clones of one cluster continue with the same numbers.
+The revision range in a segment's name shows whether the segment may come next, and the table
+fingerprints in the segment confirm it. Revisions alone prove nothing, because two clones of one
+cluster continue with the same numbers.
 """
 
 from __future__ import annotations
@@ -108,10 +109,10 @@ class ReplayState:
 def apply_segments(
     state: ReplayState, names: Mapping[str, SegmentName], load: Load, target: RecoveryTarget
 ) -> ReplayOutcome:
-    """Advance `state` toward the target, visiting each segment once and in order.
+    """Apply change segments to `state` in revision order until `target` is reached.
 
-    `names` are the segments of the state's lineage and epoch. `load` returns None for an unreadable
-    segment.
+    `names` lists the segments that were written in the same generation and epoch as the state.
+    `load` reads a segment by name, and returns None if it is unreadable.
 
     Raises:
         RecoveryError: Two histories continue from one state, and either could be the right one.
@@ -149,13 +150,13 @@ class _SegmentWalk:
         applied, missed, foreign_ends = 0, [0], set[int]()
         self.is_at_target = self.state.now.revision + 1 == self.target.before
         for name, oldest in zip(
-            order, _list_lowest_starts([names[key] for key in order]), strict=True
+            order, _list_lowest_start_revisions([names[key] for key in order]), strict=True
         ):
             self.undo_log = [undo for undo in self.undo_log if undo.position.revision >= oldest]
             parsed, now = names[name], self.state.now.revision
             if self.is_at_target or parsed.revision <= now:
                 if self._list_undo_records(parsed.after) and (segment := self.load(name)):
-                    self._refuse_divergence(name, segment)
+                    self._refuse_forked_history(name, segment)
             elif parsed.after > now:
                 if parsed.after in foreign_ends:
                     foreign_ends.add(parsed.revision)
@@ -166,7 +167,7 @@ class _SegmentWalk:
             elif self._apply_segment(name, segment):
                 applied += 1
             else:
-                self._refuse_divergence(name, segment)
+                self._refuse_forked_history(name, segment)
                 foreign_ends.add(parsed.revision)
         unreachable_revision = max(missed)
         is_reached = self.is_at_target or unreachable_revision <= self.state.now.revision
@@ -181,23 +182,28 @@ class _SegmentWalk:
         """
         state, now = self.state, self.state.now
         steps = [step for step in segment.steps if step.revision > now.revision]
-        undo = state.apply_rows(_merge_changes(steps), _read_end_position(segment))
+        undo = state.apply_rows(_merge_row_changes(steps), _read_end_position(segment))
         if not state.matches_end_of(segment):
             state.apply_rows(*undo)
             return False
         if not self.target.includes(segment.head.revision, segment.time_ms):
             state.apply_rows(*undo)
             steps = [step for step in steps if self.target.includes(step.revision, step.time_ms)]
-            undo = state.apply_rows(_merge_changes(steps), self._locate_target(segment, steps))
+            undo = state.apply_rows(
+                _merge_row_changes(steps), self._compute_position_at_target(segment, steps)
+            )
             self.is_at_target = True
         self.is_at_target |= self.state.now.revision + 1 == self.target.before
         self.undo_log.append(_UndoRecord(name, *undo))
         return True
 
-    def _locate_target(
+    def _compute_position_at_target(
         self, segment: ChangeSegment, steps: Sequence[RevisionChanges]
     ) -> StatePosition:
-        """Return the position of a target inside a segment, given the steps up to it."""
+        """Return the revision and time of a recovery target that lies inside `segment`.
+
+        `steps` are the segment's changes up to the target.
+        """
         now, end = self.state.now, _read_end_position(segment)
         revision, time_ms = max([step[:2] for step in steps], default=(now.revision, now.time_ms))
         if self.target.before is not None:  # A revision that changed no row has no step.
@@ -206,11 +212,11 @@ class _SegmentWalk:
         return replace(end, revision=revision, time_ms=time_ms, real_ms=real_ms)
 
     def _list_undo_records(self, revision: int) -> list[_UndoRecord]:
-        """Return the undo records back to the first position at or after `revision`."""
+        """Return the undo records of the applied segments that start at `revision` or later."""
         return [undo for undo in self.undo_log if undo.position.revision >= revision]
 
-    def _refuse_divergence(self, name: str, segment: ChangeSegment) -> None:
-        """Raise RecoveryError if a segment leads from an earlier position to another state."""
+    def _refuse_forked_history(self, name: str, segment: ChangeSegment) -> None:
+        """Raise RecoveryError if `segment` forks from the history that was already replayed."""
         state, undo_records = self.state, self._list_undo_records(segment.head.after)
         if not undo_records:
             return
@@ -220,7 +226,7 @@ class _SegmentWalk:
         ]
         start = state.now
         steps = [step for step in segment.steps if step.revision > start.revision]
-        undo = state.apply_rows(_merge_changes(steps), _read_end_position(segment))
+        undo = state.apply_rows(_merge_row_changes(steps), _read_end_position(segment))
         diverges = state.matches_end_of(segment)
         state.apply_rows(*undo)
         if diverges:
@@ -233,7 +239,7 @@ class _SegmentWalk:
                     else step.revision <= here.revision
                 )
             ]
-            undo = state.apply_rows(_merge_changes(steps), here)
+            undo = state.apply_rows(_merge_row_changes(steps), here)
             diverges = state.fingerprints() != fingerprints
             state.apply_rows(*undo)
         for redo in reversed(redo_records):
@@ -257,11 +263,11 @@ def _read_end_position(segment: ChangeSegment) -> StatePosition:
     )
 
 
-def _merge_changes(steps: Iterable[RevisionChanges]) -> Rows:
+def _merge_row_changes(steps: Iterable[RevisionChanges]) -> Rows:
     """Return the final value of each row that the steps change."""
     return {(kind, key): row for step in steps for kind, key, row in step.changes}
 
 
-def _list_lowest_starts(order: Sequence[SegmentName]) -> list[int]:
+def _list_lowest_start_revisions(order: Sequence[SegmentName]) -> list[int]:
     """Return for each segment the lowest revision at which it or a later one starts."""
     return list(accumulate((parsed.after for parsed in reversed(order)), min))[::-1]

@@ -1,7 +1,7 @@
 """The checks of a restore test: all rows are restored, secrets decrypt, the ACL is consistent.
 
-`examine_archive` reads the expected values from the archive. `check_state` then compares them with
-the state of the restored, running node.
+`examine_archive` reads the expected values from the archive. `verify_restored_state` then compares
+those values with the state of the restored, running node.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _MAX_METRICS_AGE_MS: Final = int(timedelta(days=1).total_seconds() * 1000)
 _MAX_REPORTED_ERRORS: Final = 3
 
 
-def check_state(
+def verify_restored_state(
     view: View, expected: Mapping[str, tuple[int, int]], keyring: Keyring | None, saved_ms: int
 ) -> tuple[Check, ...]:
     """Check a restored state against its archive, returning one check per section.
@@ -80,9 +80,9 @@ def _find_section_errors(
     if kind == "secrets":
         yield from find_undecryptable_secrets(view.items("secrets"), keyring)
     elif kind == "acl":
-        yield from _find_missing_administrator(view)
+        yield from _report_missing_administrator(view)
     elif kind == "metrics":
-        yield from _find_missing_metrics(view, saved_ms)
+        yield from _report_outdated_metrics(view, saved_ms)
 
 
 def find_undecryptable_secrets(
@@ -100,11 +100,11 @@ def find_undecryptable_secrets(
             yield str(error)
 
 
-def _find_missing_administrator(view: View) -> Iterator[str]:
+def _report_missing_administrator(view: View) -> Iterator[str]:
     """Yield an error if a cluster that has had an administrator token no longer has one.
 
-    A cluster with an administrator keeps one as long as it has tokens. A cluster that never had one
-    is managed through its nodes' sockets. The first token distinguishes the two cases.
+    A cluster that never had an administrator token is managed through its nodes' Unix sockets, so
+    it is not an error. The presence of a bootstrap token distinguishes the two cases.
     """
     machine, rows = StateMachine(), (("acl", *row) for row in view.items("acl"))
     machine.load(rows, revision=view.revision, epoch=view.epoch, time_ms=view.time_ms)
@@ -112,10 +112,13 @@ def _find_missing_administrator(view: View) -> Iterator[str]:
         yield "there is no administrator: no non-expiring token may write the whole acl"
 
 
-def _find_missing_metrics(view: View, saved_ms: int) -> Iterator[str]:
+def _report_outdated_metrics(view: View, saved_ms: int) -> Iterator[str]:
     newest_ms = max((unpack(row)["last_ms"] for _, row in view.items("metrics")), default=None)
     if newest_ms is not None and newest_ms < saved_ms - _MAX_METRICS_AGE_MS:
-        yield f"the newest sample is from {rfc3339(newest_ms)}, the state from {rfc3339(saved_ms)}"
+        yield (
+            "recent metrics are missing: "
+            f"the newest sample is from {rfc3339(newest_ms)}, the state from {rfc3339(saved_ms)}"
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,8 +164,10 @@ def examine_archive(path: Path, keys: Sequence[BackupKey]) -> ExpectedState | Ch
                 return secrets
             head = archive.manifest.header
             metrics_ms = head.made_of.snapshot_ms if head.made_of else head.time_ms
-            acl = _load_view(archive, ["acl"])
-            return ExpectedState(head.cluster_id, _summarize_sections(archive), acl, metrics_ms)
+            acl = _load_archive_tables(archive, ["acl"])
+            return ExpectedState(
+                head.cluster_id, _read_section_counts_and_fingerprints(archive), acl, metrics_ms
+            )
         except ArchiveError as error:
             return Check("archive", False, str(error))
 
@@ -170,13 +175,17 @@ def examine_archive(path: Path, keys: Sequence[BackupKey]) -> ExpectedState | Ch
 def find_malformed_tables(path: Path, keys: Sequence[BackupKey]) -> tuple[Check, ...]:
     """Return a failed check for each table of an archive that holds malformed rows."""
     with open_archive(path, keys) as archive:
-        kinds = [kind for kind in _summarize_sections(archive) if not is_application_table(kind)]
-        view = _load_view(archive, kinds)
+        kinds = [
+            kind
+            for kind in _read_section_counts_and_fingerprints(archive)
+            if not is_application_table(kind)
+        ]
+        view = _load_archive_tables(archive, kinds)
     checks = (build_check(kind, find_table_violations(view, kind), "") for kind in kinds)
     return tuple(result for result in checks if not result.passed)
 
 
-def _summarize_sections(archive: ArchiveReader) -> dict[str, tuple[int, int]]:
+def _read_section_counts_and_fingerprints(archive: ArchiveReader) -> dict[str, tuple[int, int]]:
     digests = dict(archive.records(DIGESTS))
     return {
         entry.name: (entry.records, int.from_bytes(digests[entry.name]))
@@ -185,7 +194,7 @@ def _summarize_sections(archive: ArchiveReader) -> dict[str, tuple[int, int]]:
     }
 
 
-def _load_view(archive: ArchiveReader, kinds: Iterable[str]) -> View:
+def _load_archive_tables(archive: ArchiveReader, kinds: Iterable[str]) -> View:
     head = archive.manifest.header
     rows = ((kind, *record) for kind in kinds for record in archive.records(kind))
     return load_view(rows, head.revision, head.epoch, head.time_ms)

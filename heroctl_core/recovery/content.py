@@ -65,7 +65,9 @@ def read_content(archive: ArchiveReader, keys: Sequence[BackupKey]) -> ArchiveCo
     for key, record in sealed:
         secrets.load_keyring(key, record)
     head = archive.manifest.header
-    rows = _read_rows(archive, [name for name in names if name != "keyring"], secrets)
+    rows = _read_rows_and_verify_secrets(
+        archive, [name for name in names if name != "keyring"], secrets
+    )
     versions = {
         section.name: section.schema_version for section in sections if section.is_extension
     }
@@ -86,7 +88,7 @@ def drop_sections(content: ArchiveContent, sections: Collection[str]) -> Archive
 
 
 def open_diff_side(archive: ArchiveReader, keys: Sequence[BackupKey]) -> DiffSide:
-    """Return a fully verified archive as one side of a diff.
+    """Return the rows and keyring of a verified archive, for comparison with another state.
 
     Raises:
         WrongKey: The archive is unencrypted and none of `keys` unwraps its keyring.
@@ -164,7 +166,9 @@ def load_view(
     time_ms: int = 0,
     versions: Mapping[str, int] | None = None,
 ) -> View:
-    """Load rows into a state view. See `StateMachine.load` for `versions`.
+    """Load rows into a read-only, point-in-time view of the state.
+
+    `versions` gives the version of the extension that wrote each extension table.
 
     Raises:
         Damaged: No state machine could have produced these rows.
@@ -177,7 +181,7 @@ def load_view(
     return machine.view()
 
 
-def _read_rows(
+def _read_rows_and_verify_secrets(
     archive: ArchiveReader, names: Iterable[str], secrets: _SecretVerifier
 ) -> Iterator[Row]:
     for name in names:
@@ -188,7 +192,7 @@ def _read_rows(
 
 
 def _encode_new_row(view: View, fields: dict[str, bytes]) -> bytes:
-    """Encode `fields` as a newly created row, for data that no archive stores as a row."""
+    """Encode `fields` as a state row with new creation and modification metadata."""
     revision = max(view.revision, 1)
     stamp = {
         "created_ms": view.time_ms,
@@ -247,30 +251,41 @@ def _clamp_row_timestamps(row: bytes, time_ms: int) -> bytes:
     return pack(fields)
 
 
-def compute_losses(present: ArchiveContent | None, restored: ArchiveContent) -> tuple[Loss, ...]:
-    """Return a Loss for each kind that a restore changes, or none if `present` is None."""
-    if present is None:
+def compute_restore_data_loss(
+    current_state: ArchiveContent | None, restored_state: ArchiveContent
+) -> tuple[Loss, ...]:
+    """Count, for each kind, the rows that a restore drops, changes or brings back.
+
+    `current_state` is the state that the restore replaces. If it is None, the result is empty.
+    """
+    if current_state is None:
         return ()
-    kinds = dict.fromkeys([*present.view.kinds, *restored.view.kinds])
-    candidates = [_compute_loss(kind, present, restored) for kind in kinds if _is_archived(kind)]
+    kinds = dict.fromkeys([*current_state.view.kinds, *restored_state.view.kinds])
+    candidates = [
+        _count_rows_affected_by_restore(kind, current_state, restored_state)
+        for kind in kinds
+        if _is_kind_archived_verbatim(kind)
+    ]
     return tuple(loss for loss in candidates if loss.dropped or loss.changed or loss.returned)
 
 
-def _is_archived(kind: str) -> bool:
+def _is_kind_archived_verbatim(kind: str) -> bool:
     """Return whether archives store rows of `kind` unchanged. Keyrings are rewrapped."""
     return kind not in ("keyring", *NOT_ARCHIVED) and not kind.startswith(STAGED)
 
 
-def _compute_loss(kind: str, present: ArchiveContent, restored: ArchiveContent) -> Loss:
+def _count_rows_affected_by_restore(
+    kind: str, current_state: ArchiveContent, restored_state: ArchiveContent
+) -> Loss:
     counts: Counter[str] = Counter()
     names: dict[str, list[str]] = {}
     digest = 0
-    for outcome, key, row in _find_differing_rows(kind, present, restored):
+    for outcome, key, row in _find_differing_rows(kind, current_state, restored_state):
         counts[outcome] += 1
-        digest += row_digest(f"{outcome} {kind}", key, _identify_write(kind, row))
+        digest += row_digest(f"{outcome} {kind}", key, _get_row_version_id(kind, row))
         # Metrics have thousands of blocks, and their keys mean nothing to users.
         if kind != METRICS and counts[outcome] <= _MAX_LISTED_NAMES:
-            names.setdefault(outcome, []).append(_get_display_name(kind, key, row))
+            names.setdefault(outcome, []).append(_get_row_display_name(kind, key, row))
     listed_names = {
         outcome: tuple(sorted(object_names))
         for outcome, object_names in names.items()
@@ -281,27 +296,29 @@ def _compute_loss(kind: str, present: ArchiveContent, restored: ArchiveContent) 
 
 
 def _find_differing_rows(
-    kind: str, present: ArchiveContent, restored: ArchiveContent
+    kind: str, current_state: ArchiveContent, restored_state: ArchiveContent
 ) -> Iterator[tuple[str, str, bytes]]:
     """Yield (outcome, key, row) for each row that a restore drops, changes or brings back.
 
     The row is the current one, except that a row that is brought back comes from the archive.
     """
-    before, after = present.view.tables.get(kind), restored.view.tables.get(kind)
+    before, after = current_state.view.tables.get(kind), restored_state.view.tables.get(kind)
     if before is not None and after is not None and before.fingerprint == after.fingerprint:
         return
     for key, row in before.items() if before is not None else ():
         other = None if after is None else after.get(key)
         if other is None:
             yield "dropped", key, row
-        elif row != other and _is_changed(kind, key, (present, row), (restored, other)):
+        elif row != other and _has_row_content_changed(
+            kind, key, (current_state, row), (restored_state, other)
+        ):
             yield "changed", key, row
     for key, row in after.items() if after is not None else ():
         if before is None or before.get(key) is None:
             yield "returned", key, row
 
 
-def _is_changed(
+def _has_row_content_changed(
     kind: str, key: str, old: tuple[ArchiveContent, bytes], new: tuple[ArchiveContent, bytes]
 ) -> bool:
     """Return whether two rows differ in meaning, assuming so if one cannot be decrypted."""
@@ -316,7 +333,7 @@ def _is_changed(
     return not is_same_json(replace_non_json(before), replace_non_json(after))
 
 
-def _identify_write(kind: str, row: bytes) -> bytes:
+def _get_row_version_id(kind: str, row: bytes) -> bytes:
     """Return bytes that identify the write that produced a row, ignoring status updates."""
     if kind == METRICS or is_application_table(kind):
         return row
@@ -324,7 +341,7 @@ def _identify_write(kind: str, row: bytes) -> bytes:
     return f"{fields['created_revision']} {fields['version']}".encode()
 
 
-def _get_display_name(kind: str, key: str, row: bytes) -> str:
+def _get_row_display_name(kind: str, key: str, row: bytes) -> str:
     """Return a row's name for display. For a token, that is its name instead of its key."""
     if kind != "acl":
         return key
@@ -333,16 +350,16 @@ def _get_display_name(kind: str, key: str, row: bytes) -> str:
     )
 
 
-def count_revived_tokens(present: View | None, restored: View, now_ms: int) -> int:
+def count_revived_tokens(current_state: View | None, restored_state: View, now_ms: int) -> int:
     """Count the unexpired tokens in the archive that have since been deleted.
 
     If the current state is unknown, every unexpired token counts, because any of them may have been
     revoked.
     """
     count = 0
-    for key, row in restored.items("acl", TOKEN_PREFIX):
+    for key, row in restored_state.items("acl", TOKEN_PREFIX):
         expires_ms = unpack(row)["expires_ms"]
         expired = expires_ms is not None and expires_ms <= now_ms
-        is_deleted = present is None or present.get("acl", key) is None
+        is_deleted = current_state is None or current_state.get("acl", key) is None
         count += is_deleted and not expired
     return count

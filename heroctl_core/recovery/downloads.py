@@ -79,20 +79,24 @@ class Downloader:
         for storage in snapshot.storages:
             if snapshot.name not in self._downloads and storage not in self.errors:
                 try:
-                    self._downloads[snapshot.name] = self._download_copy(storage, snapshot.name)
+                    self._downloads[snapshot.name] = self._download_and_authenticate_snapshot(
+                        storage, snapshot.name
+                    )
                 except (ArchiveError, StorageError) as error:
                     self.report_failure(storage, error)
         return self._downloads.get(snapshot.name)
 
     def report_failure(self, storage: BackupStorage, error: ArchiveError | StorageError) -> None:
-        """Warn about an unusable copy. A destination that refuses is reported only once."""
+        """Warn that a snapshot copy cannot be used; report a failing destination only once."""
         if not isinstance(error, StorageError) or isinstance(error, ObjectMissing):
             self._reporter.warn(f"{error}: trying the next copy")
         elif storage not in self.errors:
             self.errors[storage] = error
             self._reporter.warn(f"{error}: trying the next destination")
 
-    def _download_copy(self, storage: BackupStorage, name: str) -> DownloadedSnapshot:
+    def _download_and_authenticate_snapshot(
+        self, storage: BackupStorage, name: str
+    ) -> DownloadedSnapshot:
         label = f"{storage.name}/{name}"
         with ExitStack() as copy:  # a rejected copy is deleted immediately, as there may be many
             path = copy.enter_context(
@@ -128,7 +132,7 @@ def download_object(
 
 
 def copy_archive(source: Path, target: AtomicFile) -> Outline:
-    """Copy an archive, check the checksums of the copy, and return its outline."""
+    """Copy an archive, verify the copy's checksums, and return its manifest and size."""
     with wrap_os_errors(source), source.open("rb") as file:
         while chunk := file.read(limits.MIB):
             target.write(chunk)
@@ -138,7 +142,10 @@ def copy_archive(source: Path, target: AtomicFile) -> Outline:
 def suggest_former_version(
     error: ObjectMissing | Damaged, former: Sequence[str], reporter: Reporter, command: str = ""
 ) -> ObjectMissing | Damaged:
-    """Return `error` with a hint on how to use the newest former object version, if any."""
+    """Return `error` with a hint that names the newest noncurrent S3 object version.
+
+    `former` lists the noncurrent versions, newest first. If it is empty, `error` is returned as is.
+    """
     for name in former[1:_VERSIONS_NAMED]:
         reporter.warn(f"the bucket keeps another former version: {name}")
     if not former:

@@ -24,9 +24,14 @@ from ..state.audit import RESTORE, Audit, is_restore
 from ..state.machine import DumpState, View
 from ..state.outcome import Applied
 from .audit_report import store_report
-from .content import ArchiveContent, build_restored_state, compute_losses, count_revived_tokens
+from .content import (
+    ArchiveContent,
+    build_restored_state,
+    compute_restore_data_loss,
+    count_revived_tokens,
+)
 from .facts import Loss
-from .initial_records import build_initial_records
+from .initial_records import build_initial_backup_records
 from .plan import SAFETY_COPY_PREFIX, RestorePlan, check_losses_unchanged
 from .plan_json import RestoreReport
 from .target import RestoreTarget, TargetState
@@ -82,7 +87,7 @@ class PreparedRestore:
         step("prepare")
         target.prepare()
         step("stage")
-        target.stage(plan, self._build_state())
+        target.stage(plan, self._build_restored_state())
         step("safety copy")
         before = target.refresh_state(self.stored)
         if plan.options.online:  # Once the rows are staged, no other restore can complete.
@@ -91,11 +96,11 @@ class PreparedRestore:
         step("publish")
         target.publish(plan)
         step("switch")
-        self._switch_state(before)
+        self._activate_restored_state(before)
         step("receipt")
-        return self._finish_restore(*self._include_late_writes(before, copy))
+        return self._finish_restore(*self._add_late_writes_to_plan_and_safety_copy(before, copy))
 
-    def _build_state(self) -> DumpState:
+    def _build_restored_state(self) -> DumpState:
         plan, sealed = self.plan, self.content.keyring is not None
         return build_restored_state(
             self.content,
@@ -106,14 +111,14 @@ class PreparedRestore:
             revoke_tokens=plan.options.revoke_tokens,
             paused=plan.options.paused,
             audit=self._build_audit_log(),
-            records=build_initial_records(plan, self.stored.view),
+            records=build_initial_backup_records(plan, self.stored.view),
         )
 
     def _build_audit_log(self) -> Audit:
         """Return the new generation's audit log, with this restore as its newest record.
 
-        It continues the target's log, or starts after the archive's head if the target has no log
-        of the same cluster.
+        The new log continues the target's audit log. If the target has no audit log of the same
+        cluster, the new log continues from the last audit record that the archive refers to.
         """
         plan, audit = self.plan, self.stored.audit
         continues_log = audit.number and not plan.is_foreign
@@ -122,61 +127,68 @@ class PreparedRestore:
         audit.add(plan.now_ms, actor, actor, RESTORE, details, Applied(plan.revision))
         return audit
 
-    def _switch_state(self, before: TargetState) -> None:
-        """Switch the target to the restored state.
+    def _activate_restored_state(self, previous_state: TargetState) -> None:
+        """Activate the restored state in the target.
 
-        In a running cluster, a confirmed plan may overwrite only what it lists. A concurrent write
-        that adds no loss causes another comparison.
+        In a running cluster, the restore may lose only the data listed in the plan that the
+        operator confirmed. If a write arrives before the switch, the losses are computed and
+        compared again.
         """
         plan, target = self.plan, self.target
         if not (plan.was_shown and plan.options.online):
             target.switch(plan)
             return
         for _ in range(_SWITCH_ATTEMPTS):
-            check_losses_unchanged(plan, compute_target_losses(before, self.content, self.keys))
-            if target.switch(plan, before):
+            check_losses_unchanged(
+                plan, compute_target_data_loss(previous_state, self.content, self.keys)
+            )
+            if target.switch(plan, previous_state):
                 return
-            before = target.refresh_state(before)
+            previous_state = target.refresh_state(previous_state)
         raise CommandRejected(
             "conflict",
             "the cluster receives too many writes to compare its state with the restore plan",
             hint="nothing was changed: stop the busiest writers, or pass --yes",
         )
 
-    def _include_late_writes(
-        self, before: TargetState, copy: SafetyCopy
+    def _add_late_writes_to_plan_and_safety_copy(
+        self, previous_state: TargetState, safety_copy: SafetyCopy
     ) -> tuple[RestorePlan, SafetyCopy]:
         """Update the plan and the safety copy to include all writes up to the switch."""
-        replaced, (path, problem) = self.target.get_replaced_state(before), copy
-        plan = self.plan if replaced is self.stored else self._recount_losses(replaced or before)
+        replaced, (path, problem) = self.target.get_replaced_state(previous_state), safety_copy
+        plan = (
+            self.plan
+            if replaced is self.stored
+            else self._recompute_data_loss(replaced or previous_state)
+        )
         if replaced is None:
             return plan, (
                 path,
                 problem or f"{_LAST_WRITES}, which are not counted either: {_RECEIVED_AS_SNAPSHOT}",
             )
-        if replaced is before:
-            return plan, copy
+        if replaced is previous_state:
+            return plan, safety_copy
         new_path, problem = self._write_safety_copy(replaced)
         return plan, (
             new_path or path,
             f"{_LAST_WRITES}: {problem}" if path and problem else problem,
         )
 
-    def _recount_losses(self, state: TargetState) -> RestorePlan:
+    def _recompute_data_loss(self, state: TargetState) -> RestorePlan:
         """Return the plan with its losses recomputed against `state`."""
         plan = self.plan
         revived = count_revived_tokens(state.view, self.content.view, plan.now_ms)
         return replace(
             plan,
             present=state.facts,
-            losses=compute_target_losses(state, self.content, self.keys),
+            losses=compute_target_data_loss(state, self.content, self.keys),
             revived_tokens=0 if plan.options.revoke_tokens else revived,
         )
 
     def _finish_restore(
         self, plan: RestorePlan, copy: SafetyCopy, *, finished: bool = False
     ) -> RestoreReport:
-        """Store the report, write the receipt as the last step, and return the report."""
+        """Store and return the restore report, and write receipt.json to mark completion."""
         report = RestoreReport(
             plan.effective_receipt, plan, self.clock.time_ms(), *copy, finished=finished
         )
@@ -193,15 +205,14 @@ class PreparedRestore:
         return report
 
     def _write_safety_copy(self, stored: TargetState, *, required: bool = False) -> SafetyCopy:
-        """Save the current state as a verified archive; return its path and any problem.
+        """Archive the state that the restore replaces; return the path and any problem.
 
-        `required` means that the old generation will not stay on disk, so a FileFault is raised.
-        Other errors are only reported, because a state that cannot be saved must still be
-        replaceable.
+        If `required` is set, a failure to write the file raises FileFault. All other errors are
+        returned as the problem, because a state that cannot be saved must still be replaceable.
         """
         view, plan = stored.view, self.plan
         if view is None and (reason := stored.facts.unreadable) is not None:
-            return None, self._mention_kept_files(reason, stored)
+            return None, self._append_old_generation_path(reason, stored)
         if view is None:
             return None, WAS_EMPTY
         if not self.keys:
@@ -214,7 +225,7 @@ class PreparedRestore:
             write_view(
                 path,
                 view,
-                build_target_header(stored, view, plan.now_ms),
+                build_manifest_header_for_target(stored, view, plan.now_ms),
                 self.keys[:1],
                 unwrap_keyring(view, self.keys),
                 self.target.spool,
@@ -227,14 +238,14 @@ class PreparedRestore:
                     "nothing was changed: without a safety copy the restore could not be undone"
                 )
                 raise
-            return None, self._mention_kept_files(str(error), stored)
+            return None, self._append_old_generation_path(str(error), stored)
         except Exception as error:  # noqa: BLE001 - a broken state must not block its replacement
-            return None, self._mention_kept_files(describe_error(error), stored)
+            return None, self._append_old_generation_path(describe_error(error), stored)
         unapplied = stored.facts.unapplied
-        return path, unapplied and self._mention_kept_files(unapplied, stored)
+        return path, unapplied and self._append_old_generation_path(unapplied, stored)
 
-    def _mention_kept_files(self, problem: str, stored: TargetState) -> str:
-        """Append the location of the replaced generation to a safety copy problem."""
+    def _append_old_generation_path(self, problem: str, stored: TargetState) -> str:
+        """Add the directory of the replaced data to a message about a failed safety copy."""
         if self.plan.options.online:  # An online restore does not replace a generation.
             return problem
         directory = "{}-{}".format(*stored.facts.lineage[-1])
@@ -257,7 +268,7 @@ def check_no_concurrent_restore(plan: RestorePlan, stored: TargetState) -> None:
     )
 
 
-def compute_target_losses(
+def compute_target_data_loss(
     stored: TargetState, content: ArchiveContent, keys: Sequence[BackupKey]
 ) -> tuple[Loss, ...]:
     """Return what a target's state would lose if `content` replaced it.
@@ -270,10 +281,12 @@ def compute_target_losses(
         keyring = unwrap_keyring(stored.view, keys)
     except ArchiveError:
         keyring = None
-    return compute_losses(ArchiveContent(stored.view, keyring, b""), content)
+    return compute_restore_data_loss(ArchiveContent(stored.view, keyring, b""), content)
 
 
-def build_target_header(stored: TargetState, view: View, now_ms: int) -> ManifestHeader:
+def build_manifest_header_for_target(
+    stored: TargetState, view: View, now_ms: int
+) -> ManifestHeader:
     """Build the manifest header for an archive of a target's state."""
     facts = stored.facts
     return ManifestHeader(

@@ -136,7 +136,7 @@ class ProbedPeer:
 
 @dataclass(frozen=True, slots=True, order=True)
 class TimelineEnd:
-    """The newest object of one timeline at a destination."""
+    """The newest backup of one timeline (one branch of a cluster's history) at a destination."""
 
     generation: int
     revision: int
@@ -147,7 +147,10 @@ class TimelineEnd:
 
 @dataclass(frozen=True, slots=True)
 class StoredEnds:
-    """The end of each timeline at the destinations. `warnings` lists unchecked ones."""
+    """The newest stored revision of each branch of a cluster's history, at all destinations.
+
+    `warnings` describes the destinations that could not be checked.
+    """
 
     ends: tuple[TimelineEnd, ...] = ()
     warnings: tuple[str, ...] = ()
@@ -217,7 +220,7 @@ class RestoreOptions:
         for section in self.without:
             if section != METRICS and not is_extension(section):
                 raise UsageError(
-                    f"{section} cannot be left out",
+                    f"section {section} cannot be left out of a restore",
                     hint="only these are optional: --without metrics, --without ext-NAME",
                 )
 

@@ -11,7 +11,7 @@ from ..state.rows import BACKUPS
 from .plan import RestorePlan
 
 
-def build_initial_records(plan: RestorePlan, replaced: View | None) -> dict[str, object]:
+def build_initial_backup_records(plan: RestorePlan, replaced: View | None) -> dict[str, object]:
     """Return the backup records that the restored generation starts with, by name.
 
     `replaced` is the state of the data directory before the restore, or None if it is empty or

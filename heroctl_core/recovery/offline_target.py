@@ -101,14 +101,14 @@ class DataDirTarget:
         if data_dir is None:
             return TargetState(TargetFacts(self._node_name, "", self._cluster_name))
         if data_dir.header is None:
-            return TargetState(self._collect_facts(data_dir, None))
+            return TargetState(self._collect_data_dir_facts(data_dir, None))
         try:
             state = read_state_until_failure(
                 data_dir.generation_directory, data_dir.header, include_uncommitted=True
             )
         except (ArchiveError, NodeFault, FileFault) as error:
-            return TargetState(self._collect_facts(data_dir, None, unreadable=str(error)))
-        facts = self._collect_facts(data_dir, state)
+            return TargetState(self._collect_data_dir_facts(data_dir, None, unreadable=str(error)))
+        facts = self._collect_data_dir_facts(data_dir, state)
         machine = state.machine
         return TargetState(facts, machine.view(), state.index, state.term, machine.audit)
 
@@ -124,7 +124,7 @@ class DataDirTarget:
         header, identity = read_header(path / "header.json"), self._data_dir.identity
         state = read_state_until_failure(path, header, include_uncommitted=True)
         facts = replace(
-            _build_identity_facts(identity, header),
+            _describe_node_identity(identity, header),
             cluster_name=header.cluster_name,
             members=state.configuration,
             unapplied=state.unapplied.describe() if state.unapplied else None,
@@ -133,13 +133,13 @@ class DataDirTarget:
             facts, state.machine.view(), state.index, state.term, state.machine.audit
         )
 
-    def _collect_facts(
+    def _collect_data_dir_facts(
         self, data_dir: DataDirectory, state: StoredState | None, unreadable: str | None = None
     ) -> TargetFacts:
         header, identity = data_dir.header, data_dir.identity
         receipt = read_receipt(data_dir.path)
         facts = replace(
-            _build_identity_facts(identity, header), receipt=receipt, runs=self._is_running
+            _describe_node_identity(identity, header), receipt=receipt, runs=self._is_running
         )
         if header is None:
             return facts
@@ -152,7 +152,7 @@ class DataDirTarget:
             known_term=term,
             known_index=index,
             unreadable=unreadable,
-            unfinished=_read_unfinished_receipt(data_dir, receipt),
+            unfinished=_read_interrupted_restore_receipt(data_dir, receipt),
         )
         if state is None:
             link = receipt.get("generation"), receipt.get("restore_id")
@@ -166,7 +166,7 @@ class DataDirTarget:
             epoch=view.epoch,
             time_ms=view.time_ms,
             counts={kind: view.count(kind) for kind in view.kinds},
-            untouched=_is_untouched(header, state),
+            untouched=_is_restored_but_never_started(header, state),
             is_rehearsal=state.machine.is_rehearsal,
         )
 
@@ -194,7 +194,7 @@ class DataDirTarget:
 
     def stage(self, plan: RestorePlan, state: DumpState) -> None:
         """Write the new generation to the spool, removing it again on failure."""
-        header = self._build_header(plan)
+        header = self._build_generation_header(plan)
         staged = self.spool / header.directory_name
         try:
             self._write_generation(staged, header, plan, state)
@@ -234,7 +234,7 @@ class DataDirTarget:
 
     def switch(self, plan: RestorePlan, over: TargetState | None = None) -> bool:
         """Make the new generation current. This always succeeds, as there are no writers."""
-        self._data_dir.make_current(self._build_header(plan))
+        self._data_dir.make_current(self._build_generation_header(plan))
         files.chown_like(self._data_dir.path, self._data_dir.path)
         return True
 
@@ -247,7 +247,7 @@ class DataDirTarget:
         write_json(self._data_dir.path / RECEIPT_FILE, receipt)
         files.chown_like(self._data_dir.path, self._data_dir.path)
 
-    def _build_header(self, plan: RestorePlan) -> Header:
+    def _build_generation_header(self, plan: RestorePlan) -> Header:
         identity = self._data_dir.identity
         address = self._address or _get_member_address(plan, identity.member_id)
         spec = MemberSpec(identity.node_name, address, voter=True)
@@ -264,7 +264,7 @@ class DataDirTarget:
         )
 
 
-def _build_identity_facts(identity: Identity, header: Header | None) -> TargetFacts:
+def _describe_node_identity(identity: Identity, header: Header | None) -> TargetFacts:
     """Return the facts that identify a data directory's node and generation."""
     facts = TargetFacts(identity.node_name, identity.member_id, identity.cluster_name)
     if header is None:
@@ -284,8 +284,9 @@ def _find_voters_to_fence(
 ) -> tuple[Configuration, int, int]:
     """Return the voters to fence off, and the term and index of their last known entry.
 
-    A restore on top of an unconfirmed restore keeps that restore's parent. Its old voters may still
-    come back, even though this node is the only member of the current generation.
+    If the current generation itself comes from a restore that has not yet been confirmed, these are
+    the voters from before that earlier restore. They may still come back, even though this node is
+    the only member of the current generation.
     """
     if not is_confirmed(data_dir):
         return header.parent, header.known_term, header.known_index
@@ -295,13 +296,19 @@ def _find_voters_to_fence(
     return voters, state.last_term, state.last_index
 
 
-def _is_untouched(header: Header, state: StoredState) -> bool:
+def _is_restored_but_never_started(header: Header, state: StoredState) -> bool:
     """Return whether a restored generation was never started, which would add a log entry."""
     return header.origin == "restore" and state.last_index == FIRST_INDEX
 
 
-def _read_unfinished_receipt(data_dir: DataDirectory, receipt: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the current generation's receipt if the data directory's receipt is older."""
+def _read_interrupted_restore_receipt(
+    data_dir: DataDirectory, receipt: Mapping[str, Any]
+) -> dict[str, Any]:
+    """Return the receipt of a restore that was killed just before completion, or {}.
+
+    Such a restore has written its receipt into the new generation, but not yet into the data
+    directory.
+    """
     path = data_dir.generation_directory / GENERATION_RECEIPT_FILE
     generation_receipt = read_json(path) if path.exists() else {}
     return (

@@ -211,7 +211,7 @@ class RunningClusterTarget:
         self._writer.write(command, self._actor)
 
     def renumber(self, revision: int) -> bool:
-        """Restore the cluster's own rows at `revision`, which starts a new epoch.
+        """Start a new epoch at `revision` by restoring the cluster's current rows onto itself.
 
         Return False, and change nothing, if rows were written in the meantime.
         """
@@ -299,10 +299,11 @@ class StagingCluster:
     """
 
     def __init__(self, name: str, cluster: NamedCluster | None, keys: Sequence[BackupKey]) -> None:
-        """Create the target. `keys` decrypt the archives and never leave this node.
+        """Create a restore test target for the staging cluster called `name`.
 
-        `cluster` is None if server.yaml does not define `name`. Each test then reports that, so the
-        missing tests do not go unnoticed.
+        `keys` decrypt the archives and never leave this node. `cluster` is None if server.yaml does
+        not define `name`; every restore test then reports a configuration error, so the mistake is
+        noticed.
         """
         self.name = name
         self._cluster = cluster
@@ -346,9 +347,10 @@ class StagingCluster:
             raise NodeFault(f"{self.name} sent an invalid restore test result") from error
 
     def _upload_with_retry(self, client: Client, archive: Path, headers: Mapping[str, str]) -> Any:
-        """Upload the archive and return the result, retrying while the cluster is busy.
+        """Upload the archive and return the test result, retrying while the cluster is busy.
 
-        It may be testing the backup of another cluster that has the same schedule.
+        The staging cluster may be busy testing the backup of another cluster with the same
+        schedule.
         """
         deadline_s, (wait_s, longest_s) = time.monotonic() + _BUSY_TIMEOUT_S, _BUSY_WAIT_S
         while True:

@@ -33,13 +33,13 @@ from .facts import (
     TargetFacts,
 )
 from .preflight import (
-    find_refusals,
+    find_reasons_to_refuse_restore,
     find_warnings,
     get_start_stop_instructions,
     is_finishing,
     is_foreign,
 )
-from .revisions import choose_revision
+from .revisions import choose_unused_revision
 
 _NOT_LISTED: Final = StoredEnds()
 SUGGEST_LATEST: Final = "; --latest restores the newest one"
@@ -124,17 +124,17 @@ class RestorePlan:
 
     @property
     def is_rehearsal(self) -> bool:
-        """Whether the restored cluster is a rehearsal. A rehearsal always stays one."""
+        """Whether the restored cluster is a rehearsal (a practice copy that writes no backups)."""
         return self.options.rehearsal or self.present.is_rehearsal
 
     @property
     def is_finishing(self) -> bool:
-        """Whether an earlier run already did this restore, except perhaps for the receipt."""
+        """Whether an interrupted run already restored the data, so only the last step remains."""
         return is_finishing(self.archive, self.present, self.options)
 
     @property
     def effective_receipt(self) -> Mapping[str, Any]:
-        """The receipt that applies afterwards: an earlier run's if this one only finishes it."""
+        """The record of this restore for receipt.json, or of the earlier run that it completes."""
         if self.is_finishing:
             return self.present.unfinished or self.present.receipt
         return self.receipt()
@@ -178,7 +178,7 @@ class RestorePlan:
 
 def make_plan(
     archive: ArchiveFacts,
-    present: TargetFacts,
+    target_facts: TargetFacts,
     peers: Sequence[ProbedPeer],
     options: RestoreOptions,
     *,
@@ -191,53 +191,53 @@ def make_plan(
 ) -> RestorePlan:
     """Build the restore plan from the given facts. It is executable if it has no refusals."""
     head = archive.header
-    foreign = is_foreign(archive, present)
-    time_ms, time_warnings = _choose_start_time(head, present, options, now_ms)
+    foreign = is_foreign(archive, target_facts)
+    time_ms, time_warnings = _choose_restored_cluster_time(head, target_facts, options, now_ms)
     cluster_peers = [
-        peer for peer in peers if peer.cluster_id in (head.cluster_id, present.cluster_id)
+        peer for peer in peers if peer.cluster_id in (head.cluster_id, target_facts.cluster_id)
     ]
-    parent_lineage = head.lineage if foreign else _choose_parent_lineage(present, archive)
-    parent = EMPTY if foreign else _choose_parent_members(present, parent_lineage)
+    parent_lineage = head.lineage if foreign else _choose_parent_lineage(target_facts, archive)
+    parent = EMPTY if foreign else _choose_old_members_to_fence(target_facts, parent_lineage)
     plan = RestorePlan(
         archive=archive,
-        present=present,
+        present=target_facts,
         options=options,
         restore_id=restore_id,
         now_ms=now_ms,
         lineage=(
             *parent_lineage,
-            (_choose_generation_number(archive, present, cluster_peers, stored), restore_id),
+            (_choose_generation_number(archive, target_facts, cluster_peers, stored), restore_id),
         ),
         cluster_id=head.cluster_id,
-        cluster_name=present.cluster_name or head.cluster_name,
+        cluster_name=target_facts.cluster_name or head.cluster_name,
         parent=parent,
-        revision=_choose_start_revision(archive, present, stored, options, now_ms),
+        revision=_choose_start_revision(archive, target_facts, stored, options, now_ms),
         stored=stored,
-        epoch=max(head.epoch, present.epoch) + 1,
+        epoch=max(head.epoch, target_facts.epoch) + 1,
         time_ms=time_ms,
         losses=losses,
         revived_tokens=0 if options.revoke_tokens else revived_tokens,
         warnings=(
             *warnings,
-            *find_warnings(archive, present),
+            *find_warnings(archive, target_facts),
             *stored.warnings,
-            *_find_newer_state(head, stored, options),
+            *_warn_about_newer_backup(head, stored, options),
             *time_warnings,
         ),
-        refusals=find_refusals(archive, present, cluster_peers, options),
-        nodes=_describe_node_outcomes(present, parent, foreign=foreign),
+        refusals=find_reasons_to_refuse_restore(archive, target_facts, cluster_peers, options),
+        nodes=_describe_restore_effect_per_node(target_facts, parent, foreign=foreign),
         next_steps=_build_next_steps(
-            present,
+            target_facts,
             parent,
             options,
-            get_start_stop_instructions(archive, present, options)[0],
+            get_start_stop_instructions(archive, target_facts, options)[0],
             foreign=foreign,
         ),
     )
-    return _adapt_to_online(plan) if options.online else plan
+    return _adapt_plan_to_online_restore(plan) if options.online else plan
 
 
-def _find_newer_state(
+def _warn_about_newer_backup(
     head: ManifestHeader, stored: StoredEnds, options: RestoreOptions
 ) -> list[str]:
     """Return a warning if a destination has a later state of the archive's cluster."""
@@ -261,45 +261,48 @@ def _find_newer_state(
     return [text if options.newest else text + SUGGEST_LATEST]
 
 
-def stays_in_timeline(archive: ArchiveFacts, present: TargetFacts, options: RestoreOptions) -> bool:
-    """Return whether a running cluster restores an archive of its own current timeline."""
-    is_same = archive.header.cluster_id == present.cluster_id
-    return options.online and is_same and archive.lineage[-1:] == present.lineage[-1:]
+def is_online_restore_of_current_generation(
+    archive: ArchiveFacts, target_facts: TargetFacts, options: RestoreOptions
+) -> bool:
+    """Return whether this is an online restore of a backup from the current generation."""
+    is_same = archive.header.cluster_id == target_facts.cluster_id
+    return options.online and is_same and archive.lineage[-1:] == target_facts.lineage[-1:]
 
 
 def _choose_start_revision(
     archive: ArchiveFacts,
-    present: TargetFacts,
+    target_facts: TargetFacts,
     stored: StoredEnds,
     options: RestoreOptions,
     now_ms: int,
 ) -> int:
     """Return the revision at which the restored state continues.
 
-    Only a running cluster knows how far its own timeline got. Every other restore must skip ahead.
+    Revisions must never repeat. A running cluster that restores a backup of its current generation
+    knows its highest revision. Every other restore skips ahead to a revision that cannot have been
+    used.
     """
     head = archive.header
-    if stays_in_timeline(archive, present, options):
-        return max(head.revision, present.revision)
+    if is_online_restore_of_current_generation(archive, target_facts, options):
+        return max(head.revision, target_facts.revision)
     # A restored directory that has not been started still has the time of its archive.
-    restored_at = present.receipt.get("restored_at") if present.untouched else None
-    present_ms = present.time_ms
+    restored_at = target_facts.receipt.get("restored_at") if target_facts.untouched else None
+    present_ms = target_facts.time_ms
     if restored_at is not None:
         present_ms = max(present_ms, int(datetime.fromisoformat(restored_at).timestamp()) * 1000)
-    known = [(head.revision, head.created_ms), (present.revision, present_ms)]
-    return choose_revision(now_ms, [*known, *((e.revision, e.time_ms) for e in stored.ends)])
+    known = [(head.revision, head.created_ms), (target_facts.revision, present_ms)]
+    return choose_unused_revision(now_ms, [*known, *((e.revision, e.time_ms) for e in stored.ends)])
 
 
-def _choose_start_time(
-    head: ManifestHeader, present: TargetFacts, options: RestoreOptions, now_ms: int
+def _choose_restored_cluster_time(
+    head: ManifestHeader, target_facts: TargetFacts, options: RestoreOptions, now_ms: int
 ) -> tuple[int, list[str]]:
-    """Return the time of the restored state and any warnings about it.
+    """Return the initial cluster time of the restored state, and any warnings about it.
 
-    The time continues from where it was, unless a wrong clock moved it far ahead. The new
-    generation then starts at the real time, but not before the archive was created, because the
-    local clock may be the wrong one.
+    Cluster time normally continues from its last value. If a wrong clock moved it far into the
+    future, it is reset to the current time or the archive's creation time, whichever is later.
     """
-    state_ms, real_ms = max(head.time_ms, present.time_ms), max(now_ms, head.created_ms)
+    state_ms, real_ms = max(head.time_ms, target_facts.time_ms), max(now_ms, head.created_ms)
     if is_future_dated(state_ms, real_ms) and not options.online:
         ahead = format_age((state_ms - real_ms) // 1000)
         correction = f"it is reset to {rfc3339(real_ms)}, and later metrics are dropped"
@@ -310,9 +313,9 @@ def _choose_start_time(
     return state_ms, []
 
 
-def _adapt_to_online(plan: RestorePlan) -> RestorePlan:
+def _adapt_plan_to_online_restore(plan: RestorePlan) -> RestorePlan:
     """Adapt a plan to a running cluster, which keeps its generation, id and members."""
-    present, options = plan.present, plan.options
+    target_facts, options = plan.present, plan.options
     tokens = "no token is valid" if options.revoke_tokens else "only the archive's tokens are valid"
     outcome = "switches to the restored state and keeps running"
     steps = [f"{tokens}; to list tokens without one, run on a node: heroctl acl token list"]
@@ -320,67 +323,74 @@ def _adapt_to_online(plan: RestorePlan) -> RestorePlan:
         steps.append("after checking the restored state: heroctl cluster resume")
     return replace(
         plan,
-        lineage=present.lineage,
-        cluster_id=present.cluster_id or "",
+        lineage=target_facts.lineage,
+        cluster_id=target_facts.cluster_id or "",
         parent=EMPTY,
-        nodes=dict.fromkeys(sorted({present.node_name, *present.others}), outcome),
+        nodes=dict.fromkeys(sorted({target_facts.node_name, *target_facts.others}), outcome),
         next_steps=tuple(steps),
     )
 
 
 def _choose_generation_number(
-    archive: ArchiveFacts, present: TargetFacts, peers: Sequence[ProbedPeer], stored: StoredEnds
+    archive: ArchiveFacts,
+    target_facts: TargetFacts,
+    peers: Sequence[ProbedPeer],
+    stored: StoredEnds,
 ) -> int:
     """Return a generation number above all in the archive, target, peers and destinations."""
-    lineages = [present.lineage, archive.lineage, *(peer.lineage for peer in peers)]
+    lineages = [target_facts.lineage, archive.lineage, *(peer.lineage for peer in peers)]
     numbers = [number for lineage in lineages for number, _ in lineage]
     numbers += [end.generation for end in stored.ends]
-    return max(*numbers, int(present.receipt.get("generation", 0)), 0) + 1
+    return max(*numbers, int(target_facts.receipt.get("generation", 0)), 0) + 1
 
 
-def _choose_parent_members(present: TargetFacts, lineage: Lineage) -> Configuration:
-    """Return the members that must not keep running next to the new generation.
+def _choose_old_members_to_fence(target_facts: TargetFacts, lineage: Lineage) -> Configuration:
+    """Return the members of the old cluster that must not keep running after the restore.
 
-    If the archive continues the directory's lineage, it comes from a generation whose voters are
-    unknown here. The directory's members are then only probed and do not count as voters.
+    If the archive comes from a later generation than the data directory, the voters of that
+    generation are unknown. The members that the data directory knows are then returned as
+    non-voters.
     """
-    if lineage == present.lineage:
-        return present.fence
-    members = present.fence.members.items()
+    if lineage == target_facts.lineage:
+        return target_facts.fence
+    members = target_facts.fence.members.items()
     return Configuration({m: replace(s, voter=False) for m, s in members})
 
 
-def _choose_parent_lineage(present: TargetFacts, archive: ArchiveFacts) -> Lineage:
-    """Return the lineage that the new generation extends.
+def _choose_parent_lineage(target_facts: TargetFacts, archive: ArchiveFacts) -> Lineage:
+    """Return the lineage (the list of earlier generations) that the new generation extends.
 
-    If one lineage contains the other, that is the longer one. Otherwise it is the data directory's,
-    so that its old peers see that the new generation continues theirs.
+    This is the archive's lineage if it extends that of the data directory. Otherwise it is the data
+    directory's lineage, so that the old peers recognize the new generation as their successor.
     """
-    if not present.lineage or extends_lineage(archive.lineage, present.lineage):
+    if not target_facts.lineage or extends_lineage(archive.lineage, target_facts.lineage):
         return archive.lineage
-    return present.lineage
+    return target_facts.lineage
 
 
-def _list_other_nodes(present: TargetFacts, parent: Configuration) -> list[str]:
+def _list_other_nodes(target_facts: TargetFacts, parent: Configuration) -> list[str]:
     """Return the names of all known nodes except this one."""
-    configurations = (present.members, parent)
+    configurations = (target_facts.members, parent)
     names = {
         spec.name for configuration in configurations for spec in configuration.members.values()
     }
-    return sorted(names - {present.node_name})
+    return sorted(names - {target_facts.node_name})
 
 
-def _describe_node_outcomes(
-    present: TargetFacts, parent: Configuration, *, foreign: bool
+def _describe_restore_effect_per_node(
+    target_facts: TargetFacts, parent: Configuration, *, foreign: bool
 ) -> dict[str, str]:
-    """Describe what happens to each known node. Members of another cluster do not follow."""
+    """Describe what the restore does to each known node, by node name.
+
+    `foreign` means that the archive comes from another cluster, so the old peers will not rejoin.
+    """
     local_outcome = "gets the restored state and is the only voter until others join"
     peer_outcome = "quarantines its data and joins as a new member"
     if foreign:
         peer_outcome = "stays in its old cluster until its data directory is moved away"
     return {
-        present.node_name: local_outcome,
-        **dict.fromkeys(_list_other_nodes(present, parent), peer_outcome),
+        target_facts.node_name: local_outcome,
+        **dict.fromkeys(_list_other_nodes(target_facts, parent), peer_outcome),
     }
 
 
@@ -391,7 +401,7 @@ OTHERS_DESTROYED_STEP: Final = (
 
 
 def _build_next_steps(
-    present: TargetFacts,
+    target_facts: TargetFacts,
     parent: Configuration,
     options: RestoreOptions,
     start: str,
@@ -400,18 +410,18 @@ def _build_next_steps(
 ) -> tuple[str, ...]:
     """Return the commands that the operator must run on each node afterwards, in order."""
     node, prefix = (
-        present.node_name,
+        target_facts.node_name,
         "then: move its data directory away, " if foreign else "then: ",
     )
-    steps = [] if present.runs else [f"on {node}, first: {start}"]
+    steps = [] if target_facts.runs else [f"on {node}, first: {start}"]
     # A node without an address elects itself immediately and may have no socket.
-    if not present.is_alone:
+    if not target_facts.is_alone:
         steps.append(f"on {node}: heroctl status # wait for a leader")
-    others = [f"on {name}, {prefix}{start}" for name in _list_other_nodes(present, parent)]
-    is_rehearsal = options.rehearsal or present.is_rehearsal
-    if present.is_empty and not is_rehearsal:
+    others = [f"on {name}, {prefix}{start}" for name in _list_other_nodes(target_facts, parent)]
+    is_rehearsal = options.rehearsal or target_facts.is_rehearsal
+    if target_facts.is_empty and not is_rehearsal:
         others.append(f"on each other node, then: {start}")
-    if others and present.unapplied is not None:
+    if others and target_facts.unapplied is not None:
         others.append("if one stops at the same log entry: move its data directory away first")
     steps += others
     if others and not is_rehearsal:
@@ -424,7 +434,7 @@ def _build_next_steps(
 def check_plan_unchanged(confirmed: RestorePlan, plan: RestorePlan) -> None:
     """Raise CommandRejected if `plan` differs in effect from the confirmed plan."""
     check_losses_unchanged(confirmed, plan.losses)
-    if _build_comparison_key(confirmed) != _build_comparison_key(plan):
+    if _build_plan_comparison_key(confirmed) != _build_plan_comparison_key(plan):
         raise CommandRejected(
             "conflict",
             "the state has changed since this plan was made",
@@ -437,7 +447,10 @@ def check_losses_unchanged(confirmed: RestorePlan, losses: Sequence[Loss]) -> No
 
     Metrics are ignored, because they change every minute.
     """
-    before, now = _index_non_metric_losses(confirmed.losses), _index_non_metric_losses(losses)
+    before, now = (
+        _map_losses_by_kind_without_metrics(confirmed.losses),
+        _map_losses_by_kind_without_metrics(losses),
+    )
     kinds = sorted(before.keys() | now.keys(), key=lambda kind: (is_extension(kind), kind))
     changed = [
         EXTRA_SECTIONS[kind].plural if kind in EXTRA_SECTIONS else kind
@@ -452,17 +465,18 @@ def check_losses_unchanged(confirmed: RestorePlan, losses: Sequence[Loss]) -> No
         )
 
 
-def _index_non_metric_losses(losses: Sequence[Loss]) -> dict[str, Loss]:
+def _map_losses_by_kind_without_metrics(losses: Sequence[Loss]) -> dict[str, Loss]:
     return {loss.kind: loss for loss in losses if loss.kind != METRICS}
 
 
-def _build_comparison_key(plan: RestorePlan) -> object:
+def _build_plan_comparison_key(plan: RestorePlan) -> object:
     """Return the parts of a plan that must not change after the operator confirms it.
 
-    A running cluster is written to constantly, so its state is compared only through the losses.
-    The commit position in a log says nothing about the state, so it is ignored.
+    For an online restore, the current state is left out, because a running cluster is written to
+    constantly; the data loss is compared separately. The number of uncommitted writes is always
+    ignored.
     """
     if plan.options.online:
         return plan.archive, plan.options, plan.lineage, plan.revived_tokens
-    present = replace(plan.present, doubtful=0)
-    return replace(plan, present=present, warnings=(), was_shown=False)
+    target_facts = replace(plan.present, doubtful=0)
+    return replace(plan, present=target_facts, warnings=(), was_shown=False)

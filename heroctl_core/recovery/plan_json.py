@@ -240,8 +240,8 @@ class RestoreReport:
     def evidence(self) -> Evidence:
         """Return the audit report of this restore.
 
-        Its checks always pass, because a restore that fails one of them stops before changing
-        anything.
+        All checks in the report are marked as passed, because a restore that fails a check stops
+        before it changes anything and has no report.
         """
         plan, receipt, left_out = self.plan, self.receipt, self.plan.archive.left_out
         secrets = format_count(plan.archive.counts["secrets"], "secret")

@@ -41,10 +41,13 @@ def measure_clock_offset(state_ms: int, wall_ms: int) -> int:
 
 @dataclass(frozen=True, slots=True)
 class SegmentSource:
-    """The segments that a replay may use.
+    """The change segments that a replay may use, and the keys that decrypt them.
 
-    `current` are the listed segments of the snapshot's timeline and of later timelines that lack a
-    snapshot. `is_relevant` tells when a listing of former versions has passed the target.
+    Attributes:
+        store: The storage from which segments are read.
+        current: The segments of the snapshot's generation, and of later ones without a snapshot.
+        keys: The backup keys.
+        is_relevant: Returns False for a segment past the recovery target, which ends a listing.
     """
 
     store: SegmentStore
@@ -85,7 +88,7 @@ class Replay:
     def state(self) -> ReplayState:
         """The state that the replay has reached. Raises ArchiveError for a damaged snapshot."""
         if self._state is None:
-            self._state = load_state(self._snapshot, self._source.keys)
+            self._state = load_snapshot_for_replay(self._snapshot, self._source.keys)
         return self._state
 
     @property
@@ -115,9 +118,9 @@ class Replay:
             if self.is_at_target:
                 return
             if former is None:
-                former = self._list_former_segments()
-            if not self._bridge_gap(former, current, progress):
-                self.behind_gap = self.behind_gap or self._find_later_epoch_revision()
+                former = self._list_noncurrent_segment_versions()
+            if not self._fill_gap_from_noncurrent_versions(former, current, progress):
+                self.behind_gap = self.behind_gap or self._find_last_revision_after_later_restore()
                 return
             self.behind_gap = 0
 
@@ -127,13 +130,18 @@ class Replay:
         state, source = self.state, self._source
         with source.store.open_reader(sort_for_replay(segments), source.keys, progress) as read:
             outcome = apply_segments(
-                state, segments, lambda name: self._adjust_segment_times(read(name)), self._target
+                state,
+                segments,
+                lambda name: self._convert_segment_times_to_wall_clock(read(name)),
+                self._target,
             )
         self.applied += outcome.applied
         self.is_at_target = outcome.is_at_target
         return outcome
 
-    def _adjust_segment_times(self, segment: ChangeSegment | None) -> ChangeSegment | None:
+    def _convert_segment_times_to_wall_clock(
+        self, segment: ChangeSegment | None
+    ) -> ChangeSegment | None:
         if segment is None:
             return None
         offset_ms = measure_clock_offset(segment.time_ms, segment.real_ms)
@@ -149,17 +157,20 @@ class Replay:
         )
         return replace(segment, time_ms=segment.real_ms, steps=steps)
 
-    def _list_former_segments(self) -> Segments:
+    def _list_noncurrent_segment_versions(self) -> Segments:
         source = self._source
         listed = source.store.list_former_versions(
             self.header.cluster_id, self.revision, source.is_relevant
         )
         return filter_segments_after_snapshot(listed, self.header)
 
-    def _bridge_gap(self, former: Segments, current: Segments, progress: ProgressCallback) -> bool:
-        """Fill a gap with former segment versions, and return whether any was applied.
+    def _fill_gap_from_noncurrent_versions(
+        self, former: Segments, current: Segments, progress: ProgressCallback
+    ) -> bool:
+        """Fill a gap with deleted or overwritten segments that a versioned bucket still keeps.
 
-        Current segments come first, because an operator may have deleted the others on purpose.
+        Return whether any segment was applied. Only segments that start before the next current
+        segment are used, because an operator may have deleted the others on purpose.
         """
         start = self.revision
         end = min(
@@ -176,11 +187,11 @@ class Replay:
             self.behind_gap = max(self.behind_gap, outcome.behind_gap)
         return outcome.applied > 0
 
-    def _find_later_epoch_revision(self) -> int:
-        """Return the highest revision that is unreachable because of a later restore.
+    def _find_last_revision_after_later_restore(self) -> int:
+        """Return the highest revision that cannot be replayed because it follows a later restore.
 
-        This applies if that restore's snapshot is missing and the target lies after it. Otherwise
-        the result is 0.
+        Changes made after a restore can be replayed only onto a snapshot taken after that restore.
+        Return 0 if there are no such changes or the recovery target does not include them.
         """
         source, own = self._source, (self.header.lineage[-1][0], self.header.epoch)
         later = sorted(
@@ -260,7 +271,7 @@ def rebuild_archive(
     return replay.write(file)
 
 
-def load_state(snapshot: Path, keys: Sequence[BackupKey]) -> ReplayState:
+def load_snapshot_for_replay(snapshot: Path, keys: Sequence[BackupKey]) -> ReplayState:
     """Load the rows of a snapshot and verify them in the same pass."""
     tables = {}
     with open_archive(snapshot, keys, allow_unencrypted=True) as archive:

@@ -1,7 +1,8 @@
 """Resolve "latest", a time or a revision to an archive that can be restored.
 
-The result is the requested state or a refusal. Where stored objects cannot prove that, as when all
-nodes are gone and the requested time lies after the last stored change, a warning says so.
+A request either yields the requested state or raises an error. If the stored backups cannot prove
+that the state is complete, for example because the requested time is after the last stored change,
+the result carries a warning.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ from ..snapshot.archive import Outline, open_archive, outline
 from .chain import RecoveryTarget, sort_for_replay
 from .downloads import DownloadedSnapshot, Downloader, Reporter, copy_archive, temporary_directory
 from .facts import StoredEnds
-from .replay import Replay, SegmentSource, load_state, measure_clock_offset
+from .replay import Replay, SegmentSource, load_snapshot_for_replay, measure_clock_offset
 from .selection import SnapshotSelector
 from .stored_ends import read_stored_ends
 from .timeline_report import TimelineReport, describe_timelines
@@ -272,7 +273,7 @@ class BackupRepository(Service):
                 replay.write(path)
                 segments = format_count(replay.applied, "change segment")
                 name += f" and {segments} up to revision {replay.revision}"
-                _report_replay(replay, reporter)
+                _report_replay_result(replay, reporter)
             reached, timeline = (replay.revision, replay.time_ms), recovery.timeline.id
             del replay  # the rows would otherwise stay in memory during the whole restore
             yield RecoveredState(path, name, timeline, *reached, tuple(reporter.warnings), ends)
@@ -434,9 +435,9 @@ class _RecoveryRun:
         self._selector.check_no_better_snapshot(self.timeline, replay.revision, destination)
         replay.check_target_reached()
         if at_ms is not None and not self._request.snapshot_only:
-            self._refuse_ambiguous_time(replay, at_ms)
+            self._refuse_ambiguous_target_time(replay, at_ms)
             if not replay.is_at_target:
-                self._check_changes_reach_target(
+                self._check_stored_changes_reach_target_time(
                     replay, at_ms, is_continuous=is_continuous or replay.applied > 0
                 )
         return replay
@@ -470,14 +471,14 @@ class _RecoveryRun:
         )
         end = query.before or (following.revision if following else None)
 
-        def is_relevant(segment: SegmentName) -> bool:
+        def is_segment_needed_for_target(segment: SegmentName) -> bool:
             is_own = get_segment_timeline(segment) == timeline_id and (
                 end is None or segment.after < end
             )
             return is_own or query.is_latest
 
         store = self._catalog.segments
-        listed = store.list_after(base.cluster_id, base.revision, is_relevant)
+        listed = store.list_after(base.cluster_id, base.revision, is_segment_needed_for_target)
         # The selection has decided against these. Segments of any other timeline lack a snapshot,
         # and show that the history continues beyond a gap.
         timelines = group_timelines(self._catalog.snapshot_points)
@@ -491,13 +492,13 @@ class _RecoveryRun:
             if get_segment_timeline(segment) == timeline_id
             or (query.timeline is None and get_segment_timeline(segment) not in rejected)
         }
-        return SegmentSource(store, current, self._keys, is_relevant)
+        return SegmentSource(store, current, self._keys, is_segment_needed_for_target)
 
     def _find_next_snapshot(self, base: TimelinePoint) -> TimelinePoint | None:
         later = (point for point in self.timeline.snapshots if point.revision > base.revision)
         return next(later, None)
 
-    def _refuse_ambiguous_time(self, replay: Replay, at_ms: int) -> None:
+    def _refuse_ambiguous_target_time(self, replay: Replay, at_ms: int) -> None:
         """Refuse a time that selects different states by the audit log and by the wall clock."""
         points = self.timeline.points
         offsets = [measure_clock_offset(point.state_ms, point.wall_ms) for point in points]
@@ -521,7 +522,7 @@ class _RecoveryRun:
                 f"--before {other.revision + 1:d}",
             )
 
-    def _check_changes_reach_target(
+    def _check_stored_changes_reach_target_time(
         self, replay: Replay, at_ms: int, *, is_continuous: bool
     ) -> None:
         """Warn or raise RecoveryError because the stored changes end before `at_ms`."""
@@ -546,7 +547,7 @@ class _RecoveryRun:
             download = self._selector.download(following)
             if download is not None:
                 with suppress(NoKey, WrongKey):  # the restore itself does not need that key
-                    later = load_state(download.path, self._keys)
+                    later = load_snapshot_for_replay(download.path, self._keys)
                     return later.fingerprints() == replay.state.fingerprints()
         if position is None or position.revision is None:
             return None
@@ -558,7 +559,7 @@ class _RecoveryRun:
         return None
 
 
-def _report_replay(replay: Replay, reporter: Reporter) -> None:
+def _report_replay_result(replay: Replay, reporter: Reporter) -> None:
     if replay.applied_former:
         reporter.warn(
             f"this state uses {format_count(replay.applied_former, 'former version')} of change "

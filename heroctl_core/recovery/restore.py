@@ -1,8 +1,8 @@
 """Prepare a restore or forced bootstrap: read and verify everything, and change nothing.
 
-recovery/execution.py executes the result. Undoing a restore is an ordinary restore of the rows that
-the data directory had before. It creates the next generation with the same fencing and steps, and
-writes a safety copy of the restored state.
+recovery/execution.py executes the prepared restore. Undoing a restore is handled as another
+restore, whose source is the state that the data directory had before. An undo therefore also
+creates a new generation and writes a safety copy.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from ..state.extensions import is_extension
 from ..state.invariants import find_violations
 from ..state.machine import View
 from .content import ArchiveContent, count_revived_tokens, drop_sections, read_content
-from .execution import PreparedRestore, build_target_header, compute_target_losses
+from .execution import PreparedRestore, build_manifest_header_for_target, compute_target_data_loss
 from .facts import METRICS, ArchiveFacts, ProbedPeer, RestoreOptions, StoredEnds, TargetFacts
 from .plan import RestorePlan, check_plan_unchanged, make_plan
 from .target import RestoreTarget, TargetState
@@ -103,7 +103,7 @@ def prepare_restore(
         content.view,
     )
     try:
-        losses = compute_target_losses(stored, content, keys)
+        losses = compute_target_data_loss(stored, content, keys)
         revived = count_revived_tokens(stored.view, restored, now_ms)
     except Exception as error:
         if options.online:  # Without a safety copy, an online restore cannot be undone.
@@ -190,7 +190,9 @@ def make_undo_source(target: RestoreTarget, keys: Sequence[BackupKey]) -> Restor
             path=f"generation {name}",
             sha256=_compute_state_digest(view),
             size_bytes=0,
-            header=replace(build_target_header(former, view, view.time_ms), stale=False),
+            header=replace(
+                build_manifest_header_for_target(former, view, view.time_ms), stale=False
+            ),
             encrypted=True,
             counts=count_objects(view),
         )

@@ -46,29 +46,32 @@ _RECORD_RETRY_S: Final = 1.0
 log: Final = logging.getLogger("heroctl.restore_test")
 
 
-def select_recorded_copy(archives: Iterable[Archive], destination: str) -> Archive | None:
-    """Return the archive with the latest state that is recorded as stored at a destination.
+def select_newest_archive_at_destination(
+    archives: Iterable[Archive], destination: str
+) -> Archive | None:
+    """Return the newest archive that the backup records list as stored at `destination`.
 
-    As in a restore, the revision decides and not the date. A copy that could not be read back is
-    taken only if there is no other.
+    Archives are compared by generation and revision, not by date. An archive whose upload could not
+    be read back for verification is chosen only if there is no other.
     """
 
-    def rank(archive: Archive) -> tuple[bool, int, int]:
+    def rank_by_verification_and_revision(archive: Archive) -> tuple[bool, int, int]:
         return not archive.copies[destination].is_unread, archive.generation, archive.revision
 
     stored = (
         a for a in archives if destination in a.copies and is_copy_stored(a.copies[destination])
     )
-    return max(stored, key=rank, default=None)
+    return max(stored, key=rank_by_verification_and_revision, default=None)
 
 
 def find_due_test_ms(
     schedule: Schedule, tests: Sequence[RestoreTest], archives: Iterable[Archive], now_ms: int
 ) -> int | None:
-    """Return the scheduled time for which a restore test is due now, or None.
+    """Return the scheduled time of the restore test that is due now, or None.
 
-    None means that the test has run, or that there was no backup at that time. A test without a
-    verdict is due again after a delay. `tests` is newest first.
+    No test is due if it has already run, or if no backup existed at the scheduled time. A test that
+    ended without passing or failing is due again after a delay. `tests` lists past tests, newest
+    first.
     """
     scheduled_ms, last = next(schedule.iter_due_backward(now_ms), None), next(iter(tests), None)
     if scheduled_ms is None:
@@ -138,17 +141,17 @@ class RestoreTestRunner:
         archives, tests = self._backups.archives(), self._backups.restore_tests()
         is_scheduled = scheduled_ms is not None
         chosen = choose_destination([*self._storages], archives, tests, is_scheduled=is_scheduled)
-        newest = None if chosen is None else self._select_snapshot(archives, chosen)
+        newest = None if chosen is None else self._select_snapshot_to_test(archives, chosen)
         if newest is not None:
             archive, destination = newest
             started = replace(
                 started, archive=archive.name, sha256=archive.sha256, destination=destination
             )
         try:
-            result = self._test_copy(started, newest)
+            result = self._download_and_test_archive(started, newest)
         except HeroctlError as error:
             message = f"{error}; {error.hint}" if error.hint else str(error)
-            result = replace(started, verdict=_classify_error(error), error=message)
+            result = replace(started, verdict=_choose_verdict_for_error(error), error=message)
         except Exception as error:  # A bug in HeroCtl says nothing about the backup.
             log.exception("the restore test failed unexpectedly")
             result = replace(started, error=f"{type(error).__name__}: {error}")
@@ -161,17 +164,17 @@ class RestoreTestRunner:
             self._keep(result)
         except HeroctlError as error:
             log.warning("could not store the restore test report: %s", error)
-        self._record_verdict(result)
+        self._record_test_result(result)
         return result
 
-    def _select_snapshot(
+    def _select_snapshot_to_test(
         self, archives: Sequence[Archive], destination: str
     ) -> tuple[Archive, str] | None:
-        """Return the newest copy of this cluster's own history at a destination.
+        """Return the newest snapshot of this cluster at `destination`, with that destination.
 
-        The records also list what a rehearsal or an old partition stored there. A snapshot without
-        a readable manifest remains a candidate, so that the test reports the damage, whereas
-        a restore would skip it.
+        Snapshots from abandoned branches of the history, such as those stored by a rehearsal, are
+        skipped. A snapshot with an unreadable manifest is not skipped, so that the test reports the
+        damage.
         """
         status = self._replicator.status()
         lineage = tuple((entry.number, entry.restore_id) for entry in status.lineage)
@@ -183,7 +186,7 @@ class RestoreTestRunner:
             repository = self._open_repository(destination, cluster)
             abandoned |= repository.find_abandoned_snapshots(status.cluster_id, lineage)
         candidates = (archive for archive in archives if archive.name not in abandoned)
-        selected = select_recorded_copy(candidates, destination)
+        selected = select_newest_archive_at_destination(candidates, destination)
         return None if selected is None else (selected, destination)
 
     def _open_repository(self, destination: str, cluster: str) -> BackupRepository:
@@ -191,7 +194,7 @@ class RestoreTestRunner:
         location = Location(self._storages[destination], self._changes.get(destination))
         return BackupRepository([location], cluster, ())
 
-    def _record_verdict(self, result: RestoreTest) -> None:
+    def _record_test_result(self, result: RestoreTest) -> None:
         """Record the verdict, waiting for a leader, because the test may have taken hours."""
         while True:
             try:
@@ -212,11 +215,11 @@ class RestoreTestRunner:
         if self._closing.is_set():
             raise NodeFault("this node is stopping")
 
-    def _download_copy(self, archive: Archive, destination: str, path: Path) -> bool:
-        """Download a copy to `path` and return whether it is intact.
+    def _download_and_verify_archive(self, archive: Archive, destination: str, path: Path) -> bool:
+        """Download an archive from `destination` to `path` and return whether it is intact.
 
-        A missing or damaged copy is recorded as such. The node that has the file uploads a damaged
-        one again.
+        A missing or damaged copy is noted in the backup records. A damaged copy is then uploaded
+        again by the node that still has the archive.
         """
         storage, digest, now_ms = self._storages[destination], "", self._replicator.clock_ms()
         try:
@@ -238,9 +241,11 @@ class RestoreTestRunner:
             record_copy(self._backups, archive.name, destination, copy)
         return digest == archive.sha256
 
-    def _test_copy(self, started: RestoreTest, newest: tuple[Archive, str] | None) -> RestoreTest:
+    def _download_and_test_archive(
+        self, started: RestoreTest, newest: tuple[Archive, str] | None
+    ) -> RestoreTest:
         if newest is None or self._target is None:
-            message = "there is no remote copy; see heroctl backup status"
+            message = "there is no remote copy to test; see heroctl backup status"
             if newest is not None:
                 message = "this node cannot decrypt the backups; test them where the key is kept"
             return replace(started, verdict=Verdict.CANNOT_TEST, error=message)
@@ -248,8 +253,8 @@ class RestoreTestRunner:
         started_s = self._clock.monotonic_s()
         with TemporaryDirectory(dir=self._spool_dir, prefix="restore-test-") as directory:
             path = Path(directory, archive.name)
-            if not self._download_copy(archive, destination, path):
-                return _apply_checks(
+            if not self._download_and_verify_archive(archive, destination, path):
+                return _set_verdict_from_checks(
                     started,
                     (
                         Check(
@@ -258,7 +263,7 @@ class RestoreTestRunner:
                     ),
                 )
             if not matches_object_name(archive.name, path):
-                return _apply_checks(
+                return _set_verdict_from_checks(
                     started,
                     (
                         Check(
@@ -272,7 +277,9 @@ class RestoreTestRunner:
             fetched_s = self._clock.monotonic_s() - started_s
             tested = self._target.test_archive(path)
         seconds = {"download": fetched_s, **tested.seconds} if tested.seconds else {}
-        return _apply_checks(replace(started, seconds=seconds), (*checks, *tested.checks))
+        return _set_verdict_from_checks(
+            replace(started, seconds=seconds), (*checks, *tested.checks)
+        )
 
     def _replay_changes(self, path: Path, destination: str) -> tuple[Path, tuple[Check, ...]]:
         """Replay the destination's segments onto the snapshot, and check for gaps."""
@@ -296,7 +303,7 @@ class RestoreTestRunner:
         return newest, (Check("changes", True, f"{segments}, no gaps"),)
 
 
-def _classify_error(error: HeroctlError) -> Verdict:
+def _choose_verdict_for_error(error: HeroctlError) -> Verdict:
     """Return the verdict that an error during the test implies for the backup."""
     if isinstance(error, ObjectMissing):
         return Verdict.FAILED
@@ -304,7 +311,7 @@ def _classify_error(error: HeroctlError) -> Verdict:
     return Verdict.CANNOT_TEST if is_refused else Verdict.ERROR
 
 
-def _apply_checks(test: RestoreTest, checks: tuple[Check, ...]) -> RestoreTest:
+def _set_verdict_from_checks(test: RestoreTest, checks: tuple[Check, ...]) -> RestoreTest:
     bad = [f"{check.name}: {check.told}" for check in checks if not check.passed]
     verdict = Verdict.FAILED if bad else Verdict.PASSED
     return replace(test, verdict=verdict, checks=checks, error="; ".join(bad) or None)

@@ -37,10 +37,10 @@ _LIST_HINT: Final = "list all snapshots: heroctl snapshot list"
 
 
 class SnapshotSelector:
-    """The selection of the timeline and the base snapshot for one query.
+    """Chooses the timeline (branch of history) and the snapshot that a recovery starts from.
 
-    `running` is the ancestry of a running cluster that does not break ties. It still proves that
-    its timeline was not replaced.
+    `running` lists the timelines in the history of a running cluster. It is not used to choose
+    between timelines, only as proof that the running cluster's timeline was not replaced.
     """
 
     def __init__(
@@ -76,14 +76,14 @@ class SnapshotSelector:
                 evidence = [*conflict.branches, *newest]
                 # A destination that stopped answering has not disproved its snapshots.
                 if self._authenticate_snapshots(evidence) or self._downloader.errors:
-                    raise explain_conflict(self._catalog.cluster, conflict) from None
+                    raise build_timeline_conflict_error(self._catalog.cluster, conflict) from None
                 continue
             if timeline is None:
                 raise self._build_no_snapshot_error()
             base = select_snapshot(timeline, self._query)
             download = self.download(base)
             if download is not None and self._authenticate_snapshots(
-                self._find_deciding_snapshots(timeline)
+                self._find_snapshots_that_decided_timeline(timeline)
             ):
                 self._report_skipped_snapshots(base)
                 return timeline, base, download
@@ -102,10 +102,11 @@ class SnapshotSelector:
         return download
 
     def check_no_better_snapshot(self, timeline: Timeline, revision: int, destination: str) -> None:
-        """Raise the error of a destination whose snapshot may have given a better result.
+        """Raise StorageError if an unreachable destination may have a better snapshot.
 
-        An outage does not disprove a snapshot, so only segments may stand in for it. The result
-        is `revision` of `timeline`, from a snapshot at `destination`.
+        The recovery reached `revision` of `timeline`, starting from a snapshot at `destination`. A
+        snapshot that could not be downloaded may be ignored only if the recovered state already
+        includes its revision.
         """
         for point, error in self._unreachable:
             is_covered = point.timeline_id == timeline.id and point.revision <= revision
@@ -119,8 +120,11 @@ class SnapshotSelector:
     def _authenticate_snapshots(self, points: Iterable[TimelinePoint]) -> bool:
         return all(self.download(point) for point in points if point.snapshot is not None)
 
-    def _find_deciding_snapshots(self, selected: Timeline) -> list[TimelinePoint]:
-        """Return the snapshots with a `replaces` field, if the result depends on those fields."""
+    def _find_snapshots_that_decided_timeline(self, selected: Timeline) -> list[TimelinePoint]:
+        """Return the snapshots whose claim to replace another timeline decided the selection.
+
+        The result is empty if `selected` would also have been chosen without those claims.
+        """
         points = self._catalog.points
         try:
             unaided = select_timeline(
@@ -133,8 +137,8 @@ class SnapshotSelector:
         records = (timeline.newest_record for timeline in group_timelines(points))
         return [record for record in records if record is not None]
 
-    def _is_better_base(self, name: ArchiveName, base: TimelinePoint | None) -> bool:
-        """Return whether, judging by its name, a snapshot would have been a better base."""
+    def _is_snapshot_closer_to_target(self, name: ArchiveName, base: TimelinePoint | None) -> bool:
+        """Return whether a snapshot's name shows it to be closer to the target than `base`."""
         query = self._query
         return (
             name.cluster == self._catalog.cluster
@@ -146,28 +150,32 @@ class SnapshotSelector:
 
     def _report_unreadable_snapshots(self, base: TimelinePoint | None) -> None:
         for snapshot in self._catalog.snapshots.values():
-            if snapshot.header is None and self._is_better_base(snapshot.parsed, base):
+            if snapshot.header is None and self._is_snapshot_closer_to_target(
+                snapshot.parsed, base
+            ):
                 self._has_rejected = True
                 for storage, error in zip(snapshot.storages, snapshot.errors, strict=True):
                     if isinstance(error, UnsupportedVersion):
                         raise error
                     self._downloader.report_failure(storage, error)
 
-    def _list_former_versions(self, base: TimelinePoint | None) -> list[str]:
+    def _list_noncurrent_snapshot_versions(self, base: TimelinePoint | None) -> list[str]:
         catalog = self._catalog
         storages = [
             location.snapshots
             for location in catalog.locations
             if location.name not in catalog.errors
         ]
-        former = list_former_snapshots(storages, lambda name: self._is_better_base(name, base))
+        former = list_former_snapshots(
+            storages, lambda name: self._is_snapshot_closer_to_target(name, base)
+        )
         return [f"{storage.name}/{name}" for storage, name in former]
 
     def _report_skipped_snapshots(self, base: TimelinePoint) -> None:
         for error in self._catalog.errors.values():
             self._reporter.warn(f"{error}: it may have a newer archive")
         self._report_unreadable_snapshots(base)
-        for name in self._list_former_versions(base)[:1]:
+        for name in self._list_noncurrent_snapshot_versions(base)[:1]:
             self._reporter.warn(
                 f"the bucket keeps a former version with a newer state: {shlex.quote(name)}"
             )
@@ -182,7 +190,7 @@ class SnapshotSelector:
         )
         if not self._has_rejected:
             error = _explain_missing_snapshot(self._catalog, self._query)
-        former = self._list_former_versions(None)
+        former = self._list_noncurrent_snapshot_versions(None)
         return suggest_former_version(error, former, self._reporter, "heroctl snapshot restore ")
 
 
@@ -193,7 +201,7 @@ def _explain_missing_snapshot(catalog: Catalog, query: StateQuery) -> ObjectMiss
     if not snapshots:
         return ObjectMissing(
             f"there is no matching snapshot of cluster {catalog.cluster} at {where}",
-            hint=_suggest_correction(catalog, query),
+            hint=_build_missing_snapshot_hint(catalog, query),
         )
     # Earlier snapshots that belong to a rejected timeline cannot serve the target.
     snapshots = [point for point in snapshots if not query.includes(point)] or snapshots
@@ -211,7 +219,7 @@ def _explain_missing_snapshot(catalog: Catalog, query: StateQuery) -> ObjectMiss
     )
 
 
-def _suggest_correction(catalog: Catalog, query: StateQuery) -> str:
+def _build_missing_snapshot_hint(catalog: Catalog, query: StateQuery) -> str:
     if catalog.snapshot_points and query.timeline is not None:
         return f"the stored timelines are {_format_timelines(group_timelines(catalog.points))}"
     if catalog.snapshots:
@@ -222,8 +230,10 @@ def _suggest_correction(catalog: Catalog, query: StateQuery) -> str:
     return "no cluster has snapshots there: check bucket, prefix and path in backup.storage"
 
 
-def explain_conflict(cluster: str, conflict: TimelineConflict) -> UsageError | RecoveryError:
-    """Return the refusal for a conflict. It lists the candidates without recommending one."""
+def build_timeline_conflict_error(
+    cluster: str, conflict: TimelineConflict
+) -> UsageError | RecoveryError:
+    """Build the error for conflicting backup histories, listing the timelines to choose from."""
     timelines = conflict.timelines
     if conflict.branches:
         highest, newer = conflict.branches

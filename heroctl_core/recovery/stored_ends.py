@@ -1,4 +1,4 @@
-"""Look up where each stored timeline ends, so that a restore can continue above all of them."""
+"""Look up the highest generation and revision in the backups, so a restore can exceed them."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _GENERATION_MAX, _REVISION_MAX = 10**9, 2**53
 
 
 def find_stored_ends(config: Config, keys: Sequence[BackupKey]) -> StoredEnds:
-    """Return the end of each timeline at the configured destinations, within five seconds.
+    """Return the last stored revision of each branch of history, within five seconds.
 
     A destination that cannot be listed gives a warning, because it must not block a restore.
     """
@@ -28,7 +28,7 @@ def find_stored_ends(config: Config, keys: Sequence[BackupKey]) -> StoredEnds:
         return StoredEnds()
     cluster, locations = config.cluster.name, open_locations(config)
     calls = {
-        location.name: partial(_list_timeline_ends, location, cluster, keys)
+        location.name: partial(_list_last_revision_per_timeline, location, cluster, keys)
         for location in locations
     }
     ends, warnings = set[TimelineEnd](), []
@@ -37,7 +37,7 @@ def find_stored_ends(config: Config, keys: Sequence[BackupKey]) -> StoredEnds:
             reason = str(result).removeprefix(f"{name}: ")
             warnings.append(f"{name} was not checked for higher revisions: {reason}")
             continue
-        plausible = set(filter(_is_plausible_end, result))
+        plausible = set(filter(_has_plausible_generation_and_revision, result))
         if plausible != result:
             warnings.append(f"{name} has a backup with an impossible revision; it is ignored")
         ends |= plausible
@@ -45,31 +45,36 @@ def find_stored_ends(config: Config, keys: Sequence[BackupKey]) -> StoredEnds:
 
 
 def read_stored_ends(catalog: Catalog) -> StoredEnds | None:
-    """Return the end of each timeline in a catalog of all destinations, without listing again.
+    """Return the last stored revision of each branch of history from an existing listing.
 
-    Return None if there is anything to warn about; `find_stored_ends` then names the destination.
+    Return None if a destination could not be listed or holds an implausible revision. The caller
+    then uses `find_stored_ends`, which produces a warning for that destination.
     """
-    ends = _collect_timeline_ends(catalog, "a destination")
-    if catalog.errors or catalog.segments.errors or not all(map(_is_plausible_end, ends)):
+    ends = _collect_last_revision_per_timeline(catalog, "a destination")
+    if (
+        catalog.errors
+        or catalog.segments.errors
+        or not all(map(_has_plausible_generation_and_revision, ends))
+    ):
         return None
     return StoredEnds(tuple(sorted(ends)))
 
 
-def _is_plausible_end(end: TimelineEnd) -> bool:
+def _has_plausible_generation_and_revision(end: TimelineEnd) -> bool:
     return end.generation < _GENERATION_MAX and end.revision < _REVISION_MAX
 
 
-def _list_timeline_ends(
+def _list_last_revision_per_timeline(
     location: Location, cluster: str, keys: Sequence[BackupKey]
 ) -> set[TimelineEnd]:
     catalog = Catalog([location], cluster, keys)
-    ends = _collect_timeline_ends(catalog, location.name)
+    ends = _collect_last_revision_per_timeline(catalog, location.name)
     for error in (*catalog.errors.values(), *catalog.segments.errors):
         raise error
     return ends
 
 
-def _collect_timeline_ends(catalog: Catalog, destination: str) -> set[TimelineEnd]:
+def _collect_last_revision_per_timeline(catalog: Catalog, destination: str) -> set[TimelineEnd]:
     ends = {
         TimelineEnd(t.generation, t.last.revision, t.last.wall_ms, t.id, destination)
         for t in group_timelines(catalog.points)

@@ -17,7 +17,7 @@ from ..base.cancellation import iter_cancellable
 from ..base.clock import rfc3339
 from ..crypto.keys import BackupKey
 from ..errors import ArchiveError, HeroctlError, NoKey, StorageError, WrongKey
-from .selection import explain_conflict
+from .selection import build_timeline_conflict_error
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +53,10 @@ class RestorableRange:
 
 @dataclass(frozen=True, slots=True)
 class TimelineSummary:
-    """One timeline. Its `state` is "latest" if a restore of the latest state selects it."""
+    """The restorable ranges and gaps of one timeline (one branch of a cluster's history).
+
+    `state` is "latest" for the timeline that a restore of the latest state would select.
+    """
 
     id: str
     state: Literal["latest", "conflict", "earlier"]
@@ -114,7 +117,7 @@ def describe_timelines(catalog: Catalog, keys: Sequence[BackupKey]) -> TimelineR
             states[latest.id] = "latest"
     except TimelineConflict as error:
         states = dict.fromkeys((timeline.id for timeline in error.timelines), "conflict")
-        refusal = explain_conflict(catalog.cluster, error)
+        refusal = build_timeline_conflict_error(catalog.cluster, error)
         conflict = f"{refusal.message}; {refusal.hint}"
     timelines = tuple(
         TimelineSummary(
@@ -144,25 +147,29 @@ def _build_restorable_range(
     last_ms: int | None = last.state_ms
     if span.segments and (end := span.segments[-1])[1].revision > revision:
         revision, last_ms = end[1].revision, None
-        with _collect_error(errors), suppress(NoKey, WrongKey):  # reported as missing keys
+        with (
+            _catch_and_collect_read_error(errors),
+            suppress(NoKey, WrongKey),
+        ):  # reported as missing keys
             last_ms = catalog.segments.read(end[0], keys).time_ms
     counts = len(span.snapshots), len(span.segments)
-    groups = _find_key_groups(catalog, span, errors)
+    groups = _find_required_key_ids(catalog, span, errors)
     return RestorableRange(first.revision, revision, first.state_ms, last_ms, *counts, groups)
 
 
-def _find_key_groups(
+def _find_required_key_ids(
     catalog: Catalog, span: Span, errors: list[HeroctlError]
 ) -> tuple[tuple[str, ...], ...]:
-    """Return the key ids of each snapshot, of the segment after it, and of the last segment.
+    """Return the groups of key ids needed to decrypt a range of snapshots and segments.
 
-    A key change triggers a snapshot, so the other segments use the same keys.
+    Only the snapshots, the first segment after each snapshot and the last segment are read. A key
+    change triggers a new snapshot, so the other segments use the same keys.
     """
     groups: list[tuple[str, ...]] = []
     for point in span.snapshots:
         stored = catalog.snapshots[str(point.snapshot)]
         for storage in stored.storages:
-            with _collect_error(errors):
+            with _catch_and_collect_read_error(errors):
                 if key_ids := storage.head(stored.name).metadata.get(KEY_IDS):
                     groups.append(tuple(key_ids.split(",")))
                     break
@@ -170,13 +177,13 @@ def _find_key_groups(
     indexes = {bisect_right(revisions, point.revision) for point in span.snapshots}
     for index in sorted({*indexes, len(revisions) - 1}):
         if 0 <= index < len(revisions):
-            with _collect_error(errors):
+            with _catch_and_collect_read_error(errors):
                 groups.append(catalog.segments.read_key_ids(span.segments[index][0]))
     return tuple(dict.fromkeys(groups))
 
 
 @contextmanager
-def _collect_error(errors: list[HeroctlError]) -> Iterator[None]:
+def _catch_and_collect_read_error(errors: list[HeroctlError]) -> Iterator[None]:
     try:
         yield
     except (ArchiveError, StorageError) as error:

@@ -40,7 +40,7 @@ def test_second_node_is_busy_during_restore_test(
     """Otherwise, one test would wipe what the other checks. The refusal precedes the upload."""
     archive, check = (
         write_prepared_backup(tmp_path, build_small_state()),
-        restore_test_host.check_state,
+        restore_test_host.verify_restored_state,
     )
     one, other = staging.nodes["n1"].drill_host, staging.nodes["n2"].drill_host
     refused = []
@@ -55,7 +55,7 @@ def test_second_node_is_busy_during_restore_test(
                     node.admit("Bearer let-me-test")
         return check(*args)
 
-    monkeypatch.setattr(restore_test_host, "check_state", meanwhile)
+    monkeypatch.setattr(restore_test_host, "verify_restored_state", meanwhile)
     monkeypatch.setattr(
         restore_test_host.DrillHost, "finish", lambda _: None
     )  # It would stay busy for a moment.

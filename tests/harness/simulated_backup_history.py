@@ -14,7 +14,7 @@ from typing import Final
 
 from heroctl_core.catalogue.backups import ORIGIN
 from heroctl_core.crypto.keys import BackupKey
-from heroctl_core.recovery.revisions import choose_revision
+from heroctl_core.recovery.revisions import choose_unused_revision
 
 from .bucket import Bucket
 from .simulated_backup_writer import (
@@ -307,7 +307,9 @@ class BackupHistory:
         lineage = (*source.lineage, (generation, self._draw_id()))
         cluster = BackupWriter(self.site, source.cluster_id, lineage, release, self._draw_skew())
         now_ms = cluster.clock_ms
-        revision = choose_revision(now_ms, [(each.view.revision, each.wall_ms) for each in ends])
+        revision = choose_unused_revision(
+            now_ms, [(each.view.revision, each.wall_ms) for each in ends]
+        )
         if release == "0.5.0":
             revision = view.revision + 100 * (now_ms - source.wall_ms)
         real_ms = max(now_ms, source.wall_ms)
@@ -323,7 +325,9 @@ class BackupHistory:
         if source.timeline != cluster.timeline:
             ends = [source, *(self.site.list_ends() if cluster.release == "current" else ())]
             known = [(each.view.revision, each.wall_ms) for each in ends]
-            revision = choose_revision(cluster.clock_ms, [*known, (revision, machine.time_ms)])
+            revision = choose_unused_revision(
+                cluster.clock_ms, [*known, (revision, machine.time_ms)]
+            )
         time_ms = max(machine.time_ms, source.view.time_ms)
         cluster.load(source.view, revision, machine.epoch + 1, time_ms)
         cluster.save(self.site.buckets)

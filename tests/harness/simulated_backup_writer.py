@@ -28,7 +28,7 @@ from heroctl_core.catalogue.backups import REPLACES
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import StorageDenied
 from heroctl_core.raft.clocks import EntryClock
-from heroctl_core.recovery.revisions import ORIGIN_MS, choose_revision
+from heroctl_core.recovery.revisions import ORIGIN_MS, choose_unused_revision
 from heroctl_core.snapshot.change_segment import ChangeSegment, SegmentHeader, encode_segment
 from heroctl_core.snapshot.manifest import ManifestHeader
 from heroctl_core.state.commands import PutNode
@@ -232,7 +232,7 @@ class BackupWriter:
 
     def _advance(self, known: Sequence[tuple[int, int]]) -> None:
         view, now_ms = self.machine.view(), self.clock_ms
-        revision = choose_revision(now_ms, [(view.revision, now_ms), *known])
+        revision = choose_unused_revision(now_ms, [(view.revision, now_ms), *known])
         self.load(view, revision, view.epoch + 1, view.time_ms)
 
     def _create_monitor(self) -> TimelineMonitor:

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from heroctl_core.errors import HeroctlError
 from heroctl_core.raft.interface import Renewal, Waiter
-from heroctl_core.recovery.revisions import ORIGIN_MS, choose_revision
+from heroctl_core.recovery.revisions import ORIGIN_MS, choose_unused_revision
 from heroctl_core.state.cluster_commands import CommitRestore, StageRows
 from heroctl_core.state.commands import Command
 from heroctl_core.state.envelope import SCHEMA, Envelope, encode
@@ -330,7 +330,7 @@ def run_world(seed: int, rules: LockRules, voters: int, seconds: float) -> tuple
                     snapshot_ms = int(world.now_s * 1000)
             revision, now_ms = view.revision, ORIGIN_MS + int(world.now_s * 1000)
             if rules.raises_revision:
-                revision = choose_revision(now_ms, [(revision, ORIGIN_MS + snapshot_ms)])
+                revision = choose_unused_revision(now_ms, [(revision, ORIGIN_MS + snapshot_ms)])
             before = world
             world = LockWorld(
                 seed + 1_000_000, voters, parts=rules.parts, now_s=before.now_s,

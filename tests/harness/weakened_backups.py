@@ -44,8 +44,12 @@ BACKUPS_WITHOUT: Final[dict[str, tuple[object, str, Callable[..., object]]]] = {
     "backup-running-cluster": (timelines, "find_running_timeline", lambda *_: None),
     "backup-lineage": (timelines, "break_tie", lambda tied, *_: tied),
     "backup-gap": (Replay, "check_target_reached", lambda _: None),
-    "backup-former-versions": (Replay, "_list_former_segments", lambda _: {}),
-    "backup-stored-end": (_RecoveryRun, "_check_changes_reach_target", lambda *_, **__: None),
+    "backup-former-versions": (Replay, "_list_noncurrent_segment_versions", lambda _: {}),
+    "backup-stored-end": (
+        _RecoveryRun,
+        "_check_stored_changes_reach_target_time",
+        lambda *_, **__: None,
+    ),
 }
 
 

@@ -22,7 +22,7 @@ from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.errors import CommandRejected, NotApplied
 from heroctl_core.raft import guard
 from heroctl_core.raft.members.compatibility import find_compatibility_error
-from heroctl_core.recovery.checks import ExpectedState, check_state, examine_archive
+from heroctl_core.recovery.checks import ExpectedState, examine_archive, verify_restored_state
 from heroctl_core.recovery.content import read_content
 from heroctl_core.recovery.online_target import build_staging_commands
 from heroctl_core.server import documents, wire
@@ -179,7 +179,7 @@ def check_backup(node: MemoryNode, directory: Path) -> None:
     with open_archive(path, [KEY]) as archive:
         content = read_content(archive, [KEY])
     restored = restore_online(content.view, directory)
-    checks = check_state(restored, examined.rows, content.keyring, NOW_MS)
+    checks = verify_restored_state(restored, examined.rows, content.keyring, NOW_MS)
     assert [check for check in checks if not check.passed] == []
 
 

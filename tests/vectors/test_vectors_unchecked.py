@@ -11,7 +11,7 @@ from save_unchecked import HUGE, open_plane
 from heroctl_core import ControlPlane
 from heroctl_core.catalogue.maintenance import CatalogueMaintenance
 from heroctl_core.crypto.keys import BackupKey
-from heroctl_core.recovery.checks import ExpectedState, check_state, examine_archive
+from heroctl_core.recovery.checks import ExpectedState, examine_archive, verify_restored_state
 from heroctl_core.state.invariants import find_violations
 
 VECTOR = Path(__file__).with_name("unchecked-0.5.0.tar.xz")
@@ -40,7 +40,7 @@ def restore_and_verify(plane: ControlPlane, archive: Path) -> None:
     assert isinstance(examined, ExpectedState)
     plane.snapshot.restore(archive, confirm_cluster="heroctl")
     rows = {kind: found for kind, found in examined.rows.items() if kind != "metrics"}
-    checks = check_state(plane.view(), rows, None, examined.metrics_ms)
+    checks = verify_restored_state(plane.view(), rows, None, examined.metrics_ms)
     assert [check for check in checks if not check.passed] == []
 
 

@@ -117,7 +117,7 @@ def test_restore_replaces_a_log_that_cannot_be_applied(
 
 
 @pytest.mark.parametrize(
-    "step", [(execution, "write_view"), (preparation, "compute_target_losses")]
+    "step", [(execution, "write_view"), (preparation, "compute_target_data_loss")]
 )
 def test_restore_proceeds_when_the_present_rows_cannot_be_processed(
     node: StoppedNode, archive: Path, monkeypatch: pytest.MonkeyPatch, step: tuple[object, str]

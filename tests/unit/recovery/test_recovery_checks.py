@@ -10,7 +10,7 @@ import pytest
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.catalogue.backup_records import Check
 from heroctl_core.errors import FileFault
-from heroctl_core.recovery.checks import check_state
+from heroctl_core.recovery.checks import verify_restored_state
 from heroctl_core.scratch_process import restore_and_verify
 from heroctl_core.state.acl_commands import DeleteToken, PutToken
 from tests.harness import prepared_backups
@@ -53,7 +53,9 @@ def test_acl_without_an_administrator_token_passes() -> None:
         apply(machine, command)
     view = machine.view()
     expected = {"acl": (view.count("acl"), view.fingerprint("acl"))}
-    assert check_state(view, expected, KEYRING, SAVED_MS) == (Check("acl", True, "2 rows"),)
+    assert verify_restored_state(view, expected, KEYRING, SAVED_MS) == (
+        Check("acl", True, "2 rows"),
+    )
 
 
 def test_missing_or_differing_rows_fail_the_check() -> None:
@@ -62,6 +64,6 @@ def test_missing_or_differing_rows_fail_the_check() -> None:
         ((2, 0), "restored 1 row, but the archive has 2"),
         ((1, 0), "differ from those"),
     ):
-        (found,) = check_state(view, {"jobs": expected}, KEYRING, SAVED_MS)
+        (found,) = verify_restored_state(view, {"jobs": expected}, KEYRING, SAVED_MS)
         assert not found.passed
         assert expected_text in found.told

@@ -10,7 +10,7 @@ from heroctl_core import BackupRepository, RecoveryRequest
 from heroctl_core.backup.names import parse_segment_name
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import HeroctlError, RecoveryError, StorageUnavailable
-from heroctl_core.recovery.replay import load_state
+from heroctl_core.recovery.replay import load_snapshot_for_replay
 from heroctl_core.state.commands import PutNode
 from tests.harness.bucket import Bucket, get_timeline_id, restore
 from tests.harness.changing_cluster import KEY, ChangingCluster
@@ -178,4 +178,4 @@ def test_export_writes_a_whole_archive_or_nothing(site: Site, tmp_path: Path) ->
     site.open().export(RecoveryRequest(before=site.first + 3), file)
     with pytest.raises(HeroctlError, match="exists"):
         site.open().export(RecoveryRequest(), file)
-    assert load_state(file, [KEY]).tables["nodes"].count == 3
+    assert load_snapshot_for_replay(file, [KEY]).tables["nodes"].count == 3

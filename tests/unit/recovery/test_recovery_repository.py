@@ -24,7 +24,7 @@ from heroctl_core.errors import (
     WrongKey,
 )
 from heroctl_core.recovery.downloads import Reporter
-from heroctl_core.recovery.replay import load_state
+from heroctl_core.recovery.replay import load_snapshot_for_replay
 from heroctl_core.recovery.repository import BackupRepository, RecoveryRequest
 from heroctl_core.snapshot.archive import outline
 from heroctl_core.snapshot.change_segment import SegmentHeader
@@ -80,7 +80,7 @@ class Site:
         )
         with repository.recover(RecoveryRequest(**request)) as state:
             self.warnings = "\n".join(state.warnings)
-            rows = load_state(state.path, [KEY]).tables["nodes"].view()
+            rows = load_snapshot_for_replay(state.path, [KEY]).tables["nodes"].view()
         assert not state.path.exists()
         return {name for name, _ in rows.items()} - {"base"}
 

@@ -28,7 +28,7 @@ from heroctl_core.errors import HeroctlError, NodeFault, StorageUnavailable, Wro
 from heroctl_core.recovery.restore_test_runner import (
     RestoreTestRunner,
     find_due_test_ms,
-    select_recorded_copy,
+    select_newest_archive_at_destination,
 )
 from heroctl_core.recovery.target import RestoreTestResult
 from heroctl_core.snapshot.archive import outline
@@ -114,9 +114,9 @@ def test_nothing_is_due_before_the_first_backup() -> None:
 def test_newest_stored_copy_is_selected() -> None:
     newest = archive(FOURTH, near=CopyState.PENDING, **{"local@n1": CopyState.OK})
     older = archive(FOURTH - 1, near=CopyState.MISSING, far=CopyState.OK)
-    assert select_recorded_copy([newest, older], "far") == older
-    assert select_recorded_copy([newest, older], "near") is None
-    assert select_recorded_copy([newest], "far") is None
+    assert select_newest_archive_at_destination([newest, older], "far") == older
+    assert select_newest_archive_at_destination([newest, older], "near") is None
+    assert select_newest_archive_at_destination([newest], "far") is None
 
 
 def test_readable_copy_is_preferred() -> None:
@@ -124,8 +124,8 @@ def test_readable_copy_is_preferred() -> None:
     older = archive(1, near=CopyState.OK, far=CopyState.OK)
     read = replace(older.copies["far"], verified_ms=1)
     older = replace(older, copies={**older.copies, "far": read})
-    assert select_recorded_copy([newest, older], "far") == older
-    assert select_recorded_copy([newest, older], "near") == newest
+    assert select_newest_archive_at_destination([newest, older], "far") == older
+    assert select_newest_archive_at_destination([newest, older], "near") == newest
 
 
 @dataclass
