@@ -22,7 +22,9 @@ class Acknowledgements:
     def attach_to_alerts(self, alerts: Iterable[Alert]) -> tuple[Alert, ...]:
         """Return the alerts with their acknowledgements. Does not block or need a quorum."""
         active_by_key = {
-            self._record_key(a): a for a in self._records.acknowledgements() if not a.is_over
+            self._get_acknowledgement_key(a): a
+            for a in self._records.acknowledgements()
+            if not a.is_over
         }
         return tuple(
             replace(
@@ -39,7 +41,7 @@ class Acknowledgements:
         acknowledgement = Acknowledgement(
             *alert.key, actor.name, now_ms, self._get_owning_node(alert)
         )
-        self._write_record(acknowledgement)
+        self._write_acknowledgement(acknowledgement)
         return acknowledgement
 
     def end_resolved(
@@ -56,12 +58,13 @@ class Acknowledgements:
                 record.subject,
             ) not in active_keys and record.at_ms < before_ms
             if is_responsible and is_resolved and not record.is_over:
-                self._write_record(replace(record, is_over=True))
+                self._write_acknowledgement(replace(record, is_over=True))
 
-    def _write_record(self, acknowledgement: Acknowledgement) -> None:
+    def _write_acknowledgement(self, acknowledgement: Acknowledgement) -> None:
         # The subject may be a path, which is not a valid record name, so it is hashed.
         name = (
-            ALERT_PREFIX + sha256(repr(self._record_key(acknowledgement)).encode()).hexdigest()[:32]
+            ALERT_PREFIX
+            + sha256(repr(self._get_acknowledgement_key(acknowledgement)).encode()).hexdigest()[:32]
         )
         self._records.change(name, lambda _: acknowledgement)
 
@@ -70,5 +73,5 @@ class Acknowledgements:
         return self._node if alert.is_local else ""
 
     @staticmethod
-    def _record_key(acknowledgement: Acknowledgement) -> tuple[str, str, str]:
+    def _get_acknowledgement_key(acknowledgement: Acknowledgement) -> tuple[str, str, str]:
         return acknowledgement.alert, acknowledgement.subject, acknowledgement.node

@@ -61,7 +61,7 @@ class LogChannel:
             log.log(level, "%s", line)
 
 
-def choose_sender(status: RaftStatus, leaderless_s: float) -> str | None:
+def choose_notification_sender(status: RaftStatus, leaderless_s: float) -> str | None:
     """Return the id of the member that sends notifications for cluster-wide alerts.
 
     This is the leader. After a while without a leader, it is the lowest id among this node and the
@@ -186,7 +186,7 @@ class Alerts(Service):
         if self._replicator.machine.is_paused:
             active = tuple(alert for alert in active if alert.is_local)
         own_id, others = status.member_id, (m.member_id for m in status.members if m.connected)
-        sender_id = choose_sender(status, now_s - self._leader_seen_s)
+        sender_id = choose_notification_sender(status, now_s - self._leader_seen_s)
         self._log_notifier.notify(Evaluation(facts.now_ms, active, own_id, own_id))
         active = self._acknowledgements.attach_to_alerts(
             map(self._log_notifier.with_start_time, active)
@@ -296,9 +296,10 @@ class Alerts(Service):
         return deliver_due
 
     def _find_failing_channels(self) -> Mapping[str, str]:
-        """Return the error of each channel that has been failing for at least FAILING_MS.
+        """Return the error of each notification channel that has failed for FAILING_MS or more.
 
-        This includes a channel whose response trickles in forever, which never records an error.
+        A channel that never finishes its response also counts as failing, although it records no
+        error.
         """
         now_ms = self._replicator.clock_ms()
 

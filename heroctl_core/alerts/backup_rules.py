@@ -19,7 +19,11 @@ UNCONFIRMED_MS: Final = 300_000  # This leaves time to start the other nodes aft
 
 
 def check_backup_blocked(facts: AlertFacts) -> ProblemsBySubject:
-    """Report a restored generation that makes no backups because it is still unconfirmed."""
+    """Report that backups are blocked because a restored cluster is not confirmed.
+
+    A restored cluster makes no backups until enough of the other nodes join it or an operator
+    confirms it.
+    """
     since_ms = facts.backups.unconfirmed_ms if facts.backups else None
     if since_ms is None or facts.now_ms - since_ms < UNCONFIRMED_MS:
         return {}
@@ -36,7 +40,9 @@ def check_backup_overdue(facts: AlertFacts) -> ProblemsBySubject:
     cause = "; ".join(_list_upload_errors(backups))
     if backups.are_off:
         cause = "automatic backups are off (backup.enabled)"
-    return _check_overdue(facts, newest, backups.max_age_ms, "snapshot was verified", cause)
+    return _report_if_last_success_too_old(
+        facts, newest, backups.max_age_ms, "snapshot was verified", cause
+    )
 
 
 def _list_upload_errors(backups: BackupFacts) -> Iterator[str]:
@@ -55,12 +61,12 @@ def check_restore_test_overdue(facts: AlertFacts) -> ProblemsBySubject:
         return {}
     passed = (test.ended_ms for test in tests.ended if test.verdict is Verdict.PASSED)
     plausible = (ended_ms for ended_ms in passed if not is_future_dated(ended_ms, facts.now_ms))
-    return _check_overdue(
+    return _report_if_last_success_too_old(
         facts, max(plausible, default=None), tests.max_age_ms, "restore test passed"
     )
 
 
-def _check_overdue(
+def _report_if_last_success_too_old(
     facts: AlertFacts, last_ms: int | None, max_age_ms: int, event: str, cause: str = ""
 ) -> ProblemsBySubject:
     """Report a last success that is older than `max_age_ms`, even if no cause is known."""
@@ -100,7 +106,7 @@ def find_failed_uploads(facts: AlertFacts) -> ProblemsBySubject:
         last = next((a for a in backups.archives if name in a.copies), None)
         copy = last.copies[name] if last is not None else None
         newest_ms = find_last_verified_ms(backups.archives, [name], facts.now_ms)
-        from_ms = newest_ms or _estimate_added_ms(name, facts, backups.archives)
+        from_ms = newest_ms or _estimate_destination_added_ms(name, facts, backups.archives)
         late_ms = facts.now_ms - from_ms
         if last is not None and copy is not None and _is_upload_failing(copy, last, facts.now_ms):
             since_ms = copy.failing_ms or last.created_ms
@@ -113,7 +119,9 @@ def find_failed_uploads(facts: AlertFacts) -> ProblemsBySubject:
     return problems
 
 
-def _estimate_added_ms(destination: str, facts: AlertFacts, archives: Iterable[Archive]) -> int:
+def _estimate_destination_added_ms(
+    destination: str, facts: AlertFacts, archives: Iterable[Archive]
+) -> int:
     """Estimate when a destination was added to the configuration.
 
     The last archive that has no copy planned for the destination was made before it was added.
@@ -150,7 +158,7 @@ def find_segment_problems(facts: AlertFacts) -> ProblemsBySubject:
 
 
 def check_timeline_conflict(facts: AlertFacts) -> ProblemsBySubject:
-    """Report that the leader's last check found a competing timeline at a destination."""
+    """Report that a destination holds backups of a competing cluster history (timeline)."""
     conflict = facts.backups.conflict if facts.backups else None
     return {} if conflict is None else {"": AlertProblem(conflict)}
 
@@ -207,7 +215,10 @@ def check_key_not_copied(facts: AlertFacts) -> ProblemsBySubject:
 
 
 def check_restore_test_failed(facts: AlertFacts) -> ProblemsBySubject:
-    """Report the newest restore test if it did not pass, or else a failure that still counts."""
+    """Report the newest restore test if it did not pass, or else an uncleared failure.
+
+    A failed test stays uncleared until a later test replaces its result.
+    """
     tests = facts.tests
     if tests is None:
         return {}

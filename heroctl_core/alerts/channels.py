@@ -66,7 +66,7 @@ class Webhook:
         url = self.url()
         if not url.startswith(("https://", "http://")):
             raise ChannelError("its url does not begin with https:// or http://")
-        status, retry_after = _post(url, content, headers)
+        status, retry_after = _send_http_post(url, content, headers)
         if not 200 <= status < 300:
             phrase = http.client.responses.get(status, "")
             error = ChannelError(f"the response was {status} {phrase}")
@@ -95,7 +95,7 @@ def build_signature_headers(
     }
 
 
-def _post(url: str, content: bytes, headers: Mapping[str, str]) -> tuple[int, str]:
+def _send_http_post(url: str, content: bytes, headers: Mapping[str, str]) -> tuple[int, str]:
     """Send a POST request and return the response status and its Retry-After seconds.
 
     The URL may be secret, so it appears neither in errors nor in their causes.
@@ -143,23 +143,25 @@ class Mail:
     def send(self, message: AlertMessage) -> str | None:
         """Send the message as an email, and describe any recipients that were rejected."""
         try:
-            with self._connect() as server:
+            with self._connect_to_smtp_server() as server:
                 if self.user is not None:
                     server.login(self.user, self.password())
                 refused = server.send_message(self._build_email(message))
         except smtplib.SMTPAuthenticationError as error:
             raise ChannelError(f"user or password refused ({error.smtp_code})") from None
         except smtplib.SMTPRecipientsRefused as error:
-            raise ChannelError(_describe_rejections(error.recipients)) from None
+            raise ChannelError(_describe_rejected_recipients(error.recipients)) from None
         except smtplib.SMTPResponseException as error:
-            raise ChannelError(f"{error.smtp_code} {_decode_reply(error.smtp_error)}") from None
+            raise ChannelError(
+                f"{error.smtp_code} {_decode_smtp_reply(error.smtp_error)}"
+            ) from None
         except (smtplib.SMTPException, OSError, ValueError) as error:
             raise ChannelError(
                 getattr(error, "verify_message", "") or describe_error(error)
             ) from None
-        return _describe_rejections(refused) if refused else None
+        return _describe_rejected_recipients(refused) if refused else None
 
-    def _connect(self) -> smtplib.SMTP:
+    def _connect_to_smtp_server(self) -> smtplib.SMTP:
         host, port = split_address(self.server)
         tls_context = ssl.create_default_context()
         if port == TLS_PORT:
@@ -197,15 +199,15 @@ class Mail:
 RejectedRecipients = dict[str, tuple[int, bytes]]
 
 
-def _describe_rejections(refused: RejectedRecipients) -> str:
+def _describe_rejected_recipients(refused: RejectedRecipients) -> str:
     """List the rejected recipients with the SMTP server's reason for each."""
     return ", ".join(
-        f"{recipient}: {code} {_decode_reply(reply)}"
+        f"{recipient}: {code} {_decode_smtp_reply(reply)}"
         for recipient, (code, reply) in refused.items()
     )
 
 
-def _decode_reply(reply: bytes | str) -> str:
+def _decode_smtp_reply(reply: bytes | str) -> str:
     return reply.decode(errors="replace") if isinstance(reply, bytes) else reply
 
 

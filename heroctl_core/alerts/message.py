@@ -64,17 +64,19 @@ class Notice:
 Episodes = Mapping[tuple[str, str], Episode]
 
 
-def update_episodes(episodes: Episodes, active: Iterable[Alert], now_ms: int) -> Episodes:
-    """Return the episodes updated with the alerts that are active now."""
-    updated = {key: _mark_inactive(episode, now_ms) for key, episode in episodes.items()}
-    for alert in active:
+def update_alert_episodes(
+    episodes: Episodes, active_alerts: Iterable[Alert], now_ms: int
+) -> Episodes:
+    """Return the episodes (occurrences of alerts), updated with the active alerts."""
+    updated = {key: _mark_episode_inactive(episode, now_ms) for key, episode in episodes.items()}
+    for alert in active_alerts:
         existing = updated.get(alert.key) or Episode(alert, now_ms)
         updated[alert.key] = replace(existing, alert=alert, gone_ms=None)
     return {key: e for key, e in updated.items() if e.notified_ms is not None or e.gone_ms is None}
 
 
 def find_due_notices(episodes: Episodes, now_ms: int) -> tuple[Notice, ...]:
-    """Return the notices that are due now, critical ones first."""
+    """Return the alert notifications that are due now, critical ones first."""
     candidates = (_find_due_notice(episode, now_ms) for episode in episodes.values())
     notices = [notice for notice in candidates if notice is not None]
     return tuple(sorted(notices, key=lambda n: n.alert.severity is not Severity.CRITICAL))
@@ -83,7 +85,10 @@ def find_due_notices(episodes: Episodes, now_ms: int) -> tuple[Notice, ...]:
 def mark_delivered(
     episodes: Episodes, notices: Iterable[Notice], now_ms: int, notified_by: str = ""
 ) -> Episodes:
-    """Return the episodes after `notices` were delivered, dropping the resolved ones."""
+    """Return the episodes (occurrences of alerts) with `notices` marked as delivered.
+
+    An episode is dropped once the notice of its resolution has been delivered.
+    """
     updated = dict(episodes)
     for notice in notices:
         episode = updated.pop(notice.alert.key)
@@ -94,8 +99,11 @@ def mark_delivered(
     return updated
 
 
-def _mark_inactive(episode: Episode, now_ms: int) -> Episode:
-    """Return the episode marked as inactive, with any future times clamped to `now_ms`."""
+def _mark_episode_inactive(episode: Episode, now_ms: int) -> Episode:
+    """Mark an episode (one occurrence of an alert) as inactive, and return the copy.
+
+    Times that lie in the future are clamped to `now_ms`.
+    """
     gone_ms = now_ms if episode.gone_ms is None else min(episode.gone_ms, now_ms)
     notified_ms = None if episode.notified_ms is None else min(episode.notified_ms, now_ms)
     return replace(
@@ -139,14 +147,13 @@ class AlertMessage:
         """A one-line summary of the message."""
         first, *others = self.notices
         more = f" (and {len(others)} more)" if others else ""
-        return (
-            f"[heroctl {self.cluster}] {to_single_line(_format_headline(first), _TITLE_MAX)}{more}"
-        )
+        headline = to_single_line(_format_notice_headline(first), _TITLE_MAX)
+        return f"[heroctl {self.cluster}] {headline}{more}"
 
     @property
     def text(self) -> str:
         """The plain-text body, with one paragraph per notice."""
-        parts = [_format_paragraph(notice) for notice in self.notices]
+        parts = [_format_notice_paragraph(notice) for notice in self.notices]
         return "\n\n".join([*parts, f"Sent by {self.node} of cluster {self.cluster}."])
 
     def to_json(self) -> dict[str, Any]:
@@ -166,7 +173,7 @@ def to_single_line(text: str, max_length: int = _TEXT_MAX) -> str:
     return plain if len(plain) <= max_length else plain[: max_length - 3] + "..."
 
 
-def _format_headline(notice: Notice) -> str:
+def _format_notice_headline(notice: Notice) -> str:
     text = to_single_line(notice.alert.text)
     if notice.event is Event.ENDED:
         return f"resolved: {text}"
@@ -176,11 +183,11 @@ def _format_headline(notice: Notice) -> str:
     return f"{still}{notice.alert.severity}: {text}"
 
 
-def _format_paragraph(notice: Notice) -> str:
+def _format_notice_paragraph(notice: Notice) -> str:
     since = f"{notice.alert.name}, since {rfc3339(notice.since_ms)}"
     if notice.until_ms is not None:
-        return f"{_format_headline(notice)}\n{since} until {rfc3339(notice.until_ms)}"
-    return f"{_format_headline(notice)}\nWhat to do: {notice.alert.action}\n{since}"
+        return f"{_format_notice_headline(notice)}\n{since} until {rfc3339(notice.until_ms)}"
+    return f"{_format_notice_headline(notice)}\nWhat to do: {notice.alert.action}\n{since}"
 
 
 def _serialize_notice(notice: Notice) -> dict[str, Any]:

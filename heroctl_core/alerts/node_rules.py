@@ -57,7 +57,7 @@ def find_wrong_clocks(facts: AlertFacts) -> ProblemsBySubject:
 
 
 def check_state_time_ahead(facts: AlertFacts) -> ProblemsBySubject:
-    """Report a state time that a wrong clock has pushed into the future."""
+    """Report that the replicated state machine's time is ahead of the nodes' clocks."""
     if facts.state_ahead_s <= STATE_AHEAD_S:
         return {}
     ahead = f"the state's time is {format_age(int(facts.state_ahead_s))} ahead of the clocks"
@@ -65,7 +65,7 @@ def check_state_time_ahead(facts: AlertFacts) -> ProblemsBySubject:
 
 
 def check_state_time_behind(facts: AlertFacts) -> ProblemsBySubject:
-    """Report a state time that has not yet followed clocks that were set forward."""
+    """Report that the replicated state machine's time is behind the nodes' clocks."""
     if -facts.state_ahead_s <= STATE_AHEAD_S:
         return {}
     behind = f"the state's time is {format_age(int(-facts.state_ahead_s))} behind the clocks"
@@ -120,7 +120,7 @@ def check_disk_space(facts: AlertFacts) -> ProblemsBySubject:
 
 
 def find_evaluation_failures(facts: AlertFacts) -> ProblemsBySubject:
-    """Find the facts and rules that could not be evaluated."""
+    """Report the alert rules, and the inputs of rules, that could not be evaluated."""
     return {
         part: AlertProblem(f"{facts.node} cannot evaluate {part}", cause)
         for part, cause in facts.failures.items()

@@ -31,7 +31,7 @@ from .message import (
     find_due_notices,
     mark_delivered,
     to_single_line,
-    update_episodes,
+    update_alert_episodes,
 )
 
 # Other nodes assume that an alert of this age has been sent by the leader.
@@ -93,7 +93,7 @@ class Notifier:
         self.sending_ms = math.inf  # When the delivery in progress started.
         self._origin = cluster, node
         self._path = path
-        self._episodes: Episodes = {} if path is None else load_episodes(path)
+        self._episodes: Episodes = {} if path is None else load_alert_episodes(path)
         self._lock = threading.Lock()
         self._is_closed = False
         self._to_skip = self._skipped = 0
@@ -105,17 +105,24 @@ class Notifier:
             self._is_closed = True
 
     def notify(self, evaluation: Evaluation) -> None:
-        """Send the notices that are due. After a failure, a later evaluation derives them again."""
-        episodes = update_episodes(self._episodes, evaluation.alerts, evaluation.now_ms)
+        """Send the alert notifications that are due according to `evaluation`.
+
+        Notifications that cannot be delivered are not queued: a later call finds that they are
+        still due.
+        """
+        episodes = update_alert_episodes(self._episodes, evaluation.alerts, evaluation.now_ms)
         notices = find_due_notices(episodes, evaluation.now_ms)
         own_notices = tuple(
-            n for n in notices if _is_own_notice(n, episodes[n.alert.key].notified_by, evaluation)
+            n
+            for n in notices
+            if _must_this_node_send_notice(n, episodes[n.alert.key].notified_by, evaluation)
         )
         own_keys = {n.alert.key for n in own_notices}
         delivered_by_peers = [
             n
             for n in notices
-            if n.alert.key not in own_keys and _is_presumed_delivered(n, evaluation.now_ms)
+            if n.alert.key not in own_keys
+            and _is_notice_presumed_sent_by_peer(n, evaluation.now_ms)
         ]
         episodes = mark_delivered(
             episodes, delivered_by_peers, evaluation.now_ms, evaluation.sender_id or ""
@@ -129,7 +136,7 @@ class Notifier:
             episodes, own_notices if is_sent else (), evaluation.now_ms, evaluation.own_id
         )
         if delivered_by_peers or is_sent:
-            self._save_state()
+            self._save_delivery_state()
 
     @property
     def recent_alert_keys(self) -> Collection[tuple[str, str]]:
@@ -160,7 +167,7 @@ class Notifier:
         finally:
             self.sending_ms = math.inf
         self._to_skip = 0 if is_accepted else min(2 * self._to_skip + 1, SKIPPED_MAX)
-        self._record_delivery(None if problem is None else to_single_line(problem), now_ms)
+        self._record_delivery_result(None if problem is None else to_single_line(problem), now_ms)
         return is_accepted
 
     def _should_attempt_delivery(self, now_ms: int) -> bool:
@@ -171,7 +178,7 @@ class Notifier:
         self._skipped = self._skipped + 1 if self._skipped < self._to_skip else 0
         return self._skipped == 0
 
-    def _record_delivery(self, problem: str | None, now_ms: int) -> None:
+    def _record_delivery_result(self, problem: str | None, now_ms: int) -> None:
         """Update `delivery` with the result of an attempt, and log when the result changes."""
         with self._lock:
             old = self.delivery
@@ -182,21 +189,21 @@ class Notifier:
         elif problem is None and old.problem is not None:
             log.info("alert channel %s works again", self.channel.name)
 
-    def _save_state(self) -> None:
+    def _save_delivery_state(self) -> None:
         with self._lock:
             if self._path is not None and not self._is_closed:
-                save_episodes(self._path, self._episodes)
+                save_alert_episodes(self._path, self._episodes)
 
 
 def _format_error_with_hint(error: HeroctlError) -> str:
     return error.message if error.hint is None else f"{error.message}; {error.hint}"
 
 
-def _is_own_notice(notice: Notice, notified_by: str, evaluation: Evaluation) -> bool:
-    """Check whether this node is responsible for sending a notice.
+def _must_this_node_send_notice(notice: Notice, notified_by: str, evaluation: Evaluation) -> bool:
+    """Check whether this node is responsible for sending an alert notification.
 
-    A resolution is sent by the member that sent the earlier notices, if it is still connected,
-    because the current sender may never have seen the alert.
+    The member that announced an alert also announces its resolution, if that member is still
+    connected. The member that now sends notifications may never have seen the alert.
     """
     is_sender = evaluation.sender_id == evaluation.own_id
     if notice.alert.is_local or notice.event is not Event.ENDED:
@@ -206,16 +213,16 @@ def _is_own_notice(notice: Notice, notified_by: str, evaluation: Evaluation) -> 
     )
 
 
-def _is_presumed_delivered(notice: Notice, now_ms: int) -> bool:
+def _is_notice_presumed_sent_by_peer(notice: Notice, now_ms: int) -> bool:
     """Check whether the responsible member can be assumed to have sent a notice."""
     return notice.event is not Event.BEGINS or now_ms - notice.since_ms >= HAND_OVER_MS
 
 
-def load_episodes(path: Path) -> Episodes:
-    """Load the episodes that `save_episodes` wrote.
+def load_alert_episodes(path: Path) -> Episodes:
+    """Load the episodes (alert occurrences and their delivery state) from a file.
 
-    If the file is missing or unreadable, this returns no episodes, so that active alerts are sent
-    again and none is lost.
+    A missing or unreadable file gives no episodes, so active alerts are sent again rather than
+    lost.
     """
     if not path.exists():
         return {}
@@ -228,8 +235,11 @@ def load_episodes(path: Path) -> Episodes:
     return {episode.alert.key: episode for episode in episodes}
 
 
-def save_episodes(path: Path, episodes: Episodes) -> None:
-    """Durably save the episodes for which notifications were sent. Raises FileFault."""
+def save_alert_episodes(path: Path, episodes: Episodes) -> None:
+    """Durably save the episodes (alert occurrences) for which notifications were sent.
+
+    Raises FileFault if the file cannot be written.
+    """
     records = [
         _serialize_episode(episode)
         for episode in episodes.values()
@@ -241,7 +251,7 @@ def save_episodes(path: Path, episodes: Episodes) -> None:
 
 
 def _serialize_episode(episode: Episode) -> dict[str, Any]:
-    """Serialize an episode in a form that older releases can also read."""
+    """Serialize an episode (one alert occurrence) in a form that older releases can read."""
     fields = ["name", "subject", "severity", "text", "action", "is_local"]
     alert = {field: getattr(episode.alert, field) for field in fields}
     return {
@@ -254,7 +264,7 @@ def _serialize_episode(episode: Episode) -> dict[str, Any]:
 
 
 def _parse_episode(value: dict[str, Any]) -> Episode:
-    """Parse a saved episode. The next evaluation determines whether it is still active."""
+    """Parse an episode (one alert occurrence) from the delivery state file."""
     fields = value["alert"]
     alert = Alert(**{**fields, "severity": Severity(fields["severity"])})
     since_ms, notified_ms = int(value["since_ms"]), int(value["told_ms"])

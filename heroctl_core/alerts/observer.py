@@ -84,25 +84,27 @@ class Observer:
             clocks={m.name: m.clock_ahead_s for m in status.members if m.clock_ahead_s is not None},
             silent=status.silent_s(now_ms),
             certificates=read_fact_or_last_value("certificates", self.certificates, {}),
-            disk=read_fact_or_last_value("disk", self._measure_disk, (1, 1)),
+            disk=read_fact_or_last_value("disk", self._measure_free_and_total_disk_bytes, (1, 1)),
             data_dir=str(self.data_dir),
             has_unit=runs_in_systemd_unit(),
             failing=failing,
             backups=read_fact_or_last_value("backups", self._gather_backup_facts, None),
             tests=read_fact_or_last_value("restore tests", self._gather_restore_test_facts, None),
             tasks=read_fact_or_last_value("tasks", self.scheduled.list_local, ()),
-            unheld=read_fact_or_last_value("task holders", self._measure_unheld_tasks, {}),
+            unheld=read_fact_or_last_value(
+                "task holders", self._measure_task_seconds_without_holder, {}
+            ),
             unreadable_records=self.records.unreadable(),
             failures=isolation.failures,
         )
 
-    def _measure_disk(self) -> tuple[int, int]:
+    def _measure_free_and_total_disk_bytes(self) -> tuple[int, int]:
         with wrap_os_errors(self.data_dir):
             disk = os.statvfs(self.data_dir)
         return disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize
 
-    def _measure_unheld_tasks(self) -> Mapping[str, float]:
-        """Return the seconds for which this node has seen each task without a holder."""
+    def _measure_task_seconds_without_holder(self) -> Mapping[str, float]:
+        """Return, by scheduled task, how many seconds no process has held the task's lock."""
         now_s, machine = self.uptime_s(), self.replicator.machine
         names = [task.name for task in self.scheduled.list_local()]
         unheld_names = [
@@ -122,7 +124,9 @@ class Observer:
             not config.enabled and not archives
         ):  # A cluster that once had backups is still monitored.
             return None
-        max_age_ms = hours * HOUR_MS if hours else self._default_max_age_ms(config.schedule)
+        max_age_ms = (
+            hours * HOUR_MS if hours else self._compute_overdue_threshold_ms(config.schedule)
+        )
         if not config.enabled:
             return BackupFacts(max_age_ms=max_age_ms, are_off=True, archives=archives)
         destinations = tuple(storage.name for storage in config.storage)
@@ -133,7 +137,7 @@ class Observer:
             max_age_ms=max_age_ms,
             destinations=destinations,
             has_key=bool(config.encryption_key_file or config.encryption_recipients),
-            unconfirmed_ms=self._unconfirmed_since_ms(),
+            unconfirmed_ms=self._find_restore_unconfirmed_since_ms(),
             uncopied_key=self.uncopied_key(),
             runs=tuple(records.runs()),
             archives=tuple(filter_copies(archives, locations)),
@@ -151,8 +155,11 @@ class Observer:
             },
         )
 
-    def _unconfirmed_since_ms(self) -> int | None:
-        """Return when the generation became unconfirmed, but no earlier than this node's start."""
+    def _find_restore_unconfirmed_since_ms(self) -> int | None:
+        """Return since when the restored cluster has awaited confirmation, or None.
+
+        The result is never earlier than the start of this node.
+        """
         if self.replicator.status().fencing != "unconfirmed":
             return None
         now_ms = self.replicator.clock_ms()
@@ -172,24 +179,25 @@ class Observer:
 
         days = plan.max_age_days
         return RestoreTestFacts(
-            max_age_ms=days * DAY_MS if days else self._default_max_age_ms(plan.schedule),
+            max_age_ms=days * DAY_MS if days else self._compute_overdue_threshold_ms(plan.schedule),
             failed=failed,
             ended=ended,
             again_ms=next_test_retry_ms(ended),
         )
 
-    def _default_max_age_ms(self, cron: str) -> int:
+    def _compute_overdue_threshold_ms(self, cron: str) -> int:
         """Return how long a cron schedule may go without a success before it is overdue.
 
-        An hour that is repeated by a daylight saving change has no run, so it is added.
+        When the end of daylight saving time repeats an hour, no run happens in the repeated hour,
+        so the result is extended by that time.
         """
         from ..base.schedule import Schedule  # Load croniter only if it is needed.
 
         schedule, now_ms = Schedule(cron, self.plan().timezone), self.replicator.clock_ms()
-        max_age_ms = INTERVALS_MAX * _longest_gap_ms(schedule)
+        max_age_ms = INTERVALS_MAX * _get_longest_schedule_gap_ms(schedule)
         return max_age_ms + schedule.clock_setback_ms(now_ms - max_age_ms - HOUR_MS, now_ms)
 
 
 @cache
-def _longest_gap_ms(schedule: Schedule) -> int:
+def _get_longest_schedule_gap_ms(schedule: Schedule) -> int:
     return schedule.longest_gap_ms()

@@ -45,7 +45,11 @@ def find_overdue_tasks(facts: AlertFacts) -> ProblemsBySubject:
     return {
         task.name: AlertProblem(
             f"task {task.name}: the run due at {rfc3339(task.next_ms)} has not started"
-            + (", because the previous run is still in progress" if _is_running(task.runs) else ""),
+            + (
+                ", because the previous run is still in progress"
+                if _has_run_in_progress(task.runs)
+                else ""
+            ),
             since_ms=task.next_ms,
         )
         for task in facts.tasks
@@ -65,12 +69,15 @@ def find_unreadable_tasks(facts: AlertFacts) -> ProblemsBySubject:
     }
 
 
-def _is_running(runs: tuple[TaskRun, ...]) -> bool:
+def _has_run_in_progress(runs: tuple[TaskRun, ...]) -> bool:
     return any(run.state is TaskRunState.RUNNING for run in runs)
 
 
 def find_unheld_tasks(facts: AlertFacts) -> ProblemsBySubject:
-    """Report tasks with work ahead that no process has held for at least UNHELD_S."""
+    """Report scheduled tasks that no process has offered to run for UNHELD_S or longer.
+
+    Paused tasks and finished one-time tasks are not reported.
+    """
     resting = {
         task.name
         for task in facts.tasks

@@ -159,7 +159,7 @@ class Catalog:
 
     @cached_property
     def snapshot_points(self) -> list[TimelinePoint]:
-        """One point for each snapshot with a readable manifest."""
+        """The position in the cluster's history of each snapshot with a readable manifest."""
         snapshots = self.snapshots.values()
         return [
             build_snapshot_point(snapshot.header, snapshot.name)
@@ -169,11 +169,11 @@ class Catalog:
 
     @cached_property
     def points(self) -> list[TimelinePoint]:
-        """The snapshots, and the last segment of each timeline that continues after them."""
+        """The stored states: every snapshot, and the last change segment of each history."""
         clusters: dict[str, dict[str, Timeline]] = defaultdict(dict)
         for timeline in group_timelines(self.snapshot_points):
             clusters[timeline.cluster_id][timeline.id] = timeline
-        tails = (self._find_timeline_ends(*cluster) for cluster in clusters.items())
+        tails = (self._find_last_segment_per_timeline(*cluster) for cluster in clusters.items())
         return [*self.snapshot_points, *(point for tail in tails for point in tail)]
 
     def discard(self, name: str) -> None:
@@ -198,24 +198,27 @@ class Catalog:
                 if isinstance(error, StorageUnavailable):
                     self._outages[storage] = error
 
-    def _find_timeline_ends(
+    def _find_last_segment_per_timeline(
         self, cluster_id: str, timelines: dict[str, Timeline]
     ) -> Iterator[TimelinePoint]:
-        revisions = _find_known_revisions(cluster_id, timelines.values())
+        revisions = _find_segment_listing_start_revisions(cluster_id, timelines.values())
         tails: dict[str, list[tuple[str, SegmentName]]] = defaultdict(list)
         for name, segment in self.segments.list_after_snapshots(cluster_id, revisions).items():
             tails[get_segment_timeline(segment)].append((name, segment))
         for key, tail in tails.items():
             tail.sort(key=lambda item: item[1].revision, reverse=True)
             for name, segment in tail[:_TAIL_ATTEMPTS]:
-                if point := self._read_segment_end(name, segment, timelines.get(key)):
+                if point := self._read_segment_end_point(name, segment, timelines.get(key)):
                     yield point
                     break
 
-    def _read_segment_end(
+    def _read_segment_end_point(
         self, name: str, segment: SegmentName, timeline: Timeline | None
     ) -> TimelinePoint | None:
-        """Return the point at the end of a segment, or None if it is damaged or missing."""
+        """Return the position in the cluster's history at which a change segment ends.
+
+        Returns None if the segment is damaged or missing.
+        """
         try:
             decoded = self.segments.read(name, self._keys)
         except ObjectMissing:
@@ -236,11 +239,13 @@ class Catalog:
         return TimelinePoint(head.cluster_id, head.lineage, head.revision, *times, epoch=head.epoch)
 
 
-def _find_known_revisions(cluster_id: str, timelines: Collection[Timeline]) -> dict[str, int]:
-    """Map each timeline id to the revision after which its segments must be listed.
+def _find_segment_listing_start_revisions(
+    cluster_id: str, timelines: Collection[Timeline]
+) -> dict[str, int]:
+    """Map each timeline (cluster history) to the revision after which to list segments.
 
-    This includes the timelines that have no snapshot left but that a manifest mentions, since their
-    segments may continue.
+    A timeline without any remaining snapshot is included if a manifest mentions it, because its
+    change segments may still exist.
     """
     revisions: dict[str, int] = {}
     for timeline in timelines:
@@ -253,7 +258,7 @@ def _find_known_revisions(cluster_id: str, timelines: Collection[Timeline]) -> d
 
 
 def build_snapshot_point(header: ManifestHeader, name: str) -> TimelinePoint:
-    """Return the point that the snapshot called `name` represents."""
+    """Return the position of the snapshot `name` in the cluster's history."""
     return TimelinePoint(
         header.cluster_id,
         header.lineage,

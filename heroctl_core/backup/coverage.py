@@ -50,9 +50,10 @@ class _SegmentChain:
 def measure_coverage(
     snapshots: Sequence[TimelinePoint], segments: Mapping[str, SegmentName]
 ) -> tuple[list[Span], list[Gap]]:
-    """Return the restorable spans and the gaps, by timeline and revision.
+    """Return the revision ranges that can be restored, and the gaps between them.
 
-    A snapshot without segments is a span of one state. Retention leaves those, which is not a gap.
+    A snapshot without change segments is a range of one revision. Retention normally leaves such
+    snapshots, so they do not count as gaps.
     """
     epochs: dict[tuple[str, int], tuple[list[TimelinePoint], dict[str, SegmentName]]]
     epochs = defaultdict(lambda: ([], {}))
@@ -63,11 +64,13 @@ def measure_coverage(
     spans, gaps = list[Span](), list[Gap]()
     for (timeline, _), (points, named) in sorted(epochs.items()):
         chains = _join_segments_into_chains(named)
-        spans += sorted(_find_spans(points, chains), key=lambda span: span.snapshots[0].revision)
+        spans += sorted(
+            _find_restorable_spans(points, chains), key=lambda span: span.snapshots[0].revision
+        )
         # Retention can delete an abandoned timeline's snapshots before its segments.
         given_up = max((point.replaces.get(timeline, -1) for point in snapshots), default=-1)
         if points or chains[-1].end > given_up:
-            gaps += _find_gaps(timeline, points, chains)
+            gaps += _find_revision_gaps(timeline, points, chains)
     return spans, gaps
 
 
@@ -82,7 +85,9 @@ def _join_segments_into_chains(segments: Mapping[str, SegmentName]) -> list[_Seg
     return chains
 
 
-def _find_spans(points: Sequence[TimelinePoint], chains: Sequence[_SegmentChain]) -> Iterator[Span]:
+def _find_restorable_spans(
+    points: Sequence[TimelinePoint], chains: Sequence[_SegmentChain]
+) -> Iterator[Span]:
     unchained = list(points)
     for chain in chains:
         if inside := [point for point in unchained if chain.after <= point.revision <= chain.end]:
@@ -94,7 +99,7 @@ def _find_spans(points: Sequence[TimelinePoint], chains: Sequence[_SegmentChain]
     yield from (Span((point,)) for point in unchained)
 
 
-def _find_gaps(
+def _find_revision_gaps(
     timeline: str, points: Sequence[TimelinePoint], chains: Sequence[_SegmentChain]
 ) -> Iterator[Gap]:
     if not chains:

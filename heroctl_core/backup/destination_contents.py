@@ -137,9 +137,10 @@ def reconcile(
     now_ms: int,
     ignored: Collection[str] = (),
 ) -> Difference:
-    """Correct a destination's records from a listing, and return the differences found.
+    """Correct the cluster's backup records from a listing of one destination.
 
-    If there are too many orphans to record, the newest ones are adopted.
+    Returns the differences found. If more unrecorded snapshots are stored than the records can
+    hold, only the newest are recorded.
     """
     # Read the records first, so that a concurrent upload is not reported as missing.
     archives = backups.archives()
@@ -149,10 +150,10 @@ def reconcile(
         if (parsed := parse_archive_name(name)) and parsed.cluster_id == cluster_id[:12]
     }
     difference = compare_with_listing(archives, storage.name, stored)
-    renamed = _find_rewrapped_names(difference.missing, stored)
+    renamed = _find_snapshots_renamed_by_key_change(difference.missing, stored)
     for archive in reversed(archives):
         if new := renamed.get(archive.name):
-            _move_copy_record(backups, storage, archive, new, now_ms)
+            _move_copy_record_to_new_name(backups, storage, archive, new, now_ms)
     for name in difference.missing:
         if name not in renamed:
             backups.change_archive(
@@ -171,8 +172,13 @@ def reconcile(
     return difference
 
 
-def _find_rewrapped_names(missing: Iterable[str], stored_names: Iterable[str]) -> dict[str, str]:
-    """Map old to new names for snapshots whose digest changed because they were rewrapped."""
+def _find_snapshots_renamed_by_key_change(
+    missing: Iterable[str], stored_names: Iterable[str]
+) -> dict[str, str]:
+    """Map old to new names for snapshots that were rewrapped for other backup keys.
+
+    Rewrapping changes a snapshot's digest, which is part of its name.
+    """
     new = {parsed.content_id: name for name in stored_names if (parsed := parse_archive_name(name))}
     named = ((name, parse_archive_name(name)) for name in missing)
     return {
@@ -182,19 +188,21 @@ def _find_rewrapped_names(missing: Iterable[str], stored_names: Iterable[str]) -
     }
 
 
-def _move_copy_record(
-    backups: Backups, storage: BackupStorage, old: Archive, new: str, now_ms: int
+def _move_copy_record_to_new_name(
+    backups: Backups, storage: BackupStorage, old_archive: Archive, new_name: str, now_ms: int
 ) -> None:
     """Move a copy's record to the snapshot's new name, keeping its verification state."""
-    copy = replace(old.copies[storage.name], tried_ms=now_ms, opened_ms=None)
-    stored = read_archive_record(storage, new)
-    if stored is not None and stored.cluster_id == old.cluster_id:
-        renamed = replace(stored, run=old.run, accepts_older=old.accepts_older)
+    copy = replace(old_archive.copies[storage.name], tried_ms=now_ms, opened_ms=None)
+    stored = read_archive_record(storage, new_name)
+    if stored is not None and stored.cluster_id == old_archive.cluster_id:
+        renamed = replace(stored, run=old_archive.run, accepts_older=old_archive.accepts_older)
         _record_found_copy(backups, renamed, storage.name, copy)
-    backups.change_archive(old.name, lambda kept: remove_copy_from_record(kept, storage.name))
+    backups.change_archive(
+        old_archive.name, lambda kept: remove_copy_from_record(kept, storage.name)
+    )
     for run in backups.runs():
-        if run.archive == old.name:
-            backups.put_run(replace(run, archive=new), run)
+        if run.archive == old_archive.name:
+            backups.put_run(replace(run, archive=new_name), run)
 
 
 def remove_copy_from_record(archive: Archive | None, destination: str) -> Archive | None:
@@ -323,7 +331,7 @@ class CopyRedundancy:
 def merge_rewrapped_records(archives: Iterable[Archive]) -> list[Archive]:
     """Merge the records that describe the same snapshot, combining their copies.
 
-    Rewrapped copies have a different name and so a separate record.
+    A copy that was rewrapped for other backup keys has a different name, and so a separate record.
     """
     by_content: dict[object, Archive] = {}
     for archive in archives:
@@ -335,7 +343,7 @@ def merge_rewrapped_records(archives: Iterable[Archive]) -> list[Archive]:
     return list(by_content.values())
 
 
-def check_redundancy(
+def evaluate_3_2_1_rule(
     archive: Archive, destinations: Mapping[str, DestinationTraits]
 ) -> CopyRedundancy:
     """Check the copies of a snapshot against the 3-2-1 rule.

@@ -28,7 +28,7 @@ from ..catalogue.backup_records import LOCAL_PREFIX, Archive, Copy, CopyState
 from ..config.model import Backup
 from ..config.retention_policy import RetentionPolicy
 from ..errors import HeroctlError, StorageDenied, StorageError
-from .destination_contents import check_redundancy, describe_destinations
+from .destination_contents import describe_destinations, evaluate_3_2_1_rule
 from .former_keys import find_former_key_uses
 from .names import VERSION_SEPARATOR, ArchiveName, parse_archive_name
 from .object_metadata import KEY_IDS
@@ -117,14 +117,18 @@ def check_destination(
         # List first, so that connection setup does not distort the bandwidth measurement.
         findings += _warn_if_denied(
             destination,
-            lambda: _check_newest_snapshot(storage, set(key_ids), clock.time_ms(), is_ours),
+            lambda: _check_newest_snapshot_has_known_key(
+                storage, set(key_ids), clock.time_ms(), is_ours
+            ),
         )
-        put_s = _upload_probe(storage, name, data)
+        put_s = _upload_probe_object(storage, name, data)
         try:
-            findings += _check_probe_listed(storage, name)
+            findings += _check_probe_object_is_listed(storage, name)
             findings += _warn_if_denied(
                 destination,
-                lambda: _check_probe_download(storage, name, data, put_s, clock, versions_rule),
+                lambda: _check_probe_object_downloads_intact(
+                    storage, name, data, put_s, clock, versions_rule
+                ),
             )
         finally:
             findings += delete_probe(storage, name)
@@ -132,11 +136,11 @@ def check_destination(
         findings.append(finding_from_error(destination, error))
     # List, get and delete are all denied.
     if all(finding.level is Level.WARN for finding in findings):
-        return [_write_only_finding(destination, name)]
+        return [_build_write_only_finding(destination, name)]
     return findings
 
 
-def _write_only_finding(destination: str, name: str) -> Finding:
+def _build_write_only_finding(destination: str, name: str) -> Finding:
     text = (
         "write-only: uploads work and nothing else is allowed, so a compromised node cannot "
         "delete backups"
@@ -152,7 +156,7 @@ def _warn_if_denied(destination: str, check: Callable[[], list[Finding]]) -> lis
         return [finding_from_error(destination, error, Level.WARN)]
 
 
-def _upload_probe(storage: BackupStorage, name: str, data: bytes) -> float:
+def _upload_probe_object(storage: BackupStorage, name: str, data: bytes) -> float:
     """Upload the probe object and return the elapsed seconds."""
     with (
         wrap_os_errors(tempfile.gettempdir()),
@@ -165,10 +169,10 @@ def _upload_probe(storage: BackupStorage, name: str, data: bytes) -> float:
         return time.monotonic() - started_s
 
 
-def _check_probe_listed(storage: BackupStorage, name: str) -> list[Finding]:
+def _check_probe_object_is_listed(storage: BackupStorage, name: str) -> list[Finding]:
     """Report a probe that is missing from the listing. A denied listing is reported elsewhere."""
     try:
-        if _is_listed(storage, name):
+        if _is_object_listed(storage, name):
             return []
     except StorageDenied:
         return []
@@ -178,7 +182,7 @@ def _check_probe_listed(storage: BackupStorage, name: str) -> list[Finding]:
     return [Finding(Level.FAIL, storage.name, text, "correct this destination's prefix")]
 
 
-def _check_probe_download(
+def _check_probe_object_downloads_intact(
     storage: BackupStorage, name: str, data: bytes, put_s: float, clock: Clock, versions_rule: str
 ) -> list[Finding]:
     """Download the probe, and report throughput, clock skew, versioning and object locks."""
@@ -220,11 +224,13 @@ def _check_probe_download(
             ok_finding(destination, f"objects are locked; the probe object is locked until {until}")
         )
     elif head.version and (can_read := storage.can_read_locks(name)) is not True:
-        findings.append(_unreadable_locks_finding(destination, is_known=can_read is not None))
+        findings.append(
+            _build_unreadable_object_locks_finding(destination, is_known=can_read is not None)
+        )
     return findings
 
 
-def _unreadable_locks_finding(destination: str, *, is_known: bool) -> Finding:
+def _build_unreadable_object_locks_finding(destination: str, *, is_known: bool) -> Finding:
     """Return a warning that the credentials cannot read object locks.
 
     Without that information, retention could hide a locked object behind a delete marker.
@@ -242,12 +248,12 @@ def _unreadable_locks_finding(destination: str, *, is_known: bool) -> Finding:
     )
 
 
-def _check_newest_snapshot(
+def _check_newest_snapshot_has_known_key(
     storage: BackupStorage, key_ids: set[str], now_ms: int, is_ours: Callable[[ArchiveName], bool]
 ) -> list[Finding]:
     """Report the number of snapshots, and warn if no configured key decrypts the newest.
 
-    A snapshot that a wrong clock dated in the future counts as the newest only if all are.
+    Snapshots dated in the future by a wrong clock are ignored, unless there are no others.
     """
     destination = storage.name
     names = [listed.name for listed in storage.list()]
@@ -331,7 +337,7 @@ def check_schedule(
     copies = dict.fromkeys(
         [LOCAL_PREFIX + node, *(storage.name for storage in backup.storage)], good
     )
-    redundancy = check_redundancy(
+    redundancy = evaluate_3_2_1_rule(
         Archive("", "", 0, 0, now_ms, 0, "", copies=copies), describe_destinations(backup.storage)
     )
     if redundancy.lacks:
@@ -413,7 +419,7 @@ def check_segment_storage(storage: BackupStorage, backup: Backup) -> Finding:
     try:
         storage.put_bytes(name, b"probe")
         try:
-            is_listed = _is_listed(storage, name)
+            is_listed = _is_object_listed(storage, name)
         except StorageDenied as error:
             is_listed, missing = True, finding_from_error(destination, error).text
         [deleted] = delete_probe(storage, name)
@@ -469,7 +475,7 @@ def check_former_key(
     return findings
 
 
-def _is_listed(storage: BackupStorage, name: str) -> bool:
+def _is_object_listed(storage: BackupStorage, name: str) -> bool:
     """Return whether a listing shows `name`, without paging through the names before it."""
     return name in (listed.name for listed in islice(storage.list(name[:-1]), 2))
 

@@ -67,26 +67,31 @@ def find_former_key_uses(
         (a for a in own_snapshots if a.cluster_id == cluster_id), key=lambda a: a.revision
     )
 
-    def find_former_keys(revision: int) -> tuple[str, ...]:
-        used = _read_next_key_ids(segments, cluster_id, revision)
+    def find_former_key_ids_after_revision(revision: int) -> tuple[str, ...]:
+        used = _read_key_ids_of_next_segment(segments, cluster_id, revision)
         return () if key_ids[0] in used else tuple(key for key in used if key not in key_ids)
 
-    def find_replacement(former: tuple[str, ...], start: int) -> int:
+    def find_first_snapshot_after_key_change(former: tuple[str, ...], start: int) -> int:
         return bisect_left(
-            own_snapshots, True, start, key=lambda a: find_former_keys(a.revision) != former
+            own_snapshots,
+            True,
+            start,
+            key=lambda a: find_former_key_ids_after_revision(a.revision) != former,
         )
 
-    uses, former, index = list[FormerKeyUse](), find_former_keys(0), -1
+    uses, former, index = list[FormerKeyUse](), find_former_key_ids_after_revision(0), -1
     while former:
-        index = find_replacement(former, index + 1)
+        index = find_first_snapshot_after_key_change(former, index + 1)
         if index == len(own_snapshots):
             return [*uses, FormerKeyUse(former, None)]
         uses.append(FormerKeyUse(former, own_snapshots[index].created_ms))
-        former = find_former_keys(own_snapshots[index].revision)
+        former = find_former_key_ids_after_revision(own_snapshots[index].revision)
     return uses
 
 
-def _read_next_key_ids(segments: BackupStorage, cluster_id: str, revision: int) -> tuple[str, ...]:
+def _read_key_ids_of_next_segment(
+    segments: BackupStorage, cluster_id: str, revision: int
+) -> tuple[str, ...]:
     """Return the keys of the first readable segment above `revision`, or () if there is none."""
     for listed in islice(segments.list(segment_listing_marker(cluster_id, revision)), _ATTEMPTS):
         name = parse_segment_name(listed.name)

@@ -23,8 +23,8 @@ from ..raft.interface import RaftStatus, Replicator
 from ..state.envelope import request_stamp_ms
 from ..state.outcome import Applied
 from .rehearsal import refuse_in_rehearsal
-from .run import ERROR_CHARACTERS, store_locally
-from .scheduling import find_stranded_copies, iter_upcoming_times
+from .run import ERROR_CHARACTERS, store_snapshot_locally
+from .scheduling import find_uploads_without_source_file, iter_upcoming_times
 from .storage.base import BackupStorage
 
 _UPCOMING_RUNS: Final = 5
@@ -87,11 +87,11 @@ class RunProgress:
     def to_json(self) -> dict[str, Any]:
         """Serialize the run's status for the API and the command line."""
         copies = {
-            destination: {**_serialize_record(copy), "sent_bytes": self.sent.get(destination)}
+            destination: {**_serialize_run_or_copy(copy), "sent_bytes": self.sent.get(destination)}
             for destination, copy in self.copies.items()
         }
         details = {"size_bytes": self.size_bytes, "stalled": self.stalled, "copies": copies}
-        return {"name": self.run.name, **_serialize_record(self.run), **details}
+        return {"name": self.run.name, **_serialize_run_or_copy(self.run), **details}
 
 
 class Planned(Service):
@@ -149,7 +149,7 @@ class Planned(Service):
             schedule.describe(),
             config.jitter_s,
             upcoming,
-            self._next_test_ms(),
+            self._find_next_restore_test_ms(),
             {
                 "retention_days": config.retention_days,
                 **asdict(config.keep),
@@ -157,7 +157,7 @@ class Planned(Service):
             },
         )
 
-    def _next_test_ms(self) -> int | None:
+    def _find_next_restore_test_ms(self) -> int | None:
         tests = self._config.test_restore
         if not tests.enabled:
             return None
@@ -209,7 +209,7 @@ class Planned(Service):
             if request_id is not None and run.by_hand and run.scheduled_ms == now_ms:
                 return RunProgress(run)  # This is a retry of the same request.
             if run.state in (RunState.REQUESTED, RunState.RUNNING):
-                raise _busy_error(run)
+                raise _build_run_in_progress_error(run)
         run = replace(self._build_manual_run(now_ms, actor), accepts_older=accept_older)
         self._backups.put_run(run, actor=actor, request_id=request_id)
         return RunProgress(run)
@@ -252,7 +252,9 @@ class Planned(Service):
         """
         now_ms, destinations = self._replicator.clock_ms(), [s.name for s in self._config.storage]
         requested = self._build_manual_run(now_ms, actor)
-        archive = store_locally(path, requested, self._open_local_storage(), destinations, now_ms)
+        archive = store_snapshot_locally(
+            path, requested, self._open_local_storage(), destinations, now_ms
+        )
         self._backups.change_archive(archive.name, lambda _: archive)
         done = replace(requested, state=RunState.DONE, ended_ms=now_ms, archive=archive.name)
         done = replace(done, error=warning and warning[:ERROR_CHARACTERS])
@@ -291,10 +293,10 @@ class Planned(Service):
                 archive.copies,
                 archive.size_bytes,
                 self._sent,
-                _find_stall_reason(run, archive, status),
+                _find_why_run_is_stalled(run, archive, status),
             )
             if (archive := archives_by_name.get(run.archive or ""))
-            else RunProgress(run, stalled=_find_stall_reason(run, None, status))
+            else RunProgress(run, stalled=_find_why_run_is_stalled(run, None, status))
             for run in self._backups.runs()
         ]
 
@@ -316,14 +318,14 @@ class Planned(Service):
         """
         check_type("name", name, str)
         check_permission(actor, "read", "backup", RUN_PREFIX + name)
-        if (latest := self._find_latest_attempt(name)) is None:
+        if (latest := self._find_latest_run_attempt(name)) is None:
             self._replicator.read_barrier().result()  # Another node may have just recorded the run.
-            latest = self._find_latest_attempt(name)
+            latest = self._find_latest_run_attempt(name)
         if latest is None:
             raise CommandRejected("not_found", f"backup run {name} is not known")
         return latest
 
-    def _find_latest_attempt(self, name: str) -> RunProgress | None:
+    def _find_latest_run_attempt(self, name: str) -> RunProgress | None:
         prefix, _, _ = name.partition("-")
         return next(
             (
@@ -335,17 +337,17 @@ class Planned(Service):
         )
 
 
-def _find_stall_reason(run: Run, archive: Archive | None, status: RaftStatus) -> str | None:
+def _find_why_run_is_stalled(run: Run, archive: Archive | None, status: RaftStatus) -> str | None:
     """Return why an unfinished run cannot continue, as far as this node can tell, or None."""
     connected = {member.name for member in status.members if member.connected}
-    if archive is not None and find_stranded_copies(archive, connected):
+    if archive is not None and find_uploads_without_source_file(archive, connected):
         return f"node {run.node}, which has the snapshot file, is unreachable"
     if run.state in (RunState.REQUESTED, RunState.RUNNING) and status.leader_id is None:
         return "the cluster has no leader"
     return None
 
 
-def _busy_error(run: Run) -> Busy:
+def _build_run_in_progress_error(run: Run) -> Busy:
     if run.state is RunState.RUNNING:
         message = f"backup run {run.name} is in progress on node {run.node}"
         return Busy(message, hint="see heroctl backup status")
@@ -356,7 +358,7 @@ def _busy_error(run: Run) -> Busy:
     )
 
 
-def _serialize_record(record: Run | Copy) -> dict[str, Any]:
+def _serialize_run_or_copy(record: Run | Copy) -> dict[str, Any]:
     """Serialize a run or copy record, with its times as RFC 3339 timestamps."""
     serialized: dict[str, Any] = to_json(record)
     for key in _TIME_FIELDS:

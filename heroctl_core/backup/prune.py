@@ -45,7 +45,7 @@ from .retention import (
     DAY_MS,
     RetentionPlan,
     TimelineCheck,
-    is_holding_segments,
+    is_keeping_pre_restore_segments,
     plan_retention,
     plan_versions,
 )
@@ -165,11 +165,11 @@ class Retention:
             self._pruned_archive = archive.name
         self._records_fingerprint = records
 
-    def _read_safe_time_ms(self) -> int:
-        """Return the earlier of the state's time and the clock.
+    def _read_conservative_time_ms(self) -> int:
+        """Return the earlier of the state machine's time and the wall-clock time.
 
-        Either may be far ahead, which would make recent backups look old. A clock that is earlier
-        than the last run's start is behind, and is ignored.
+        Either time may be far ahead, which would make recent backups look expired. The wall clock
+        is ignored if it is earlier than the start of the last backup run.
         """
         state_ms, clock_ms = self._replicator.time_ms(), self._replicator.clock_ms()
         last = self._read_last_run()
@@ -180,14 +180,14 @@ class Retention:
         """Return which snapshots retention would delete now, and why it keeps the others.
 
         The missing snapshots in `lost` are treated as present. A `manual` plan is for an operator
-        to confirm, so it ignores the hold after a restore.
+        to confirm, so it does not protect the backups from before the last restore.
 
         Raises:
             StorageError: The destination cannot be listed.
         """
-        return self._make_plan(self._check_timelines(self.name), lost, manual=manual)
+        return self._make_retention_plan(self._check_timelines(self.name), lost, manual=manual)
 
-    def _make_plan(
+    def _make_retention_plan(
         self, timelines: TimelineCheck, lost: Iterable[str] = (), *, manual: bool = False
     ) -> RetentionPlan:
         hold = self._read_retention_hold()
@@ -196,13 +196,13 @@ class Retention:
         plan = plan_retention(
             [*(listed.name for listed in self.storage.list()), *lost],
             self._policy,
-            self._read_safe_time_ms(),
+            self._read_conservative_time_ms(),
             cluster_id=self._cluster_id,
             verified=self._find_verified_archives(),
             last_run=self._read_last_run(),
             tests=self._backups.restore_tests(),
             readable=filter_readable_destinations(self._destinations, self._backups.archives()),
-            stored_elsewhere=self._find_stored_elsewhere(),
+            stored_elsewhere=self._find_local_archives_also_at_destination(),
             hold=None if manual else hold,
             timelines=timelines,
             unreadable_records=self._find_unreadable_records(),  # Last: the lists above fill it.
@@ -214,10 +214,11 @@ class Retention:
         prefixes = (ARCHIVE_PREFIX, RUN_PREFIX, TEST_PREFIX)
         return [name for name in self._backups.unreadable() if name.startswith(prefixes)]
 
-    def _find_stored_elsewhere(self) -> set[str]:
-        """Return the archives in a node's own directory that a destination also has.
+    def _find_local_archives_also_at_destination(self) -> set[str]:
+        """Return the archives in a node's backup directory that a destination also has.
 
-        Keeping these after a failed restore test would fill the disk that the Raft log needs.
+        A failed restore test does not protect these local archives from deletion, because keeping
+        them would fill the disk that the Raft log needs.
         """
         if not self.name.startswith(LOCAL_PREFIX):
             return set()
@@ -233,7 +234,10 @@ class Retention:
         return None if hold is None or self.name in hold.ended_at else hold
 
     def end_hold(self, actor: Actor) -> None:
-        """End the hold after a restore at this destination. The caller has checked permissions."""
+        """Stop protecting the backups from before the last restore at this destination.
+
+        The caller must have checked the permissions of `actor`.
+        """
 
         def add_destination(record: dict[str, Any] | None) -> dict[str, Any] | None:
             return record and {**record, "ended_at": sorted({*record["ended_at"], self.name})}
@@ -245,23 +249,29 @@ class Retention:
         versions = {listed.name for listed in self.storage.list_versions()}
         present = {listed.name for listed in self.storage.list()}
         plan = self.plan(versions)
-        return self._add_segment_plan(plan_versions(plan, versions, present), are_former=True)
+        return self._add_segment_deletions_to_plan(
+            plan_versions(plan, versions, present), are_former=True
+        )
 
     def plan_all(self, *, manual: bool = False) -> RetentionPlan:
         """Return the retention plan for both snapshots and change segments."""
-        return self._add_segment_plan(self.plan(manual=manual))
+        return self._add_segment_deletions_to_plan(self.plan(manual=manual))
 
-    def _add_segment_plan(self, plan: RetentionPlan, *, are_former: bool = False) -> RetentionPlan:
+    def _add_segment_deletions_to_plan(
+        self, plan: RetentionPlan, *, are_former: bool = False
+    ) -> RetentionPlan:
         is_continuous = self._policy.changes_days > 0
         if self._changes is None or (plan.base is None and not is_continuous):
             return plan
         if plan.base is None:
             return replace(plan, segments=SegmentPrunePlan((), plan.no_base_reason or ""))
-        since_ms = self._read_safe_time_ms() - self._policy.changes_days * DAY_MS
+        since_ms = self._read_conservative_time_ms() - self._policy.changes_days * DAY_MS
         first = segment_listing_marker(self._cluster_id)
         listed = self._changes.list_versions() if are_former else self._changes.list(first)
         hold = None if plan.ends_hold else self._read_retention_hold()
-        if hold is not None and not is_holding_segments(hold, self._read_safe_time_ms()):
+        if hold is not None and not is_keeping_pre_restore_segments(
+            hold, self._read_conservative_time_ms()
+        ):
             hold = None
         try:
             segment_plan = plan_segment_deletion(
@@ -287,7 +297,7 @@ class Retention:
         A snapshot with an entry in `instead` is deleted only after that replacement has been
         downloaded and verified. The caller has checked the permissions of `actor`.
         """
-        names, now_ms = tuple(names), self._read_safe_time_ms()
+        names, now_ms = tuple(names), self._read_conservative_time_ms()
         recorder = replace(actor, operator=True)  # Records are written under the actor's name.
         deleted: list[str] = []
         skipped: dict[str, str] = {}
@@ -343,9 +353,9 @@ class Retention:
         try:
             self.reconcile_records(timelines)
             self._forget_expired_missing_copies(timelines)
-            plan = self._make_plan(timelines)
+            plan = self._make_retention_plan(timelines)
             if self._policy.changes_days:
-                plan = self._add_segment_plan(plan)
+                plan = self._add_segment_deletions_to_plan(plan)
         except StorageDenied as error:
             if self._is_write_only:  # The bucket's lifecycle rules delete instead.
                 return Pruned(now_ms, 0)
@@ -356,19 +366,25 @@ class Retention:
         result = self.delete(plan.deletes)
         if plan.segments and not result.warning:
             self._expired_segments = deque(plan.segments.deletes)
-        return Pruned(now_ms, len(result.names), result.warning or _describe_hold(plan))
+        return Pruned(
+            now_ms, len(result.names), result.warning or _describe_backups_kept_after_restore(plan)
+        )
 
     def reconcile_records(self, timelines: TimelineCheck | None = None) -> None:
-        """Update the records from a listing, leaving out the snapshots of abandoned timelines."""
+        """Update the cluster's backup records from a listing of this destination.
+
+        Snapshots of abandoned timelines (histories that the cluster does not descend from) are left
+        out.
+        """
         abandoned = (timelines or self._check_timelines(self.name)).abandoned
         now_ms = self._replicator.clock_ms()
         reconcile(self._backups, self.storage, self._cluster_id, now_ms, ignored=abandoned)
         for archive in self._backups.archives():
             if archive.name in abandoned and self.name in archive.copies:
-                self._forget_copy(archive.name, LEADER)
+                self._remove_copy_from_backup_record(archive.name, LEADER)
 
     def record_result(self, pruned: Pruned) -> None:
-        """Record the result of a pass for alerts and `heroctl backup status`."""
+        """Record the result of a retention pass, for alerts and `heroctl backup status`."""
         if pruned.warning:
             log.warning("retention at %s: %s", self.name, pruned.warning)
         elif pruned.deleted:
@@ -381,7 +397,7 @@ class Retention:
             head = self.storage.head(name)
         except ObjectMissing:
             if VERSION_SEPARATOR not in name:
-                self._forget_copy(name, actor)
+                self._remove_copy_from_backup_record(name, actor)
             return None
         archive = identify_archive(self.storage, name, head)
         if archive is None or archive.cluster_id != self._cluster_id:
@@ -393,21 +409,27 @@ class Retention:
             raise StorageDenied(f"{self.name}: checking for object locks requires {permissions}")
         self.storage.delete(name)
         if VERSION_SEPARATOR not in name:
-            self._forget_copy(name, actor)
+            self._remove_copy_from_backup_record(name, actor)
         return None
 
     def _forget_expired_missing_copies(self, timelines: TimelineCheck) -> None:
-        """Remove the records of missing copies that have expired anyway.
+        """Remove the records of missing snapshot copies that have expired anyway.
 
-        The bucket's lifecycle rules may have deleted them first, and the alert would never end.
+        The bucket's lifecycle rules may delete a copy before retention does. If the record stayed,
+        the `copy_missing` alert would never end.
         """
         copies = ((a.name, a.copies.get(self.name)) for a in self._backups.archives())
         lost = {name for name, copy in copies if copy and copy.state is CopyState.MISSING}
-        for name in lost.intersection(self._make_plan(timelines, lost).deletes if lost else ()):
-            self._forget_copy(name, LEADER)
+        for name in lost.intersection(
+            self._make_retention_plan(timelines, lost).deletes if lost else ()
+        ):
+            self._remove_copy_from_backup_record(name, LEADER)
 
-    def _forget_copy(self, name: str, actor: Actor) -> None:
-        """Remove the copy from its record. The record is deleted with its last copy."""
+    def _remove_copy_from_backup_record(self, name: str, actor: Actor) -> None:
+        """Remove this destination's copy from the backup record of the snapshot `name`.
+
+        The record is deleted if no stored copy remains.
+        """
         self._backups.change_archive(
             name, lambda record: remove_copy_from_record(record, self.name), actor
         )
@@ -447,7 +469,7 @@ class Retention:
         return self._replicator.status().cluster_id
 
 
-def _describe_hold(plan: RetentionPlan) -> str | None:
+def _describe_backups_kept_after_restore(plan: RetentionPlan) -> str | None:
     if not plan.held:
         return None
     return (

@@ -45,9 +45,9 @@ class RecoveryPoint:
         scenario = "the site were lost" if self.is_offsite else "every node were lost"
         note = "" if self.is_offsite or self.seconds is None else " (no destination is offsite)"
         condition = f", provided that {self.condition}" if self.condition else ""
-        return f"if {scenario} now, you would lose {self._describe_loss()}{condition}{note}"
+        return f"if {scenario} now, you would lose {self._describe_data_loss()}{condition}{note}"
 
-    def _describe_loss(self) -> str:
+    def _describe_data_loss(self) -> str:
         if self.seconds is None:
             return "everything: no destination has a backup"
         if not self.seconds:

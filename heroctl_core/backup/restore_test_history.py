@@ -26,10 +26,10 @@ class RestoreTestFailure:
 def find_failures(
     tests: Iterable[RestoreTest], readable: Collection[str]
 ) -> list[RestoreTestFailure]:
-    """Return the failures that still count, newest first.
+    """Return the failed restore tests that no later test has cleared, newest first.
 
-    Only a test of the same destination clears a failure. If that destination is not `readable` any
-    more, it will not be tested again, and any later verdict takes the place of the failure.
+    Normally only a later test of the same destination clears a failure. A destination that is not
+    in `readable` is never tested again, so the result of any later test replaces its failure.
     """
     decided = [test for test in tests if test.verdict in (Verdict.PASSED, Verdict.FAILED)]
     failures = []
@@ -52,7 +52,7 @@ def filter_readable_destinations(
 
 def is_write_only(destination: str, archives: Iterable[Archive]) -> bool:
     """Return whether the newest copy at `destination` was stored but could not be read back."""
-    newest = _find_newest_stored(destination, archives)
+    newest = _find_newest_archive_at_destination(destination, archives)
     return newest is not None and newest.copies[destination].is_unread
 
 
@@ -63,13 +63,18 @@ def choose_destination(
     *,
     is_scheduled: bool,
 ) -> str | None:
-    """Return the destination for the next test, or None if no destination has a copy.
+    """Return the destination for the next restore test, or None if none has a snapshot.
 
-    A failed destination with a new snapshot comes first. Otherwise it is the readable one that has
-    waited longest, and among untested ones the first of `destinations`. A scheduled test returns to
-    a destination that gave no verdict, so that an outage does not cost it a whole rotation.
+    A destination that failed a test and has a newer snapshot comes first. Otherwise the readable
+    destination that was tested longest ago is chosen, and ties follow the order of `destinations`.
+    For a scheduled test, inconclusive tests do not count, so a destination that had an outage is
+    tried again next.
     """
-    with_copies = [name for name in destinations if _find_newest_stored(name, archives) is not None]
+    with_copies = [
+        name
+        for name in destinations
+        if _find_newest_archive_at_destination(name, archives) is not None
+    ]
     candidates = filter_readable_destinations(with_copies, archives) or with_copies
     if failed := _find_destinations_to_retest(destinations, archives, tests):
         return failed[0]
@@ -104,7 +109,7 @@ def _find_destinations_to_retest(
     failed = {failure.test.destination for failure in find_failures(tests, readable)}
     repeatable = []
     for name in (name for name in readable if name in failed):
-        newest = _find_newest_stored(name, archives)
+        newest = _find_newest_archive_at_destination(name, archives)
         last = next(t for t in tests if t.destination == name and t.verdict is not Verdict.ERROR)
         # Snapshots are dated in whole seconds.
         is_recent = newest is not None and newest.created_ms // 1000 >= last.started_ms // 1000
@@ -113,7 +118,9 @@ def _find_destinations_to_retest(
     return repeatable
 
 
-def _find_newest_stored(destination: str, archives: Iterable[Archive]) -> Archive | None:
+def _find_newest_archive_at_destination(
+    destination: str, archives: Iterable[Archive]
+) -> Archive | None:
     for archive in archives:
         copy = archive.copies.get(destination)
         if copy is not None and copy.state in (CopyState.OK, CopyState.UNVERIFIED):

@@ -170,21 +170,23 @@ def plan_retention(
     present_history = [archive for archive in present if archive.name not in uncounted]
     kept |= {
         name: reason
-        for name, reason in _apply_policy(present, policy, now_ms).items()
+        for name, reason in _find_snapshots_kept_by_policy(present, policy, now_ms).items()
         if name in uncounted
     }
-    kept |= _apply_policy(present_history, policy, now_ms)
+    kept |= _find_snapshots_kept_by_policy(present_history, policy, now_ms)
     needed_here = [archive for archive in own if archive.name not in stored_elsewhere]
-    suspect = _find_protected_by_failed_tests(needed_here, find_failures(tests, readable))
+    suspect = _find_snapshots_protected_by_failed_tests(needed_here, find_failures(tests, readable))
     kept = suspect | kept
-    base = _choose_replay_base(present_history, suspect, now_ms - policy.changes_days * DAY_MS)
+    base = _choose_base_snapshot_for_replay(
+        present_history, suspect, now_ms - policy.changes_days * DAY_MS
+    )
     if base and policy.changes_days:
         kept.setdefault(
             base, f"base snapshot for {format_count(policy.changes_days, 'day')} of changes"
         )
     protected = (
-        *_find_protected_by_hold(present, hold, now_ms),
-        *_find_protected_by_hold(present_history, hold, now_ms),
+        *_find_snapshots_protected_after_restore(present, hold, now_ms),
+        *_find_snapshots_protected_after_restore(present_history, hold, now_ms),
     )
     held = {name: reason for name, reason in protected if name not in kept}
     kept |= held
@@ -203,7 +205,10 @@ def plan_retention(
     if unreadable_records:
         blocker = f"this node cannot decode backup record {min(unreadable_records)}"
     concern = (
-        None if blocker else _check_date_order(history) or _check_deletion_share(present, expired)
+        None
+        if blocker
+        else _describe_misordered_snapshot_dates(history)
+        or _describe_excessive_deletion(present, expired)
     )
     no_base_reason = blocker or concern
     if base is None and not no_base_reason:
@@ -224,18 +229,20 @@ def plan_retention(
     )
 
 
-def is_holding_segments(hold: RetentionHold, now_ms: int) -> bool:
-    """Return whether the stored policy may still need change segments from before the restore."""
+def is_keeping_pre_restore_segments(hold: RetentionHold, now_ms: int) -> bool:
+    """Return whether the pre-restore retention policy may still need change segments."""
     return hold.policy is None or now_ms - hold.policy.changes_days * DAY_MS < hold.restored_ms
 
 
 def get_policy_in_force(
     configured: RetentionPolicy, hold: RetentionHold | None, destinations: Iterable[str]
 ) -> RetentionPolicy | None:
-    """Return the policy to store in a new snapshot, or None if a hold keeps older backups forever.
+    """Return the retention policy to store in a new snapshot.
 
-    A hold counts until it has ended at all `destinations`. Otherwise a second restore into an empty
-    directory would find only the configured policy and delete what the first one protected.
+    After a restore, `hold` keeps the earlier policy in force until an operator ends the hold at all
+    `destinations`. The result then combines both policies, so that a second restore does not delete
+    backups that the first restore protected. The result is None if the hold has no policy and so
+    keeps all earlier backups.
     """
     if hold is None or set(destinations) <= set(hold.ended_at):
         return configured
@@ -269,43 +276,49 @@ def plan_versions(
     )
 
 
-def _apply_policy(
-    present: list[_OwnSnapshot], policy: RetentionPolicy, now_ms: int
+def _find_snapshots_kept_by_policy(
+    snapshots: list[_OwnSnapshot], policy: RetentionPolicy, now_ms: int
 ) -> dict[str, str]:
-    """Map each snapshot that the policy keeps to the reason. `present` is newest first."""
+    """Map each snapshot that the retention policy keeps to the reason for keeping it.
+
+    `snapshots` must be sorted newest first.
+    """
     kept: dict[str, str] = {}
-    verified = [archive for archive in present if archive.verified]
+    verified = [archive for archive in snapshots if archive.verified]
     if verified:
         # A wrong clock may have given the newest state an old date.
         for archive in (verified[0], max(verified, key=lambda a: a.facts.state)):
             kept[archive.name] = "the newest verified backup"
     days = format_count(policy.days, "day")
-    for archive in present:
+    for archive in snapshots:
         if archive.facts.created_ms > now_ms - policy.days * DAY_MS:
             kept.setdefault(archive.name, f"not older than {days}")
-    least = sorted(present, key=lambda a: a.verified, reverse=True)[: policy.keep_at_least]
+    least = sorted(snapshots, key=lambda a: a.verified, reverse=True)[: policy.keep_at_least]
     for archive in least:
         kept.setdefault(archive.name, f"kept by keep_at_least: {policy.keep_at_least}")
-    for name, reason in _select_last_per_period(present, policy.keep):
+    for name, reason in _select_last_snapshot_per_period(snapshots, policy.keep):
         kept.setdefault(name, reason)
     return kept
 
 
-def _find_protected_by_hold(
-    present: list[_OwnSnapshot], hold: RetentionHold | None, now_ms: int
+def _find_snapshots_protected_after_restore(
+    snapshots: list[_OwnSnapshot], hold: RetentionHold | None, now_ms: int
 ) -> Iterator[tuple[str, str]]:
-    """Yield the name of each archive that `hold` protects, with the reason."""
+    """Yield each snapshot from before a restore that must be kept, with the reason.
+
+    `hold` has the retention policy that applied before the restore, if one was stored.
+    """
     if hold is None:
         return
-    older = [archive for archive in present if hold.covers(*archive.facts.state)]
+    older = [archive for archive in snapshots if hold.covers(*archive.facts.state)]
     if hold.policy is None:
         for archive in older:
             yield archive.name, "from before the restore, and no policy was stored with it"
         return
-    kept = _apply_policy(present, hold.policy, now_ms)
+    kept = _find_snapshots_kept_by_policy(snapshots, hold.policy, now_ms)
     # A restore drops the records of verified copies, so the base is chosen by date alone.
     since_ms = now_ms - hold.policy.changes_days * DAY_MS
-    base = next((a for a in present if a.facts.created_ms <= since_ms), None)
+    base = next((a for a in snapshots if a.facts.created_ms <= since_ms), None)
     if base is not None and hold.policy.changes_days:
         kept.setdefault(base.name, "base snapshot for point-in-time recovery")
     for archive in older:
@@ -313,26 +326,27 @@ def _find_protected_by_hold(
             yield archive.name, f"the policy from before the restore: {kept[archive.name]}"
 
 
-def _choose_replay_base(
-    present: list[_OwnSnapshot], suspect: Container[str], since_ms: int
+def _choose_base_snapshot_for_replay(
+    snapshots: list[_OwnSnapshot], suspect_names: Container[str], since_ms: int
 ) -> str | None:
-    """Return the newest verified snapshot before `since_ms`, from which replay starts.
+    """Return the snapshot from which point-in-time recovery replays change segments.
 
-    If a failed restore test casts doubt on it, return the oldest doubted snapshot instead.
+    This is the newest verified snapshot before `since_ms`. If that snapshot is in `suspect_names`,
+    because a restore test failed, the oldest suspect snapshot is returned instead.
     """
-    base = next((a for a in present if a.verified and a.facts.created_ms <= since_ms), None)
-    if base is not None and base.name in suspect:
-        base = min((a for a in present if a.name in suspect), key=lambda a: a.facts.state)
+    base = next((a for a in snapshots if a.verified and a.facts.created_ms <= since_ms), None)
+    if base is not None and base.name in suspect_names:
+        base = min((a for a in snapshots if a.name in suspect_names), key=lambda a: a.facts.state)
     return None if base is None else base.name
 
 
-def _find_protected_by_failed_tests(
+def _find_snapshots_protected_by_failed_tests(
     snapshots: list[_OwnSnapshot], failures: Iterable[RestoreTestFailure]
 ) -> dict[str, str]:
-    """Return the backups that failed restore tests protect.
+    """Return the snapshots that must be kept because a restore test failed.
 
-    These are the last one that passed and all later ones, which may not be restorable. If none
-    passed, all are protected.
+    The last snapshot that passed a test is kept, and so are all later snapshots. If no test ever
+    passed, every snapshot is kept.
     """
     reason = "a restore test failed: kept until a restore test passes"
     passes = (failure.last_pass for failure in failures)
@@ -355,7 +369,9 @@ _PERIODS: Final[tuple[tuple[str, str], ...]] = (
 )
 
 
-def _select_last_per_period(present: list[_OwnSnapshot], keep: Keep) -> Iterator[tuple[str, str]]:
+def _select_last_snapshot_per_period(
+    snapshots: list[_OwnSnapshot], keep: Keep
+) -> Iterator[tuple[str, str]]:
     """Yield the last snapshot of each recent day, week, month and year that has one.
 
     Periods are in UTC. A verified snapshot is preferred to a later, unverified one.
@@ -365,7 +381,7 @@ def _select_last_per_period(present: list[_OwnSnapshot], keep: Keep) -> Iterator
         if not count:
             continue
         last: dict[str, _OwnSnapshot] = {}
-        for archive in present:
+        for archive in snapshots:
             created = datetime.fromtimestamp(archive.facts.created_ms / 1000, tz=UTC)
             period = created.strftime(date_format)
             if period not in last or archive.verified > last[period].verified:
@@ -391,11 +407,11 @@ def _find_deletion_blocker(
     return None
 
 
-def _check_date_order(snapshots: list[_OwnSnapshot]) -> str | None:
-    """Return a reason to require confirmation if older states have later dates.
+def _describe_misordered_snapshot_dates(snapshots: list[_OwnSnapshot]) -> str | None:
+    """Return a warning if snapshots of older states have later dates, or else None.
 
-    Either a clock was ahead then, or it has gone back since. This ends when the snapshots made
-    afterwards outnumber the misdated ones.
+    Such dates mean that a clock was wrong, so an operator must confirm deletions. The warning ends
+    once the newer snapshots outnumber the misdated ones.
     """
     by_state = sorted(snapshots, key=lambda a: (a.facts.state, a.facts.created_ms))
     newest_ms = by_state[-1].facts.created_ms
@@ -408,15 +424,17 @@ def _check_date_order(snapshots: list[_OwnSnapshot]) -> str | None:
     )
 
 
-def _check_deletion_share(present: list[_OwnSnapshot], expired: list[_OwnSnapshot]) -> str | None:
+def _describe_excessive_deletion(
+    snapshots: list[_OwnSnapshot], expired_snapshots: list[_OwnSnapshot]
+) -> str | None:
     """Return a reason to require confirmation if most snapshots would be deleted.
 
     The policy may be mistyped, or the leader's clock may be ahead. A long pause looks the same, so
     it also needs an operator's confirmation.
     """
-    if len(expired) * 2 <= len(present):
+    if len(expired_snapshots) * 2 <= len(snapshots):
         return None
     return (
-        f"{len(expired)} of {len(present)} backups would be deleted in one pass, which suggests a "
-        "changed retention policy or a wrong clock"
+        f"{len(expired_snapshots)} of {len(snapshots)} backups would be deleted in one pass, "
+        "which suggests a changed retention policy or a wrong clock"
     )

@@ -144,13 +144,13 @@ class Runner:
             )
             log.exception("backup failed: %s", message, exc_info=is_unexpected)
             reason = getattr(error, "reason", HeroctlError.reason)
-            return self._record_outcome(
+            return self._record_run_outcome(
                 run, replace(run, state=RunState.FAILED, error=message, reason=reason)
             )
         self._counters.seconds["save"] = self._clock.monotonic_s() - started_s
         log.info("backup saved: %s, %d bytes", archive.name, archive.size_bytes)
         done = replace(run, state=RunState.DONE, archive=archive.name, error=warning)
-        return self._record_outcome(run, done)
+        return self._record_run_outcome(run, done)
 
     def _save_snapshot(self, run: Run) -> tuple[Archive, str | None]:
         """Save and record a snapshot. Return it with a warning about anything that it omits."""
@@ -161,7 +161,7 @@ class Runner:
             actor = replace(LEADER, name=run.by) if run.by else LEADER
             saved = self._snapshots.save(path, overwrite=True, actor=actor)
             now_ms = self._replicator.clock_ms()
-            archive = store_locally(path, run, self._local, self._destinations, now_ms)
+            archive = store_snapshot_locally(path, run, self._local, self._destinations, now_ms)
         finally:
             path.unlink(missing_ok=True)
         # Record the snapshot before the run is marked as done. Otherwise, a crash between the two
@@ -169,18 +169,18 @@ class Runner:
         self._backups.change_archive(archive.name, lambda _: archive)
         return archive, saved.warning and saved.warning[:ERROR_CHARACTERS]
 
-    def _record_outcome(self, run: Run, ended: Run) -> Run:
+    def _record_run_outcome(self, run: Run, ended_run: Run) -> Run:
         """Record the outcome and end time of a run."""
-        ended = replace(ended, ended_ms=self._replicator.clock_ms())
+        ended_run = replace(ended_run, ended_ms=self._replicator.clock_ms())
         try:
-            self._backups.put_run(ended, run)
+            self._backups.put_run(ended_run, run)
         except (CommandRejected, NotApplied) as error:
             # The next leader has abandoned this run and retries it. A saved snapshot remains valid.
             log.warning("could not record the end of backup run %s: %s", run.name, error)
-        return ended
+        return ended_run
 
 
-def store_locally(
+def store_snapshot_locally(
     path: Path, run: Run, local: BackupStorage, destinations: Iterable[str], now_ms: int
 ) -> Archive:
     """Copy a run's snapshot from `path` into this node's backup directory and return its record.
@@ -191,13 +191,13 @@ def store_locally(
     summary = outline(path)
     archive = replace(build_archive_record(summary), accepts_older=run.accepts_older, run=run.name)
     local.put(archive.name, path, build_metadata(summary))
-    check_copy(local, archive)
+    check_copy_size_and_digest(local, archive)
     copies = {name: Copy(CopyState.PENDING, now_ms) for name in destinations}
     copies[local.name] = Copy(CopyState.OK, now_ms, verified_ms=now_ms)
     return replace(archive, copies=copies)
 
 
-def check_copy(storage: BackupStorage, archive: Archive) -> None:
+def check_copy_size_and_digest(storage: BackupStorage, archive: Archive) -> None:
     """Raise Damaged unless a destination reports the snapshot's expected size and digest."""
     head = storage.head(archive.name)
     actual = (head.size_bytes, head.metadata.get(DIGEST))
@@ -230,10 +230,11 @@ def rewrap_object(
     wrappers: Sequence[KeyWrapper],
     progress: ProgressCallback = no_progress,
 ) -> str | None:
-    """Rewrap a stored snapshot for exactly the keys in `wrappers`, and return its new name.
+    """Rewrap a stored snapshot for other backup keys, and return its new object name.
 
-    One of `keys` must decrypt the existing snapshot. Returns None if it already has exactly those
-    keys. Raises StorageError, and the errors of `snapshot.writer.rewrap`.
+    Afterwards, exactly the keys in `wrappers` can decrypt the snapshot. One of `keys` must decrypt
+    the existing snapshot. Returns None if the snapshot already has the requested keys. Raises
+    StorageError, and the errors of `snapshot.writer.rewrap`.
     """
     stored_key_ids = storage.head(name).metadata.get(KEY_IDS, "")
     if set(stored_key_ids.split(",")) == {wrapper.key_id for wrapper in wrappers}:
@@ -252,6 +253,6 @@ def rewrap_object(
         summary = outline(path)
         new = build_archive_record(summary)
         storage.put(new.name, path, build_metadata(summary), progress)
-    check_copy(storage, new)
+    check_copy_size_and_digest(storage, new)
     storage.delete(name)
     return new.name

@@ -87,7 +87,7 @@ class SnapshotSaver:
     ) -> None:
         """Set up the writer.
 
-        Each of `wrappers` can decrypt the saved snapshots. `retention` returns the policy in force.
+        `wrappers` are the backup keys to encrypt for. `retention` returns the retention policy.
         """
         self._retention = retention
         self._extensions = extensions
@@ -119,7 +119,7 @@ class SnapshotSaver:
         """
         check_permission(actor, "save", "snapshot", "*")
         if not (isinstance(target, str | Path) or hasattr(target, "write")):
-            raise UsageError(f"target is {target!r}, neither a path nor a file")
+            raise UsageError(f"cannot save: target is {target!r}, neither a path nor a file")
         if not encrypted:  # Anyone who obtains the file can read every row.
             check_permission(actor, "read", "snapshot", "*")
         if encrypted and not self._wrappers:
@@ -142,7 +142,7 @@ class SnapshotSaver:
                 raise NotApplied(
                     message, hint="nothing was saved: check the service's log for the cause"
                 ) from error
-        stale = not self._is_up_to_date()
+        stale = not self._has_applied_all_acknowledged_writes()
         if not stale:
             self._writer.record_in_audit_log(SaveSnapshot(self._node), actor)
         view, audit, status = call_between_entries(
@@ -185,7 +185,7 @@ class SnapshotSaver:
         machine = self._replicator.machine
         return machine.view(), machine.audit.copy(), self._replicator.status()
 
-    def _is_up_to_date(self) -> bool:
+    def _has_applied_all_acknowledged_writes(self) -> bool:
         """Check with a quorum that this node has applied every acknowledged write."""
         try:
             self._replicator.read_barrier().result(_CALL_TIMEOUT_S)
@@ -205,7 +205,7 @@ def _find_replaced_timelines(view: View, header: ManifestHeader) -> tuple[tuple[
 def build_manifest_header(
     view: View, status: RaftStatus, cluster: str, node: str, now_ms: int, *, stale: bool
 ) -> ManifestHeader:
-    """Build the manifest header for a view of the state."""
+    """Build a snapshot's manifest header from a point-in-time view of the state."""
     index = status.applied_index
     return ManifestHeader(
         cluster_name=cluster,
@@ -234,17 +234,18 @@ def write_view(
     overwrite: bool = False,
     pause: Pause = no_pause,
 ) -> tuple[SavedArchive, str | None]:
-    """Write a view as an archive, and return it with a warning about anything omitted.
+    """Write a point-in-time view of the state as a snapshot archive.
 
-    Without `wrappers`, the archive is not encrypted. Verification decrypts every secret once.
-    `pause` is called between short steps, as in `write_archive`.
+    Returns the archive, and a warning if anything was omitted. `wrappers` are the backup keys to
+    encrypt for; without any, the archive is not encrypted. Every secret is decrypted once to verify
+    it. `pause` is called between short steps, so that other threads can run.
     """
 
     def build_sections(secrets: Section | None = None) -> list[Section]:
-        """Return all sections of the view. Their rows can be iterated only once."""
+        """Return the archive sections for the state. Each can be iterated only once."""
         built = [
-            _build_section(*entry, view, keyring if wrappers else None)
-            for entry in _list_section_versions(view)
+            _build_archive_section(*entry, view, keyring if wrappers else None)
+            for entry in _list_archive_section_versions(view)
         ]
         return [secrets if secrets and section.name == "secrets" else section for section in built]
 
@@ -292,14 +293,14 @@ def unwrap_keyring(view: View, keys: Sequence[BackupKey]) -> Keyring | None:
     return None if row is None else Keyring.unwrap(unpack(row)["wrapped"], keys)
 
 
-def _list_section_versions(view: View) -> list[tuple[str, int]]:
+def _list_archive_section_versions(view: View) -> list[tuple[str, int]]:
     standard = [(name, version) for name, version in SECTIONS.items() if name != DIGESTS]
     return standard + [
         (kind, view.versions.get(kind, 1)) for kind in view.kinds if is_extension(kind)
     ]
 
 
-def _build_section(name: str, version: int, view: View, keyring: Keyring | None) -> Section:
+def _build_archive_section(name: str, version: int, view: View, keyring: Keyring | None) -> Section:
     if name == "keyring" and keyring is not None:
         # An encrypted archive holds the unwrapped keyring, so that the archive and a backup key are
         # enough to restore on new machines. An unencrypted archive holds only the wrapped row.
@@ -329,7 +330,7 @@ def make_secret_check(keyring: Keyring | None) -> Callable[[str, bytes], None]:
             raise
         if HISTORY in fields:
             _, *former = list_ciphertexts(fields)
-            if not all(_can_decrypt(keyring, name, sealed) for sealed in former):
+            if not all(_can_decrypt_secret(keyring, name, sealed) for sealed in former):
                 raise UndecryptableVersion(name)
 
     return check_secret
@@ -342,7 +343,7 @@ def drop_undecryptable_versions(
     for name, row in rows:
         fields = unpack(row)
         former = [(data, unpack(data)) for data in fields.pop(HISTORY, ())]
-        kept = [data for data, old in former if _can_decrypt(keyring, name, old["sealed"])]
+        kept = [data for data, old in former if _can_decrypt_secret(keyring, name, old["sealed"])]
         if len(kept) == len(former):
             yield name, row
             continue
@@ -364,9 +365,9 @@ def format_omitted_warning(omitted: list[str]) -> str:
     )
 
 
-def _can_decrypt(keyring: Keyring, name: str, sealed: bytes) -> bool:
+def _can_decrypt_secret(keyring: Keyring, name: str, ciphertext: bytes) -> bool:
     try:
-        keyring.open(name, sealed)
+        keyring.open(name, ciphertext)
     except ArchiveError:
         return False
     return True

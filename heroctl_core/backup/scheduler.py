@@ -24,7 +24,7 @@ from ..state.rows import BACKUPS
 from .run import BackupCounters, Runner
 from .scheduling import (
     choose_next_run,
-    find_stranded_copies,
+    find_uploads_without_source_file,
     iter_upcoming_times,
     latest_due_time_ms,
     plan_key_change_run,
@@ -60,12 +60,12 @@ class RunPlanner:
 
     def run_due(self) -> Run | None:
         """Execute and return the backup run that is due, if any and if this node leads."""
-        if not is_active_leader(self._replicator) or self._is_nothing_due():
+        if not is_active_leader(self._replicator) or self._can_skip_schedule_check():
             return None
         status = self._replicator.status()
         try:
             self._abandon_lost_runs(status)
-            self._fail_stranded_copies({member.name for member in status.members})
+            self._fail_uploads_without_source_file({member.name for member in status.members})
             run = self._start_due_run(status.cluster_id)
         except (CommandRejected, NotApplied) as error:  # Leadership changed. Retry later.
             self._last_inputs = None
@@ -82,7 +82,7 @@ class RunPlanner:
         """A fingerprint of the backup records, which changes whenever a record does."""
         return self._replicator.machine.fingerprint(BACKUPS)
 
-    def _is_nothing_due(self) -> bool:
+    def _can_skip_schedule_check(self) -> bool:
         """Check whether nothing can have become due since the previous call.
 
         This avoids reading hundreds of records every second. Retry delays are measured in minutes,
@@ -106,7 +106,7 @@ class RunPlanner:
         lost = {
             archive.name
             for archive in self._backups.archives()[:1]
-            if find_stranded_copies(archive, reachable)
+            if find_uploads_without_source_file(archive, reachable)
         }
         for run in self._backups.runs():
             if run.state is RunState.RUNNING:
@@ -122,10 +122,10 @@ class RunPlanner:
             ended = replace(run, state=RunState.ABANDONED, ended_ms=now_ms, error=error)
             self._backups.put_run(ended, run)
 
-    def _fail_stranded_copies(self, nodes: Container[str]) -> None:
+    def _fail_uploads_without_source_file(self, nodes: Container[str]) -> None:
         """Mark pending copies as failed if no member has the snapshot file any longer."""
         for archive in self._backups.archives():
-            for destination in find_stranded_copies(archive, nodes):
+            for destination in find_uploads_without_source_file(archive, nodes):
                 before = archive.copies[destination].error
                 error = "; ".join(
                     filter(None, (before, "no member has the snapshot file any longer"))
@@ -148,7 +148,7 @@ class RunPlanner:
 def is_active_leader(replicator: Replicator) -> bool:
     """Check whether this node is the leader and may do background backup work.
 
-    That requires a quorum, a confirmed generation, and a cluster that is neither paused nor a
+    That requires a quorum, no restore awaiting confirmation, and a cluster that is not paused or a
     rehearsal.
     """
     status = replicator.status()
@@ -211,7 +211,7 @@ class Scheduler:
         A transfer that is still in progress stops at its next byte and resumes after a restart.
         """
         self._closing.set()
-        self._wake_destinations()
+        self._wake_destination_threads()
         deadline_s = time.monotonic() + _CLOSE_TIMEOUT_S
         for thread in self._threads:
             if thread.is_alive():
@@ -220,9 +220,9 @@ class Scheduler:
     def request_timeline_check(self) -> None:
         """Make a destination thread check for conflicting timelines now. This does not block."""
         self._request_check()
-        self._wake_destinations()
+        self._wake_destination_threads()
 
-    def _wake_destinations(self) -> None:
+    def _wake_destination_threads(self) -> None:
         for changed in self._changed.values():
             changed.set()
 
@@ -237,7 +237,7 @@ class Scheduler:
             _call_logging_errors(self._planner.run_due)
             if seen != (fingerprint := self._planner.records_fingerprint):
                 seen = fingerprint
-                self._wake_destinations()
+                self._wake_destination_threads()
 
     def _run_destination_tasks(self, destination: DestinationTasks) -> None:
         changed = self._changed[destination.name]

@@ -56,7 +56,10 @@ def next_test_retry_ms(tests: Sequence[RestoreTest]) -> int | None:
 
 
 def latest_due_time_ms(schedule: Schedule, cluster_id: str, jitter_s: int, now_ms: int) -> int:
-    """Return the latest scheduled time that is due after jitter. Earlier ones are not caught up."""
+    """Return the latest scheduled backup time that has passed, allowing for jitter.
+
+    Backups that were missed at earlier scheduled times are not made up.
+    """
     times = schedule.iter_due_backward(now_ms)
     return next(time for time in times if time + jitter_ms(cluster_id, time, jitter_s) <= now_ms)
 
@@ -83,7 +86,7 @@ def choose_next_run(runs: Sequence[Run], due_ms: int, now_ms: int) -> Run | None
     lost = [run for run in newest.values() if run.by_hand and run.state is RunState.ABANDONED]
     for run in lost:
         if run.attempt < _MANUAL_ATTEMPTS_MAX:
-            return _build_next_attempt(run)
+            return _build_next_run_attempt(run)
     last = next((newest[run.scheduled_ms] for run in runs if not run.by_hand), None)
     if last is None or last.scheduled_ms < due_ms or is_future_dated(last.scheduled_ms, now_ms):
         new = Run(due_ms, now_ms, "", "", state=RunState.REQUESTED)
@@ -96,7 +99,7 @@ def choose_next_run(runs: Sequence[Run], due_ms: int, now_ms: int) -> Run | None
     failures = last.attempt - (last.state is RunState.ABANDONED)
     ended_ms = last.ended_ms or last.started_ms
     is_due = failures == 0 or now_ms >= ended_ms + retry_after_ms(failures)
-    return _build_next_attempt(last) if is_due else None
+    return _build_next_run_attempt(last) if is_due else None
 
 
 def plan_key_change_run(runs: Sequence[Run], key_ids: str, now_ms: int) -> Run | None:
@@ -114,7 +117,7 @@ def plan_key_change_run(runs: Sequence[Run], key_ids: str, now_ms: int) -> Run |
     return Run(now_ms, now_ms, "", "", by_hand=True, state=RunState.REQUESTED, by="key change")
 
 
-def _build_next_attempt(run: Run) -> Run:
+def _build_next_run_attempt(run: Run) -> Run:
     new = replace(run, state=RunState.REQUESTED, attempt=run.attempt + 1)
     return replace(new, ended_ms=None, archive=None, error=None, reason=None)
 
@@ -143,7 +146,7 @@ def find_pending_uploads(
     return sorted(waiting, key=lambda archive: archive.created_ms, reverse=True)
 
 
-def find_stranded_copies(archive: Archive, nodes: Container[str]) -> list[str]:
+def find_uploads_without_source_file(archive: Archive, nodes: Container[str]) -> list[str]:
     """Return the destinations with a pending copy if none of `nodes` has the snapshot file."""
     holders = [
         name.removeprefix(LOCAL_PREFIX) for name in archive.copies if name.startswith(LOCAL_PREFIX)

@@ -105,8 +105,8 @@ class SegmentStore:
         for storage in list(self._storages):
             listed_from = self._listed_from.get((storage, cluster_id[:12]))
             if listed_from is None or start < listed_from:
-                with self._skip_on_error(storage):
-                    self._scan_listing(storage, cluster_id, start, is_relevant)
+                with self._skip_storage_on_error(storage):
+                    self._list_segments_until_irrelevant(storage, cluster_id, start, is_relevant)
         return self._get_listed_segments(cluster_id, revision)
 
     def list_after_snapshots(
@@ -121,21 +121,25 @@ class SegmentStore:
             segment_listing_marker(cluster_id, revision) for revision in snapshot_revisions.values()
         )
 
-        def is_tail(segment: SegmentName) -> bool:
+        def is_after_newest_snapshot(segment: SegmentName) -> bool:
             return segment.revision > snapshot_revisions.get(get_segment_timeline(segment), 0)
 
         for storage in list(self._storages):
-            with self._skip_on_error(storage):
+            with self._skip_storage_on_error(storage):
                 position: str | None = ""
                 for start in starts:
                     if position is not None and start > position:
-                        position = self._scan_listing(storage, cluster_id, start, is_tail)
+                        position = self._list_segments_until_irrelevant(
+                            storage, cluster_id, start, is_after_newest_snapshot
+                        )
                 if position is not None:
-                    self._scan_listing(storage, cluster_id, position, lambda _: True)
+                    self._list_segments_until_irrelevant(
+                        storage, cluster_id, position, lambda _: True
+                    )
         return {
             name: segment
             for name, segment in self._get_listed_segments(cluster_id, 0).items()
-            if is_tail(segment)
+            if is_after_newest_snapshot(segment)
         }
 
     def list_former_versions(
@@ -157,7 +161,7 @@ class SegmentStore:
                         break
         return segments
 
-    def _scan_listing(
+    def _list_segments_until_irrelevant(
         self,
         storage: BackupStorage,
         cluster_id: str,
@@ -204,7 +208,7 @@ class SegmentStore:
         }
 
     @contextmanager
-    def _skip_on_error(self, storage: BackupStorage) -> Iterator[None]:
+    def _skip_storage_on_error(self, storage: BackupStorage) -> Iterator[None]:
         try:
             yield
         except StorageError as error:
@@ -214,14 +218,14 @@ class SegmentStore:
 
     def read(self, name: str, keys: Sequence[BackupKey]) -> ChangeSegment:
         """Download and authenticate one listed segment. Raises ArchiveError and StorageError."""
-        return self._decode_and_verify(name, self._download(name), keys)
+        return self._decode_and_verify_segment(name, self._download_segment(name), keys)
 
     def read_key_ids(self, name: str) -> tuple[str, ...]:
         """Return the ids of the keys that decrypt a listed segment.
 
         Raises ArchiveError and StorageError.
         """
-        return read_key_ids(self._download(name), name)
+        return read_key_ids(self._download_segment(name), name)
 
     @contextmanager
     def open_reader(
@@ -236,13 +240,13 @@ class SegmentStore:
         StorageUnavailable and StorageDenied.
         """
         with DaemonThreadPool(PARALLEL_READS, "heroctl-pieces") as pool:
-            prefetcher = _Prefetcher(pool, order, self._stored, self._download)
+            prefetcher = _Prefetcher(pool, order, self._stored, self._download_segment)
 
             def read(name: str) -> ChangeSegment | None:
                 try:
                     data = prefetcher.take(name)
                     progress(len(data))
-                    return self._decode_and_verify(name, data, keys)
+                    return self._decode_and_verify_segment(name, data, keys)
                 except (NoKey, WrongKey, UnsupportedVersion) as error:
                     self.key_error = self.key_error or error
                 except (ArchiveError, ObjectMissing) as error:
@@ -267,14 +271,14 @@ class SegmentStore:
             if size > disk_usage(directory).free // 2:
                 raise FileFault(f"{directory}: not enough free space for {size} bytes of changes")
             with DaemonThreadPool(PARALLEL_READS, "heroctl-pieces") as pool:
-                prefetcher = _Prefetcher(pool, order, self._stored, self._download)
+                prefetcher = _Prefetcher(pool, order, self._stored, self._download_segment)
                 for name in order:
                     with suppress(ObjectMissing, Damaged):
                         data = prefetcher.take(name)
                         progress(len(data))
                         (directory / name).write_bytes(data)
 
-    def _download(self, name: str) -> bytes:
+    def _download_segment(self, name: str) -> bytes:
         """Return the stored bytes from the first destination that has them intact."""
         stored, errors = self._stored[name], list[Damaged | StorageError]()
         for storage in stored.storages:
@@ -293,7 +297,7 @@ class SegmentStore:
         # A destination that did not answer may have an intact copy, so its error comes first.
         raise min(errors, key=lambda error: isinstance(error, Damaged | ObjectMissing))
 
-    def _decode_and_verify(
+    def _decode_and_verify_segment(
         self, name: str, data: bytes, keys: Sequence[BackupKey]
     ) -> ChangeSegment:
         segment = decode_segment(data, keys, name)
@@ -317,7 +321,7 @@ class _Prefetcher:
         self._pool = pool
         self._remaining = deque(order)
         self._stored = stored
-        self._download = download
+        self._download_segment = download
         self._pending: deque[tuple[str, Future[bytes]]] = deque()
         self._bytes = 0
 
@@ -339,4 +343,4 @@ class _Prefetcher:
                 return
             self._bytes += size
             name = self._remaining.popleft()
-            self._pending.append((name, self._pool.submit(self._download, name)))
+            self._pending.append((name, self._pool.submit(self._download_segment, name)))

@@ -43,7 +43,7 @@ from .destination_contents import (
     CopyRedundancy,
     DestinationTraits,
     ListedSnapshot,
-    check_redundancy,
+    evaluate_3_2_1_rule,
     list_stored_archives,
     merge_listings,
     merge_rewrapped_records,
@@ -341,9 +341,9 @@ class StoredBackups(Service):
         """
         check_type("name", name, str)
         chosen = self._select_destinations(place, "delete", actor)
-        if not newest and name == self._find_newest_verified():
+        if not newest and name == self._find_newest_verified_snapshot():
             raise RecoveryError(
-                f"{name} is the newest verified backup",
+                f"cannot delete the snapshot: {name} is the newest verified backup",
                 hint="run heroctl backup run first, or pass --newest",
             )
         deleted = {}
@@ -399,7 +399,7 @@ class StoredBackups(Service):
         archives = filter_copies(self._backups.archives(), places)
         return BackupOverview(
             [
-                check_redundancy(snapshot, self._destinations)
+                evaluate_3_2_1_rule(snapshot, self._destinations)
                 for snapshot in merge_rewrapped_records(archives)
             ],
             next(iter(self._backups.runs()), None),
@@ -408,7 +408,7 @@ class StoredBackups(Service):
             self._destinations,
         )
 
-    def _find_newest_verified(self) -> str | None:
+    def _find_newest_verified_snapshot(self) -> str | None:
         for archive in self._backups.archives():
             if any(copy.state is CopyState.OK for copy in archive.copies.values()):
                 return archive.name
@@ -447,7 +447,7 @@ def _prune_snapshots(retention: Retention, names: Sequence[str], actor: Actor) -
     if kept:
         raise CommandRejected(
             "conflict",
-            f"{retention.name}: retention keeps {min(kept)}",
+            f"cannot prune {retention.name}: retention keeps {min(kept)}",
             hint="review the current plan: heroctl snapshot prune",
         )
     if plan.ends_hold:

@@ -33,7 +33,10 @@ log: Final = logging.getLogger("heroctl.backup")
 
 
 class TimelineMonitor:
-    """The timeline duties of one node while it leads. Thread-safe."""
+    """A monitor that detects competing cluster histories (timelines) in the backups.
+
+    It acts only while this node is the leader. Thread-safe.
+    """
 
     def __init__(
         self,
@@ -57,20 +60,23 @@ class TimelineMonitor:
         self._next_check_s = self._next_request_s = 0.0
 
     def prepare_snapshot(self, run: Run) -> None:
-        """Update the `replaces` record that the snapshot of `run` will carry."""
+        """Record which other cluster histories (timelines) the snapshot of `run` replaces.
+
+        The snapshot's manifest stores them in its `replaces` field.
+        """
         if run.accepts_older:
-            self._accept_older()
+            self._replace_stored_timelines_with_current_state()
         elif (epoch := self._replicator.machine.epoch) > 1:
             record = self._backups.record(REPLACES) or {}
             if (record.get("timeline"), record.get("epoch")) != (
-                self._surveyor.read_ancestry()[-1],
+                self._surveyor.read_ancestor_timeline_ids()[-1],
                 epoch,
             ):
-                self._record_restore(epoch)
+                self._record_timelines_replaced_by_restore(epoch)
 
-    def _accept_older(self) -> None:
+    def _replace_stored_timelines_with_current_state(self) -> None:
         survey = self._surveyor.survey(with_own_segments=True)
-        own_id = self._surveyor.read_ancestry()[-1]
+        own_id = self._surveyor.read_ancestor_timeline_ids()[-1]
         own = survey.find_timeline(own_id)
         machine = self._replicator.machine
         is_reverted = own is not None and own.last.revision > machine.revision
@@ -82,15 +88,15 @@ class TimelineMonitor:
         if is_reverted or any(isinstance(error, StorageDenied) for error in survey.errors):
             # Only a higher revision outranks the other history of this timeline, also for 0.5.0.
             self._advance([] if own is None else [(own.last.revision, own.last.wall_ms)])
-        self._record_replaced(replaced)
+        self._record_replaced_timelines(replaced)
 
-    def _record_restore(self, epoch: int) -> None:
-        survey, ancestry = self._surveyor.survey(), self._surveyor.read_ancestry()
+    def _record_timelines_replaced_by_restore(self, epoch: int) -> None:
+        survey, ancestry = self._surveyor.survey(), self._surveyor.read_ancestor_timeline_ids()
         own = survey.find_timeline(ancestry[-1])
         is_first = own is None or all(point.epoch != epoch for point in own.snapshots)
         if survey.errors or not is_first:
             # A revision that is too low would be worse than no entry, which leaves it to the times.
-            self._record_replaced([])
+            self._record_replaced_timelines([])
             return
         origin = self._backups.record(ORIGIN) or {}
         if origin.get("epoch") != epoch:
@@ -98,14 +104,17 @@ class TimelineMonitor:
         cluster_ids = {self._replicator.status().cluster_id[:12], origin.get("source", "")[:12]}
         # The old partition may still store a few changes after a forced bootstrap.
         omitted = ancestry[-2:] if origin.get("forced") else ancestry[-1:]
-        self._record_replaced(
+        self._record_replaced_timelines(
             timeline
             for timeline in survey.timelines
             if timeline.cluster_id in cluster_ids and timeline.id not in omitted
         )
 
-    def _record_replaced(self, timelines: Iterable[Timeline]) -> None:
-        own_id, epoch = self._surveyor.read_ancestry()[-1], self._replicator.machine.epoch
+    def _record_replaced_timelines(self, timelines: Iterable[Timeline]) -> None:
+        own_id, epoch = (
+            self._surveyor.read_ancestor_timeline_ids()[-1],
+            self._replicator.machine.epoch,
+        )
         replaces = dict(read_replaced_timelines(self._backups.record(REPLACES), own_id))
         for timeline in timelines:
             replaces[timeline.id] = max(timeline.last.revision, replaces.get(timeline.id, 0))
@@ -118,7 +127,10 @@ class TimelineMonitor:
         self._is_check_requested = True
 
     def check_due(self) -> None:
-        """Check for a conflict on request, after a new snapshot, or if an hour has passed."""
+        """Check the backups for a competing cluster history (timeline), if a check is due.
+
+        A check is due on request, after a new snapshot, and once an hour.
+        """
         with self._lock:
             if not is_active_leader(self._replicator):
                 return
@@ -127,12 +139,12 @@ class TimelineMonitor:
             is_due = newest != self._checked_snapshot or now_s >= self._next_check_s
             if is_due or self._is_check_requested:
                 self._is_check_requested = False
-                self._check()
+                self._check_for_timeline_conflict()
                 self._checked_snapshot, self._next_check_s = newest, now_s + CHECK_EVERY_S
 
-    def _check(self) -> None:
+    def _check_for_timeline_conflict(self) -> None:
         survey = self._surveyor.survey()
-        own = survey.find_timeline(self._surveyor.read_ancestry()[-1])
+        own = survey.find_timeline(self._surveyor.read_ancestor_timeline_ids()[-1])
         if own is None:
             return
         conflict = survey.describe_conflict(own)
@@ -146,7 +158,10 @@ class TimelineMonitor:
             self._request_snapshot()
 
     def _request_snapshot(self) -> None:
-        """Request a snapshot, so that `--latest` sees a conflict instead of a takeover."""
+        """Request a snapshot to show that this cluster is still running.
+
+        Otherwise `restore --latest` would assume that the competing cluster has replaced this one.
+        """
         is_busy = any(
             run.state in (RunState.REQUESTED, RunState.RUNNING) for run in self._backups.runs()
         )

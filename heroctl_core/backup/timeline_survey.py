@@ -19,7 +19,7 @@ from .timelines import (
     Timeline,
     TimelineConflict,
     TimelinePoint,
-    find_orphaned_rivals,
+    find_rival_timelines_without_snapshots,
     find_surviving_timelines,
     group_timelines,
     list_ancestry,
@@ -33,7 +33,7 @@ _REVISION_MAX: Final = 2**53  # Listings are not authenticated, and no cluster g
 
 @dataclass(frozen=True, slots=True)
 class TimelineSurvey:
-    """The result of listing all locations.
+    """The cluster histories (timelines) that were found at the backup locations.
 
     Attributes:
         timelines: The timelines that were found. Some may have change segments only.
@@ -61,10 +61,13 @@ class TimelineSurvey:
         )
 
     def describe_conflict(self, own: Timeline) -> Mapping[str, object] | None:
-        """Return the record of a conflict, or None if `--latest` selects the end of `own`."""
+        """Describe why `restore --latest` would not select the end of the history `own`.
+
+        Returns the conflict record to replicate, or None if there is no conflict.
+        """
         survivors = self.find_surviving_timelines()
         rivals = [timeline for timeline in survivors if timeline.id != own.id]
-        rivals += find_orphaned_rivals(own, self.timelines, StateQuery())
+        rivals += find_rival_timelines_without_snapshots(own, self.timelines, StateQuery())
         if rivals or not survivors:
             names = ", ".join(rival.id for rival in rivals[-_RIVALS_NAMED:]) or "another one"
             return {
@@ -97,8 +100,11 @@ class TimelineSurveyor:
         self._keys = keys
         self._manifests: ManifestCache = {}
 
-    def read_ancestry(self) -> tuple[str, ...]:
-        """Return the timeline ids of the cluster's lineage. The last is its own."""
+    def read_ancestor_timeline_ids(self) -> tuple[str, ...]:
+        """Return the ids of the histories (timelines) that led to this cluster, oldest first.
+
+        The last id is that of the cluster's current timeline.
+        """
         status = self._replicator.status()
         lineage = tuple((entry.number, entry.restore_id) for entry in status.lineage)
         return list_ancestry(status.cluster_id, lineage)
@@ -106,7 +112,9 @@ class TimelineSurveyor:
     def survey(self, *, with_own_segments: bool = False, only: str | None = None) -> TimelineSurvey:
         """List all locations in parallel, or `only` one. Blocks for ten seconds at most."""
         calls = {
-            location.name: partial(self._list_location, location, with_own_segments)
+            location.name: partial(
+                self._list_stored_states_at_location, location, with_own_segments
+            )
             for location in self._locations
             if only in (None, location.name)
         }
@@ -126,13 +134,14 @@ class TimelineSurveyor:
         return TimelineSurvey(group_timelines(points), frozenset(damaged - names), errors)
 
     def check_before_deleting(self, location_name: str) -> TimelineCheck:
-        """Survey the timelines now, for retention at one location.
+        """Check for competing cluster histories before retention deletes at a location.
 
-        An outage elsewhere does not count for a node's own directory. No other cluster writes
-        there, and keeping everything would fill the disk that the Raft log needs.
+        For a node's own backup directory, outages of other locations are ignored. No other cluster
+        writes to that directory, and keeping every backup would fill the disk that the Raft log
+        needs.
         """
         survey = self.survey(only=location_name if location_name.startswith(LOCAL_PREFIX) else None)
-        ancestry = self.read_ancestry()
+        ancestry = self.read_ancestor_timeline_ids()
         own = survey.find_timeline(ancestry[-1]) if ancestry else None
         conflict = None if own is None else survey.describe_conflict(own)
         others = (timeline for timeline in survey.timelines if timeline.id not in ancestry)
@@ -143,12 +152,12 @@ class TimelineSurveyor:
             damaged=survey.damaged,
         )
 
-    def _list_location(
+    def _list_stored_states_at_location(
         self, location: Location, with_own_segments: bool
     ) -> tuple[Sequence[TimelinePoint], list[str], list[HeroctlError]]:
-        """Return the points, the names of the damaged snapshots and the errors of one location."""
+        """Return the stored states, damaged snapshot names and errors of one backup location."""
         catalog = Catalog([location], self._cluster, self._keys, manifests=self._manifests)
-        points, own_ids = catalog.snapshot_points, self.read_ancestry()[-1:]
+        points, own_ids = catalog.snapshot_points, self.read_ancestor_timeline_ids()[-1:]
         # Segments cannot reveal a conflict if the snapshots know of no other timeline.
         if with_own_segments or any(
             point.timeline_id not in own_ids or point.replaces or len(point.lineage) > 1

@@ -33,9 +33,10 @@ def list_ancestry(cluster_id: str, lineage: Lineage) -> tuple[str, ...]:
 def read_replaced_timelines(
     record: Mapping[str, Any] | None, timeline_id: str
 ) -> tuple[tuple[str, int], ...]:
-    """Return the manifest field `replaces` from the cluster's record of it.
+    """Return the cluster histories (timelines) that `timeline_id` has replaced.
 
-    An undone restore brings back the record of an earlier timeline, which does not count.
+    Each entry has a timeline id and the highest revision that was given up. A `record` that belongs
+    to another timeline is ignored; undoing a restore can bring back such a record.
     """
     if record is None or record["timeline"] != timeline_id:
         return ()
@@ -66,7 +67,7 @@ class TimelinePoint:
 
 @dataclass(frozen=True, slots=True)
 class Timeline:
-    """The stored points of one timeline, in revision order."""
+    """The stored states of one cluster history between two offline restores, by revision."""
 
     points: tuple[TimelinePoint, ...]
 
@@ -177,11 +178,11 @@ def select_timeline(points: Sequence[TimelinePoint], query: StateQuery) -> Timel
             [timeline for timeline in timelines if timeline in (*started, *pruned)]
         )
         if len(remaining) > 1:
-            remaining = break_tie(remaining, timelines, query)
+            remaining = break_timeline_tie(remaining, timelines, query)
         selected = require_single_timeline(remaining or started)
         if selected in pruned:
             return None
-        if rivals := find_orphaned_rivals(selected, timelines, query):
+        if rivals := find_rival_timelines_without_snapshots(selected, timelines, query):
             raise TimelineConflict([*rivals, selected])
     refuse_reverted_timeline(selected, query)
     return selected
@@ -205,9 +206,10 @@ def select_snapshot(timeline: Timeline, query: StateQuery) -> TimelinePoint:
 def find_abandoned_points(
     points: Sequence[TimelinePoint], ancestry: Sequence[str]
 ) -> list[TimelinePoint]:
-    """Return the points that a running cluster does not build on.
+    """Return the stored states that a running cluster does not build on.
 
-    These are all points except those of the newest stored timeline in its `ancestry`.
+    `ancestry` lists the histories (timelines) that led to the cluster, oldest first. Only the
+    states of the newest such timeline that has any backups are excluded from the result.
     """
     stored = {point.timeline_id for point in points}
     newest = next(
@@ -249,10 +251,11 @@ def has_snapshot_before_target(timeline: Timeline, query: StateQuery) -> bool:
 
 
 def find_pruned_timelines(timelines: Sequence[Timeline], query: StateQuery) -> list[Timeline]:
-    """Return the timelines that existed at the requested time, but have only later snapshots left.
+    """Return the cluster histories that existed at the target time but lost its snapshots.
 
-    An earlier snapshot of another timeline proves that they existed. They still compete, or else a
-    rehearsal would win as soon as production's older snapshots are deleted.
+    Retention has left only later snapshots of these histories (timelines), but a snapshot of
+    another timeline proves that they existed. They must remain candidates, or a rehearsal cluster
+    would be selected once the older production snapshots are deleted.
     """
     if query.at_ms is None:
         return []
@@ -279,12 +282,13 @@ def find_pruned_timelines(timelines: Sequence[Timeline], query: StateQuery) -> l
     return [timeline for timeline in existing if not has_snapshot_before_target(timeline, query)]
 
 
-def find_orphaned_rivals(
+def find_rival_timelines_without_snapshots(
     selected: Timeline, timelines: Sequence[Timeline], query: StateQuery
 ) -> list[Timeline]:
-    """Return the timelines that conflict with `selected` although their snapshots are lost.
+    """Return the cluster histories without snapshots that conflict with `selected`.
 
-    They cannot be restored, but their segments can prove that `selected` is only a rehearsal.
+    Such a history (timeline) cannot be restored, but its change segments can prove that `selected`
+    is only a rehearsal.
     """
     started = [timeline for timeline in timelines if has_snapshot_before_target(timeline, query)]
     return [
@@ -298,7 +302,7 @@ def find_orphaned_rivals(
 
 
 def may_descend_from(timeline: Timeline, ancestor: Timeline) -> bool:
-    """Return whether `timeline` may continue `ancestor`, which a replay reports as a gap."""
+    """Return whether the cluster history `timeline` may have been restored from `ancestor`."""
     lineage = timeline.last.lineage
     is_lineage_unknown = len(lineage) == 1  # Without the key, only the segment's name is known.
     return timeline.generation > ancestor.generation and (
@@ -307,37 +311,49 @@ def may_descend_from(timeline: Timeline, ancestor: Timeline) -> bool:
 
 
 def find_running_timeline(timelines: Sequence[Timeline], query: StateQuery) -> Timeline | None:
-    """Return the running cluster's own timeline. While it runs, nothing has replaced it."""
+    """Return the current history (timeline) of the running cluster, or None."""
     return next((timeline for timeline in timelines if timeline.id in query.ancestry[-1:]), None)
 
 
 def is_replaced(old: Timeline, new: Timeline) -> bool:
-    """Return whether `new` records `old` as abandoned, and `old` has not grown since."""
+    """Return whether the cluster history `new` explicitly replaces all of `old`.
+
+    This is false if `old` has gained revisions since `new` recorded the replacement.
+    """
     return new.replaces.get(old.id, -1) >= old.last.revision
 
 
 def is_superseded(old: Timeline, new: Timeline) -> bool:
-    """Return whether `new` took over from `old` without recording it, judged by their times."""
+    """Return whether the cluster history `new` implicitly took over from `old`.
+
+    This applies if `new` has no record of replacing `old`, but started later, and `old` then
+    stopped.
+    """
     return (
         old.cluster_id == new.cluster_id
         and old.id not in new.replaces
         and (old.generation, old.first.wall_ms) < (new.generation, new.first.wall_ms)
-        and has_stopped_in_time(old, new)
+        and has_timeline_stopped_at_takeover(old, new)
     )
 
 
-def has_stopped_in_time(old: Timeline, new: Timeline) -> bool:
-    """Return whether `old` stopped soon after `new` started, by at least one of the two clocks."""
+def has_timeline_stopped_at_takeover(old: Timeline, new: Timeline) -> bool:
+    """Return whether the cluster history `old` ended by the time that `new` started.
+
+    An overlap of TAKEOVER_GRACE_MS is allowed, in either the state machine's time or wall-clock
+    time.
+    """
     overlap_ms = min(old.last.state_ms - new.first.state_ms, old.last.wall_ms - new.first.wall_ms)
     return overlap_ms <= TAKEOVER_GRACE_MS
 
 
-def break_tie(
+def break_timeline_tie(
     tied: Sequence[Timeline], timelines: Sequence[Timeline], query: StateQuery
 ) -> list[Timeline]:
-    """Narrow conflicting timelines to the newest ancestor of the running cluster.
+    """Narrow conflicting cluster histories to the running cluster's newest ancestor.
 
-    Without a running cluster, the ancestors of the latest timeline count.
+    If no cluster is running, the ancestors of the latest stored history are used instead. If none
+    of `tied` is an ancestor, all of `tied` are returned.
     """
     ancestry = query.ancestry
     if not ancestry and not query.is_latest:
@@ -358,11 +374,11 @@ def require_single_timeline(timelines: Sequence[Timeline]) -> Timeline:
 
 
 def refuse_reverted_timeline(timeline: Timeline, query: StateQuery) -> None:
-    """Raise TimelineConflict if a timeline has two histories because a disk was reverted.
+    """Raise TimelineConflict if the backups show that a node's disk was rolled back.
 
-    The sign is a lower revision that is newer than the highest one up to the target. The base
-    snapshot is checked too, because the segments of a reverted disk can overtake it. Revisions that
-    `--accept-older` abandoned in this timeline do not contradict later ones.
+    After a rollback, a lower revision has a later time than a higher revision. The comparison is
+    made with both the last stored state up to the restore target and the snapshot that the restore
+    would start from. Revisions that an operator discarded with `--accept-older` are ignored.
     """
     *earlier, last = filter(query.includes, timeline.points)
     abandoned_revision = timeline.replaces.get(timeline.id, -1)

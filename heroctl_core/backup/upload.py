@@ -38,7 +38,7 @@ from .catalog import read_header
 from .destination_contents import read_archive_record
 from .names import parse_archive_name
 from .object_metadata import build_metadata
-from .run import BackupCounters, check_copy, format_error_for_record, record_copy
+from .run import BackupCounters, check_copy_size_and_digest, format_error_for_record, record_copy
 from .scheduling import (
     build_snapshot_history,
     find_non_ancestor_snapshot,
@@ -105,14 +105,14 @@ class SnapshotUploader:
             return
         self._is_unavailable = has_failed = False
         for archive in waiting:
-            has_failed |= not self._upload_and_record(archive)
+            has_failed |= not self._upload_snapshot_and_record_result(archive)
             if self._is_unavailable:
                 break  # Each remaining upload would only wait for the same timeout.
         self._failures = self._failures + 1 if has_failed else 0
         wait_s = retry_after_ms(self._failures) / 1000 if has_failed else 0.0
         self._retry_at_s = self._clock.monotonic_s() + wait_s
 
-    def _upload_and_record(self, archive: Archive) -> bool:
+    def _upload_snapshot_and_record_result(self, archive: Archive) -> bool:
         """Upload a snapshot and record the result. Return whether no retry is needed."""
         if self._is_closing():
             return False
@@ -127,9 +127,9 @@ class SnapshotUploader:
             self._possibly_stored -= {archive.name}
             self._possibly_stored |= {archive.name} if self._is_unavailable else set()
             copy = Copy(
-                self._copy_state_after_error(error, archive),
+                self._choose_copy_state_after_error(error, archive),
                 started_ms,
-                error=self._format_error(error),
+                error=self._format_upload_error(error),
             )
             log.exception(
                 "backup %s has no good copy at %s: %s",
@@ -143,13 +143,13 @@ class SnapshotUploader:
         record_copy(self._backups, archive.name, self.name, copy)
         return copy.state in (CopyState.OK, CopyState.FAILED)
 
-    def _format_error(self, error: Exception) -> str:
+    def _format_upload_error(self, error: Exception) -> str:
         """Format an error for a copy's record, without the redundant destination name."""
         return format_error_for_record(error).removeprefix(f"{self.name}: ")
 
-    def _copy_state_after_error(self, error: Exception, archive: Archive) -> CopyState:
+    def _choose_copy_state_after_error(self, error: Exception, archive: Archive) -> CopyState:
         """Return a copy's state after an error. Only a rollback or a lost file is final."""
-        if isinstance(error, RecoveryError) or not self._local_path(archive).exists():
+        if isinstance(error, RecoveryError) or not self._get_local_archive_path(archive).exists():
             return CopyState.FAILED
         if isinstance(error, ObjectMissing | ArchiveError):
             return CopyState.PENDING
@@ -160,14 +160,14 @@ class SnapshotUploader:
         is_new = not self._is_already_stored(archive)
         if is_new:
             self._reject_rolled_back_state(archive)
-            with self._time_phase("upload"):
-                source = self._local_path(archive)
+            with self._measure_phase_duration("upload"):
+                source = self._get_local_archive_path(archive)
                 self._counters.sent[self.name] = 0
                 self._storage.put(
                     archive.name, source, build_metadata(outline(source)), self._count_sent_bytes
                 )
         try:
-            check_copy(self._storage, archive)
+            check_copy_size_and_digest(self._storage, archive)
         except StorageDenied as error:
             # The credentials are write-only, but the destination checked the upload's digest.
             if is_new:
@@ -178,7 +178,7 @@ class SnapshotUploader:
                 )
                 return Copy(CopyState.OK, started_ms)
             log.warning("backup %s at %s cannot be confirmed: %s", archive.name, self.name, error)
-            return Copy(CopyState.UNVERIFIED, started_ms, error=self._format_error(error))
+            return Copy(CopyState.UNVERIFIED, started_ms, error=self._format_upload_error(error))
         copy = Copy(CopyState.OK, started_ms, verified_ms=self._replicator.clock_ms())
         log.info("backup %s is stored at %s", archive.name, self.name)
         # A copy that failed before is fully verified too, because its digest may be right while its
@@ -186,15 +186,18 @@ class SnapshotUploader:
         is_due = archive.copies[self.name].error is not None or is_full_verification_due(
             self._backups.archives(), self.name, started_ms
         )
-        if is_due and self._has_key(archive):
-            with self._time_phase("open"):
+        if is_due and self._has_key_to_decrypt(archive):
+            with self._measure_phase_duration("open"):
                 self._download_and_verify(archive)
             copy = replace(copy, opened_ms=self._replicator.clock_ms())
         return copy
 
-    def _has_key(self, archive: Archive) -> bool:
-        """Check whether this node can decrypt a snapshot. With only recipients, it cannot."""
-        key_ids = outline(self._local_path(archive)).key_ids
+    def _has_key_to_decrypt(self, archive: Archive) -> bool:
+        """Check whether this node has a key that decrypts the snapshot.
+
+        A node that is configured with only public keys can encrypt snapshots but not decrypt them.
+        """
+        key_ids = outline(self._get_local_archive_path(archive)).key_ids
         return any(key.key_id in key_ids for key in self._keys)
 
     def _is_already_stored(self, archive: Archive) -> bool:
@@ -206,16 +209,16 @@ class SnapshotUploader:
         if copy.state is CopyState.UNVERIFIED:
             return True
         try:
-            check_copy(self._storage, archive)
+            check_copy_size_and_digest(self._storage, archive)
         except (ObjectMissing, StorageDenied, ArchiveError):
             return False
         return copy.error is None or archive.name in self._possibly_stored
 
     def _reject_rolled_back_state(self, archive: Archive) -> None:
-        """Raise RecoveryError if the state does not descend from the destination's last snapshot.
+        """Raise RecoveryError if the cluster's state predates the destination's last snapshot.
 
-        Otherwise the older state would become the latest backup, and retention would delete the
-        good ones. Only this timeline is checked. `timeline_monitor` handles the others.
+        Otherwise a rolled-back state would become the latest backup, and retention would delete the
+        good backups. Snapshots that come from a different restore are not compared here.
         """
         if archive.accepts_older:
             return
@@ -228,7 +231,7 @@ class SnapshotUploader:
         }
         history = build_snapshot_history(self._backups.runs(), self._backups.archives())
         while (name := find_non_ancestor_snapshot(archive.name, names, history)) and (
-            not self._is_valid_snapshot(name) or self._is_other_timeline(name, archive)
+            not self._is_valid_snapshot(name) or self._is_snapshot_from_other_restore(name, archive)
         ):
             names.remove(name)
         unknown = parse_archive_name(name) if name else None
@@ -251,13 +254,16 @@ class SnapshotUploader:
         except StorageDenied:
             return True  # These credentials cannot check, so trust the name.
 
-    def _is_other_timeline(self, name: str, archive: Archive) -> bool:
+    def _is_snapshot_from_other_restore(self, name: str, archive: Archive) -> bool:
         """Return whether a snapshot of the same generation comes from another restore."""
         try:
             their_lineage = read_header(self._storage, name).lineage
         except (ArchiveError, ObjectMissing, StorageDenied):
             return False
-        return their_lineage[-1:] != outline(self._local_path(archive)).manifest.header.lineage[-1:]
+        return (
+            their_lineage[-1:]
+            != outline(self._get_local_archive_path(archive)).manifest.header.lineage[-1:]
+        )
 
     def _download_and_verify(self, archive: Archive) -> None:
         """Download and decrypt a copy and check every record. Raises ArchiveError if it is bad."""
@@ -270,7 +276,7 @@ class SnapshotUploader:
         finally:
             path.unlink(missing_ok=True)
 
-    def _local_path(self, archive: Archive) -> Path:
+    def _get_local_archive_path(self, archive: Archive) -> Path:
         return self._directory / archive.name
 
     def _count_sent_bytes(self, count: int) -> None:
@@ -283,7 +289,7 @@ class SnapshotUploader:
             raise Interrupted("this node is closing")
 
     @contextmanager
-    def _time_phase(self, phase: str) -> Iterator[None]:
+    def _measure_phase_duration(self, phase: str) -> Iterator[None]:
         started_s = self._clock.monotonic_s()
         yield
         self._counters.seconds[phase] = self._clock.monotonic_s() - started_s

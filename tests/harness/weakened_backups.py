@@ -31,7 +31,7 @@ BACKUPS_WITHOUT: Final[dict[str, tuple[object, str, Callable[..., object]]]] = {
     "backup-takeover": (timelines, "is_superseded", lambda *_: False),
     "backup-takeover-cluster": (timelines, "is_superseded", _supersede_any_cluster),
     "backup-takeover-record": (timelines, "is_superseded", _supersede_despite_record),
-    "backup-takeover-grace": (timelines, "has_stopped_in_time", lambda *_: True),
+    "backup-takeover-grace": (timelines, "has_timeline_stopped_at_takeover", lambda *_: True),
     "backup-conflict": (timelines, "require_single_timeline", lambda candidates: candidates[-1]),
     "backup-reverted-disk": (timelines, "refuse_reverted_timeline", lambda *_: None),
     "backup-started": (
@@ -40,9 +40,9 @@ BACKUPS_WITHOUT: Final[dict[str, tuple[object, str, Callable[..., object]]]] = {
         lambda timeline, _: bool(timeline.snapshots),
     ),
     "backup-pruned": (timelines, "find_pruned_timelines", lambda *_: []),
-    "backup-orphaned": (timelines, "find_orphaned_rivals", lambda *_: []),
+    "backup-orphaned": (timelines, "find_rival_timelines_without_snapshots", lambda *_: []),
     "backup-running-cluster": (timelines, "find_running_timeline", lambda *_: None),
-    "backup-lineage": (timelines, "break_tie", lambda tied, *_: tied),
+    "backup-lineage": (timelines, "break_timeline_tie", lambda tied, *_: tied),
     "backup-gap": (Replay, "check_target_reached", lambda _: None),
     "backup-former-versions": (Replay, "_list_noncurrent_segment_versions", lambda _: {}),
     "backup-stored-end": (

@@ -79,7 +79,7 @@ class ContinuousBackup(Service):
                 "continuous backup is off on this node",
                 hint="set backup.continuous in server.yaml, or run heroctl backup run",
             )
-        return self._read_position(self._flush(threads))
+        return self._read_cluster_position(self._request_flush_and_wait(threads))
 
     def position(self, *, actor: Actor = OPERATOR) -> ClusterPosition:
         """Return the cluster's position without flushing.
@@ -95,7 +95,7 @@ class ContinuousBackup(Service):
             ReadOnly: This node has not joined a cluster.
         """
         check_permission(actor, "list", "backup", "*")
-        return self._read_position(None)
+        return self._read_cluster_position(None)
 
     def locate(self, flush: bool) -> ClusterPosition:
         """Return the cluster's position for a recovery, without checking permissions.
@@ -113,10 +113,10 @@ class ContinuousBackup(Service):
         revision = None
         if flush and (threads := self._threads()) is not None:
             with suppress(NotApplied, OutcomeUnknown):
-                revision = self._flush(threads)
-        return self._read_position(revision)
+                revision = self._request_flush_and_wait(threads)
+        return self._read_cluster_position(revision)
 
-    def _flush(self, threads: SegmentThreads) -> int | None:
+    def _request_flush_and_wait(self, threads: SegmentThreads) -> int | None:
         """Return the revision up to which the leader flushed, or None if it did not answer."""
         if self._replicator.machine.is_paused or self._replicator.machine.is_rehearsal:
             return None
@@ -134,7 +134,7 @@ class ContinuousBackup(Service):
             time.sleep(_POLL_S)
         return revision
 
-    def _read_position(self, flushed: int | None) -> ClusterPosition:
+    def _read_cluster_position(self, flushed: int | None) -> ClusterPosition:
         status, machine, threads = (
             self._replicator.status(),
             self._replicator.machine,
@@ -150,12 +150,12 @@ class ContinuousBackup(Service):
             status.cluster_id,
             tuple((generation.number, generation.restore_id) for generation in status.lineage),
             machine.epoch,
-            self._find_restore_time() if machine.epoch > 1 else None,
+            self._find_last_restore_time_ms() if machine.epoch > 1 else None,
             flushed,
             {lag.destination: lag.sent_revision for lag in lags},
         )
 
-    def _find_restore_time(self) -> int | None:
+    def _find_last_restore_time_ms(self) -> int | None:
         audit = call_between_entries(
             self._replicator, self._replicator.machine.audit.copy, _CALL_TIMEOUT_S
         )

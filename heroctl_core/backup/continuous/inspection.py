@@ -74,12 +74,12 @@ class SegmentInspection:
                 until an operator restores them or accepts their loss.
             StorageError: The listing failed.
         """
-        self._raise_on_foreign_changes()
+        self._raise_if_destination_has_foreign_changes()
         status, now_s = self._replicator.status(), self._clock.monotonic_s()
         leadership = status.term, status.lineage[-1]
         if leadership != self._checked_leadership or now_s >= self._next_check_s:
-            after = self._check_listing(status, after, revision)
-            self._raise_on_foreign_changes()
+            after = self._detect_missing_or_foreign_segments(status, after, revision)
+            self._raise_if_destination_has_foreign_changes()
             self._checked_leadership, self._next_check_s = leadership, now_s + INSPECTION_INTERVAL_S
         return after
 
@@ -87,7 +87,7 @@ class SegmentInspection:
         """Make the next call of `check_if_due` list the destination, even if it is not due."""
         self._next_check_s = 0.0
 
-    def _raise_on_foreign_changes(self) -> None:
+    def _raise_if_destination_has_foreign_changes(self) -> None:
         record = self._backups.record(self._record_name)
         if record is None or "stored_ms" not in record:
             return
@@ -96,33 +96,37 @@ class SegmentInspection:
             generation,
             self._replicator.machine.epoch,
         )
-        if is_current and not is_loss_accepted(record["stored_ms"], self._find_accepted_ms()):
+        if is_current and not was_discarded_by_accept_older(
+            record["stored_ms"], self._find_last_accept_older_time_ms()
+        ):
             raise RecoveryError(
                 f"{self._storage.name}: {record['text']}", hint=_FOREIGN_CHANGES_HINT
             )
         self._backups.change(self._record_name, lambda _: None)
 
-    def _check_listing(self, status: RaftStatus, after: int, revision: int) -> int:
+    def _detect_missing_or_foreign_segments(
+        self, status: RaftStatus, after_revision: int, revision: int
+    ) -> int:
         generation = status.lineage[-1].number, status.lineage[-1].restore_id
         snapshot = find_newest_snapshot_at(
             self._storage.name, self._backups.archives(), generation[0]
         )
         # Changes older than the newest snapshot are not needed.
-        needed_after = max(after, snapshot.revision if snapshot else 0)
+        needed_after = max(after_revision, snapshot.revision if snapshot else 0)
         try:
             listed = self._storage.list(segment_listing_marker(status.cluster_id, needed_after))
             segments = filter_own_segments(listed, status.cluster_id, generation)
         except StorageDenied:  # The credentials are write-only.
-            return after
+            return after_revision
         # The barrier follows the listing, so this node has every entry that a leader had when it
         # uploaded the listed segments.
         self._replicator.read_barrier().result(_BARRIER_TIMEOUT_S)
         machine = self._replicator.machine
         foreign = find_foreign_segment(
-            segments, machine.revision, self._find_accepted_ms(), machine.epoch
+            segments, machine.revision, self._find_last_accept_older_time_ms(), machine.epoch
         )
         chain_start, record = (
-            find_chain_start(segments, needed_after, revision),
+            find_gap_free_segments_start(segments, needed_after, revision),
             dict[str, object](),
         )
         if foreign is not None:
@@ -142,9 +146,9 @@ class SegmentInspection:
         if record:
             log.error("%s: %s", self._storage.name, record["text"])
         self._backups.change(self._record_name, lambda _: record or None)
-        return chain_start if chain_start > needed_after else after
+        return chain_start if chain_start > needed_after else after_revision
 
-    def _find_accepted_ms(self) -> int:
+    def _find_last_accept_older_time_ms(self) -> int:
         return build_snapshot_history(self._backups.runs(), self._backups.archives()).accepted_ms
 
 
@@ -170,7 +174,9 @@ def filter_own_segments(
     ]
 
 
-def find_chain_start(segments: Iterable[ListedSegment], after: int, revision: int) -> int:
+def find_gap_free_segments_start(
+    segments: Iterable[ListedSegment], after: int, revision: int
+) -> int:
     """Return the revision after which the stored segments have no gap up to `revision`.
 
     The uploaded segments cover the revisions greater than `after`, up to `revision`. The result is
@@ -188,21 +194,26 @@ def find_chain_start(segments: Iterable[ListedSegment], after: int, revision: in
 def find_foreign_segment(
     segments: Iterable[ListedSegment], revision: int, accepted_ms: int, epoch: int
 ) -> ListedSegment | None:
-    """Return the newest segment that a cluster at `revision` cannot have written, or None.
+    """Return the newest change segment that this cluster cannot have written, or None.
 
-    Segments are ignored if they predate `epoch`, because the last online restore discarded them, or
-    if `is_loss_accepted` is true for them.
+    Such a segment ends above the cluster's current `revision`. Segments are ignored if an online
+    restore discarded them (their epoch is below `epoch`), or if an operator discarded them with
+    `--accept-older` at `accepted_ms`.
     """
     foreign = (
         segment
         for segment in segments
         if segment.parsed_name.revision > revision
         and segment.parsed_name.epoch >= epoch
-        and not is_loss_accepted(segment.stored_ms, accepted_ms)
+        and not was_discarded_by_accept_older(segment.stored_ms, accepted_ms)
     )
     return max(foreign, key=lambda segment: segment.parsed_name.revision, default=None)
 
 
-def is_loss_accepted(stored_ms: int, accepted_ms: int) -> bool:
-    """Check whether an operator accepted an older state after an object was stored."""
+def was_discarded_by_accept_older(stored_ms: int, accepted_ms: int) -> bool:
+    """Check whether an operator ran `--accept-older` after an object was stored.
+
+    That option discards the stored changes that the cluster does not have. SKEW_MS allows for
+    differences between clocks.
+    """
     return stored_ms <= accepted_ms + SKEW_MS

@@ -104,7 +104,7 @@ def needs_snapshot(
     )
 
 
-def may_request_run(runs: Sequence[Run], now_ms: int) -> bool:
+def may_request_backup_run(runs: Sequence[Run], now_ms: int) -> bool:
     """Check whether continuous backup may request a backup run now. `runs` is newest first.
 
     The scheduler starts a cluster's first run and retries its own failed runs.

@@ -45,7 +45,7 @@ from .progress import (
     find_newest_snapshot_at,
     find_reachable_revision,
     find_required_base_revision,
-    may_request_run,
+    may_request_backup_run,
     needs_snapshot,
 )
 from .sender import SegmentSender
@@ -134,7 +134,7 @@ class SegmentWriter:
         return is_new
 
     def _confirm_flush_request(self, request: object) -> None:
-        """Record the flushed revision, unless a newer request has replaced this one."""
+        """Answer a flush request with the flushed revision, unless a newer request exists."""
         self._flush_until_s = self._clock.monotonic_s() + FLUSH_TIMEOUT_S
         self._backups.change(
             FLUSH,
@@ -160,7 +160,7 @@ class SegmentWriter:
         self._is_journal_full = True
         self.wakeup.set()
 
-    def _read_recorded_progress(self) -> dict[str, UploadedChanges]:
+    def _read_replicated_upload_progress(self) -> dict[str, UploadedChanges]:
         """Return each destination's replicated progress, which may be up to a minute old."""
         names = [sender.name for sender in self._senders]
         records = {name: self._backups.record(CHANGES_PREFIX + name) for name in names}
@@ -172,7 +172,7 @@ class SegmentWriter:
 
     def _resume_as_leader(self, status: RaftStatus) -> None:
         """Resume after the previous leader, using its progress records and this node's spool."""
-        generation, recorded = status.lineage[-1], self._read_recorded_progress()
+        generation, recorded = status.lineage[-1], self._read_replicated_upload_progress()
 
         def prepare_journal(journal: Journal) -> int:
             journal.on_full = self._on_journal_full
@@ -237,10 +237,10 @@ class SegmentWriter:
             name, captured.after, captured.revision, first_ms, captured.time_ms, len(data)
         )
         self._spool.add(spooled, data)
-        self._reset_count_after_snapshot()
+        self._reset_segment_count_after_snapshot()
         self._segment_count += 1
 
-    def _reset_count_after_snapshot(self) -> None:
+    def _reset_segment_count_after_snapshot(self) -> None:
         made_here = (archive for archive in self._backups.archives() if archive.run)
         newest = max((archive.revision for archive in made_here), default=0)
         if newest != self._counted_from:
@@ -256,24 +256,24 @@ class SegmentWriter:
         if self._leadership is None:
             return
         if not self._flush_until_s <= self._clock.monotonic_s() < self._next_record_s:
-            self._record_progress()
-        reason, now_ms = self._find_snapshot_reason(), self._replicator.clock_ms()
-        if reason is not None and may_request_run(self._backups.runs(), now_ms):
+            self._replicate_upload_progress()
+        reason, now_ms = self._find_reason_for_new_snapshot(), self._replicator.clock_ms()
+        if reason is not None and may_request_backup_run(self._backups.runs(), now_ms):
             log.info("requesting a snapshot: %s", reason)
             member_id = self._replicator.status().member_id
             run = Run(now_ms, now_ms, self._node, member_id, by_hand=True, by=REQUESTED_BY)
             self._backups.put_run(replace(run, state=RunState.REQUESTED))
 
-    def _find_snapshot_reason(self) -> str | None:
+    def _find_reason_for_new_snapshot(self) -> str | None:
         if sender := next(filter(self._needs_snapshot, self._senders), None):
             return f"{sender.name} has no base snapshot for its change segments"
-        self._reset_count_after_snapshot()
+        self._reset_segment_count_after_snapshot()
         if self._segment_count >= limits.SEGMENTS_PER_SNAPSHOT:
             return f"{self._segment_count} change segments follow the last snapshot"
         return None
 
-    def _record_progress(self) -> None:
-        recorded, sent = self._read_recorded_progress(), self._current_progress()
+    def _replicate_upload_progress(self) -> None:
+        recorded, sent = self._read_replicated_upload_progress(), self._get_upload_progress()
         for name, progress in sent.items():
             if self._state_fingerprint and progress.revision == self._flushed_revision:
                 progress = replace(progress, rows_print=self._state_fingerprint)
@@ -281,7 +281,7 @@ class SegmentWriter:
                 progress = replace(
                     progress, segment_count=self._segment_count, counted_from=self._counted_from
                 )
-                self._backups.change(CHANGES_PREFIX + name, _make_constant_update(progress))
+                self._backups.change(CHANGES_PREFIX + name, _make_update_returning_value(progress))
                 self._next_record_s = self._clock.monotonic_s() + _RECORD_EVERY_S
 
     def _delete_uploaded_segments(self) -> None:
@@ -292,7 +292,7 @@ class SegmentWriter:
         lineage, segments, recorded = (
             self._replicator.status().lineage,
             self._spool.segments,
-            self._read_recorded_progress(),
+            self._read_replicated_upload_progress(),
         )
         if not segments or not lineage:
             return
@@ -324,7 +324,7 @@ class SegmentWriter:
 
     def update_lag(self) -> None:
         """Recompute how far each backup destination is behind, and publish it in `lags`."""
-        lineage, sent = self._replicator.status().lineage, self._current_progress()
+        lineage, sent = self._replicator.status().lineage, self._get_upload_progress()
         problems = [sender.problem for sender in self._senders]
         inputs = self._replicator.machine.revision, sent, problems
         if inputs == self._lag_inputs or not lineage:
@@ -358,14 +358,14 @@ class SegmentWriter:
         )
         self._lag_inputs = inputs
 
-    def _current_progress(self) -> dict[str, UploadedChanges]:
+    def _get_upload_progress(self) -> dict[str, UploadedChanges]:
         """Return each destination's progress: live on the leader, and as recorded elsewhere."""
         if self._leadership is None:
-            return self._read_recorded_progress()
+            return self._read_replicated_upload_progress()
         return {sender.name: sender.sent for sender in self._senders if sender.sent is not None}
 
 
-def _make_constant_update(value: UploadedChanges) -> Callable[[object], UploadedChanges]:
+def _make_update_returning_value(value: UploadedChanges) -> Callable[[object], UploadedChanges]:
     return lambda _: value
 
 
@@ -426,10 +426,10 @@ def build_segment(captured: CapturedChanges) -> ChangeSegment:
     )
 
 
-def group_by_revision(noted: TimedEvents) -> tuple[RevisionChanges, ...]:
+def group_by_revision(journal_events: TimedEvents) -> tuple[RevisionChanges, ...]:
     """Group journal events by revision into the steps of a change segment."""
     steps: list[RevisionChanges] = []
-    for (revision, kind, key, row, is_deleted), time_ms in zip(*noted, strict=True):
+    for (revision, kind, key, row, is_deleted), time_ms in zip(*journal_events, strict=True):
         changes: tuple[RowChange, ...] = ((kind, key, None if is_deleted else row),)
         if steps and steps[-1].revision == revision:
             changes = steps.pop().changes + changes

@@ -102,7 +102,9 @@ class SegmentSender:
                 is_first = False
                 after = self._inspection.check_if_due(previous.after, previous.revision)
                 if after != previous.after:
-                    self._advance_progress(previous, replace(previous, after=after))
+                    self._update_upload_progress_if_unchanged(
+                        previous, replace(previous, after=after)
+                    )
                     continue
                 if (
                     segment
@@ -111,21 +113,22 @@ class SegmentSender:
                 ):
                     continue
             except HeroctlError as error:
-                self._record_failure(error)
+                self._record_upload_failure(error)
                 continue
-            self._record_success()
+            self._record_upload_success()
             if segment is None:
                 return INSPECTION_INTERVAL_S
             self._newest = segment.name
             self._uploaded_early.discard(segment.name)
-            self._advance_progress(previous, advance_progress(previous, segment))
+            self._update_upload_progress_if_unchanged(previous, advance_progress(previous, segment))
         return None
 
     def _is_stored_segment_missing(self) -> bool:
-        """Return whether a stored segment is gone, using at most one request a minute.
+        """Check whether an uploaded change segment has disappeared from the destination.
 
-        This requests the segment that was the newest at the previous check. Requesting the current
-        newest one would miss a deletion that happened before its upload.
+        At most one request is made per minute. The request is for the segment that was newest at
+        the previous check, because a segment uploaded since then would not reveal an earlier
+        deletion.
         """
         now_s, name = self._clock.monotonic_s(), self._to_check or self._newest
         if not name or now_s < self._next_check_s:
@@ -163,12 +166,14 @@ class SegmentSender:
                 self._storage.put_bytes(segment.name, data)
         return True
 
-    def _advance_progress(self, previous: UploadedChanges, progress: UploadedChanges) -> None:
+    def _update_upload_progress_if_unchanged(
+        self, previous: UploadedChanges, progress: UploadedChanges
+    ) -> None:
         with self._lock:
             if self._sent is previous:  # Otherwise `set_progress` was called in the meantime.
                 self._sent = progress
 
-    def _record_failure(self, error: HeroctlError) -> None:
+    def _record_upload_failure(self, error: HeroctlError) -> None:
         message = str(error).removeprefix(f"{self.name}: ")
         if message != self._failure:  # Log each error once, not on every retry during an outage.
             log.warning("cannot upload changes to %s: %s", self.name, message)
@@ -176,7 +181,7 @@ class SegmentSender:
         self._retry_at_s = self._clock.monotonic_s() + min(first * 2**self._failures, longest)
         self._failures, self._failure = min(self._failures + 1, 16), message
 
-    def _record_success(self) -> None:
+    def _record_upload_success(self) -> None:
         if self._failure is not None:
             log.info("uploading changes to %s works again", self.name)
         self._failures, self._failure = 0, None

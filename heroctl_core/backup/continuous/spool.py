@@ -41,12 +41,12 @@ class Spool:
 
     def add(self, segment: SpooledSegment, data: bytes) -> None:
         """Store a segment durably, dropping the oldest ones to make room. Raises FileFault."""
-        self._make_room(segment.size_bytes)
+        self._drop_oldest_segments_to_fit(segment.size_bytes)
         write_atomic(self._segment_path(segment), data)
         with self._lock:
             self.segments = (*self.segments, segment)
 
-    def _make_room(self, size_bytes: int) -> None:
+    def _drop_oldest_segments_to_fit(self, size_bytes: int) -> None:
         """Drop the oldest segments until `size_bytes` more fit.
 
         The spool also leaves at least as much disk space free as it uses, because the Raft log
@@ -83,7 +83,9 @@ class Spool:
         else:
             if parsed is not None and sha256(data).hexdigest().startswith(parsed.sha256):
                 return data
-            log.error("%s is damaged", self._segment_path(segment))
+            log.error(
+                "cannot upload the change segment: %s is damaged", self._segment_path(segment)
+            )
         self.drop(lambda spooled: spooled is segment)
         return None
 

@@ -73,7 +73,7 @@ class DirectoryStorage:
     ) -> None:
         """Write the metadata file, then copy `source` into the directory atomically."""
         target = self._object_path(name)
-        with wrap_os_errors(source), source.open("rb") as file, self._translate_errors():
+        with wrap_os_errors(source), source.open("rb") as file, self._translate_file_errors():
             self._ensure_subdirectory()
             self._write_metadata(
                 name, metadata
@@ -88,7 +88,7 @@ class DirectoryStorage:
     def put_bytes(self, name: str, data: bytes) -> None:
         """Write a small object atomically, without a metadata file."""
         target = self._object_path(name)
-        with self._translate_errors():
+        with self._translate_file_errors():
             self._ensure_subdirectory()
             with AtomicFile(target) as copy:
                 chown_like(copy.partial, self._path)
@@ -97,11 +97,11 @@ class DirectoryStorage:
     def get(self, name: str, sink: BinaryIO, progress: ProgressCallback = no_progress) -> None:
         """Copy an object's file into `sink`."""
         path = self._object_path(name)
-        with self._translate_errors(), wrap_os_errors(path):
+        with self._translate_file_errors(), wrap_os_errors(path):
             file = path.open("rb")
         with file:
             while True:
-                with self._translate_errors(), wrap_os_errors(path):
+                with self._translate_file_errors(), wrap_os_errors(path):
                     chunk = file.read(_CHUNK_BYTES)
                 if not chunk:
                     return
@@ -111,13 +111,13 @@ class DirectoryStorage:
     def read_start(self, name: str, size_bytes: int) -> bytes:
         """Return up to `size_bytes` from the start of an object's file."""
         path = self._object_path(name)
-        with self._translate_errors(), wrap_os_errors(path), path.open("rb") as file:
+        with self._translate_file_errors(), wrap_os_errors(path), path.open("rb") as file:
             return file.read(size_bytes)
 
     def head(self, name: str) -> ObjectHead:
         """Return the size, modification time and metadata of an object's file."""
         path = self._object_path(name)
-        with self._translate_errors(), wrap_os_errors(path):
+        with self._translate_file_errors(), wrap_os_errors(path):
             status = path.stat()
         return ObjectHead(
             status.st_size, status.st_mtime_ns // 1_000_000, self._read_metadata(name)
@@ -134,7 +134,7 @@ class DirectoryStorage:
     def list(self, after: str = "") -> Iterator[ListedObject]:
         """Yield the regular files whose names sort after `after`, in name order."""
         try:
-            with self._translate_errors(), wrap_os_errors(self._path):
+            with self._translate_file_errors(), wrap_os_errors(self._path):
                 # Path.iterdir would build an object for each of a week's segments.
                 names = [name for name in os.listdir(self._path) if name > after]  # noqa: PTH208
         except ObjectMissing:
@@ -145,7 +145,7 @@ class DirectoryStorage:
             except OSError as error:
                 if error.errno in _NO_FILE:
                     continue  # It was deleted meanwhile, or is a broken symbolic link.
-                raise self._unavailable_error(f"{path}: {error.strerror}") from error
+                raise self._build_unavailable_error(f"{path}: {error.strerror}") from error
             if path.is_file():
                 yield ListedObject(path.name, status.st_size, status.st_mtime_ns // 1_000_000)
 
@@ -156,7 +156,7 @@ class DirectoryStorage:
     def delete(self, name: str) -> None:
         """Delete an object's file and its metadata file, if they exist."""
         path = self._object_path(name)
-        with self._translate_errors(), wrap_os_errors(path):
+        with self._translate_file_errors(), wrap_os_errors(path):
             self._root.stat()  # This fails if the disk is not mounted.
             # There is no fsync: retention deletes thousands of files, and deletes again any that
             # reappear after a power failure.
@@ -204,7 +204,7 @@ class DirectoryStorage:
             return {}
 
     @contextmanager
-    def _translate_errors(self) -> Iterator[None]:
+    def _translate_file_errors(self) -> Iterator[None]:
         """Convert file system errors raised inside the block into storage errors."""
         try:
             yield
@@ -219,14 +219,14 @@ class DirectoryStorage:
                 hint="list the destination's backups: heroctl snapshot list",
             )
         if code == errno.ENOENT:
-            return self._unavailable_error(f"directory {self._root} does not exist")
+            return self._build_unavailable_error(f"directory {self._root} does not exist")
         if code in _FULL:
             text = f"{self.name}: the destination is full: {error}"
             return StorageUnavailable(text, hint=FULL_HINT)
         kind = StorageDenied if code in _DENIED else StorageUnavailable
         return kind(f"{self.name}: {error}", hint=error.hint)
 
-    def _unavailable_error(self, problem: str) -> StorageUnavailable:
+    def _build_unavailable_error(self, problem: str) -> StorageUnavailable:
         return StorageUnavailable(
             f"{self.name}: {problem}", hint="mount its disk, or create the directory"
         )

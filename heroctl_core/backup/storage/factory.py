@@ -20,7 +20,7 @@ def open_storage(
     config: StorageConfig, retry_policy: S3RetryPolicy = DEFAULT_RETRY_POLICY
 ) -> BackupStorage:
     """Return the snapshot storage that `config` describes. No request is made until it is used."""
-    return _create_adapter(config, "", retry_policy)
+    return _create_storage_adapter(config, "", retry_policy)
 
 
 def open_segment_storage(
@@ -30,10 +30,10 @@ def open_segment_storage(
 
     It is a subdirectory of the snapshot storage, so snapshot listings do not include it.
     """
-    return _create_adapter(config, CHANGES, retry_policy)
+    return _create_storage_adapter(config, CHANGES, retry_policy)
 
 
-def _create_adapter(
+def _create_storage_adapter(
     config: StorageConfig, subdirectory: str, retry_policy: S3RetryPolicy
 ) -> BackupStorage:
     if config.type == "local" and config.path is not None:

@@ -87,7 +87,7 @@ class S3Storage:
 
     def get(self, name: str, sink: BinaryIO, progress: ProgressCallback = no_progress) -> None:
         """Download an object into `sink`, resuming after the last byte if the connection breaks."""
-        key = self._key_parameters(name)
+        key = self._build_object_key_parameters(name)
         received_bytes, etag = 0, ""
 
         def download_remainder(client: Any) -> None:
@@ -105,7 +105,7 @@ class S3Storage:
 
     def read_start(self, name: str, size_bytes: int) -> bytes:
         """Return the first bytes of an object, stopping early if the server ignores the range."""
-        key = self._key_parameters(name)
+        key = self._build_object_key_parameters(name)
 
         def download_range(client: Any) -> bytes:
             wanted = f"bytes=0-{size_bytes - 1}"
@@ -128,7 +128,7 @@ class S3Storage:
 
     def head(self, name: str) -> ObjectHead:
         """Return an object's size, modification time, metadata, lock and version id."""
-        key = self._key_parameters(name)
+        key = self._build_object_key_parameters(name)
         with self._translate_invalid_responses():
             try:
                 response = self._client.call("head_object", **key)
@@ -138,17 +138,17 @@ class S3Storage:
                 self._client.call("list_objects_v2", Prefix=self._config.prefix, MaxKeys=1)
                 raise
             except StorageDenied as denied:
-                raise self._explain_denial(key) or denied from None
+                raise self._fetch_denial_reason_with_get(key) or denied from None
             version = response.get("VersionId", "null")
             return ObjectHead(
                 response["ContentLength"],
                 _to_unix_ms(response["LastModified"]),
                 {key.lower(): value for key, value in response["Metadata"].items()},
-                _locked_until_ms(response),
+                _parse_object_lock_end_ms(response),
                 None if version == "null" else version,
             )
 
-    def _explain_denial(self, key: Mapping[str, str]) -> StorageDenied | None:
+    def _fetch_denial_reason_with_get(self, key: Mapping[str, str]) -> StorageDenied | None:
         """Return the error for a GET of the object, if that is denied too.
 
         A HEAD response has no body, so only a GET can reveal a cause such as a spending cap.
@@ -175,7 +175,7 @@ class S3Storage:
         Without those permissions, a HEAD response omits the lock, and deleting a locked object
         hides it behind a delete marker.
         """
-        key, sees_all = self._key_parameters(name), True
+        key, sees_all = self._build_object_key_parameters(name), True
         with self._translate_invalid_responses():
             for operation in ("get_object_retention", "get_object_legal_hold"):
                 try:
@@ -196,7 +196,7 @@ class S3Storage:
 
     def list(self, after: str = "") -> Iterator[ListedObject]:
         """Yield the objects after `after`, filtering locally for stores that ignore StartAfter."""
-        listed = self._list_prefix(self._find_listing_prefix(), after)
+        listed = self._list_objects_under_prefix(self._find_listing_prefix(), after)
         return (entry for entry in listed if entry.name > after)
 
     def _find_listing_prefix(self) -> str:
@@ -210,11 +210,11 @@ class S3Storage:
         if bare == configured:
             return configured
         try:
-            if any(self._list_prefix(configured)):
+            if any(self._list_objects_under_prefix(configured)):
                 return configured
         except StorageDenied:  # The store refuses to list a prefix with two slashes.
             return bare
-        first = next(self._list_prefix(bare), None)
+        first = next(self._list_objects_under_prefix(bare), None)
         try:
             if first is not None and self.head(first.name):
                 return bare
@@ -222,7 +222,7 @@ class S3Storage:
             pass
         return configured
 
-    def _list_prefix(self, prefix: str, after: str = "") -> Iterator[ListedObject]:
+    def _list_objects_under_prefix(self, prefix: str, after: str = "") -> Iterator[ListedObject]:
         page = {"Prefix": prefix, "Delimiter": "/"}
         if after:
             page["StartAfter"] = prefix + after
@@ -278,7 +278,7 @@ class S3Storage:
 
         In a versioned bucket, deleting an object only hides it. Deleting a version is permanent.
         """
-        key = self._key_parameters(name)
+        key = self._build_object_key_parameters(name)
         with self._translate_invalid_responses():
             self._client.call("delete_object", **key)
 
@@ -292,7 +292,7 @@ class S3Storage:
             text = f"{self.name}: the server sent an invalid S3 response: {error!r:.200}"
             raise StorageUnavailable(text, hint="check endpoint_url and the proxy") from error
 
-    def _key_parameters(self, name: str) -> dict[str, str]:
+    def _build_object_key_parameters(self, name: str) -> dict[str, str]:
         """Return the request parameters that identify an object or one of its versions."""
         bare, _, version = name.partition(VERSION_SEPARATOR)
         key = {"Key": self._config.prefix + check_object_name(bare)}
@@ -303,7 +303,7 @@ def _to_unix_ms(time: datetime) -> int:
     return int(time.timestamp() * 1000)
 
 
-def _locked_until_ms(response: Mapping[str, Any]) -> int | None:
+def _parse_object_lock_end_ms(response: Mapping[str, Any]) -> int | None:
     if response.get("ObjectLockLegalHoldStatus") == "ON":
         return _FOREVER_MS
     until = response.get("ObjectLockRetainUntilDate")

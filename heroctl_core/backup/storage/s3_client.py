@@ -198,7 +198,7 @@ class S3Client:
             proxies=proxies if config.proxy_url else None,
             user_agent=f"heroctl/{__version__}",  # The default is rebuilt for every request.
         )
-        self._check_ca_file()
+        self._check_ca_file_is_loadable()
         try:
             session = botocore.session.get_session()
             parsers = session.get_component("response_parser_factory")
@@ -219,7 +219,7 @@ class S3Client:
         client.meta.events.register_last("request-created.s3", _mark_body_signed)
         return client
 
-    def _check_ca_file(self) -> None:
+    def _check_ca_file_is_loadable(self) -> None:
         """Raise StorageDenied for a bad `ca_file`, which boto3 would report as no response."""
         path = self._config.ca_file
         try:

@@ -156,38 +156,44 @@ def classify_error_response(
         error = StorageDenied(f"{prefix}: {_CREDENTIAL_ERRORS[response.code]}", hint=KEY_HINT)
         return S3Failure(error, RetryAction.RENEW)
     if _is_storage_full(response):
-        text = f"{prefix}: the destination is full ({_format_response(response)})"
+        text = f"{prefix}: the destination is full ({_format_s3_error_response(response)})"
         return S3Failure(StorageUnavailable(text, hint=FULL_HINT))
     if response.code in _TRANSIENT_CODES or response.status in _TRANSIENT_STATUSES:
         hint = "the request failed several times; check whether the provider reports an outage"
         return S3Failure(
-            StorageUnavailable(f"{prefix}: {_format_response(response)}", hint=hint),
+            StorageUnavailable(f"{prefix}: {_format_s3_error_response(response)}", hint=hint),
             RetryAction.RETRY,
         )
-    return _classify_denial(prefix, permission, response)
+    return _classify_permanent_s3_failure(prefix, permission, response)
 
 
-def _classify_denial(prefix: str, permission: str, response: S3ErrorResponse) -> S3Failure:
-    """Classify a permanent failure, which may or may not be a missing permission.
+def _classify_permanent_s3_failure(
+    prefix: str, permission: str, response: S3ErrorResponse
+) -> S3Failure:
+    """Classify a permanent S3 failure, such as a missing permission or a locked object.
 
-    A HEAD request with an expired token gets a bare 400, so a numeric code renews the credentials.
+    A HEAD request with an expired token gets only the status 400, without an error name. A purely
+    numeric error code therefore makes the client reload its credentials.
     """
     code_and_message = f"{response.code} {response.message}"
     for pattern, description, hint in _OTHER_DENIALS:
         if pattern.search(code_and_message):
             return S3Failure(
-                StorageDenied(f"{prefix}: {description} ({_format_response(response)})", hint=hint)
+                StorageDenied(
+                    f"{prefix}: {description} ({_format_s3_error_response(response)})", hint=hint
+                )
             )
     if response.code in _PERMISSION_CODES:
         named = _NAMED_PERMISSION.search(response.message)
         permission = named[1] if named else permission
-        text = f"{prefix}: {_format_response(response)}; the permission {permission} may be missing"
+        details = _format_s3_error_response(response)
+        text = f"{prefix}: {details}; the permission {permission} may be missing"
         error = StorageDenied(text, hint=f"allow {permission} for this access key")
         return S3Failure(error, RetryAction.RENEW if response.code.isdigit() else RetryAction.STOP)
     hint = (
         "look up this error in the provider's documentation, and check this destination's settings"
     )
-    return S3Failure(StorageDenied(f"{prefix}: {_format_response(response)}", hint=hint))
+    return S3Failure(StorageDenied(f"{prefix}: {_format_s3_error_response(response)}", hint=hint))
 
 
 def _is_storage_full(response: S3ErrorResponse) -> bool:
@@ -196,7 +202,7 @@ def _is_storage_full(response: S3ErrorResponse) -> bool:
     return response.status == 507 or is_over_quota or "storage cap exceeded" in response.message
 
 
-def _format_response(response: S3ErrorResponse) -> str:
+def _format_s3_error_response(response: S3ErrorResponse) -> str:
     """Format a response's status, code and message as one line of limited length."""
     error_code, message = (
         " ".join(text.split())[:200] for text in (response.code, response.message)

@@ -122,7 +122,9 @@ class Upload:
         )
 
     def _put_object(self, data: bytes) -> None:
-        self._call_for_object("put_object", **self._build_body_parameters(data), **self._options)
+        self._call_s3_with_object_key(
+            "put_object", **self._build_body_parameters(data), **self._options
+        )
 
     @contextmanager
     def _ignore_denial_if_stored(self, size_bytes: int) -> Iterator[None]:
@@ -140,7 +142,7 @@ class Upload:
         """Check whether the object is already stored with the expected size and digest."""
         metadata = cast("Mapping[str, str]", self._options["Metadata"])
         try:
-            head = self._call_for_object("head_object")
+            head = self._call_s3_with_object_key("head_object")
         except StorageError:
             return False
         stored_metadata = {key.lower(): value for key, value in head["Metadata"].items()}
@@ -151,14 +153,16 @@ class Upload:
         )
 
     def _create_multipart_upload(self) -> str:
-        return str(self._call_for_object("create_multipart_upload", **self._options)["UploadId"])
+        return str(
+            self._call_s3_with_object_key("create_multipart_upload", **self._options)["UploadId"]
+        )
 
     def _upload_in_parts(
-        self, file: _UploadFile, upload_id: str, stored: Mapping[int, str]
+        self, file: _UploadFile, upload_id: str, stored_part_etags: Mapping[int, str]
     ) -> None:
         def upload_part(number: int) -> dict[str, object]:
             data = file.part(number)
-            tag = stored.get(number)
+            tag = stored_part_etags.get(number)
             if tag is not None and tag.strip('"') == md5(data, usedforsecurity=False).hexdigest():
                 self._report_progress(len(data))
             else:
@@ -167,13 +171,13 @@ class Upload:
                     "PartNumber": number,
                     **self._build_body_parameters(data),
                 }
-                tag = self._call_for_object("upload_part", **part)["ETag"]
+                tag = self._call_s3_with_object_key("upload_part", **part)["ETag"]
             return {"PartNumber": number, "ETag": tag}
 
         count = -(-file.size_bytes // file.part_bytes)
         self._errors = []
         parts = _send_parts_in_parallel(upload_part, count, self._client.connections, self._errors)
-        self._call_for_object(
+        self._call_s3_with_object_key(
             "complete_multipart_upload", UploadId=upload_id, MultipartUpload={"Parts": parts}
         )
 
@@ -200,7 +204,7 @@ class Upload:
         """
         try:
             for upload in self._list_unfinished_uploads(self._prefix):
-                if self._is_abandoned(upload):
+                if self._is_multipart_upload_abandoned(upload):
                     key, upload_id = upload["Key"], upload["UploadId"]
                     self._client.call("abort_multipart_upload", Key=key, UploadId=upload_id)
         except (StorageDenied, ObjectMissing):
@@ -225,12 +229,14 @@ class Upload:
         stored: dict[int, str] = {}
         while True:
             after = max(stored, default=0)
-            listed = self._call_for_object("list_parts", UploadId=upload_id, PartNumberMarker=after)
+            listed = self._call_s3_with_object_key(
+                "list_parts", UploadId=upload_id, PartNumberMarker=after
+            )
             stored |= {part["PartNumber"]: part["ETag"] for part in listed.get("Parts", [])}
             if not listed.get("IsTruncated"):
                 return stored
 
-    def _is_abandoned(self, upload: Mapping[str, Any]) -> bool:
+    def _is_multipart_upload_abandoned(self, upload: Mapping[str, Any]) -> bool:
         own_name, other = (
             parse_archive_name(self._name),
             parse_archive_name(upload["Key"].removeprefix(self._prefix)),
@@ -238,7 +244,7 @@ class Upload:
         same_cluster = own_name and other and own_name.cluster_id == other.cluster_id
         return bool(same_cluster) and datetime.now(UTC) - upload["Initiated"] > _ABANDONED_AFTER
 
-    def _call_for_object(self, operation: str, **parameters: object) -> dict[str, Any]:
+    def _call_s3_with_object_key(self, operation: str, **parameters: object) -> dict[str, Any]:
         return self._client.call(operation, Key=self._prefix + self._name, **parameters)
 
     def _build_body_parameters(self, data: bytes) -> dict[str, object]:

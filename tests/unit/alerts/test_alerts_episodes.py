@@ -16,7 +16,7 @@ from heroctl_core.alerts.message import (
     Notice,
     find_due_notices,
     mark_delivered,
-    update_episodes,
+    update_alert_episodes,
 )
 
 EVALUATION_INTERVAL_MS = 5_000
@@ -38,7 +38,7 @@ class Recipient:
     ) -> list[Event]:
         """Advance the time, evaluate with `alerts` active, and return the due events."""
         self.now_ms += after_ms
-        self.episodes = update_episodes(self.episodes, alerts, self.now_ms)
+        self.episodes = update_alert_episodes(self.episodes, alerts, self.now_ms)
         notices = find_due_notices(self.episodes, self.now_ms)
         if taken:
             self.episodes = mark_delivered(self.episodes, notices, self.now_ms)

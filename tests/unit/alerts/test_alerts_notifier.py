@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_core.alerts.alert import Alert, Severity
-from heroctl_core.alerts.alerts import LEADERLESS_S, Alerts, choose_sender
+from heroctl_core.alerts.alerts import LEADERLESS_S, Alerts, choose_notification_sender
 from heroctl_core.alerts.facts import AlertFacts
 from heroctl_core.alerts.message import QUIET_MS, AlertMessage
 from heroctl_core.alerts.notifier import HAND_OVER_MS, Evaluation, Notifier
@@ -134,7 +134,8 @@ def test_sender_is_the_leader_or_the_first_responsive_member(
 ) -> None:
     snapshot = replace(InMemoryReplicator().status(), member_id="b", leader_id=leader)
     assert (
-        choose_sender(replace(snapshot, members=(member("b"), *others)), leaderless_s) == expected
+        choose_notification_sender(replace(snapshot, members=(member("b"), *others)), leaderless_s)
+        == expected
     )
 
 

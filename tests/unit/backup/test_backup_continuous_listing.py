@@ -9,8 +9,8 @@ import pytest
 from heroctl_core.backup.continuous.inspection import (
     SKEW_MS,
     filter_own_segments,
-    find_chain_start,
     find_foreign_segment,
+    find_gap_free_segments_start,
 )
 from heroctl_core.backup.names import build_segment_name
 from heroctl_core.backup.storage.base import ListedObject
@@ -33,7 +33,7 @@ def make_segment(
 
 def chain_start(revisions: list[tuple[int, int]], after: int, revision: int) -> int:
     listed = [make_segment(*each) for each in revisions]
-    return find_chain_start(filter_own_segments(listed, OURS, FIRST), after, revision)
+    return find_gap_free_segments_start(filter_own_segments(listed, OURS, FIRST), after, revision)
 
 
 CHAIN = [*pairwise(range(0, 110, 10))]  # up to revision 100

@@ -6,8 +6,8 @@ import pytest
 
 from heroctl_core.backup.destination_contents import (
     CopyRedundancy,
-    check_redundancy,
     describe_destinations,
+    evaluate_3_2_1_rule,
     merge_rewrapped_records,
 )
 from heroctl_core.backup.names import build_archive_name
@@ -24,7 +24,7 @@ def coverage(*storages: Storage, stale: bool = False, **states: CopyState) -> Co
     known = {"local@n1": OK, **states}
     copies = {name: Copy(state, 0) for name, state in known.items()}
     archive = Archive("a.tar.gz", "a1" * 16, 1, 41, 0, 1000, "0" * 64, stale=stale, copies=copies)
-    return check_redundancy(archive, describe_destinations(storages))
+    return evaluate_3_2_1_rule(archive, describe_destinations(storages))
 
 
 def test_local_near_and_offsite_copies_satisfy_the_rule() -> None:
@@ -55,7 +55,7 @@ def test_rewrapped_copies_count_for_the_same_snapshot() -> None:
     before = archive(41, "a" * 64, **{"local@n1": OK}, far=MISSING)
     [newest, other] = merge_rewrapped_records([renamed, before, archive(40, "c" * 64, near=OK)])
     assert newest.name == renamed.name and other.revision == 40
-    assert check_redundancy(newest, describe_destinations([NEAR, FAR])).lacks == ()
+    assert evaluate_3_2_1_rule(newest, describe_destinations([NEAR, FAR])).lacks == ()
 
 
 def test_stale_snapshot_counts_nowhere() -> None:

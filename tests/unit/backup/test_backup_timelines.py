@@ -187,8 +187,8 @@ WITHOUT_RULE: dict[str, Callable[..., object]] = {
     "find_running_timeline": lambda *_: None,
     "is_replaced": lambda *_: False,
     "is_superseded": lambda *_: False,
-    "has_stopped_in_time": lambda *_: True,
-    "break_tie": lambda tied, *_: tied,
+    "has_timeline_stopped_at_takeover": lambda *_: True,
+    "break_timeline_tie": lambda tied, *_: tied,
     "require_single_timeline": lambda remaining: remaining[-1],
     "refuse_reverted_timeline": lambda *_: None,
 }

@@ -123,7 +123,9 @@ def test_time_that_is_not_stored_yet_is_flushed_or_refused(
     by_token.put("mistake")
 
     with monkeypatch.context() as patch:
-        patch.setattr(type(by_token.plane.continuous_backup), "_flush", lambda *_: None)
+        patch.setattr(
+            type(by_token.plane.continuous_backup), "_request_flush_and_wait", lambda *_: None
+        )
         wait(lambda: by_token.plane.continuous_backup.position().behind)
         refused = cli("snapshot", "restore", "--at", moment, *CONFIRMED)
         assert refused.code == 9 and "are not stored" in refused.err
@@ -199,7 +201,9 @@ def test_latest_at_one_destination_warns_if_another_has_more(
 
 def test_recovery_request_makes_the_leader_check_its_timeline(production, monkeypatch):
     checks = []
-    monkeypatch.setattr(TimelineMonitor, "_check", lambda _: checks.append(request))
+    monkeypatch.setattr(
+        TimelineMonitor, "_check_for_timeline_conflict", lambda _: checks.append(request)
+    )
     for request in (1, 2):  # A new snapshot could explain the first check, but not both.
         with production.plane.repository.recover(RecoveryRequest()):
             wait(lambda number=request: number in checks)
