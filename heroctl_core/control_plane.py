@@ -133,7 +133,7 @@ class ControlPlane(NodeCoordination):
         attach_services(self, self)
 
     def _start(self) -> None:
-        self._runtime.start(self._keyring.get_stored)
+        self._runtime.start(self._keyring.get_stored_keyring)
         self._periodic_tasks.start()
         self._reseal_task.start()
         self.alerts.start()
@@ -524,7 +524,7 @@ class ControlPlane(NodeCoordination):
             name, self._data_dir.path, self._runtime, self.metrics, backup_lag
         )
         tasks: list[PeriodicTask] = [maintenance.record_metrics, self_metrics.record]
-        tasks += [self._catalogue.restores.drop_abandoned, *pausable_tasks]
+        tasks += [self._catalogue.restores.abort_abandoned_restore, *pausable_tasks]
         tasks += [
             self._node_backups.refresh_cache,
             self._node_backups.publish_config_digest,

@@ -20,7 +20,7 @@ from heroctl_core.client.threads import start_in_thread
 from heroctl_core.errors import HeroctlError
 from heroctl_core.locks.election import Election
 from heroctl_core.locks.session import LockSession
-from heroctl_core.tasks.declaration import check_time_limits, declare_plan
+from heroctl_core.tasks.declaration import build_declared_task_plan, check_time_limits
 from heroctl_core.tasks.runner import ActiveRun, TaskRunner, stop_runners
 from heroctl_core.tasks.scheduling import TaskHolder
 from heroctl_core.values.tasks import DEFAULT_BACKOFF_S, DEFAULT_GRACE_S
@@ -108,7 +108,7 @@ def serve_task(
         command, cron = (cron, *command), None
     if not command:
         raise click.UsageError("Missing argument 'COMMAND...'.")
-    plan = declare_plan(cron, every, at, zone, late, on_lost, retries, backoff_s)
+    plan = build_declared_task_plan(cron, every, at, zone, late, on_lost, retries, backoff_s)
     check_time_limits(max_s, grace_s)
     calls = connection.connect(addr)._calls
 

@@ -23,7 +23,7 @@ from typing import Final
 from ..base.clock import Clock
 from ..base.files import wrap_os_errors
 from ..catalogue.access_control.authorization import LEADER
-from ..catalogue.backup_records import Archive, Copy, CopyState, Run, RunState, with_copy
+from ..catalogue.backup_records import Archive, Copy, CopyState, Run, RunState, replace_archive_copy
 from ..catalogue.backups import Backups
 from ..crypto.keys import BackupKey
 from ..errors import (
@@ -211,7 +211,7 @@ def check_copy_size_and_digest(storage: BackupStorage, archive: Archive) -> None
 def record_copy(backups: Backups, name: str, destination: str, copy: Copy) -> None:
     """Record the state of a copy, unless the snapshot's record has been deleted."""
     try:
-        backups.change_archive(name, partial(with_copy, destination, copy))
+        backups.change_archive(name, partial(replace_archive_copy, destination, copy))
     except HeroctlError as error:  # There is no quorum. The next attempt will find the same state.
         log.warning("could not record the copy of %s at %s: %s", name, destination, error)
 

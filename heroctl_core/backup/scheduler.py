@@ -16,7 +16,7 @@ from functools import partial
 from typing import Final
 
 from ..base.schedule import Schedule
-from ..catalogue.backup_records import Copy, CopyState, Run, RunState, with_copy
+from ..catalogue.backup_records import Copy, CopyState, Run, RunState, replace_archive_copy
 from ..catalogue.backups import Backups
 from ..errors import CommandRejected, HeroctlError, NotApplied
 from ..raft.interface import Mode, RaftStatus, Replicator
@@ -132,7 +132,9 @@ class RunPlanner:
                 )
                 log.error("backup %s has no copy at %s: %s", archive.name, destination, error)
                 copy = Copy(CopyState.FAILED, self._replicator.clock_ms(), error=error)
-                self._backups.change_archive(archive.name, partial(with_copy, destination, copy))
+                self._backups.change_archive(
+                    archive.name, partial(replace_archive_copy, destination, copy)
+                )
 
     def _start_due_run(self, cluster_id: str) -> Run | None:
         runs, now_ms = self._backups.runs(), self._replicator.clock_ms()

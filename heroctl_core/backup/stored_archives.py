@@ -17,7 +17,12 @@ from typing import Any, Final, TypeVar
 from ..base.clock import rfc3339
 from ..base.deprecation import DeprecatedAlias, warn_renamed
 from ..base.service import Service
-from ..catalogue.access_control.authorization import OPERATOR, Actor, check_actor, check_permission
+from ..catalogue.access_control.authorization import (
+    OPERATOR,
+    Actor,
+    check_actor_type,
+    check_permission,
+)
 from ..catalogue.backup_records import (
     LOCAL_PREFIX,
     CopyState,
@@ -420,7 +425,7 @@ class StoredBackups(Service):
         """Select one destination or all, after checking the actor's permission for each."""
         check_type("place", place, str | None)
         names = list(self._retentions) if place is None else [place]
-        check_actor(actor)
+        check_actor_type(actor)
         for name in names:
             if not actor.may(action, "backup", name):
                 is_known = place is not None or actor.may_see("backup", name)

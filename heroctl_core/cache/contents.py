@@ -45,7 +45,7 @@ class CacheContents(Generic[T]):
     @property
     def revision(self) -> int:
         """The revision up to which `rows` is complete, or 0 before the first load."""
-        return 0 if self.cursor is None else _parse_revision(self.cursor)
+        return 0 if self.cursor is None else _parse_cursor_revision(self.cursor)
 
     @property
     def reloaded_count(self) -> int:
@@ -58,10 +58,10 @@ class CacheContents(Generic[T]):
         return max(0.0, seconds_since_boot() - self._as_of_s)
 
     def deny_reads(self, error: HeroctlError) -> None:
-        """Deny reads with `error` until the next full reload.
+        """Make reads of the cache raise `error` until the next full reload.
 
-        The rows are kept for readers that have just passed the check. An empty cache would wrongly
-        tell them that no rows exist.
+        The rows are not cleared, because a concurrent reader that has already checked for the error
+        would wrongly see an empty cache.
         """
         self.refused, self.cursor, self._as_of_s = error, None, -math.inf
 
@@ -72,14 +72,14 @@ class CacheContents(Generic[T]):
         self.is_current = False
 
     def begin_reload(self) -> None:
-        """Start a full reload. Each row follows as a change, and `advance_to` completes it."""
+        """Start a full reload: `apply_change` then adds each row, and `advance_to` ends it."""
         self._reloading = {}
 
     def apply_change(self, cursor: str, revision: int, name: str, value: T | None) -> None:
         """Apply a change to the row `name`, or delete the row if `value` is None.
 
-        A revision becomes visible with its last change, which is the one whose cursor has reached
-        it.
+        The changes of one revision are buffered, and become visible together when `cursor` reaches
+        `revision`.
         """
         value = freeze(value)
         if self._reloading is not None:
@@ -88,27 +88,27 @@ class CacheContents(Generic[T]):
             return
         self._pending.append((name, value))
         self._pending_revision = revision
-        self._commit_pending(cursor)
+        self._apply_buffered_changes(cursor)
 
     def advance_to(self, cursor: str, age_s: float) -> None:
-        """Record that everything up to `cursor` has been received.
+        """Record that every change up to `cursor` has been received.
 
-        The rows are then at most `age_s` behind the cluster. It is infinite if the lag is unknown,
-        for example while more changes are on their way.
+        `age_s` is the most by which the rows now trail the cluster. Pass infinity if the lag is
+        unknown, for example while more changes are on their way.
         """
         if self._reloading is not None:
             old, new = self.rows, self._reloading
             self.rows, self._reloading, self.refused = new, None, None
             if self._is_loaded and self._on_change is not None:
                 names = sorted(name for name in old | new if old.get(name) != new.get(name))
-                self._report_changes((name, new.get(name)) for name in names)
+                self._call_on_change_callback((name, new.get(name)) for name in names)
             self._is_loaded = True
-        self._commit_pending(cursor)
+        self._apply_buffered_changes(cursor)
         self.is_current |= age_s < math.inf
         self._as_of_s = max(self._as_of_s, seconds_since_boot() - age_s)
 
-    def _commit_pending(self, cursor: str) -> None:
-        if self._pending and _parse_revision(cursor) >= self._pending_revision:
+    def _apply_buffered_changes(self, cursor: str) -> None:
+        if self._pending and _parse_cursor_revision(cursor) >= self._pending_revision:
             rows = self.rows if len(self._pending) == 1 else self.rows.copy()
             for name, value in self._pending:
                 if value is None:
@@ -116,12 +116,12 @@ class CacheContents(Generic[T]):
                 else:
                     rows[name] = value
             self.rows = rows
-            self._report_changes(self._pending)
+            self._call_on_change_callback(self._pending)
             self._pending.clear()
         # Set this last: if a fork interrupts the update, the changes are sent again.
         self.cursor = cursor
 
-    def _report_changes(self, changes: Iterable[tuple[str, T | None]]) -> None:
+    def _call_on_change_callback(self, changes: Iterable[tuple[str, T | None]]) -> None:
         if self._on_change is None:
             return
         for name, value in changes:
@@ -131,6 +131,6 @@ class CacheContents(Generic[T]):
                 log.exception("the on_change callback failed for %s", name)
 
 
-def _parse_revision(cursor: str) -> int:
+def _parse_cursor_revision(cursor: str) -> int:
     """Return the revision of an `EPOCH.REVISION` cursor, ignoring any further parts."""
     return int(cursor.split(".", 2)[1])

@@ -34,9 +34,10 @@ class CacheSource(Protocol[T]):
     def stream_into(self, contents: CacheContents[T], updated: threading.Event) -> None:
         """Stream changes into `contents` from its cursor, reloading all rows first if needed.
 
-        `updated` is set after each `advance_to`. A broken stream raises a HeroctlError and is
-        retried, except after UsageError or a CommandRejected other than `denied`. A normal return
-        means that no more changes will ever come, and the rows stay readable.
+        The source sets `updated` each time it advances the cursor. It raises a HeroctlError if the
+        stream breaks, and the caller then retries unless the error is permanent: a UsageError, or a
+        CommandRejected other than Denied. Returning normally means that no more changes will come;
+        the cached rows stay readable.
         """
 
     def wake(self) -> None:
@@ -65,9 +66,9 @@ class CacheUpdater(Generic[T]):
         register_fork_cleanup(self)
 
     def load_initial_rows(self) -> Iterator[float]:
-        """Start the stream and yield delays until the initial load succeeds or fails."""
+        """Start the stream, and yield seconds to sleep until the first load succeeds or fails."""
         contents = self._contents
-        self._start_thread()
+        self._start_stream_thread()
         self._is_started = True
         received = -1
         while received < contents.reloaded_count:  # Keep waiting for as long as rows keep arriving.
@@ -103,7 +104,7 @@ class CacheUpdater(Generic[T]):
         if not self._is_started:  # After a fork, the rows may be hours behind the parent's.
             with self._start_lock:
                 if not self._is_started:
-                    self._start_thread()
+                    self._start_stream_thread()
                     for seconds in self._poll_until(
                         lambda: self._contents.is_current, _FORK_CATCH_UP_S
                     ):
@@ -136,11 +137,13 @@ class CacheUpdater(Generic[T]):
             yield min(left_s, delay_s)
             delay_s = min(2 * delay_s, _POLL_INTERVALS_S[1])
 
-    def _start_thread(self) -> None:
+    def _start_stream_thread(self) -> None:
         if self._fatal_error is None:
-            threading.Thread(target=self._run_stream, name="heroctl-copy", daemon=True).start()
+            threading.Thread(
+                target=self._stream_changes_with_retries, name="heroctl-copy", daemon=True
+            ).start()
 
-    def _run_stream(self) -> None:
+    def _stream_changes_with_retries(self) -> None:
         pause_s = _RETRY_DELAYS_S[0]
         while self._fatal_error is None:
             cursor = self._contents.cursor

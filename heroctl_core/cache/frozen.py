@@ -9,14 +9,14 @@ from __future__ import annotations
 from typing import Any, NoReturn
 
 
-def _refuse_change(*_: object, **__: object) -> NoReturn:
+def _raise_read_only_error(*_: object, **__: object) -> NoReturn:
     raise TypeError("the values of a local cache are read-only; change a copy.deepcopy() instead")
 
 
 class _ReadOnlyDict(dict[Any, Any]):
     __slots__ = ()
-    __setitem__ = __delitem__ = __ior__ = _refuse_change
-    clear = pop = popitem = setdefault = update = _refuse_change
+    __setitem__ = __delitem__ = __ior__ = _raise_read_only_error
+    clear = pop = popitem = setdefault = update = _raise_read_only_error
 
     def __reduce__(self) -> tuple[Any, ...]:
         return dict, (self.copy(),)
@@ -24,8 +24,8 @@ class _ReadOnlyDict(dict[Any, Any]):
 
 class _ReadOnlyList(list[Any]):
     __slots__ = ()
-    __setitem__ = __delitem__ = __iadd__ = __imul__ = _refuse_change
-    append = clear = extend = insert = pop = remove = reverse = sort = _refuse_change
+    __setitem__ = __delitem__ = __iadd__ = __imul__ = _raise_read_only_error
+    append = clear = extend = insert = pop = remove = reverse = sort = _raise_read_only_error
 
     def __reduce__(self) -> tuple[Any, ...]:
         return list, (self.copy(),)

@@ -21,7 +21,7 @@ def check_follow_arguments(prefix: object, on_change: object) -> None:
     if on_change is not None and not callable(on_change):
         raise UsageError(f"on_change is {quote(on_change)}, not a function")
     if inspect.iscoroutinefunction(on_change):
-        raise UsageError("on_change is an async function", hint="pass a plain function")
+        raise UsageError("on_change must not be an async function", hint="pass a plain function")
     try:
         if on_change is not None:
             inspect.signature(on_change).bind("name", "value")

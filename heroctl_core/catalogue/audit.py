@@ -11,7 +11,7 @@ from ..base.clock import rfc3339
 from ..base.service import Service
 from ..errors import Damaged, UsageError
 from ..state.audit import Audit, describe_action
-from .access_control.authorization import OPERATOR, Actor, check_actor, check_permission
+from .access_control.authorization import OPERATOR, Actor, check_actor_type, check_permission
 from .reads import Consistency, StateReader, check_limit, check_type, document_read
 
 DEFAULT_LIMIT: Final = 100
@@ -98,14 +98,14 @@ class AuditLog(Service):
         check_limit(limit)
         check_type("after", after, int | None)
         check_type("contains", contains, str)
-        audit = self._read_log(consistency, actor)
+        audit = self._read_audit_log_if_permitted(consistency, actor)
         newest = audit.security.iter_newest_first() if rights else audit.iter_newest_first()
         if after is not None:
             newest = takewhile(lambda record: record[0] > after, newest)
         if contains:
-            newest = (record for record in newest if _build_record(*record).has(contains))
+            newest = (record for record in newest if _build_audit_record(*record).has(contains))
         records = list(islice(newest, limit if after is None else None))[::-1][:limit]
-        return [_build_record(*record) for record in records]
+        return [_build_audit_record(*record) for record in records]
 
     def authors(self, revisions: Collection[int], *, actor: Actor = OPERATOR) -> dict[int, str]:
         """Look up the actor who created each revision, in this node's copy of the log.
@@ -120,7 +120,7 @@ class AuditLog(Service):
             The actor's name by revision. Revisions older than the log are omitted. The result is
             empty if `actor` may not read the log.
         """
-        check_actor(actor)
+        check_actor_type(actor)
         wanted, authors = set(revisions), dict[int, str]()
         if not wanted or not actor.may("read", "operator", "audit"):
             return authors
@@ -145,9 +145,9 @@ class AuditLog(Service):
         Returns:
             All records, encoded, each linked to the previous one.
         """
-        return self._read_log(consistency, actor).to_bytes()
+        return self._read_audit_log_if_permitted(consistency, actor).to_bytes()
 
-    def _read_log(self, consistency: Consistency, actor: Actor) -> Audit:
+    def _read_audit_log_if_permitted(self, consistency: Consistency, actor: Actor) -> Audit:
         check_permission(actor, "read", "operator", "audit")
         return self._reader.read_audit_log(consistency)
 
@@ -157,7 +157,7 @@ def verify_chain(chain: bytes, head: bytes = b"") -> int:
 
     Args:
         chain: The result of `AuditLog.chain`.
-        head: The audit head stored in an archive, which the chain must agree with.
+        head: The chain's latest hash as recorded in a backup archive. The chain must match it.
 
     Raises:
         Damaged: The records are inconsistent with each other or with `head`. The message says
@@ -174,12 +174,13 @@ def verify_chain(chain: bytes, head: bytes = b"") -> int:
         raise Damaged(f"the audit log is damaged: {problem}", hint=_DAMAGE_HINT)
     if is_head_too_old:
         raise UsageError(
-            "the archive is older than every retained audit record", hint="use a newer archive"
+            "cannot verify the audit log: the archive is older than every retained audit record",
+            hint="use a newer archive",
         )
     return audit.number
 
 
-def _build_record(
+def _build_audit_record(
     number: int,
     time_ms: int,
     revision: int,

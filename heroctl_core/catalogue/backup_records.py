@@ -162,9 +162,10 @@ class Pruned:
 
 @dataclass(frozen=True, slots=True)
 class RetentionHold:
-    """A hold that protects the backups taken before a restore into an empty directory.
+    """A hold that keeps older backups from being pruned after disaster recovery.
 
-    The new server.yaml may lack the retention settings of the lost cluster.
+    After a restore into an empty data directory, the new server.yaml may lack the retention
+    settings of the lost cluster. The hold protects the backups taken before that restore.
 
     Attributes:
         generation: The first generation of the restored cluster.
@@ -181,7 +182,7 @@ class RetentionHold:
     ended_at: tuple[str, ...] = ()
 
     def covers(self, generation: int, revision: int) -> bool:
-        """Return whether a backup of that state was made before the restore.
+        """Return whether the hold protects a backup, because it predates the restore.
 
         Args:
             generation: The generation of the state in the backup.
@@ -194,13 +195,15 @@ class RetentionHold:
 class UploadedChanges:
     """The range of changes that continuous backup has uploaded to one destination.
 
-    The destination has every change after revision `after` up to `revision`, when the state's time
-    was `time_ms`. They can be replayed on a snapshot of revision `after` or later. `rows_print` is
-    the state fingerprint (see state/journal.py) at `revision`, if it is known.
-
-    `segment_count` tells the next leader how many segments were written since the snapshot of
-    revision `counted_from`. A change to only these two fields is not worth a write, so they are
-    excluded from comparison.
+    Attributes:
+        after: The revision that precedes the range. The changes can be replayed on a snapshot of
+            this revision or a later one.
+        revision: The last uploaded revision.
+        time_ms: The state's time at `revision`, in Unix milliseconds.
+        rows_print: The fingerprint of the state at `revision`, or "" if it is unknown.
+        segment_count: The number of change segments written since the snapshot `counted_from`.
+            Comparisons ignore both fields, so a change to them alone causes no write.
+        counted_from: The revision of the snapshot at which `segment_count` starts.
     """
 
     after: int
@@ -302,13 +305,13 @@ class Acknowledgement:
     is_over: bool = False
 
 
-def with_copy(location: str, copy: Copy, archive: Archive | None) -> Archive | None:
+def replace_archive_copy(location: str, copy: Copy, archive: Archive | None) -> Archive | None:
     """Return `archive` with its copy at `location` replaced, or None if `archive` is None."""
     return None if archive is None else replace(archive, copies={**archive.copies, location: copy})
 
 
 def list_active_locations(destinations: Iterable[str], nodes: Iterable[str]) -> frozenset[str]:
-    """Return the locations where copies are still looked for.
+    """Return the storage locations that may currently hold copies of backups.
 
     These are the configured `destinations` and the data directories of the member `nodes`.
     """
@@ -318,7 +321,7 @@ def list_active_locations(destinations: Iterable[str], nodes: Iterable[str]) -> 
 def filter_copies(archives: Iterable[Archive], locations: Container[str]) -> Iterator[Archive]:
     """Yield each archive with only its copies at `locations`.
 
-    The records of other locations, such as a renamed destination, are never updated again.
+    Copies elsewhere, such as at a renamed destination, are omitted because their state is stale.
     """
     for archive in archives:
         copies = {name: copy for name, copy in archive.copies.items() if name in locations}
@@ -354,12 +357,12 @@ def parse_archive(record: Mapping[str, Any]) -> Archive:
     return build_dataclass(Archive, {**record, "copies": copies})
 
 
-def parse_pruned(record: Mapping[str, Any]) -> Pruned:
+def parse_prune_result(record: Mapping[str, Any]) -> Pruned:
     """Parse a stored retention result. Raise KeyError, TypeError or ValueError if malformed."""
     return build_dataclass(Pruned, record)
 
 
-def parse_hold(record: Mapping[str, Any]) -> RetentionHold:
+def parse_retention_hold(record: Mapping[str, Any]) -> RetentionHold:
     """Parse a stored retention hold, as written by `to_json`."""
     policy = None if record["policy"] is None else RetentionPolicy.parse(record["policy"])
     ended_at = tuple(record["ended_at"])

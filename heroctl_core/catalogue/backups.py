@@ -1,7 +1,7 @@
-"""Read and write the backup history, using the types in backup_records.py.
+"""Read and write the backup history: runs, archives, copies and restore tests.
 
-Every node reads its local state, even without a quorum, because the newest good backup matters most
-when nothing else works.
+Every node reads the history from its local state, even without a quorum, because finding the newest
+good backup matters most during an outage.
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ from .backup_records import (
     Verdict,
     parse_acknowledgement,
     parse_archive,
-    parse_hold,
-    parse_pruned,
+    parse_prune_result,
     parse_restore_test,
+    parse_retention_hold,
     parse_run,
     to_json,
 )
@@ -71,7 +71,7 @@ class Backups(Service):
 
     def runs(self) -> list[Run]:
         """Return all backup runs, newest first by order of creation, not by timestamp."""
-        return [*reversed(self._load_records(RUN_PREFIX, parse_run).values())]
+        return [*reversed(self._load_backup_records(RUN_PREFIX, parse_run).values())]
 
     def archives(self) -> list[Archive]:
         """Return the archives with their copies, newest first.
@@ -80,24 +80,27 @@ class Backups(Service):
         """
         now_ms = self._reader.clock_ms()
 
-        def sort_key(archive: Archive) -> tuple[bool, int]:
+        def sort_key_newest_first(archive: Archive) -> tuple[bool, int]:
             return is_future_dated(archive.created_ms, now_ms), -archive.created_ms
 
-        return sorted(self._load_records(ARCHIVE_PREFIX, parse_archive).values(), key=sort_key)
+        return sorted(
+            self._load_backup_records(ARCHIVE_PREFIX, parse_archive).values(),
+            key=sort_key_newest_first,
+        )
 
     def pruned(self) -> dict[str, Pruned]:
         """Return the result of the latest retention pass, by destination."""
-        results = self._load_records(RETENTION_PREFIX, parse_pruned).items()
+        results = self._load_backup_records(RETENTION_PREFIX, parse_prune_result).items()
         return {name.removeprefix(RETENTION_PREFIX): pruned for name, pruned in results}
 
     def retention_hold(self) -> RetentionHold | None:
-        """Return the hold on backups from before a restore, or None if there is none."""
+        """Return the hold that keeps pre-restore backups from being pruned, or None."""
         record = self.record(HOLD)
-        return None if record is None else parse_hold(record)
+        return None if record is None else parse_retention_hold(record)
 
     def restore_tests(self) -> list[RestoreTest]:
         """Return the finished restore tests, newest first."""
-        return [*reversed(self._load_records(TEST_PREFIX, parse_restore_test).values())]
+        return [*reversed(self._load_backup_records(TEST_PREFIX, parse_restore_test).values())]
 
     def tested_ms(self) -> int:
         """Return when a restore test last passed, in Unix milliseconds, or 0 if none has."""
@@ -106,7 +109,7 @@ class Backups(Service):
 
     def acknowledgements(self) -> list[Acknowledgement]:
         """Return the acknowledgements of all alerts, including resolved ones."""
-        return [*self._load_records(ALERT_PREFIX, parse_acknowledgement).values()]
+        return [*self._load_backup_records(ALERT_PREFIX, parse_acknowledgement).values()]
 
     def run_created_at(self, revision: int) -> Run | None:
         """Return the run whose record was created at `revision`, or None.
@@ -140,12 +143,12 @@ class Backups(Service):
             Conflict: Another node has started or abandoned the run.
         """
 
-        def replace_if_unchanged(stored: Mapping[str, Any] | None) -> Run:
+        def replace_run_if_unchanged(stored: Mapping[str, Any] | None) -> Run:
             if (None if stored is None else parse_run(stored)) != before:
                 raise CommandRejected("conflict", f"backup run {run.name} was changed concurrently")
             return run
 
-        self.change(RUN_PREFIX + run.name, replace_if_unchanged, actor, request_id=request_id)
+        self.change(RUN_PREFIX + run.name, replace_run_if_unchanged, actor, request_id=request_id)
 
     def change_archive(
         self, name: str, change: Callable[[Archive | None], Archive | None], actor: Actor = LEADER
@@ -165,32 +168,34 @@ class Backups(Service):
         )
 
     def record(self, name: str) -> dict[str, Any] | None:
-        """Return the record called `name` as JSON data, or None. Never waits for the engine."""
+        """Return the backup record called `name` as JSON data, or None. Never blocks."""
         row = self._reader.find(BACKUPS, name, "stale")
         return None if row is None else unpack(row["record"])
 
     def records(self, sort: str) -> dict[str, dict[str, Any]]:
-        """Return the records whose names start with `sort` as JSON data, in order of creation."""
-        return {name: unpack(record) for name, record in self._read_encoded(sort)}
+        """Return the backup records with the name prefix `sort` as JSON, oldest first."""
+        return {name: unpack(record) for name, record in self._read_encoded_backup_records(sort)}
 
     def unreadable(self) -> tuple[str, ...]:
-        """Return the names of the records that the lists left out when they were last read."""
+        """Return the names of the backup records that could not be parsed when last read."""
         return tuple(name for names in tuple(self._unreadable.values()) for name in names)
 
-    def _read_encoded(self, prefix: str) -> list[tuple[str, bytes]]:
+    def _read_encoded_backup_records(self, prefix: str) -> list[tuple[str, bytes]]:
         encoded_rows = self._reader.view("stale").by_name(BACKUPS, prefix)
         rows = sorted(
             ((name, unpack(row)) for name, row in encoded_rows), key=_get_created_revision
         )
         return [(name, row["record"]) for name, row in rows]
 
-    def _load_records(self, prefix: str, parse: Callable[[Mapping[str, Any]], T]) -> dict[str, T]:
+    def _load_backup_records(
+        self, prefix: str, parse: Callable[[Mapping[str, Any]], T]
+    ) -> dict[str, T]:
         """Return the parsed records under `prefix` by name, skipping unreadable ones."""
         fingerprint = self._reader.fingerprint(BACKUPS)
         cached = self._cache.get(prefix)
         if cached is None or cached[0] != fingerprint:
             values, unreadable = {}, []
-            for name, record in self._read_encoded(prefix):
+            for name, record in self._read_encoded_backup_records(prefix):
                 try:
                     values[name] = parse(unpack(record))
                 except (AttributeError, KeyError, TypeError, ValueError):

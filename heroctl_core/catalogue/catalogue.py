@@ -18,7 +18,7 @@ from ..state.lock_commands import TakeLock
 from ..state.outcome import Outcome
 from ..values.rows import Written
 from .access_control.acl import Acl
-from .access_control.authorization import OPERATOR, Actor, check_actor
+from .access_control.authorization import OPERATOR, Actor, check_actor_type
 from .access_control.grants import ACL_COMMANDS
 from .audit import AuditLog
 from .backups import Backups
@@ -80,12 +80,12 @@ class Catalogue(ResourceServices):
         self.secrets = Secrets(self.writer, self.reader, seals)
         self.settings = Settings(self.writer, self.reader)
 
-        def read_expiry_time_ms() -> int:
-            """Return the time by which tokens expire: the later of state and wall-clock time."""
+        def read_token_expiry_clock_ms() -> int:
+            """Return the time for token expiry checks: the later of replicated and wall time."""
             # State time catches up only slowly with a clock that jumps ahead, and never goes back.
             return max(replicator.time_ms(), replicator.clock_ms())
 
-        self.acl = Acl(self.writer, self.reader, read_expiry_time_ms, entropy)
+        self.acl = Acl(self.writer, self.reader, read_token_expiry_clock_ms, entropy)
         self.ingress = Ingress(self.writer, self.reader)
         self.nodes = Nodes(self.writer, self.reader, replicator)
         self.locks = Locks(self.writer, self.reader, replicator)
@@ -165,8 +165,8 @@ class Catalogue(ResourceServices):
     def submit(
         self, command: Command, actor: Actor = OPERATOR, request_id: bytes | str | None = None
     ) -> Future[Outcome]:
-        """Submit a command without waiting for its outcome; see `CatalogueParts.submit`."""
-        check_actor(actor)
+        """Submit a command without waiting, and return a future for its outcome."""
+        check_actor_type(actor)
         if not actor.operator and isinstance(command, ACL_COMMANDS):
             self.reader.wait_for_barrier(
                 "linearizable"

@@ -212,7 +212,7 @@ class CoordinationMixin:
             UsageError: `work` is not a synchronous function.
         """
         if not callable(work):
-            raise UsageError(f"work is {quote(work)}, not a function")
+            raise UsageError(f"the election's work is {quote(work)}, not a function")
         from ..locks.election import Election
         from ..locks.work import adapt_blocking_work
 
@@ -270,16 +270,19 @@ class CoordinationMixin:
                 needs more arguments, the task is already registered, or `close()` was called.
         """
         from ..locks.work import adapt_blocking_work
-        from ..tasks.declaration import check_time_limits, declare_plan  # This loads croniter.
+        from ..tasks.declaration import (  # This loads croniter.
+            build_declared_task_plan,
+            check_time_limits,
+        )
         from ..tasks.runner import TaskRunner
         from .values import check_new_name
 
         check_new_name("task", name)
         check_new_name("lock", TASK_LOCK_PREFIX + name)
-        plan = declare_plan(cron, every, at, zone, late_s, on_lost, retries, backoff_s)
+        plan = build_declared_task_plan(cron, every, at, zone, late_s, on_lost, retries, backoff_s)
         check_time_limits(max_s, grace_s)
 
-        def register(work: W) -> W:
+        def register_task_function(work: W) -> W:
             if self._lock_session.is_closed:
                 raise UsageError(f"task {name} cannot be registered: this control plane is closed")
             call, service = adapt_blocking_work(f"task {name}", work), self._get_task_service()
@@ -289,10 +292,13 @@ class CoordinationMixin:
             self.elect(runner.lock, runner.run_while_held)
             return work
 
-        return register
+        return register_task_function
 
     def _close_locks(self) -> None:
-        """Let task runs finish, close all elections and stop renewing, while still connected."""
+        """Let task runs finish, close all elections and stop renewing lock leases.
+
+        Call this before the connection to the cluster is closed.
+        """
         if self._task_runners:
             from ..tasks.runner import stop_runners
 

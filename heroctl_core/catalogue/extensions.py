@@ -17,8 +17,8 @@ from ..state.extensions import CallStamp, Extension, run_extension
 from ..state.table_view import TableView
 from ..values.rows import ExtensionRow as ExtensionRow
 from ..values.rows import Written
-from .access_control.authorization import OPERATOR, Actor, check_actor, check_permission
-from .reads import Consistency, StateReader, check_page, document_read
+from .access_control.authorization import OPERATOR, Actor, check_actor_type, check_permission
+from .reads import Consistency, StateReader, document_read, validate_page_arguments
 from .values import invalid_input
 from .watching.cache_source import LocalCacheFactory
 from .writes import CommandWriter, document_write
@@ -92,11 +92,11 @@ class ExtensionTable:
         extension = self._extension
         if type(payload) is not bytes:
             raise invalid_input(f"a payload of extension {extension.name} must be bytes")
-        if self._try_apply(self._rows, payload) is not None:
+        if self._dry_run_payload(self._rows, payload) is not None:
             # This node may be behind, and concurrent writes may change the rows. Only a failure on
             # a consistent, current view counts.
             current_rows = self._reader.view("linearizable").tables[self.table]
-            if (failure := self._try_apply(current_rows, payload)) is not None:
+            if (failure := self._dry_run_payload(current_rows, payload)) is not None:
                 cause = quote(failure, _FAILURE_CHARACTERS)
                 raise invalid_input(
                     f"extension {extension.name} cannot apply this payload: {cause}"
@@ -143,10 +143,10 @@ class ExtensionTable:
             consistency: "linearizable", or "stale" to read the node's local state.
             actor: The caller whose permissions are checked.
         """
-        check_actor(actor)
+        check_actor_type(actor)
         if not actor.may_see(self.right, self._extension.name):
             raise actor.build_denial(f"list {self.right} {self._extension.name}")
-        check_page(prefix, after, limit)
+        validate_page_arguments(prefix, after, limit)
         return self._reader.read_page(
             self.table, prefix, after, limit, consistency, self.decode_row
         )
@@ -169,7 +169,7 @@ class ExtensionTable:
         return f"<ExtensionTable {self.table}>"
 
     def may_see(self, actor: Actor, _key: str, _row: bytes) -> bool:
-        """Return whether `actor` may watch the extension. This covers all of its rows."""
+        """Return whether `actor` may watch this extension; one permission covers all rows."""
         return actor.may_see(self.right, self._extension.name)
 
     def decode_row(self, key: str, row: bytes) -> ExtensionRow:
@@ -180,8 +180,8 @@ class ExtensionTable:
     def _rows(self) -> TableView:
         return self._replicator.machine.current_rows(self.table)
 
-    def _try_apply(self, rows: TableView, payload: bytes) -> Exception | None:
-        """Try the payload on `rows`, and return the exception that `apply` raises, if any."""
+    def _dry_run_payload(self, rows: TableView, payload: bytes) -> Exception | None:
+        """Dry-run the extension's `apply` on `rows`, and return its exception or None."""
         revision = self._replicator.machine.revision + 1
         stamp = CallStamp(revision, self._replicator.time_ms(), self._extension.version)
         try:

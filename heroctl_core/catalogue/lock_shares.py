@@ -17,12 +17,15 @@ from ..errors import CommandRejected
 from ..raft.interface import Replicator
 from ..state.lock_commands import TakeLock
 from .access_control.authorization import Actor
-from .access_control.command_permissions import check_command
+from .access_control.command_permissions import check_command_permissions
 
 
-def _exceeds_share(own: int, free: int) -> bool:
-    """Return whether one more lock exceeds a token's share. Only the last tenth is rationed."""
-    return free - 1 < min(own + 1, limits.LOCKS // 10)
+def _exceeds_lock_quota(held_count: int, free_count: int) -> bool:
+    """Return whether one more lock would exceed a token's quota.
+
+    The quota applies only when less than a tenth of the cluster's lock limit would remain free.
+    """
+    return free_count - 1 < min(held_count + 1, limits.LOCKS // 10)
 
 
 class LockShares:
@@ -38,7 +41,9 @@ class LockShares:
 
     @contextmanager
     def reserve_share(self, command: TakeLock, actor: Actor) -> Iterator[None]:
-        """Count the lock for the actor. The block must last until the command has an outcome.
+        """Reserve one lock of the actor's quota during the `with` block.
+
+        The caller must stay in the block until the command has an outcome.
 
         Raises:
             TooLarge: The actor would leave too few locks for others.
@@ -47,10 +52,10 @@ class LockShares:
         if actor.operator or type(lease) is not bytes or lease in self._replicator.machine.leases:
             yield  # the operator has no share, and neither a retry nor a bad lease adds a lock
             return
-        check_command(actor, command)
+        check_command_permissions(actor, command)
         with self._mutex:
             if lease not in self._owners:
-                self._check_share(actor)
+                self._check_lock_quota(actor)
                 self._owners[lease] = actor.name
                 self._counts[actor.name] += 1
             self._pending.add(lease)
@@ -59,12 +64,15 @@ class LockShares:
         finally:
             self._pending.discard(lease)  # the engine's thread runs this, and must not wait
 
-    def _check_share(self, actor: Actor) -> None:
+    def _check_lock_quota(self, actor: Actor) -> None:
         free = limits.LOCKS - len(self._pending) - len(self._replicator.machine.leases)
-        if _exceeds_share(self._counts[actor.name], free) or len(self._owners) >= 2 * limits.LOCKS:
-            self._forget_released()
+        if (
+            _exceeds_lock_quota(self._counts[actor.name], free)
+            or len(self._owners) >= 2 * limits.LOCKS
+        ):
+            self._forget_released_leases()
         own = self._counts[actor.name]
-        if _exceeds_share(own, free):
+        if _exceeds_lock_quota(own, free):
             raise CommandRejected(
                 "too_large",
                 f"{actor.name} holds {own} of {limits.LOCKS} locks, and {free} are free: the rest "
@@ -72,7 +80,7 @@ class LockShares:
                 hint="release locks that are no longer needed: heroctl lock list",
             )
 
-    def _forget_released(self) -> None:
+    def _forget_released_leases(self) -> None:
         pending = self._pending.copy()  # first, so that a lease applied meanwhile is not missed
         machine = self._replicator.machine
         version = machine.lock_changes, len(self._owners) - len(pending)

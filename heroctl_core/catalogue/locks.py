@@ -22,7 +22,7 @@ from ..state.outcome import Outcome
 from ..values.rows import HeldLock as HeldLock
 from ..values.rows import Written
 from ..values.value import build_row_value
-from .access_control.authorization import OPERATOR, Actor, check_actor, check_permission
+from .access_control.authorization import OPERATOR, Actor, check_actor_type, check_permission
 from .reads import Consistency, Fields, StateReader
 from .resources.base import ReadOnlyResource
 from .values import check_name, check_new_name, invalid_input
@@ -91,7 +91,7 @@ class Locks(ReadOnlyResource[HeldLock], kind="lock"):
             HeldLock, {**fields, "name": name, "ttl_s": ttl_s, "is_broken": is_broken}
         )
 
-    def _add_live_fields(
+    def _add_unstored_fields(
         self, locks: builtins.list[HeldLock], consistency: Consistency
     ) -> builtins.list[HeldLock]:
         """Add the waiters of each lock, which only the leader knows."""
@@ -108,7 +108,7 @@ class Locks(ReadOnlyResource[HeldLock], kind="lock"):
 
 
 class Leases(Service):
-    """The lease operations behind local locks and the HTTP API; implements `LockService`."""
+    """Acquires, renews and releases lock leases for local and HTTP callers."""
 
     poll_interval_s = 0.05
 
@@ -191,12 +191,12 @@ class Leases(Service):
         Raises:
             Denied: The actor may not, or may no longer, write one of the locks.
         """
-        check_actor(actor)
+        check_actor_type(actor)
         if actor.operator:
             return self._replicator.renew_leases(leases.keys(), waiting)
         for name in sorted({*leases.values(), *(waiter.lock for waiter in waiting)}):
             actor.check("write", "lock", name)
-        permitted = self._authorize(leases.keys(), actor)
+        permitted = self._authorize_lease_renewals(leases.keys(), actor)
         if permitted or waiting:
             return self._replicator.renew_leases(permitted, waiting)
         # The leader would answer an empty renewal with the waiters of every lock.
@@ -204,10 +204,13 @@ class Leases(Service):
         empty_renewal.set_result(Renewal(frozenset()))
         return empty_renewal
 
-    def _authorize(self, leases: Collection[bytes], actor: Actor) -> builtins.list[bytes]:
-        """Return the leases that hold a lock, after checking that `actor` may write those locks.
+    def _authorize_lease_renewals(
+        self, leases: Collection[bytes], actor: Actor
+    ) -> builtins.list[bytes]:
+        """Return those `leases` that hold a lock, and raise Denied if `actor` may not write one.
 
-        The leader renews by lease alone, so the lock names that the caller gave prove nothing.
+        Each lock's name is looked up in the state. The names that the caller sent cannot be
+        trusted, because the leader renews by lease id alone.
         """
         if any(lease not in self._replicator.machine.leases for lease in leases):
             self._reader.wait_for_barrier(
@@ -224,16 +227,17 @@ class Leases(Service):
     def await_turn(
         self, session: bytes, name: str, *, actor: Actor = OPERATOR
     ) -> Future[frozenset[bytes] | None]:
-        """Ask the leader to respond as soon as any waiter of a session is next for a free lock.
+        """Long-poll the leader until a waiter of a session is first in line for a free lock.
 
         Args:
-            session: The random id that is part of the session's waiter ids.
+            session: The random id of the caller's lock session, which its waiter ids contain.
             name: One of the locks for which the session waits.
             actor: The caller whose permissions are checked.
 
         Returns:
-            A future for the waiters that may try, which is empty after about two seconds without
-            a turn. Its result is None if the leader runs a release whose waiters must poll.
+            A future for the ids of the waiters that may now try to acquire their lock. The set is
+            empty if none became first in line within about two seconds. The result is None if the
+            leader runs an older release, in which case the caller must poll.
         """
         check_permission(actor, "write", "lock", name)
         marker = make_turn_request(session)
@@ -253,7 +257,7 @@ class Leases(Service):
             A future that completes when the leader has removed them.
         """
         if not waiters:  # The leader would answer an empty renewal with the waiters of every lock.
-            raise invalid_input("a withdrawal needs at least one waiter")
+            raise invalid_input("cannot withdraw from lock queues: no waiter was given")
         for name in waiters.values():
             check_permission(actor, "write", "lock", name)
         return self._replicator.renew_leases(list(map(make_withdrawal, waiters)))

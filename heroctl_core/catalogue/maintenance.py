@@ -36,10 +36,10 @@ log = logging.getLogger("heroctl.nodes")
 
 
 class CatalogueMaintenance:
-    """The periodic maintenance steps. Not thread-safe.
+    """Periodic cleanup of metrics, tokens and silent machines. Not thread-safe.
 
-    They write only on the leader, and only if something has to change. A machine is marked lost
-    after `silence_s` seconds without a heartbeat.
+    The methods write only on the leader, and only if something has to change. A machine is marked
+    as lost after `silence_s` seconds without a heartbeat.
     """
 
     def __init__(
@@ -53,7 +53,7 @@ class CatalogueMaintenance:
         self._tokens_due_ms = 0
 
     def expire_metrics(self) -> None:
-        """Delete old samples once a whole block has left the retention window."""
+        """Delete the blocks of metric samples that are entirely older than seven days."""
         before_ms = compute_window_start_ms(self._replicator.time_ms()) // BLOCK_MS * BLOCK_MS
         if before_ms == self._expired_ms or self._replicator.status().role != "leader":
             return
@@ -75,16 +75,18 @@ class CatalogueMaintenance:
         Machines that never sent a heartbeat are ignored. Write errors propagate.
         """
         if self._replicator.status().role != "leader" or not (
-            monitored := self._read_monitored_nodes()
+            monitored := self._read_nodes_with_heartbeats()
         ):
             return
         heartbeats = exchange_heartbeats(self._replicator)
         # The leader may have just been elected. Every machine then gets a full timeout again.
         if heartbeats.listening_s >= self._silence_s:
             for name, row in monitored.items():
-                self._update_node(name, row, heartbeats.ages.get(name, heartbeats.listening_s))
+                self._mark_lost_or_delete_node(
+                    name, row, heartbeats.ages.get(name, heartbeats.listening_s)
+                )
 
-    def _read_monitored_nodes(self) -> dict[str, dict[str, Any]]:
+    def _read_nodes_with_heartbeats(self) -> dict[str, dict[str, Any]]:
         """Return the rows of the machines that have ever sent a heartbeat."""
         if not self._replicator.machine.count("nodes"):
             return {}
@@ -92,10 +94,11 @@ class CatalogueMaintenance:
         rows = ((name, unpack(data)) for name, data in view.items("nodes") if b"\xa5state" in data)
         return {name: row for name, row in rows if "state" in row}
 
-    def _update_node(self, name: str, row: dict[str, Any], silent_s: float) -> None:
-        """Mark one machine as lost, or delete it, if that is due.
+    def _mark_lost_or_delete_node(self, name: str, row: dict[str, Any], silent_s: float) -> None:
+        """Mark a machine as lost if its heartbeats stopped, or delete it after its TTL.
 
-        The command includes the state that was observed, so a concurrent heartbeat wins.
+        The write is conditional on the machine's state in `row`, so it fails if a heartbeat arrives
+        concurrently.
         """
         state_s = (self._replicator.time_ms() - row["state_ms"]) / 1000
         command: PutNodeState | ExpireNode
@@ -112,7 +115,7 @@ class CatalogueMaintenance:
         try:
             self._catalogue.writer.write(command, LEADER)
         except CommandRejected as error:
-            log.info("node %s: %s", name, error)
+            log.info("could not mark node %s as lost or delete it: %s", name, error)
 
     def record_metrics(self) -> None:
         """Append one sample per minute to each built-in series, unless the cluster is paused.

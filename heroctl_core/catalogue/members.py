@@ -45,7 +45,7 @@ class Members(Service):
         """
         if consistency == "stale":
             return self._replicator.status().members
-        return self._send_to_leader(AdminOperation.MEMBERS, "")
+        return self._send_admin_request_to_leader(AdminOperation.MEMBERS, "")
 
     def remove(self, member: str, *, revoke: bool = False, actor: Actor = OPERATOR) -> None:
         """Remove a member from the cluster. Its node then stops.
@@ -69,7 +69,7 @@ class Members(Service):
         description = f"{member} and revoke its certificates" if revoke else member
         # Write the audit record first, because this node may be the one that is removed.
         self._writer.record_in_audit_log(RemoveMember(description), replace(actor, operator=True))
-        self._send_to_leader(
+        self._send_admin_request_to_leader(
             AdminOperation.REMOVE, CERTIFICATE_PREFIX + member if revoke else member
         )
 
@@ -91,11 +91,11 @@ class Members(Service):
         """
         check_type("to", to, str)
         self._writer.record_in_audit_log(TransferLeader(to or "*"), actor)
-        [leader] = self._send_to_leader(AdminOperation.TRANSFER, to)
+        [leader] = self._send_admin_request_to_leader(AdminOperation.TRANSFER, to)
         return leader
 
     def sync_time(self, *, actor: Actor = OPERATOR) -> float:
-        """Advance the state's time to the wall-clock time, after the clocks were set forward.
+        """Advance the replicated state's clock to wall-clock time after a forward clock step.
 
         This cannot be undone, so check the clocks first. Writes that are in flight during the jump
         may be refused as request_expired. Blocks for at most 18 s.
@@ -112,12 +112,12 @@ class Members(Service):
             OutcomeUnknown: No answer came in time; it is safe to repeat the call.
         """
         check_permission(actor, "write", "operator", "*")
-        lag_ms = self._measure_time_lag_ms()
-        self._send_to_leader(AdminOperation.MEMBERS, SYNC_TIME)
+        lag_ms = self._measure_state_time_lag_ms()
+        self._send_admin_request_to_leader(AdminOperation.MEMBERS, SYNC_TIME)
         # Only a log entry carries time. This command changes nothing else, and is always refused.
         with suppress(CommandRejected):
             self._writer.write(DropLocks([]), OPERATOR)
-        if self._measure_time_lag_ms() > limits.LEADER_TIME_SLACK_MS:
+        if self._measure_state_time_lag_ms() > limits.LEADER_TIME_SLACK_MS:
             raise NotApplied(
                 "the leader did not advance the state time",
                 hint="try again; if it fails again, compare the clocks and upgrade the leader",
@@ -125,10 +125,12 @@ class Members(Service):
         log.warning("%s moved the state's time forward by %d s", actor.name, lag_ms // 1000)
         return lag_ms / 1000
 
-    def _measure_time_lag_ms(self) -> int:
+    def _measure_state_time_lag_ms(self) -> int:
         return max(0, self._replicator.clock_ms() - self._replicator.time_ms())
 
-    def _send_to_leader(self, request: AdminOperation, member: str) -> tuple[Member, ...]:
+    def _send_admin_request_to_leader(
+        self, request: AdminOperation, member: str
+    ) -> tuple[Member, ...]:
         try:
             return self._replicator.send_admin_request(request, member).result(_TIMEOUT_S)
         except TimeoutError as error:

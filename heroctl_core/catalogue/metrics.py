@@ -30,16 +30,16 @@ from ..state.metrics import (
 from ..state.points import Sample, first_time_ms
 from ..values.rows import MetricSeries as MetricSeries
 from ..values.rows import Written
-from .access_control.authorization import OPERATOR, Actor, check_actor, check_permission
-from .access_control.command_permissions import check_command
+from .access_control.authorization import OPERATOR, Actor, check_actor_type, check_permission
+from .access_control.command_permissions import check_command_permissions
 from .reads import (
     Consistency,
     Fields,
     StateReader,
     check_list_permission,
-    check_page,
     check_type,
     document_read,
+    validate_page_arguments,
 )
 from .resources.selectors import parse_selector
 from .values import invalid_input, validate_text_map
@@ -171,10 +171,10 @@ class Metrics(Service):
         check_type("series", series, str)
         check_type("start_ms", start_ms, int)
         check_type("end_ms", end_ms, int | None)
-        check_steps(step_ms, aggregate)
+        validate_downsampling(step_ms, aggregate)
         terms = parse_selector(labels)
         view, results, count = self._reader.view(consistency), [], 0
-        for blocks in iter_cancellable(_find_series(view, f"{series}/")):
+        for blocks in iter_cancellable(_find_series_by_prefix(view, f"{series}/")):
             series_labels = blocks.labels
             if not all(term.matches(series_labels) for term in terms):
                 continue
@@ -218,9 +218,9 @@ class Metrics(Service):
             actor: The caller whose permissions are checked.
         """
         check_list_permission(actor, "metrics")
-        check_page(prefix, after, limit)
+        validate_page_arguments(prefix, after, limit)
         view, summaries = self._reader.view(consistency), []
-        for blocks in iter_cancellable(_find_series(view, prefix)):
+        for blocks in iter_cancellable(_find_series_by_prefix(view, prefix)):
             series = blocks.prefix.partition("/")[0]
             if (after is None or series > after) and actor.may_see("metrics", series):
                 summaries.append(blocks.summarize())
@@ -328,8 +328,12 @@ class _SeriesBlocks:
         numbers = (n for n in self.numbers if start_ms // BLOCK_MS <= int(n) <= last_block)
         for key, fields in self.decode_blocks(numbers):
             samples += decode_block_samples(key, fields)
-        begin = bisect_left(samples, start_ms, key=_get_time_ms)
-        end = len(samples) if end_ms is None else bisect_left(samples, end_ms, key=_get_time_ms)
+        begin = bisect_left(samples, start_ms, key=_get_sample_time_ms)
+        end = (
+            len(samples)
+            if end_ms is None
+            else bisect_left(samples, end_ms, key=_get_sample_time_ms)
+        )
         return samples[begin:end]
 
     def summarize(self) -> MetricSeries:
@@ -348,7 +352,7 @@ class _SeriesBlocks:
         )
 
 
-def _find_series(view: View, prefix: str) -> Iterator[_SeriesBlocks]:
+def _find_series_by_prefix(view: View, prefix: str) -> Iterator[_SeriesBlocks]:
     """Return the blocks of each series whose key starts with `prefix`."""
     parts = view.tables["metrics"].parts
     keys = [key for part in parts for key in part if key.startswith(prefix)]
@@ -366,19 +370,19 @@ def _compute_mean(values: list[float]) -> float:
     return sum(value / len(values) for value in values)
 
 
-def _pick_last(values: list[float]) -> float:
+def _pick_last_value(values: list[float]) -> float:
     return values[-1]
 
 
 AGGREGATES: Final[dict[str, Callable[[list[float]], float]]] = {
-    "last": _pick_last,
+    "last": _pick_last_value,
     "max": max,
     "mean": _compute_mean,
     "min": min,
 }
 
 
-def check_steps(step_ms: object, aggregate: str) -> None:
+def validate_downsampling(step_ms: object, aggregate: str) -> None:
     """Raise CommandRejected if the step or the aggregate is invalid. None means no step."""
     if step_ms is not None and (type(step_ms) is not int or step_ms < 1):
         raise invalid_input(f"step_ms is {quote(step_ms)}, not a positive integer")
@@ -386,7 +390,7 @@ def check_steps(step_ms: object, aggregate: str) -> None:
         raise invalid_input(f"aggregate is {quote(aggregate)}; allowed: {', '.join(AGGREGATES)}")
 
 
-_get_time_ms: Final = itemgetter(0)
+_get_sample_time_ms: Final = itemgetter(0)
 
 
 def downsample(samples: Sequence[Sample], step_ms: int, aggregate: str) -> Iterator[Sample]:
@@ -397,13 +401,16 @@ def downsample(samples: Sequence[Sample], step_ms: int, aggregate: str) -> Itera
     combine, begin = AGGREGATES[aggregate], 0
     while begin < len(samples):
         step = samples[begin][0] // step_ms * step_ms
-        end = bisect_left(samples, step + step_ms, begin, key=_get_time_ms)
+        end = bisect_left(samples, step + step_ms, begin, key=_get_sample_time_ms)
         yield step, combine([value for _, value in samples[begin:end]])
         begin = end
 
 
 class SeriesShares:
-    """Fair shares of the series limit. An actor owns the series that it may write. Thread-safe."""
+    """Per-actor quotas within the cluster's limit on metric series. Thread-safe.
+
+    A series counts toward the quota of every actor that may write it.
+    """
 
     def __init__(self, replicator: Replicator) -> None:
         self._replicator = replicator
@@ -413,22 +420,22 @@ class SeriesShares:
 
     @contextmanager
     def reserve_share(self, command: AppendMetrics, actor: Actor) -> Iterator[None]:
-        """Count the command's new series against the actor's share while the block runs.
+        """Reserve quota for the command's new metric series during the `with` block.
 
-        An actor that may write all series has no limit of its own.
+        An actor that may write all series has no quota.
 
         Raises:
-            TooLarge: The actor would own more series than remain free.
+            TooLarge: The actor would have more series than remain free for other actors.
         """
-        check_actor(actor)
+        check_actor_type(actor)
         new_count = 0 if actor.may("write", "metrics", "*") else self._count_new_series(command)
         if not new_count:
             yield
             return
-        check_command(actor, command)
+        check_command_permissions(actor, command)
         reservation = (actor.name, new_count)
         with self._lock:
-            self._check_share(actor, new_count)
+            self._check_series_quota(actor, new_count)
             self._pending.append(reservation)
         try:
             yield
@@ -447,7 +454,7 @@ class SeriesShares:
             return 0
         return len(written.difference(self._replicator.machine.metric_series_keys))
 
-    def _check_share(self, actor: Actor, new_count: int) -> None:
+    def _check_series_quota(self, actor: Actor, new_count: int) -> None:
         # Copy this first: a write that is applied meanwhile is then counted twice rather than
         # missed.
         pending = list(self._pending)

@@ -22,7 +22,7 @@ from ..tasks.records import TaskRecord
 from .backup_records import (
     parse_acknowledgement,
     parse_archive,
-    parse_pruned,
+    parse_prune_result,
     parse_restore_test,
     parse_run,
     parse_uploaded_changes,
@@ -34,7 +34,7 @@ _BACKUP_PARSERS: Final[dict[str, Callable[[Mapping[str, Any]], object]]] = {
     "alert": parse_acknowledgement,
     "archive": parse_archive,
     "changes": parse_uploaded_changes,
-    "retention": parse_pruned,
+    "retention": parse_prune_result,
     "run": parse_run,
     "test": parse_restore_test,
 }
@@ -52,7 +52,7 @@ def validate_payloads(kind: int, body: list[Any]) -> None:
         check(body)
 
 
-def _check_document(noun: str, must_be_map: bool, body: list[Any]) -> None:
+def _check_document_is_canonical_json(noun: str, must_be_map: bool, body: list[Any]) -> None:
     data = body[1]
     if was_just_encoded(data) and (data[0] in _MAP_HEADERS or not must_be_map):
         return
@@ -65,7 +65,9 @@ def _check_document(noun: str, must_be_map: bool, body: list[Any]) -> None:
         raise _build_encoding_error(noun, body[0])
 
 
-def _check_record(noun: str, body: list[Any], parse: Callable[[dict[str, Any]], object]) -> None:
+def _check_record_is_decodable(
+    noun: str, body: list[Any], parse: Callable[[dict[str, Any]], object]
+) -> None:
     try:
         value = unpack(body[1])
         if type(value) is dict and pack_canonical(value) == body[1]:
@@ -76,15 +78,17 @@ def _check_record(noun: str, body: list[Any], parse: Callable[[dict[str, Any]], 
     raise _build_encoding_error(noun, body[0])
 
 
-def _check_task(body: list[Any]) -> None:
-    _check_record("record of task", body, lambda _: TaskRecord.from_bytes(body[1]))
+def _check_task_record_is_decodable(body: list[Any]) -> None:
+    _check_record_is_decodable("record of task", body, lambda _: TaskRecord.from_bytes(body[1]))
 
 
-def _check_backup_record(body: list[Any]) -> None:
-    _check_record("backup record", body, _BACKUP_PARSERS.get(body[0].partition("/")[0], dict))
+def _check_backup_record_is_decodable(body: list[Any]) -> None:
+    _check_record_is_decodable(
+        "backup record", body, _BACKUP_PARSERS.get(body[0].partition("/")[0], dict)
+    )
 
 
-def _check_staged_rows(body: list[Any]) -> None:
+def _check_restore_rows_have_required_fields(body: list[Any]) -> None:
     _, table, rows = body
     if table in KINDS or table in BUILTIN_SECTIONS:
         for key, row in rows:
@@ -92,7 +96,7 @@ def _check_staged_rows(body: list[Any]) -> None:
                 raise _build_encoding_error(f"row of {table}", key)
 
 
-def _check_transaction(body: list[Any]) -> None:
+def _validate_transaction_payloads(body: list[Any]) -> None:
     for kind, operation_body in body[0]:
         validate_payloads(kind, operation_body)
 
@@ -104,15 +108,17 @@ def _build_encoding_error(noun: str, name: str) -> CommandRejected:
 _CHECKS: Final[dict[int, Callable[[list[Any]], None]]] = {
     # This default applies to the puts that have no entry below.
     **{
-        command.kind: partial(_check_document, f"{kind.encoded_field} of {kind.name}", False)
+        command.kind: partial(
+            _check_document_is_canonical_json, f"{kind.encoded_field} of {kind.name}", False
+        )
         for command, kind in c.ROW_COMMANDS.items()
         if kind.encoded_field in command.__match_args__
     },
-    c.NoteTask.kind: _check_task,
-    c.PutJob.kind: partial(_check_document, "spec of job", True),
-    c.PutJobStatus.kind: partial(_check_document, "status of job", True),
-    c.PutTask.kind: _check_task,
-    c.Transaction.kind: _check_transaction,
-    PutBackupRecord.kind: _check_backup_record,
-    StageRows.kind: _check_staged_rows,
+    c.NoteTask.kind: _check_task_record_is_decodable,
+    c.PutJob.kind: partial(_check_document_is_canonical_json, "spec of job", True),
+    c.PutJobStatus.kind: partial(_check_document_is_canonical_json, "status of job", True),
+    c.PutTask.kind: _check_task_record_is_decodable,
+    c.Transaction.kind: _validate_transaction_payloads,
+    PutBackupRecord.kind: _check_backup_record_is_decodable,
+    StageRows.kind: _check_restore_rows_have_required_fields,
 }

@@ -14,7 +14,7 @@ from ..errors import NoLeader, NotApplied, UsageError
 from ..raft.interface import READ_TIMEOUT_S, Replicator
 from ..state.audit import Audit
 from ..state.extensions import PREFIX
-from .access_control.authorization import Actor, check_actor
+from .access_control.authorization import Actor, check_actor_type
 from .values import check_type as check_type
 
 if TYPE_CHECKING:
@@ -76,11 +76,11 @@ class StateReader:
             raise NoLeader(f"no leader confirmed the read within {self._deadline_s:g} s") from error
 
     def catch_up(self) -> Future[int]:
-        """Start a read barrier without blocking; see `Replicator.read_barrier`."""
+        """Start a read barrier; the future completes once all earlier commits are applied."""
         return self._replicator.read_barrier()
 
     def clock_ms(self) -> int:
-        """Return the wall-clock time; see `Replicator.clock_ms`."""
+        """Return the cluster's wall-clock time in Unix milliseconds."""
         return self._replicator.clock_ms()
 
     def find(self, kind: str, key: str, consistency: Consistency) -> Fields | None:
@@ -91,11 +91,11 @@ class StateReader:
         return None if row is None else unpack(row)
 
     def fingerprint(self, kind: str) -> int:
-        """Return the fingerprint of one table in this node's current state."""
+        """Return a number that changes whenever the table `kind` changes on this node."""
         return self._replicator.machine.fingerprint(kind)
 
     def view(self, consistency: Consistency) -> View:
-        """Return a consistent view of all tables at one revision."""
+        """Return a point-in-time view of all tables, which later writes do not change."""
         self.wait_for_barrier(consistency)
         view = self._replicator.machine.view
         return call_between_entries(self._replicator, view, self._deadline_s)
@@ -134,7 +134,7 @@ class StateReader:
 
 
 def call_between_entries(replicator: Replicator, function: Callable[[], T], deadline_s: float) -> T:
-    """Call `function` on the engine's thread, between log entries, and return its result.
+    """Call `function` on the Raft thread, between log entries, and return its result.
 
     Raises:
         NotApplied: The engine did not respond within `deadline_s`.
@@ -154,7 +154,7 @@ def check_limit(limit: object) -> None:
         raise UsageError(f"limit is {quote(limit)}, not an integer from 1 to {(1 << 63) - 1}")
 
 
-def check_page(prefix: object, after: object, limit: object) -> None:
+def validate_page_arguments(prefix: object, after: object, limit: object) -> None:
     """Raise UsageError if a pagination argument is invalid."""
     check_type("prefix", prefix, str)
     check_type("after", after, str | None)
@@ -163,12 +163,16 @@ def check_page(prefix: object, after: object, limit: object) -> None:
 
 def may_list_any(actor: Actor, resource: str) -> bool:
     """Return whether the actor may list or read at least some names of a resource type."""
-    check_actor(actor)
+    check_actor_type(actor)
     return actor.operator or any(actor.may_some(action, resource) for action in ("list", "read"))
 
 
 def may_see_table(actor: Actor, collection: str) -> bool:
-    """Return whether the actor may learn that a collection exists. Only extensions are private."""
+    """Return whether the actor may know that the table `collection` exists.
+
+    Built-in tables are visible to all callers. An extension's table requires permission to see that
+    extension.
+    """
     name = collection.removeprefix(PREFIX)
     return name == collection or actor.may_see("extension", name)
 

@@ -1,7 +1,8 @@
 """Track the online restore that is in progress.
 
-Only one restore runs at a time, and it is aborted as soon as its sender is known to be gone. The
-last word of a restore's name is the member id of its sender.
+The sender is the member that writes the backup's rows to the Raft log. Only one restore runs at a
+time, and it is aborted as soon as its sender is known to be gone. A restore's name ends with the
+sender's member id.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ class Restores:
         Raises:
             Conflict: Another restore is in progress. The hint names its sender and its timeout.
         """
-        self.drop_abandoned()
+        self.abort_abandoned_restore()
         name = f"{description} {secrets.token_hex(4)} {self._replicator.status().member_id}"
         self._sending.add(name)
         try:
@@ -46,7 +47,7 @@ class Restores:
         except HeroctlError as error:
             self._sending.discard(name)
             if isinstance(error, CommandRejected) and error.reason == "conflict":
-                error.hint = self._build_conflict_hint()
+                error.hint = self._build_concurrent_restore_hint()
             raise
         return name
 
@@ -57,31 +58,32 @@ class Restores:
         """
         self._sending.discard(name)
         try:
-            self.drop_abandoned()
+            self.abort_abandoned_restore()
         except HeroctlError as error:
             log.warning("the staged rows of %s will be discarded later: %s", name, error)
 
-    def drop_abandoned(self) -> None:
+    def abort_abandoned_restore(self) -> None:
         """Discard the staged rows of a restore that is no longer being sent."""
         restoring = self._replicator.machine.active_restore
         if restoring is None:
             return
         name, newest_ms = restoring
-        if self._is_abandoned(name, newest_ms):
+        if self._is_restore_abandoned(name, newest_ms):
             with suppress(CommandRejected):  # It was committed, or another node aborted it.
                 self._writer.write(AbortRestore(name), LEADER)
                 log.warning(
                     "the restore of %s was interrupted; its staged rows were discarded", name
                 )
 
-    def _is_abandoned(self, name: str, newest_ms: int) -> bool:
-        """Return whether this node can tell that the restore is no longer being sent.
+    def _is_restore_abandoned(self, name: str, last_rows_ms: int) -> bool:
+        """Return whether the member that was sending the restore `name` is known to have stopped.
 
-        A node can tell for its own restores, including those from before a restart. The leader can
-        also tell if it has lost contact with the sender, or if no rows have arrived for too long.
+        A node knows this for the restores that it started itself, even before a restart. The leader
+        also assumes it after losing contact with the sending member, or if no rows have arrived for
+        too long.
         """
         status = self._replicator.status()
-        sender = _find_sender(name, status)
+        sender = _find_restore_sender(name, status)
         if (
             sender is not None
             and sender.member_id == status.member_id
@@ -91,15 +93,17 @@ class Restores:
         if status.role != "leader":
             return False
         silent_s = 0.0 if sender is None or sender.connected else sender.heard_s or 0.0
-        return silent_s >= _LOST_AFTER_S or self._replicator.time_ms() - newest_ms >= ABANDONED_MS
+        return (
+            silent_s >= _LOST_AFTER_S or self._replicator.time_ms() - last_rows_ms >= ABANDONED_MS
+        )
 
-    def _build_conflict_hint(self) -> str | None:
+    def _build_concurrent_restore_hint(self) -> str | None:
         """Return a hint that says how long the restore in progress may block a new one."""
         restoring = self._replicator.machine.active_restore
         if restoring is None:
             return "the other restore has just ended; try again"
         name, newest_ms = restoring
-        sender = _find_sender(name, self._replicator.status())
+        sender = _find_restore_sender(name, self._replicator.status())
         sender_name = "a node" if sender is None else sender.name
         age_s = max(0, self._replicator.time_ms() - newest_ms) / 1000
         return (
@@ -109,8 +113,8 @@ class Restores:
         )
 
 
-def _find_sender(name: str, status: RaftStatus) -> Member | None:
-    """Return the member that sends a restore.
+def _find_restore_sender(name: str, status: RaftStatus) -> Member | None:
+    """Return the member that is sending the rows of the restore `name`.
 
     Return None if an older release started the restore or the member was removed.
     """

@@ -51,12 +51,16 @@ class KeyringSource:
         self._keys = keys
         self._cached: tuple[bytes, Keyring] | None = None
 
-    def get_stored(self) -> Keyring | None:
+    def get_stored_keyring(self) -> Keyring | None:
         """Return the cluster's keyring, or None before the first secret. May raise WrongKey."""
         return self.unwrap_row(self._replicator.machine.get("keyring", KEYRING_KEY))
 
     def get_from_view(self, view: View) -> Keyring | None:
-        """Return the keyring stored in `view`. A later keyring may lack the keys of its secrets."""
+        """Return the keyring stored in `view`, a point-in-time view of the state.
+
+        Use it to decrypt the secrets of the same view, because the current keyring may no longer
+        have their keys.
+        """
         return self.unwrap_row(view.get("keyring", KEYRING_KEY))
 
     def wrap(self, keyring: Keyring) -> bytes:
@@ -80,7 +84,7 @@ class KeyringSource:
 
     def get_or_create(self) -> Keyring:
         """Return the cluster's keyring, creating it if it does not exist yet."""
-        keyring = self.get_stored()
+        keyring = self.get_stored_keyring()
         if keyring is not None:
             return keyring
         wrapped = self.wrap(Keyring.create())
@@ -91,7 +95,7 @@ class KeyringSource:
             if error.reason != "conflict":
                 raise
         self._replicator.read_barrier().result()
-        keyring = self.get_stored()
+        keyring = self.get_stored_keyring()
         assert keyring is not None
         return keyring
 
@@ -177,20 +181,20 @@ class Rotation(Service):
             return Progress(view.count("secrets"), 0, is_done=True)
         return Progress(
             view.count("secrets"),
-            sum(1 for _ in _find_outdated_secrets(view, keyring)),
+            sum(1 for _ in _find_secrets_using_old_keys(view, keyring)),
             is_done=False,
         )
 
     def advance(self) -> None:
         """Perform the next step of a rotation, if this node is the leader. Not thread-safe."""
-        keyring = self._keyring.get_stored()
+        keyring = self._keyring.get_stored_keyring()
         if keyring is None or not keyring.has_old_keys:
             return
         if self._replicator.status().role != "leader":
             return
         view = self._reader.view("linearizable")
         keyring, row = self._read_keyring(view)
-        if keyring.has_old_keys and not self._reseal_secrets(view, keyring):
+        if keyring.has_old_keys and not self._reencrypt_secrets(view, keyring):
             self._retire_old_keys(keyring, row)
 
     def look(self) -> None:
@@ -198,25 +202,26 @@ class Rotation(Service):
         warn_renamed("rotation.look()", "rotation.advance()")
         self.advance()
 
-    def _reseal_secrets(self, view: View, keyring: Keyring) -> bool:
+    def _reencrypt_secrets(self, view: View, keyring: Keyring) -> bool:
         """Re-encrypt the secrets that use an old key, and return whether there were any.
 
         A secret that is written concurrently is left unchanged; the next step picks it up.
         """
-        outdated = _find_outdated_secrets(view, keyring)
+        outdated = _find_secrets_using_old_keys(view, keyring)
         has_outdated = False
         while batch := list(islice(outdated, _BATCH_SIZE)):
             has_outdated = True
-            commands = [_build_reseal_command(keyring, name, fields) for name, fields in batch]
+            commands = [_build_reencrypt_command(keyring, name, fields) for name, fields in batch]
             for future in [self._writer.submit(command, OPERATOR) for command in commands]:
                 future.result()
         return has_outdated
 
     def _retire_old_keys(self, keyring: Keyring, row: Fields) -> None:
-        """Retire the old keys once no stored secret uses them.
+        """Retire the old data keys once no stored secret uses them.
 
-        This takes two calls. The first forbids writes with the old keys. If no such write arrived
-        in between, the second removes the keys.
+        This takes two calls. The first call makes the cluster reject secrets that are encrypted
+        with an old key. If no such secret arrived in between, the second call removes the old keys
+        from the keyring.
         """
         if row.get("data_key") == keyring.active:
             keyring = keyring.without_old_keys()
@@ -240,13 +245,13 @@ def _decode_secrets(view: View) -> Iterator[tuple[str, Fields]]:
     return ((name, unpack(row)) for name, row in view.items("secrets"))
 
 
-def _find_outdated_secrets(view: View, keyring: Keyring) -> Iterator[tuple[str, Fields]]:
+def _find_secrets_using_old_keys(view: View, keyring: Keyring) -> Iterator[tuple[str, Fields]]:
     """Yield the secrets that have a version encrypted with an old data key."""
     for name, fields in _decode_secrets(view):
         if any(read_data_key_id(sealed) != keyring.active for sealed in list_ciphertexts(fields)):
             yield name, fields
 
 
-def _build_reseal_command(keyring: Keyring, name: str, fields: Fields) -> ResealSecret:
+def _build_reencrypt_command(keyring: Keyring, name: str, fields: Fields) -> ResealSecret:
     texts = [keyring.seal(name, keyring.open(name, sealed)) for sealed in list_ciphertexts(fields)]
     return ResealSecret(name, texts, fields["revision"])

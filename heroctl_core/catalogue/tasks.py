@@ -28,7 +28,7 @@ from ..values.rows import Written
 from ..values.tasks import Task as Task
 from ..values.tasks import TaskRun, TaskRunState
 from ..values.value import build_row_value
-from .access_control.authorization import OPERATOR, Actor, check_actor
+from .access_control.authorization import OPERATOR, Actor, check_actor_type
 from .reads import Consistency, Fields, StateReader
 from .resources.base import Resource
 from .values import check_new_name, invalid_input
@@ -94,7 +94,7 @@ class Tasks(Resource[Task], kind="task"):
         """
         from ..tasks.scheduling import request_manual_run  # Loads croniter.
 
-        check_actor(actor)
+        check_actor_type(actor)
         if self._replicator.machine.is_paused:
             raise RecoveryError(
                 "the cluster has been paused since its restore, so no task can run",
@@ -103,7 +103,7 @@ class Tasks(Resource[Task], kind="task"):
         request_id = new_request_id() if request_id is None else parse_request_id(request_id)
         now_ms, known_id = self._reader.clock_ms(), scope_request_id(request_id, actor)
         try:
-            record = self._update_record(
+            record = self._update_task_record(
                 name, lambda record: request_manual_run(record, actor.name, now_ms, known_id), actor
             )
         except OutcomeUnknown as error:
@@ -157,7 +157,7 @@ class Tasks(Resource[Task], kind="task"):
             name: The name of the task.
             actor: The caller whose permissions are checked.
         """
-        self._update_record(name, lambda record: replace(record, paused_by=actor.name), actor)
+        self._update_task_record(name, lambda record: replace(record, paused_by=actor.name), actor)
 
     @document_write
     def resume(self, name: str, *, actor: Actor = OPERATOR) -> None:
@@ -173,7 +173,7 @@ class Tasks(Resource[Task], kind="task"):
             is_paused = record.paused_by is not None
             return resume_schedule(record, self._reader.clock_ms()) if is_paused else record
 
-        self._update_record(name, resume_if_paused, actor)
+        self._update_task_record(name, resume_if_paused, actor)
 
     @document_write
     def delete(
@@ -198,8 +198,8 @@ class Tasks(Resource[Task], kind="task"):
         Raises:
             Conflict: A process holds the task and would recreate it within a second.
         """
-        self._check_write("delete", name, expect, actor)
-        if holder := self._find_holder(name):
+        self._authorize_and_validate_write("delete", name, expect, actor)
+        if holder := self._find_task_lock_holder(name):
             raise CommandRejected(
                 "conflict",
                 f"task {name} is held by {holder}, which would recreate it",
@@ -227,19 +227,19 @@ class Tasks(Resource[Task], kind="task"):
         """
         from ..tasks.scheduling import claim_next_run  # Loads croniter.
 
-        self._check_write("write", name, None, actor)
+        self._authorize_and_validate_write("write", name, None, actor)
         status, machine = self._replicator.status(), self._replicator.machine
         if status.fencing != "serving" or machine.is_paused:
             return None
         row = self._reader.find(self.table, name, "stale")
-        before = None if row is None else _decode_record(name, row)
+        before = None if row is None else _decode_task_record(name, row)
         record = claim_next_run(before, plan, holder, self._reader.clock_ms(), machine.epoch)
         if record != before:
             if row is None:
                 check_new_name(self.noun, name)
                 _check_task_limit(machine.count(self.table))
             expect = 0 if row is None else row["revision"]
-            note = NoteTask(name, _encode_record(name, record), expect, holder.fence)
+            note = NoteTask(name, _encode_task_record(name, record), expect, holder.fence)
             try:
                 self._write(note, actor, None)
             except CommandRejected as error:
@@ -254,13 +254,13 @@ class Tasks(Resource[Task], kind="task"):
             row = self._reader.find(self.table, name, "linearizable")
             if row is None:
                 return None
-            record = _decode_record(name, row)
+            record = _decode_task_record(name, row)
         return record.find_active_run(holder.fence)
 
     def measure_idle(
         self, name: str, plan: TaskPlan, holder: TaskHolder, *, actor: Actor = OPERATOR
     ) -> tuple[int, float] | None:
-        """Return the revision of a task's record, and the seconds for which it needs no claim.
+        """Return a task's revision, and how long its holder can wait before polling again.
 
         Args:
             name: The name of the task.
@@ -269,15 +269,15 @@ class Tasks(Resource[Task], kind="task"):
             actor: The caller. It gets None unless it may watch the task for changes.
 
         Returns:
-            The revision and the seconds, or None if the holder must keep claiming.
+            The revision and the wait in seconds, or None if the holder must keep calling `claim`.
         """
         from ..tasks.scheduling import claim_next_run, compute_idle_s  # Loads croniter.
 
-        self._check_write("write", name, None, actor)
+        self._authorize_and_validate_write("write", name, None, actor)
         row, now_ms = self._reader.find(self.table, name, "stale"), self._reader.clock_ms()
         if row is None or not actor.may_see(self.right, name):
             return None
-        record, epoch = _decode_record(name, row), self._replicator.machine.epoch
+        record, epoch = _decode_task_record(name, row), self._replicator.machine.epoch
         has_work = claim_next_run(record, plan, holder, now_ms, epoch) != record
         if has_work or record.find_active_run(holder.fence):
             return None
@@ -310,11 +310,11 @@ class Tasks(Resource[Task], kind="task"):
             error and error[:ERROR_CHARACTERS],
         )
         finished = replace(run, state=state, ended_ms=now_ms, error=short_error)
-        self._update_record(
+        self._update_task_record(
             name, lambda record: record_run_result(record, finished), actor, NoteTask
         )
 
-    def _update_record(
+    def _update_task_record(
         self,
         name: str,
         change: Callable[[TaskRecord], TaskRecord],
@@ -326,17 +326,17 @@ class Tasks(Resource[Task], kind="task"):
         Raises:
             NotFound: No process has ever registered the task.
         """
-        self._check_write("write", name, None, actor)
+        self._authorize_and_validate_write("write", name, None, actor)
         for attempt in range(1, _MAX_ATTEMPTS + 1):
             row = self._reader.find(self.table, name, "linearizable")
             if row is None:
                 raise CommandRejected("not_found", f"task {name} does not exist")
-            before = _decode_record(name, row)
+            before = _decode_task_record(name, row)
             if (record := change(before)) == before:
                 break
             try:
                 self._write(
-                    command(name, _encode_record(name, record), row["revision"]), actor, None
+                    command(name, _encode_task_record(name, record), row["revision"]), actor, None
                 )
                 break
             except CommandRejected as error:
@@ -344,24 +344,29 @@ class Tasks(Resource[Task], kind="task"):
                     raise
         return record
 
-    def _add_live_fields(self, tasks: builtins.list[Task], _: Consistency) -> builtins.list[Task]:
+    def _add_unstored_fields(
+        self, tasks: builtins.list[Task], _: Consistency
+    ) -> builtins.list[Task]:
         """Add the process that currently holds each task."""
-        return [replace(task, process=self._find_holder(task.name)) for task in tasks]
+        return [replace(task, process=self._find_task_lock_holder(task.name)) for task in tasks]
 
-    def _find_holder(self, name: str) -> str | None:
+    def _find_task_lock_holder(self, name: str) -> str | None:
         row = self._replicator.machine.get(LOCKS, TASK_LOCK_PREFIX + name)
         return None if row is None else str(unpack(row)["holder"])
 
     def build_value(self, name: str, fields: Fields) -> Task:
         """Build the task called `name` from the decoded `fields` of its row."""
-        from ..tasks.scheduling import find_problem, get_next_due_ms  # Loads croniter.
+        from ..tasks.scheduling import (  # Loads croniter.
+            find_stored_schedule_error,
+            get_next_due_ms,
+        )
 
         try:
-            record = _decode_record(name, fields)
+            record = _decode_task_record(name, fields)
         except CommandRejected:
             record, problem = TaskRecord("", "", 0, 0), _UNREADABLE
         else:
-            problem = find_problem(record)
+            problem = find_stored_schedule_error(record)
         stored = {
             field: getattr(record, field)
             for field in ("cron", "zone", "paused_by", "done_ms", "runs")
@@ -373,7 +378,7 @@ class Tasks(Resource[Task], kind="task"):
     note_end = DeprecatedAlias("record_end")
 
 
-def _decode_record(name: str, row: Fields) -> TaskRecord:
+def _decode_task_record(name: str, row: Fields) -> TaskRecord:
     try:
         return TaskRecord.from_bytes(row["record"])
     except (AttributeError, KeyError, TypeError, ValueError) as error:
@@ -388,12 +393,12 @@ def _check_task_limit(count: int) -> None:
     if count >= limits.TASKS:
         raise CommandRejected(
             "too_large",
-            f"the cluster has {count} tasks, the limit is {limits.TASKS}",
+            f"cannot add a task: the cluster has {count} tasks, the limit is {limits.TASKS}",
             hint="delete tasks that are no longer needed: heroctl task list",
         )
 
 
-def _encode_record(name: str, record: TaskRecord) -> bytes:
+def _encode_task_record(name: str, record: TaskRecord) -> bytes:
     try:
         return record.to_bytes()
     except NotCanonical as error:

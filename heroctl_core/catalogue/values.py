@@ -83,18 +83,19 @@ def encode_json(field: str, value: object) -> bytes:
 
 
 def was_just_encoded(data: bytes) -> bool:
-    """Return whether `data` is the very object that `encode_json` returned last, in any thread.
+    """Return whether `data` is the same object that `encode_json` most recently returned.
 
-    A command is usually submitted right after it is built, and its document then needs no second
-    check.
+    A command is usually submitted right after it is built. This test lets the write path skip
+    validating the command's JSON document a second time.
     """
     return data is _last_encoded[0]
 
 
-def decode_stored(fields: dict[str, Any], name: str, *, is_map: bool) -> None:
-    """Decode `fields[name]` in place, or leave it empty and set `fields["problem"]`.
+def decode_stored_field(fields: dict[str, Any], name: str, *, is_map: bool) -> None:
+    """Decode the msgpack bytes in `fields[name]` in place.
 
-    The state stores these bytes without looking at them, so a submitted command can hold any.
+    If the bytes are invalid, the field is left empty and `fields["problem"]` says why. That can
+    happen because the state machine stores such bytes without validating them.
     """
     try:
         value = unpack(fields[name])
@@ -141,16 +142,17 @@ def validate_labels(noun: str, given: Mapping[str, str] | None) -> dict[str, str
     return labels
 
 
-def check_expect(expect: object) -> None:
+def validate_expected_revision(expect: object) -> None:
     """Raise CommandRejected unless `expect` is None or a valid revision number."""
     if expect is not None and (type(expect) is not int or not 0 <= expect < 1 << 63):
         raise invalid_input(f"expect is {quote(expect)}, not a revision")
 
 
 def validate_confirm_cluster(name: object) -> str:
-    """Return `name`, or raise UsageError if it is not a non-empty string.
+    """Return the cluster name that confirms a restore, or raise UsageError if it is empty.
 
-    A restore plan would treat a missing name as a confirmation that has not been requested yet.
+    A missing name must be rejected here, because the restore would take it to mean that the user
+    has not been asked to confirm yet.
     """
     if not isinstance(name, str) or not name:
         raise UsageError(

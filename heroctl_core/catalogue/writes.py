@@ -24,8 +24,8 @@ from ..state.outcome import Outcome, Rejected
 from ..state.permissions import TOKEN_PREFIX
 from ..state.validation import check_command_size, validate_command
 from ..values.rows import Written as Written
-from .access_control.authorization import Actor, check_actor
-from .access_control.command_permissions import check_command
+from .access_control.authorization import Actor, check_actor_type
+from .access_control.command_permissions import check_command_permissions
 from .access_control.conflict_redaction import MAY_NAME_OTHERS, redact_future, redact_outcome
 from .access_control.grants import check_escalation
 from .payloads import validate_payloads
@@ -89,8 +89,8 @@ class CommandWriter:
     def _take_random_bytes(self) -> bytes:
         """Return random bytes for one request id.
 
-        They are fetched in batches because the system call releases the GIL, and concurrent writers
-        would have to queue for it twice.
+        Random bytes are fetched in batches, because each system call releases the GIL and makes
+        concurrent writers wait to reacquire it.
         """
         while True:
             try:
@@ -103,29 +103,32 @@ class CommandWriter:
     def submit(
         self, command: Command, actor: Actor, request_id: bytes | str | None = None
     ) -> Future[Outcome]:
-        """Propose a command, and return a future that behaves as in `Replicator.propose`.
+        """Propose a command to Raft without waiting, and return a future for its outcome.
 
-        Raises CommandRejected when the command is malformed or the actor lacks permission, and
-        Overloaded when too many writes are waiting.
+        Raises:
+            CommandRejected: The command is malformed, or the actor lacks permission.
+            Overloaded: Too many writes are waiting.
         """
-        envelope, scoped_id, _ = self._prepare_envelope(command, actor, request_id)
+        envelope, scoped_id, _ = self._validate_and_encode_command(command, actor, request_id)
         future = self._replicator.propose(envelope, scoped_id)
         if actor.operator or type(command) not in MAY_NAME_OTHERS:
             return future
         return redact_future(future, actor)
 
-    def _prepare_envelope(
+    def _validate_and_encode_command(
         self, command: Command, actor: Actor, request_id: bytes | str | None
     ) -> tuple[bytes, bytes, bytes]:
         """Validate, authorize and encode a command.
 
         Returns:
-            The envelope, the request id that the state machine sees, and the caller's request id.
+            The encoded log entry, the request id scoped to the actor, and the original request id.
         """
-        check_actor(actor)
-        kind, body = _validate_fields(command, actor)  # The permission checks rely on the types.
+        check_actor_type(actor)
+        kind, body = _validate_command_fields(
+            command, actor
+        )  # The permission checks rely on the types.
         if not actor.operator:
-            check_command(actor, command, self._find_token_name(command))
+            check_command_permissions(actor, command, self._find_name_of_token_to_delete(command))
             if (bound := check_escalation(actor, command, self._read_acl_row)) is not command:
                 kind, body = to_operation(bound)
         validate_payloads(kind, body)
@@ -154,7 +157,9 @@ class CommandWriter:
 
         This raises CommandRejected, or any error of `Replicator.propose`.
         """
-        envelope, scoped_id, request_id = self._prepare_envelope(command, actor, request_id)
+        envelope, scoped_id, request_id = self._validate_and_encode_command(
+            command, actor, request_id
+        )
         try:
             outcome = self._replicator.write(envelope, scoped_id, self._deadline_s + _GRACE_S)
         except TimeoutError as error:
@@ -179,7 +184,7 @@ class CommandWriter:
         with suppress(NotApplied, OutcomeUnknown):
             self.write(command, actor)
 
-    def _find_token_name(self, command: Command) -> str | None:
+    def _find_name_of_token_to_delete(self, command: Command) -> str | None:
         if not isinstance(command, DeleteToken):
             return None
         row = self._read_acl_row(TOKEN_PREFIX + command.accessor)
@@ -204,7 +209,8 @@ def parse_request_id(request_id: bytes | str) -> bytes:
 def _build_state_full_error(size_bytes: int) -> CommandRejected:
     return CommandRejected(
         "too_large",
-        f"the stored data takes {size_bytes} bytes, the limit is {limits.STATE_BYTES}",
+        f"cannot write: the stored data takes {size_bytes} bytes, "
+        f"the limit is {limits.STATE_BYTES}",
         hint="every node keeps it in memory; delete data that is no longer needed",
     )
 
@@ -220,10 +226,12 @@ def scope_request_id(request_id: bytes, actor: Actor) -> bytes:
     return request_id[:6] + sha256(request_id + actor.name.encode()).digest()[:10]
 
 
-def _validate_fields(command: Command, actor: Actor) -> tuple[int, list[Any]]:
+def _validate_command_fields(command: Command, actor: Actor) -> tuple[int, list[Any]]:
     """Return the kind and body of a command, or raise CommandRejected if it is malformed."""
     if isinstance(command, Expectation):
-        raise CommandRejected("invalid", "an expectation is only valid as a part of a transaction")
+        raise CommandRejected(
+            "invalid", "a revision precondition is only valid as a part of a transaction"
+        )
     try:
         kind, body = to_operation(command)
     except TypeError as error:

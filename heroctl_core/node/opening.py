@@ -107,7 +107,7 @@ def wait_until_serving(runtime: Runtime, keyring: KeyringSource) -> None:
         return
     except NodeFault as error:
         raise runtime.fault or error from error
-    keyring.get_stored()
+    keyring.get_stored_keyring()
 
 
 def wait_for_quorum(runtime: Runtime, wait_s: float) -> None:

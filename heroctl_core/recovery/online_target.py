@@ -215,7 +215,7 @@ class RunningClusterTarget:
 
         Return False, and change nothing, if rows were written in the meantime.
         """
-        self._restores.drop_abandoned()
+        self._restores.abort_abandoned_restore()
         view = self._reader.view("linearizable")
         expected = user_data_fingerprints(view.tables)
         self._stage_rows("its own state", view)

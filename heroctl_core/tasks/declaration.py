@@ -1,6 +1,7 @@
-"""Validate what a program or the command line declares about a task. This module does no I/O.
+"""Validate the schedule and options of a newly declared task. This module does no I/O.
 
-These checks are stricter than `build_plan`, which must also accept the tasks of older programs.
+These checks are stricter than those that a node makes, because a node must also accept the tasks of
+older programs.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ _EARLIEST, _LATEST = datetime(2000, 1, 1, tzinfo=UTC), datetime(2999, 1, 1, tzin
 _INTERVAL_HINT: Final = "for a fixed interval, use every=timedelta(...), or --every in a shell"
 
 
-def declare_plan(
+def build_declared_task_plan(
     cron: object,
     every: object,
     at: object,
@@ -41,26 +42,26 @@ def declare_plan(
     retries: object,
     backoff_s: object,
 ) -> TaskPlan:
-    """Return the plan for the arguments of `task`, or raise CommandRejected (`invalid`)."""
+    """Validate a task's schedule and options and return a TaskPlan, or raise Invalid."""
     if sum(value is not None for value in (cron, every, at)) != 1:
-        raise CommandRejected("invalid", "a task needs exactly one of cron, every and at")
+        raise CommandRejected("invalid", "a task needs exactly one of `cron`, `every` and `at`")
     if every is not None:
-        line = _format_interval(every)
+        line = _format_interval_schedule(every)
     else:
-        line = _expand_cron(cron) if at is None else _format_single_time(at)
+        line = _expand_cron_nickname(cron) if at is None else _format_one_time_schedule(at)
     zone = zone.key if isinstance(zone, ZoneInfo) and zone.key else zone
     return build_plan(line, "UTC" if zone is UTC else zone, late_s, on_lost, retries, backoff_s)
 
 
 def check_time_limits(max_s: object, grace_s: object) -> None:
-    """Raise UsageError unless both time limits of a run are valid."""
+    """Raise UsageError unless `max_s` and `grace_s` are valid numbers of seconds."""
     if max_s is not None and not (is_seconds(max_s) and max_s):
         raise UsageError(f"max_s is {quote(max_s)}, not a number of seconds")
     if not is_seconds(grace_s):
         raise UsageError(f"grace_s is {quote(grace_s)}, not a number of seconds")
 
 
-def _expand_cron(cron: object) -> str:
+def _expand_cron_nickname(cron: object) -> str:
     if not isinstance(cron, str):
         raise CommandRejected("invalid", f"cron is {quote(cron)}: it is not text")
     line = _NICKNAMES.get(cron, cron)
@@ -77,16 +78,16 @@ def _expand_cron(cron: object) -> str:
     return line
 
 
-def _format_interval(every: object) -> str:
+def _format_interval_schedule(every: object) -> str:
     if isinstance(every, timedelta) and not every % _SECOND and _SECOND <= every <= _TEN_YEARS:
         return IntervalSchedule(every // _SECOND).line
     allowed = "a timedelta of whole seconds, from one second to ten years"
-    raise CommandRejected("invalid", f"every is {quote(every)}; allowed: {allowed}")
+    raise CommandRejected("invalid", f"`every` must be {allowed}, got {quote(every)}")
 
 
-def _format_single_time(at: object) -> str:
+def _format_one_time_schedule(at: object) -> str:
     if isinstance(at, datetime) and at.utcoffset() is not None and _EARLIEST <= at < _LATEST:
         return OneTimeSchedule(round(at.timestamp() * 1000)).line
     shown = at.isoformat() if isinstance(at, datetime) else quote(at)
     allowed = "a datetime with a time zone, in the years 2000 to 2998"
-    raise CommandRejected("invalid", f"at is {shown}; allowed: {allowed}")
+    raise CommandRejected("invalid", f"`at` must be {allowed}, got {shown}")

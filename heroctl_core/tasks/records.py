@@ -24,10 +24,11 @@ PLACEHOLDER_CRON: Final = "59 23 29 2 *"
 
 @dataclass(frozen=True, slots=True)
 class TaskRecord:
-    """The schedule and the run history of one task.
+    """The stored schedule and run history of one task.
 
-    As of `noted_ms`, every due time up to `settled_ms` has either a run or an entry that explains
-    why not. Later due times are still to come, or were missed.
+    `settled_ms` is the time up to which the schedule has been processed: each earlier scheduled
+    time has either a run or an entry that says why it did not run. `noted_ms` is when the latest
+    scheduling decision was recorded.
     """
 
     cron: str

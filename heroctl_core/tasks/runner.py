@@ -102,17 +102,18 @@ class TaskRunner:
         self._abandoned: list[threading.Thread] = []
 
     def run_while_held(self, lock: Lock) -> None:
-        """Execute due runs for as long as the lock is held.
+        """Execute the task's due runs for as long as this process holds the task's lock.
 
-        If the lock is lost during a run, this returns only after the run has ended or was abandoned
-        for exceeding `max_s`, so that this process cannot reacquire the task before then.
+        If the lock is lost during a run, this call returns only after the run has ended or was
+        abandoned for exceeding its time limit. The process therefore cannot reacquire the lock
+        while the run is active.
         """
         holder = TaskHolder(self._runner, lock.fence)
         while lock.is_held:
             with self._busy:
                 if self._is_stopping():
                     return
-                if (run := self._try_claim(holder)) is not None:
+                if (run := self._try_claim_due_run(holder)) is not None:
                     self._execute_run(run, lock)
             lock.lost.wait(_POLL_INTERVAL_S)
 
@@ -121,7 +122,10 @@ class TaskRunner:
         self._is_stopping = when
 
     def wait_for_run(self, stopped_s: float) -> None:
-        """Block until no run is in progress, at most until `grace_s` after `stopped_s`."""
+        """Block until the current run ends, or the shutdown grace period does.
+
+        The grace period starts at `stopped_s`, a reading of the monotonic clock.
+        """
         if self._thread is threading.current_thread():
             return  # The task's own function is shutting the process down.
         self._grace_ends_s = min(self._grace_ends_s, stopped_s + self._grace_s)
@@ -131,7 +135,7 @@ class TaskRunner:
         elif self._thread is not None and self._thread.is_alive():
             log.warning("task %s did not finish within grace_s=%g", self._name, self._grace_s)
 
-    def _try_claim(self, holder: TaskHolder) -> TaskRun | None:
+    def _try_claim_due_run(self, holder: TaskHolder) -> TaskRun | None:
         try:
             run = self._service.claim(self._name, self._plan, holder)
         except HeroctlError as error:  # The next poll tries again.
@@ -147,7 +151,7 @@ class TaskRunner:
         active = ActiveRun(run, self._plan.schedule.timezone, lock)
         results: list[str | None] = []
         self._thread = thread = threading.Thread(
-            target=self._call_work,
+            target=self._call_task_function,
             args=(active, results),
             name=f"heroctl-task-{self._name}",
             daemon=True,
@@ -164,32 +168,32 @@ class TaskRunner:
             reason = f"the run took longer than {self._max_s:g} s"
             # This run may hang forever, so let another process take the next one.
             lock.lose(reason)
-            self._record_result(run, reason, lock)
-            self._abandon_run(thread)
+            self._record_run_result(run, reason, lock)
+            self._abandon_timed_out_run(thread)
         elif results:
-            self._record_result(run, results[0], lock)
+            self._record_run_result(run, results[0], lock)
 
-    def _abandon_run(self, thread: threading.Thread) -> None:
+    def _abandon_timed_out_run(self, thread: threading.Thread) -> None:
         """Give a timed-out run a moment to end, then leave it behind: threads cannot be killed."""
         thread.join(_ABANDON_AFTER_S)
         if thread.is_alive():
             log.warning("task %s: abandoning a run that ignores its time limit", self._name)
         self._abandoned = [other for other in (*self._abandoned, thread) if other.is_alive()]
         if len(self._abandoned) >= _MAX_ABANDONED_RUNS:
-            log.error("task %s: too many runs hang; this process waits for the oldest", self._name)
+            log.error("task %s: too many runs hang; waiting for the oldest to end", self._name)
             self._abandoned[0].join()
 
-    def _call_work(self, active: ActiveRun, results: list[str | None]) -> None:
+    def _call_task_function(self, active_run: ActiveRun, results: list[str | None]) -> None:
         """Call the task's function, and append its error message, or None, to `results`.
 
         Nothing is appended if the function stopped because the lock was lost. The next holder
         decides what happens to that run.
         """
         try:
-            self._work(active)
+            self._work(active_run)
         # User code can raise anything, such as CancelledError. The error is recorded.
         except BaseException as error:
-            if isinstance(error, LockLost) and not active.lock.is_held:
+            if isinstance(error, LockLost) and not active_run.lock.is_held:
                 log.warning("task %s lost its lock in the middle of a run", self._name)
                 return
             is_heroctl_error = isinstance(error, HeroctlError)  # Its message needs no traceback.
@@ -199,7 +203,7 @@ class TaskRunner:
         else:
             results.append(None)
 
-    def _record_result(self, run: TaskRun, error: str | None, lock: Lock) -> None:
+    def _record_run_result(self, run: TaskRun, error: str | None, lock: Lock) -> None:
         """Record a run's result, retrying until the cluster has it.
 
         After a permanent error, give up the lock so that another process continues. The cluster

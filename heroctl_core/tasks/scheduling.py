@@ -1,11 +1,12 @@
-"""Decide which run of a task starts now, and record missed due times. This module does no I/O.
+"""Decide which run of a task starts now, and record missed runs. This module does no I/O.
 
-Each decision is one new record, written with compare-and-swap before the run starts. No due time
-therefore runs twice, whatever happens to the lock, and none passes without an entry.
+Each decision updates the task's record with compare-and-swap before the run starts. A scheduled
+time therefore never runs twice, even if the task's lock changes hands, and never passes without an
+entry in the history.
 
-Scheduling uses the clocks of a majority of members, which can all be wrong and later be corrected.
-Decisions that such a clock made about future times are then undone, and those times run when they
-really arrive. A run that started for a time in the past is never started again.
+The cluster's clock can be ahead and later be corrected. Decisions about times that are then in the
+future again are undone, so that those runs happen when their time really arrives. A run that
+started for a time in the past is never started again.
 """
 
 from __future__ import annotations
@@ -95,36 +96,40 @@ def claim_next_run(
 ) -> TaskRecord:
     """Return the task record with the next due run claimed for `holder`.
 
-    The record is unchanged if there is nothing to do. A run that is RUNNING under this holder
-    starts once the record is written. The holder calls this only while idle, so such a run may also
-    stem from an earlier claim whose response was lost.
+    The record is unchanged if there is nothing to do. After writing the record, the holder must
+    start the run that is marked RUNNING with its fencing token. That run may also come from an
+    earlier claim whose response was lost.
     """
     line, zone = plan.schedule.line, plan.schedule.timezone
     if record is None:
-        return _open_single_time(TaskRecord(line, zone, now_ms, now_ms, epoch), plan)
+        return _make_one_time_schedule_due(TaskRecord(line, zone, now_ms, now_ms, epoch), plan)
     if record.cron == PLACEHOLDER_CRON and line.startswith("@"):
         record = replace(record, cron=line)  # A node of release 0.5.0 dropped the schedule.
     if is_future_dated(record.noted_ms, now_ms):
-        record = _undo_clock_error(record, now_ms)
-    if (record.cron, record.zone) != (line, zone) and (problem := find_problem(record)):
+        record = _undo_decisions_of_fast_clock(record, now_ms)
+    if (record.cron, record.zone) != (line, zone) and (
+        problem := find_stored_schedule_error(record)
+    ):
         # The due times of the old schedule cannot be computed, which must not block the new one.
         run = TaskRun(now_ms, now_ms, now_ms, TaskRunState.UNKNOWN, error=problem)
-        record = _add_run(record, run, noted_ms=now_ms)
+        record = _add_run_to_history(record, run, noted_ms=now_ms)
         record = replace(record, cron=line, zone=zone, settled_ms=max(record.settled_ms, now_ms))
     if record.epoch != epoch:
-        record = replace(_settle_after_restore(record, now_ms), epoch=epoch)
+        record = replace(_mark_runs_unknown_after_restore(record, now_ms), epoch=epoch)
     if (record.cron, record.zone) != (line, zone):
         is_new_line = record.cron != line
         reason = f'its schedule was changed to "{line}" ({zone})'
         record = replace(
-            _settle_due_times(record, now_ms, TaskRunState.MISSED, reason), cron=line, zone=zone
+            _record_skipped_due_times(record, now_ms, TaskRunState.MISSED, reason),
+            cron=line,
+            zone=zone,
         )
-        record = _open_single_time(record, plan) if is_new_line else record
+        record = _make_one_time_schedule_due(record, plan) if is_new_line else record
     return _start_next_run(record, plan, holder, now_ms)
 
 
-def _open_single_time(record: TaskRecord, plan: TaskPlan) -> TaskRecord:
-    """Make a newly declared single time due even if it has passed, unless it is in the history."""
+def _make_one_time_schedule_due(record: TaskRecord, plan: TaskPlan) -> TaskRecord:
+    """Make a new one-time schedule due even if its time has passed, unless it already ran."""
     schedule = plan.schedule
     if not isinstance(schedule, OneTimeSchedule):
         return record
@@ -142,7 +147,7 @@ def record_run_result(record: TaskRecord, run: TaskRun) -> TaskRecord:
         record = replace(record, done_ms=run.ended_ms or 0)
     key, result = _get_run_key(run), (run.state, run.ended_ms, run.error)
     if not any(_get_run_key(other) == key for other in record.runs):
-        return _add_run(record, run, noted_ms=record.noted_ms)
+        return _add_run_to_history(record, run, noted_ms=record.noted_ms)
     runs = (
         _finish_run(other, *result) if _get_run_key(other) == key else other
         for other in record.runs
@@ -169,7 +174,7 @@ def request_manual_run(
     run = record.requested
     if run is None:
         run = TaskRun(now_ms, now_ms, now_ms, TaskRunState.REQUESTED, by=by)
-        record = _add_run(record, run, noted_ms=now_ms)
+        record = _add_run_to_history(record, run, noted_ms=now_ms)
     if not request_id:
         return record
     return replace(record, asked=((request_id, run.due_ms), *record.asked)[:RUNS_KEPT])
@@ -181,18 +186,23 @@ def resume_schedule(record: TaskRecord, now_ms: int) -> TaskRecord:
 
 
 def get_next_due_ms(record: TaskRecord) -> int | None:
-    """Return the first due time that is not settled, if any. One in the past was missed."""
+    """Return the task's first scheduled time that has not been processed, or None.
+
+    A time in the past means that the run was missed.
+    """
     return _compute_next_due_ms(record.cron, record.zone, record.settled_ms)
 
 
 def compute_idle_s(record: TaskRecord, now_ms: int) -> float:
-    """Return how long the holder of an unchanged record can wait before its next claim."""
+    """Return how long a task's holder can sleep before it checks for a due run again."""
     due_ms = get_next_due_ms(record) if record.paused_by is None else None
-    times = [time_ms for time_ms in (due_ms, _get_retry_ms(record)) if time_ms is not None]
+    times = [
+        time_ms for time_ms in (due_ms, _get_next_retry_time_ms(record)) if time_ms is not None
+    ]
     return max(0, min([*times, now_ms + _MAX_IDLE_MS]) - now_ms) / 1000
 
 
-def find_problem(record: TaskRecord) -> str | None:
+def find_stored_schedule_error(record: TaskRecord) -> str | None:
     """Return why this process cannot compute the record's due times, or None if it can."""
     if len(record.cron) > limits.CRON_BYTES:
         return f"its cron line {find_cron_error(record.cron)}"
@@ -233,9 +243,12 @@ def _start_next_run(
     if (manual_run := record.requested) is not None:
         rest = tuple(run for run in record.runs if run is not manual_run)
         new = replace(new, due_ms=manual_run.due_ms, first_ms=manual_run.due_ms, by=manual_run.by)
-        return _add_run(replace(record, runs=rest), new, noted_ms=now_ms)
-    if record.paused_by is not None or (due := _find_due_range(record, now_ms)) is None:
-        retry_ms = _get_retry_ms(record)
+        return _add_run_to_history(replace(record, runs=rest), new, noted_ms=now_ms)
+    if (
+        record.paused_by is not None
+        or (due := _find_first_and_last_due_times(record, now_ms)) is None
+    ):
+        retry_ms = _get_next_retry_time_ms(record)
         is_retry_due = retry_ms is not None and retry_ms <= now_ms
         return _start_next_attempt(record, plan, record.runs[0], new) if is_retry_due else record
     first_ms, due_ms = due
@@ -243,31 +256,39 @@ def _start_next_run(
         new = replace(new, due_ms=due_ms, first_ms=first_ms)
         # After a single time long ago, a node of release 0.5.0 would find the placeholder overdue.
         settled_ms = now_ms if isinstance(plan.schedule, OneTimeSchedule) else due_ms
-        return replace(_add_run(record, new, noted_ms=now_ms), settled_ms=settled_ms)
-    return _settle_due_times(
+        return replace(_add_run_to_history(record, new, noted_ms=now_ms), settled_ms=settled_ms)
+    return _record_skipped_due_times(
         record, now_ms, TaskRunState.MISSED, "no process could start it in time"
     )
 
 
-def _get_retry_ms(record: TaskRecord) -> int | None:
-    """Return when the newest run is retried, or None. A pause holds back only scheduled runs."""
+def _get_next_retry_time_ms(record: TaskRecord) -> int | None:
+    """Return when the task's latest run is retried, or None if it is not.
+
+    While the task is paused, only manual runs are retried.
+    """
     if not record.runs or (record.paused_by is not None and record.runs[0].by is None):
         return None
     return record.runs[0].retry_ms
 
 
 def _start_next_attempt(
-    record: TaskRecord, plan: TaskPlan, previous: TaskRun, new: TaskRun
+    record: TaskRecord, plan: TaskPlan, previous_run: TaskRun, new_run: TaskRun
 ) -> TaskRecord:
-    """Return the record with `new` added as the attempt that follows `previous`."""
-    attempt = previous.attempt + 1
-    new = replace(new, due_ms=previous.due_ms, first_ms=previous.first_ms, by=previous.by)
-    new = replace(new, attempt=attempt, backoff_s=plan.compute_backoff_s(attempt))
-    return _add_run(record, new, noted_ms=new.noted_ms)
+    """Return the task record with `new_run` added as the retry of `previous_run`."""
+    attempt = previous_run.attempt + 1
+    new_run = replace(
+        new_run, due_ms=previous_run.due_ms, first_ms=previous_run.first_ms, by=previous_run.by
+    )
+    new_run = replace(new_run, attempt=attempt, backoff_s=plan.compute_backoff_s(attempt))
+    return _add_run_to_history(record, new_run, noted_ms=new_run.noted_ms)
 
 
-def _settle_after_restore(record: TaskRecord, now_ms: int) -> TaskRecord:
-    """Mark open runs and past due times as unknown, since they may have run after the backup."""
+def _mark_runs_unknown_after_restore(record: TaskRecord, now_ms: int) -> TaskRecord:
+    """Mark unfinished runs and past scheduled times as unknown after a restore.
+
+    These runs may have happened between the backup and the restore.
+    """
     reason = "the cluster was restored, so it is unknown whether this run took place"
     open_states = (TaskRunState.REQUESTED, TaskRunState.RUNNING)
     runs = tuple(
@@ -275,11 +296,13 @@ def _settle_after_restore(record: TaskRecord, now_ms: int) -> TaskRecord:
         for run in record.runs
     )
     runs = tuple(replace(run, backoff_s=None) for run in runs)  # The retry may have run, too.
-    return _settle_due_times(replace(record, runs=runs), now_ms, TaskRunState.UNKNOWN, reason)
+    return _record_skipped_due_times(
+        replace(record, runs=runs), now_ms, TaskRunState.UNKNOWN, reason
+    )
 
 
-def _undo_clock_error(record: TaskRecord, now_ms: int) -> TaskRecord:
-    """Undo the decisions made while the clock was ahead, but keep the runs that started."""
+def _undo_decisions_of_fast_clock(record: TaskRecord, now_ms: int) -> TaskRecord:
+    """Undo the scheduling decisions made while the clock was ahead; keep started runs."""
     runs, open_ms, begun_ms = [], [now_ms, record.settled_ms], [0]
     for run in record.runs:
         if run.by is None and is_future_dated(run.noted_ms, now_ms):
@@ -299,21 +322,21 @@ def _undo_clock_error(record: TaskRecord, now_ms: int) -> TaskRecord:
     return replace(record, runs=tuple(runs), settled_ms=settled_ms, noted_ms=now_ms)
 
 
-def _settle_due_times(
+def _record_skipped_due_times(
     record: TaskRecord, now_ms: int, state: TaskRunState, reason: str
 ) -> TaskRecord:
-    """Add one entry in `state` for the times that were due by now and did not run."""
-    due = _find_due_range(record, now_ms) if record.paused_by is None else None
+    """Add one history entry in `state` for all scheduled times that passed without a run."""
+    due = _find_first_and_last_due_times(record, now_ms) if record.paused_by is None else None
     if due is not None:
         first_ms, due_ms = due
-        record = _add_run(
+        record = _add_run_to_history(
             record, TaskRun(due_ms, first_ms, now_ms, state, error=reason), noted_ms=now_ms
         )
     return replace(record, settled_ms=max(record.settled_ms, now_ms), noted_ms=now_ms)
 
 
-def _find_due_range(record: TaskRecord, now_ms: int) -> tuple[int, int] | None:
-    """Return the first and the latest unsettled due time, or None if nothing is due."""
+def _find_first_and_last_due_times(record: TaskRecord, now_ms: int) -> tuple[int, int] | None:
+    """Return the first and last scheduled times that are due and unprocessed, or None."""
     first_ms, schedule = get_next_due_ms(record), parse_schedule(record.cron, record.zone)
     if first_ms is None or first_ms > now_ms:
         return None
@@ -328,7 +351,7 @@ def _find_due_range(record: TaskRecord, now_ms: int) -> tuple[int, int] | None:
     return first_ms, newest_ms
 
 
-def _add_run(record: TaskRecord, run: TaskRun, *, noted_ms: int) -> TaskRecord:
+def _add_run_to_history(record: TaskRecord, run: TaskRun, *, noted_ms: int) -> TaskRecord:
     """Return the record with `run` added as the newest, dropping the oldest if it is full."""
     return replace(record, runs=(run, *record.runs)[:RUNS_KEPT], noted_ms=noted_ms)
 

@@ -14,7 +14,10 @@ _REGISTRATION_S: Final = 5.0  # `cp.task` returns before the cluster knows the t
 
 
 class RunWaiter:
-    """The state of one `run_and_wait` call. Times are readings of a monotonic clock."""
+    """Tracks the timeout while a caller waits for a manual task run to finish.
+
+    Times are readings of a monotonic clock.
+    """
 
     def __init__(self, timeout_s: float, now_s: float) -> None:
         if not is_seconds(timeout_s):

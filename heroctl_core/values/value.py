@@ -41,7 +41,7 @@ def build_row_value(kind: type[V], row: Mapping[str, Any]) -> V:
     dataclass takes three times as long.
     """
     value: V = object.__new__(kind)
-    required, optional = _field_setters(kind)
+    required, optional = _get_field_setters(kind)
     for name, set_field in required:
         set_field(value, row[name])
     for name, set_field, default in optional:
@@ -50,7 +50,7 @@ def build_row_value(kind: type[V], row: Mapping[str, Any]) -> V:
 
 
 @cache
-def _field_setters(kind: type[Any]) -> tuple[list[tuple[Any, ...]], list[tuple[Any, ...]]]:
+def _get_field_setters(kind: type[Any]) -> tuple[list[tuple[Any, ...]], list[tuple[Any, ...]]]:
     """Return (name, setter) for required fields and (name, setter, default) for the others."""
     slots = [
         (field.name, getattr(kind, field.name).__set__, field.default) for field in fields(kind)
@@ -60,7 +60,10 @@ def _field_setters(kind: type[Any]) -> tuple[list[tuple[Any, ...]], list[tuple[A
 
 def serialize_value(kind: str, value: RowValue) -> dict[str, Any]:
     """Return the fields of a value as a JSON object that also includes its `kind`."""
-    document = {"kind": kind, **{name: getattr(value, name) for name in _field_names(type(value))}}
+    document = {
+        "kind": kind,
+        **{name: getattr(value, name) for name in _get_field_names(type(value))},
+    }
     if document.get("problem", "") is None:
         del document["problem"]
     return document
@@ -72,16 +75,16 @@ def build_dataclass(kind: type[T], stored: Mapping[str, Any]) -> T:
     Raises:
         TypeError: A field is missing, or a text or number field has another type.
     """
-    types = _field_types(kind)  # type: ignore[arg-type]
+    types = _get_field_types(kind)  # type: ignore[arg-type]
     known = {name: value for name, value in stored.items() if name in types}
     for name, value in known.items():
         if not isinstance(value, types[name]):
-            raise TypeError(f"{name} has the type {type(value).__name__}")
+            raise TypeError(f"stored field {name} has the wrong type {type(value).__name__}")
     return kind(**known)
 
 
 @cache
-def _field_types(kind: type[Any]) -> dict[str, tuple[type, ...]]:
+def _get_field_types(kind: type[Any]) -> dict[str, tuple[type, ...]]:
     scalars = {"int": int, "float": float, "str": str, "None": type(None)}
     return {
         field.name: tuple(scalars.get(name, object) for name in str(field.type).split(" | "))
@@ -90,5 +93,5 @@ def _field_types(kind: type[Any]) -> dict[str, tuple[type, ...]]:
 
 
 @cache
-def _field_names(kind: type[Any]) -> tuple[str, ...]:
+def _get_field_names(kind: type[Any]) -> tuple[str, ...]:
     return tuple(field.name for field in fields(kind))

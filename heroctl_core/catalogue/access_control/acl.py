@@ -25,7 +25,7 @@ from .authorization import (
     OPERATOR,
     Actor,
     build_token_expired_error,
-    check_actor,
+    check_actor_type,
     list_anonymous_risks,
 )
 from .policies import Policies, Roles
@@ -86,7 +86,7 @@ class Acl(Service):
             NotApplied: Nothing was written. It is safe to retry.
             OutcomeUnknown: The token may exist. Use `reset` to get a new one.
         """
-        check_actor(actor)
+        check_actor_type(actor)
         actor.check_operator("the first token can be created")
         try:
             return self.tokens.put_first(revoke=False, actor=actor)
@@ -114,7 +114,7 @@ class Acl(Service):
             NotApplied: Nothing was written. It is safe to retry.
             OutcomeUnknown: The reset may have happened. It is safe to retry.
         """
-        check_actor(actor)
+        check_actor_type(actor)
         actor.check_operator("all tokens can be revoked")
         return self.tokens.put_first(revoke=True, actor=actor)
 
@@ -140,11 +140,13 @@ class Acl(Service):
             return self.recognise(text, source=source)
 
     def catch_up(self) -> Future[int]:
-        """Start a read barrier, after which a denial by `recognise` is authoritative.
+        """Start a read barrier, so that this node knows every token created so far.
+
+        Until the barrier completes, `recognise` may reject a token that is in fact valid.
 
         Returns:
             A future that completes when this node has applied everything that was committed before
-            the call. It fails as in `Replicator.read_barrier`.
+            the call. It fails with NotApplied if there is no leader or no quorum.
         """
         return self._reader.catch_up()
 
@@ -162,7 +164,7 @@ class Acl(Service):
         if not isinstance(text, str):  # Keep the value out of the message.
             raise UsageError(f"the token is of type {type(text).__name__}, not str")
         match = _TOKEN_PATTERN.fullmatch(text)
-        fields = None if match is None else self._find_row(TOKEN_PREFIX + match[1])
+        fields = None if match is None else self._find_acl_row(TOKEN_PREFIX + match[1])
         if match is None or fields is None:
             raise _build_invalid_token_error()
         secret = base64.urlsafe_b64decode(match[2] + "=")
@@ -171,7 +173,10 @@ class Acl(Service):
         expires_ms = fields["expires_ms"]
         if expires_ms is not None and self.time_ms() >= expires_ms:
             raise build_token_expired_error(fields["name"], expires_ms)
-        policies, roles = tuple(self._collect_policies(fields)), tuple(fields.get("roles", ()))
+        policies, roles = (
+            tuple(self._collect_token_policies(fields)),
+            tuple(fields.get("roles", ())),
+        )
         return Actor(fields["name"], policies, source=source, expires_ms=expires_ms, roles=roles)
 
     def anonymous(self, *, source: str = "") -> Actor | None:
@@ -183,7 +188,7 @@ class Acl(Service):
         Returns:
             The actor, or None if there is no policy called `anonymous`.
         """
-        if self._find_row(POLICY_PREFIX + ANONYMOUS) is None:
+        if self._find_acl_row(POLICY_PREFIX + ANONYMOUS) is None:
             return None
         return Actor(ANONYMOUS, (self._read_policy(ANONYMOUS),), source=source, roles=())
 
@@ -220,12 +225,12 @@ class Acl(Service):
         Returns:
             The decision, with the rule that determined it.
         """
-        _check_query(action, resource, name)
+        _validate_permission_query(action, resource, name)
         if token == ANONYMOUS:
             policy = self.get_policy(ANONYMOUS, consistency=consistency, actor=actor)
             return Actor(ANONYMOUS, (policy,)).decide(action, resource, name)
         stored_token = self.get_token(token, consistency=consistency, actor=actor)
-        return self._decide_for_token(stored_token, action, resource, name)
+        return self._evaluate_token_permission(stored_token, action, resource, name)
 
     @document_read
     def who(
@@ -250,8 +255,8 @@ class Acl(Service):
             The decision, with the allowing rule, by token name. It includes `anonymous` if callers
             without a token are allowed.
         """
-        _check_query(action, resource, name)
-        check_actor(actor)
+        _validate_permission_query(action, resource, name)
+        check_actor_type(actor)
         if not actor.operator and not actor.may_some("read", "acl"):
             raise actor.build_denial("read acl")
         decisions = {}
@@ -259,7 +264,7 @@ class Acl(Service):
             if actor.may("read", "acl", stored_token.name):
                 # A token with too many rules, or one that was just deleted, may do nothing.
                 with suppress(CommandRejected):
-                    decisions[stored_token.name] = self._decide_for_token(
+                    decisions[stored_token.name] = self._evaluate_token_permission(
                         stored_token, action, resource, name
                     )
         if (anonymous_actor := self.anonymous()) is not None and actor.may(
@@ -268,17 +273,19 @@ class Acl(Service):
             decisions[ANONYMOUS] = anonymous_actor.decide(action, resource, name)
         return {token: decision for token, decision in decisions.items() if decision.allowed}
 
-    def _decide_for_token(self, token: Token, action: str, resource: str, name: str) -> Decision:
+    def _evaluate_token_permission(
+        self, token: Token, action: str, resource: str, name: str
+    ) -> Decision:
         if token.expires_ms is not None and self.time_ms() >= token.expires_ms:
             return Decision(allowed=False, expired=True)
         by_role = {role: self._read_role(role)["policies"] for role in token.roles}
-        policies = self._collect_policies({"policies": token.policies, "roles": token.roles})
+        policies = self._collect_token_policies({"policies": token.policies, "roles": token.roles})
         decision = Actor(token.name, tuple(policies)).decide(action, resource, name)
         if decision.policy is None or decision.policy in token.policies:
             return decision
         return replace(decision, role=next(r for r in by_role if decision.policy in by_role[r]))
 
-    def _collect_policies(self, fields: Fields) -> list[Policy]:
+    def _collect_token_policies(self, fields: Fields) -> list[Policy]:
         """Return the policies of a token, including those of its roles, without duplicates."""
         names = dict.fromkeys(fields["policies"])
         for role in fields.get("roles", ()):
@@ -297,22 +304,22 @@ class Acl(Service):
         return policies
 
     def _read_role(self, name: str) -> Fields:
-        return self._require_row(ROLE_PREFIX + name)
+        return self._require_acl_row(ROLE_PREFIX + name)
 
     def _read_policy(self, name: str) -> Policy:
-        return self.policies.build_value(name, self._require_row(POLICY_PREFIX + name))
+        return self.policies.build_value(name, self._require_acl_row(POLICY_PREFIX + name))
 
-    def _require_row(self, key: str) -> Fields:
-        fields = self._find_row(key)
+    def _require_acl_row(self, key: str) -> Fields:
+        fields = self._find_acl_row(key)
         if fields is None:  # It was deleted just now, together with the token that used it.
             raise _build_invalid_token_error()
         return fields
 
-    def _find_row(self, key: str) -> Fields | None:
+    def _find_acl_row(self, key: str) -> Fields | None:
         return self._reader.find("acl", key, "stale")
 
 
-def _check_query(action: object, resource: object, name: object) -> None:
+def _validate_permission_query(action: object, resource: object, name: object) -> None:
     """Raise UsageError or CommandRejected if a permission query is malformed."""
     for argument, value in (("action", action), ("resource", resource), ("name", name)):
         check_type(argument, value, str)

@@ -147,7 +147,7 @@ class Actor:
             kind: "policy", "role" or "token".
             name: The name of the row that is written.
         """
-        return not list_dependencies(self).isdisjoint([(kind, name), (kind, None)])
+        return not list_acl_dependencies(self).isdisjoint([(kind, name), (kind, None)])
 
     def check(self, action: str, resource: str, name: str) -> None:
         """Require permission for an action.
@@ -206,7 +206,7 @@ def build_token_expired_error(name: str, expires_ms: int) -> CommandRejected:
     return error
 
 
-def list_dependencies(actor: Actor) -> set[tuple[str, str | None]]:
+def list_acl_dependencies(actor: Actor) -> set[tuple[str, str | None]]:
     """Return the kind and name of each row that defines the actor's permissions.
 
     A name of None stands for all rows of that kind.
@@ -218,7 +218,7 @@ def list_dependencies(actor: Actor) -> set[tuple[str, str | None]]:
     return {("token", actor.name), *policies, *(("role", role) for role in roles)}
 
 
-def check_actor(actor: object) -> None:
+def check_actor_type(actor: object) -> None:
     """Raise UsageError if `actor` is not an Actor, for example if it is a token's name."""
     if not isinstance(actor, Actor):
         raise UsageError(f"actor is {quote(actor)}, not of type Actor")
@@ -226,5 +226,5 @@ def check_actor(actor: object) -> None:
 
 def check_permission(actor: Actor, action: str, resource: str, name: str) -> None:
     """Raise CommandRejected if the actor lacks permission, or UsageError if it is not an Actor."""
-    check_actor(actor)
+    check_actor_type(actor)
     actor.check(action, resource, name)

@@ -14,7 +14,7 @@ from ...state.command_kinds import from_operation
 from ...state.commands import Command
 from ...state.envelope import EXPECTATION_TABLES
 from ...state.rows import LOCKS
-from .authorization import Actor, check_actor
+from .authorization import Actor, check_actor_type
 
 _REQUIRED_PERMISSIONS: Final[dict[type[Command], tuple[str, str]]] = {
     **{
@@ -61,35 +61,37 @@ _CLUSTER_WIDE_COMMANDS: Final = (
 _RESOURCES: Final = {k.table: k.resource for k in KINDS.values() if k.table in EXPECTATION_TABLES}
 
 
-def check_command(actor: Actor, command: Command, token_name: str | None = None) -> None:
+def check_command_permissions(
+    actor: Actor, command: Command, token_name: str | None = None
+) -> None:
     """Raise CommandRejected unless the actor has every permission that the command requires.
 
-    A DeleteToken command carries only an accessor, so `token_name` supplies the token's name.
+    A DeleteToken command carries only the token's id, so `token_name` supplies its name.
     """
-    check_actor(actor)
+    check_actor_type(actor)
     if actor.operator:
         return
     if isinstance(command, c.Transaction):
         for operation in command.operations:
-            _check_operation(actor, operation)
+            _authorize_transaction_operation(actor, operation)
         return
     if type(command) not in _REQUIRED_PERMISSIONS:
         raise CommandRejected("invalid", f"{type(command).__name__} is not a command")
     action, resource = _REQUIRED_PERMISSIONS[type(command)]
-    for name in _list_affected_names(command, token_name):
+    for name in _list_affected_resource_names(command, token_name):
         actor.check(action, resource, name)
 
 
-def _check_operation(actor: Actor, operation: list[Any]) -> None:
+def _authorize_transaction_operation(actor: Actor, operation: list[Any]) -> None:
     if operation[0] == c.EXPECT:
         # A caller who may not read a row must not be able to guess its revision.
         table, name, _ = operation[1]
         actor.check("write" if table == LOCKS else "read", _RESOURCES[table], name)
     else:
-        check_command(actor, from_operation(operation))
+        check_command_permissions(actor, from_operation(operation))
 
 
-def _list_affected_names(command: Command, token_name: str | None) -> list[str]:
+def _list_affected_resource_names(command: Command, token_name: str | None) -> list[str]:
     if isinstance(command, c.AppendMetrics):
         return sorted({str(sample[0]) for sample in command.samples})
     if isinstance(command, c.DeleteMetrics):
@@ -97,7 +99,7 @@ def _list_affected_names(command: Command, token_name: str | None) -> list[str]:
     if isinstance(command, _CLUSTER_WIDE_COMMANDS):
         return ["*"]  # The command concerns no single row, so it needs a rule for all names.
     if isinstance(command, c.Transaction):
-        raise TypeError("a transaction has no single name")
+        raise TypeError("cannot list the affected names of a transaction; check each operation")
     if isinstance(command, locks.DropLocks):
         return [str(name) for name, _ in command.locks]
     if isinstance(command, acl.DeleteToken):

@@ -1,7 +1,8 @@
-"""Remove the names of objects that an actor may not read from the state machine's refusals.
+"""Hide the names of objects that an actor may not read in conflict errors.
 
-Outcomes are replicated and must be the same on every node and release, so the state machine always
-names the object that is in the way. The name is removed here, just before a caller receives it.
+A command's outcome is replicated and must be the same on every node and release, so the state
+machine always names the conflicting object. The name is removed here, just before the caller
+receives the error.
 """
 
 from __future__ import annotations
@@ -57,11 +58,11 @@ def redact_future(future: Future[Outcome], actor: Actor) -> Future[Outcome]:
     redacted: Future[Outcome] = Future()
     redacted.set_running_or_notify_cancel()  # A proposed command cannot be cancelled.
 
-    def complete(done: Future[Outcome]) -> None:
+    def forward_redacted_outcome(done: Future[Outcome]) -> None:
         if (error := done.exception()) is not None:
             redacted.set_exception(error)
         else:
             redacted.set_result(redact_outcome(done.result(), actor))
 
-    future.add_done_callback(complete)
+    future.add_done_callback(forward_redacted_outcome)
     return redacted

@@ -56,7 +56,7 @@ def find_excess_rule(actor: Actor, rules: Sequence[Rule]) -> Rule | None:
             has_all = all(
                 any(_rule_covers(own_rule, part) for own_rule in allows) for part in parts
             )
-            if not has_all or any(_may_overlap(rule, deny) for deny in dropped_denials):
+            if not has_all or any(_may_rules_overlap(rule, deny) for deny in dropped_denials):
                 return rule
     return None
 
@@ -75,7 +75,11 @@ class _RuleChange:
 
 
 def check_escalation(actor: Actor, command: Command, find: FindAclRow) -> Command:
-    """Check a command for privilege escalation, and pin it to the inspected row revision.
+    """Reject a command that changes permissions which the actor does not have.
+
+    Returns:
+        The command, made conditional on the revision of the policy, role or token that was checked,
+        so that a concurrent change causes a conflict.
 
     Raises:
         Denied: The command grants, changes or revokes a permission that the actor lacks.
@@ -83,7 +87,7 @@ def check_escalation(actor: Actor, command: Command, find: FindAclRow) -> Comman
     if actor.operator:
         return command
     if isinstance(command, Bootstrap):
-        _check_actor_holds(
+        _check_actor_has_permissions(
             actor, TOKEN_PREFIX + BOOTSTRAP, parse_stored_rules([ALLOW_ALL_RULE]), may_quote=True
         )
         return command
@@ -91,26 +95,30 @@ def check_escalation(actor: Actor, command: Command, find: FindAclRow) -> Comman
         return command
     policies: list[str] = []
 
-    def find_and_record(key: str) -> dict[str, Any] | None:
+    def find_row_and_track_policy(key: str) -> dict[str, Any] | None:
         if key.startswith(POLICY_PREFIX):
             policies.append(key.removeprefix(POLICY_PREFIX))
         return find(key)
 
     if isinstance(command, PutPolicy | DeletePolicy):
-        change = _describe_policy_change(command, find_and_record)
+        change = _describe_policy_change(command, find_row_and_track_policy)
     elif isinstance(command, PutRole | DeleteRole):
-        change = _describe_role_change(command, find_and_record)
+        change = _describe_role_change(command, find_row_and_track_policy)
     else:
-        change = _describe_token_change(command, find_and_record)
+        change = _describe_token_change(command, find_row_and_track_policy)
     # A refusal quotes a rule only if the actor sent it, or may read the policies that it came from.
     is_readable = all(actor.may_see("acl", name) for name in policies)
     was_sent = isinstance(command, PutPolicy)
-    _check_actor_holds(actor, change.noun, change.before, may_quote=is_readable)
-    _check_actor_holds(actor, change.noun, change.after, may_quote=is_readable or was_sent)
-    return _pin_to_revision(command, change.noun, change.revision)
+    _check_actor_has_permissions(actor, change.noun, change.before, may_quote=is_readable)
+    _check_actor_has_permissions(
+        actor, change.noun, change.after, may_quote=is_readable or was_sent
+    )
+    return _pin_command_to_revision(command, change.noun, change.revision)
 
 
-def _check_actor_holds(actor: Actor, noun: str, rules: Sequence[Rule], *, may_quote: bool) -> None:
+def _check_actor_has_permissions(
+    actor: Actor, noun: str, rules: Sequence[Rule], *, may_quote: bool
+) -> None:
     rule = find_excess_rule(actor, rules)
     if rule is not None:
         permission = (
@@ -127,7 +135,7 @@ def _describe_policy_change(command: PutPolicy | DeletePolicy, find: FindAclRow)
     noun = POLICY_PREFIX + str(command.name)
     old = find(noun) or {"rules": [], "revision": 0}
     before = _convert_denials_to_grants(parse_stored_rules(old["rules"]))
-    after = _parse_new_rules(command) if isinstance(command, PutPolicy) else ()
+    after = _parse_submitted_policy_rules(command) if isinstance(command, PutPolicy) else ()
     return _RuleChange(noun, old["revision"], before, after)
 
 
@@ -152,8 +160,8 @@ def _describe_token_change(command: PutToken | DeleteToken, find: FindAclRow) ->
     return _RuleChange(TOKEN_PREFIX + str(old["name"]), old["revision"], before, after)
 
 
-def _pin_to_revision(command: _Put | _Delete, noun: str, revision: int) -> Command:
-    """Make the command conditional on `revision`, the only one that was checked."""
+def _pin_command_to_revision(command: _Put | _Delete, noun: str, revision: int) -> Command:
+    """Make the command apply only if its row is still at `revision`."""
     if command.expect not in (None, revision):
         raise CommandRejected(
             "conflict",
@@ -167,7 +175,7 @@ def _convert_denials_to_grants(rules: Iterable[Rule]) -> list[Rule]:
     return [replace(rule, effect="allow") for rule in rules]
 
 
-def _parse_new_rules(command: PutPolicy) -> tuple[Rule, ...]:
+def _parse_submitted_policy_rules(command: PutPolicy) -> tuple[Rule, ...]:
     try:
         return parse_stored_rules(
             validate_policy_rule(f"policy {command.name}, rule {i}", rule)
@@ -181,22 +189,24 @@ def _collect_token_rules(
     policies: Iterable[str], roles: Iterable[str], find: FindAclRow
 ) -> list[Rule]:
     """Return all rules of a token, including those of its roles."""
-    by_role = [_require_row(ROLE_PREFIX, role, find)["policies"] for role in _deduplicate(roles)]
+    by_role = [
+        _require_acl_row(ROLE_PREFIX, role, find)["policies"] for role in _deduplicate_names(roles)
+    ]
     return _collect_policy_rules([*policies, *chain.from_iterable(by_role)], find)
 
 
 def _collect_policy_rules(policies: Iterable[str], find: FindAclRow) -> list[Rule]:
     """Return the distinct rules of the named policies."""
-    rows = (_require_row(POLICY_PREFIX, name, find) for name in _deduplicate(policies))
+    rows = (_require_acl_row(POLICY_PREFIX, name, find) for name in _deduplicate_names(policies))
     return [*dict.fromkeys(rule for row in rows for rule in parse_stored_rules(row["rules"]))]
 
 
-def _deduplicate(names: Iterable[str]) -> Iterable[str]:
-    """Drop repeated names: each would load all the rules behind it again."""
+def _deduplicate_names(names: Iterable[str]) -> Iterable[str]:
+    """Remove repeated policy or role names, so that their rules are loaded only once."""
     return dict.fromkeys(map(str, names))
 
 
-def _require_row(prefix: str, name: str, find: FindAclRow) -> dict[str, Any]:
+def _require_acl_row(prefix: str, name: str, find: FindAclRow) -> dict[str, Any]:
     row = find(f"{prefix}{name}")
     if row is None:
         raise CommandRejected(
@@ -205,36 +215,47 @@ def _require_row(prefix: str, name: str, find: FindAclRow) -> dict[str, Any]:
     return row
 
 
-def _rule_covers(wide: Rule, narrow: Rule) -> bool:
-    """Return whether `wide` certainly matches every request that `narrow` matches."""
+def _rule_covers(broader_rule: Rule, narrower_rule: Rule) -> bool:
+    """Return whether the broader rule certainly matches all that the narrower one does."""
     return (
-        wide.resource in ("*", narrow.resource)
-        and ("*" in wide.actions or set(narrow.actions) <= set(wide.actions))
-        and _is_glob_subset(narrow.name, wide.name)
+        broader_rule.resource in ("*", narrower_rule.resource)
+        and ("*" in broader_rule.actions or set(narrower_rule.actions) <= set(broader_rule.actions))
+        and _is_glob_subset(narrower_rule.name, broader_rule.name)
     )
 
 
 def _is_glob_subset(narrow: str, wide: str) -> bool:
     """Return whether every name that matches the glob `narrow` also matches `wide`.
 
-    Read as plain text, a glob with * and ? matches a glob of literals and * only if the latter's *
-    absorb all of its wildcards. Globs of any other form must be equal.
+    The test is conservative: it matches the text of `narrow` against `wide`, and returns False for
+    the combinations of `?` and `[...]` for which that would be unsound.
     """
     if wide in ("*", narrow):
         return True
-    comparable = _is_literal(narrow) or not ("[" in narrow or "[" in wide or "?" in wide)
+    comparable = _has_no_wildcards(narrow) or not ("[" in narrow or "[" in wide or "?" in wide)
     return comparable and fnmatchcase(narrow, wide)
 
 
-def _may_overlap(one: Rule, other: Rule) -> bool:
+def _may_rules_overlap(first_rule: Rule, second_rule: Rule) -> bool:
     """Return whether two rules may match the same request. False means they certainly cannot."""
     return (
-        ("*" in (one.resource, other.resource) or one.resource == other.resource)
-        and bool({"*"} & {*one.actions, *other.actions} or set(one.actions) & set(other.actions))
-        and (not _is_literal(one.name) or fnmatchcase(one.name, other.name))
-        and (not _is_literal(other.name) or fnmatchcase(other.name, one.name))
+        (
+            "*" in (first_rule.resource, second_rule.resource)
+            or first_rule.resource == second_rule.resource
+        )
+        and bool(
+            {"*"} & {*first_rule.actions, *second_rule.actions}
+            or set(first_rule.actions) & set(second_rule.actions)
+        )
+        and (
+            not _has_no_wildcards(first_rule.name) or fnmatchcase(first_rule.name, second_rule.name)
+        )
+        and (
+            not _has_no_wildcards(second_rule.name)
+            or fnmatchcase(second_rule.name, first_rule.name)
+        )
     )
 
 
-def _is_literal(name: str) -> bool:
+def _has_no_wildcards(name: str) -> bool:
     return not any(wild in name for wild in "*?[")

@@ -17,7 +17,7 @@ from ...values.rows import Written
 from ...values.value import V, build_row_value
 from ..reads import Fields
 from ..resources.base import Resource
-from ..values import check_expect, check_new_name, check_unambiguous, invalid_input
+from ..values import check_new_name, check_unambiguous, invalid_input, validate_expected_revision
 from ..writes import document_write
 from .authorization import OPERATOR, Actor, check_permission
 
@@ -65,7 +65,7 @@ class Policies(AclResource[Policy], kind="policy"):
             Invalid: An argument is not valid.
         """
         check_new_name("policy", name)
-        check_expect(expect)
+        validate_expected_revision(expect)
         if isinstance(rules, str | bytes | Mapping) or not isinstance(rules, Iterable):
             raise invalid_input(f"rules of policy {name} must be a list")
         field = f"policy {name}, rule"
@@ -125,8 +125,8 @@ class Roles(AclResource[Role], kind="role"):
             Invalid: An argument is not valid.
         """
         check_new_name("role", name)
-        check_expect(expect)
-        return PutRole(name, validate_names(f"policies of role {name}", policies), expect)
+        validate_expected_revision(expect)
+        return PutRole(name, validate_name_list(f"policies of role {name}", policies), expect)
 
     @document_write
     def put(
@@ -160,7 +160,7 @@ class Roles(AclResource[Role], kind="role"):
         )
 
 
-def validate_names(field: str, given: Iterable[str]) -> list[str]:
+def validate_name_list(field: str, given: Iterable[str]) -> list[str]:
     """Return `given` as a list of valid names, or raise CommandRejected."""
     if isinstance(given, str | bytes | Mapping) or not isinstance(given, Iterable):
         raise invalid_input(f"{field} must be a list")
@@ -185,15 +185,15 @@ def _normalize_rule(field: str, rule: Rule | Mapping[str, Any]) -> dict[str, Any
         raise invalid_input(f"{field} must have the fields {', '.join(sorted(_REQUIRED_FIELDS))}")
     check_unambiguous(f"{field}: name", rule["name"])
     if rule.get("effect") == "deny":
-        _check_actions(field, as_text(rule["resource"]), rule["actions"])
+        _check_denied_actions_exist(field, as_text(rule["resource"]), rule["actions"])
     return {"effect": "allow", **rule}
 
 
-def _check_actions(field: str, resource: str, actions: object) -> None:
-    """Reject a deny rule for an action that the resource lacks, since it protects nothing.
+def _check_denied_actions_exist(field: str, resource: str, actions: object) -> None:
+    """Reject a deny rule that names an action which the resource type does not have.
 
-    Allowing such an action is harmless. The state machine cannot make this check, because older
-    policies must still apply.
+    Such a rule would protect nothing, whereas an allow rule for that action is harmless. The check
+    runs before the write is proposed, because the state machine must still accept older policies.
     """
     allowed = _ACTIONS.get(resource, _ROW_ACTIONS)
     for action in sorted(ACTIONS - allowed):

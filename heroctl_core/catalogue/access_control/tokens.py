@@ -32,14 +32,14 @@ from ..reads import (
     Fields,
     StateReader,
     check_list_permission,
-    check_page,
     check_type,
     document_read,
+    validate_page_arguments,
 )
-from ..values import check_expect, check_name, check_new_name
+from ..values import check_name, check_new_name, validate_expected_revision
 from ..writes import CommandWriter, document_write, unwrap_outcome
 from .authorization import LEADER, OPERATOR, Actor
-from .policies import AclResource, validate_names
+from .policies import AclResource, validate_name_list
 
 SECRET_BYTES: Final = 32
 _DELETE_BATCH_SIZE: Final = 500  # Batching keeps the number of log entries low.
@@ -90,7 +90,7 @@ class Tokens(AclResource[Token], kind="token"):
             Invalid: An argument is not valid.
         """
         check_name("token", name)
-        check_expect(expect)
+        validate_expected_revision(expect)
         old = self._reader.find("acl", TOKEN_PREFIX + derive_accessor(name), "stale")
         return self._build_put_command(name, policies, roles, expires_ms, expect, old)
 
@@ -124,7 +124,7 @@ class Tokens(AclResource[Token], kind="token"):
             Conflict: The token was written concurrently, or an earlier attempt created it and its
                 text is lost.
         """
-        self._check_write("write", name, expect, actor)
+        self._authorize_and_validate_write("write", name, expect, actor)
         old = self._reader.find("acl", TOKEN_PREFIX + derive_accessor(name), "linearizable")
         command, text = self._build_put_command(name, policies, roles, expires_ms, expect, old)
         with self._use_name_in_errors(name):
@@ -147,21 +147,24 @@ class Tokens(AclResource[Token], kind="token"):
         roles: Iterable[str],
         expires_ms: int | None,
         expect: int | None,
-        old: Fields | None,
+        stored_token: Fields | None,
     ) -> tuple[PutToken, str | None]:
-        """Return the command that updates `old` or creates a token, and its new secret, if any."""
+        """Return the command that writes a token, and the token's text if it is new.
+
+        `stored_token` is the decoded row of the existing token, or None to create one.
+        """
         grants = (
-            validate_names(f"policies of token {name}", policies),
-            validate_names(f"roles of token {name}", roles),
+            validate_name_list(f"policies of token {name}", policies),
+            validate_name_list(f"roles of token {name}", roles),
         )
         accessor, text = derive_accessor(name), None
-        if old is None:
+        if stored_token is None:
             check_new_name("token", name)
             secret_hash, text = self._generate_secret(accessor)
         else:
-            secret_hash = old["secret_hash"]
+            secret_hash = stored_token["secret_hash"]
         if expect is None:
-            expect = old["revision"] if old else 0
+            expect = stored_token["revision"] if stored_token else 0
         return PutToken(accessor, name, secret_hash, grants[0], expires_ms, expect, grants[1]), text
 
     def put_first(self, *, revoke: bool, actor: Actor) -> TokenWritten:
@@ -188,14 +191,16 @@ class Tokens(AclResource[Token], kind="token"):
         A token that changes concurrently is kept. Only the leader's maintenance calls this.
         """
 
-        def build_deletion(key: str, row: bytes) -> DeleteToken | None:
+        def build_deletion_if_expired(key: str, row: bytes) -> DeleteToken | None:
             fields = unpack(row)
             if fields["expires_ms"] is None or fields["expires_ms"] > before_ms:
                 return None
             return DeleteToken(key.removeprefix(TOKEN_PREFIX), fields["revision"])
 
         deletions = iter(
-            self._reader.read_page("acl", TOKEN_PREFIX, None, None, "stale", build_deletion)
+            self._reader.read_page(
+                "acl", TOKEN_PREFIX, None, None, "stale", build_deletion_if_expired
+            )
         )
         while batch := list(islice(deletions, _DELETE_BATCH_SIZE)):
             for future in [self._writer.submit(command, LEADER) for command in batch]:
@@ -232,10 +237,10 @@ class Tokens(AclResource[Token], kind="token"):
         """
         check_list_permission(actor, "acl")
         self._parse_selector(labels)
-        check_page(prefix, after, limit)
+        validate_page_arguments(prefix, after, limit)
         check_type("before", before, str | None)
         view = self._reader.view(consistency)
-        index = self._index_by_name(view)
+        index = self._get_token_name_index(view)
         start = bisect_left(index, prefix, key=itemgetter(0))
         if after is not None:
             start = max(start, bisect_right(index, after, key=itemgetter(0)))
@@ -254,8 +259,12 @@ class Tokens(AclResource[Token], kind="token"):
                     tokens.append(self.build_value(name, fields))
         return tokens[::step]
 
-    def _index_by_name(self, view: View) -> builtins.list[tuple[str, str]]:
-        """Sort the tokens once for all pages of a list: their rows are ordered by accessor."""
+    def _get_token_name_index(self, view: View) -> builtins.list[tuple[str, str]]:
+        """Return the (name, row key) of every token, sorted by name.
+
+        Token rows are stored by accessor (public id), so this index is cached until the table
+        changes.
+        """
         fingerprint, index = self._by_name
         if fingerprint != view.fingerprint("acl"):
             rows = iter_cancellable(view.items("acl", TOKEN_PREFIX))
@@ -267,7 +276,7 @@ class Tokens(AclResource[Token], kind="token"):
         return derive_accessor(name)
 
     def get_row_name(self, key: str, row: bytes) -> str:
-        """Return the token's name from its stored `row`, since `key` has only the accessor."""
+        """Return the token's name from its stored `row`; `key` holds only the token's id."""
         return str(unpack(row)["name"])
 
     def build_value(self, name: str, fields: Fields) -> Token:
@@ -287,7 +296,7 @@ class Tokens(AclResource[Token], kind="token"):
 
 
 def derive_accessor(name: str) -> str:
-    """Derive a token's accessor, 16 hex digits, from its name."""
+    """Derive a token's accessor (its public id of 16 hex digits) from its name."""
     return sha256(b"heroctl token " + name.encode()).hexdigest()[:16]
 
 

@@ -22,17 +22,17 @@ from ...state.acl_commands import DeleteToken
 from ...state.commands import Command, Deletion, Expectation
 from ...values.rows import Written
 from ...values.value import NO_DEFAULT, D, V, build_row_value
-from ..access_control.authorization import OPERATOR, Actor, check_actor, check_permission
+from ..access_control.authorization import OPERATOR, Actor, check_actor_type, check_permission
 from ..reads import (
     Consistency,
     Fields,
     StateReader,
     check_list_permission,
-    check_page,
     check_type,
     document_read,
+    validate_page_arguments,
 )
-from ..values import check_expect, check_name
+from ..values import check_name, validate_expected_revision
 from ..watching.cache_source import LocalCacheFactory
 from ..writes import CommandWriter, document_write
 from .selectors import SelectorTerm, parse_selector
@@ -51,7 +51,7 @@ class ReadOnlyResource(Service, Generic[V]):
     followers: LocalCacheFactory  # Set by the catalogue.
 
     def __init_subclass__(cls, kind: str | None = None) -> None:
-        """Take the names above from the registry if the subclass serves a `kind`."""
+        """Set the subclass's table, key prefix and names from the declaration of `kind`."""
         super().__init_subclass__()
         if kind is not None:
             declared = KINDS[kind]
@@ -90,7 +90,7 @@ class ReadOnlyResource(Service, Generic[V]):
         """
         try:
             resource = self.build_value(name, self._read_row(name, consistency, actor))
-            return self._add_live_fields([resource], consistency)[0]
+            return self._add_unstored_fields([resource], consistency)[0]
         except NotFound:
             if default is NO_DEFAULT:
                 raise
@@ -149,11 +149,11 @@ class ReadOnlyResource(Service, Generic[V]):
             actor: The caller whose permissions are checked.
         """
         check_list_permission(actor, self.right)
-        check_page(prefix, after, limit)
+        validate_page_arguments(prefix, after, limit)
         check_type("before", before, str | None)
         terms = self._parse_selector(labels)
 
-        def decode_if_matching(key: str, row: bytes) -> V | None:
+        def decode_row_if_matching(key: str, row: bytes) -> V | None:
             name = key.removeprefix(self.prefix)
             if not actor.may_see(self.right, name):
                 return None
@@ -167,9 +167,9 @@ class ReadOnlyResource(Service, Generic[V]):
         start = None if after is None else self.prefix + after
         end = None if before is None else self.prefix + before
         resources = self._reader.read_page(
-            self.table, self.prefix + prefix, start, limit, consistency, decode_if_matching, end
+            self.table, self.prefix + prefix, start, limit, consistency, decode_row_if_matching, end
         )
-        return self._add_live_fields(resources, consistency)
+        return self._add_unstored_fields(resources, consistency)
 
     def follow(
         self, prefix: str = "", *, on_change: Callable[[str, V | None], object] | None = None
@@ -187,7 +187,7 @@ class ReadOnlyResource(Service, Generic[V]):
         """
         return self.followers.follow(self, lambda value: value, prefix, on_change)
 
-    def _add_live_fields(self, resources: builtins.list[V], _: Consistency) -> builtins.list[V]:
+    def _add_unstored_fields(self, resources: builtins.list[V], _: Consistency) -> builtins.list[V]:
         """Add the fields that are not stored in rows. By default there are none."""
         return resources
 
@@ -211,7 +211,7 @@ class ReadOnlyResource(Service, Generic[V]):
             Invalid: An argument is not valid.
         """
         check_name(self.noun, name)
-        check_expect(revision)
+        validate_expected_revision(revision)
         return Expectation(self.table, self.prefix + self._to_row_id(name), revision)
 
     def _read_row(self, name: str, consistency: Consistency, actor: Actor) -> Fields:
@@ -220,7 +220,7 @@ class ReadOnlyResource(Service, Generic[V]):
             fields = self._reader.find(self.table, self.prefix + self._to_row_id(name), consistency)
         except (AttributeError, TypeError, UnicodeEncodeError):
             # Reads are a hot path, so the arguments are validated only after a failure.
-            check_actor(actor)
+            check_actor_type(actor)
             check_name(self.noun, name)
             raise
         if fields is None:
@@ -286,7 +286,7 @@ class Resource(ReadOnlyResource[V]):
             NotFound: It does not exist.
             Conflict: It is in use or not at revision `expect`.
         """
-        self._check_write("delete", name, expect, actor)
+        self._authorize_and_validate_write("delete", name, expect, actor)
         with self._use_name_in_errors(name):
             return self._write(self.deletion(self._to_row_id(name), expect), actor, request_id)
 
@@ -304,18 +304,23 @@ class Resource(ReadOnlyResource[V]):
             Invalid: An argument is not valid.
         """
         check_name(self.noun, name)
-        check_expect(expect)
+        validate_expected_revision(expect)
         return self.deletion(self._to_row_id(name), expect)
 
-    def _check_write(self, action: str, name: str, expect: int | None, actor: Actor) -> None:
+    def _authorize_and_validate_write(
+        self, action: str, name: str, expect: int | None, actor: Actor
+    ) -> None:
         """Check the permission before the arguments, so that a denied caller learns nothing."""
         check_permission(actor, action, self.right, as_text(name))
         check_name(self.noun, name)
-        check_expect(expect)
+        validate_expected_revision(expect)
 
     @contextmanager
     def _use_name_in_errors(self, name: str) -> Iterator[None]:
-        """Replace the row id with the name in rejections, which know a token only by accessor."""
+        """Rewrite errors raised in the `with` block to show the name instead of the row id.
+
+        The two differ only for tokens, which the state machine knows by their public id.
+        """
         try:
             yield
         except CommandRejected as error:

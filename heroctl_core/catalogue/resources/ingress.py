@@ -7,7 +7,7 @@ from ...state.commands import Command, DeleteIngress, PutIngress
 from ...values.rows import IngressRoute as IngressRoute
 from ...values.rows import Written
 from ..access_control.authorization import OPERATOR, Actor, check_permission
-from ..values import check_expect, check_new_name, check_unambiguous
+from ..values import check_new_name, check_unambiguous, validate_expected_revision
 from ..writes import document_write
 from .base import Resource
 
@@ -46,7 +46,7 @@ class Ingress(Resource[IngressRoute], kind="ingress"):
             Invalid: An argument is not valid.
         """
         check_new_name("ingress", name)
-        check_expect(expect)
+        validate_expected_revision(expect)
         check_unambiguous(f"ingress {name}: host", host)
         check_unambiguous(f"ingress {name}: path", path)
         spec = {"host": host, "job": job, "path": path, "port": port, "tls": tls}

@@ -13,11 +13,11 @@ from ...values.value import build_row_value
 from ..access_control.authorization import OPERATOR, Actor, check_permission
 from ..reads import Fields
 from ..values import (
-    check_expect,
     check_name,
     check_new_name,
-    decode_stored,
+    decode_stored_field,
     encode_json_map,
+    validate_expected_revision,
     validate_labels,
 )
 from ..writes import document_write
@@ -30,7 +30,7 @@ def is_missing_replicas(fields: Fields) -> bool:
         return False
     decoded = dict(fields)
     for name in ("spec", "status"):
-        decode_stored(decoded, name, is_map=True)
+        decode_stored_field(decoded, name, is_map=True)
     running, desired = decoded["status"].get("running"), decoded["spec"].get("replicas")
     return type(running) is int and type(desired) is int and running < desired
 
@@ -64,7 +64,7 @@ class Jobs(Versioned[Job], kind="job"):
             Invalid: An argument is not valid.
         """
         check_new_name("job", name)
-        check_expect(expect)
+        validate_expected_revision(expect)
         labels = validate_labels(f"job {name}", labels)
         return PutJob(name, encode_json_map(f"spec of job {name}", spec), labels, expect)
 
@@ -141,7 +141,7 @@ class Jobs(Versioned[Job], kind="job"):
     def build_value(self, name: str, fields: Fields) -> Job:
         """Build the job called `name` from the decoded `fields` of its row."""
         fields["name"] = name
-        decode_stored(fields, "spec", is_map=True)
+        decode_stored_field(fields, "spec", is_map=True)
         if "status" in fields:
-            decode_stored(fields, "status", is_map=True)
+            decode_stored_field(fields, "status", is_map=True)
         return build_row_value(Job, fields)

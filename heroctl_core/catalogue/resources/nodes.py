@@ -19,7 +19,13 @@ from ...values.rows import Node as Node
 from ...values.rows import Written
 from ..access_control.authorization import OPERATOR, Actor, check_permission
 from ..reads import Consistency, StateReader
-from ..values import check_expect, check_new_name, check_unambiguous, invalid_input, validate_labels
+from ..values import (
+    check_new_name,
+    check_unambiguous,
+    invalid_input,
+    validate_expected_revision,
+    validate_labels,
+)
 from ..writes import CommandWriter, document_write
 from .base import Resource
 
@@ -63,7 +69,7 @@ class Nodes(Resource[Node], kind="node"):
             Invalid: An argument is not valid.
         """
         check_new_name("node", name)
-        check_expect(expect)
+        validate_expected_revision(expect)
         check_unambiguous(f"node {name}: address", address)
         labels = validate_labels(f"node {name}", labels)
         if not isinstance(resources, Mapping | None):
@@ -119,7 +125,7 @@ class Nodes(Resource[Node], kind="node"):
             NotFound: The machine has not been registered with `put`.
             NotApplied: No leader received the heartbeat. The next one makes up for it.
         """
-        self._check_write("status", name, None, actor)
+        self._authorize_and_validate_write("status", name, None, actor)
         if ttl_s is not None and (type(ttl_s) is not int or ttl_s < 1):
             raise invalid_input(f"ttl_s is {quote(ttl_s)}, not a positive integer")
         row = self._reader.find(self.table, name, "linearizable")
@@ -136,7 +142,7 @@ class Nodes(Resource[Node], kind="node"):
             self._write(PutNodeState(name, "ready", previous_state, ttl_s), actor, None)
         exchange_heartbeats(self._replicator, name)
 
-    def _add_live_fields(self, nodes: list[Node], consistency: Consistency) -> list[Node]:
+    def _add_unstored_fields(self, nodes: list[Node], consistency: Consistency) -> list[Node]:
         """Add each machine's last heartbeat time from the leader, unless the read is stale."""
         if consistency == "stale" or not any(node.state for node in nodes):
             return nodes
@@ -154,7 +160,10 @@ class Nodes(Resource[Node], kind="node"):
 
 
 def exchange_heartbeats(replicator: Replicator, node: str = "") -> NodeHeartbeats:
-    """Send a heartbeat for `node`, if given, and return the leader's heartbeat ages.
+    """Send a heartbeat for the machine `node`, if given, to the leader.
+
+    Returns:
+        The leader's response, with the seconds since each machine's last heartbeat.
 
     Raises:
         NotApplied: No leader responded.

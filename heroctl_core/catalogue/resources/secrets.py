@@ -19,7 +19,7 @@ from ...values.rows import Secret as Secret
 from ...values.rows import Written
 from ..access_control.authorization import OPERATOR, Actor, check_permission
 from ..reads import Fields, StateReader
-from ..values import check_expect, check_new_name, invalid_input, validate_text_map
+from ..values import check_new_name, invalid_input, validate_expected_revision, validate_text_map
 from ..writes import CommandWriter, document_write
 from .versions import Versioned
 
@@ -67,7 +67,7 @@ class Secrets(Versioned[Secret], kind="secret"):
         # Check the permission first, because the first secret creates the keyring.
         check_permission(actor, "write", "secret", as_text(name))
         check_new_name("secret", name)
-        check_expect(expect)
+        validate_expected_revision(expect)
         metadata = validate_text_map(f"metadata of secret {name}", metadata)
         try:
             plain = value.encode() if isinstance(value, str) else value
@@ -82,7 +82,7 @@ class Secrets(Versioned[Secret], kind="secret"):
                 "too_large",
                 f"value of secret {name} has {len(plain)} bytes, the limit is {limits.ROW_BYTES}",
             )
-        return PutSecret(name, self._seal_value(name, plain, actor), metadata, expect)
+        return PutSecret(name, self._encrypt_secret_value(name, plain, actor), metadata, expect)
 
     @document_write
     def put(
@@ -117,7 +117,7 @@ class Secrets(Versioned[Secret], kind="secret"):
             self.build_value(name, fields), value=self._get_keyring().open(name, fields["sealed"])
         )
 
-    def _seal_value(self, name: str, value: bytes, actor: Actor) -> bytes:
+    def _encrypt_secret_value(self, name: str, value: bytes, actor: Actor) -> bytes:
         """Encrypt a value, reusing the stored ciphertext if the value is unchanged.
 
         A put that changes nothing then creates no new version. The ciphertext is not reused for an

@@ -52,19 +52,19 @@ def parse_selector(labels: Mapping[str, str] | str | None) -> tuple[SelectorTerm
         UsageError: The selector is malformed. The message quotes the offending part.
     """
     if isinstance(labels, str):
-        terms = tuple(islice(_parse_terms(labels), limits.SELECTOR_TERMS + 1))
+        terms = tuple(islice(_parse_selector_terms(labels), limits.SELECTOR_TERMS + 1))
         if len(terms) > limits.SELECTOR_TERMS:
             raise UsageError(
                 f"the selector has more than {limits.SELECTOR_TERMS} terms",
                 hint="combine the values of one label, as in: team notin (shop, web)",
             )
-        _check_satisfiable(terms)
+        _check_selector_is_satisfiable(terms)
         return terms
     required = validate_text_map("labels", labels)
     return tuple(SelectorTerm(key, frozenset({value})) for key, value in required.items())
 
 
-def _parse_terms(selector: str) -> Iterator[SelectorTerm]:
+def _parse_selector_terms(selector: str) -> Iterator[SelectorTerm]:
     position = 0
     while position < len(selector):
         if match := _SET.match(selector, position):
@@ -78,14 +78,14 @@ def _parse_terms(selector: str) -> Iterator[SelectorTerm]:
             position += len(part) + 1
             if not part.strip():
                 continue  # Ignore a trailing comma.
-            term = _parse_simple_term(part.strip())
+            term = _parse_equality_or_existence_term(part.strip())
         part = part.strip()
         for text in (term.key, *(term.values or ())):
-            _check_label_text(part, text)
+            _check_label_characters(part, text)
         yield term
 
 
-def _check_satisfiable(terms: Iterable[SelectorTerm]) -> None:
+def _check_selector_is_satisfiable(terms: Iterable[SelectorTerm]) -> None:
     """Raise UsageError if the terms require one label to have two different values."""
     candidates: dict[str, frozenset[str]] = {}
     for term in terms:
@@ -101,26 +101,26 @@ def _check_satisfiable(terms: Iterable[SelectorTerm]) -> None:
             candidates[term.key] = both
 
 
-def _parse_simple_term(part: str) -> SelectorTerm:
-    key, equals, value = part.partition("=")
+def _parse_equality_or_existence_term(term_text: str) -> SelectorTerm:
+    key, equals, value = term_text.partition("=")
     if equals:
         is_negated = key.endswith("!")
         key, value = key.removesuffix("!").strip(), value.removeprefix("=").strip()
         if key:
             return SelectorTerm(key, frozenset({value}), is_negated)
-    key = part.removeprefix("!").strip()
+    key = term_text.removeprefix("!").strip()
     if not _KEY.fullmatch(key):
-        raise UsageError(f"selector {quote(part)} is not understood", hint=_SYNTAX_HINT)
-    return SelectorTerm(key, None, is_negated=part.startswith("!"))
+        raise UsageError(f"selector {quote(term_text)} is not understood", hint=_SYNTAX_HINT)
+    return SelectorTerm(key, None, is_negated=term_text.startswith("!"))
 
 
-def _check_label_text(part: str, text: str) -> None:
-    """Raise UsageError for text that no label can contain, and so would match all rows or none."""
+def _check_label_characters(selector_term: str, text: str) -> None:
+    """Raise UsageError if a selector's key or value has characters that no label can have."""
     problem = find_character_error(text)
     if len(text) > 1 and text[0] == text[-1] and text[0] in "'\"":
         problem = "has quotes in it: remove them"
     if problem is not None:
-        raise UsageError(f"selector {quote(part)} {problem}")
+        raise UsageError(f"selector {quote(selector_term)} {problem}")
 
 
 class GlobSet:
@@ -135,7 +135,7 @@ class GlobSet:
         for glob in set(globs):
             prefix, suffix = _LITERAL_PREFIX.findall(glob)[0], _LITERAL_SUFFIX.findall(glob)[0]
             part = (0, len(prefix)) if prefix or not suffix else (-len(suffix), None)
-            match = _match_any if glob == f"{prefix}*" else compile_glob(glob)
+            match = _match_any_name if glob == f"{prefix}*" else compile_glob(glob)
             index[part].setdefault(prefix or suffix, []).append(match)
         self._parts = [(slice(*part), by_text) for part, by_text in index.items()]
 
@@ -147,5 +147,5 @@ class GlobSet:
         return False
 
 
-def _match_any(_: str) -> bool:
+def _match_any_name(_: str) -> bool:
     return True

@@ -11,7 +11,7 @@ from ...values.rows import Written
 from ...values.value import build_row_value
 from ..access_control.authorization import OPERATOR, Actor, check_permission
 from ..reads import Fields
-from ..values import check_expect, check_new_name, decode_stored, encode_json
+from ..values import check_new_name, decode_stored_field, encode_json, validate_expected_revision
 from ..writes import document_write
 from .versions import Versioned
 
@@ -38,7 +38,7 @@ class Settings(Versioned[Setting], kind="setting"):
             Invalid: An argument is not valid.
         """
         check_new_name("setting", name)
-        check_expect(expect)
+        validate_expected_revision(expect)
         return PutSetting(name, encode_json(f"value of setting {name}", value), expect)
 
     @document_write
@@ -69,5 +69,5 @@ class Settings(Versioned[Setting], kind="setting"):
     def build_value(self, name: str, fields: Fields) -> Setting:
         """Build the setting called `name` from the decoded `fields` of its row."""
         fields = {**fields, "name": name}
-        decode_stored(fields, "value", is_map=False)
+        decode_stored_field(fields, "value", is_map=False)
         return build_row_value(Setting, fields)

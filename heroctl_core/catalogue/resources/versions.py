@@ -14,7 +14,7 @@ from ...values.rows import Written
 from ...values.value import NO_DEFAULT, D, V
 from ..access_control.authorization import OPERATOR, Actor
 from ..reads import Consistency, Fields, document_read
-from ..values import check_expect, check_name, invalid_input
+from ..values import check_name, invalid_input, validate_expected_revision
 from ..writes import document_write
 from .base import Resource
 
@@ -105,7 +105,7 @@ class Versioned(Resource[V]):
             Invalid: An argument is not valid.
         """
         check_name(self.noun, name)
-        check_expect(expect)
+        validate_expected_revision(expect)
         if to is not None and (type(to) is not int or to < 1):
             raise invalid_input(f"version is {quote(to)}, not a positive integer")
         if expect is None and (row := self._reader.find(self.table, name, "stale")) is not None:
@@ -138,13 +138,13 @@ class Versioned(Resource[V]):
             Conflict: The resource was written concurrently. This keeps two simultaneous reverts
                 from going back two versions.
         """
-        self._check_write("write", name, expect, actor)
+        self._authorize_and_validate_write("write", name, expect, actor)
         if expect is None:
             self._reader.wait_for_barrier("linearizable")
         return self._write(self.revert_command(name, to=to, expect=expect), actor, request_id)
 
     def _build_full_value(self, name: str, fields: Fields) -> V:
-        """Build the resource with the fields that only `get` returns."""
+        """Build the resource for `get`, including what lists omit, such as a secret's value."""
         return self.build_value(name, fields)
 
     def _read_version(

@@ -56,24 +56,27 @@ class _LocalSource(Generic[T]):
         self._is_closed = False
 
     def stream_into(self, contents: CacheContents[T], updated: threading.Event) -> None:
-        """Stream rows and changes into `contents`, as `CacheSource.stream_into` specifies.
+        """Load the rows into `contents`, then apply each change and set `updated`.
 
-        If the node has stopped itself, the cached rows stay readable and their age grows.
+        If the node stops because of a fault, this returns normally: the cached rows stay readable
+        but become increasingly stale.
         """
         watches = self._node.watches
         try:
-            self._stream_rows(contents, updated)
+            self._load_rows_and_apply_changes(contents, updated)
         except NodeFault as error:
             if watches.ended is watches.closed:
                 raise UsageError("the control plane of this local copy is closed") from error
             if watches.ended is None or contents.cursor is None:
                 raise
 
-    def _stream_rows(self, contents: CacheContents[T], updated: threading.Event) -> None:
-        """Load every row from the local state, then apply each change.
+    def _load_rows_and_apply_changes(
+        self, contents: CacheContents[T], updated: threading.Event
+    ) -> None:
+        """Load every row from the local state into the cache, then apply each change.
 
-        This never resumes from a cursor. Whatever ends an operator's watch also makes its cursor
-        useless, and the rows are available locally anyway.
+        This always reloads instead of resuming from a cursor. The errors that end this watch also
+        invalidate its cursor, and reloading local rows is cheap.
         """
         prefix = self._prefix
         since, rows = self._node.watches.rows(prefix)
@@ -83,13 +86,13 @@ class _LocalSource(Generic[T]):
         # Open the watch only now, because the node's history holds more changes than a watch's
         # queue.
         with self._node.watches.open(prefix, since=since, notify=self._wakeup.set) as watch:
-            contents.advance_to(since, self._measure_age_s())
+            contents.advance_to(since, self._measure_staleness_s())
             while not self._is_closed:
                 updated.set()
                 self._wakeup.wait(_REFRESH_INTERVAL_S)
                 self._wakeup.clear()
                 # Read the age first: later changes only make the cache fresher.
-                age_s = self._measure_age_s()
+                age_s = self._measure_staleness_s()
                 for change in watch.take():
                     value = None if change.action == "delete" else self._convert(change.value)
                     contents.apply_change(change.cursor, change.revision, change.name, value)
@@ -104,5 +107,5 @@ class _LocalSource(Generic[T]):
         self._is_closed = True
         self._wakeup.set()
 
-    def _measure_age_s(self) -> float:
+    def _measure_staleness_s(self) -> float:
         return self._node.replicator.status().last_contact_s

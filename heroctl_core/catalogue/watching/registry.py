@@ -36,7 +36,7 @@ from ...errors import (
 from ...raft.interface import READ_TIMEOUT_S, Replicator
 from ...state.events import Event, WatchHistory
 from ...values.rows import Change
-from ..access_control.authorization import OPERATOR, Actor, list_dependencies
+from ..access_control.authorization import OPERATOR, Actor, list_acl_dependencies
 from ..reads import call_between_entries
 from .subjects import KeyRange, WatchableCollections, WatchableResource
 from .watch import EMPTY_RANGE, Watch, parse_cursor, parse_marked_cursor
@@ -124,17 +124,17 @@ class Watches(Service):
         actor: Actor = OPERATOR,
         notify: Callable[[], None] | None = None,
     ) -> Watch:
-        """Open a watch that continues to update a client's cache.
+        """Open a watch that brings a client's cache up to date from the cache's cursor.
 
-        If there is no cursor, or the changes since it cannot bring the cache up to date, the watch
-        has `needs_rows` set. It then delivers no changes, only the error that ends it: call `rows`,
-        and open another watch from that cursor. A node that is behind the cursor catches up first,
-        so a cache never moves backward.
+        If there is no cursor, or it can no longer be used, the returned watch has `needs_rows` set
+        and delivers no changes. In that case, reload the cache with `rows`, and open another watch
+        from the cursor that `rows` returns. A node that is behind the cursor catches up first, so a
+        cache never moves backward.
 
         Args:
             prefix: "" for everything, "jobs/" for one collection, or "jobs/web" for the jobs whose
                 names start with "web".
-            since: The cache's cursor, including its `mark`, or None for an empty cache.
+            since: The cache's cursor, including the suffix from `mark`, or None for an empty cache.
             actor: The caller whose permissions are checked.
             notify: Called on another thread when a change arrives while none is waiting.
 
@@ -173,24 +173,25 @@ class Watches(Service):
         replicator = self._replicator
         view = call_between_entries(replicator, replicator.machine.view, READ_TIMEOUT_S)
         with self._lock:
-            self._catch_up()
+            self._dispatch_pending_events_or_raise()
 
-        def iterate_rows() -> Iterator[Change]:
+        def iterate_rows_while_cursor_is_valid() -> Iterator[Change]:
             for change in self.collections.rows(view, key_range, actor):
                 machine = replicator.machine
                 if machine.epoch != view.epoch:
-                    raise _build_epoch_error(view.epoch, machine.epoch)
+                    raise _build_epoch_changed_error(view.epoch, machine.epoch)
                 if machine.history.floor > view.revision:
                     raise self._build_compacted_error(view.revision)
                 yield change
 
-        return f"{view.epoch}.{view.revision}", iterate_rows()
+        return f"{view.epoch}.{view.revision}", iterate_rows_while_cursor_is_valid()
 
     def mark(self, prefix: str, actor: Actor) -> str:
-        """Return the third part of a cache's cursor, which identifies the data that it covers.
+        """Return a hash that identifies which data a client's cache holds.
 
-        The mark differs between clusters, after a restore that started a generation, and between
-        actors that may see different rows under the prefix.
+        The hash is appended to the cache's cursor, so that the cache is reloaded when the hash
+        changes. It differs between clusters, after a restore that starts a new generation of the
+        cluster, and between actors that may see different rows under the prefix.
 
         Args:
             prefix: The watched prefix.
@@ -221,21 +222,21 @@ class Watches(Service):
         watch = Watch(self, key_range, actor, notify)
         cursor = None if since is None else self._wait_for_cursor(*parse_cursor(since))
         with self._lock:
-            self._catch_up()
+            self._dispatch_pending_events_or_raise()
             history, position = self._history, self.position
-            after = position if cursor is None else self._check_epoch(*cursor)
+            after = position if cursor is None else self._check_cursor_epoch_is_current(*cursor)
         # This may scan 100,000 changes, so it runs without the lock to avoid blocking other
         # watches.
         watch.begin(after, self._read_events(history, after, position))
         with self._lock:
-            self._catch_up()
+            self._dispatch_pending_events_or_raise()
             if history is not self._history:
                 raise self._build_compacted_error(after)
             if self._count >= limits.WATCHERS:
                 raise Overloaded(f"this node already has the maximum of {limits.WATCHERS} watchers")
-            self._check_share(actor)
+            self._check_watch_quota(actor)
             late = self._read_events(history, max(after, position), self.position)
-            if self._build_permission_filter(late)(watch):
+            if self._build_permissions_changed_predicate(late)(watch):
                 raise RightsChanged(
                     f"the permissions of {actor.name} changed while the watch was opened"
                 )
@@ -243,7 +244,7 @@ class Watches(Service):
             self._watches.setdefault(watch.place, set()).add(watch)
             self._count += 1
             self._count_by_actor[actor.name] += 1
-            self._dependents.update(list_dependencies(actor))
+            self._dependents.update(list_acl_dependencies(actor))
             table, prefix = watch.place
             self._prefix_lengths[table][len(prefix)] += 1
         return watch
@@ -251,7 +252,7 @@ class Watches(Service):
     def forget(self, watch: Watch) -> None:
         """Unregister `watch`, so that it receives no more changes."""
         with self._lock:
-            self._unregister(watch)
+            self._unregister_watch(watch)
 
     def schedule_notification(self, watch: Watch) -> None:
         """Schedule a call of the `notify` callback of `watch` on the dispatch thread."""
@@ -274,10 +275,10 @@ class Watches(Service):
             self._thread.join()
 
     def _wait_for_cursor(self, epoch: int, revision: int) -> tuple[int, int]:
-        """Wait until this node has reached a cursor, and return the cursor.
+        """Wait until this node has applied a watch cursor's revision, and return the cursor.
 
         Raises:
-            Invalid: The cluster has not reached it either, so the watch would wait forever.
+            Invalid: The revision is ahead of the whole cluster, so the watch would wait forever.
             NotApplied: The cluster has no leader or no quorum.
         """
         machine = self._replicator.machine
@@ -287,16 +288,20 @@ class Watches(Service):
             if epoch == machine.epoch and revision > machine.revision:
                 reached = machine.revision
                 raise _UnknownRevision(
-                    "invalid", f"cursor {epoch}.{revision}: the state is at revision {reached}"
+                    "invalid",
+                    f"cannot watch from future cursor {epoch}.{revision}: "
+                    f"the state is at revision {reached}",
                 )
         return epoch, revision
 
-    def _read_events(self, history: WatchHistory, after: int, until: int) -> list[Event]:
-        """Return the events in the revisions (`after`, `until`], or raise Compacted."""
-        events = history.read_after(after, 2 * limits.WATCH_EVENTS)
-        if after < history.floor:
-            raise self._build_compacted_error(after)
-        return [event for event in events if event[0] <= until]
+    def _read_events(
+        self, history: WatchHistory, after_revision: int, last_revision: int
+    ) -> list[Event]:
+        """Return the events after `after_revision` up to `last_revision`, or raise Compacted."""
+        events = history.read_after(after_revision, 2 * limits.WATCH_EVENTS)
+        if after_revision < history.floor:
+            raise self._build_compacted_error(after_revision)
+        return [event for event in events if event[0] <= last_revision]
 
     def may_see(self, event: Event, actor: Actor) -> bool:
         """Call `collections.may_see`. This name is deprecated."""
@@ -314,7 +319,7 @@ class Watches(Service):
 
     # The methods below run on the dispatch thread or with the lock held.
 
-    def _catch_up(self) -> None:
+    def _dispatch_pending_events_or_raise(self) -> None:
         """Queue every event that has been applied. Raise NodeFault if the node is closed."""
         if self.ended is not None:
             raise self.ended.with_traceback(None)
@@ -328,15 +333,15 @@ class Watches(Service):
                 self._changed.clear()
                 with self._lock:
                     self._dispatch_new_events()
-                self._run_callbacks()
+                self._run_notify_callbacks()
         except Exception as error:  # End all watches, or they would wait forever.
             log.exception("the watch dispatcher failed")
             with self._lock:
                 self.ended = NodeFault(f"the watch dispatcher failed: {error!r}")
                 self._end_watches(self.ended)
-        self._run_callbacks()
+        self._run_notify_callbacks()
 
-    def _run_callbacks(self) -> None:
+    def _run_notify_callbacks(self) -> None:
         """Run pending `notify` callbacks without the lock, so they can open and close watches."""
         while self._to_notify:
             watch = self._to_notify.popleft()
@@ -359,27 +364,29 @@ class Watches(Service):
         """Deliver every new event to the watches that match it."""
         machine = self._replicator.machine
         if machine.history is not self._history:
-            self._switch_history(machine.history, machine.epoch)
+            self._reset_after_state_replaced(machine.history, machine.epoch)
         while events := self._history.read_after(self.position, _EVENT_BATCH_SIZE):
             if self.position < self._history.floor:
                 self._end_watches(self._build_compacted_error(self.position))
             for _, revision_events in groupby(events, itemgetter(0)):
-                self._dispatch_revision(list(revision_events))
+                self._dispatch_events_of_revision(list(revision_events))
             self.position = events[-1][0]
 
-    def _switch_history(self, history: WatchHistory, epoch: int) -> None:
+    def _reset_after_state_replaced(self, history: WatchHistory, epoch: int) -> None:
         """End all watches after a restore or a Raft snapshot has replaced the state."""
         if epoch != self.epoch:
-            self._end_watches(_build_epoch_error(self.epoch, epoch))
+            self._end_watches(_build_epoch_changed_error(self.epoch, epoch))
         else:
             self._end_watches(self._build_compacted_error(self.position))
         self._history, self.epoch, self.position = history, epoch, history.floor
 
-    def _dispatch_revision(self, events: list[Event]) -> None:
+    def _dispatch_events_of_revision(self, events: list[Event]) -> None:
         """Deliver the events of one revision to the watches that match them."""
-        if any(event[1] == "acl" and self._has_dependents(event) for event in events):
-            changed = RightsChanged("a policy, a role or the token of this watch was changed")
-            self._end_watches(changed, self._build_permission_filter(events))
+        if any(event[1] == "acl" and self._affects_watcher_permissions(event) for event in events):
+            changed = RightsChanged(
+                "the watch ended: its token, or a policy or role of that token, was changed"
+            )
+            self._end_watches(changed, self._build_permissions_changed_predicate(events))
         events_by_watch: dict[Watch, list[Event]] = {}
         for event in events:
             for watch in self._find_matching_watches(event):
@@ -390,11 +397,11 @@ class Watches(Service):
             else:
                 self._disconnect_slow_watch(watch)
 
-    def _has_dependents(self, event: Event) -> bool:
+    def _affects_watcher_permissions(self, event: Event) -> bool:
         kind, name = self.collections.identify_row(event)
         return (kind, name) in self._dependents or (kind, None) in self._dependents
 
-    def _build_permission_filter(self, events: list[Event]) -> Callable[[Watch], bool]:
+    def _build_permissions_changed_predicate(self, events: list[Event]) -> Callable[[Watch], bool]:
         """Return a predicate for the watches whose permissions these events may change."""
         written = [self.collections.identify_row(event) for event in events if event[1] == "acl"]
         return lambda watch: any(watch.actor.depends_on(kind, name) for kind, name in written)
@@ -402,22 +409,24 @@ class Watches(Service):
     def _find_matching_watches(self, event: Event) -> Iterator[Watch]:
         _, table, key, *_ = event
         for watched_table in (table, ""):
-            for length in self._list_prefix_lengths(watched_table, len(key)):
+            for length in self._list_watched_prefix_lengths(watched_table, len(key)):
                 yield from filter(
                     lambda watch: watch.wants(event),
                     self._watches.get((watched_table, key[:length]), ()),
                 )
 
-    def _list_prefix_lengths(self, table: str, longest: int) -> list[int]:
-        """Return the watched prefix lengths that a key of length `longest` can match."""
+    def _list_watched_prefix_lengths(self, table: str, key_length: int) -> list[int]:
+        """Return the lengths of the watched prefixes in `table`, up to `key_length`."""
         lengths = self._prefix_lengths[table]
-        if len(lengths) > longest:
-            return [length for length in range(longest + 1) if length in lengths]
-        return [length for length in lengths if length <= longest]
+        if len(lengths) > key_length:
+            return [length for length in range(key_length + 1) if length in lengths]
+        return [length for length in lengths if length <= key_length]
 
     def _disconnect_slow_watch(self, watch: Watch) -> None:
-        self._unregister(watch)
-        watch.end(SlowConsumer(f"{limits.WATCH_QUEUE} changes are waiting to be read"))
+        self._unregister_watch(watch)
+        watch.end(
+            SlowConsumer(f"the watch ended: {limits.WATCH_QUEUE} changes are waiting to be read")
+        )
         log.warning("a watcher of %s was disconnected: it reads changes too slowly", watch.place)
 
     def _end_watches(
@@ -425,23 +434,23 @@ class Watches(Service):
     ) -> None:
         for watches in list(self._watches.values()):
             for watch in filter(should_end, list(watches)):
-                self._unregister(watch)
+                self._unregister_watch(watch)
                 watch.end(error)
 
-    def _unregister(self, watch: Watch) -> None:
+    def _unregister_watch(self, watch: Watch) -> None:
         watches = self._watches.get(watch.place, set())
         if watch in watches:
             watches.remove(watch)
             self._count -= 1
             table, prefix = watch.place
-            _decrement(self._count_by_actor, watch.actor.name)
-            for dependency in list_dependencies(watch.actor):
-                _decrement(self._dependents, dependency)
-            _decrement(self._prefix_lengths[table], len(prefix))
+            _decrement_or_remove_count(self._count_by_actor, watch.actor.name)
+            for dependency in list_acl_dependencies(watch.actor):
+                _decrement_or_remove_count(self._dependents, dependency)
+            _decrement_or_remove_count(self._prefix_lengths[table], len(prefix))
             if not watches:
                 del self._watches[watch.place]
 
-    def _check_share(self, actor: Actor) -> None:
+    def _check_watch_quota(self, actor: Actor) -> None:
         """Raise Overloaded if the actor would have more watches than remain free for others."""
         own, free = self._count_by_actor[actor.name], limits.WATCHERS - self._count
         if not actor.operator and own + 1 > free - 1:
@@ -450,10 +459,10 @@ class Watches(Service):
                 "rest is reserved for other tokens"
             )
 
-    def _check_epoch(self, epoch: int, revision: int) -> int:
-        """Return a cursor's revision, or raise EpochChanged if it is from another epoch."""
+    def _check_cursor_epoch_is_current(self, epoch: int, revision: int) -> int:
+        """Return a cursor's revision, or raise EpochChanged if the state was restored since."""
         if epoch != self.epoch:
-            raise _build_epoch_error(epoch, self.epoch)
+            raise _build_epoch_changed_error(epoch, self.epoch)
         return revision
 
     def _build_compacted_error(self, revision: int) -> Compacted:
@@ -465,13 +474,14 @@ class Watches(Service):
     tell = DeprecatedAlias("schedule_notification")
 
 
-def _decrement(counts: Counter[K], key: K) -> None:
+def _decrement_or_remove_count(counts: Counter[K], key: K) -> None:
     counts[key] -= 1
     if not counts[key]:
         del counts[key]
 
 
-def _build_epoch_error(old: int, new: int) -> EpochChanged:
+def _build_epoch_changed_error(cursor_epoch: int, current_epoch: int) -> EpochChanged:
     return EpochChanged(
-        f"the state was restored: the cursor is from epoch {old}, but the current epoch is {new}"
+        f"the state was restored: the cursor is from epoch {cursor_epoch}, "
+        f"but the current epoch is {current_epoch}"
     )

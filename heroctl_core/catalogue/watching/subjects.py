@@ -86,7 +86,7 @@ class WatchableCollections:
     def may_see(self, event: Event, actor: Actor) -> bool:
         """Return whether the actor may see the row that an event changed."""
         _, table, key, row, _ = event
-        return self._find_resource(table, key).may_see(actor, key, row)
+        return self._find_resource_type_of_row(table, key).may_see(actor, key, row)
 
     def identify_row(self, event: Event) -> tuple[str, str]:
         """Return the resource type and the name of the row that an event changed."""
@@ -96,7 +96,7 @@ class WatchableCollections:
     def change(self, epoch: int, event: Event, seen: int) -> Change:
         """Convert an event to a Change whose cursor is at revision `seen`."""
         revision, table, key, row, is_gone = event
-        resource = self._find_resource(table, key)
+        resource = self._find_resource_type_of_row(table, key)
         value = resource.decode_row(key, row)
         action: Literal["put", "delete"] = "delete" if is_gone else "put"
         return Change(f"{epoch}.{seen}", revision, action, resource.noun, value.name, value)
@@ -107,7 +107,10 @@ class WatchableCollections:
         return build(epoch, event, seen)
 
     def rows(self, view: View, place: KeyRange, actor: Actor) -> Iterator[Change]:
-        """Yield each visible row in the key range as a `put` at the view's revision."""
+        """Yield a `put` change for each row in the key range `place` that `actor` may see.
+
+        The rows come from `view`, a point-in-time view of the state.
+        """
         only_table, prefix = place
         tables = (only_table,) if only_table else dict.fromkeys(r.table for r in self._resources)
         for table in tables:
@@ -133,7 +136,7 @@ class WatchableCollections:
         }
         return [list(entry) for entry in sorted(relevant)]
 
-    def _find_resource(self, table: str, key: str) -> WatchableResource:
+    def _find_resource_type_of_row(self, table: str, key: str) -> WatchableResource:
         return next(r for r in self._resources if r.table == table and key.startswith(r.prefix))
 
     named = DeprecatedAlias("identify_row")

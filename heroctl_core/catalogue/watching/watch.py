@@ -1,8 +1,8 @@
 """A single watch, which queues the changes of rows until its consumer reads them.
 
 A cursor has the form `EPOCH.REVISION` and means that everything up to that revision has been seen.
-The cursor of a cache has a third part; see `Watches.mark`. registry.py fills the queues, and the
-consumer's thread decodes the events.
+The epoch increases with each restore. A client cache's cursor has a third part, the mark: a hash
+that identifies the cluster and the rows that the client may see.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ EMPTY_RANGE: Final = ("-", "")  # A key range that contains no rows.
 
 
 class WatchRegistry(Protocol):
-    """The part of `Watches` that a single watch uses."""
+    """The interface through which a watch calls the registry of all watches."""
 
     collections: WatchableCollections
     time_ms: Callable[[], int]
@@ -100,7 +100,7 @@ class Watch:
         self._ready.clear()
         # Count first: a change that arrives after the check may have been written after the expiry.
         count = len(self._queue) if most is None else min(most, len(self._queue))
-        self._check_expiry()
+        self._end_if_token_expired()
         changes: list[Change] = []
         size = 0
         while len(changes) < count and (most_bytes is None or size < most_bytes):
@@ -113,7 +113,7 @@ class Watch:
             raise self._error
         return changes
 
-    def _check_expiry(self) -> None:
+    def _end_if_token_expired(self) -> None:
         expires_ms = self.actor.expires_ms
         if expires_ms is not None and self._registry.time_ms() >= expires_ms:
             error = build_token_expired_error(self.actor.name, expires_ms)
@@ -167,7 +167,7 @@ class Watch:
     # before the watch is shared.
 
     def begin(self, after: int, missed: Iterable[Event]) -> None:
-        """Start after the revision `after`, and queue the `missed` events that followed it."""
+        """Start the watch after the revision `after`, and queue the `missed` events since then."""
         self._epoch = self._registry.epoch
         self._after = self._seen = after
         self.add_missed(missed)
@@ -189,10 +189,10 @@ class Watch:
         )
 
     def push(self, events: list[Event]) -> None:
-        """Queue all matching `events` of one revision.
+        """Queue the `events` of one revision that match this watch.
 
-        The revision counts as seen only with its last event. A consumer that stops partway and
-        resumes gets the earlier events again, and misses none.
+        The cursor advances to that revision only when its last event is read. A consumer that stops
+        partway and resumes therefore gets the revision's events again, and misses none.
         """
         revision = events[-1][0]
         if revision <= self._after:
@@ -234,7 +234,10 @@ def parse_cursor(text: str) -> tuple[int, int]:
 
 
 def parse_marked_cursor(text: str) -> tuple[str, str]:
-    """Split a cache's cursor into the plain cursor and its mark, which is "" if absent."""
+    """Split a client cache's cursor into `EPOCH.REVISION` and its mark, or "" if absent.
+
+    The mark is a hash that identifies the cluster and the rows that the client may see.
+    """
     start, _, mark = text.rpartition(".")
     if not re.fullmatch("[0-9a-f]{16}", mark) or "." not in start:
         start, mark = text, ""

@@ -13,10 +13,10 @@ from ...cache.async_cache import AsyncLocalCopy, open_cache
 from ...cache.contents import OnChange
 from ...cache.mapping import check_follow_arguments
 from ...catalogue.values import (
-    check_expect,
     check_name,
     check_new_name,
     check_type,
+    validate_expected_revision,
     validate_text_map,
 )
 from ...errors import CommandRejected, NotApplied, NotFound, UsageError
@@ -203,7 +203,7 @@ class RemoteCollection(RemoteService, Generic[V]):
             Invalid: An argument is not valid.
         """
         check_name(self.noun, name)
-        check_expect(revision)
+        validate_expected_revision(revision)
         return Part("expect", self.noun, name, expect=revision)
 
     async def _fetch_resource(self, name: str, **query: object) -> V:
@@ -259,12 +259,12 @@ class RemoteResource(RemoteCollection[V]):
             Invalid: An argument is not valid.
         """
         check_name(self.noun, name)
-        check_expect(expect)
+        validate_expected_revision(expect)
         return Part("delete", self.noun, name, expect=expect)
 
     def _build_put(self, name: str, document: Mapping[str, object], expect: int | None) -> Part:
         check_new_name(self.noun, name)
-        check_expect(expect)
+        validate_expected_revision(expect)
         return Part("put", self.noun, name, document, expect)
 
     async def _write(self, part: Part, request_id: bytes | str | None) -> Written:
@@ -364,7 +364,7 @@ class RemoteVersionedResource(RemoteResource[V]):
             OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
             Unreachable: No node responded.
         """
-        check_expect(expect)
+        validate_expected_revision(expect)
         path = build_path(f"{self.noun}-revert", check_name(self.noun, name))
         body = {"version": to}
         return await self._send_write("POST", path, body=body, expect=expect, request_id=request_id)

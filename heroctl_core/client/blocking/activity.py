@@ -9,7 +9,7 @@ from time import monotonic
 from typing import Any
 
 from ...base.quoting import quote
-from ...catalogue.reads import check_page
+from ...catalogue.reads import validate_page_arguments
 from ...catalogue.values import check_name, check_type, invalid_input, validate_text_map
 from ...errors import CommandRejected
 from ...state.points import Sample
@@ -283,7 +283,7 @@ class Metrics(RemoteService):
             NotApplied: The cluster has no leader or no quorum.
             Unreachable: No node responded.
         """
-        check_page(prefix, after, limit)
+        validate_page_arguments(prefix, after, limit)
         series = self._fetch_series("/v1/metrics", prefix=prefix, consistency=consistency)
         return [item for item in series if after is None or item.series > after][:limit]
 

@@ -104,12 +104,12 @@ class Backups(RemoteService):
     def pruned(self) -> dict[str, Pruned]:
         """Return the result of the latest retention pass, by destination."""
         results = (self._fetch_backup_history_field("pruned")).items()
-        return {destination: records.parse_pruned(result) for destination, result in results}
+        return {destination: records.parse_prune_result(result) for destination, result in results}
 
     def retention_hold(self) -> RetentionHold | None:
         """Return the hold that keeps retention from deleting pre-restore backups, or None."""
         hold = self._fetch_backup_history_field("retention_hold")
-        return None if hold is None else records.parse_hold(hold)
+        return None if hold is None else records.parse_retention_hold(hold)
 
     def restore_tests(self) -> list[RestoreTest]:
         """Return the finished restore tests, newest first."""

@@ -15,7 +15,7 @@ from heroctl_core.backup.retention import DAY_MS
 from heroctl_core.backup.storage.base import BackupStorage, ObjectHead
 from heroctl_core.backup.storage.factory import open_storage
 from heroctl_core.base.codec import pack
-from heroctl_core.catalogue.backup_records import Copy, CopyState, with_copy
+from heroctl_core.catalogue.backup_records import Copy, CopyState, replace_archive_copy
 from heroctl_core.config import model
 from heroctl_core.errors import StorageDenied, StorageUnavailable
 from heroctl_core.state.backups import PAUSED
@@ -230,7 +230,9 @@ def test_denied_list_or_delete_causes_a_warning(shop: Shop, right: str) -> None:
 def test_write_only_destination_causes_no_warning(shop: Shop) -> None:
     storage = MemoryStorage("far")
     [newest, *_] = shop.fill(storage, range(7))
-    shop.backups.change_archive(newest, partial(with_copy, "far", Copy(CopyState.OK, NOW_MS)))
+    shop.backups.change_archive(
+        newest, partial(replace_archive_copy, "far", Copy(CopyState.OK, NOW_MS))
+    )
     storage.failures["list"] = StorageDenied("far: AccessDenied")
     shop.retention(storage).prune_due()
     assert shop.backups.pruned()["far"].warning is None

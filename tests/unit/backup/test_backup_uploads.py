@@ -11,7 +11,13 @@ from backed_up import DAY_MS, BackedUp
 
 from heroctl_core.backup.prune import Retention
 from heroctl_core.backup.scheduler import UNREACHABLE_AFTER_S
-from heroctl_core.catalogue.backup_records import Archive, Copy, CopyState, RunState, with_copy
+from heroctl_core.catalogue.backup_records import (
+    Archive,
+    Copy,
+    CopyState,
+    RunState,
+    replace_archive_copy,
+)
 from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.errors import StorageDenied, StorageUnavailable
 from heroctl_core.raft.interface import RaftStatus
@@ -148,7 +154,7 @@ def test_copy_found_damaged_is_replaced_and_fully_verified(node: BackedUp) -> No
     near, name = node.stores["near"], node.newest.name
     near.damage(name, bytes(node.newest.size_bytes))
     damaged = Copy(CopyState.PENDING, node.clock.time_ms(), error="damaged")
-    node.backups.change_archive(name, partial(with_copy, "near", damaged))
+    node.backups.change_archive(name, partial(replace_archive_copy, "near", damaged))
     node.store()
     assert node.copies()["near"] == "ok" and node.copy("near").opened_ms
 
@@ -165,7 +171,7 @@ def test_write_only_credentials_are_enough(node: BackedUp) -> None:
 def test_discovered_copy_is_unverified_until_it_is_read(node: BackedUp) -> None:
     node.planner.run_due()
     node.store()
-    found = partial(with_copy, "far", Copy(CopyState.UNVERIFIED, 1))
+    found = partial(replace_archive_copy, "far", Copy(CopyState.UNVERIFIED, 1))
     node.backups.change_archive(node.newest.name, found)
     far = node.stores["far"]
     far.failures = dict.fromkeys(("head", "list", "get"), StorageDenied("far: denied"))
@@ -198,7 +204,7 @@ def test_copy_whose_source_node_is_gone_fails_and_is_redone(
 ) -> None:
     lost = made_by(node, "gone")
     damaged = replace(lost.copies["near"], error="damaged")
-    node.backups.change_archive(lost.name, partial(with_copy, "near", damaged))
+    node.backups.change_archive(lost.name, partial(replace_archive_copy, "near", damaged))
     node.clock.advance(1)
     again = node.planner.run_due()
     assert again is not None and (again.state, again.attempt) == (RunState.DONE, 2)

@@ -106,7 +106,7 @@ def test_keyring_from_a_view_decrypts_that_views_secrets(node: RotatingNode) -> 
     node.rotation.begin()
     node.finish()
     row = unpack(view.get("secrets", "s-1") or b"")
-    now, then = node._keyring.get_stored(), node._keyring.get_from_view(view)
+    now, then = node._keyring.get_stored_keyring(), node._keyring.get_from_view(view)
     assert now is not None and then is not None
     assert then.open("s-1", row["sealed"]) == b"value 1"
     with pytest.raises(WrongKey, match="not in the keyring"):

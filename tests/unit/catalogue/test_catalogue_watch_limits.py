@@ -97,7 +97,7 @@ def test_dispatcher_failure_ends_watches_and_is_logged(
         def fail(event: object) -> None:
             raise LookupError("a defect of ours")
 
-        monkeypatch.setattr(catalogue.watches, "_dispatch_revision", fail)
+        monkeypatch.setattr(catalogue.watches, "_dispatch_events_of_revision", fail)
         catalogue.jobs.put("web", {})
         assert watch.wait(LONG_S)
         with pytest.raises(NodeFault, match="a defect of ours"):

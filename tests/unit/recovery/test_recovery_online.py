@@ -297,9 +297,9 @@ def test_leader_drops_an_abandoned_restore(caplog: pytest.LogCaptureFixture) -> 
     catalogue = Catalogue(replicator, lambda: keyring)
     catalogue.submit(StageRows("r", "", []), ROOT).result()
     clock.advance(ABANDONED_MS / 1000 - 1)
-    catalogue.restores.drop_abandoned()
+    catalogue.restores.abort_abandoned_restore()
     assert replicator.machine.active_restore is not None
     clock.advance(1)
-    catalogue.restores.drop_abandoned()
+    catalogue.restores.abort_abandoned_restore()
     assert replicator.machine.active_restore is None
     assert "the restore of r was interrupted" in caplog.text

@@ -12,7 +12,7 @@ import pytest
 from heroctl_core import Invalid
 from heroctl_core.base.codec import pack_canonical, unpack
 from heroctl_core.base.schedule import Schedule, find_cron_error
-from heroctl_core.tasks.declaration import declare_plan
+from heroctl_core.tasks.declaration import build_declared_task_plan
 from heroctl_core.tasks.records import TaskRecord, TaskRunState
 from heroctl_core.tasks.scheduling import (
     TaskHolder,
@@ -32,7 +32,9 @@ DONE, FAILED = TaskRunState.DONE, TaskRunState.FAILED
 
 def declare(**options: Any) -> TaskPlan:
     defaults = {"zone": "UTC", "on_lost": "leave", "retries": 0, "backoff_s": 5}
-    return declare_plan(**dict.fromkeys(("cron", "every", "at", "late_s")) | defaults | options)
+    return build_declared_task_plan(
+        **dict.fromkeys(("cron", "every", "at", "late_s")) | defaults | options
+    )
 
 
 def live(
