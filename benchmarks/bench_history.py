@@ -16,7 +16,7 @@ from heroctl_core import limits
 from heroctl_core.base.codec import pack, unpack
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.crypto.sealed import Keyring
-from heroctl_core.state.metrics import block_key, block_start_ms, series_key
+from heroctl_core.state.metrics import block_start_ms, build_block_key, series_key
 from tests.harness.clock import ManualClock
 from tests.harness.replicator import InMemoryReplicator
 
@@ -68,7 +68,10 @@ def _replicate_series(replicator: InMemoryReplicator) -> Iterator[tuple[str, byt
     for number in range(limits.METRIC_SERIES):
         labels = {"node": str(number)}
         for start_ms, fields in made:
-            yield block_key(series_key("cpu", labels), start_ms), pack({**fields, "labels": labels})
+            yield (
+                build_block_key(series_key("cpu", labels), start_ms),
+                pack({**fields, "labels": labels}),
+            )
 
 
 def _measure_median_ms(read: Callable[[], object]) -> float:

@@ -10,7 +10,7 @@ from typing import Any, Final
 import click
 
 from heroctl_core import build_path
-from heroctl_core.base.files import chown_like
+from heroctl_core.base.files import chown_to_match_owner
 from heroctl_core.client.local_socket import get_login_name
 from heroctl_core.config.model import Api
 from heroctl_core.errors import NotApplied, Unreachable
@@ -71,7 +71,7 @@ def _reset_tokens_offline(machine: local.LocalMachine) -> dict[str, Any]:
             )
             raise
         finally:
-            chown_like(directory, directory)
+            chown_to_match_owner(directory, directory)
 
 
 def print_bootstrap_token(response: dict[str, Any]) -> None:

@@ -17,7 +17,7 @@ from heroctl_core import Client, limits
 from heroctl_core.base import json_text
 from heroctl_core.base.files import wrap_os_errors
 from heroctl_core.base.formatting import shell_quote
-from heroctl_core.base.secret_files import check_is_path
+from heroctl_core.base.secret_files import check_is_path_not_secret
 from heroctl_core.base.text import TextParseError
 from heroctl_core.errors import CommandRejected, UsageError
 
@@ -89,7 +89,7 @@ def build_inline_document(
 
 def _check_secret_argument_is_path(source: str) -> None:
     if source != "-":
-        check_is_path(source)
+        check_is_path_not_secret(source)
 
 
 def _build_setting_document(name: str, text: str) -> ResourceDocument:

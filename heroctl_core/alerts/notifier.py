@@ -17,7 +17,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
-from ..base.files import read_private, wrap_os_errors, write_atomic
+from ..base.files import read_private_file, wrap_os_errors, write_atomic
 from ..errors import FileFault, HeroctlError
 from .alert import Alert, Severity
 from .message import (
@@ -227,7 +227,7 @@ def load_alert_episodes(path: Path) -> Episodes:
     if not path.exists():
         return {}
     try:
-        text = read_private(path, max_bytes=_BYTES_MAX, any_mode=True)
+        text = read_private_file(path, max_bytes=_BYTES_MAX, any_mode=True)
         episodes = [_parse_episode(value) for value in json.loads(text)]
     except (FileFault, ValueError, KeyError, TypeError) as error:
         log.warning("cannot read %s, so active alerts will be sent again: %s", path, error)

@@ -195,9 +195,9 @@ class Observer:
 
         schedule, now_ms = Schedule(cron, self.plan().timezone), self.replicator.clock_ms()
         max_age_ms = INTERVALS_MAX * _get_longest_schedule_gap_ms(schedule)
-        return max_age_ms + schedule.clock_setback_ms(now_ms - max_age_ms - HOUR_MS, now_ms)
+        return max_age_ms + schedule.compute_clock_setback_ms(now_ms - max_age_ms - HOUR_MS, now_ms)
 
 
 @cache
 def _get_longest_schedule_gap_ms(schedule: Schedule) -> int:
-    return schedule.longest_gap_ms()
+    return schedule.estimate_longest_gap_ms()

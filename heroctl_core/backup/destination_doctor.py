@@ -325,7 +325,7 @@ def check_schedule(
     else:
         off = "automatic backups are off: no scheduled backups are made"
         findings = [Finding(Level.WARN, "schedule", off, "set backup.enabled: true")]
-    gap_ms = schedule.longest_gap_ms()
+    gap_ms = schedule.estimate_longest_gap_ms()
     kept_days = RetentionPolicy.from_config(backup).days
     text = f"{kept_days} days, with up to {format_age(gap_ms // 1000)} between two backups"
     if kept_days * _DAY_MS < 2 * gap_ms:
@@ -486,5 +486,5 @@ def required_segment_retention_days(backup: Backup) -> int:
     A restore to the oldest point in the window starts from the snapshot before it, so the longest
     interval between snapshots is added.
     """
-    gap_ms = Schedule(backup.schedule, backup.timezone).longest_gap_ms()
+    gap_ms = Schedule(backup.schedule, backup.timezone).estimate_longest_gap_ms()
     return (backup.continuous.keep_days if backup.continuous else 0) + -(-gap_ms // DAY_MS)

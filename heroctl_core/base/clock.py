@@ -40,7 +40,7 @@ class SystemClock:
         return time.time_ns() // 1_000_000
 
 
-def is_seconds(value: object) -> bool:
+def is_valid_duration_s(value: object) -> bool:
     """Return whether a value is a non-negative number that can be added to a clock reading."""
     if type(value) is int:
         return 0 <= value <= sys.float_info.max
@@ -85,10 +85,9 @@ def to_unix_ms(number: int) -> int:
 
 
 def is_future_dated(time_ms: int, now_ms: int) -> bool:
-    """Check whether a recorded time is too far in the future to be explained by clock skew.
+    """Check whether a timestamp is too far in the future to be explained by clock skew.
 
-    Such a time came from a clock that was ahead and has since been corrected, so it does not show
-    when the event happened.
+    Such a timestamp came from a clock that was wrong, so it does not show when the event happened.
     """
     return time_ms > now_ms + CLOCK_SKEW_MS
 

@@ -46,8 +46,13 @@ def canonicalize(
         raise NotCanonical(f"{label}{path} {error}") from None
 
 
-def _canonicalize_value(value: object, steps: list[str | int], depth: int, *, binary: bool) -> Any:
-    """Copy `value`. After an error, `steps` leads to the part that has no canonical form."""
+def _canonicalize_value(
+    value: object, path_steps: list[str | int], depth: int, *, binary: bool
+) -> Any:
+    """Return a copy of `value` with sorted map keys, or raise NotCanonical.
+
+    After an error, `path_steps` holds the keys and indexes that lead to the offending item.
+    """
     kind = type(value)
     if kind is str:
         return _require_valid_unicode(value)  # type: ignore[arg-type]
@@ -77,12 +82,12 @@ def _canonicalize_value(value: object, steps: list[str | int], depth: int, *, bi
     if isinstance(value, list | tuple):
         items = []
         for index, item in enumerate(value):
-            steps.append(index)
-            items.append(_canonicalize_value(item, steps, depth + 1, binary=binary))
-            steps.pop()
+            path_steps.append(index)
+            items.append(_canonicalize_value(item, path_steps, depth + 1, binary=binary))
+            path_steps.pop()
         return items
     if isinstance(value, dict | Mapping):  # Most are dicts, which are faster to check.
-        return _canonicalize_map(value, steps, depth, binary=binary)
+        return _canonicalize_map(value, path_steps, depth, binary=binary)
     raise NotCanonical(
         f"is a {kind.__name__}, which JSON cannot hold: {suggest_json_alternative(value)}"
     )
@@ -126,7 +131,7 @@ def suggest_json_alternative(value: object) -> str:
 
 
 def _canonicalize_map(
-    value: Mapping[Any, object], steps: list[str | int], depth: int, *, binary: bool
+    value: Mapping[Any, object], path_steps: list[str | int], depth: int, *, binary: bool
 ) -> dict[str, Any]:
     """Copy a map with its keys in code point order, which is also UTF-8 byte order."""
     for key in value:
@@ -139,9 +144,9 @@ def _canonicalize_map(
         item = value[key]
         # ASCII text, the common case, needs no check.
         if type(item) is not str or not item.isascii():
-            steps.append(key)
-            item = _canonicalize_value(item, steps, depth + 1, binary=binary)
-            steps.pop()
+            path_steps.append(key)
+            item = _canonicalize_value(item, path_steps, depth + 1, binary=binary)
+            path_steps.pop()
         result[key if key.isascii() else _require_valid_unicode(key)] = item
     return result
 

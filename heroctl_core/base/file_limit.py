@@ -22,10 +22,11 @@ _REPORT_EVERY_S: Final = 60.0
 log = logging.getLogger("heroctl.server")
 
 
-def is_reserved(fd: int) -> bool:
-    """Return whether `fd` is among the last descriptors, which network clients must not hold.
+def is_reserved_descriptor(fd: int) -> bool:
+    """Return whether `fd` is so close to the open-file limit that clients may not use it.
 
-    The kernel hands out the lowest free number, so a high one means that few are left.
+    The kernel hands out the lowest free number, so a high number means that few descriptors are
+    left.
     """
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return fd >= limit - min(limits.RESERVED_FILES, limit // 4)

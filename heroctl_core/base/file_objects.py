@@ -41,5 +41,8 @@ def copy_to_temporary_file(source: Any, parent: Path | None = None) -> Iterator[
         with wrap_os_errors(path), path.open("wb") as copy:
             shutil.copyfileobj(source, copy)
         if not path.stat().st_size:
-            raise UsageError("source has no data to read", hint="after writing it, call seek(0)")
+            raise UsageError(
+                "cannot read the source file: it has no data left",
+                hint="after writing it, call seek(0)",
+            )
         yield path

@@ -102,7 +102,7 @@ class AtomicFile:
                 # The rename could otherwise replace /dev/null with a regular file for all programs.
                 raise UsageError(f"{self.path} is not a regular file", hint="specify a file name")
             self._check_target_absent()
-            self.fd = self._create_partial()
+            self.fd = self._create_partial_file()
         return self
 
     def write(self, data: bytes | memoryview) -> None:
@@ -136,17 +136,17 @@ class AtomicFile:
                     os.fsync(self.fd)
                     self._move_into_place()
         finally:
-            self._discard_partial()
+            self._discard_partial_file()
             os.close(self.fd)
         if error is None:
             fsync_dir(self.path.parent)
 
-    def _create_partial(self) -> int:
+    def _create_partial_file(self) -> int:
         flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
         try:
             fd = os.open(self.partial, flags, self._mode)
         except FileExistsError:
-            self._remove_stale_partial()
+            self._remove_stale_partial_file()
             fd = os.open(self.partial, flags, self._mode)
         try:
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -156,13 +156,13 @@ class AtomicFile:
             raise self._build_busy_error() from error
         return fd
 
-    def _remove_stale_partial(self) -> None:
+    def _remove_stale_partial_file(self) -> None:
         """Delete the partial file of a dead writer, or raise Busy if the writer is still active.
 
         A file or link that another user planted there, as is possible in /tmp, is unlinked and
         never written to.
         """
-        with self._open_existing_partial() as fd:
+        with self._open_existing_partial_file() as fd:
             if fd is not None:
                 try:
                     fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -171,7 +171,7 @@ class AtomicFile:
             self.partial.unlink(missing_ok=True)
 
     @contextmanager
-    def _open_existing_partial(self) -> Iterator[int | None]:
+    def _open_existing_partial_file(self) -> Iterator[int | None]:
         flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
         try:
             fd = os.open(self.partial, flags)
@@ -186,7 +186,7 @@ class AtomicFile:
             os.close(fd)
 
     def _move_into_place(self) -> None:
-        if not self._owns_partial():
+        if not self._owns_partial_file():
             raise self._build_busy_error()
         if self._overwrite:
             self.partial.replace(self.path)
@@ -203,15 +203,15 @@ class AtomicFile:
             self._check_target_absent()
             self.partial.rename(self.path)
 
-    def _discard_partial(self) -> None:
+    def _discard_partial_file(self) -> None:
         """Unlink the partial file, unless it has already been renamed."""
         try:
-            if self._owns_partial():
+            if self._owns_partial_file():
                 self.partial.unlink()
         except OSError:
             pass  # The next writer replaces it, and the exception in progress matters more.
 
-    def _owns_partial(self) -> bool:
+    def _owns_partial_file(self) -> bool:
         """Check whether NAME.partial still refers to the file that this object is writing."""
         try:
             partial_status = os.lstat(self.partial)
@@ -237,7 +237,7 @@ def write_atomic(
         file.write(data)
 
 
-def read_private(path: Path | str, *, max_bytes: int, any_mode: bool = False) -> bytes:
+def read_private_file(path: Path | str, *, max_bytes: int, any_mode: bool = False) -> bytes:
     """Read a file that only its owner may access, or raise FileFault with a chmod hint.
 
     `any_mode` skips the permission check. Use it for directories that are private themselves, such
@@ -335,7 +335,7 @@ def lock_dir(path: Path | str) -> DirLock:
             raise _build_in_use_error(directory, owner) from error
         try:
             os.ftruncate(fd, 0)
-            os.pwrite(fd, f"{os.getpid()} {_program_name()}\n".encode(), 0)
+            os.pwrite(fd, f"{os.getpid()} {_get_program_name()}\n".encode(), 0)
         except OSError:
             os.close(fd)  # Otherwise this process would keep the directory locked until it exits.
             raise
@@ -345,9 +345,9 @@ def lock_dir(path: Path | str) -> DirLock:
 def describe_lock_holder(directory: Path) -> str | None:
     """Describe the process that has a data directory open, such as `uvicorn (pid 7817)`.
 
-    Return None if there is no such process or the lock file does not identify it. The result is
-    only for messages. The lock itself is not probed, because its owner may be acquiring it just
-    then.
+    Return None if there is no such process or the lock file does not identify it. Use the result
+    only in messages: this function reads the lock file but does not try the lock, which could
+    disturb a process that is acquiring it.
     """
     try:
         pid, program = (directory / LOCK_NAME).read_text().split()
@@ -356,7 +356,7 @@ def describe_lock_holder(directory: Path) -> str | None:
     return f"{program} (pid {pid})" if Path("/proc", pid).exists() else None
 
 
-def _program_name() -> str:
+def _get_program_name() -> str:
     """Return the name of this program. For `python -m service`, that is the package name."""
     path = Path(sys.argv[0] or "python")
     name = path.parent.name if path.name == "__main__.py" else path.name
@@ -387,7 +387,7 @@ def require_local_disk(path: Path | str) -> None:
         )
 
 
-def chown_like(path: Path | str, like: Path | str) -> None:
+def chown_to_match_owner(path: Path | str, like: Path | str) -> None:
     """Recursively change the owner of `path` to the owner of `like`, if running as root.
 
     When root runs a command on a service's directory, the service must be able to read what the
@@ -423,8 +423,8 @@ def _chown_entry(name: str, owner: os.stat_result, directory_fd: int | None = No
         os.close(fd)
 
 
-def select_expired_copies(paths: Iterable[Path]) -> list[Path]:
-    """Return the copies of earlier states that may be deleted.
+def select_expired_safety_copies(paths: Iterable[Path]) -> list[Path]:
+    """Return the safety copies of earlier states that are old enough to delete.
 
     The newest three copies are kept, as are all copies from the last week.
     """

@@ -15,11 +15,11 @@ def map_future(source: Future[T], convert: Callable[[T], U]) -> Future[U]:
     target: Future[U] = Future()
     target.set_running_or_notify_cancel()
 
-    def complete(_: Future[T]) -> None:
+    def complete_target_future(_: Future[T]) -> None:
         try:
             target.set_result(convert(source.result()))
         except Exception as error:  # noqa: BLE001 - passed on to the future's owner
             target.set_exception(error)
 
-    source.add_done_callback(complete)
+    source.add_done_callback(complete_target_future)
     return target

@@ -17,7 +17,10 @@ log = logging.getLogger("heroctl.reports")
 
 
 class Isolation:
-    """A collector of one report's failures. The caller must include `failures` in that report."""
+    """A runner for the parts of a report that records each failure instead of raising it.
+
+    The caller must show `failures` in the report, so that no failure goes unnoticed.
+    """
 
     def __init__(self) -> None:
         self.failures: dict[str, str] = {}  # the cause, by the name of the part
@@ -28,7 +31,7 @@ class Isolation:
             return compute()
         except Exception as error:  # noqa: BLE001 – it is logged, and reported by the caller
             self.failures[part] = _describe_error(error)
-            _log_once(part, self.failures[part])
+            _log_failure_once(part, self.failures[part])
             return fallback
 
 
@@ -41,5 +44,5 @@ def _describe_error(error: Exception) -> str:
 
 
 @lru_cache(maxsize=256)  # reports are repeated every few seconds
-def _log_once(part: str, cause: str) -> None:
+def _log_failure_once(part: str, cause: str) -> None:
     log.error("%s failed: %s", part, cause)

@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple, Never
 from .. import limits
 from .redaction import HIDDEN as HIDDEN
 from .redaction import is_plain_word
-from .text import TextParseError, position_after
+from .text import TextParseError, compute_position_after
 
 Path = tuple[str | int, ...]
 TextPosition = tuple[int, int]  # line and column, both starting at 1
@@ -34,25 +34,27 @@ ValuePair = tuple[Any, Any]  # the old and new value; None if absent
 
 def looks_like_json(text: str, offset: int = 0) -> bool:
     """Check whether the text starts like JSON rather than like handwritten YAML."""
-    return bool(_JSON_START.match(text, skip_space(text, offset)))
+    return bool(_JSON_START.match(text, skip_whitespace(text, offset)))
 
 
-def skip_space(text: str, offset: int) -> int:
+def skip_whitespace(text: str, offset: int) -> int:
     """Return the index of the first non-whitespace character at or after `offset`."""
     return _SPACE.match(text, offset).end()  # type: ignore[union-attr]
 
 
 def load(text: str) -> Any:
     """Parse text that contains exactly one JSON value, or raise TextParseError."""
-    value, end = load_next(text, 0)
+    value, end = parse_next_json_value(text, 0)
     if end < len(text):
-        raise TextParseError("there is extra text after the value", *position_after(text[:end]))
+        raise TextParseError(
+            "there is extra text after the value", *compute_position_after(text[:end])
+        )
     return value
 
 
-def load_next(text: str, offset: int) -> tuple[Any, int]:
+def parse_next_json_value(text: str, offset: int) -> tuple[Any, int]:
     """Parse the JSON value at `offset`; return it and the index of the next token."""
-    offset = skip_space(text, offset)
+    offset = skip_whitespace(text, offset)
     try:
         value, end = _STRICT_DECODER.raw_decode(text, offset)
         if text.find("\\u", offset, end) >= 0:  # Only these escapes can produce a lone surrogate.
@@ -60,11 +62,11 @@ def load_next(text: str, offset: int) -> tuple[Any, int]:
     except json.JSONDecodeError as error:
         raise _convert_syntax_error(text, error) from error
     except (ValueError, RecursionError) as error:
-        find_positions(text, offset)
+        find_key_and_value_positions(text, offset)
         raise TextParseError(
-            "this JSON value cannot be stored", *position_after(text[:offset])
+            "this JSON value cannot be stored", *compute_position_after(text[:offset])
         ) from error
-    return value, skip_space(text, end)
+    return value, skip_whitespace(text, end)
 
 
 @dataclass(slots=True)
@@ -80,7 +82,7 @@ def find_line_starts(text: str) -> list[int]:
     return [0, *(match.end() for match in re.finditer("\n", text))]
 
 
-def find_positions(
+def find_key_and_value_positions(
     text: str, offset: int = 0, line_starts: list[int] | None = None
 ) -> JsonPositions:
     """Return the positions of all values and keys in the JSON value at `offset`.
@@ -103,21 +105,25 @@ class _PositionScanner:
 
     def scan_value(self, offset: int, path: Path) -> int:
         """Record the positions within the value at `offset`, and return where it ends."""
-        offset = skip_space(self._text, offset)
-        self.positions.values[path] = self._position_at(offset)
+        offset = skip_whitespace(self._text, offset)
+        self.positions.values[path] = self._get_line_and_column(offset)
         if self._text[offset] not in "[{":
             return self._scan_scalar(offset)[1]
         if len(path) >= limits.NESTING:
-            raise self._build_error(f"nested deeper than {limits.NESTING} levels", offset)
-        is_map, index, offset = self._text[offset] == "{", 0, skip_space(self._text, offset + 1)
+            raise self._build_parse_error(f"nested deeper than {limits.NESTING} levels", offset)
+        is_map, index, offset = (
+            self._text[offset] == "{",
+            0,
+            skip_whitespace(self._text, offset + 1),
+        )
         while self._text[offset] not in "]}":
             child_path = (*path, index)
             if is_map:
                 child_path, offset = self._scan_key(offset, path)
-            offset = skip_space(self._text, self.scan_value(offset, child_path))
+            offset = skip_whitespace(self._text, self.scan_value(offset, child_path))
             index += 1
             if self._text[offset] == ",":
-                offset = skip_space(self._text, offset + 1)
+                offset = skip_whitespace(self._text, offset + 1)
         return offset + 1
 
     def _scan_key(self, offset: int, path: Path) -> tuple[Path, int]:
@@ -125,37 +131,41 @@ class _PositionScanner:
         child_path = (*path, key)
         if child_path in self.positions.keys:
             line = self.positions.keys[child_path][0]
-            raise self._build_error(
+            raise self._build_parse_error(
                 f"{key if is_plain_word(key) else HIDDEN}: duplicate key, first in line {line}",
                 offset,
             )
-        self.positions.keys[child_path] = self._position_at(offset)
-        return child_path, skip_space(self._text, end) + 1  # Skip the colon.
+        self.positions.keys[child_path] = self._get_line_and_column(offset)
+        return child_path, skip_whitespace(self._text, end) + 1  # Skip the colon.
 
     def _scan_scalar(self, offset: int) -> tuple[Any, int]:
         if constant := _CONSTANT.match(self._text, offset):
-            raise self._build_error(f"{constant[0]} is not a JSON value; {_ALLOWED_VALUES}", offset)
+            raise self._build_parse_error(
+                f"{constant[0]} is not a JSON value; {_ALLOWED_VALUES}", offset
+            )
         try:
             value, end = _LENIENT_DECODER.raw_decode(self._text, offset)
         except ValueError as error:  # The syntax is known to be valid.
-            raise self._build_error("the number has too many digits: quote this", offset) from error
+            raise self._build_parse_error(
+                "the number has too many digits: quote this", offset
+            ) from error
         if isinstance(value, str) and re.search("[\ud800-\udfff]", value):
-            raise self._build_error(
+            raise self._build_parse_error(
                 "an escape is a lone surrogate: write the character itself", offset
             )
         return value, end
 
-    def _position_at(self, offset: int) -> TextPosition:
+    def _get_line_and_column(self, offset: int) -> TextPosition:
         line = bisect(self._line_starts, offset)
         return line, offset - self._line_starts[line - 1] + 1
 
-    def _build_error(self, problem: str, offset: int) -> TextParseError:
-        return TextParseError(problem, *self._position_at(offset))
+    def _build_parse_error(self, problem: str, offset: int) -> TextParseError:
+        return TextParseError(problem, *self._get_line_and_column(offset))
 
 
 def _convert_syntax_error(text: str, error: json.JSONDecodeError) -> TextParseError:
     """Describe a syntax error in our own words, because json's messages vary by version."""
-    offset = skip_space(text, error.pos)
+    offset = skip_whitespace(text, error.pos)
     before = text[:offset].rstrip()
     character = text[offset : offset + 1]
     if error.msg.startswith("Unterminated"):
@@ -167,7 +177,7 @@ def _convert_syntax_error(text: str, error: json.JSONDecodeError) -> TextParseEr
             error.pos,
             "unknown escape sequence; double the backslash, as in C:\\\\data",
         )
-    elif character == "," and text[skip_space(text, offset + 1) :][:1] in ("}", "]"):
+    elif character == "," and text[skip_whitespace(text, offset + 1) :][:1] in ("}", "]"):
         problem = "trailing comma after the last item: remove it"
     elif before.endswith(",") and character in ("}", "]"):
         offset, problem = len(before) - 1, "trailing comma after the last item: remove it"
@@ -185,37 +195,38 @@ def _convert_syntax_error(text: str, error: json.JSONDecodeError) -> TextParseEr
         problem = "a comma is missing before this"
     else:
         problem = f"this is not a JSON value; {_ALLOWED_VALUES}"
-    return TextParseError(problem, *position_after(text[:offset]))
+    return TextParseError(problem, *compute_position_after(text[:offset]))
 
 
-def _build_unique_dict(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+def _build_dict_rejecting_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     result = dict(pairs)
     if len(result) < len(pairs):
         raise ValueError("duplicate key")
     return result
 
 
-def _reject_constant(name: str) -> Never:
+def _reject_nan_or_infinity(name: str) -> Never:
     raise ValueError(f"{name} is not valid JSON")
 
 
 _LENIENT_DECODER: Final = json.JSONDecoder()
 _STRICT_DECODER: Final = json.JSONDecoder(
-    object_pairs_hook=_build_unique_dict, parse_constant=_reject_constant
+    object_pairs_hook=_build_dict_rejecting_duplicates, parse_constant=_reject_nan_or_infinity
 )
 
 
 def diff_fields(
     before: Mapping[str, Any], after: Mapping[str, Any], *, hidden: Container[str] = ()
 ) -> dict[str, ValuePair]:
-    """Return both values of each changed field by its path, such as `spec.ports[1]`.
+    """Return the old and new value of each changed field, by a path such as `spec.ports[1]`.
 
-    The values of the top-level fields in `hidden` are withheld. A list or map whose changed paths
-    would exceed DIFF_PATH_BYTES counts as one change, so the result is linear in the input.
+    The values of the top-level fields in `hidden` are replaced with a placeholder. If the paths of
+    all changes in one list or map together exceed DIFF_PATH_BYTES, the whole list or map is
+    reported as a single change, which bounds the size of the result.
     """
     result: dict[str, ValuePair] = {}
     for key in sorted({*before, *after}):
-        changes = _find_changes(before.get(key), after.get(key), (key,), len(key))
+        changes = _find_changed_fields(before.get(key), after.get(key), (key,), len(key))
         if changes and key in hidden:
             result[key] = HIDDEN, HIDDEN
         else:
@@ -224,14 +235,17 @@ def diff_fields(
 
 
 class _FieldChange(NamedTuple):
-    """One changed field. Its path stays in steps until it is known to be part of the result."""
+    """One changed field in a JSON diff, with its path and its old and new values.
+
+    The path is kept as separate steps, and is joined only if the change is reported.
+    """
 
     steps: tuple[str, ...]
     path_length: int
     values: ValuePair
 
 
-def _find_changes(
+def _find_changed_fields(
     old: Any, new: Any, steps: tuple[str, ...], path_length: int
 ) -> list[_FieldChange]:
     children: Iterator[tuple[str, ValuePair]]
@@ -244,7 +258,7 @@ def _find_changes(
     changes: list[_FieldChange] = []
     total_length = 0
     for step, pair in children:
-        child_changes = _find_changes(*pair, (*steps, step), path_length + len(step))
+        child_changes = _find_changed_fields(*pair, (*steps, step), path_length + len(step))
         changes += child_changes
         total_length += sum(change.path_length for change in child_changes)
         if total_length > limits.DIFF_PATH_BYTES:
@@ -252,16 +266,16 @@ def _find_changes(
     return changes
 
 
-def replace_non_json(value: Any, depth: int = 0) -> Any:
-    """Return a copy in which Python's notation replaces whatever JSON cannot represent."""
+def replace_non_json_values(value: Any, depth: int = 0) -> Any:
+    """Return a copy of `value` with each item that JSON cannot hold replaced by its `repr`."""
     if not isinstance(value, dict | list | tuple):
         is_finite = isinstance(value, float) and math.isfinite(value)
         return value if is_finite or isinstance(value, str | int | None) else repr(value)
     if depth > 2 * limits.NESTING:  # a document adds some levels around a valid value
         return "(nested too deeply)"
     if isinstance(value, dict):
-        return {str(key): replace_non_json(item, depth + 1) for key, item in value.items()}
-    return [replace_non_json(item, depth + 1) for item in value]
+        return {str(key): replace_non_json_values(item, depth + 1) for key, item in value.items()}
+    return [replace_non_json_values(item, depth + 1) for item in value]
 
 
 def is_same_json(old: Any, new: Any) -> bool:

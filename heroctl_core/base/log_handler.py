@@ -47,7 +47,10 @@ class RepeatLimit:
         return False
 
     def advance(self, now_s: float) -> list[str]:
-        """Start a new minute if one is due, and return reports of what the last one suppressed."""
+        """Start a new one-minute rate limit window if the current window has ended.
+
+        Return one summary for each log message that was suppressed in the window that ended.
+        """
         if now_s < self._window_end_s:
             return []
         reports = [
@@ -115,7 +118,10 @@ class NonBlockingLogHandler(logging.Handler):
             self._changed.notify_all()
 
     def flush(self) -> None:
-        """Wait up to two seconds for queued lines, but only once for a reader that is stuck."""
+        """Wait up to two seconds for queued lines to be written.
+
+        After a timeout, further calls return immediately until the output accepts data again.
+        """
         with self._changed:
             if not self._flush_timed_out:
                 self._flush_timed_out = not self._changed.wait_for(
@@ -143,21 +149,21 @@ class NonBlockingLogHandler(logging.Handler):
             )
             with self._changed:
                 self.dropped_lines += failed
-            self._report_losses()
+            self._report_lost_log_lines()
             with self._changed:
                 self._unwritten_bytes -= sum(map(len, lines))
                 self._flush_timed_out = False
                 self._changed.notify_all()
             time.sleep(_BATCH_S)
 
-    def _report_losses(self) -> None:
+    def _report_lost_log_lines(self) -> None:
         """Log what was dropped or suppressed since the last report."""
         with self._changed:
             dropped, reports = self.dropped_lines, self._repeats.advance(time.monotonic())
         for report in reports:
             self._write_warning(report)
         unreported = dropped - self._reported_lines
-        if unreported and self._write_warning(_describe_drops(unreported)):
+        if unreported and self._write_warning(_describe_dropped_lines(unreported)):
             self._reported_lines = dropped
 
     def _write_warning(self, message: str) -> bool:
@@ -192,21 +198,23 @@ def _batch_lines(lines: list[bytes]) -> Iterator[list[bytes]]:
         yield batch
 
 
-def _describe_drops(count: int) -> str:
+def _describe_dropped_lines(count: int) -> str:
     return f"dropped {count} log lines: the log output was blocked or could not be written"
 
 
-def _find_handlers() -> list[NonBlockingLogHandler]:
+def _find_non_blocking_handlers() -> list[NonBlockingLogHandler]:
     handlers = (*logging.getLogger().handlers, *logging.getLogger("heroctl").handlers)
     return [handler for handler in handlers if isinstance(handler, NonBlockingLogHandler)]
 
 
 def count_dropped_lines() -> int:
     """Return how many lines the handlers of HeroCtl's loggers have dropped."""
-    return sum(handler.dropped_lines for handler in _find_handlers())
+    return sum(handler.dropped_lines for handler in _find_non_blocking_handlers())
 
 
 def list_drop_warnings() -> list[str]:
     """Return a warning for each handler whose output has not recovered from dropping lines."""
-    counts = (handler.dropped_lines - handler._reported_lines for handler in _find_handlers())
-    return [_describe_drops(count) for count in counts if count]
+    counts = (
+        handler.dropped_lines - handler._reported_lines for handler in _find_non_blocking_handlers()
+    )
+    return [_describe_dropped_lines(count) for count in counts if count]

@@ -53,15 +53,15 @@ class PeriodicRunner:
             try:
                 task()
             except HeroctlError as error:  # The task is retried after the interval.
-                if self._record_failure(task, error):
+                if self._record_task_failure(task, error):
                     log.warning("%s: %s", task.__qualname__, error)
             # A bug in one task must not end this thread, or certificates would expire.
             except Exception as error:
-                if self._record_failure(task, error):
-                    log.exception("%s failed", task.__qualname__)
+                if self._record_task_failure(task, error):
+                    log.exception("periodic task %s failed", task.__qualname__)
             else:
                 if self._failures.pop(task, None) is not None:
-                    log.info("%s works again", task.__qualname__)
+                    log.info("periodic task %s works again", task.__qualname__)
 
     def list_warnings(self) -> list[str]:
         """Return a warning for each task whose last call hit an unexpected error. Thread-safe."""
@@ -71,7 +71,7 @@ class PeriodicRunner:
             if not isinstance(error, HeroctlError)
         ]
 
-    def _record_failure(self, task: PeriodicTask, error: Exception) -> bool:
+    def _record_task_failure(self, task: PeriodicTask, error: Exception) -> bool:
         """Record a failure, and return whether it differs from that of the previous call."""
         previous, self._failures[task] = self._failures.get(task), error
         return repr(previous) != repr(error)

@@ -13,7 +13,10 @@ from typing import Any, Literal, NamedTuple, Union, get_args, get_origin, get_ty
 
 
 class Converter(NamedTuple):
-    """The conversions for one annotation. Both raise an exception for a value of another type."""
+    """The functions that convert values of one type to plain data and back.
+
+    Both raise an exception for a value of another type.
+    """
 
     dump: Callable[[Any], Any]
     load: Callable[[Any], Any]
@@ -38,12 +41,14 @@ def build_converter(annotation: Any) -> Converter:
         )
     if kind in (bool, int, float, str, bytes):
         accepted = (int, float) if kind is float else kind
-        return Converter(*[lambda value: kind(_unwrap_enum(_require(value, accepted, kind)))] * 2)
+        return Converter(
+            *[lambda value: kind(_unwrap_enum(_require_instance(value, accepted, kind)))] * 2
+        )
     if kind is list or (kind is tuple and arguments[1:] == (...,)):
         item = build_converter(arguments[0] if arguments else Any)
         return Converter(
-            lambda value: list(map(item.dump, _require(value, list | tuple, kind))),
-            lambda plain: kind(map(item.load, _require(plain, list, kind))),
+            lambda value: list(map(item.dump, _require_instance(value, list | tuple, kind))),
+            lambda plain: kind(map(item.load, _require_instance(plain, list, kind))),
         )
     if kind is dict and arguments[:1] in ((), (str,)):
         item = build_converter(arguments[1] if arguments else Any)
@@ -52,11 +57,11 @@ def build_converter(annotation: Any) -> Converter:
             lambda plain: {key: item.load(each) for key, each in plain.items()},
         )
     if isinstance(kind, EnumType):
-        return Converter(lambda value: _require(value, kind, kind).value, kind)
+        return Converter(lambda value: _require_instance(value, kind, kind).value, kind)
     if hasattr(kind, "model_validate"):
-        _check_model_part(kind, kind.__name__, set())
+        _check_model_serializes_losslessly(kind, kind.__name__, set())
         return Converter(
-            lambda value: _require_class(value, kind).model_dump(mode="json", by_alias=True),
+            lambda value: _require_exact_class(value, kind).model_dump(mode="json", by_alias=True),
             kind.model_validate,
         )
     if isinstance(kind, type) and is_dataclass(kind):
@@ -64,7 +69,7 @@ def build_converter(annotation: Any) -> Converter:
         parts = {item.name: build_converter(hints[item.name]) for item in fields(kind) if item.init}
 
         def dump(value: Any) -> Any:
-            _require_class(value, kind)
+            _require_exact_class(value, kind)
             return {name: part.dump(getattr(value, name)) for name, part in parts.items()}
 
         return Converter(
@@ -74,10 +79,10 @@ def build_converter(annotation: Any) -> Converter:
     raise TypeError(f"{annotation!r} cannot be stored")
 
 
-def _check_model_part(annotation: Any, path: str, seen: set[type]) -> None:
+def _check_model_serializes_losslessly(annotation: Any, path: str, seen: set[type]) -> None:
     """Raise TypeError if pydantic would dump a part of a model incompletely or in random order."""
     for argument in get_args(annotation):
-        _check_model_part(argument, path, seen)
+        _check_model_serializes_losslessly(argument, path, seen)
     kind = get_origin(annotation) or annotation
     if not isinstance(kind, type) or kind in seen:
         return
@@ -89,19 +94,22 @@ def _check_model_part(annotation: Any, path: str, seen: set[type]) -> None:
     for name, field in getattr(kind, "model_fields", {}).items():
         if field.exclude:
             raise TypeError(f"{kind.__name__}.{name} is excluded, so its value would be lost")
-        _check_model_part(field.annotation, f"{kind.__name__}.{name}", seen)
+        _check_model_serializes_losslessly(field.annotation, f"{kind.__name__}.{name}", seen)
     if is_dataclass(kind) or issubclass(kind, dict | tuple):  # TypedDict and NamedTuple, too.
         for name, hint in get_type_hints(kind).items():
-            _check_model_part(hint, f"{kind.__name__}.{name}", seen)
+            _check_model_serializes_losslessly(hint, f"{kind.__name__}.{name}", seen)
 
 
 def _build_union_converter(members: list[Any]) -> Converter:
-    """Build a converter that stores the class name with the value, unless there is one class."""
+    """Build the converter for a union type.
+
+    If the union has several member classes, each value is stored with its class name.
+    """
     if len(members) == 1:
         return build_converter(members[0])
     named = {member.__name__: build_converter(member) for member in members}
     if len(named) < len(members):
-        raise TypeError(f"the members of a union need different names: {members!r}")
+        raise TypeError(f"the classes in a union must have distinct names, got {members!r}")
 
     def dump(value: Any) -> Any:
         if (name := type(value).__name__) not in named:
@@ -111,14 +119,18 @@ def _build_union_converter(members: list[Any]) -> Converter:
     return Converter(dump, lambda plain: named[plain[0]].load(plain[1]))
 
 
-def _require(value: Any, accepted: Any, kind: type) -> Any:
+def _require_instance(value: Any, accepted: Any, kind: type) -> Any:
     if not isinstance(value, accepted):
         raise TypeError(f"expected {kind.__name__}, not {type(value).__name__}")
     return value
 
 
-def _require_class(value: Any, kind: type) -> Any:
-    """Refuse subclasses too, because they would be loaded as `kind` without their own fields."""
+def _require_exact_class(value: Any, kind: type) -> Any:
+    """Return `value` if its type is exactly `kind`; otherwise raise TypeError.
+
+    An instance of a subclass is refused, because it would be loaded as `kind` and lose its extra
+    fields.
+    """
     if type(value) is not kind:
         raise TypeError(f"expected {kind.__name__}, not {type(value).__name__}")
     return value

@@ -16,7 +16,7 @@ def quote(value: object, max_characters: int = _QUOTE_CHARACTERS) -> str:
     much of the stack is in use. The state machine relies on that.
     """
     text = ""
-    stack = [_iter_fragments(value)]
+    stack = [_iter_repr_fragments(value)]
     while stack and len(text) <= max_characters:
         fragment = next(stack[-1], None)
         if fragment is None:
@@ -47,18 +47,23 @@ def shorten(text: str, max_characters: int) -> str:
     return f"{text[:kept]}...{text[-kept:]}"
 
 
-def _iter_fragments(value: Any) -> Iterator[str | Iterator[Any]]:
+def _iter_repr_fragments(value: Any) -> Iterator[str | Iterator[Any]]:
     """Yield the text of `repr(value)`, with a nested iterator in place of each item."""
     kind = type(value)
     if kind is dict:
         yield "{"
         for position, (key, item) in enumerate(value.items()):
-            yield from (", " if position else "", _iter_fragments(key), ": ", _iter_fragments(item))
+            yield from (
+                ", " if position else "",
+                _iter_repr_fragments(key),
+                ": ",
+                _iter_repr_fragments(item),
+            )
         yield "}"
     elif kind is list or kind is tuple:
         yield "[" if kind is list else "("
         for position, item in enumerate(value):
-            yield from (", " if position else "", _iter_fragments(item))
+            yield from (", " if position else "", _iter_repr_fragments(item))
         yield "]" if kind is list else ",)" if len(value) == 1 else ")"
     elif isinstance(value, int) and value.bit_length() >= _PRINTED_BITS_MAX:
         yield f"a number of {value.bit_length()} bits"

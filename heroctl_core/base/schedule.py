@@ -2,7 +2,7 @@
 
 An expression refers to local wall-clock time. When daylight saving time skips an hour, the runs in
 that hour happen once, immediately after it. When an hour is repeated, only its first occurrence
-counts. `iter_with_repeated_hour` is for work that must continue through such a night: as in
+counts. `iter_due_including_repeated_hour` is for work that must not pause in that hour: as in
 cron(8), an expression whose hour is `*` or a step runs in both occurrences.
 
 croniter handles the details of the syntax. Clock changes are handled here, because libraries
@@ -64,10 +64,11 @@ def find_cron_error(line: str) -> str | None:
     return None
 
 
-def find_step_error(line: str) -> str | None:
-    """Return why a step of a valid expression cannot mean what it says, or None.
+def find_cron_step_error(line: str) -> str | None:
+    """Return an error if a step (`*/N`) in a cron expression is too large, or else None.
 
-    A step starts again with each hour, day or month, so `*/90 * * * *` would run hourly.
+    Cron restarts a step with each hour, day or month, so `*/90 * * * *` would run hourly instead of
+    every 90 minutes.
     """
     for name, size, field in zip(_FIELDS, _FIELD_SIZES, line.split(), strict=True):
         if any(int(step) > size for step in re.findall("/([0-9]+)", field)):
@@ -117,10 +118,11 @@ class Schedule:
                 last_ms = due_ms
                 yield due_ms
 
-    def iter_with_repeated_hour(self, time_ms: int) -> Iterator[int]:
-        """Yield every due time after `time_ms`, including those in the repeat of an hour.
+    def iter_due_including_repeated_hour(self, time_ms: int) -> Iterator[int]:
+        """Yield every due time after `time_ms`, also in an hour repeated when clocks go back.
 
-        The repeat counts only if the hour field is `*` or a step such as `*/2`.
+        Runs in the repeated hour happen twice only if the expression's hour field is `*` or a step
+        such as `*/2`.
         """
         hour = self.line.split()[1]
         return (
@@ -130,8 +132,12 @@ class Schedule:
         )
 
     def find_next_due_ms(self, time_ms: int) -> int:
-        """Return the first time that `iter_with_repeated_hour` yields."""
-        return next(self.iter_with_repeated_hour(time_ms))
+        """Return the next due time after `time_ms`.
+
+        An hour that repeats when clocks go back counts twice if the expression's hour field is `*`
+        or a step such as `*/2`.
+        """
+        return next(self.iter_due_including_repeated_hour(time_ms))
 
     def _iter_wall_clock_matches(self, time_ms: int, hour: str) -> Iterator[int]:
         """Yield every time after `time_ms` at which the wall clock matches, including repeats."""
@@ -143,14 +149,14 @@ class Schedule:
                 last_s = due_s
                 yield due_s * 1000
             # The clocks change before that time, so continue from the change with the new offset.
-            changed_s = int(_find_offset_change(last_s + 1, due_s, zone).timestamp())
+            changed_s = int(_find_utc_offset_change(last_s + 1, due_s, zone).timestamp())
             last_s = changed_s - 1
             skipped_s = _utc_offset_s(changed_s, zone) - offset_s
             if hour != "*" and due_s < changed_s + skipped_s:
                 last_s = changed_s
                 yield changed_s * 1000
 
-    def longest_gap_ms(self) -> int:
+    def estimate_longest_gap_ms(self) -> int:
         """Return the longest gap between two runs, estimated from a sample of days."""
         *_, day, month, weekday = self.line.split()
         days = islice(Schedule(f"0 0 {day} {month} {weekday}").iter_due_after(0), _SAMPLED_DAYS)
@@ -163,7 +169,7 @@ class Schedule:
         longest_between_days = max(b - a for a, b in pairwise(days)) - times[-1] + times[0]
         return max([longest_between_days, *(b - a for a, b in pairwise(times))])
 
-    def clock_setback_ms(self, since_ms: int, until_ms: int) -> int:
+    def compute_clock_setback_ms(self, since_ms: int, until_ms: int) -> int:
         """Return how far the wall clock was set back between `since_ms` and `until_ms`."""
         wall_elapsed = self._to_wall_clock(until_ms) - self._to_wall_clock(since_ms)
         return max(until_ms - since_ms - int(wall_elapsed.total_seconds()) * 1000, 0)
@@ -171,7 +177,7 @@ class Schedule:
     def describe(self) -> str:
         """Describe the schedule in English, such as `every day at 03:00 (UTC)`."""
         minute, hour, day, month, weekday = self.line.split()
-        days, times = _describe_days(day, month, weekday), _describe_times(minute, hour)
+        days, times = _describe_days(day, month, weekday), _describe_times_of_day(minute, hour)
         if (day, month, weekday) == ("*", "*", "*") and times.startswith("every"):
             return f"{times} ({self.timezone})"
         return f"{days} {times} ({self.timezone})"
@@ -195,7 +201,9 @@ class Schedule:
             # The time was skipped. With the later offset it falls before the change, and with the
             # earlier offset after it.
             before = naive.replace(tzinfo=zone, fold=1).astimezone(UTC)
-            instant = _find_offset_change(int(before.timestamp()), int(instant.timestamp()), zone)
+            instant = _find_utc_offset_change(
+                int(before.timestamp()), int(instant.timestamp()), zone
+            )
         return int(instant.timestamp()) * 1000
 
 
@@ -204,7 +212,7 @@ def _build_croniter(line: str, start_s: float = 0.0) -> croniter:
     _, _, day, _, weekday = fields = line.lower().split()
     expanded = []
     for position, field in enumerate(fields):
-        parts = ",".join(_expand_range(position, part) for part in field.split(",")).split(",")
+        parts = ",".join(_expand_cron_range(position, part) for part in field.split(",")).split(",")
         expanded.append(",".join(dict.fromkeys(parts)))  # croniter is quadratic in repeated parts.
     return croniter(" ".join(expanded), start_s, day_or=_matches_day_or_weekday(day, weekday))
 
@@ -217,7 +225,7 @@ def _matches_day_or_weekday(day: str, weekday: str) -> bool:
     return not (day.startswith("*") or weekday.startswith("*"))
 
 
-def _expand_range(position: int, part: str) -> str:
+def _expand_cron_range(position: int, part: str) -> str:
     """Expand a range to a list of values, because croniter treats 3-3 as "every value"."""
     lowest, highest = croniter.RANGES[position]
     numbers = {**croniter.ALPHACONV[position], "l": highest}
@@ -252,7 +260,7 @@ def _utc_offset_s(time_s: int, zone: ZoneInfo) -> int:
     return int((offset or timedelta()).total_seconds())
 
 
-def _find_offset_change(before_s: int, after_s: int, zone: ZoneInfo) -> datetime:
+def _find_utc_offset_change(before_s: int, after_s: int, zone: ZoneInfo) -> datetime:
     """Find the instant between `before_s` and `after_s` at which the UTC offset changes."""
     offset = datetime.fromtimestamp(after_s, zone).utcoffset()
     while after_s - before_s > 1:
@@ -264,26 +272,26 @@ def _find_offset_change(before_s: int, after_s: int, zone: ZoneInfo) -> datetime
     return datetime.fromtimestamp(after_s, UTC)
 
 
-def _describe_times(minute: str, hour: str) -> str:
+def _describe_times_of_day(minute: str, hour: str) -> str:
     """Describe the times of day, such as `at 03:00` or `every 6 hours at minute 0`."""
-    minute, hour = _expand_uneven_step(minute, 60), _expand_uneven_step(hour, 24)
+    minute, hour = _expand_uneven_cron_step(minute, 60), _expand_uneven_cron_step(hour, 24)
     if minute.isdigit() and all(part.isdigit() for part in hour.split(",")):
         return "at " + _join_with_and(
             f"{int(part):02d}:{int(minute):02d}" for part in hour.split(",")
         )
-    hours = _describe_interval(hour, "hour")
-    if minute == "*" or _is_step(minute):
-        every = _describe_interval(minute, "minute")
+    hours = _describe_cron_interval(hour, "hour")
+    if minute == "*" or _is_cron_step_field(minute):
+        every = _describe_cron_interval(minute, "minute")
         return every if hour == "*" else f"{every} of {hours}"
     return f"{hours} at minute {minute}"
 
 
-def _expand_uneven_step(field: str, period: int) -> str:
+def _expand_uneven_cron_step(field: str, period: int) -> str:
     """Expand a step that does not divide `period` evenly to a list of its values.
 
     For example, `*/7` is not "every 7 minutes", because minute 0 follows minute 56.
     """
-    if not _is_step(field):
+    if not _is_cron_step_field(field):
         return field
     step = int(field[2:])
     if period % step:
@@ -310,15 +318,15 @@ def _describe_weekdays(field: str) -> str:
     return f"weekday {field}"
 
 
-def _describe_interval(field: str, unit: str) -> str:
+def _describe_cron_interval(field: str, unit: str) -> str:
     if field == "*":
         return f"every {unit}"
-    if _is_step(field):
+    if _is_cron_step_field(field):
         return f"every {field[2:]} {unit}s"
     return f"{unit} {field}"
 
 
-def _is_step(field: str) -> bool:
+def _is_cron_step_field(field: str) -> bool:
     return field.startswith("*/") and field[2:].isdigit()
 
 

@@ -13,7 +13,7 @@ from typing import Final
 
 from .. import limits
 from ..errors import FileFault
-from .files import read_private
+from .files import read_private_file
 from .mounts import is_accessible_to_others
 from .redaction import HIDDEN, looks_like_path
 from .text import TextParseError, decode, find_character_error
@@ -54,11 +54,11 @@ def read_bytes(path: Path | str, environ: Mapping[str, str] | None = None) -> by
     resolved = resolve_credential_path(path, environ)
     # The credentials directory is private itself, and systemd chooses the mode of its files.
     is_credential = resolved.parent == _find_credentials_dir(environ)
-    check_is_path(path, resolved)
-    return read_private(resolved, max_bytes=limits.KEY_FILE_BYTES, any_mode=is_credential)
+    check_is_path_not_secret(path, resolved)
+    return read_private_file(resolved, max_bytes=limits.KEY_FILE_BYTES, any_mode=is_credential)
 
 
-def check_is_path(given: Path | str, resolved: Path | None = None) -> None:
+def check_is_path_not_secret(given: Path | str, resolved: Path | None = None) -> None:
     """Raise FileFault, without quoting `given`, if it may be a secret instead of a file name."""
     if not (os.path.lexists(resolved or given) or looks_like_path(given)):
         raise FileFault(

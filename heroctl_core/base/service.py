@@ -25,7 +25,10 @@ def attach_service(service: S, owner: object) -> S:
 
 
 def attach_services(container: object, owner: object) -> None:
-    """Attach the services among the attributes of `container`, and their own, to `owner`."""
+    """Record `owner` as the owner of each service that is an attribute of `container`.
+
+    Services nested in those services get the same owner.
+    """
     for value in vars(container).values():
         if isinstance(value, Service) and value._service_owner is None:
             attach_services(attach_service(value, owner), owner)

@@ -71,7 +71,8 @@ def decode(data: bytes) -> str:
             ) from error
         before = data[: error.start].decode()
         raise TextParseError(
-            "contains a byte that is not valid UTF-8: save it as UTF-8", *position_after(before)
+            "contains a byte that is not valid UTF-8: save it as UTF-8",
+            *compute_position_after(before),
         ) from error
 
 
@@ -84,9 +85,9 @@ def from_base64(text: str) -> bytes:
     return base64.b64decode("".join(text.split()), validate=True)
 
 
-def position_after(before: str) -> tuple[int, int]:
-    """Return the line and column, both starting at 1, of the character that follows `before`."""
-    return before.count("\n") + 1, len(before) - before.rfind("\n")
+def compute_position_after(preceding_text: str) -> tuple[int, int]:
+    """Return the 1-based line and column of the character that follows `preceding_text`."""
+    return preceding_text.count("\n") + 1, len(preceding_text) - preceding_text.rfind("\n")
 
 
 def _guess_encoding(data: bytes) -> str:

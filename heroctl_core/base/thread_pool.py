@@ -37,7 +37,7 @@ class DaemonThreadPool(Executor):
         job = future, partial(function, *args, **kwargs)
         with self._lock:
             if self._is_shut_down:
-                raise RuntimeError("the thread pool has been shut down")
+                raise RuntimeError("cannot submit work: the thread pool has been shut down")
             if not self._idle.acquire(blocking=False) and len(self._threads) < self._size:
                 self._try_start_thread()
             if self._threads:

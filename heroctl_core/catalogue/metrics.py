@@ -27,7 +27,7 @@ from ..state.metrics import (
     series_key,
     series_key_of_block,
 )
-from ..state.points import Sample, first_time_ms
+from ..state.points import Sample, decode_first_sample_time_ms
 from ..values.rows import MetricSeries as MetricSeries
 from ..values.rows import Written
 from .access_control.authorization import OPERATOR, Actor, check_actor_type, check_permission
@@ -344,7 +344,7 @@ class _SeriesBlocks:
             series=fields["series"],
             labels=fields["labels"],
             samples=(),
-            first_ms=first_time_ms(first["points"], start_ms=block_start_ms(oldest)),
+            first_ms=decode_first_sample_time_ms(first["points"], start_ms=block_start_ms(oldest)),
             last_ms=fields["last_ms"],
             last=fields["last"]
             if "last" in fields

@@ -25,7 +25,7 @@ def check_api_address(text: str) -> str:
     return text
 
 
-def check_cron(line: str) -> str:
+def validate_cron_expression(line: str) -> str:
     """Return `line` if it is a cron expression."""
     from ..base.schedule import find_cron_error
 

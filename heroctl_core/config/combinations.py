@@ -19,7 +19,7 @@ _WEB_URL: Final = re.compile(r"https?://[^/?#\s]")
 _ANY_URL: Final = re.compile(r"[\w.+-]+://")
 
 
-def _check_storage(storage: Storage) -> None:
+def _check_storage_keys_consistent(storage: Storage) -> None:
     required_key = "bucket" if storage.type == "s3" else "path"
     if getattr(storage, required_key) is None:
         raise ValueError(f"a destination of type {storage.type} needs the key {required_key}")
@@ -29,7 +29,7 @@ def _check_storage(storage: Storage) -> None:
         raise ValueError(f"a destination of type local does not accept {', '.join(s3_keys)}")
     for key in ("access_key_id", "secret_access_key"):
         if getattr(storage, key) is not None and getattr(storage, key + "_file") is not None:
-            raise ValueError(f"{key} and {key}_file are both given; allowed: one of them")
+            raise ValueError(f"{key} and {key}_file are both given; set only one of them")
     if bool(storage.access_key_id or storage.access_key_id_file) != bool(
         storage.secret_access_key or storage.secret_access_key_file
     ):
@@ -43,9 +43,9 @@ def _check_storage(storage: Storage) -> None:
     resolve_endpoint(storage.provider, storage.endpoint_url, storage.region)
 
 
-def _check_channel(channel: AlertChannel) -> None:
+def _check_alert_channel_keys_consistent(channel: AlertChannel) -> None:
     if channel.url is not None and channel.url_file is not None:
-        raise ValueError("url and url_file are both given; allowed: one of them")
+        raise ValueError("url and url_file are both given; set only one of them")
     for key in _REQUIRED_CHANNEL_KEYS.get(channel.type, () if channel.url_file else ("url",)):
         if not getattr(channel, key):
             raise ValueError(f"a channel of type {channel.type} needs the key {key}")
@@ -63,6 +63,6 @@ def _check_channel(channel: AlertChannel) -> None:
 
 # Each function raises ValueError. It runs only if every key of the block is valid by itself.
 COMBINATION_CHECKS: Final[dict[type, Callable[[Any], None]]] = {
-    Storage: _check_storage,
-    AlertChannel: _check_channel,
+    Storage: _check_storage_keys_consistent,
+    AlertChannel: _check_alert_channel_keys_consistent,
 }

@@ -16,7 +16,7 @@ from .. import limits
 from ..base import json_text
 from ..base.json_text import Path, TextPosition
 from ..base.redaction import is_plain_word
-from ..base.text import TextParseError, decode, position_after
+from ..base.text import TextParseError, compute_position_after, decode
 from ..errors import ConfigError
 from . import yaml_text
 from .secret_paths import is_secret_path
@@ -87,11 +87,13 @@ def parse_values(
         for document in documents
         for problem in (
             *document.problems,
-            *_find_altered_numbers(document, has_secrets=has_secrets),
+            *_find_numbers_changed_by_parsing(document, has_secrets=has_secrets),
         )
     ]
     problems = [
-        format_problem(name, place, _hide_secret_keys(path) if has_secrets else path, message)
+        format_problem(
+            name, place, _truncate_path_before_secret_keys(path) if has_secrets else path, message
+        )
         for place, path, message in sorted(raw_problems, key=lambda problem: problem[0])
     ]
     if problems:
@@ -100,11 +102,14 @@ def parse_values(
         if warn is not None:
             for position, path, message in (
                 *document.warnings,
-                *_find_commented_values(document, lines),
+                *_find_values_parsed_as_comments(document, lines),
             ):
                 warn(
                     format_problem(
-                        name, position, _hide_secret_keys(path) if has_secrets else path, message
+                        name,
+                        position,
+                        _truncate_path_before_secret_keys(path) if has_secrets else path,
+                        message,
                     )
                 )
         if isinstance(document.value, list):
@@ -122,7 +127,7 @@ def locate_values(text: str, *, name: str) -> Iterator[TextPosition]:
             yield document.locate(())
 
 
-def _hide_secret_keys(path: Path) -> Path:
+def _truncate_path_before_secret_keys(path: Path) -> Path:
     """Truncate `path` where its keys may be part of a secret's value."""
     for depth, part in enumerate(path):
         if part == "value":
@@ -132,7 +137,7 @@ def _hide_secret_keys(path: Path) -> Path:
     return path
 
 
-def _find_commented_values(
+def _find_values_parsed_as_comments(
     document: ParsedDocument, lines: list[str]
 ) -> Iterator[tuple[TextPosition, Path, str]]:
     """Report each value that begins with #, which YAML would silently replace with null."""
@@ -145,7 +150,7 @@ def _find_commented_values(
                 yield (line, column), path, message
 
 
-def _find_altered_numbers(
+def _find_numbers_changed_by_parsing(
     document: ParsedDocument, *, has_secrets: bool
 ) -> Iterator[tuple[TextPosition, Path, str]]:
     """Report each number that may be meant as text, such as version 3.10 becoming 3.1."""
@@ -178,13 +183,13 @@ def _iter_documents(text: str, *, with_places: bool, has_secrets: bool) -> Itera
     while end < len(text):
         start = _DOCUMENT_GAP.match(text, end).end()  # type: ignore[union-attr]
         if json_text.looks_like_json(text, start):
-            value, end = json_text.load_next(text, start)
-            if with_places or _is_deeper_than(value, limits.NESTING):
-                located = json_text.find_positions(text, start, line_starts)
+            value, end = json_text.parse_next_json_value(text, start)
+            if with_places or _is_nested_deeper_than(value, limits.NESTING):
+                located = json_text.find_key_and_value_positions(text, start, line_starts)
                 yield ParsedDocument(value, located.values, located.keys)
             else:
                 yield ParsedDocument(value)
-            _check_text_after_json(text, end)
+            _check_no_stray_text_after_json(text, end)
         else:
             following = (match.start() for match in _DOCUMENT_MARKER.finditer(text, start))
             stop = next(
@@ -200,7 +205,7 @@ def _iter_documents(text: str, *, with_places: bool, has_secrets: bool) -> Itera
             end = stop
 
 
-def _check_text_after_json(text: str, end: int) -> None:
+def _check_no_stray_text_after_json(text: str, end: int) -> None:
     """Check that a JSON document is followed only by more JSON, a --- line, or nothing."""
     start = _DOCUMENT_GAP.match(text, end).end()  # type: ignore[union-attr]
     if (
@@ -209,15 +214,15 @@ def _check_text_after_json(text: str, end: int) -> None:
         and not json_text.looks_like_json(text, start)
     ):
         message = "unexpected text after the JSON; separate documents with a --- line"
-        raise TextParseError(message, *position_after(text[:start]))
+        raise TextParseError(message, *compute_position_after(text[:start]))
 
 
-def _is_deeper_than(value: Value, levels: int) -> bool:
+def _is_nested_deeper_than(value: Value, levels: int) -> bool:
     """Return whether containers nest more than `levels` deep, without descending any further."""
     if not isinstance(value, dict | list):
         return False
     items = value.values() if isinstance(value, dict) else value
-    return levels == 0 or any(_is_deeper_than(item, levels - 1) for item in items)
+    return levels == 0 or any(_is_nested_deeper_than(item, levels - 1) for item in items)
 
 
 def _to_config_error(name: str, error: TextParseError) -> ConfigError:

@@ -41,8 +41,11 @@ def describe_unknown_key(name: str, block: type) -> str:
 
 
 def describe_wrong_type(path: Path, value: object, expected: type, spelling: str | None) -> str:
-    """Describe a value that is not an `expected`. `spelling` is a number as it was written."""
-    placeholder = _find_placeholder(path, value, is_misplaced=expected in (list, dict))
+    """Return the error message for a configuration value that has the wrong type.
+
+    If the value is a number, `spelling` may give its original text in the file, such as `3.10`.
+    """
+    placeholder = _get_placeholder_if_secret(path, value, is_misplaced=expected in (list, dict))
     advice = ""
     if expected is str and not placeholder and isinstance(value, int | float):
         advice = ": quote this"
@@ -61,7 +64,7 @@ def describe_failed_check(path: Path, value: object, error: ValueError) -> str:
 
 def describe_value(path: Path, value: object) -> str:
     """Return a short description of a value, or a placeholder if it may be a secret."""
-    if placeholder := _find_placeholder(path, value, is_misplaced=False):
+    if placeholder := _get_placeholder_if_secret(path, value, is_misplaced=False):
         return placeholder
     if isinstance(value, dict | list):
         return _TYPE_NAMES[type(value)]
@@ -69,7 +72,7 @@ def describe_value(path: Path, value: object) -> str:
     return text if len(text) <= 60 else text[:57] + "..."
 
 
-def _find_placeholder(path: Path, value: object, *, is_misplaced: bool) -> str | None:
+def _get_placeholder_if_secret(path: Path, value: object, *, is_misplaced: bool) -> str | None:
     if SECRET_KEYS.intersection(path[-1:]):
         return "a secret of another type"
     return HIDDEN if _may_be_secret(path, value, is_misplaced=is_misplaced) else None

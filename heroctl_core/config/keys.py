@@ -13,15 +13,15 @@ _SCHEMA_DIALECT: Final = "https://json-schema.org/draft/2020-12/schema"
 _JSON_TYPES: Final = {bool: "boolean", int: "integer"}
 
 
-def _walk_keys(block: type, prefix: str = "") -> Iterator[tuple[str, Key]]:
+def _walk_config_keys(block: type, prefix: str = "") -> Iterator[tuple[str, Key]]:
     for name, key in list_keys(block).items():
         yield prefix + name, key
         if key.is_block:
-            yield from _walk_keys(key.type, f"{prefix}{name}.")
+            yield from _walk_config_keys(key.type, f"{prefix}{name}.")
 
 
 # A block precedes its keys. For a list or a mapping, the keys are those of one item.
-KEYS: Final = dict(_walk_keys(Config))
+KEYS: Final = dict(_walk_config_keys(Config))
 
 
 def build_json_schema() -> dict[str, Any]:
@@ -31,22 +31,22 @@ def build_json_schema() -> dict[str, Any]:
     `heroctl config check` does that.
     """
     blocks = {key.type.__name__: key.type for key in KEYS.values() if key.is_block}
-    definitions = {name: _describe_block(blocks[name], name) for name in sorted(blocks)}
-    root = _describe_block(Config, "HeroCtl server.yaml")
+    definitions = {name: _build_block_schema(blocks[name], name) for name in sorted(blocks)}
+    root = _build_block_schema(Config, "HeroCtl server.yaml")
     return {"$schema": _SCHEMA_DIALECT, "$defs": definitions, **root}
 
 
-def _describe_block(block: type, title: str) -> dict[str, Any]:
+def _build_block_schema(block: type, title: str) -> dict[str, Any]:
     keys = list_keys(block)
-    properties = {name: _describe_key(key) for name, key in keys.items()}
+    properties = {name: _build_key_schema(key) for name, key in keys.items()}
     schema = {"additionalProperties": False, "properties": properties}
     if required := [name for name, key in keys.items() if key.default is REQUIRED]:
         schema["required"] = required
     return schema | {"title": title, "type": "object"}
 
 
-def _describe_key(key: Key) -> dict[str, Any]:
-    schema = item = _describe_item(key)
+def _build_key_schema(key: Key) -> dict[str, Any]:
+    schema = item = _build_item_schema(key)
     if key.container is tuple:
         schema = {"items": item, "type": "array"}
     elif key.container:
@@ -62,7 +62,7 @@ def _describe_key(key: Key) -> dict[str, Any]:
     return dict(sorted(schema.items()), description=key.option.description)
 
 
-def _describe_item(key: Key) -> dict[str, Any]:
+def _build_item_schema(key: Key) -> dict[str, Any]:
     if key.is_block:
         return {"$ref": f"#/$defs/{key.type.__name__}"}
     schema: dict[str, Any] = {}

@@ -63,8 +63,8 @@ def load_with_origins(path: str | os.PathLike[str]) -> LoadedConfig:
         )
     mode = Path(path).stat().st_mode
     document = _parse_single_document(text, name)
-    substituted = _substitute_variables(document)
-    _check_inline_secrets(document, substituted, name, mode)
+    substituted = _substitute_environment_variables(document)
+    _report_world_readable_inline_secrets(document, substituted, name, mode)
     blocks = _validate_document(document, substituted, name)
     config = _build_config(blocks, document, name)
     origins = {
@@ -75,9 +75,9 @@ def load_with_origins(path: str | os.PathLike[str]) -> LoadedConfig:
         if path
     }
     warnings = [
-        *_check_advertised_port(blocks["raft"], config),
-        *_check_api_listen(document, config),
-        *_collect_warnings(config),
+        *_warn_if_advertised_port_differs(blocks["raft"], config),
+        *_warn_if_api_defaults_to_loopback(document, config),
+        *_collect_config_warnings(config),
     ]
     return LoadedConfig(config, tuple(warnings), origins)
 
@@ -99,7 +99,7 @@ def _describe_environment_origin(variables: str | None) -> str:
     return f"environment {variables} by " if variables else ""
 
 
-def _substitute_variables(document: ParsedDocument) -> dict[KeyPath, str]:
+def _substitute_environment_variables(document: ParsedDocument) -> dict[KeyPath, str]:
     """Replace each ${NAME} with its environment value; return the variables used, by path."""
     variables: dict[KeyPath, str] = {}
     for path, value in list(walk_scalars(document.value)):
@@ -112,7 +112,7 @@ def _substitute_variables(document: ParsedDocument) -> dict[KeyPath, str]:
             document.problems.append((document.locate(path), path, message))
         if not missing:
             text = _VARIABLE.sub(lambda match: os.environ[match[1]], value)
-            _set_at_path(document.value, path, text)
+            _set_value_at_key_path(document.value, path, text)
         variables[path] = ", ".join(names)
     return variables
 
@@ -128,13 +128,13 @@ def _describe_missing_variable(name: str, path: KeyPath) -> str:
     return f"the environment has no variable {label}"
 
 
-def _set_at_path(tree: Any, path: KeyPath, value: Value) -> None:
+def _set_value_at_key_path(tree: Any, path: KeyPath, value: Value) -> None:
     for part in path[:-1]:
         tree = tree[part]
     tree[path[-1]] = value
 
 
-def _check_inline_secrets(
+def _report_world_readable_inline_secrets(
     document: ParsedDocument, substituted: Container[KeyPath], name: str, mode: int
 ) -> None:
     """Report each secret written directly in a file that other users can read."""
@@ -160,7 +160,7 @@ def _validate_document(
     blocks = validator.read_keys(model.Config, tree, ())
     reported_paths = {path for _, path, _ in document.problems}
     problems = document.problems + [p for p in validator.problems if p[1] not in reported_paths]
-    problems += _find_exposed_files(document)
+    problems += _find_secret_files_readable_by_others(document)
     reported_paths = {path for _, path, _ in problems}
     problems += [p for p in _find_non_loopback_addresses(document) if p[1] not in reported_paths]
     if problems:
@@ -187,7 +187,9 @@ def _find_non_loopback_addresses(
     return problems
 
 
-def _find_exposed_files(document: ParsedDocument) -> list[tuple[tuple[int, int], KeyPath, str]]:
+def _find_secret_files_readable_by_others(
+    document: ParsedDocument,
+) -> list[tuple[tuple[int, int], KeyPath, str]]:
     """Report each key or secret file that users other than its owner can read."""
     problems = []
     for path, value in walk_scalars(document.value):
@@ -205,7 +207,9 @@ def _find_exposed_files(document: ParsedDocument) -> list[tuple[tuple[int, int],
 def _build_config(blocks: dict[str, Any], document: ParsedDocument, name: str) -> model.Config:
     """Fill in the computed defaults, raising ConfigError if the values conflict."""
     node, raft, backup = blocks["node"], blocks["raft"], blocks["backup"]
-    node_name = node.name if _is_written(document, "node", "name") else _get_default_node_name()
+    node_name = (
+        node.name if _is_key_set_in_file(document, "node", "name") else _get_default_node_name()
+    )
     peers = dict(raft.peers)
     # Every node may use the same list, which then includes the node itself.
     listed_address = peers.pop(node_name, None)
@@ -230,7 +234,7 @@ def _build_config(blocks: dict[str, Any], document: ParsedDocument, name: str) -
         raise ConfigError(f"{name}:{line}:{column}: {error}") from error
 
 
-def _is_written(document: ParsedDocument, *path: str) -> bool:
+def _is_key_set_in_file(document: ParsedDocument, *path: str) -> bool:
     return path in dict(walk_scalars(document.value))
 
 
@@ -241,7 +245,9 @@ def _get_default_node_name() -> str:
         return model.Node().name
 
 
-def _check_advertised_port(written: model.Raft, config: model.Config) -> Iterator[str]:
+def _warn_if_advertised_port_differs(
+    raft_from_file: model.Raft, config: model.Config
+) -> Iterator[str]:
     """Warn if this node's entry in raft.peers has a different port from raft.listen.
 
     Setting raft.advertise declares that the port is mapped and suppresses the warning.
@@ -249,7 +255,7 @@ def _check_advertised_port(written: model.Raft, config: model.Config) -> Iterato
     listen_port, advertised_port = (
         a.rpartition(":")[2] for a in (config.raft.listen, config.raft.advertised)
     )
-    if written.advertise is None and listen_port != advertised_port:
+    if raft_from_file.advertise is None and listen_port != advertised_port:
         yield (
             f"raft.listen has port {listen_port}, but peers use this node's entry in raft.peers, "
             f"{config.raft.advertised}: correct one of them, or set raft.advertise if the port is "
@@ -257,9 +263,13 @@ def _check_advertised_port(written: model.Raft, config: model.Config) -> Iterato
         )
 
 
-def _check_api_listen(document: ParsedDocument, config: model.Config) -> Iterator[str]:
+def _warn_if_api_defaults_to_loopback(
+    document: ParsedDocument, config: model.Config
+) -> Iterator[str]:
     """Warn if other machines can reach the Raft port while the API has its loopback default."""
-    if not _is_written(document, "api", "listen") and not is_loopback(config.raft.advertised):
+    if not _is_key_set_in_file(document, "api", "listen") and not is_loopback(
+        config.raft.advertised
+    ):
         host = config.raft.advertised.rpartition(":")[0]
         yield (
             "api.listen is not set, so clients on other machines cannot connect: set it to "
@@ -267,7 +277,7 @@ def _check_api_listen(document: ParsedDocument, config: model.Config) -> Iterato
         )
 
 
-def _collect_warnings(config: model.Config) -> list[str]:
+def _collect_config_warnings(config: model.Config) -> list[str]:
     """Return warnings for settings that are valid but unlikely to work as intended."""
     warnings = [
         f"{key} is {HIDDEN}, the placeholder from heroctl config show: set the real secret"
@@ -286,7 +296,7 @@ def _collect_warnings(config: model.Config) -> list[str]:
     if backup.continuous and not backup.enabled:
         warnings.append("backup.continuous does nothing without backup.enabled: true")
     schedule = Schedule(backup.schedule, backup.timezone)
-    gap_days = schedule.longest_gap_ms() / _DAY_MS if backup.enabled else 0
+    gap_days = schedule.estimate_longest_gap_ms() / _DAY_MS if backup.enabled else 0
     if backup.retention_days < 2 * gap_days:
         warnings.append(
             f"backup.retention_days is {backup.retention_days}, but snapshots are up to "
@@ -297,5 +307,5 @@ def _collect_warnings(config: model.Config) -> list[str]:
     if backup.test_restore.enabled and target and target not in config.clusters:
         warnings.append(f"backup.test_restore.target is {target}, which is not defined in clusters")
     if len(config.raft.peers) == 1:
-        warnings.append("two nodes have no majority when one is lost; use one, three or five")
+        warnings.append("a two-node cluster stops if either node is lost; use one, three or five")
     return warnings

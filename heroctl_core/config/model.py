@@ -21,9 +21,9 @@ from ..errors import ConfigError
 from .checks import (
     check_address,
     check_api_address,
-    check_cron,
     check_time_zone,
     normalize_recipient,
+    validate_cron_expression,
 )
 from .options import REQUIRED, option
 from .s3_providers import check_bucket
@@ -166,7 +166,10 @@ class Tls:
 
 @dataclass(frozen=True, slots=True)
 class Secrets:
-    """The `secrets:` block: the key that wraps the keyring, or None for the first backup key."""
+    """The `secrets:` block: the key file that protects stored secrets.
+
+    If it is not set, the first backup key is used.
+    """
 
     key_file: Path | None = option(
         None,
@@ -370,7 +373,9 @@ class RestoreTest:
         example="true",
     )
     schedule: str = option(
-        "0 4 1 * *", "The restore test schedule, as a cron expression.", check=check_cron
+        "0 4 1 * *",
+        "The restore test schedule, as a cron expression.",
+        check=validate_cron_expression,
     )
     target: str | None = option(
         None,
@@ -447,7 +452,7 @@ class Backup:
     schedule: str = option(
         "0 3 * * *",
         "The snapshot schedule, as a cron expression: minute, hour, day of month, month, weekday.",
-        check=check_cron,
+        check=validate_cron_expression,
     )
     timezone: str = option(
         "UTC",
@@ -686,7 +691,7 @@ def find_config_conflict(config: Config) -> tuple[str, str] | None:
     """Return the key and reason of the first conflict between settings, or None."""
     nodes = len(config.raft.peers) + 1
     if config.node.name in config.raft.peers:
-        return "raft.peers", f"{config.node.name!r} is this node; allowed: the other nodes"
+        return "raft.peers", f"{config.node.name!r} is this node; list only the other nodes"
     shortest, longest = ELECTION_TIMEOUT_MS
     if not shortest <= config.raft.election_timeout_ms <= longest:
         reason = f"is {config.raft.election_timeout_ms}; allowed: {shortest} to {longest}"
@@ -700,7 +705,7 @@ def find_config_conflict(config: Config) -> tuple[str, str] | None:
     for name, address in config.raft.peers.items():
         if (first := names_by_address.setdefault(address, name)) != name:
             return "raft.peers", f"{address} is the address of two nodes, {first} and {name}"
-    if conflict := _find_transport_conflict(config):
+    if conflict := _find_tls_or_address_error(config):
         return conflict
     backup = config.backup
     has_secrets_key = bool(config.secrets.key_file or backup.encryption_key_file)
@@ -709,10 +714,10 @@ def find_config_conflict(config: Config) -> tuple[str, str] | None:
         return "backup.encryption_recipients", reason + "allowed: together with secrets.key_file"
     if config.raft.listen == config.api.listen:
         return "api.listen", f"{config.api.listen} is also the address of raft.listen"
-    return _find_storage_conflict(config)
+    return _find_duplicate_destination(config)
 
 
-def _find_storage_conflict(config: Config) -> tuple[str, str] | None:
+def _find_duplicate_destination(config: Config) -> tuple[str, str] | None:
     """Report two destinations that share a name, or a location that would count twice."""
     names = set[str]()
     local_dir = config.node.data_dir / "backups"  # Each node keeps the snapshots that it took here.
@@ -730,7 +735,7 @@ def _find_storage_conflict(config: Config) -> tuple[str, str] | None:
     return None
 
 
-def _find_transport_conflict(config: Config) -> tuple[str, str] | None:
+def _find_tls_or_address_error(config: Config) -> tuple[str, str] | None:
     """Report an incomplete TLS setup, or an address that is unreachable or needs TLS."""
     is_set = [path is not None for path in (config.tls.ca_file, config.tls.cert_file,
                                            config.tls.key_file)]  # fmt: skip

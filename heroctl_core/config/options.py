@@ -13,7 +13,7 @@ REQUIRED: Final = MISSING
 
 @dataclass(frozen=True, slots=True)
 class Option:
-    """What a key declares besides its type and default.
+    """The documentation and validation rules of one configuration key.
 
     In a list or mapping, `bounds`, `choices`, `pattern` and `check` apply to each item.
 
@@ -103,15 +103,21 @@ def get_key_name(declared: Field[Any]) -> str:
 def list_keys(block: type) -> Mapping[str, Key]:
     """Return the keys of a block by their names in server.yaml, in order of declaration."""
     hints = get_type_hints(block)
-    keys = [_resolve_key(declared, hints[declared.name]) for declared in fields(block)]
+    keys = [_build_key_from_field(declared, hints[declared.name]) for declared in fields(block)]
     return {key.name: key for key in keys}
 
 
-def _resolve_key(declared: Field[Any], hint: Any) -> Key:
-    details: Option = declared.metadata["option"]
-    container = get_origin(hint) if get_origin(hint) in (tuple, Mapping) else None
-    *_, item_type = (t for t in get_args(hint) or [hint] if t not in (NoneType, ...))
-    default = declared.default if declared.default_factory is MISSING else declared.default_factory
+def _build_key_from_field(declared_field: Field[Any], type_hint: Any) -> Key:
+    details: Option = declared_field.metadata["option"]
+    container = get_origin(type_hint) if get_origin(type_hint) in (tuple, Mapping) else None
+    *_, item_type = (t for t in get_args(type_hint) or [type_hint] if t not in (NoneType, ...))
+    default = (
+        declared_field.default
+        if declared_field.default_factory is MISSING
+        else declared_field.default_factory
+    )
     if default is REQUIRED and details.computed:
         default = None  # Programs must pass it, but for a file, load.py computes it.
-    return Key(get_key_name(declared), declared.name, item_type, container, default, details)
+    return Key(
+        get_key_name(declared_field), declared_field.name, item_type, container, default, details
+    )

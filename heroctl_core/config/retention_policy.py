@@ -60,7 +60,7 @@ class RetentionPolicy:
             ValueError: A key is missing or has an invalid value.
         """
         if not isinstance(stored, Mapping) or not isinstance(stored.get("keep"), Mapping):
-            raise ValueError("retention is not a policy")
+            raise ValueError("the stored retention policy must be a map that contains a keep map")
         return cls(
             _read_count(stored, "retention_days", minimum=1),
             _read_count(stored, "keep_at_least", minimum=1),
@@ -94,5 +94,5 @@ class RetentionPolicy:
 def _read_count(stored: Mapping[str, Any], key: str, minimum: int = 0) -> int:
     value = stored.get(key)
     if type(value) is not int or not minimum <= value < 2**63:
-        raise ValueError(f"{key} of retention is not a number of at least {minimum}")
+        raise ValueError(f"{key} in the retention policy must be an integer of at least {minimum}")
     return value

@@ -19,11 +19,11 @@ from .yaml_text import ParsedDocument, parse_bool_or_int
 
 
 class ConfigValidator:
-    """Read the values of one document, and collect every error in `problems`.
+    """A validator for one parsed server.yaml that collects every error in `problems`.
 
-    Types are strict: a quoted number is not a number. The exception is a value that comes from the
-    environment; `substituted` maps its path to the variable names. What a method returns has no
-    meaning if it added a problem.
+    Types are strict: a quoted number is not a number, unless the value comes from an environment
+    variable. `substituted` maps the key path of each such value to the variable's name. If a method
+    adds an error to `problems`, ignore its return value.
     """
 
     def __init__(self, document: ParsedDocument, substituted: Mapping[KeyPath, str]) -> None:
@@ -38,14 +38,14 @@ class ConfigValidator:
             if name in tree:
                 arguments[key.attribute] = self._read_value(key, tree[name], (*path, name))
             elif key.default is REQUIRED:
-                self._report((*path, name), "is missing")
+                self._record_problem((*path, name), "is missing")
             else:
                 arguments[key.attribute] = key.make_default()
         for name in (name for name in tree if name not in keys):
             # A name that is not a plain word may be part of a secret, so it is not shown.
             shown_path = (*path, name) if is_plain_word(name) else path
             place = self._document.keys.get((*path, name))
-            self._report(shown_path, explain.describe_unknown_key(name, block), place)
+            self._record_problem(shown_path, explain.describe_unknown_key(name, block), place)
         return arguments
 
     def _read_value(self, key: Key, value: Any, path: KeyPath) -> object:
@@ -55,14 +55,14 @@ class ConfigValidator:
             return self._read_item(key, value, path)
         if key.option.accepts_single and not isinstance(value, list):
             return (self._read_item(key, value, path),)
-        if not self._check_type(list if key.container is tuple else dict, value, path):
+        if not self._check_has_expected_type(list if key.container is tuple else dict, value, path):
             return None
         if isinstance(value, dict):
             for name in value:
-                self._run_check(check_name, name, (*path, name))
+                self._run_check_and_record_error(check_name, name, (*path, name))
             return {name: self._read_item(key, item, (*path, name)) for name, item in value.items()}
         if (limit := key.option.max_items) and len(value) > limit:
-            self._report(path, f"has {len(value)} items; allowed: {limit} or fewer")
+            self._record_problem(path, f"has {len(value)} items; allowed: {limit} or fewer")
             return None
         return tuple(self._read_item(key, item, (*path, i)) for i, item in enumerate(value))
 
@@ -73,51 +73,57 @@ class ConfigValidator:
             parsed = parse_bool_or_int(value.strip())
             value = value if parsed is None else parsed
         # For a key with choices, listing them says more than naming the type.
-        if not key.option.choices and not self._check_type(key.type, value, path):
+        if not key.option.choices and not self._check_has_expected_type(key.type, value, path):
             return None
-        if allowed := _find_violated_rule(key.option, value):
-            self._report(path, f"is {explain.describe_value(path, value)}; allowed: {allowed}")
+        if allowed := _find_violated_constraint(key.option, value):
+            self._record_problem(
+                path, f"is {explain.describe_value(path, value)}; allowed: {allowed}"
+            )
             return None
         if key.option.check:
-            value = self._run_check(key.option.check, value, path)
+            value = self._run_check_and_record_error(key.option.check, value, path)
         if key.type is Path:
-            return self._run_check(_parse_absolute_path, value, path)
+            return self._run_check_and_record_error(_parse_absolute_path, value, path)
         return Secret(value) if key.type is Secret else value
 
     def _read_block(self, block: type, value: Any, path: KeyPath) -> object:
         problem_count = len(self.problems)
-        if not self._check_type(dict, value, path):
+        if not self._check_has_expected_type(dict, value, path):
             return None
         arguments = self.read_keys(block, value, path)
         if len(self.problems) > problem_count:
             return None
         result = block(**arguments)
         if block in COMBINATION_CHECKS:
-            self._run_check(COMBINATION_CHECKS[block], result, path)
+            self._run_check_and_record_error(COMBINATION_CHECKS[block], result, path)
         return result
 
-    def _check_type(self, expected: type, value: object, path: KeyPath) -> bool:
-        """Report a value that is not written as an `expected`, and return whether it is."""
+    def _check_has_expected_type(self, expected: type, value: object, path: KeyPath) -> bool:
+        """Return whether `value` has the `expected` type, and record an error if it does not."""
         written_type = str if expected in (Path, Secret) else expected
         if type(value) is not written_type:
             spelling = self._document.number_spellings.get(path)
-            self._report(path, explain.describe_wrong_type(path, value, expected, spelling))
+            self._record_problem(path, explain.describe_wrong_type(path, value, expected, spelling))
         return type(value) is written_type
 
-    def _run_check(self, check: Callable[[Any], object], value: object, path: KeyPath) -> object:
+    def _run_check_and_record_error(
+        self, check: Callable[[Any], object], value: object, path: KeyPath
+    ) -> object:
         try:
             return check(value)
         except ValueError as error:
-            self._report(path, explain.describe_failed_check(path, value, error))
+            self._record_problem(path, explain.describe_failed_check(path, value, error))
             return value
 
-    def _report(self, path: KeyPath, message: str, place: TextPosition | None = None) -> None:
+    def _record_problem(
+        self, path: KeyPath, message: str, place: TextPosition | None = None
+    ) -> None:
         if path in self._substituted:
             message += f" (from environment variable {self._substituted[path]})"
         self.problems.append((place or self._document.locate(path), path, message))
 
 
-def _find_violated_rule(option: Option, value: Any) -> str | None:
+def _find_violated_constraint(option: Option, value: Any) -> str | None:
     """Describe what is allowed if `value` is outside the choices, bounds or pattern."""
     if option.choices and value not in option.choices:
         return " or ".join(", ".join(map(repr, option.choices)).rsplit(", ", 1))

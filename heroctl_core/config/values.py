@@ -78,21 +78,30 @@ def merge_reloadable(running: Config, file: Config) -> Config:
 
     TLS files can be replaced, but TLS itself cannot be turned on or off.
     """
-    merged = _merge_keys(running, file, is_reloadable=False)
+    merged = _merge_reloadable_keys(running, file, is_reloadable=False)
     if running.has_tls != file.has_tls:
         merged["tls"] = running.tls
     return Config(**merged)
 
 
-def _merge_keys(running: Any, file: Any, *, is_reloadable: bool) -> dict[str, Any]:
-    """Return the attributes of a block. `is_reloadable` applies to keys that do not declare it."""
-    block: type = type(running)
+def _merge_reloadable_keys(
+    running_block: Any, file_block: Any, *, is_reloadable: bool
+) -> dict[str, Any]:
+    """Merge a configuration block of the running server with the same block from the file.
+
+    Return the value of each key: from the file if the key can be reloaded without a restart,
+    otherwise from the running server. `is_reloadable` is the default for keys that do not declare
+    this.
+    """
+    block: type = type(running_block)
     merged = {}
     for key in list_keys(block).values():
         reloads = is_reloadable if key.option.reloads is None else key.option.reloads
-        old, new = getattr(running, key.attribute), getattr(file, key.attribute)
+        old, new = getattr(running_block, key.attribute), getattr(file_block, key.attribute)
         if key.is_block and type(old) is type(new) is key.type:
-            merged[key.attribute] = key.type(**_merge_keys(old, new, is_reloadable=reloads))
+            merged[key.attribute] = key.type(
+                **_merge_reloadable_keys(old, new, is_reloadable=reloads)
+            )
         else:
             merged[key.attribute] = new if reloads else old
     return merged
@@ -117,7 +126,7 @@ def compute_config_digest(block: object) -> str:
 def diff_configs(running: Config, file: Config) -> list[ConfigChange]:
     """Return the keys whose values differ between `running` and `file`, in key order."""
     before, after, applied = map(
-        _collect_set_values, (running, file, merge_reloadable(running, file))
+        _collect_non_empty_values, (running, file, merge_reloadable(running, file))
     )
     return [
         ConfigChange(
@@ -131,7 +140,7 @@ def diff_configs(running: Config, file: Config) -> list[ConfigChange]:
     ]
 
 
-def _collect_set_values(config: Config) -> dict[str, object]:
+def _collect_non_empty_values(config: Config) -> dict[str, object]:
     """Return the values that are set, by key. An empty list or mapping counts as unset."""
     return {key: value for key, value in flatten_config(config) if value not in (None, (), {})}
 

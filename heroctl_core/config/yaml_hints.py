@@ -10,7 +10,7 @@ from typing import Final
 
 from ..base.formatting import describe_type
 from ..base.json_text import TextPosition
-from ..base.text import TextParseError, describe_character, position_after
+from ..base.text import TextParseError, compute_position_after, describe_character
 
 LINE_BREAK: Final = re.compile("\r\n|[\n\r\x85\u2028\u2029]")
 _ASSIGNMENT: Final = re.compile(r"^(?:export +)?[A-Za-z_][\w.-]* *=")
@@ -40,11 +40,11 @@ def explain_syntax_error(
     line, first_line = (
         lines[number - 1] if number <= len(lines) else "" for number, _ in (at, begin)
     )
-    if error := _detect_non_yaml(begin[0], first_line) or _detect_non_yaml(at[0], line):
+    if error := _detect_non_yaml_line(begin[0], first_line) or _detect_non_yaml_line(at[0], line):
         return error
     if "flow " in parser_message and not "".join([line[at[1] - 1 :], *lines[at[0] :]]).strip():
         return TextParseError(
-            "the text ends here, inside unclosed brackets", *position_after(text.rstrip())
+            "the text ends here, inside unclosed brackets", *compute_position_after(text.rstrip())
         )
     if "flow " in parser_message:
         return _explain_bracket_error(first_line, line, at, begin)
@@ -59,7 +59,7 @@ def explain_syntax_error(
     if "cannot start" in parser_message:
         return TextParseError(f"a value that begins with {current_char} needs quotes", *at)
     if "mapping values" in parser_message:
-        above = _detect_non_yaml(at[0] - 1, lines[at[0] - 2]) if at[0] > 1 else None
+        above = _detect_non_yaml_line(at[0] - 1, lines[at[0] - 2]) if at[0] > 1 else None
         return above or TextParseError(_explain_extra_colon(before), *at)
     if before.strip():
         message = "unexpected text after the end of a value: quote the whole value"
@@ -96,33 +96,39 @@ _RULES: Final = (
 )
 
 
-def _detect_non_yaml(number: int, line: str) -> TextParseError | None:
+def _detect_non_yaml_line(line_number: int, line: str) -> TextParseError | None:
     """Return an error if the line contains another syntax or a look-alike character."""
     for pattern, message in _NON_YAML_PATTERNS:
         if match := pattern.search(line):
-            return TextParseError(message, number, match.start() + 1)
+            return TextParseError(message, line_number, match.start() + 1)
     if match := _LOOKALIKE_CHARACTER.search(line):
         message = f"{describe_character(match[1])} instead of a plain colon or space"
-        return TextParseError(message, number, match.start(1) + 1)
+        return TextParseError(message, line_number, match.start(1) + 1)
     return None
 
 
 def _explain_bracket_error(
-    first: str, line: str, at: TextPosition, begin: TextPosition
+    opening_line: str, line: str, error_position: TextPosition, opening_position: TextPosition
 ) -> TextParseError:
     """Explain a syntax error inside [ ] or { }."""
-    indents = [len(text) - len(text.lstrip()) for text in (first, line)]
-    if at[0] > begin[0] and indents[1] <= indents[0] and line.lstrip()[:1] not in ("]", "}"):
-        return TextParseError(f"this {first[begin[1] - 1 :][:1]} is never closed", *begin)
+    indents = [len(text) - len(text.lstrip()) for text in (opening_line, line)]
+    if (
+        error_position[0] > opening_position[0]
+        and indents[1] <= indents[0]
+        and line.lstrip()[:1] not in ("]", "}")
+    ):
+        return TextParseError(
+            f"this {opening_line[opening_position[1] - 1 :][:1]} is never closed", *opening_position
+        )
     message = (
         "a comma is missing before this, or a value with one of [ ] { } , : in it needs quotes"
     )
-    return TextParseError(message, *at)
+    return TextParseError(message, *error_position)
 
 
-def _explain_extra_colon(before: str) -> str:
-    if before.startswith("---"):
+def _explain_extra_colon(text_before_colon: str) -> str:
+    if text_before_colon.startswith("---"):
         return "--- must be on its own line"
-    if re.search(r":\s", before):
+    if re.search(r":\s", text_before_colon):
         return "a value with a colon and a space in it needs quotes"
     return "this line is indented further than the one above, which already has a value"

@@ -18,7 +18,12 @@ import yaml
 
 from .. import limits
 from ..base.json_text import Path, TextPosition
-from ..base.text import TextParseError, describe_character, find_stray_character, position_after
+from ..base.text import (
+    TextParseError,
+    compute_position_after,
+    describe_character,
+    find_stray_character,
+)
 from ..state.names import has_hidden_characters
 from .secret_paths import is_secret_path
 from .yaml_hints import LINE_BREAK, explain_syntax_error
@@ -195,7 +200,7 @@ def parse_documents(text: str, *, has_secrets: bool = False) -> Iterator[ParsedD
     lines = LINE_BREAK.split(text)
     if match := _FORBIDDEN_CHARACTER.search(text):
         message = f"{describe_character(match[0])}: remove it, or write an escape in double quotes"
-        raise TextParseError(message, *position_after(text[: match.start()]))
+        raise TextParseError(message, *compute_position_after(text[: match.start()]))
     try:
         events = yaml.parse(text, Loader=_PARSER)
         for event in events:
@@ -209,7 +214,10 @@ def parse_documents(text: str, *, has_secrets: bool = False) -> Iterator[ParsedD
         mark = error.problem_mark or error.context_mark
         parser_message = f"{error.context or ''}: {error.problem or ''}"
         raise explain_syntax_error(
-            text, parser_message, _mark_to_position(mark), _mark_to_position(error.context_mark)
+            text,
+            parser_message,
+            _convert_yaml_mark_to_position(mark),
+            _convert_yaml_mark_to_position(error.context_mark),
         ) from None
 
 
@@ -220,7 +228,7 @@ def parse_bool_or_int(text: str) -> bool | int | None:
     return int(text) if _INT.fullmatch(text) else None
 
 
-def _mark_to_position(mark: Any) -> Any:
+def _convert_yaml_mark_to_position(mark: Any) -> Any:
     return mark and (mark.line + 1, mark.column + 1)
 
 
@@ -261,7 +269,9 @@ def _fast_parse_value(next_event: Callable[[], Any], event: Any, depth: int) -> 
             return str(text)
         if event.start_mark.line != event.end_mark.line:
             raise _NeedsFullParse
-        return (_parse_unquoted_cached if len(text) < _MAX_CACHED_LENGTH else _parse_unquoted)(text)
+        return (
+            _parse_unquoted_cached if len(text) < _MAX_CACHED_LENGTH else _parse_unquoted_scalar
+        )(text)
     depth += 1
     if kind is yaml.SequenceStartEvent:
         items: list[Value] = []
@@ -279,10 +289,12 @@ def _fast_parse_value(next_event: Callable[[], Any], event: Any, depth: int) -> 
     return result
 
 
-def _parse_unquoted(text: str) -> Value:
+def _parse_unquoted_scalar(text: str) -> Value:
     """Parse an unquoted scalar; raise _NeedsFullParse if it is ambiguous."""
     value, problem = _parse_scalar(yaml.ScalarEvent(None, None, (True, False), text), ())
-    if problem or (isinstance(value, int | float) and text not in _list_canonical_spellings(value)):
+    if problem or (
+        isinstance(value, int | float) and text not in _list_standard_scalar_spellings(value)
+    ):
         raise _NeedsFullParse
     if isinstance(value, str) and _EXPONENT.fullmatch(value):
         raise _NeedsFullParse
@@ -290,7 +302,7 @@ def _parse_unquoted(text: str) -> Value:
 
 
 _parse_unquoted_cached: Final = lru_cache(maxsize=4096)(
-    _parse_unquoted
+    _parse_unquoted_scalar
 )  # Keys and many values repeat often.
 
 
@@ -316,8 +328,8 @@ class _Composer:
 
     def build_value(self, event: Any, path: Path) -> Value:
         """Build the value that starts at `event`."""
-        place = _mark_to_position(event.start_mark)
-        self._check_event(event, place, path)
+        place = _convert_yaml_mark_to_position(event.start_mark)
+        self._check_yaml_event_supported(event, place, path)
         self._document.places[path] = place
         if isinstance(event, yaml.ScalarEvent):
             return self._build_scalar(event, place, path)
@@ -327,7 +339,7 @@ class _Composer:
             self._add_problem(place, path, _describe_ambiguous_value("", kind))
         return self._build_mapping(path) if is_map else self._build_sequence(path)
 
-    def _check_event(self, event: Any, place: TextPosition, path: Path) -> None:
+    def _check_yaml_event_supported(self, event: Any, place: TextPosition, path: Path) -> None:
         if len(path) > limits.NESTING:
             raise TextParseError(f"nested deeper than {limits.NESTING} levels", *place)
         if event.anchor is not None:
@@ -350,7 +362,7 @@ class _Composer:
     def _build_mapping(self, path: Path) -> dict[str, Value]:
         result: dict[str, Value] = {}
         while not isinstance(event := next(self._events), yaml.MappingEndEvent):
-            place = _mark_to_position(event.start_mark)
+            place = _convert_yaml_mark_to_position(event.start_mark)
             if not isinstance(event, yaml.ScalarEvent):
                 self._add_problem(
                     place, path, "a key must be text; if this is a template, render it first"
@@ -358,9 +370,11 @@ class _Composer:
                 self._skip_value(event, path)
                 self._skip_value(next(self._events), path)
                 continue
-            self._check_event(event, place, path)
+            self._check_yaml_event_supported(event, place, path)
             key, value_event = event.value, next(self._events)
-            if self._lacks_colon(event, value_event):  # Such a key is often part of a secret.
+            if self._is_key_missing_colon(
+                event, value_event
+            ):  # Such a key is often part of a secret.
                 self._add_problem(place, path, _KEY_WITHOUT_COLON)
                 continue
             key_path = (*path, key)
@@ -380,14 +394,14 @@ class _Composer:
             result[key] = self.build_value(value_event, key_path)
         return result
 
-    def _lacks_colon(self, key: Any, value: Any) -> bool:
+    def _is_key_missing_colon(self, key: Any, value: Any) -> bool:
         """Detect `{a:b}` and `{a: b,c}`, which YAML reads as the keys `a:b` and `c` with null."""
         if not isinstance(value, yaml.ScalarEvent) or value.value or value.style:
             return False
         rest_of_line = self._lines[key.end_mark.line][key.end_mark.column :]
         return not rest_of_line.lstrip().startswith(":")
 
-    def _is_folded_by_mistake(self, event: Any) -> bool:
+    def _is_block_misread_as_text(self, event: Any) -> bool:
         """Detect an indented block that was meant as a mapping, a list or JSON, but is text."""
         start = event.start_mark
         if event.style or start.line == event.end_mark.line:
@@ -405,9 +419,11 @@ class _Composer:
         value, problem = _parse_scalar(event, path, has_secrets=self._has_secrets)
         if problem:
             self._add_problem(place, path, problem)
-        elif path and self._is_folded_by_mistake(event):
+        elif path and self._is_block_misread_as_text(event):
             self._add_problem(place, path, _FOLDED_LINES)
-        elif isinstance(value, int | float) and event.value not in _list_canonical_spellings(value):
+        elif isinstance(value, int | float) and event.value not in _list_standard_scalar_spellings(
+            value
+        ):
             self._document.number_spellings[path] = event.value
         elif (
             isinstance(value, str) and _EXPONENT.fullmatch(value) and not (event.style or event.tag)
@@ -442,7 +458,7 @@ def _parse_scalar(event: Any, path: Path, *, has_secrets: bool = False) -> tuple
     return text, _describe_ambiguous_value(text[:_MAX_QUOTED_LENGTH], kind, is_secret=is_secret)
 
 
-def _list_canonical_spellings(value: bool | float) -> tuple[str, ...]:
+def _list_standard_scalar_spellings(value: bool | float) -> tuple[str, ...]:
     """Return the spellings that most programs and YAML libraries use for a number or bool."""
     if isinstance(value, bool):
         return "true", "True", "TRUE", "false", "False", "FALSE"

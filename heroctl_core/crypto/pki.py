@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from .. import limits
-from ..base.files import read_private, wrap_os_errors, write_atomic
+from ..base.files import read_private_file, wrap_os_errors, write_atomic
 from ..base.text import check_name
 from ..errors import ConfigError, HeroctlError, UsageError
 from .pem import CERTIFICATE_SLACK_S, certificate_uri
@@ -180,7 +180,7 @@ def _read_certificate(path: Path) -> x509.Certificate:
 
 
 def _read_ca_private_key(path: Path) -> ec.EllipticCurvePrivateKey:
-    text = read_private(path, max_bytes=limits.KEY_FILE_BYTES)
+    text = read_private_file(path, max_bytes=limits.KEY_FILE_BYTES)
     try:
         key = serialization.load_pem_private_key(text, None)
     except (ValueError, TypeError) as error:  # The underlying message could quote the file.

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Final, Protocol
 
 from .. import limits
-from ..base.clock import is_seconds, seconds_since_boot
+from ..base.clock import is_valid_duration_s, seconds_since_boot
 from ..base.quoting import as_text, escape_surrogates, quote
 from ..errors import (
     CommandRejected,
@@ -55,7 +55,7 @@ class LockRequest:
             raise CommandRejected("invalid", f"lock name {quote(self.name)} is not text")
         wait_s = 0 if self.wait_s is None else self.wait_s
         for argument, value in (("ttl_s", self.ttl_s), ("wait_s", wait_s)):
-            if not is_seconds(value):
+            if not is_valid_duration_s(value):
                 raise UsageError(f"{argument} is {quote(value)}, not a number of seconds")
         for argument, flag in (("strict", self.strict), ("reentrant", self.reentrant)):
             if type(flag) is not bool:

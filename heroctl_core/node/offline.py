@@ -16,7 +16,7 @@ from typing import BinaryIO
 
 from ..backup.save import Snapshot, count_objects, unwrap_keyring, write_view
 from ..base.clock import Clock, SystemClock
-from ..base.files import chown_like
+from ..base.files import chown_to_match_owner
 from ..client.local_socket import get_login_name
 from ..crypto.keys import BackupKey, generate_key_file, load_key_file
 from ..crypto.recipients import Recipient
@@ -369,5 +369,5 @@ def _open_configured_data_dir(local: LocalSettings) -> Iterator[tuple[DataDirect
     try:
         yield data_dir, node_name, cluster_name
     finally:
-        chown_like(data_dir.path, data_dir.path)
+        chown_to_match_owner(data_dir.path, data_dir.path)
         data_dir.close()

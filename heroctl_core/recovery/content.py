@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from ..base.codec import pack, pack_canonical, unpack
-from ..base.json_text import is_same_json, replace_non_json
+from ..base.json_text import is_same_json, replace_non_json_values
 from ..crypto.keys import BackupKey
 from ..crypto.sealed import Keyring
 from ..errors import ArchiveError, Damaged, StateDefect
@@ -28,7 +28,7 @@ from ..state.permissions import TOKEN_PREFIX
 from ..state.requests import RequestTable
 from ..state.rows import BACKUPS, LOCKS, NOT_ARCHIVED, describe_row
 from ..state.secrets import KEYRING_KEY, list_ciphertexts
-from ..state.tables import FINGERPRINT_MASK, STAGED, digest_sum, row_digest
+from ..state.tables import FINGERPRINT_MASK, STAGED, row_digest, sum_row_digests
 from ..state.versions import HISTORY
 from .facts import METRICS, ROW_OUTCOMES, Loss
 
@@ -74,7 +74,7 @@ def read_content(archive: ArchiveReader, keys: Sequence[BackupKey]) -> ArchiveCo
     view = load_view(rows, head.revision, head.epoch, head.time_ms, versions)
     fingerprints = {name: view.fingerprint(name) for name in names if name in view.tables}
     archive.verify_fingerprints(
-        {**dict.fromkeys(names, 0), **fingerprints, "keyring": digest_sum("keyring", sealed)}
+        {**dict.fromkeys(names, 0), **fingerprints, "keyring": sum_row_digests("keyring", sealed)}
     )
     return ArchiveContent(view, secrets.keyring, archive.audit_head())
 
@@ -330,7 +330,7 @@ def _has_row_content_changed(
         )
     except (ArchiveError, UndecodableValue):
         return True
-    return not is_same_json(replace_non_json(before), replace_non_json(after))
+    return not is_same_json(replace_non_json_values(before), replace_non_json_values(after))
 
 
 def _get_row_version_id(kind: str, row: bytes) -> bytes:

@@ -15,7 +15,7 @@ from typing import Final
 
 from ..backup.save import unwrap_keyring, write_view
 from ..base.clock import Clock, rfc3339
-from ..base.files import select_expired_copies, wrap_os_errors
+from ..base.files import select_expired_safety_copies, wrap_os_errors
 from ..crypto.keys import BackupKey
 from ..errors import ArchiveError, CommandRejected, FileFault, HeroctlError, RecoveryError
 from ..raft.apply_failure import describe_error
@@ -220,7 +220,7 @@ class PreparedRestore:
         path = self.target.backups / plan.copy_name
         try:
             with wrap_os_errors(path.parent):
-                for old in select_expired_copies(path.parent.glob(f"{SAFETY_COPY_PREFIX}*")):
+                for old in select_expired_safety_copies(path.parent.glob(f"{SAFETY_COPY_PREFIX}*")):
                     old.unlink()
             write_view(
                 path,

@@ -221,7 +221,7 @@ class DataDirTarget:
         RaftLog.create(staged / "log", dump=ref).close()
         write_json(staged / GENERATION_RECEIPT_FILE, plan.receipt())
         write_json(staged / "header.json", header.to_value())  # This also syncs the directory.
-        files.chown_like(staged, self._data_dir.path)
+        files.chown_to_match_owner(staged, self._data_dir.path)
 
     def publish(self, plan: RestorePlan) -> None:
         """Move the staged generation into the generations directory with one rename."""
@@ -235,7 +235,7 @@ class DataDirTarget:
     def switch(self, plan: RestorePlan, over: TargetState | None = None) -> bool:
         """Make the new generation current. This always succeeds, as there are no writers."""
         self._data_dir.make_current(self._build_generation_header(plan))
-        files.chown_like(self._data_dir.path, self._data_dir.path)
+        files.chown_to_match_owner(self._data_dir.path, self._data_dir.path)
         return True
 
     def get_replaced_state(self, before: TargetState) -> TargetState:
@@ -245,7 +245,7 @@ class DataDirTarget:
     def write_receipt(self, receipt: Mapping[str, Any]) -> None:
         """Write receipt.json, which marks the restore as complete."""
         write_json(self._data_dir.path / RECEIPT_FILE, receipt)
-        files.chown_like(self._data_dir.path, self._data_dir.path)
+        files.chown_to_match_owner(self._data_dir.path, self._data_dir.path)
 
     def _build_generation_header(self, plan: RestorePlan) -> Header:
         identity = self._data_dir.identity

@@ -48,7 +48,7 @@ from ..state.commands import Command
 from ..state.machine import DumpState, StateMachine, View
 from ..state.outcome import Outcome
 from ..state.rows import NOT_ARCHIVED
-from ..state.staging import user_data_fingerprints
+from ..state.staging import collect_user_data_fingerprints
 from ..state.tables import STAGED
 from .content import ArchiveContent, build_restored_state
 from .facts import TargetFacts
@@ -166,7 +166,7 @@ class RunningClusterTarget:
         With `over`, return False and change nothing if rows were written since that state.
         """
         head, view = plan.archive.header, None if over is None else over.view
-        expected = None if view is None else user_data_fingerprints(view.tables)
+        expected = None if view is None else collect_user_data_fingerprints(view.tables)
         self._replicator.machine.capture_view_on_restore(self._name)
         try:
             self._commit_restore(
@@ -180,7 +180,10 @@ class RunningClusterTarget:
             )
             raise
         except CommandRejected:
-            if expected in (None, user_data_fingerprints(self._reader.view("linearizable").tables)):
+            if expected in (
+                None,
+                collect_user_data_fingerprints(self._reader.view("linearizable").tables),
+            ):
                 raise
             return False
         return True
@@ -217,7 +220,7 @@ class RunningClusterTarget:
         """
         self._restores.abort_abandoned_restore()
         view = self._reader.view("linearizable")
-        expected = user_data_fingerprints(view.tables)
+        expected = collect_user_data_fingerprints(view.tables)
         self._stage_rows("its own state", view)
         try:
             self._commit_restore(revision, view.time_ms, paused=False, over=expected)

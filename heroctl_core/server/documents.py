@@ -13,7 +13,7 @@ from typing import Any, Final, Protocol
 
 from ..base.clock import format_timestamp, parse_duration_s, rfc3339_ms, to_unix_ms
 from ..base.formatting import describe_type, did_you_mean
-from ..base.json_text import replace_non_json
+from ..base.json_text import replace_non_json_values
 from ..base.redaction import HIDDEN, is_plain_word
 from ..base.text import from_base64
 from ..errors import CommandRejected
@@ -62,7 +62,7 @@ def make_json_encodable(content: dict[str, Any]) -> dict[str, Any]:
     """
     if encode_if_valid(content) is not None:
         return content
-    result: dict[str, Any] = replace_non_json(content)
+    result: dict[str, Any] = replace_non_json_values(content)
     problem = "it contains values that JSON cannot represent, which are shown as text"
     result.setdefault("meta", {})["problem"] = problem
     return result

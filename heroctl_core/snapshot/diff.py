@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
 from ..base.codec import shard_for_key, unpack
-from ..base.json_text import ValuePair, diff_fields, replace_non_json
+from ..base.json_text import ValuePair, diff_fields, replace_non_json_values
 from ..crypto.sealed import Keyring
 from ..errors import Damaged
 from ..kinds import DOCUMENT_KINDS, KINDS
@@ -134,8 +134,8 @@ def _compare_rows(
         yield ObjectChange("changed", noun, name)
     else:
         try:
-            before = replace_non_json(decode_user_fields(old[0].keyring, kind, key, old_row))
-            after = replace_non_json(decode_user_fields(new[0].keyring, kind, key, new_row))
+            before = replace_non_json_values(decode_user_fields(old[0].keyring, kind, key, old_row))
+            after = replace_non_json_values(decode_user_fields(new[0].keyring, kind, key, new_row))
         except UndecodableValue as error:
             yield ObjectChange("changed", noun, name, problem=str(error))
             return

@@ -23,7 +23,7 @@ from ..base.files import wrap_os_errors
 from ..crypto.keys import BackupKey
 from ..crypto.stream import decrypt_chunks
 from ..errors import ArchiveError, Damaged, NoKey, NotAnArchive, UsageError, WrongKey
-from ..state.tables import FINGERPRINT_MASK, digest_sum
+from ..state.tables import FINGERPRINT_MASK, sum_row_digests
 from .container import (
     CHUNK_BYTES,
     SUMS,
@@ -211,7 +211,7 @@ class ArchiveReader:
             check = checks.get(name) if checks else None
             for step in _split_record_batches(self._decode_record_batches(name)):
                 if deep:
-                    total += digest_sum(name, step)
+                    total += sum_row_digests(name, step)
                 if check is not None:
                     for key, row in step:
                         check(key, row)

@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from ..base.codec import shard_for_key
-from ..base.files import AtomicFile, chown_like, wrap_os_errors
+from ..base.files import AtomicFile, chown_to_match_owner, wrap_os_errors
 from ..crypto.keys import BackupKey
 from ..crypto.stream import ChunkSealer
 from ..errors import Damaged, NoKey, UsageError
@@ -325,7 +325,9 @@ def rewrap(
         if set(archive.outline.key_ids) == {wrapper.key_id for wrapper in wrappers}:
             return None
         with AtomicFile(path) as file:
-            chown_like(file.partial, path)  # The node must still be able to read its copies.
+            chown_to_match_owner(
+                file.partial, path
+            )  # The node must still be able to read its copies.
             _copy_archive_for_new_keys(archive, file_keys, wrappers, file.write)
             file.sync()
             return read_archive_back(wrappers, file_keys, file.partial)

@@ -36,7 +36,7 @@ _HASH_BYTES: Final = 32
 
 
 def put_policy(rows: StateRows, body: list[Any]) -> None:
-    """Write a policy. The body is [name, rules, expect]."""
+    """Apply the command that writes a policy. Its body is [name, rules, expect]."""
     name, rules, expect = body
     check_name("policy", name)
     if type(rules) is not list:
@@ -59,7 +59,7 @@ def put_role(rows: StateRows, body: list[Any]) -> None:
     """Write a role. The body is [name, policies, expect]."""
     name, policies, expect = body
     check_name("role", name)
-    policies = _require_existing(rows, f"role {name}", "policy", policies)
+    policies = _require_existing_acl_names(rows, f"role {name}", "policy", policies)
     key = ROLE_PREFIX + name
     old = rows.get_row("acl", key, expect)
     row = rows.encode_row(old, {"policies": policies})
@@ -69,7 +69,7 @@ def put_role(rows: StateRows, body: list[Any]) -> None:
         rows, permissions.find_affected_grant_sets(rows, key, changed)
     ):
         rows.put("acl", key, row)
-        _update_references(rows, old, {"policies": policies})
+        _update_acl_reference_counts(rows, old, {"policies": policies})
 
 
 def put_token(rows: StateRows, body: list[Any]) -> None:
@@ -79,7 +79,7 @@ def put_token(rows: StateRows, body: list[Any]) -> None:
     release without roles ends with `expect`.
     """
     accessor, name, secret_hash, policies, expires_ms, expect, *optional = body
-    _check_token_identity(accessor, secret_hash)
+    _check_accessor_and_hash_format(accessor, secret_hash)
     check_name("token", name)
     if expires_ms is not None and (type(expires_ms) is not int or expires_ms < 0):
         raise RuleViolation(
@@ -92,25 +92,25 @@ def put_token(rows: StateRows, body: list[Any]) -> None:
     fields = {
         "expires_ms": expires_ms,
         "name": name,
-        "policies": _require_existing(rows, context, "policy", policies),
+        "policies": _require_existing_acl_names(rows, context, "policy", policies),
         "secret_hash": secret_hash,
     }
-    if roles := _require_existing(rows, context, "role", optional[0] if optional else []):
+    if roles := _require_existing_acl_names(rows, context, "role", optional[0] if optional else []):
         fields["roles"] = roles
     affected_grants = map(permissions.get_grant_set, (old, fields))
     with permissions.protect_last_administrator(rows, affected_grants):
         rows.put("acl", key, rows.encode_row(old, fields))
-        _update_references(rows, old, fields)
+        _update_acl_reference_counts(rows, old, fields)
 
 
 def delete_token(rows: StateRows, body: list[Any]) -> None:
     """Delete a token. The body is [accessor, expect]."""
     accessor, expect = body
-    _check_accessor(accessor)
+    _check_accessor_format(accessor)
     old = rows.require_row("acl", TOKEN_PREFIX + accessor, expect)
     with permissions.protect_last_administrator(rows, [permissions.get_grant_set(old)]):
         rows.delete("acl", TOKEN_PREFIX + accessor)
-        _update_references(rows, old, None)
+        _update_acl_reference_counts(rows, old, None)
 
 
 def bootstrap(rows: StateRows, body: list[Any]) -> None:
@@ -120,7 +120,7 @@ def bootstrap(rows: StateRows, body: list[Any]) -> None:
     Without it, the command is rejected if an administrator already exists.
     """
     accessor, secret_hash, revoke = body
-    _check_token_identity(accessor, secret_hash)
+    _check_accessor_and_hash_format(accessor, secret_hash)
     if type(revoke) is not bool:
         raise RuleViolation("invalid", "revoke must be true or false")
     key = TOKEN_PREFIX + accessor
@@ -153,16 +153,20 @@ def has_bootstrap_token(table: TableView) -> bool:
 
 
 def rebuild_references(rows: StateRows) -> None:
-    """Recount policy and role references and find the administrators after a bulk change."""
+    """Rebuild the access control indexes after many rows were replaced at once.
+
+    The indexes count the uses of each policy and role, and record which combinations of them make a
+    token an administrator.
+    """
     rows.acl_references, rows.grant_sets = ReferenceCounts(), ReferenceCounts()
     for part in rows.tables["acl"].parts:
         for key, row in part.items():
             if not key.startswith(POLICY_PREFIX):
-                _update_references(rows, None, decode_row("acl", key, row))
+                _update_acl_reference_counts(rows, None, decode_row("acl", key, row))
     rows.administrators = permissions.select_administrators(rows, rows.grant_sets.counts)
 
 
-def delete_if_unused(rows: StateRows, noun: str, body: list[Any]) -> None:
+def delete_policy_or_role_if_unused(rows: StateRows, noun: str, body: list[Any]) -> None:
     """Delete a policy or role unless a token or role uses it. The body is [name, expect]."""
     name, expect = body
     check_name(noun, name)
@@ -173,23 +177,25 @@ def delete_if_unused(rows: StateRows, noun: str, body: list[Any]) -> None:
             "conflict", f"{noun} {name} is used by {_describe_first_referrer(rows, key)}"
         )
     rows.delete("acl", key)
-    _update_references(rows, old, None)
+    _update_acl_reference_counts(rows, old, None)
 
 
-def _update_references(
-    rows: StateRows, before: dict[str, Any] | None, after: dict[str, Any] | None
+def _update_acl_reference_counts(
+    rows: StateRows, old_row: dict[str, Any] | None, new_row: dict[str, Any] | None
 ) -> None:
-    for key in list_referenced_keys(before or {}):
+    for key in list_referenced_keys(old_row or {}):
         rows.acl_references.drop(key)
-    if (grant_set := permissions.get_grant_set(before)) is not None:
+    if (grant_set := permissions.get_grant_set(old_row)) is not None:
         rows.grant_sets.drop(grant_set)
-    for key in list_referenced_keys(after or {}):
+    for key in list_referenced_keys(new_row or {}):
         rows.acl_references.add(key)
-    if (grant_set := permissions.get_grant_set(after)) is not None:
+    if (grant_set := permissions.get_grant_set(new_row)) is not None:
         rows.grant_sets.add(grant_set)
 
 
-def _require_existing(rows: StateRows, context: str, noun: str, names: object) -> list[str]:
+def _require_existing_acl_names(
+    rows: StateRows, context: str, noun: str, names: object
+) -> list[str]:
     """Check that the named policies or roles exist, and return the names sorted and unique."""
     if type(names) is not list:
         plural = "policies" if noun == "policy" else "roles"
@@ -201,23 +207,23 @@ def _require_existing(rows: StateRows, context: str, noun: str, names: object) -
     return sorted(set(names))
 
 
-def _check_token_identity(accessor: object, secret_hash: object) -> None:
-    _check_accessor(accessor)
+def _check_accessor_and_hash_format(accessor: object, secret_hash: object) -> None:
+    _check_accessor_format(accessor)
     if type(secret_hash) is not bytes or len(secret_hash) != _HASH_BYTES:
         raise RuleViolation("invalid", f"token {accessor}: secret_hash must be {_HASH_BYTES} bytes")
 
 
-def _check_accessor(accessor: object) -> None:
+def _check_accessor_format(accessor: object) -> None:
     if type(accessor) is not str or not _ACCESSOR.fullmatch(accessor):
         raise RuleViolation("invalid", "a token's accessor is 1 to 64 lowercase letters and digits")
 
 
-def _describe_first_referrer(rows: StateRows, used: str) -> str:
+def _describe_first_referrer(rows: StateRows, referenced_key: str) -> str:
     """Scan for the first role or token that uses a policy or role, for an error message."""
-    name = used.partition("/")[2].encode()  # Only rows that contain the name are decoded.
+    name = referenced_key.partition("/")[2].encode()  # Only rows that contain the name are decoded.
     return min(
         f"token {fields['name']}" if key.startswith(TOKEN_PREFIX) else describe_row("acl", key)
         for part in rows.tables["acl"].parts
         for key, row in part.items()
-        if name in row and used in list_referenced_keys(fields := unpack(row))
+        if name in row and referenced_key in list_referenced_keys(fields := unpack(row))
     )

@@ -39,20 +39,20 @@ BYTES_MAX: Final = 3 * limits.AUDIT_BYTES  # two trails and their pending record
 Record = Any
 
 
-def _collect_kinds(*commands: type[Command]) -> frozenset[int]:
+def _collect_command_kinds(*commands: type[Command]) -> frozenset[int]:
     return frozenset(command.kind for command in commands)
 
 
 # Frequent automatic writes are not audited: metric samples, the status of jobs, nodes, tasks and
 # backups, re-encrypted secrets, and lock traffic. Changing this set requires a new command version
 # (StateRows.command_version); otherwise replaying the log would produce another hash chain.
-UNAUDITED_KINDS: Final = _collect_kinds(
+UNAUDITED_KINDS: Final = _collect_command_kinds(
     *(c.AppendMetrics, c.ExpireMetrics, c.PutJobStatus, c.ResealSecret, c.PutNodeState),
     *(c.NoteTask, cluster.PutBackupRecord, cluster.StageRows, locks.TakeLock, locks.DropLocks),
     cluster.StageEmptyRows,
 )
-_TOKEN_KINDS: Final = _collect_kinds(acl.PutToken, acl.Bootstrap)
-_SECURITY_KINDS: Final = _collect_kinds(
+_TOKEN_KINDS: Final = _collect_command_kinds(acl.PutToken, acl.Bootstrap)
+_SECURITY_KINDS: Final = _collect_command_kinds(
     *(acl.PutPolicy, acl.DeletePolicy, acl.PutToken, acl.DeleteToken, acl.PutRole, acl.DeleteRole),
     *(acl.Bootstrap, c.PutKeyring, c.CloseKeyring, cluster.SaveSnapshot, cluster.RemoveMember),
     *(cluster.TransferLeader, cluster.DeleteBackupRecord),
@@ -73,13 +73,17 @@ class Audit:
 
     __slots__ = ("number", "security", "writes")
 
-    def __init__(self, head: bytes = b"") -> None:
-        """Create a log that continues from `head`, a result of `head()`, or else a new log."""
-        if len(head) != HEAD_BYTES:
-            head = bytes(HEAD_BYTES)
-        self.number = int.from_bytes(head[:8])  # the number of the newest record
-        self.writes = AuditTrail(self.number, head[8:40])
-        self.security = AuditTrail(self.number, head[40:])
+    def __init__(self, chain_head: bytes = b"") -> None:
+        """Create an audit log that continues an existing hash chain, or starts a new one.
+
+        `chain_head` is the newest record number and the digests of an earlier log, as `Audit.head`
+        returns them. If it is empty, the log starts at record 0.
+        """
+        if len(chain_head) != HEAD_BYTES:
+            chain_head = bytes(HEAD_BYTES)
+        self.number = int.from_bytes(chain_head[:8])  # the number of the newest record
+        self.writes = AuditTrail(self.number, chain_head[8:40])
+        self.security = AuditTrail(self.number, chain_head[40:])
 
     def add(
         self, time_ms: int, actor: str, source: str, kind: int, body: list[Any], outcome: Outcome
@@ -91,21 +95,25 @@ class Audit:
             reason = outcome.reason  # type: ignore[union-attr]
             subject = subject[: limits.NAME_BYTES] if type(subject) is str else ""
         elif type(subject) is not str or kind in _TOKEN_KINDS:
-            subject = _extract_subject(kind, body)
+            subject = _extract_audit_subject(kind, body)
         # Anyone can cause any number of rejections, so they must never evict a permission change.
         trail = self.security if kind in _SECURITY_KINDS and reason is None else self.writes
         trail.pending.append(
             (self.number, time_ms, outcome.revision, actor, source, kind, subject, reason)
         )
         if len(trail.pending) >= RECORDS_PER_BLOCK:
-            trail.close_block()
+            trail.pack_pending_records_into_block()
 
     def head(self) -> bytes:
         """Return the head of the hash chain: the newest record number and both trail digests."""
         return self.number.to_bytes(8) + self.writes.digest() + self.security.digest()
 
     def find_chain_error(self, head: bytes = b"") -> str | None:
-        """Verify the hash chain, and an earlier `head` if given; describe the first error found."""
+        """Verify the audit log's hash chain; return the first error, or None if it is intact.
+
+        `head` is an optional earlier result of `Audit.head`, such as the one stored in an archive.
+        The records that it covers must not have changed since.
+        """
         if error := self.writes.find_chain_error() or self.security.find_chain_error():
             return error
         known = {record[0] for record in self.iter_newest_first()}
@@ -113,19 +121,19 @@ class Audit:
         missing = next((n for n in range(floor + 1, self.number + 1) if n not in known), None)
         if missing is not None:
             return f"record {missing} is missing"
-        return self._find_head_mismatch(head) if head else None
+        return self._find_chain_head_mismatch(head) if head else None
 
-    def _find_head_mismatch(self, head: bytes) -> str | None:
-        number = int.from_bytes(head[:8])
+    def _find_chain_head_mismatch(self, chain_head: bytes) -> str | None:
+        number = int.from_bytes(chain_head[:8])
         if number > self.number:
             return f"the log ends at record {self.number}, but the archive has record {number}"
-        for trail, digest in ((self.writes, head[8:40]), (self.security, head[40:])):
-            if trail.digest_at(number) not in (None, digest):
+        for trail, digest in ((self.writes, chain_head[8:40]), (self.security, chain_head[40:])):
+            if trail.compute_digest_at_record(number) not in (None, digest):
                 return f"the records up to {number} have changed since the archive was made"
         return None
 
     def can_verify_head(self, head: bytes) -> bool:
-        """Check whether the retained records go back far enough to verify `head`."""
+        """Check whether the log still has the records needed to verify an earlier chain hash."""
         return int.from_bytes(head[:8]) >= min(self.writes.floor, self.security.floor)
 
     def iter_newest_first(self) -> Iterator[Record]:
@@ -159,7 +167,7 @@ class Audit:
             audit.number, *trails = unpack(data, max_bytes=BYTES_MAX)
             audit.writes, audit.security = map(AuditTrail.from_value, trails)
         except TypeError as error:
-            raise ValueError(f"not an audit log: {error}") from error
+            raise ValueError(f"cannot decode the audit log: {error}") from error
         return audit
 
 
@@ -178,8 +186,11 @@ def describe_action(kind: int, subject: object) -> list[str]:
     return [" ".join([word.lower() for word in name_parts] + [str(subject)] * bool(subject))]
 
 
-def _extract_subject(kind: int, body: list[Any]) -> object:
-    """Return the audit subject of an applied command whose first field is not sufficient."""
+def _extract_audit_subject(kind: int, body: list[Any]) -> object:
+    """Return the name of what an applied command changed, for its audit record.
+
+    For a transaction, return the command kind and row name of each write.
+    """
     if kind == c.Transaction.kind:
         return [(part, fields[0]) for part, fields in body[0] if part != EXPECT]
     if kind == acl.PutToken.kind:
@@ -199,16 +210,19 @@ class AuditTrail:
 
     __slots__ = ("_bytes", "blocks", "floor", "floor_digest", "pending")
 
-    def __init__(self, floor: int = 0, before: bytes = bytes(32)) -> None:
-        """Create a trail that starts after record number `floor`, where the digest was `before`."""
+    def __init__(self, floor: int = 0, floor_digest: bytes = bytes(32)) -> None:
+        """Create an empty chain of audit records that starts after record number `floor`.
+
+        `floor_digest` is the hash of the chain up to and including that record.
+        """
         self.floor = floor
-        self.floor_digest = before
+        self.floor_digest = floor_digest
         # Each block is its digest (32 bytes), its last record number (8 bytes) and its records.
         self.blocks: deque[bytes] = deque()
         self.pending: list[Record] = []
         self._bytes = 0
 
-    def close_block(self) -> None:
+    def pack_pending_records_into_block(self) -> None:
         """Pack the pending records into a block, and drop the oldest blocks if over the limits."""
         content = _encode_records(self.pending)
         self.pending = []
@@ -234,7 +248,7 @@ class AuditTrail:
             return self._last_block_digest()
         return sha256(self._last_block_digest() + _encode_records(self.pending)).digest()
 
-    def digest_at(self, number: int) -> bytes | None:
+    def compute_digest_at_record(self, number: int) -> bytes | None:
         """Return the digest as of record `number`, or None if that is no longer retained."""
         last, records = self.floor_digest, self.pending
         for block in self.blocks:

@@ -10,14 +10,21 @@ from typing import Any, Final
 
 from .. import limits
 from ..base.codec import unpack
-from .rows import BACKUPS, RuleViolation, StateRows, check_name, check_size, require_bytes
+from .rows import (
+    BACKUPS,
+    RuleViolation,
+    StateRows,
+    check_name,
+    check_row_size_within_limit,
+    require_bytes,
+)
 
 PAUSED: Final = "paused"  # exists while a restored cluster is paused: see StateMachine.is_paused
 REHEARSAL: Final = "rehearsal"  # never deleted: see StateMachine.is_rehearsal
 NOUN: Final = "backup record"
 
 
-def put_record(rows: StateRows, body: list[Any]) -> None:
+def put_backup_record(rows: StateRows, body: list[Any]) -> None:
     """Write a backup record. The body is [name, record, expect].
 
     The part of the name before the first "/" is the record's category. If the category is full, its
@@ -33,13 +40,13 @@ def put_record(rows: StateRows, body: list[Any]) -> None:
         )
     old = rows.get_row(BACKUPS, name, expect)
     row = rows.encode_row(old, {"record": record})
-    check_size(BACKUPS, name, row)
+    check_row_size_within_limit(BACKUPS, name, row)
     if old is None:
-        _evict_oldest_if_full(rows, name.partition("/")[0] + "/")
+        _evict_oldest_backup_record_if_full(rows, name.partition("/")[0] + "/")
     rows.put(BACKUPS, name, row)
 
 
-def _evict_oldest_if_full(rows: StateRows, category_prefix: str) -> None:
+def _evict_oldest_backup_record_if_full(rows: StateRows, category_prefix: str) -> None:
     records = list(rows.tables[BACKUPS].current_rows().items(category_prefix))
     if len(records) >= limits.BACKUP_RECORDS:
         rows.delete(BACKUPS, min(records, key=lambda item: unpack(item[1])["created_revision"])[0])

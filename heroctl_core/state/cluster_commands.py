@@ -62,9 +62,10 @@ class StageRows(Command):
 
 @command(46)
 class StageEmptyRows(Command):
-    """Stage rows of an extension that have no bytes, such as the members of a set.
+    """Stage extension rows with an empty value for an online restore.
 
-    StageRows refuses them, and must keep doing so to agree with nodes of schema 8.
+    An extension uses such rows for the members of a set, for example. This is a separate command
+    because StageRows rejects empty values on older nodes (schema 8), and all nodes must agree.
     """
 
     name: str
@@ -82,7 +83,7 @@ class CommitRestore(Command):
         time_ms: The time of the archive.
         fingerprints: The 32-byte fingerprint of each staged table.
         paused: Whether to pause the cluster. See StateMachine.is_paused.
-        seen: If given, commit only if `staging.user_data_fingerprints` still returns this.
+        seen: If given, commit only if `staging.collect_user_data_fingerprints` still returns this.
         versions: The version of the extension that wrote each table.
     """
 

@@ -39,9 +39,10 @@ ROW_COMMANDS: Final[dict[type[Command], Kind]] = {}  # `command` fills this in.
 def command(kind: int, row_kind: str | None = None) -> Callable[[type[C]], type[C]]:
     """Return a decorator that turns a class into a frozen command dataclass.
 
-    `kind` identifies the command in the Raft log and must never be reused. `row_kind` names the
-    kind of row that a plain put, deletion or reversion writes; its permission and its default rule
-    follow from that.
+    `kind` is the number that identifies the command in the Raft log. It must never be reused. For a
+    command that simply writes, deletes or reverts one resource, `row_kind` is the resource type,
+    such as "job". The type determines the required permission and the default way to apply the
+    command.
     """
 
     def decorate(cls: type[C]) -> type[C]:
@@ -88,7 +89,7 @@ class DeleteJob(Deletion):
 
 @command(21, "job")
 class RevertJob(Reversion):
-    """Revert a job."""
+    """Revert a job to an earlier version."""
 
 
 @command(18)
@@ -116,7 +117,7 @@ class DeleteSecret(Deletion):
 
 @command(22, "secret")
 class RevertSecret(Reversion):
-    """Revert a secret."""
+    """Revert a secret to an earlier version."""
 
 
 @command(20)
@@ -144,7 +145,7 @@ class DeleteSetting(Deletion):
 
 @command(42, "setting")
 class RevertSetting(Reversion):
-    """Revert a setting."""
+    """Revert a setting to an earlier version."""
 
 
 @command(43, "task")
@@ -158,9 +159,9 @@ class PutTask(Command):
 
 @command(44)
 class NoteTask(Command):
-    """Write a task's current run and its result on behalf of the process that holds the task.
+    """Write a scheduled task's current run and result for the process that runs the task.
 
-    If `fence` is given, the task's lock must still have that fencing token.
+    If `fence` is given, the write is rejected unless the task's lock still has that fencing token.
     """
 
     name: str
@@ -176,7 +177,7 @@ class DeleteTask(Deletion):
 
 @command(15)
 class PutKeyring(Command):
-    """Write the wrapped keyring."""
+    """Write the keyring (the data keys that encrypt secrets), itself in encrypted form."""
 
     wrapped: bytes
     expect: int | None = None
@@ -184,7 +185,10 @@ class PutKeyring(Command):
 
 @command(19)
 class CloseKeyring(Command):
-    """Write the wrapped keyring, and accept only secrets sealed by the key id `data_key`."""
+    """Write the encrypted keyring, and from then on accept only one data key.
+
+    A write of a secret is rejected unless the key with the id `data_key` encrypted it.
+    """
 
     wrapped: bytes
     data_key: bytes

@@ -26,7 +26,7 @@ from .commands import EXPECT, CallExtension, Command, Transaction
 # The newest command version. A rule whose effect changes must check `StateRows.command_version`:
 # replaying the log must produce the same rows as on other nodes, so an old command keeps its old
 # effect. Each command is encoded with the oldest version whose nodes apply it as this release does.
-# See `_required_version`.
+# See `_choose_command_version`.
 VERSION: Final = 3
 SCHEMA: Final = 9  # incremented by each release that adds commands
 LOCKS_SCHEMA: Final = 8  # Nodes with this schema also understand the lock messages.
@@ -97,7 +97,7 @@ def encode_parts(
         TypeError: msgpack cannot encode the type of a value.
         OverflowError: An integer is out of range.
     """
-    version = _required_version(kind, body) if kind in _MAY_NEED_VERSION_3 else 2
+    version = _choose_command_version(kind, body) if kind in _MAY_NEED_VERSION_3 else 2
     return pack([kind, version, request_id, request_ms, actor, source, body])
 
 
@@ -114,37 +114,40 @@ UNKNOWN_IN_VERSION: Final = {
 _MAY_NEED_VERSION_3: Final = {PutPolicy.kind, Transaction.kind} | set(KINDS).difference(V2_KINDS)
 
 
-def is_kind_in_version(kind: int, version: int) -> bool:
-    """Check whether nodes that write this command version know a command of this release."""
+def is_command_kind_in_version(kind: int, version: int) -> bool:
+    """Check whether a kind of command exists in the given command format version."""
     return version >= 3 or kind in V2_KINDS
 
 
 def get_expectation_tables(version: int) -> frozenset[str]:
-    """Return the tables that an expectation may name in a transaction of this command version."""
+    """Return the tables whose row revisions a transaction may use as preconditions.
+
+    The set depends on `version`, the format version of the transaction command.
+    """
     return EXPECTATION_TABLES if version >= 3 else V2_EXPECTATION_TABLES
 
 
-def _required_version(kind: int, body: list[Any]) -> int:
-    """Return 3 if a version 2 node would not know or would reject the command, otherwise 2.
+def _choose_command_version(kind: int, body: list[Any]) -> int:
+    """Return the format version with which to write a command to the Raft log.
 
-    This covers policy rules and transaction operations, so `required_schema` only has to read the
-    version byte.
+    The result is 3 if a node that supports only version 2 would not know the command, one of its
+    policy rules or one of its transaction operations. Otherwise it is 2.
     """
     if kind == PutPolicy.kind:
-        is_new = any(map(_rule_needs_version_3, body[1]))
+        is_new = any(map(_policy_rule_needs_command_version_3, body[1]))
     elif kind == Transaction.kind:
-        is_new = type(body[0]) is list and any(map(_operation_needs_version_3, body[0]))
+        is_new = type(body[0]) is list and any(map(_operation_needs_command_version_3, body[0]))
     else:
         is_new = True
     return 3 if is_new else 2
 
 
-def _rule_needs_version_3(rule: object) -> bool:
+def _policy_rule_needs_command_version_3(rule: object) -> bool:
     return type(rule) is dict and rule.get("resource") in RESOURCES_ADDED_IN_V3
 
 
-def _operation_needs_version_3(part: object) -> bool:
-    match part:
+def _operation_needs_command_version_3(operation: object) -> bool:
+    match operation:
         case [0, [table, *_]]:  # EXPECT
             return table not in V2_EXPECTATION_TABLES
         case [int(kind), _]:
@@ -173,7 +176,7 @@ _KNOWN_TO_ALL: Final = frozenset(KINDS).difference(
 
 
 def is_known_to_all_releases(data: bytes) -> bool:
-    """Check whether every supported release can apply an encoded envelope.
+    """Check whether every supported release can apply an encoded command.
 
     This is true for nearly every write, which then needs no further compatibility check.
     """
@@ -181,7 +184,10 @@ def is_known_to_all_releases(data: bytes) -> bool:
 
 
 def required_schema(data: bytes) -> int:
-    """Return the schema that a node needs to apply an envelope from this or an older release."""
+    """Return the lowest schema version that a node needs to apply an encoded command.
+
+    The schema version increases with each release that adds commands.
+    """
     newest = _SCHEMA_BY_KIND.get(data[1], OLDEST_SCHEMA)
     if data[2] > 2 and newest < _VERSION_3_SCHEMA:
         return _VERSION_3_SCHEMA
@@ -192,15 +198,18 @@ def required_schema(data: bytes) -> int:
 
 
 def read_called_extension(data: bytes) -> tuple[str, int] | None:
-    """Return the name and version of the extension that an envelope calls, or None."""
+    """Return the name and version of the extension that an encoded command calls, or None."""
     if KINDS.get(data[1]) is not CallExtension:
         return None
     name, version, _ = decode_parts(data)[6]
     return (name, version) if type(name) is str and type(version) is int else None
 
 
-def read_restored_versions(data: bytes) -> dict[str, int]:
-    """Return the extension version of each table that a CommitRestore envelope installs."""
+def read_restored_extension_versions(data: bytes) -> dict[str, int]:
+    """Return the extension version of each table that an encoded restore commit installs.
+
+    The result is empty for any other command.
+    """
     if KINDS.get(data[1]) is not CommitRestore:
         return {}
     # In an older body this is `seen`, whose values are bytes.

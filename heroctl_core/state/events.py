@@ -60,19 +60,21 @@ class WatchHistory:
             self._chunk_bytes[-1] += len(key) + len(row)
 
     def read_after(self, revision: int, limit: int) -> list[Event]:
-        """Return about `limit` of the first events after `revision`, in whole revisions.
+        """Return the oldest events after `revision`, about `limit` of them.
 
-        Events at or below `floor` are lost. Check `floor` after this call, because it may have just
-        increased.
+        The events of one revision are never split, so the result may exceed `limit`. The history
+        has already discarded all events up to revision `self.floor`. Compare `revision` with
+        `self.floor` after this call to detect a gap, because another thread may discard events
+        during the call.
         """
         chunks = self._chunks
-        first = bisect_right(chunks, revision, key=_last_revision)
+        first = bisect_right(chunks, revision, key=_get_last_revision_in_chunk)
         events: list[Event] = []
         for chunk in chunks[first:]:
-            start = bisect_right(chunk, revision, key=_event_revision) if not events else 0
+            start = bisect_right(chunk, revision, key=_get_event_revision) if not events else 0
             stop = min(len(chunk), start + limit - len(events))
             if start < stop < len(chunk):
-                stop = bisect_right(chunk, chunk[stop - 1][0], key=_event_revision)
+                stop = bisect_right(chunk, chunk[stop - 1][0], key=_get_event_revision)
             events += chunk[start:stop]
             if len(events) >= limit:
                 break
@@ -91,9 +93,9 @@ class WatchHistory:
             del self._chunk_bytes[0]
 
 
-def _event_revision(event: Event) -> int:
+def _get_event_revision(event: Event) -> int:
     return event[0]
 
 
-def _last_revision(chunk: Sequence[Event]) -> int:
+def _get_last_revision_in_chunk(chunk: Sequence[Event]) -> int:
     return chunk[-1][0] if chunk else 2**63

@@ -31,21 +31,23 @@ def put_ingress(rows: StateRows, body: list[Any]) -> None:
     """Write a route. The body is [name, spec, expect]; see SPEC_FIELDS for the spec."""
     name, spec, expect = body
     check_name("ingress", name)
-    spec = _validate_spec(f"ingress {name}", spec, rows.command_version)
+    spec = _validate_route_spec(f"ingress {name}", spec, rows.command_version)
     if rows.tables["jobs"].get(spec["job"]) is None:
         raise RuleViolation("invalid", f"ingress {name}: job {spec['job']} does not exist")
     old = rows.get_row("ingress", name, expect)
-    if rows.command_version >= 2 and (old is None or _route_location(old) != _route_location(spec)):
+    if rows.command_version >= 2 and (
+        old is None or _format_host_and_path(old) != _format_host_and_path(spec)
+    ):
         if rows.deferred_checks is None:
-            _check_location_free(rows, name, _route_location(spec), own=0)
+            _check_host_and_path_unused(rows, name, _format_host_and_path(spec), own=0)
         else:
             rows.deferred_checks.append(
-                partial(_check_location_free, rows, name, _route_location(spec), own=1)
+                partial(_check_host_and_path_unused, rows, name, _format_host_and_path(spec), own=1)
             )
     rows.put("ingress", name, rows.encode_row(old, spec))
     if old is not None:
-        _drop_references(rows, name, old)
-    _add_references(rows, name, spec)
+        _remove_route_from_indexes(rows, name, old)
+    _index_route_by_job_and_location(rows, name, spec)
 
 
 def delete_ingress(rows: StateRows, body: list[Any]) -> None:
@@ -54,43 +56,43 @@ def delete_ingress(rows: StateRows, body: list[Any]) -> None:
     check_name("ingress", name)
     old = rows.require_row("ingress", name, expect)
     rows.delete("ingress", name)
-    _drop_references(rows, name, old)
+    _remove_route_from_indexes(rows, name, old)
 
 
 def rebuild_references(rows: StateRows) -> None:
     """Recount the routes for each job and location after a bulk load of rows."""
     for part in rows.tables["ingress"].parts:
         for key, row in part.items():
-            _add_references(rows, key, decode_row("ingress", key, row))
+            _index_route_by_job_and_location(rows, key, decode_row("ingress", key, row))
 
 
-def _add_references(rows: StateRows, name: str, route: dict[str, Any]) -> None:
+def _index_route_by_job_and_location(rows: StateRows, name: str, route: dict[str, Any]) -> None:
     rows.job_references.link(route["job"], name)
-    rows.location_references.link(_route_location(route), name)
+    rows.location_references.link(_format_host_and_path(route), name)
 
 
-def _drop_references(rows: StateRows, name: str, route: dict[str, Any]) -> None:
+def _remove_route_from_indexes(rows: StateRows, name: str, route: dict[str, Any]) -> None:
     rows.job_references.unlink(route["job"], name)
-    rows.location_references.unlink(_route_location(route), name)
+    rows.location_references.unlink(_format_host_and_path(route), name)
 
 
-def _route_location(route: dict[str, Any]) -> str:
+def _format_host_and_path(route: dict[str, Any]) -> str:
     """Return the host and path of a route, such as shop.example.org/api."""
     return f"{route['host']}{route['path']}"
 
 
-def _check_location_free(rows: StateRows, name: str, location: str, *, own: int) -> None:
-    """Reject a location that another route uses.
+def _check_host_and_path_unused(rows: StateRows, name: str, location: str, *, own: int) -> None:
+    """Reject the command if another ingress route uses the same host and path.
 
-    `own` is 1 if this route has already been written, otherwise 0. Rows from older releases may
-    share a location.
+    `own` is the number of uses that belong to the route `name` itself: 1 if it has already been
+    written, otherwise 0. Routes written by older releases may share a host and path.
     """
     if rows.location_references.counts.get(location, 0) > own:
         holder = min(key for key in rows.location_references.keys[location] if key != name)
         raise RuleViolation("conflict", f"ingress {name}: {location} is taken by ingress {holder}")
 
 
-def _validate_spec(context: str, spec: object, command_version: int) -> dict[str, Any]:
+def _validate_route_spec(context: str, spec: object, command_version: int) -> dict[str, Any]:
     if type(spec) is not dict or set(spec) != SPEC_FIELDS:
         raise RuleViolation(
             "invalid", f"{context} must have the fields {', '.join(sorted(SPEC_FIELDS))}"
@@ -140,14 +142,14 @@ def find_path_error(path: str) -> str | None:
     if valid_prefix is None or valid_prefix.end() < len(path):
         invalid_character = path[valid_prefix.end() if valid_prefix else 0]
         return f"has {invalid_character!r} in it, which must be percent-encoded as %XX"
-    parts = _ESCAPE.sub(_normalize_escape, path).split("/")
+    parts = _ESCAPE.sub(_normalize_percent_escape, path).split("/")
     if ".." in parts:
         return 'has the segment ".."'
     normalized = "/" + "/".join(part for part in parts if part not in ("", "."))
     return None if path == normalized else f"must be written {normalized!r}"
 
 
-def _normalize_escape(escape: re.Match[str]) -> str:
+def _normalize_percent_escape(escape: re.Match[str]) -> str:
     """Decode a %XX escape of an unreserved character, and uppercase any other escape."""
     character = chr(int(escape[0][1:], 16))
     return character if _UNRESERVED.fullmatch(character) else escape[0].upper()

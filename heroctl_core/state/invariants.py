@@ -75,7 +75,7 @@ def _find_row_violations(view: View, kind: str, key: str, row: bytes) -> Iterato
     except ValueError as error:
         yield f"the row cannot be read: {error}"
         return
-    if not _is_canonical_encoding(fields, row, unsigned=_UNSIGNED.get(kind)):
+    if not _is_canonical_encoding(fields, row, unsigned_field=_UNSIGNED.get(kind)):
         yield "the row is not canonical"
     row_type = key.partition("/")[0] if kind == "acl" else kind
     required = _FIELDS.get(row_type, set())
@@ -98,14 +98,14 @@ def has_required_fields(kind: str, key: str, row: bytes) -> bool:
     return required is not None and type(fields) is dict and fields.keys() >= required
 
 
-def _is_canonical_encoding(value: object, data: bytes, unsigned: str | None = None) -> bool:
+def _is_canonical_encoding(value: object, data: bytes, unsigned_field: str | None = None) -> bool:
     """Check whether `data`, from which `value` was decoded, is in canonical form.
 
     This is three times faster than building the canonical encoding, which matters during a restore.
     """
     ordered = value
-    if unsigned and isinstance(value, dict) and type(value.get(unsigned)) is int:
-        ordered = {**value, unsigned: 0}
+    if unsigned_field and isinstance(value, dict) and type(value.get(unsigned_field)) is int:
+        ordered = {**value, unsigned_field: 0}
     return _has_canonical_structure(ordered) and pack(value) == data
 
 
@@ -136,7 +136,7 @@ def _find_metadata_violations(view: View, fields: Fields) -> Iterator[str]:
         yield "its timestamps are inconsistent with the state's time"
 
 
-def _find_history_violations(fields: Fields) -> Iterator[str]:
+def _find_version_history_violations(fields: Fields) -> Iterator[str]:
     """Yield a message for each problem in a row's version history."""
     try:
         history = [unpack(data) for data in fields.get("history", [])]
@@ -149,9 +149,9 @@ def _find_history_violations(fields: Fields) -> Iterator[str]:
         yield f"an earlier version cannot be read: {error}"
 
 
-def _find_document_violations(_view: View, key: str, fields: Fields) -> Iterator[str]:
+def _find_encoded_resource_violations(_view: View, key: str, fields: Fields) -> Iterator[str]:
     yield from _find_name_violations(key)
-    yield from _find_history_violations(fields)
+    yield from _find_version_history_violations(fields)
     for part in ("spec", "status", "value", "record"):
         try:
             if part in fields and not _is_canonical_encoding(unpack(fields[part]), fields[part]):
@@ -162,12 +162,12 @@ def _find_document_violations(_view: View, key: str, fields: Fields) -> Iterator
 
 def _find_secret_violations(_view: View, key: str, fields: Fields) -> Iterator[str]:
     yield from _find_name_violations(key)
-    yield from _find_history_violations(fields)
+    yield from _find_version_history_violations(fields)
     if type(fields["sealed"]) is not bytes:
         yield "the value is not sealed"
 
 
-def _find_key_violations(_view: View, key: str, _fields: Fields) -> Iterator[str]:
+def _find_row_key_violations(_view: View, key: str, _fields: Fields) -> Iterator[str]:
     yield from _find_name_violations(key)
 
 
@@ -185,17 +185,17 @@ def _find_policy_violations(_view: View, key: str, fields: Fields) -> Iterator[s
 
 def _find_role_violations(view: View, key: str, fields: Fields) -> Iterator[str]:
     yield from _find_name_violations(key.removeprefix(ROLE_PREFIX))
-    yield from _find_missing_references(view, "policy", fields["policies"])
+    yield from _find_missing_policies_or_roles(view, "policy", fields["policies"])
 
 
 def _find_token_violations(view: View, key: str, fields: Fields) -> Iterator[str]:
     if not key.removeprefix(TOKEN_PREFIX):
-        yield "it has no accessor"
-    yield from _find_missing_references(view, "policy", fields["policies"])
-    yield from _find_missing_references(view, "role", fields.get("roles", []))
+        yield "the token's key has no accessor (token id)"
+    yield from _find_missing_policies_or_roles(view, "policy", fields["policies"])
+    yield from _find_missing_policies_or_roles(view, "role", fields.get("roles", []))
 
 
-def _find_missing_references(view: View, noun: str, names: object) -> Iterator[str]:
+def _find_missing_policies_or_roles(view: View, noun: str, names: object) -> Iterator[str]:
     """Yield a message for each policy or role in `names` that does not exist."""
     if type(names) is not list:
         yield f"its {noun} references are not a list"
@@ -220,7 +220,7 @@ def _find_metric_violations(_view: View, key: str, fields: Fields) -> Iterator[s
     if not times or times[-1] != fields["last_ms"]:
         yield "its last time is not that of its last sample"
     elif fields.get("last", samples[-1][1]) != samples[-1][1]:
-        yield "its last value is not that of its last sample"
+        yield "the metric block's stored last value differs from its last sample"
 
 
 def _find_name_violations(name: str) -> Iterator[str]:
@@ -230,11 +230,11 @@ def _find_name_violations(name: str) -> Iterator[str]:
 
 
 _CHECKS: Final[dict[str, Callable[[View, str, Fields], Iterator[str]]]] = {
-    **{k.table: _find_document_violations for k in kinds.KINDS.values() if k.encoded_field},
+    **{k.table: _find_encoded_resource_violations for k in kinds.KINDS.values() if k.encoded_field},
     "ingress": _find_ingress_violations,
-    LOCKS: _find_key_violations,
+    LOCKS: _find_row_key_violations,
     "metrics": _find_metric_violations,
-    "nodes": _find_key_violations,
+    "nodes": _find_row_key_violations,
     "policy": _find_policy_violations,
     "role": _find_role_violations,
     "secrets": _find_secret_violations,

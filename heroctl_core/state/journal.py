@@ -48,10 +48,10 @@ class Journal:
     def __init__(
         self, floor: int, start_fingerprint: str = "", on_full: Callable[[], object] = lambda: None
     ) -> None:
-        """Create an empty journal that starts after revision `floor`.
+        """Create an empty journal of the changes after revision `floor`.
 
-        `start_fingerprint` is the state fingerprint at that revision, if known. `on_full` is called
-        once FULL_BYTES have been added since the last call of `read_after`.
+        `start_fingerprint` is the hash of the state at that revision, if known. `on_full` is called
+        whenever FULL_BYTES of changes have accumulated without being read.
         """
         self.floor = floor
         self.on_full = on_full
@@ -73,31 +73,35 @@ class Journal:
             size += len(event[3]) + _EVENT_BYTES
         self._added_bytes = size
         if size >= self._next_check_bytes:
-            self._enforce_limits()
+            self._enforce_size_limits()
 
     def lower_floor_if_unchanged(self, revision: int, fingerprint: str) -> None:
-        """Lower the floor to `revision` if its fingerprint equals the journal's starting one.
+        """Extend the journal back to `revision` if no backed-up row has changed since then.
 
-        Equal fingerprints show that nothing changed between the two revisions.
+        `fingerprint` is the hash of the state at `revision`. If it equals the hash at the start of
+        the journal, the journal is missing no change after `revision`.
         """
         if fingerprint and fingerprint == self._start_fingerprint:
             self.floor = min(self.floor, revision)
 
     def read_after(self, revision: int) -> TimedEvents:
-        """Return the changes after `revision`, which are complete unless it is below `floor`."""
+        """Return the retained changes after `revision`, with their times.
+
+        Changes may be missing if `revision` is older than the start of the journal (`self.floor`).
+        """
         self._read_bytes = self._added_bytes
-        first = self._first_index_after(revision)
+        first = self._find_first_event_index_after(revision)
         return TimedEvents(self._events[first:], self._times[first:])
 
     def first_change_time_after(self, revision: int) -> int | None:
         """Return the time of the first change after `revision`, or None if there is none."""
-        first = self._first_index_after(revision)
+        first = self._find_first_event_index_after(revision)
         return self._times[first] if first < len(self._times) else None
 
-    def _first_index_after(self, revision: int) -> int:
+    def _find_first_event_index_after(self, revision: int) -> int:
         return bisect_right(self._events, revision, key=itemgetter(0))
 
-    def _enforce_limits(self) -> None:
+    def _enforce_size_limits(self) -> None:
         self._next_check_bytes = self._added_bytes + _STEP_BYTES
         if self._added_bytes - self._read_bytes >= FULL_BYTES:
             self._read_bytes = self._added_bytes
@@ -107,20 +111,21 @@ class Journal:
             excess_bytes -= len(self._events[count][3]) + _EVENT_BYTES
             count += 1
         if count:
-            self._drop_through_revision(self._events[count - 1][0])
+            self._drop_events_through_revision(self._events[count - 1][0])
 
-    def _drop_through_revision(self, floor: int) -> None:
+    def _drop_events_through_revision(self, floor: int) -> None:
         self.floor, self._start_fingerprint = floor, ""
-        count = self._first_index_after(floor)
+        count = self._find_first_event_index_after(floor)
         self._dropped_bytes += sum([len(event[3]) + _EVENT_BYTES for event in self._events[:count]])
         del self._events[:count], self._times[:count]
 
 
 def compute_state_fingerprint(epoch: int, fingerprints: Mapping[str, int]) -> str:
-    """Return a single fingerprint of all tables that continuous backup covers.
+    """Return a single hash of all tables that continuous backup covers.
 
-    The epoch is included, so the same rows in another epoch count as a different state. This keeps
-    a restore from applying later changes to a snapshot of an earlier epoch.
+    The hash includes the epoch (a counter that each restore increases), so identical rows before
+    and after a restore have different hashes. This prevents changes made after a restore from being
+    replayed onto a snapshot taken before it.
     """
     ordered = sorted(fingerprints.items())
     covered = [

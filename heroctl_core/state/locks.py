@@ -28,7 +28,7 @@ def acquire_lock(rows: StateRows, body: list[Any]) -> None:
     """Acquire a lock unless it is held. The body is [name, lease, holder, ttl_ms, note]."""
     name, lease, holder, ttl_ms, note = body
     check_name("lock", name)
-    _check_lease(name, lease)
+    _check_lease_id_format(name, lease)
     require_text(f"lock {name}: holder", holder)
     if note != "":
         require_text(f"lock {name}: note", note)
@@ -67,12 +67,12 @@ def release_locks(rows: StateRows, body: list[Any]) -> None:
         )
     for name, lease in locks:
         check_name("lock", name)
-        _check_lease(name, lease)
+        _check_lease_id_format(name, lease)
     held_leases = [lease for name, lease in locks if rows.leases.get(lease, ("",))[0] == name]
     if not held_leases:
         raise RuleViolation("not_found", "no lock is held by the given lease")
     for lease in dict.fromkeys(held_leases):
-        _release_lease(rows, lease)
+        _release_lock_by_lease(rows, lease)
 
 
 def break_lock(rows: StateRows, body: list[Any]) -> None:
@@ -88,13 +88,13 @@ def break_lock(rows: StateRows, body: list[Any]) -> None:
         )
     row = rows.require_row(LOCKS, name, None)
     if at_once:
-        _release_lease(rows, row["lease"])
+        _release_lock_by_lease(rows, row["lease"])
     elif "broken_ms" not in row:
         rows.put(LOCKS, name, pack(dict(sorted({**row, "broken_ms": rows.time_ms}.items()))))
         rows.leases[row["lease"]] = (name, row["ttl_ms"], True)
 
 
-def _release_lease(rows: StateRows, lease: bytes) -> None:
+def _release_lock_by_lease(rows: StateRows, lease: bytes) -> None:
     name, *_ = rows.leases.pop(lease)
     rows.delete(LOCKS, name)
     rows.lock_changes += 1
@@ -114,6 +114,6 @@ def describe_held_lock(name: str, row: dict[str, Any]) -> str:
     return f"{describe_row(LOCKS, name)} is held by {row['holder']}"
 
 
-def _check_lease(name: str, lease: object) -> None:
+def _check_lease_id_format(name: str, lease: object) -> None:
     if type(lease) is not bytes or len(lease) != LEASE_BYTES:
         raise RuleViolation("invalid", f"lock {name}: a lease has {LEASE_BYTES} bytes")

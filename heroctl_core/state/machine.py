@@ -162,14 +162,14 @@ class View:
 
 @dataclass(frozen=True, slots=True)
 class DumpState:
-    """The content of a Raft snapshot: a view, the request table and the audit log."""
+    """The content of a Raft snapshot: all rows, recent request outcomes and the audit log."""
 
     view: View
     requests: RequestTable
     audit: Audit
 
     def serialize_requests(self, pause: Callable[[], None] = lambda: None) -> bytes:
-        """Serialize the request table. This is slow, so do not call it on the engine's thread."""
+        """Serialize the recent request outcomes. This is too slow for the Raft thread."""
         return self.requests.to_bytes(pause)
 
 
@@ -233,7 +233,7 @@ class StateMachine:
 
     @property
     def administrators(self) -> frozenset[str]:
-        """The grant sets of the tokens that can manage the cluster. See permissions.py."""
+        """The combinations of policies and roles that make a token an administrator."""
         return frozenset(self._rows.administrators)
 
     @property
@@ -252,14 +252,18 @@ class StateMachine:
         return staging.get_active_restore(self._rows)
 
     def capture_view_on_restore(self, restore: str) -> None:
-        """Keep the state that an online restore replaces, for `take_replaced_view`."""
+        """Arrange to keep the old state when the online restore `restore` is committed.
+
+        Call `take_replaced_view` after the commit to get that state.
+        """
         self._captured_restore_id, self._replaced_view = restore, None
 
     def take_replaced_view(self, restore: str) -> View | None:
         """Return and forget the state as it was just before an online restore was committed.
 
-        This requires an earlier call of `capture_view_on_restore`. The result is None if this
-        machine did not apply the restore itself because it loaded a Raft snapshot instead.
+        Call `capture_view_on_restore` with the same restore id before the commit. The result is
+        None if this node received the restored state in a Raft snapshot instead of applying the
+        commit.
         """
         if self._captured_restore_id != restore:
             return None
@@ -321,7 +325,10 @@ class StateMachine:
         return outcome
 
     def ensure_journal(self) -> Journal:
-        """Return the journal, creating it if necessary. Only the apply thread may call this."""
+        """Return the journal of recent changes for continuous backup, creating it if needed.
+
+        Only the thread that applies commands may call this.
+        """
         if self.journal is None:
             self.journal = Journal(
                 self.revision, compute_state_fingerprint(self.epoch, self.fingerprints())
@@ -350,7 +357,8 @@ class StateMachine:
     def current_rows(self, kind: str) -> TableView:
         """Return a live view of one table, which may reflect later writes.
 
-        Any thread may call this, but only the view's `get` is safe during concurrent writes.
+        Any thread may call this. While another thread writes, only lookups with `TableView.get` are
+        safe; iteration is not.
         """
         return replace(self._rows.tables[kind].current_rows(), stands_still=False)
 
@@ -483,7 +491,7 @@ def _load_rows(
 
 
 def _truncate_message(message: str) -> str:
-    """Truncate a message to limits.MESSAGE_BYTES of valid UTF-8, for the request table."""
+    """Truncate a rejection message to limits.MESSAGE_BYTES of valid UTF-8."""
     data = message.encode(errors="backslashreplace")
     if len(data) <= limits.MESSAGE_BYTES:
         return data.decode()

@@ -17,7 +17,14 @@ from .. import limits
 from ..base.codec import pack
 from . import points
 from .points import Sample
-from .rows import RuleViolation, StateRows, check_size, decode_row, quote_field, require_labels
+from .rows import (
+    RuleViolation,
+    StateRows,
+    check_row_size_within_limit,
+    decode_row,
+    quote_field,
+    require_labels,
+)
 
 BLOCK_MS: Final = 6 * 3600 * 1000
 LABEL_BYTES: Final = 4096
@@ -33,7 +40,7 @@ def series_key(series: str, labels: dict[str, str]) -> str:
     return f"{series}/{sha256(pack(labels)).hexdigest()[:32]}/"
 
 
-def block_key(series_key: str, time_ms: int) -> str:
+def build_block_key(series_key: str, time_ms: int) -> str:
     """Return the key of the block that contains `time_ms`."""
     return f"{series_key}{time_ms // BLOCK_MS:0{_BLOCK_DIGITS}}"
 
@@ -63,16 +70,16 @@ def append_metrics(rows: StateRows, body: list[Any]) -> None:
     existing = {key: table.get(key) for key in blocks}
     new_keys = [key for key, row in existing.items() if row is None]
     if new_keys:
-        _check_series_limit(rows, new_keys)
+        _check_series_count_within_limit(rows, new_keys)
     written = [(key, _build_block_row(rows, key, existing[key], *blocks[key])) for key in blocks]
     for key, row in written:
         if len(row) > limits.ROW_BYTES:
-            check_size("metrics", key, row)
+            check_row_size_within_limit("metrics", key, row)
     rows.check_row_limit(len(new_keys))
     for key, row in written:
         rows.put("metrics", key, row)
     for key in new_keys:
-        _index_block(rows, key)
+        _add_block_to_series_index(rows, key)
 
 
 def expire_metrics(rows: StateRows, body: list[Any]) -> None:
@@ -86,13 +93,13 @@ def expire_metrics(rows: StateRows, body: list[Any]) -> None:
         for key in part
         if block_start_ms(key) + BLOCK_MS <= before_ms
     ]
-    _delete_blocks(rows, ended)
+    _delete_sample_blocks(rows, ended)
 
 
 def delete_metrics(rows: StateRows, body: list[Any]) -> None:
     """Delete every series that has a given name and labels. The body is [series, labels]."""
     series, labels = body
-    _check_series_name(series)
+    _check_series_name_valid(series)
     required_labels = require_labels("label", labels).items()
     keys = [
         key
@@ -104,11 +111,11 @@ def delete_metrics(rows: StateRows, body: list[Any]) -> None:
     if not keys:
         qualifier = " with these labels" if labels else ""
         raise RuleViolation("not_found", f"metrics {series}{qualifier} does not exist")
-    _delete_blocks(rows, keys)
+    _delete_sample_blocks(rows, keys)
 
 
 def _get_series_labels(rows: StateRows, prefix: str) -> dict[str, str]:
-    """Return the labels of a series, cached because decoding a block delays the engine."""
+    """Return the labels of a metric series, from a cache because decoding them is slow."""
     labels = rows.series_labels.get(prefix)
     if labels is None:
         key = next(iter(rows.series_blocks[prefix]))
@@ -117,7 +124,7 @@ def _get_series_labels(rows: StateRows, prefix: str) -> dict[str, str]:
     return labels
 
 
-def _delete_blocks(rows: StateRows, keys: list[str]) -> None:
+def _delete_sample_blocks(rows: StateRows, keys: list[str]) -> None:
     for key in keys:
         rows.delete("metrics", key)
         blocks = rows.series_blocks[series_key_of_block(key)]
@@ -127,7 +134,7 @@ def _delete_blocks(rows: StateRows, keys: list[str]) -> None:
             rows.series_labels.pop(series_key_of_block(key), None)
 
 
-def _index_block(rows: StateRows, key: str) -> None:
+def _add_block_to_series_index(rows: StateRows, key: str) -> None:
     rows.series_blocks.setdefault(series_key_of_block(key), {})[key] = None
 
 
@@ -136,7 +143,7 @@ def rebuild_series_blocks(rows: StateRows) -> None:
     rows.series_blocks, rows.series_labels = {}, {}
     for part in rows.tables["metrics"].parts:
         for key in part:
-            _index_block(rows, key)
+            _add_block_to_series_index(rows, key)
 
 
 def decode_block_samples(key: str, fields: dict[str, Any]) -> list[Sample]:
@@ -154,25 +161,27 @@ def _group_samples_by_block(rows: StateRows, item: object, blocks: dict[str, _Bl
         raise RuleViolation("invalid", "a sample is [series, labels, [[time_ms, value], ...]]")
     series, labels, values = item
     try:
-        prefix, labels = _identify_series(series, tuple(labels.items()))
+        prefix, labels = _build_series_key_and_labels(series, tuple(labels.items()))
     except (AttributeError, TypeError):  # The name or labels cannot be used as a cache key.
-        _check_series_name(series)
+        _check_series_name_valid(series)
         require_labels("label", labels)
         raise
     if type(values) is not list or not values:
         raise RuleViolation("invalid", f"series {series} must have values")
     for pair in values:
         time_ms, value = _validate_sample(rows, series, pair)
-        key = block_key(prefix, time_ms)
+        key = build_block_key(prefix, time_ms)
         if (block := blocks.get(key)) is None:
             block = blocks[key] = series, labels, {}
         block[2][time_ms] = value
 
 
 @lru_cache(2 * limits.METRIC_SERIES)  # The same series recur in every batch.
-def _identify_series(series: str, pairs: tuple[tuple[str, str], ...]) -> tuple[str, dict[str, str]]:
+def _build_series_key_and_labels(
+    series: str, pairs: tuple[tuple[str, str], ...]
+) -> tuple[str, dict[str, str]]:
     """Validate a series, and return its key prefix and its labels in canonical order."""
-    _check_series_name(series)
+    _check_series_name_valid(series)
     labels = require_labels("label", dict(pairs))
     size = len(pack(labels))
     if size > LABEL_BYTES:
@@ -182,7 +191,7 @@ def _identify_series(series: str, pairs: tuple[tuple[str, str], ...]) -> tuple[s
     return series_key(series, labels), labels
 
 
-def _check_series_name(series: object) -> None:
+def _check_series_name_valid(series: object) -> None:
     if type(series) is not str or not _SERIES.fullmatch(series):
         quoted = quote_field(series)
         raise RuleViolation(
@@ -210,7 +219,7 @@ def _validate_sample(rows: StateRows, series: str, pair: object) -> Sample:
     return time_ms, float(value) + 0.0  # -0.0 becomes 0.0
 
 
-def _check_series_limit(rows: StateRows, new_blocks: list[str]) -> None:
+def _check_series_count_within_limit(rows: StateRows, new_blocks: list[str]) -> None:
     new = {series_key_of_block(key) for key in new_blocks} - rows.series_blocks.keys()
     count = len(rows.series_blocks) + len(new)
     if new and count > limits.METRIC_SERIES:
@@ -222,18 +231,18 @@ def _check_series_limit(rows: StateRows, new_blocks: list[str]) -> None:
 def _build_block_row(
     rows: StateRows,
     key: str,
-    packed: bytes | None,
+    existing_row: bytes | None,
     series: str,
     labels: dict[str, str],
     values: dict[int, float],
 ) -> bytes:
     """Encode a block with new samples merged in. A sample replaces one with the same time."""
-    old = None if packed is None else decode_row("metrics", key, packed)
+    old = None if existing_row is None else decode_row("metrics", key, existing_row)
     # A block that a version 1 command created keeps its original encoding.
     expects_rise = rows.command_version >= 2 if old is None else "rise" in old
     start = 0 if expects_rise else points.NO_RISE
     new = [*values.items()] if len(values) == 1 else sorted(values.items())
-    encoded, tail = _merge_samples(key, old, new, start)
+    encoded, tail = _merge_samples_into_block(key, old, new, start)
     stamp = rows.add_metadata(old, {})
     fields = {  # These are listed in canonical order, because sorting takes as long as packing.
         "count": tail.count,
@@ -257,24 +266,29 @@ def _build_block_row(
     return pack(fields)
 
 
-def _merge_samples(
-    key: str, old: dict[str, Any] | None, new: list[Sample], rise: int
+def _merge_samples_into_block(
+    key: str, old_block: dict[str, Any] | None, new_samples: list[Sample], initial_rise: int
 ) -> tuple[bytes, points.BlockTail]:
-    """Return the encoded samples of a block with `new` added, and its new tail.
+    """Add metric samples to a block; return the encoded samples and the new encoder state.
 
-    `rise` is the predicted increase with which the block started.
+    Samples are stored as differences from a predicted value. `initial_rise` is the predicted
+    increase per sample with which encoding starts at the beginning of the block.
     """
-    old_scale = 0 if old is None else old["scale"]
-    scale = max([points.choose_decimal_scale(value, old_scale) for _, value in new])
-    if old is None:
-        return points.encode_samples(points.empty_tail(block_start_ms(key), scale, rise), new)
-    if scale <= old_scale and new[0][0] > old["last_ms"]:
-        last = old["last_ms"], old["step_ms"], old["last_units"]
-        end = points.BlockTail(old["count"], *last, old_scale, old.get("rise", points.NO_RISE))
-        added, tail = points.encode_samples(end, new)
-        return old["points"] + added, tail
+    old_scale = 0 if old_block is None else old_block["scale"]
+    scale = max([points.choose_decimal_scale(value, old_scale) for _, value in new_samples])
+    if old_block is None:
+        return points.encode_samples(
+            points.build_empty_block_tail(block_start_ms(key), scale, initial_rise), new_samples
+        )
+    if scale <= old_scale and new_samples[0][0] > old_block["last_ms"]:
+        last = old_block["last_ms"], old_block["step_ms"], old_block["last_units"]
+        end = points.BlockTail(
+            old_block["count"], *last, old_scale, old_block.get("rise", points.NO_RISE)
+        )
+        added, tail = points.encode_samples(end, new_samples)
+        return old_block["points"] + added, tail
     # The samples need more decimal places or arrived late, so re-encode the block.
-    merged = dict(decode_block_samples(key, old))
-    merged.update(new)
-    tail = points.empty_tail(block_start_ms(key), max(scale, old_scale), rise)
+    merged = dict(decode_block_samples(key, old_block))
+    merged.update(new_samples)
+    tail = points.build_empty_block_tail(block_start_ms(key), max(scale, old_scale), initial_rise)
     return points.encode_samples(tail, sorted(merged.items()))

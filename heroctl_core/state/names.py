@@ -37,10 +37,10 @@ def find_name_error(name: object) -> str | None:
     size = len(name.encode())
     if size > limits.NAME_BYTES:
         return f"has {size} bytes, the limit is {limits.NAME_BYTES}"
-    return _find_path_error(name)
+    return _find_unsafe_path_error(name)
 
 
-def _find_path_error(name: str) -> str | None:
+def _find_unsafe_path_error(name: str) -> str | None:
     if name.startswith("/"):
         return 'begins with "/"'
     if ".." in name:

@@ -50,9 +50,9 @@ def validate_policy_rule(context: str, rule: object, version: int = VERSION) -> 
         raise RuleViolation("invalid", f"{context}: actions must be a non-empty list")
     unknown = UNKNOWN_IN_VERSION.get(version, frozenset())
     for action in actions:
-        _check_choice(f"{context}: action", action, ACTIONS - unknown)
-    _check_choice(f"{context}: resource", rule["resource"], RESOURCES - unknown)
-    _check_choice(f"{context}: effect", rule["effect"], EFFECTS)
+        _check_value_is_allowed(f"{context}: action", action, ACTIONS - unknown)
+    _check_value_is_allowed(f"{context}: resource", rule["resource"], RESOURCES - unknown)
+    _check_value_is_allowed(f"{context}: effect", rule["effect"], EFFECTS)
     return {
         "actions": sorted(set(actions)),
         "effect": rule["effect"],
@@ -67,7 +67,7 @@ def list_referenced_keys(fields: dict[str, Any]) -> list[str]:
     return policies + [ROLE_PREFIX + name for name in fields.get("roles", ())]
 
 
-def _check_choice(context: str, word: object, allowed: frozenset[str]) -> None:
+def _check_value_is_allowed(context: str, word: object, allowed: frozenset[str]) -> None:
     if type(word) is not str or word not in allowed:
         choices = ", ".join(sorted(allowed))
         raise RuleViolation("invalid", f"{context} is {quote_field(word)}, allowed: {choices}")
@@ -78,14 +78,20 @@ class _LastAdministratorError(Exception):
 
 
 def get_grant_set(fields: dict[str, Any] | None) -> str | None:
-    """Return the grant set of a token, or None for an expiring token, a role or no row."""
+    """Return the policies and roles that a token names (its grant set) as one string.
+
+    Return None if `fields` is None, or describes a role or a token that expires.
+    """
     if fields is None or fields.get("expires_ms", 0) is not None:
         return None
     return _SEPARATOR.join(list_referenced_keys(fields))
 
 
 def select_administrators(rows: StateRows, grant_sets: Iterable[str | None]) -> set[str]:
-    """Return the grant sets that are in use and make a token an administrator."""
+    """Return the grant sets that are in use and make a token an administrator.
+
+    A grant set is the combination of policies and roles that a token names.
+    """
     return {
         grant_set
         for grant_set in set(grant_sets)
@@ -96,19 +102,21 @@ def select_administrators(rows: StateRows, grant_sets: Iterable[str | None]) -> 
 
 
 def iter_token_accessors(rows: StateRows) -> Iterator[str]:
-    """Yield the accessors of all tokens, in an order that differs between nodes."""
+    """Yield the public id (accessor) of each token, in an order that differs between nodes."""
     for part in rows.tables["acl"].parts:
         for key in part:
             if key.startswith(TOKEN_PREFIX):
                 yield key.removeprefix(TOKEN_PREFIX)
 
 
-def find_affected_grant_sets(rows: StateRows, key: str, changed: Iterable[Rule]) -> list[str]:
-    """Return the grant sets whose administrator status may change with a policy or role.
+def find_affected_grant_sets(rows: StateRows, key: str, changed_rules: Iterable[Rule]) -> list[str]:
+    """Return the grant sets that may gain or lose admin rights when a policy or role changes.
 
-    The result is empty if nothing refers to `key`, or if no changed rule is about writing `acl`.
+    A grant set is the combination of policies and roles that a token names. `key` identifies the
+    changed policy or role. The result is empty if nothing uses that policy or role, or if none of
+    `changed_rules` concerns write access to `acl`.
     """
-    if key not in rows.acl_references or not any(map(_covers_acl_writes, changed)):
+    if key not in rows.acl_references or not any(map(_rule_applies_to_acl_writes, changed_rules)):
         return []
     keys = {key, *_iter_roles_with_policy(rows, key)}
     return [
@@ -119,31 +127,36 @@ def find_affected_grant_sets(rows: StateRows, key: str, changed: Iterable[Rule])
 
 
 @contextmanager
-def protect_last_administrator(rows: StateRows, touched: Iterable[str | None]) -> Iterator[None]:
-    """Undo and reject the writes in this block if they remove the last administrator.
+def protect_last_administrator(
+    rows: StateRows, affected_grant_sets: Iterable[str | None]
+) -> Iterator[None]:
+    """Undo and reject the writes in this block if they remove the last administrator token.
 
-    Otherwise, update the set of administrators by re-evaluating the grant sets in `touched`.
+    If the writes are accepted, update the index of administrators. Only `affected_grant_sets` (the
+    combinations of policies and roles that the writes may change) are evaluated again.
     """
-    administrators, touched = (
+    administrators, affected_grant_sets = (
         rows.administrators,
-        {grant_set for grant_set in touched if grant_set is not None},
+        {grant_set for grant_set in affected_grant_sets if grant_set is not None},
     )
     try:
         with rows.rollback_on_error():
             yield
-            still_administrators = select_administrators(rows, touched)
+            still_administrators = select_administrators(rows, affected_grant_sets)
             is_last = (
-                bool(administrators) and not still_administrators and administrators <= touched
+                bool(administrators)
+                and not still_administrators
+                and administrators <= affected_grant_sets
             )
             if is_last and rows.command_version >= 2 and any(iter_token_accessors(rows)):
                 raise _LastAdministratorError
     except _LastAdministratorError:
         raise RuleViolation(
             "conflict",
-            f"token {_find_first_administrator(rows)} is the last that can write acl for "
+            f"token {_find_first_admin_token_name(rows)} is the last that can write acl for "
             "everything and does not expire: make another one first",
         ) from None
-    administrators -= touched
+    administrators -= affected_grant_sets
     administrators |= still_administrators
 
 
@@ -160,12 +173,14 @@ def _grants_administration(rows: StateRows, grant_set: str) -> bool:
             policies.update(_read_acl_row(rows, key).get("policies", ()))
         else:
             policies.add(key.removeprefix(POLICY_PREFIX))
-    rules = [rule for rule in collect_policy_rules(rows, policies) if _covers_acl_writes(rule)]
+    rules = [
+        rule for rule in collect_policy_rules(rows, policies) if _rule_applies_to_acl_writes(rule)
+    ]
     denied = any(rule["effect"] == "deny" for rule in rules)
     return not denied and any(rule["name"] == "*" for rule in rules)
 
 
-def _covers_acl_writes(rule: Rule) -> bool:
+def _rule_applies_to_acl_writes(rule: Rule) -> bool:
     return rule["resource"] in ("*", "acl") and not {"*", "write"}.isdisjoint(rule["actions"])
 
 
@@ -179,7 +194,7 @@ def _iter_roles_with_policy(rows: StateRows, policy: str) -> Iterator[str]:
                 yield key
 
 
-def _find_first_administrator(rows: StateRows) -> str:
+def _find_first_admin_token_name(rows: StateRows) -> str:
     """Scan for the name of the first administrator token, for an error message."""
     token_rows = (
         (accessor, _read_acl_row(rows, TOKEN_PREFIX + accessor))

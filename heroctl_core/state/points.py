@@ -34,10 +34,10 @@ Sample = tuple[int, float]
 
 
 class BlockTail(NamedTuple):
-    """The encoder state at the end of a block.
+    """The encoder state after the last metric sample of a block, needed to append more.
 
-    It holds the last time and time step in milliseconds, and the last value both in units and as it
-    was given.
+    It holds the time of the last sample and the interval before it in milliseconds, and the last
+    value both as a scaled integer (`last_units`) and as a float (`last`).
     """
 
     count: int  # type: ignore[assignment]  # This shadows tuple.count.
@@ -49,8 +49,8 @@ class BlockTail(NamedTuple):
     last: float = 0.0
 
 
-def empty_tail(start_ms: int, scale: int = 0, rise: int = NO_RISE) -> BlockTail:
-    """Return the tail of an empty block whose times are relative to `start_ms`."""
+def build_empty_block_tail(start_ms: int, scale: int = 0, rise: int = NO_RISE) -> BlockTail:
+    """Return the encoder state for an empty block of metric samples starting at `start_ms`."""
     return BlockTail(0, start_ms, 0, 0, scale, rise)
 
 
@@ -77,10 +77,10 @@ def to_scaled_integer(value: float, scale: int) -> int | None:
 
 
 def encode_samples(tail: BlockTail, samples: Iterable[Sample]) -> tuple[bytes, BlockTail]:
-    """Encode samples to follow a block that ends with `tail`; return them and the new tail.
+    """Encode metric samples to append to a block; return the bytes and the new `tail`.
 
-    Times must increase, and must be later than the tail's unless the block is empty. Values must be
-    finite.
+    `tail` is the encoder state at the end of the block. Sample times must increase, and must be
+    later than those already in the block. Values must be finite.
     """
     out = bytearray()
     count, last_ms, step_ms, value = tail.count, tail.last_ms, tail.step_ms, tail.last
@@ -104,7 +104,7 @@ def encode_samples(tail: BlockTail, samples: Iterable[Sample]) -> tuple[bytes, B
             out += _FLOAT.pack(value)
         else:
             if rise != NO_RISE and count:
-                rise = _predict_rise(rise, units - last_units)
+                rise = _predict_next_increase(rise, units - last_units)
             last_units = units
         step_ms += step_change
         last_ms = time_ms
@@ -115,7 +115,7 @@ def encode_samples(tail: BlockTail, samples: Iterable[Sample]) -> tuple[bytes, B
 def decode_samples(
     points: bytes, *, start_ms: int, scale: int, rise: int = NO_RISE
 ) -> list[Sample]:
-    """Decode the samples of a block that started with `empty_tail(start_ms, scale, rise)`.
+    """Decode a block of metric samples. The keyword arguments must match its encoding.
 
     Raises:
         ValueError: The bytes are not output of `encode_samples`.
@@ -146,7 +146,7 @@ def decode_samples(
                 difference = (token >> 3) ^ -(token >> 2 & 1)  # zigzag
                 if rise != NO_RISE:
                     difference += rise
-                    rise = _predict_rise(rise, difference) if samples else rise
+                    rise = _predict_next_increase(rise, difference) if samples else rise
                 last_units += difference
                 value = last_units / unit
             samples.append((last_ms, value))
@@ -155,15 +155,22 @@ def decode_samples(
     return samples
 
 
-def first_time_ms(points: bytes, *, start_ms: int) -> int:
+def decode_first_sample_time_ms(points: bytes, *, start_ms: int) -> int:
     """Return the time of the first sample of a non-empty block without decoding the rest."""
     token, offset = _read_varint(points, 0)
     return start_ms + (_decode_zigzag(_read_varint(points, offset)[0]) if token & _IRREGULAR else 0)
 
 
-def _predict_rise(rise: int, newest: int) -> int:
-    """Return the predicted increase after an observed increase of `newest` units."""
-    return rise + (newest - rise + 2 >> 2) if newest >= 0 else NO_RISE
+def _predict_next_increase(predicted_increase: int, observed_increase: int) -> int:
+    """Update the moving average that predicts how much a metric's next sample will rise.
+
+    Return NO_RISE, which ends the prediction, if the value has decreased.
+    """
+    return (
+        predicted_increase + (observed_increase - predicted_increase + 2 >> 2)
+        if observed_increase >= 0
+        else NO_RISE
+    )
 
 
 def _encode_zigzag(number: int) -> int:

@@ -80,23 +80,25 @@ class RequestTable:
     def record(self, request_id: bytes, request_ms: int, now_ms: int, outcome: Outcome) -> None:
         """Store an outcome, and evict entries that are too old or exceed the size limit."""
         stored = outcome.revision if type(outcome) is Applied else outcome
-        self._insert_entry(request_id, request_ms, stored)  # type: ignore[arg-type]
+        self._insert_outcome(request_id, request_ms, stored)  # type: ignore[arg-type]
         oldest = now_ms - limits.REQUEST_AGE_MS
         for _ in range(_EVICTIONS_PER_WRITE):
             if self._count <= limits.REQUEST_IDS and (self._oldest_ms >= oldest or not self._count):
                 break
             self.horizon_ms = max(self.horizon_ms, min(self._oldest_ms, now_ms))
-            self._evict_oldest()
+            self._evict_oldest_outcome()
 
-    def _insert_entry(self, request_id: bytes, stamp_ms: int, stored: StoredOutcome) -> None:
-        # `_writable_shard` is partly inlined to save a call in each write.
+    def _insert_outcome(
+        self, request_id: bytes, stamp_ms: int, stored_outcome: StoredOutcome
+    ) -> None:
+        # `_get_writable_shard` is partly inlined to save a call in each write.
         shard_index = request_id[-1] % _SHARDS
         shard = (
-            self._writable_shard(request_id)
+            self._get_writable_shard(request_id)
             if self._shared[shard_index]
             else self._shards[shard_index]
         )
-        shard[request_id] = stored
+        shard[request_id] = stored_outcome
         self._ids.append(request_id)
         self._stamps.append(stamp_ms)
         if len(self._ids) == _CHUNK_ENTRIES:
@@ -107,9 +109,9 @@ class RequestTable:
             self._oldest_ms = stamp_ms
         self._count += 1
 
-    def _evict_oldest(self) -> None:
+    def _evict_oldest_outcome(self) -> None:
         request_id = self._chunks[0][0][self._evicted_count]
-        del self._writable_shard(request_id)[request_id]
+        del self._get_writable_shard(request_id)[request_id]
         self._count -= 1
         self._evicted_count += 1
         if self._evicted_count == _CHUNK_ENTRIES:
@@ -118,7 +120,7 @@ class RequestTable:
         if self._count:
             self._oldest_ms = self._chunks[0][1][self._evicted_count]
 
-    def _writable_shard(self, request_id: bytes) -> dict[bytes, StoredOutcome]:
+    def _get_writable_shard(self, request_id: bytes) -> dict[bytes, StoredOutcome]:
         """Return the shard of a request id, copying it first if it is shared."""
         shard_index = request_id[-1] % _SHARDS
         if self._shared[shard_index]:
@@ -146,7 +148,7 @@ class RequestTable:
     def to_bytes(self, pause: Callable[[], None] = lambda: None) -> bytes:
         """Serialize the table, oldest entry first, calling `pause` between short steps."""
         fragments = [*pack_list(2, [self.horizon_ms])]
-        for count, fragment in enumerate(pack_list(len(self), self._iter_entries())):
+        for count, fragment in enumerate(pack_list(len(self), self._iter_outcome_entries())):
             fragments.append(fragment)
             if count % _ENTRIES_PER_PAUSE == 0:
                 pause()
@@ -160,12 +162,12 @@ class RequestTable:
             table.horizon_ms, entries = unpack(data, max_bytes=_DUMP_BYTES_MAX)
             for request_id, stamp_ms, revision, *refusal in entries:
                 stored = Rejected(refusal[0], refusal[1], revision) if refusal else revision
-                table._insert_entry(request_id, stamp_ms, stored)
+                table._insert_outcome(request_id, stamp_ms, stored)
         except (TypeError, IndexError) as error:
-            raise ValueError(f"not a request table: {error}") from error
+            raise ValueError(f"cannot decode the table of request outcomes: {error}") from error
         return table
 
-    def _iter_entries(self) -> Iterator[list[Any]]:
+    def _iter_outcome_entries(self) -> Iterator[list[Any]]:
         skipped = self._evicted_count
         for ids, stamps in self._chunks:
             for request_id, stamp_ms in islice(zip(ids, stamps, strict=True), skipped, None):

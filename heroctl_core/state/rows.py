@@ -78,7 +78,10 @@ class ReferenceCounts:
 
 
 class Referrers(ReferenceCounts):
-    """Reference counts that also know the referring keys, so that a refusal needs no table scan."""
+    """Reference counts that also record which rows hold the references.
+
+    An error message can then name a referring row without scanning a table.
+    """
 
     __slots__ = ("keys",)
 
@@ -169,11 +172,15 @@ class StateRows:
         """
         for extension in extensions:
             table = self.tables.setdefault(extension.section, Table(extension.section))
-            check_extension_version(extension, table.version if table.count else 0)
+            check_extension_not_downgraded(extension, table.version if table.count else 0)
             self.extensions[extension.name] = extension
 
     def get_row(self, kind: str, key: str, expect: object) -> dict[str, Any] | None:
-        """Return the decoded row or None, rejecting the command if `expect` does not match."""
+        """Return a decoded row, or None if it does not exist.
+
+        The command is rejected unless the row is at revision `expect`. A revision of 0 means that
+        the row must not exist, and None skips the check.
+        """
         row = self.tables[kind].get(key)
         old = None if row is None else decode_row(kind, key, row)
         if expect is None:
@@ -185,12 +192,14 @@ class StateRows:
         return old
 
     def require_row(self, kind: str, key: str, expect: object) -> dict[str, Any]:
-        """Return the decoded row, rejecting the command if it is missing or `expect` differs."""
+        """Return a decoded row; reject the command if it is missing or not at revision `expect`."""
         if self.tables[kind].get(key) is None:
             raise RuleViolation("not_found", f"{describe_row(kind, key)} does not exist")
         old = self.get_row(kind, key, expect)
         if old is None:
-            raise StateDefect(f"{describe_row(kind, key)} vanished while it was read")
+            raise StateDefect(
+                f"{describe_row(kind, key)} disappeared from the state while it was being read"
+            )
         return old
 
     def encode_row(self, old: dict[str, Any] | None, fields: dict[str, Any]) -> bytes:
@@ -210,8 +219,12 @@ class StateRows:
         }
 
     def put(self, kind: str, key: str, row: bytes) -> None:
-        """Check the limits and write a row. A rule must finish its own checks before this."""
-        check_size(kind, key, row)
+        """Write a row, or reject the command if the row size or row count exceeds its limit.
+
+        The caller must finish validating the command first, because a rejected command must change
+        nothing.
+        """
+        check_row_size_within_limit(kind, key, row)
         table = self.tables[kind]
         if self.row_count >= limits.ROWS and table.get(key) is None:
             self.check_row_limit(1)
@@ -263,9 +276,9 @@ class StateRows:
         self.row_count = sum(table.count for table in tables)
         self.size_bytes = sum(table.size_bytes for table in tables)
 
-    def check_row_limit(self, new: int) -> None:
-        """Reject the command if `new` additional rows would exceed the row limit."""
-        if self.row_count + new > limits.ROWS:
+    def check_row_limit(self, new_row_count: int) -> None:
+        """Reject the command if adding `new_row_count` rows would exceed the row limit."""
+        if self.row_count + new_row_count > limits.ROWS:
             raise RuleViolation(
                 "too_large", f"the state has {self.row_count} rows, the limit is {limits.ROWS}"
             )
@@ -298,7 +311,7 @@ class StateRows:
         table.bulk_load(records, fingerprint)
 
 
-def check_extension_version(extension: Extension, written_version: int) -> None:
+def check_extension_not_downgraded(extension: Extension, written_version: int) -> None:
     """Raise StateDefect if a newer version of the extension wrote its rows."""
     if written_version > extension.version:
         raise StateDefect(
@@ -316,7 +329,9 @@ def decode_row(kind: str, key: str, row: bytes) -> dict[str, Any]:
     except ValueError as error:
         raise StateDefect(f"{describe_row(kind, key)} cannot be read: {error}") from error
     if type(fields) is not dict:
-        raise StateDefect(f"{describe_row(kind, key)} is not a valid row")
+        raise StateDefect(
+            f"{describe_row(kind, key)} is not a valid row: it must be a map of fields"
+        )
     return fields
 
 
@@ -339,14 +354,15 @@ def _describe_revision_conflict(
 
 
 def quote_field(value: object) -> str:
-    """Return as much of `repr(value)` as a refusal can hold.
+    """Return `repr(value)`, shortened to fit into a rejection message.
 
-    Use it for any field whose type is not checked yet: `repr` fails on a deeply nested value.
+    Use this for a command field whose type has not been checked yet, because plain `repr` fails on
+    a deeply nested value.
     """
     return quote(value, limits.MESSAGE_BYTES)
 
 
-def check_size(kind: str, key: str, row: bytes) -> None:
+def check_row_size_within_limit(kind: str, key: str, row: bytes) -> None:
     """Reject the command if a row exceeds the size limit."""
     if len(row) > limits.ROW_BYTES:
         raise RuleViolation(

@@ -1,4 +1,7 @@
-"""The table of rules that apply each kind of command, and the rules without their own module."""
+"""Map each kind of command to the function (its "rule") that applies it to the state.
+
+This module also defines the rules for jobs, catalog nodes, extension calls and transactions.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ from . import lock_commands as lock_kinds
 from .audit import apply_audit_only
 from .command_kinds import FIELD_COUNTS
 from .commands import EXPECT
-from .envelope import get_expectation_tables, is_kind_in_version
+from .envelope import get_expectation_tables, is_command_kind_in_version
 from .extensions import (
     PREFIX,
     CallStamp,
@@ -57,7 +60,7 @@ def put_node(rows: StateRows, body: list[Any]) -> None:
     check_name("node", name)
     address = require_text(f"node {name}: address", address)
     labels = require_labels("label", labels)
-    resources = _validate_resources(f"node {name}: resource", resources)
+    resources = _validate_node_resources(f"node {name}: resource", resources)
     fields = {"address": address, "labels": labels, "resources": resources}
     old = rows.get_row("nodes", name, expect) or {}
     fields |= {key: old[key] for key in _HEARTBEAT_FIELDS if key in old}
@@ -102,7 +105,7 @@ def expire_node(rows: StateRows, body: list[Any]) -> None:
     rows.delete("nodes", name)
 
 
-def _validate_resources(context: str, value: object) -> dict[str, int | float]:
+def _validate_node_resources(context: str, value: object) -> dict[str, int | float]:
     """Validate a map of text to finite numbers, and return it in canonical order."""
     if type(value) is not dict:
         raise RuleViolation("invalid", f"{context}s must be a map of text to numbers")
@@ -157,9 +160,11 @@ def call_extension(rows: StateRows, body: list[Any]) -> None:
         raise RuleViolation("invalid", "a call must name an extension")
     if type(version) is not int or version < 1 or type(payload) is not bytes:
         raise RuleViolation("invalid", f"a call of extension {name} must be a version and bytes")
-    result = _run_extension_or_halt(_require_extension(rows, name, version), rows, payload, version)
+    result = _run_extension_or_halt(
+        _require_registered_extension(rows, name, version), rows, payload, version
+    )
     if isinstance(result, Refusal):
-        raise _convert_refusal(result)
+        raise _convert_extension_refusal(result)
     if len(result) > limits.TRANSACTION_OPERATIONS:
         raise RuleViolation(
             "too_large",
@@ -177,8 +182,8 @@ def call_extension(rows: StateRows, body: list[Any]) -> None:
     table.version = newest_version
 
 
-def _convert_refusal(refusal: Refusal) -> RuleViolation:
-    """Reduce an extension's refusal to plain strings, which the request table can store."""
+def _convert_extension_refusal(refusal: Refusal) -> RuleViolation:
+    """Convert an extension's refusal to a RuleViolation that holds only plain strings."""
     reason = next((known for known in REJECT_REASONS if known == refusal.reason), "invalid")
     try:
         return RuleViolation(reason, str(refusal.message))
@@ -186,7 +191,7 @@ def _convert_refusal(refusal: Refusal) -> RuleViolation:
         return RuleViolation(reason, quote_field(refusal.message))
 
 
-def _require_extension(rows: StateRows, name: str, version: int) -> Extension:
+def _require_registered_extension(rows: StateRows, name: str, version: int) -> Extension:
     extension = rows.extensions.get(name)
     if extension is None or extension.version < version:
         problem = "is not registered" if extension is None else f"has version {extension.version}"
@@ -225,11 +230,11 @@ def _apply_extension_change(rows: StateRows, name: str, key: str, row: object) -
 def apply_transaction(rows: StateRows, body: list[Any], rules: Mapping[int, Rule]) -> None:
     """Apply the operations of a transaction atomically. The body is [[[kind, body], ...]].
 
-    `rules` holds the rules that a transaction may use. Each row may be written only once. A
-    rejection names the number of the failing operation.
+    `rules` maps each kind of command allowed in a transaction to the function that applies it. Each
+    row may be written only once. A rejection names the number of the failing operation.
 
-    A rule adds checks that depend on the final state to `rows.deferred_checks`. This lets two
-    routes swap their locations, for example.
+    Checks that depend on the final state run after the last operation. This lets two ingress routes
+    swap their hosts and paths, for example.
     """
     (operations,) = body
     if type(operations) is not list or not operations:
@@ -244,7 +249,7 @@ def apply_transaction(rows: StateRows, body: list[Any], rules: Mapping[int, Rule
     with rows.rollback_on_error(), _collect_deferred_checks(rows) as checks:
         for number, operation in enumerate(operations, 1):
             try:
-                _apply_operation(rows, operation, rules, written)
+                _apply_transaction_operation(rows, operation, rules, written)
             except RuleViolation as refusal:
                 raise RuleViolation(
                     refusal.reason, f"operation {number}: {refusal.message}"
@@ -262,18 +267,21 @@ def _collect_deferred_checks(rows: StateRows) -> Iterator[list[Callable[[], None
         rows.deferred_checks = None
 
 
-def _apply_operation(
-    rows: StateRows, operation: object, rules: Mapping[int, Rule], written: set[RowAddress]
+def _apply_transaction_operation(
+    rows: StateRows, operation: object, rules: Mapping[int, Rule], written_rows: set[RowAddress]
 ) -> None:
-    """Apply one operation and add its row to `written`, rejecting a second write to a row."""
+    """Apply one operation of a transaction, and add the row it writes to `written_rows`.
+
+    The transaction is rejected if an earlier operation wrote the same row.
+    """
     if type(operation) is not list or len(operation) != 2 or type(operation[1]) is not list:
         raise RuleViolation("invalid", "an operation must be a kind and a list")
     kind, body = operation
     if kind == EXPECT:
-        _check_expectation(rows, body, written)
+        _check_expected_revision(rows, body, written_rows)
         return
     rule = rules.get(kind) if type(kind) is int else None
-    if rule is None or not is_kind_in_version(kind, rows.command_version):
+    if rule is None or not is_command_kind_in_version(kind, rows.command_version):
         quoted = quote_field(kind)
         raise RuleViolation(
             "invalid", f"a command of kind {quoted} cannot be part of a transaction"
@@ -285,12 +293,14 @@ def _apply_operation(
     first_event = len(rows.events)
     rule(rows, body)
     for _, table, key, *_ in rows.events[first_event:]:
-        if (table, key) in written:
+        if (table, key) in written_rows:
             raise RuleViolation("invalid", f"{describe_row(table, key)} is written twice")
-        written.add((table, key))
+        written_rows.add((table, key))
 
 
-def _check_expectation(rows: StateRows, body: list[Any], written: set[RowAddress]) -> None:
+def _check_expected_revision(
+    rows: StateRows, body: list[Any], written_rows: set[RowAddress]
+) -> None:
     """Reject the transaction unless a row is at the given revision, or absent if that is 0."""
     allowed_tables = get_expectation_tables(rows.command_version)
     if (
@@ -302,12 +312,12 @@ def _check_expectation(rows: StateRows, body: list[Any], written: set[RowAddress
         raise RuleViolation("invalid", "an expectation must be a table, a name and a revision")
     table, key, revision = body
     check_name(table, key)
-    if (table, key) in written:
+    if (table, key) in written_rows:
         raise RuleViolation("invalid", f"{describe_row(table, key)} is written by this transaction")
     rows.get_row(table, key, revision)
 
 
-def _put_value(kind: Kind, rows: StateRows, body: list[Any]) -> None:
+def _put_versioned_value(kind: Kind, rows: StateRows, body: list[Any]) -> None:
     """Write a versioned row with one encoded field. The body is [name, value, expect]."""
     name, value, expect = body
     check_name(kind.name, name)
@@ -315,25 +325,25 @@ def _put_value(kind: Kind, rows: StateRows, body: list[Any]) -> None:
     versions.put(rows, kind.table, name, fields, expect)
 
 
-def _build_delete_rule(table: str, noun: str) -> Rule:
-    """Build the rule that deletes a row with no dependents. Its body is [name, expect]."""
+def _build_delete_handler(table: str, noun: str) -> Rule:
+    """Build the function that applies a command to delete a row that nothing depends on."""
     return lambda rows, body: rows.apply_deletion(table, noun, body)
 
 
-def _build_default_rule(command: type[c.Command], kind: Kind) -> Rule:
-    """Build the rule of a command that needs no checks beyond those of every row."""
+def _build_default_command_handler(command: type[c.Command], kind: Kind) -> Rule:
+    """Build the function that applies a plain put, delete or revert command."""
     if issubclass(command, c.Deletion):
-        return _build_delete_rule(kind.table, kind.name)
+        return _build_delete_handler(kind.table, kind.name)
     if issubclass(command, c.Reversion):
         return lambda rows, body: versions.revert(rows, kind.table, kind.name, body)
     is_single_value = kind.is_versioned and kind.fields == (kind.encoded_field,)
     if is_single_value and command.__match_args__ == ("name", kind.encoded_field, "expect"):
-        return partial(_put_value, kind)
-    raise TypeError(f"{command.__name__} needs a rule of its own")
+        return partial(_put_versioned_value, kind)
+    raise TypeError(f"{command.__name__} needs a rule of its own: no default handler can apply it")
 
 
-def _build_acl_delete_rule(noun: str) -> Rule:
-    return lambda rows, body: acl.delete_if_unused(rows, noun, body)
+def _build_acl_delete_handler(noun: str) -> Rule:
+    return lambda rows, body: acl.delete_policy_or_role_if_unused(rows, noun, body)
 
 
 _CUSTOM_ROW_RULES: Final[dict[type[c.Command], Rule]] = {
@@ -346,7 +356,7 @@ _CUSTOM_ROW_RULES: Final[dict[type[c.Command], Rule]] = {
     c.PutTask: tasks.put_task,
 }
 _ROW_RULES: Final = {
-    command: _CUSTOM_ROW_RULES.get(command) or _build_default_rule(command, kind)
+    command: _CUSTOM_ROW_RULES.get(command) or _build_default_command_handler(command, kind)
     for command, kind in c.ROW_COMMANDS.items()
 }
 _TRANSACTION_RULES: Final = {
@@ -357,7 +367,7 @@ _TRANSACTION_RULES: Final = {
 _RULES: Final[dict[type[c.Command], Rule]] = {
     **_ROW_RULES,
     grants.PutPolicy: acl.put_policy,
-    grants.DeletePolicy: _build_acl_delete_rule("policy"),
+    grants.DeletePolicy: _build_acl_delete_handler("policy"),
     grants.PutToken: acl.put_token,
     grants.DeleteToken: acl.delete_token,
     c.AppendMetrics: metrics.append_metrics,
@@ -365,19 +375,19 @@ _RULES: Final[dict[type[c.Command], Rule]] = {
     c.PutKeyring: secrets.put_keyring,
     c.DeleteMetrics: metrics.delete_metrics,
     c.PutJobStatus: put_job_status,
-    c.CloseKeyring: secrets.restrict_keyring,
-    c.ResealSecret: secrets.reseal_secret,
+    c.CloseKeyring: secrets.put_keyring_with_single_data_key,
+    c.ResealSecret: secrets.replace_secret_ciphertexts,
     c.NoteTask: tasks.put_task_as_holder,
     grants.PutRole: acl.put_role,
-    grants.DeleteRole: _build_acl_delete_rule("role"),
+    grants.DeleteRole: _build_acl_delete_handler("role"),
     grants.Bootstrap: acl.bootstrap,
-    cluster.PutBackupRecord: backups.put_record,
+    cluster.PutBackupRecord: backups.put_backup_record,
     **dict.fromkeys(
         (cluster.SaveSnapshot, cluster.RemoveMember, cluster.TransferLeader), apply_audit_only
     ),
     c.PutNodeState: put_node_state,
     c.ExpireNode: expire_node,
-    cluster.DeleteBackupRecord: _build_delete_rule(BACKUPS, backups.NOUN),
+    cluster.DeleteBackupRecord: _build_delete_handler(BACKUPS, backups.NOUN),
     cluster.StageRows: staging.stage_rows,
     cluster.StageEmptyRows: staging.stage_empty_rows,
     cluster.CommitRestore: staging.commit_restore,

@@ -13,7 +13,7 @@ _KEY_ID: Final = slice(1, 9)  # the position of the key id in a sealed value: se
 
 
 def read_data_key_id(sealed: bytes) -> bytes:
-    """Return the id of the data key that encrypted a sealed value."""
+    """Return the id of the data key that encrypted a secret's value."""
     return sealed[_KEY_ID]
 
 
@@ -26,12 +26,12 @@ def put_secret(rows: StateRows, body: list[Any]) -> None:
     """Write a secret. The body is [name, sealed, metadata, expect]."""
     name, sealed, metadata, expect = body
     check_name("secret", name)
-    _check_sealed(rows, name, sealed)
+    _check_encrypted_with_accepted_key(rows, name, sealed)
     fields = {"metadata": require_labels("metadata", metadata), "sealed": sealed}
     versions.put(rows, "secrets", name, fields, expect)
 
 
-def reseal_secret(rows: StateRows, body: list[Any]) -> None:
+def replace_secret_ciphertexts(rows: StateRows, body: list[Any]) -> None:
     """Replace a secret's ciphertexts without changing its revision or notifying watchers.
 
     The body is [name, [current ciphertext, *ciphertexts of earlier versions], expect].
@@ -43,7 +43,7 @@ def reseal_secret(rows: StateRows, body: list[Any]) -> None:
     if type(ciphertexts) is not list or len(ciphertexts) != 1 + len(history):
         raise RuleViolation("conflict", f"secret {name} has {1 + len(history)} versions")
     for sealed in ciphertexts:
-        _check_sealed(rows, name, sealed)
+        _check_encrypted_with_accepted_key(rows, name, sealed)
     row["sealed"] = ciphertexts[0]
     if history:
         pairs = zip(history, ciphertexts[1:], strict=True)
@@ -51,37 +51,43 @@ def reseal_secret(rows: StateRows, body: list[Any]) -> None:
     rows.put("secrets", name, versions.pack_versioned_row(row))
 
 
-def _check_sealed(rows: StateRows, name: str, sealed: object) -> None:
-    """Reject a value sealed by a data key that is being retired, as it would be unreadable."""
-    sealed = require_bytes("sealed value", sealed)
+def _check_encrypted_with_accepted_key(rows: StateRows, name: str, ciphertext: object) -> None:
+    """Reject a secret encrypted with a data key that is being retired.
+
+    The secret would become unreadable when that key is removed.
+    """
+    ciphertext = require_bytes("sealed value", ciphertext)
     keyring = rows.tables["keyring"].get(KEYRING_KEY)
     data_key = None if keyring is None else unpack(keyring).get("data_key")
-    if data_key is not None and data_key != read_data_key_id(sealed):
+    if data_key is not None and data_key != read_data_key_id(ciphertext):
         raise RuleViolation(
             "conflict", f"secret {name} was sealed by a data key that has been replaced"
         )
 
 
 def put_keyring(rows: StateRows, body: list[Any]) -> None:
-    """Write the wrapped keyring and accept all its data keys. The body is [wrapped, expect]."""
+    """Write the encrypted keyring, and accept secrets encrypted with any key in it.
+
+    The command body is [encrypted keyring, expected revision].
+    """
     wrapped, expect = body
-    _put_keyring(rows, {"wrapped": require_bytes("wrapped keyring", wrapped)}, expect)
+    _write_keyring_row(rows, {"wrapped": require_bytes("wrapped keyring", wrapped)}, expect)
 
 
-def restrict_keyring(rows: StateRows, body: list[Any]) -> None:
-    """Write the wrapped keyring and accept only one data key for new secrets.
+def put_keyring_with_single_data_key(rows: StateRows, body: list[Any]) -> None:
+    """Write the encrypted keyring, and accept only one data key for new secrets.
 
-    The body is [wrapped, data key id, expect].
+    The command body is [encrypted keyring, data key id, expected revision].
     """
     wrapped, data_key, expect = body
     fields = {
         "data_key": require_bytes("data key id", data_key),
         "wrapped": require_bytes("wrapped keyring", wrapped),
     }
-    _put_keyring(rows, fields, expect)
+    _write_keyring_row(rows, fields, expect)
 
 
-def _put_keyring(rows: StateRows, fields: dict[str, Any], expect: object) -> None:
+def _write_keyring_row(rows: StateRows, fields: dict[str, Any], expect: object) -> None:
     rows.put(
         "keyring",
         KEYRING_KEY,

@@ -23,8 +23,8 @@ from .rows import (
     Referrers,
     RuleViolation,
     StateRows,
-    check_extension_version,
-    check_size,
+    check_extension_not_downgraded,
+    check_row_size_within_limit,
     quote_field,
     require_bytes,
     require_text,
@@ -40,46 +40,47 @@ _NOT_USER_DATA: Final = ("keyring", "metrics", *NOT_ARCHIVED)
 
 
 def stage_rows(rows: StateRows, body: list[Any]) -> None:
-    """Stage rows for a restore. The body is [restore, kind, [[key, row], ...]].
+    """Store archive rows in temporary tables until an online restore is committed.
 
-    An empty kind starts the restore, which is rejected while another restore is in progress.
+    The command body is [restore id, table name, [[key, row], ...]]. An empty table name starts the
+    restore, which is rejected while another restore is in progress.
     """
     restore, kind, records = body
     require_text("restore", restore, max_bytes=limits.NAME_BYTES)
     if kind == "":
         _begin_restore(rows, restore)
     else:
-        _check_restore_active(rows, restore)
-        _stage_records(rows, kind, records)
-    _record_progress(rows, restore)
+        _check_restore_in_progress(rows, restore)
+        _add_rows_to_staged_table(rows, kind, records)
+    _record_restore_activity_time(rows, restore)
 
 
 def stage_empty_rows(rows: StateRows, body: list[Any]) -> None:
     """Stage extension rows that have no bytes. The body is [restore, kind, [key, ...]]."""
     restore, kind, keys = body
-    _check_restore_active(rows, restore)
+    _check_restore_in_progress(rows, restore)
     if type(kind) is not str or not is_application_table(kind) or type(keys) is not list:
         raise RuleViolation("invalid", "empty rows must be a list of keys of an extension")
-    _stage_records(rows, kind, [[key, b""] for key in keys], are_empty=True)
-    _record_progress(rows, restore)
+    _add_rows_to_staged_table(rows, kind, [[key, b""] for key in keys], are_empty=True)
+    _record_restore_activity_time(rows, restore)
 
 
-def _record_progress(rows: StateRows, restore: str) -> None:
+def _record_restore_activity_time(rows: StateRows, restore: str) -> None:
     table = rows.tables.setdefault(STAGED + RESTORE, Table(STAGED + RESTORE))
     table.put(RESTORE, pack([restore, rows.time_ms]))
 
 
 def commit_restore(rows: StateRows, body: list[Any]) -> None:
-    """Replace the current rows with the staged rows.
+    """Finish an online restore by replacing the current rows with the staged rows.
 
     The body is [restore, revision, time_ms, {kind: fingerprint}, paused, seen, {kind: version}],
-    where the numbers and maps describe the archive. If `seen` is given, it must equal the current
-    `user_data_fingerprints`. Backup records and locks are kept, and so is the keyring if the
-    archive has none.
+    where the numbers and maps describe the archive. `seen` optionally holds the hashes of the user
+    data when the restore was prepared; the command is rejected if that data has changed since.
+    Backup records and locks are kept, and so is the keyring if the archive has none.
 
     This takes as long as reading `acl`, `ingress` and `metrics` once; the tables of jobs and
-    secrets are just swapped. The proposer has already loaded the staged rows, so a malformed row is
-    a defect.
+    secrets are just swapped. The node that proposed the restore has already loaded the same rows,
+    so a malformed row here indicates a bug.
 
     Raises:
         StateDefect: A newer version of an extension than this node's wrote the rows.
@@ -87,8 +88,8 @@ def commit_restore(rows: StateRows, body: list[Any]) -> None:
     restore, revision, time_ms, fingerprints, paused, *optional = body
     expected, versions = (*optional, None, None)[:2]  # Older bodies lack one or both.
     versions = {} if versions is None else versions
-    _check_restore_active(rows, restore)
-    if expected not in (None, user_data_fingerprints(rows.tables)):
+    _check_restore_in_progress(rows, restore)
+    if expected not in (None, collect_user_data_fingerprints(rows.tables)):
         raise RuleViolation("conflict", "the state changed while this restore was being prepared")
     staged = _get_staged_tables(rows)
     if {kind: table.fingerprint.to_bytes(32) for kind, table in staged.items()} != fingerprints:
@@ -100,7 +101,7 @@ def commit_restore(rows: StateRows, body: list[Any]) -> None:
     if not is_version_map(versions):
         raise RuleViolation("invalid", "versions must map each kind to an integer")
     for extension in rows.extensions.values():
-        check_extension_version(extension, versions.get(extension.section, 0))
+        check_extension_not_downgraded(extension, versions.get(extension.section, 0))
     _discard_staged_tables(rows)
     for kind in {*rows.tables, *staged}.difference(NOT_ARCHIVED):
         if kind in staged or kind != "keyring":
@@ -122,7 +123,7 @@ def commit_restore(rows: StateRows, body: list[Any]) -> None:
         )
 
 
-def user_data_fingerprints(tables: Mapping[str, Table | TableView]) -> dict[str, bytes]:
+def collect_user_data_fingerprints(tables: Mapping[str, Table | TableView]) -> dict[str, bytes]:
     """Return the fingerprints of the tables whose changes a user would miss after a restore.
 
     Metrics are excluded, because they change every minute.
@@ -146,7 +147,7 @@ def get_active_restore(rows: StateRows) -> tuple[str, int] | None:
 
 def abort_restore(rows: StateRows, body: list[Any]) -> None:
     """Discard the staged rows of a restore. The body is [restore]."""
-    _check_restore_active(rows, body[0])
+    _check_restore_in_progress(rows, body[0])
     _discard_staged_tables(rows)
 
 
@@ -158,7 +159,7 @@ def _begin_restore(rows: StateRows, restore: str) -> None:
         _discard_staged_tables(rows)
 
 
-def _stage_records(
+def _add_rows_to_staged_table(
     rows: StateRows, kind: object, records: object, *, are_empty: bool = False
 ) -> None:
     if type(kind) is not str or not (kind in KINDS or is_extension(kind)):
@@ -169,7 +170,7 @@ def _stage_records(
     for key, row in records:
         key = require_text("key", key, max_bytes=limits.ARCHIVE_KEY_BYTES)
         if not are_empty:
-            check_size(kind, key, require_bytes("row", row))
+            check_row_size_within_limit(kind, key, require_bytes("row", row))
     if len(dict(records)) < len(records) or any(table.get(key) is not None for key, _ in records):
         raise RuleViolation("conflict", f"a row of {kind} appears twice")
     count = sum(staged.count for staged in _get_staged_tables(rows).values()) + len(records)
@@ -181,7 +182,7 @@ def _stage_records(
     rows.tables[STAGED + kind] = table
 
 
-def _check_restore_active(rows: StateRows, restore: object) -> None:
+def _check_restore_in_progress(rows: StateRows, restore: object) -> None:
     active = get_active_restore(rows)
     if active is None or active[0] != restore:
         raise RuleViolation("conflict", "this restore is no longer in progress: start it again")

@@ -46,7 +46,7 @@ class SortedKeys:
 NO_KEYS: Final = SortedKeys(())  # shared by all empty dicts
 
 
-def new_key_caches() -> list[SortedKeys]:
+def build_sorted_key_caches() -> list[SortedKeys]:
     """Return an unfilled sorted-key cache for each dict of a table."""
     return [SortedKeys() for _ in range(PART_COUNT)]
 

@@ -23,7 +23,7 @@ from .table_view import (
     Part,
     SortedKeys,
     TableView,
-    new_key_caches,
+    build_sorted_key_caches,
     part_index_for_key,
 )
 
@@ -43,7 +43,7 @@ def row_digest(kind: str, key: str, row: bytes) -> int:
     return int.from_bytes(sha256(head + len(name).to_bytes(4) + name + row).digest())
 
 
-def digest_sum(kind: str, rows: Iterable[tuple[str, bytes]]) -> int:
+def sum_row_digests(kind: str, rows: Iterable[tuple[str, bytes]]) -> int:
     """Return the sum of `row_digest` over rows of one kind, not reduced modulo 2^256.
 
     This is a third faster than separate calls. Pass rows in batches, as all digests are held in
@@ -58,7 +58,11 @@ def digest_sum(kind: str, rows: Iterable[tuple[str, bytes]]) -> int:
 
 
 def _digest_prefix(kind: str) -> bytes:
-    """Return the hash prefix of a table. Staged tables use their final name to avoid rehashing."""
+    """Return the bytes that precede each row of a table in the input of the row's hash.
+
+    A table staged for a restore uses the name it will have after the commit, so that its rows need
+    not be hashed again.
+    """
     return b"%b\0" % kind.removeprefix(STAGED).encode()
 
 
@@ -93,7 +97,9 @@ class Table:
             zlib.crc32(name) % PART_COUNT
         )  # `part_index_for_key` would encode the key again.
         part = (
-            self._writable_part(part_index) if self._shared[part_index] else self.parts[part_index]
+            self._get_writable_part(part_index)
+            if self._shared[part_index]
+            else self.parts[part_index]
         )
         old = part.get(key)
         head = self._digest_prefix + len(name).to_bytes(4) + name
@@ -116,14 +122,14 @@ class Table:
         This takes half the time of calling `put`, or a sixth if their `fingerprint` is given.
         """
         source, crc32, digest_total = iter(rows), zlib.crc32, 0
-        self._orders = new_key_caches()
+        self._orders = build_sorted_key_caches()
         while batch := list(islice(source, _FILL_ROWS)):
             for key, row in batch:
                 part_index = (
                     crc32(key.encode()) % PART_COUNT
                 )  # `part_index_for_key` is inlined for speed.
                 part = (
-                    self._writable_part(part_index)
+                    self._get_writable_part(part_index)
                     if self._shared[part_index]
                     else self.parts[part_index]
                 )
@@ -133,13 +139,13 @@ class Table:
             self.count += len(batch)
             self.size_bytes += sum([len(row) for _, row in batch])
             if fingerprint is None:
-                digest_total += digest_sum(self.kind, batch)
+                digest_total += sum_row_digests(self.kind, batch)
         self.fingerprint = (self.fingerprint + (fingerprint or digest_total)) & FINGERPRINT_MASK
 
     def delete(self, key: str) -> bytes:
         """Delete an existing row and return its content."""
         part_index = part_index_for_key(key)
-        old = self._writable_part(part_index).pop(key)
+        old = self._get_writable_part(part_index).pop(key)
         self._orders[part_index] = SortedKeys()
         self.count -= 1
         self.size_bytes -= len(old)
@@ -158,8 +164,8 @@ class Table:
         parts, orders = self.parts.copy(), self._orders.copy()
         return TableView(self.kind, parts, self.count, self.fingerprint, self.version, orders)
 
-    def _writable_part(self, part_index: int) -> Part:
-        """Return a part for writing, copying it first if a live view shares it."""
+    def _get_writable_part(self, part_index: int) -> Part:
+        """Return one of the table's dicts for writing, copying it first if a reader shares it."""
         if self._shared[part_index]:
             if len(self._views):
                 self.parts[part_index] = self.parts[part_index].copy()

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from .extensions import TASKS
-from .rows import LOCKS, StateRows, check_name, check_size, require_bytes
+from .rows import LOCKS, StateRows, check_name, check_row_size_within_limit, require_bytes
 
 TASK_LOCK_PREFIX: Final = "task/"  # A task's lock is named by this prefix and the task's name.
 
@@ -20,15 +20,15 @@ def put_task(rows: StateRows, body: list[Any]) -> None:
     check_name("task", name)
     old = rows.get_row(TASKS, name, expect)
     row = rows.encode_row(old, {"record": require_bytes(f"record of task {name}", record)})
-    check_size(TASKS, name, row)
+    check_row_size_within_limit(TASKS, name, row)
     rows.put(TASKS, name, row)
 
 
 def put_task_as_holder(rows: StateRows, body: list[Any]) -> None:
-    """Write a task's record on behalf of its holder. The body is [name, record, expect, fence].
+    """Write a task's record for the process that holds the task's lock.
 
-    The command is rejected unless the task's lock has that fencing token, because a previous holder
-    may have been suspended without noticing that it lost the lock.
+    The body is [name, record, expect, fence]. The command is rejected unless the lock's fencing
+    token equals `fence`, because a suspended process may not have noticed that it lost the lock.
     """
     name, record, expect, fence = body
     check_name("task", name)

@@ -52,7 +52,7 @@ class _Field:
         """Raise _Mismatch unless the value is acceptable."""
         raise NotImplementedError
 
-    def wrong_type(self, value: object) -> _Mismatch:
+    def build_wrong_type_error(self, value: object) -> _Mismatch:
         problem = f"must be {self.description}, not {describe_type(value)}"
         is_encodable = type(value) in _ENCODED_TYPES
         return _Mismatch(problem if is_encodable else f"cannot be encoded: it {problem}")
@@ -65,13 +65,13 @@ class _Scalar(_Field):
 
     def check(self, value: Any) -> None:
         if type(value) not in self._types:
-            raise self.wrong_type(value)
+            raise self.build_wrong_type_error(value)
 
 
 class _TextField(_Field):
     def check(self, value: Any) -> None:
         if type(value) is not str:
-            raise self.wrong_type(value)
+            raise self.build_wrong_type_error(value)
         if not value.isascii():
             try:
                 value.encode()
@@ -93,7 +93,7 @@ class _Integer(_Field):
 
     def check(self, value: Any) -> None:
         if type(value) is not int:
-            raise self.wrong_type(value)
+            raise self.build_wrong_type_error(value)
         if not _ENCODED_INT_MIN <= value <= _ENCODED_INT_MAX:
             raise _Mismatch("cannot be encoded: it is beyond 64 bits")
         if value > self._maximum:
@@ -132,7 +132,7 @@ class _List(_Field):
 
     def check(self, value: Any) -> None:
         if type(value) is not list:
-            raise self.wrong_type(value)
+            raise self.build_wrong_type_error(value)
         position = 0
         try:
             for item in value:
@@ -152,7 +152,7 @@ class _Map(_Field):
 
     def check(self, value: Any) -> None:
         if type(value) is not dict:
-            raise self.wrong_type(value)
+            raise self.build_wrong_type_error(value)
         for key, item in value.items():
             try:
                 _TEXT.check(key)
@@ -175,13 +175,17 @@ class _Tuple(_Field):
 
     def check(self, value: Any) -> None:
         if type(value) is not list:
-            raise self.wrong_type(value)
+            raise self.build_wrong_type_error(value)
         if len(value) != len(self._fields):
             raise _Mismatch(f"must be {self.description}")
         self.check_values(value)
 
     def check_values(self, values: list[Any]) -> None:
-        """Check the leading fields. Older releases write bodies without the last fields."""
+        """Check each value against the type of the field at the same position.
+
+        There may be fewer values than fields, because older releases omit fields that were added
+        later.
+        """
         position = 0
         try:
             for value in values:
@@ -201,7 +205,7 @@ class _Struct(_Tuple):
 
     def check(self, value: Any) -> None:
         if type(value) is not dict:
-            raise self.wrong_type(value)
+            raise self.build_wrong_type_error(value)
         if {key if type(key) is str else None for key in value} != set(self.names):
             raise _Mismatch(f"must have the fields {', '.join(self.names)}")
         self.check_values([value[name] for name in self.names])
@@ -259,7 +263,7 @@ _FIELDS: Final[dict[str, _Field]] = {
     "ttl_s": _Optional(_STORED_INTEGER),
     "versions": _Optional(_Map(_COUNT)),
     "was": _Optional(_TEXT),
-    "operations": _Scalar("a list", (list,)),  # _check_operation checks each of them.
+    "operations": _Scalar("a list", (list,)),  # Each operation is checked separately.
 }
 _OVERRIDES: Final[dict[tuple[int, str], _Field]] = {
     (c.CallExtension.kind, "name"): _ExtensionName("text"),
@@ -286,29 +290,32 @@ def validate_command(kind: int, body: list[Any], actor: object, source: object) 
         actor: The name of the caller, which the audit log stores.
         source: The address of the caller, which the audit log stores.
     """
-    _check_caller("name", actor)
-    _check_caller("source", source)
+    _check_actor_field_is_short_text("name", actor)
+    _check_actor_field_is_short_text("source", source)
     try:
         _BODIES[kind].check_values(body)
     except _Mismatch as mismatch:
-        raise _build_rejection(mismatch, kind, body) from None
+        raise _build_field_mismatch_error(mismatch, kind, body) from None
     if kind == _TRANSACTION:
         for number, operation in enumerate(body[0], 1):
             try:
-                _check_operation(operation)
+                _check_operation_field_types(operation)
             except CommandRejected as error:
-                raise _invalid_error(f"operation {number}: {error.message}") from None
+                raise _build_invalid_command_error(f"operation {number}: {error.message}") from None
 
 
 def validate_renewal(leases: list[Any], waiters: list[Any]) -> None:
-    """Raise CommandRejected unless a lock renewal can be sent to the leader as one frame.
+    """Raise CommandRejected if a lock renewal is malformed or too large to send.
 
-    Each waiter is a list of its id, lock, holder and milliseconds waited.
+    `leases` holds the ids of the leases to renew. Each item of `waiters` describes a client that
+    waits for a lock: [waiter id, lock name, holder name, milliseconds waited].
     """
     try:
         _RENEWAL.check_values([leases, waiters])
     except _Mismatch as mismatch:
-        raise _invalid_error(f"renewal: {'.'.join(mismatch.path)} {mismatch.problem}") from None
+        raise _build_invalid_command_error(
+            f"renewal: {'.'.join(mismatch.path)} {mismatch.problem}"
+        ) from None
     size_bytes = len(pack([leases, waiters]))
     if size_bytes > limits.RENEWAL_BYTES:
         raise CommandRejected(
@@ -328,36 +335,40 @@ def check_command_size(command: bytes) -> None:
         )
 
 
-def _check_caller(field: str, value: Any) -> None:
+def _check_actor_field_is_short_text(field: str, value: Any) -> None:
     try:
         _TEXT.check(value)
     except _Mismatch as mismatch:
-        raise _invalid_error(f"the actor's {field} {mismatch.problem}") from None
+        raise _build_invalid_command_error(f"the actor's {field} {mismatch.problem}") from None
     if len(value) > limits.ACTOR_CHARACTERS:
-        raise _invalid_error(
+        raise _build_invalid_command_error(
             f"the actor's {field} has {len(value)} characters, "
             f"the limit is {limits.ACTOR_CHARACTERS}"
         )
 
 
-def _check_operation(operation: Any) -> None:
+def _check_operation_field_types(operation: Any) -> None:
     if type(operation) is not list or len(operation) != 2 or type(operation[0]) is not int:
-        raise _invalid_error("an operation must be a kind and a list")
+        raise _build_invalid_command_error("an operation must be a kind and a list")
     kind, body = operation
     fields = _EXPECTATION if kind == c.EXPECT else _BODIES.get(kind)
     if fields is None:
-        raise _invalid_error("an operation must be of a known kind")
+        raise _build_invalid_command_error(
+            "a transaction operation must be of a known kind of command"
+        )
     if kind == _TRANSACTION:
-        raise _invalid_error(f"a command of kind {kind} cannot be part of a transaction")
+        raise _build_invalid_command_error(
+            f"a command of kind {kind} cannot be part of a transaction"
+        )
     try:
         fields.check(body)
     except _Mismatch as mismatch:
-        raise _build_rejection(mismatch, kind, body) from None
+        raise _build_field_mismatch_error(mismatch, kind, body) from None
     if kind == c.EXPECT and body[0] not in EXPECTATION_TABLES:
-        raise _invalid_error("an expectation must be a table, a name and a revision")
+        raise _build_invalid_command_error("an expectation must be a table, a name and a revision")
 
 
-def _build_rejection(mismatch: _Mismatch, kind: int, body: Any) -> CommandRejected:
+def _build_field_mismatch_error(mismatch: _Mismatch, kind: int, body: Any) -> CommandRejected:
     """Build an error such as `ingress shop: spec.port must be a whole number, not text`."""
     subject = "expectation"
     if kind != c.EXPECT:
@@ -366,8 +377,10 @@ def _build_rejection(mismatch: _Mismatch, kind: int, body: Any) -> CommandReject
         names = _BODIES[kind].names
         if mismatch.path and "name" in names and find_name_error(body[names.index("name")]) is None:
             subject += f" {body[names.index('name')]}"
-    return _invalid_error(f"{subject}: {'.'.join(mismatch.path) or 'the body'} {mismatch.problem}")
+    return _build_invalid_command_error(
+        f"{subject}: {'.'.join(mismatch.path) or 'the body'} {mismatch.problem}"
+    )
 
 
-def _invalid_error(message: str) -> CommandRejected:
+def _build_invalid_command_error(message: str) -> CommandRejected:
     return CommandRejected("invalid", message)

@@ -32,7 +32,9 @@ def put(rows: StateRows, kind: str, key: str, fields: Row, expect: object) -> No
         row.update(fields)
         row["revision"] = rows.revision + 1
     else:
-        row[HISTORY] = _trim_history([*row.get(HISTORY, ()), _pack_previous_version(row, fields)])
+        row[HISTORY] = _trim_version_history(
+            [*row.get(HISTORY, ()), _pack_previous_version(row, fields)]
+        )
         row.update(rows.add_metadata(row, fields))
     rows.put(kind, key, pack_versioned_row(row))
 
@@ -69,7 +71,7 @@ def _pack_previous_version(old: Row, fields: Row) -> bytes:
     return pack({name: old[name] for name in sorted((*fields, *VERSION_STAMP))})
 
 
-def _trim_history(history: list[bytes]) -> list[bytes]:
+def _trim_version_history(history: list[bytes]) -> list[bytes]:
     """Trim a history to the limits, always keeping the last version so that it can be restored."""
     history = history[-limits.HISTORY_VERSIONS :]
     while len(history) > 1 and sum(map(len, history)) > limits.HISTORY_BYTES:

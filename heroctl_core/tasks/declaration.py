@@ -10,9 +10,9 @@ from datetime import UTC, datetime, timedelta
 from typing import Final
 from zoneinfo import ZoneInfo
 
-from ..base.clock import is_seconds
+from ..base.clock import is_valid_duration_s
 from ..base.quoting import quote
-from ..base.schedule import find_cron_error, find_step_error
+from ..base.schedule import find_cron_error, find_cron_step_error
 from ..errors import CommandRejected, UsageError
 from .schedules import IntervalSchedule, OneTimeSchedule
 from .scheduling import TaskPlan, build_plan
@@ -55,9 +55,9 @@ def build_declared_task_plan(
 
 def check_time_limits(max_s: object, grace_s: object) -> None:
     """Raise UsageError unless `max_s` and `grace_s` are valid numbers of seconds."""
-    if max_s is not None and not (is_seconds(max_s) and max_s):
+    if max_s is not None and not (is_valid_duration_s(max_s) and max_s):
         raise UsageError(f"max_s is {quote(max_s)}, not a number of seconds")
-    if not is_seconds(grace_s):
+    if not is_valid_duration_s(grace_s):
         raise UsageError(f"grace_s is {quote(grace_s)}, not a number of seconds")
 
 
@@ -70,7 +70,7 @@ def _expand_cron_nickname(cron: object) -> str:
     elif find_cron_error(line):
         return line  # `build_plan` reports it.
     else:
-        problem = find_step_error(line)
+        problem = find_cron_step_error(line)
     if problem:
         raise CommandRejected(
             "invalid", f"cron is {quote(cron)}: it {problem}", hint=_INTERVAL_HINT

@@ -16,7 +16,7 @@ from functools import lru_cache
 from typing import Any, Final
 
 from .. import limits
-from ..base.clock import is_future_dated, is_seconds
+from ..base.clock import is_future_dated, is_valid_duration_s
 from ..base.quoting import quote
 from ..base.schedule import find_cron_error, find_timezone_error
 from ..errors import CommandRejected
@@ -77,7 +77,7 @@ def build_plan(
     if type(retries) is not int or not 0 <= retries <= limits.TASK_RETRIES:
         allowed = f"0 to {limits.TASK_RETRIES}"
         raise CommandRejected("invalid", f"retries is {quote(retries)}; allowed: {allowed}")
-    if not is_seconds(backoff_s) or backoff_s > MAX_BACKOFF_S:
+    if not is_valid_duration_s(backoff_s) or backoff_s > MAX_BACKOFF_S:
         allowed = f"0 to {MAX_BACKOFF_S:g} seconds"
         raise CommandRejected("invalid", f"backoff_s is {quote(backoff_s)}; allowed: {allowed}")
     return TaskPlan(parse_schedule(cron, zone), late_s, on_lost == "again", retries, backoff_s)

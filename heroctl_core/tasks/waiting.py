@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from ..base.clock import is_seconds
+from ..base.clock import is_valid_duration_s
 from ..base.quoting import quote
 from ..errors import CommandRejected, OutcomeUnknown, UsageError
 from ..values.tasks import Task, TaskRun, TaskRunState
@@ -20,7 +20,7 @@ class RunWaiter:
     """
 
     def __init__(self, timeout_s: float, now_s: float) -> None:
-        if not is_seconds(timeout_s):
+        if not is_valid_duration_s(timeout_s):
             raise UsageError(f"timeout_s is {quote(timeout_s)}, not a number of seconds")
         self._timeout_s, self._started_s = timeout_s, now_s
 

@@ -56,7 +56,7 @@ def check_json(text: str) -> None:
         return
     assert value == json.loads(text)
     with suppress(TextParseError):
-        json_text.find_positions(text)
+        json_text.find_key_and_value_positions(text)
 
 
 def check_documents(text: str) -> None:

@@ -88,6 +88,6 @@ def test_hourly_schedule_follows_repeated_and_skipped_hours(
         if shown.fullmatch(f"{datetime.fromtimestamp(second, ZoneInfo(zone)):%M}")
     ]
     assert (
-        list(islice(Schedule(line, zone).iter_with_repeated_hour(start_ms), len(expected)))
+        list(islice(Schedule(line, zone).iter_due_including_repeated_hour(start_ms), len(expected)))
         == expected
     )

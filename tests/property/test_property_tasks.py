@@ -130,7 +130,8 @@ def simulate_and_check(plan: TaskPlan, seed: int, hours: int) -> World:
     last = dict(sorted(world.told))
     firsts = [*last]
     for time in takewhile(
-        lambda time: time < end_ms, plan.schedule.iter_with_repeated_hour(START_MS + HOUR_MS)
+        lambda time: time < end_ms,
+        plan.schedule.iter_due_including_repeated_hour(START_MS + HOUR_MS),
     ):
         assert time <= last[firsts[bisect_right(firsts, time) - 1]]
     return world

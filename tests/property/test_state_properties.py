@@ -17,7 +17,12 @@ from heroctl_core.state.invariants import find_violations
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.metrics import decode_block_samples
 from heroctl_core.state.outcome import Applied, Outcome, Rejected, Stamp
-from heroctl_core.state.points import NO_RISE, choose_decimal_scale, empty_tail, encode_samples
+from heroctl_core.state.points import (
+    NO_RISE,
+    build_empty_block_tail,
+    choose_decimal_scale,
+    encode_samples,
+)
 from heroctl_core.state.points import decode_samples as decode_points
 from heroctl_core.state.rows import KINDS as SECTIONS
 from heroctl_core.state.table_view import TableView
@@ -238,7 +243,7 @@ def test_encoded_samples_round_trip(
     found: dict[int, float], scale: int, cut: int, rise: int
 ) -> None:
     ordered = [(time_ms, value + 0.0) for time_ms, value in sorted(found.items())]
-    first, tail = encode_samples(empty_tail(0, scale, rise), ordered[:cut])
+    first, tail = encode_samples(build_empty_block_tail(0, scale, rise), ordered[:cut])
     second, tail = encode_samples(tail, ordered[cut:])
     assert decode_points(first + second, start_ms=0, scale=scale, rise=rise) == ordered
     assert tail.count == len(ordered)

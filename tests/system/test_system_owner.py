@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.base.files import chown_like, write_atomic
+from heroctl_core.base.files import chown_to_match_owner, write_atomic
 
 
 def test_file_swapped_for_hard_link_is_not_chowned(
@@ -28,5 +28,5 @@ def test_file_swapped_for_hard_link_is_not_chowned(
         chown(*where, **how)
 
     monkeypatch.setattr(os, "chown", swap)
-    chown_like(mine.parent, mine.parent)
+    chown_to_match_owner(mine.parent, mine.parent)
     assert roots.stat().st_uid == 0

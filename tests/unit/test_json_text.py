@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from heroctl_core.base.json_text import find_positions, load
+from heroctl_core.base.json_text import find_key_and_value_positions, load
 from heroctl_core.base.text import TextParseError
 
 VALUES = st.recursive(
@@ -26,7 +26,7 @@ VALUES = st.recursive(
 def test_every_value_is_parsed_and_located(value: object, indent: int | str | None) -> None:
     text = json.dumps(value, indent=indent, allow_nan=False)
     assert load(text) == value
-    found = find_positions(text)
+    found = find_key_and_value_positions(text)
     lines = text.split("\n")
     for path, (line, column) in found.values.items():
         here: object = value

@@ -22,9 +22,9 @@ from typing import BinaryIO, Final
 
 from ...base.files import (
     AtomicFile,
-    chown_like,
+    chown_to_match_owner,
     fsync_dir,
-    read_private,
+    read_private_file,
     wrap_os_errors,
     write_atomic,
 )
@@ -80,7 +80,7 @@ class DirectoryStorage:
             )  # Write this first, so that no object lacks metadata.
             with AtomicFile(target) as copy:
                 # The service must own the file, even if root writes it.
-                chown_like(copy.partial, self._path)
+                chown_to_match_owner(copy.partial, self._path)
                 while chunk := file.read(_CHUNK_BYTES):
                     copy.write(chunk)
                     progress(len(chunk))
@@ -91,7 +91,7 @@ class DirectoryStorage:
         with self._translate_file_errors():
             self._ensure_subdirectory()
             with AtomicFile(target) as copy:
-                chown_like(copy.partial, self._path)
+                chown_to_match_owner(copy.partial, self._path)
                 copy.write(data)
 
     def get(self, name: str, sink: BinaryIO, progress: ProgressCallback = no_progress) -> None:
@@ -173,7 +173,7 @@ class DirectoryStorage:
             except FileExistsError:
                 pass
             else:
-                chown_like(self._path, self._root)
+                chown_to_match_owner(self._path, self._root)
         # Always sync, because the creator may have been killed before it did.
         fsync_dir(self._root)
 
@@ -189,7 +189,7 @@ class DirectoryStorage:
         with wrap_os_errors(path.parent):
             path.parent.mkdir(mode=0o700, exist_ok=True)
         write_atomic(path, dump_json(metadata))
-        chown_like(path.parent if is_first else path, self._path)
+        chown_to_match_owner(path.parent if is_first else path, self._path)
 
     def _read_metadata(self, name: str) -> dict[str, str]:
         """Return an object's metadata, or an empty dict if its file is missing or unreadable.
@@ -198,7 +198,9 @@ class DirectoryStorage:
         information.
         """
         try:
-            data = read_private(self._metadata_path(name), max_bytes=_METADATA_BYTES, any_mode=True)
+            data = read_private_file(
+                self._metadata_path(name), max_bytes=_METADATA_BYTES, any_mode=True
+            )
             return {key: str(value) for key, value in load_json(data).items()}
         except (FileFault, ValueError):
             return {}

@@ -443,7 +443,7 @@ class DataDirectory:
 
     def _delete_old_generations(self, directory: Path) -> None:
         current = self.header.directory_name if self.header else ""
-        for path in files.select_expired_copies(
+        for path in files.select_expired_safety_copies(
             p for p in directory.iterdir() if p.name != current
         ):
             shutil.rmtree(path)

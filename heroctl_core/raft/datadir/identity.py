@@ -43,7 +43,7 @@ def read_json(path: Path, *, hint: str = _RECOVERY_HINT) -> dict[str, Any]:
     Raises:
         Damaged: The file is not a JSON object or its checksum does not match.
     """
-    text = files.read_private(path, max_bytes=_BYTES_MAX, any_mode=True)
+    text = files.read_private_file(path, max_bytes=_BYTES_MAX, any_mode=True)
     try:
         value = json.loads(text)
     except (ValueError, RecursionError) as error:

@@ -20,7 +20,7 @@ from ...base.files import AtomicFile, fsync_dir, wrap_os_errors
 from ...errors import Damaged, StateDefect
 from ...interpreter import yield_gil
 from ...state.machine import DumpState, StateMachine
-from ...state.tables import FINGERPRINT_MASK, digest_sum
+from ...state.tables import FINGERPRINT_MASK, sum_row_digests
 from ..interface import Lineage
 from ..log.records import DumpRef
 from ..log.segments import CORRUPTION_HINT
@@ -190,7 +190,7 @@ def _verify_written_dump(
     for kind, rows in reader.iter_row_batches():
         count, total = actual.get(kind, (0, 0))
         if rehash:
-            total = (total + digest_sum(kind, rows)) & FINGERPRINT_MASK
+            total = (total + sum_row_digests(kind, rows)) & FINGERPRINT_MASK
         actual[kind] = count + len(rows), total
     _check_rows_match_header(path, reader.header, actual)
 

@@ -39,7 +39,7 @@ def find_compatibility_error(
     refusal = _find_schema_error(command, configuration, schemas)
     if refusal is None and (extension := envelope.read_called_extension(command)) is not None:
         return _find_extension_error(*extension, configuration, extensions)
-    for kind, version in envelope.read_restored_versions(command).items():
+    for kind, version in envelope.read_restored_extension_versions(command).items():
         name = kind.removeprefix(PREFIX)
         # A node that has not registered the extension keeps its rows unchanged.
         registered = {

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from ... import limits
-from ...base.file_limit import EXHAUSTED, accept_failures, is_reserved
+from ...base.file_limit import EXHAUSTED, accept_failures, is_reserved_descriptor
 from ...config.model import split_address
 from ...errors import Busy, ConfigError
 
@@ -112,7 +112,7 @@ class TcpListener(Listener):
     def accept(self) -> tuple[socket.socket, Any]:
         """Accept a connection, or close it if the process is close to its open-file limit."""
         connection, address = super().accept()
-        if is_reserved(connection.fileno()):
+        if is_reserved_descriptor(connection.fileno()):
             connection.close()
             self.unauthenticated.evict_oldest_connection()  # Make room for the client's retry.
             accept_failures.record(self.label, "too many open files")

@@ -83,7 +83,12 @@ def test_interval_schedules_continue_through_dst_changes() -> None:
 
     def elapsed(line: str, start: str, count: int) -> list[str]:
         return format_times(
-            list(islice(Schedule(line, "Europe/Berlin").iter_with_repeated_hour(ms(start)), count))
+            list(
+                islice(
+                    Schedule(line, "Europe/Berlin").iter_due_including_repeated_hour(ms(start)),
+                    count,
+                )
+            )
         )
 
     quarters = ["25.10. 00:45", "25.10. 01:00", "25.10. 01:15"]
@@ -158,14 +163,14 @@ def test_range_may_wrap_around() -> None:
 
 
 def test_longest_gap_handles_uneven_schedules() -> None:
-    assert Schedule("0 3 1,2 * *").longest_gap_ms() == 30 * DAY_MS
-    assert Schedule("0 3 * * *").longest_gap_ms() == DAY_MS
+    assert Schedule("0 3 1,2 * *").estimate_longest_gap_ms() == 30 * DAY_MS
+    assert Schedule("0 3 * * *").estimate_longest_gap_ms() == DAY_MS
 
 
 def test_longest_gap_spans_the_weekend() -> None:
-    assert Schedule("*/15 9-17 * * 1-5").longest_gap_ms() == 63.25 * HOUR_MS
-    assert Schedule("*/15 0-9,20 * * *").longest_gap_ms() == 10.25 * HOUR_MS
-    assert Schedule("* * * * *").longest_gap_ms() == HOUR_MS / 60
+    assert Schedule("*/15 9-17 * * 1-5").estimate_longest_gap_ms() == 63.25 * HOUR_MS
+    assert Schedule("*/15 0-9,20 * * *").estimate_longest_gap_ms() == 10.25 * HOUR_MS
+    assert Schedule("* * * * *").estimate_longest_gap_ms() == HOUR_MS / 60
 
 
 def test_jitter_is_deterministic_per_cluster_and_time() -> None:

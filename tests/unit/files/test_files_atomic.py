@@ -15,9 +15,9 @@ import pytest
 from heroctl_core.base.files import (
     UNSYNCED_BYTES_MAX,
     AtomicFile,
-    chown_like,
+    chown_to_match_owner,
     fsync_dir,
-    read_private,
+    read_private_file,
     wrap_os_errors,
     write_atomic,
 )
@@ -188,9 +188,9 @@ def test_special_file_is_not_replaced(tmp_path: Path, *, overwrite: bool) -> Non
 def test_private_file_is_read(tmp_path: Path) -> None:
     path = tmp_path / "key"
     write_atomic(path, b"x" * 10)
-    assert read_private(path, max_bytes=10) == b"x" * 10
+    assert read_private_file(path, max_bytes=10) == b"x" * 10
     path.chmod(0o400)
-    assert read_private(path, max_bytes=10) == b"x" * 10
+    assert read_private_file(path, max_bytes=10) == b"x" * 10
 
 
 @pytest.mark.parametrize("mode", [0o640, 0o604, 0o620, 0o602, 0o660, 0o644])
@@ -198,25 +198,25 @@ def test_file_accessible_to_others_is_rejected(tmp_path: Path, mode: int) -> Non
     path = tmp_path / "key"
     write_atomic(path, b"x", mode=mode)
     with pytest.raises(FileFault, match=f"{mode:04o}") as caught:
-        read_private(path, max_bytes=10)
+        read_private_file(path, max_bytes=10)
     assert caught.value.hint == f"chmod 600 {path}"
-    assert read_private(path, max_bytes=10, any_mode=True) == b"x"
+    assert read_private_file(path, max_bytes=10, any_mode=True) == b"x"
 
 
 def test_oversized_private_file_is_rejected(tmp_path: Path) -> None:
     write_atomic(tmp_path / "key", b"x" * 11)
     with pytest.raises(FileFault, match="more than 10 bytes"):
-        read_private(tmp_path / "key", max_bytes=10)
+        read_private_file(tmp_path / "key", max_bytes=10)
 
 
 def test_read_private_rejects_pipes_directories_and_missing_files(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "pipe", 0o600)
     with pytest.raises(FileFault, match="not a regular file"):
-        read_private(tmp_path / "pipe", max_bytes=10)
+        read_private_file(tmp_path / "pipe", max_bytes=10)
     with pytest.raises(FileFault):
-        read_private(tmp_path, max_bytes=10)
+        read_private_file(tmp_path, max_bytes=10)
     with pytest.raises(FileFault, match="no such file"):
-        read_private(tmp_path / "missing", max_bytes=10)
+        read_private_file(tmp_path / "missing", max_bytes=10)
 
 
 def test_full_disk_error_has_a_hint_and_its_cause(tmp_path: Path) -> None:
@@ -246,7 +246,7 @@ def test_chown_like_works_as_root_and_skips_links(tmp_path: Path) -> None:
     is_root = os.geteuid() == 0
     if is_root:
         os.chown(like, 1234, 1235)
-    chown_like(created, like)
+    chown_to_match_owner(created, like)
     expected = (1234, 1235) if is_root else (os.geteuid(), os.getegid())
     for path in (created, created / "deep", created / "deep" / "file"):
         assert (path.stat().st_uid, path.stat().st_gid) == expected

@@ -18,10 +18,10 @@ def test_version_3_knows_exactly_the_kinds_that_it_was_released_with() -> None:
         *("ext-heroctl-settings", "ingress", "jobs", "locks", "nodes", "secrets")
     }
     numbers = {command.kind for command in rules._TRANSACTION_RULES}
-    known = {number for number in numbers if envelope.is_kind_in_version(number, 3)}
+    known = {number for number in numbers if envelope.is_command_kind_in_version(number, 3)}
     assert known == {1, 2, 3, 4, 9, 10, 11, 12, 40, 41}
 
 
 def test_put_with_several_fields_gets_no_default_rule() -> None:
     with pytest.raises(TypeError, match="PutJob needs a rule of its own"):
-        rules._build_default_rule(commands.PutJob, KINDS["job"])
+        rules._build_default_command_handler(commands.PutJob, KINDS["job"])

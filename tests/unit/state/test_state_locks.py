@@ -22,7 +22,7 @@ from heroctl_core.state.lock_commands import BreakLock, DropLocks, TakeLock
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Applied, Outcome, Rejected, Stamp
 from heroctl_core.state.rows import LOCKS
-from heroctl_core.state.staging import user_data_fingerprints
+from heroctl_core.state.staging import collect_user_data_fingerprints
 
 NOW_MS = 1_700_000_000_000
 ONE, OTHER = b"1" * 16, b"2" * 16
@@ -165,9 +165,9 @@ def test_raft_snapshot_has_the_lock_table_only_if_locks_exist() -> None:
 def test_online_restore_leaves_locks_unchanged() -> None:
     """Archives contain no locks, and acquiring one does not conflict with a restore."""
     state = LockedState()
-    before = user_data_fingerprints(state.machine.view().tables)
+    before = collect_user_data_fingerprints(state.machine.view().tables)
     state.send(take("reports", OTHER))
-    assert user_data_fingerprints(state.machine.view().tables) == before
+    assert collect_user_data_fingerprints(state.machine.view().tables) == before
     state.send(StageRows("r", "", []))
     assert isinstance(state.send(StageRows("r", LOCKS, [["x", b"\x80"]])), Rejected)
     done = state.send(CommitRestore("r", 0, 0, {}, seen=before))

@@ -25,7 +25,7 @@ from heroctl_core.state.invariants import find_violations
 from heroctl_core.state.machine import StateMachine, View
 from heroctl_core.state.outcome import Applied, Outcome, Rejected, Stamp
 from heroctl_core.state.rows import BACKUPS
-from heroctl_core.state.staging import ABANDONED_MS, user_data_fingerprints
+from heroctl_core.state.staging import ABANDONED_MS, collect_user_data_fingerprints
 
 T0 = 1_780_000_000_000
 RULE = {"resource": "job", "name": "*", "actions": ["read"], "effect": "allow"}
@@ -162,12 +162,12 @@ def test_conditional_commit_conflicts_with_concurrent_writes() -> None:
     """Metric samples do not conflict. Commands from before the condition existed have none."""
     machine, view = running_machine(), archive_view()
     stage(machine, view)
-    conditional = replace(commit(view), seen=user_data_fingerprints(machine.view().tables))
+    conditional = replace(commit(view), seen=collect_user_data_fingerprints(machine.view().tables))
     assert isinstance(apply(machine, job("meanwhile")), Applied)
     refused = apply(machine, conditional)
     assert isinstance(refused, Rejected)
     assert (refused.reason, "the state changed while" in refused.message) == ("conflict", True)
-    again = replace(conditional, seen=user_data_fingerprints(machine.view().tables))
+    again = replace(conditional, seen=collect_user_data_fingerprints(machine.view().tables))
     assert isinstance(apply(machine, AppendMetrics([["cpu", {}, [[T0, 1.0]]]])), Applied)
     number, body = to_operation(commit(view))
     for missing in (1, 2):

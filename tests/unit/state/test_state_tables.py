@@ -16,7 +16,7 @@ from heroctl_core import limits
 from heroctl_core.base.codec import shard_for_key
 from heroctl_core.state import table_view
 from heroctl_core.state.machine import StateMachine
-from heroctl_core.state.tables import Table, digest_sum, row_digest
+from heroctl_core.state.tables import Table, row_digest, sum_row_digests
 
 
 def make_table(count: int) -> Table:
@@ -241,8 +241,8 @@ def test_bulk_load_rejects_a_duplicate_key() -> None:
 
 def test_digest_sum_equals_the_sum_of_row_digests() -> None:
     rows = [("", b""), ("web", b"row"), ("größe", b"x" * 1000), ("k" * 300, b"\0")]
-    assert digest_sum("jobs", rows) == sum(row_digest("jobs", key, row) for key, row in rows)
-    assert digest_sum("jobs", []) == 0
+    assert sum_row_digests("jobs", rows) == sum(row_digest("jobs", key, row) for key, row in rows)
+    assert sum_row_digests("jobs", []) == 0
 
 
 def test_row_digest_separates_its_fields_and_is_stable() -> None:
