@@ -43,8 +43,11 @@ class Snapshots(RemoteService):
         with (
             AtomicFile(target, overwrite=overwrite)
             if isinstance(target, str | Path)
-            else nullcontext(target)
-        ) as sink:
+            else nullcontext(target) as sink,
+            wrap_os_errors(
+                getattr(target, "name", "the archive") if sink is target else str(target)
+            ),
+        ):
             received = await self._client.download("/v1/snapshot", query, sink)
         return parse_dataclass(Snapshot, received.summary, duration_s=monotonic() - started_s)
 

@@ -148,8 +148,7 @@ class EndpointMixin:
             while chunk := await connection.read_chunk(TRANSFER_TIMEOUT_S):
                 digest.update(chunk)
                 count += len(chunk)
-                with wrap_os_errors(getattr(sink, "name", "the archive")):
-                    sink.write(chunk)
+                sink.write(chunk)
         except ResponseLost as error:
             if size:
                 message = f"the download was interrupted after {count} of {size} bytes"

@@ -82,7 +82,7 @@ def test_bootstrap_command_warns_about_existing_backups(config: Config, tmp_path
     )
 
 
-def test_backups_of_other_clusters_are_ignored(config: Config) -> None:
+def test_snapshots_of_other_clusters_are_ignored(config: Config) -> None:
     assert checked(config) == ""
     with pytest.raises(UsageError, match="is empty") as refused:
         checked(config, bootstrap=False)

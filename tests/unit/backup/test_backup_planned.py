@@ -42,7 +42,7 @@ def test_run_request_is_idempotent_exclusive_and_audited(node: BackedUp) -> None
     node.planner.run_due()
     done = planned(node).progress(asked.run.name)
     assert done.run.state == "done" and done.copies.keys() == {"local@memory", "near", "far"}
-    log = node.node.replicator.machine.audit.newest()
+    log = node.node.replicator.machine.audit.iter_newest_first()
     assert "alice" in {record[3] for record in log if record[4:6] == ("local", 27)}
     assert [p.run.by_hand for p in planned(node).runs()] == [True, False]
 

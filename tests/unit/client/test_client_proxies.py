@@ -6,6 +6,7 @@ import asyncio
 import io
 import json
 import re
+import threading
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -73,8 +74,17 @@ def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedNode]:
 def pauses(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     """Record the pauses of the blocking clients instead of waiting."""
     recorded: list[float] = []
-    monkeypatch.setattr(calls, "sleep", recorded.append)
-    monkeypatch.setattr(endpoints, "sleep", recorded.append)
+    test_thread, real_sleep = threading.current_thread(), calls.sleep
+
+    def record(seconds: float) -> None:
+        # A client that an earlier test closed may still be retrying in a background thread.
+        if threading.current_thread() is test_thread:
+            recorded.append(seconds)
+        else:
+            real_sleep(seconds)
+
+    monkeypatch.setattr(calls, "sleep", record)
+    monkeypatch.setattr(endpoints, "sleep", record)
     return recorded
 
 

@@ -6,7 +6,7 @@ from concurrent.futures import Future
 
 import pytest
 
-from heroctl_core.errors import CommandRejected, NotApplied, RecoveryError
+from heroctl_core.errors import NotApplied, NotFound, RecoveryError
 from heroctl_core.raft.interface import AdminOperation, Member
 from heroctl_core.state.outcome import Applied, Outcome
 from tests.harness.raft_bench import RaftBench, members
@@ -168,7 +168,7 @@ def test_ineligible_target_is_refused() -> None:
     cases = {
         "node-c": (RecoveryError, "is not responding"),
         "node-d": (RecoveryError, "is a learner"),
-        "nobody": (CommandRejected, "is not a member"),
+        "nobody": (NotFound, "is not a member"),
     }
     for to, (kind, words) in cases.items():
         request = transfer(bench, "b", to)
