@@ -82,7 +82,7 @@ def _build_label_query(
     for label in labels:
         key, equals, value = label.partition("=")
         if not equals or key.endswith("!"):
-            raise UsageError(f"invalid --label {label!r}; allowed: KEY=VALUE")
+            raise UsageError(f"invalid label {label!r}; allowed: KEY=VALUE")
         value = value.removeprefix("=")  # Accept KEY==VALUE too, as kubectl does.
         query[f"label.{key}"] = value
     return query
