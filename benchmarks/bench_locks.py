@@ -1,4 +1,4 @@
-"""How locks compare with those of etcd: take and release, a dead holder, many who wait.
+"""Locks compared with etcd's: acquire and release, a dead holder, and many waiters.
 
 Three nodes each, on the same disk, with TLS between them. Ours are taken in the leader's process,
 etcd's through its JSON gateway from the same Python threads, each with one lease for all its locks.
@@ -43,9 +43,9 @@ LINES: Final = (
     Line("clients1_per_s", "1 client", "locks/s"),
     Line("etcd_clients1_per_s", "etcd: 1 client", "locks/s"),
     Line("clients1_ratio", "1 client / etcd", ""),
-    Line("dead_s", f"a dead holder's lock, ttl {TTL_S} s, is another's after", "s"),
+    Line("dead_s", f"a dead holder's lock (TTL {TTL_S} s) is free after", "s"),
     Line("etcd_dead_s", "etcd: the same", "s"),
-    Line("hand_over_ms", f"{WAITING} wait for one lock: from one to the next", "ms"),
+    Line("hand_over_ms", f"{WAITING} waiters: handoff to the next", "ms"),
     Line("client_hand_over_ms", "the same through Client", "ms"),
     Line("etcd_hand_over_ms", "etcd: the same", "ms"),
     Line("hand_over_ratio", "handoff, embedded / etcd", "", at_most=1),
@@ -95,7 +95,7 @@ def _ours(plane: ControlPlane) -> dict[str, Any]:
 
 
 def _cpu_percent(every_three_s: Callable[[], None]) -> float:
-    """Of one core, over IDLE_S."""
+    """Return this process's CPU use over IDLE_S, as a percentage of one core."""
     began_s, cpu_s = time.monotonic(), time.process_time()
     while time.monotonic() < began_s + IDLE_S:
         every_three_s()
@@ -104,7 +104,7 @@ def _cpu_percent(every_three_s: Callable[[], None]) -> float:
 
 
 def _contended(connect: Callable[[], Take]) -> dict[str, float]:
-    """Locks a second when nobody waits, and how long each of many waits for the next turn."""
+    """Measure uncontended locks per second, and the handoff time among many waiters."""
     figures = {}
     for clients, count in CLIENTS.items():
 
@@ -151,7 +151,7 @@ def _measure_handoff_ms(connect: Callable[[], Take]) -> float:
 def _together(
     connect: Callable[[], Take], clients: int, work: Callable[[Take, int], None]
 ) -> float:
-    """Seconds until all threads are done that began at one moment."""
+    """Start `clients` threads together, and return the seconds until all have finished."""
     begin = threading.Barrier(clients + 1)
 
     def run(client: int) -> None:
