@@ -256,10 +256,12 @@ def test_every_call_of_a_cluster_has_one_precise_result_type(
     """`Cluster` is a union, so a result is a union too if the two annotations drift apart."""
     types = re.findall(r'shared_calls.py.*Revealed type is "def \(\)(.*)"', mypy_run.stdout)
     assert len(shared_calls) > 100
+    # The bound of a decorator's type variable says what it accepts, not what it returns.
+    results = [re.sub(r"def \[.*\]", "", revealed) for revealed in types]
     imprecise = {
         call: result
-        for call, result in zip(shared_calls, types, strict=True)
+        for call, result in zip(shared_calls, results, strict=True)
         if re.search(r"(?<!str, )\bAny\b", result)
-        or ("|" in re.sub(r"def \[.*\]| \| None", "", result) and not RESULT_DIFFERS.match(call))
+        or ("|" in result.replace(" | None", "") and not RESULT_DIFFERS.match(call))
     }
     assert not imprecise, "\n".join(map(str, imprecise.items()))
