@@ -1,4 +1,4 @@
-"""Locks compared with etcd's: acquire and release, a dead holder, and many waiters.
+"""How locks compare with etcd's: acquire and release, a dead holder, and many waiters.
 
 Three nodes each, on the same disk, with TLS between them. Ours are taken in the leader's process,
 etcd's through its JSON gateway from the same Python threads, each with one lease for all its locks.
