@@ -20,6 +20,7 @@ ROOT = Path(__file__).resolve().parents[1]
 LAYERS = (
     *("base", "state", "values", "crypto", "config", "snapshot", "raft", "locks", "tasks"),
     *("cache", "catalogue", "backup", "alerts", "client", "recovery", "server", "node", "top"),
+    "orchestration",
     "testing",
     "heroctl_cli",
 )
@@ -45,6 +46,11 @@ TASK_RUNNER_CLI = ("commands.task_serve",)
 CLI_HELPERS = (
     *("base", "base.*", "errors", "interpreter", "kinds", "limits", "client.discovery"),
     *("backup.names", "config.documents", "config.yaml_*", "catalogue.resources.selectors"),
+    *("orchestration", "orchestration.*", "values.allocation", "values.job_*"),
+)
+# The orchestrator is an ordinary client: it imports the public names, and these pure helpers.
+ORCHESTRATION_HELPERS = (
+    *("heroctl_core", "base", "base.*", "errors", "limits", "values.allocation", "values.job_*"),
 )
 
 # Each of these builds one object from parts in its package, which may refer back to it.
@@ -182,6 +188,10 @@ def _check_layer_import(module: str, layer: str, target: str) -> Iterator[str]:
         yield f"imports {target}: {layer} must use the engine through raft.interface"
     elif layer == "heroctl_cli" and other != layer and not _may_cli_import(module, target):
         yield f"imports {target}: the CLI must use the public API and the client"
+    elif (
+        layer == "orchestration" and other != layer and not _matches(target, ORCHESTRATION_HELPERS)
+    ):
+        yield f"imports {target}: the orchestrator must use the public API"
 
 
 def _may_cli_import(module: str, target: str) -> bool:
@@ -315,6 +325,7 @@ KNOWN = {
         ("heroctl_cli.commands.job", "from heroctl_core.client.wire import ApiCall", "public API"),
         ("heroctl_cli.console.page", "from heroctl_core.catalogue.audit import x", "public API"),
         ("heroctl_cli.commands.server", "from heroctl_core.state.rules import x", "public API"),
+        ("orchestration.plan", "from ..catalogue.resources import jobs", "public API"),
         ("client.wire", "import requests", "without an adapter"),
         (
             "heroctl_cli.main",

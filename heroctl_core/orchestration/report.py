@@ -1,0 +1,128 @@
+"""An agent's report, which is stored as the status of its node.
+
+Anyone who may read nodes can read a report, so it names versions only by digest. Reports are
+untrusted: parsing drops whatever is malformed and never raises.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final, NamedTuple
+
+from ..errors import Invalid
+from ..values.allocation import JobVersion
+
+MAX_FAILURES: Final = 3  # exits or failed starts that stop a rollout
+_ERROR_CHARACTERS: Final = 200
+_DIGEST: Final = re.compile(r"[0-9a-f]{12}")
+_JOB_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
+
+
+class Endpoint(NamedTuple):
+    """A port of the spec, and the port on the node's registered address that serves it."""
+
+    port: int
+    host_port: int
+
+
+@dataclass(frozen=True, slots=True)
+class ReplicaReport:
+    """The state of one job on one machine.
+
+    Attributes:
+        order: The revision of the allocation setting that the agent follows, or 0 if it has none.
+        version: The digest that the agent is to run, or None if it was told to stop.
+        is_ready: Whether that version is running and healthy.
+        is_gone: Whether nothing of the job runs, and nothing will start without a new order.
+        failures: The exits and failed starts of that version since its job revision was ordered.
+        error: The last error, which must not contain variables, secrets or the job's output.
+        endpoints: The ports of all versions that may receive traffic.
+    """
+
+    order: int = 0
+    version: str | None = None
+    is_ready: bool = False
+    is_gone: bool = False
+    failures: int = 0
+    error: str | None = None
+    endpoints: tuple[Endpoint, ...] = ()
+
+    def verify_version(self, job: str, published: object) -> JobVersion | None:
+        """Parse the version that the agent has published, unless it is not the reported one."""
+        try:
+            version = JobVersion.from_json(job, published)
+        except Invalid:
+            return None
+        return version if version.digest == self.version else None
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the entry as a JSON object. The failure count is capped, so it settles."""
+        return {
+            "order": self.order,
+            "version": self.version,
+            "is_ready": self.is_ready,
+            "is_gone": self.is_gone,
+            "failures": min(self.failures, MAX_FAILURES),
+            "error": _sanitize(self.error),
+            "endpoints": [list(endpoint) for endpoint in self.endpoints],
+        }
+
+    @classmethod
+    def from_json(cls, document: object) -> ReplicaReport:
+        """Parse an entry. A malformed one counts as neither ready nor gone."""
+        match document:
+            case {
+                "order": int(order),
+                "version": str() | None as version,
+                "is_ready": bool(is_ready),
+                "is_gone": bool(is_gone),
+                "failures": int(failures),
+                "error": str() | None as error,
+                "endpoints": list(pairs),
+            } if version is None or _DIGEST.fullmatch(version):
+                endpoints = tuple(Endpoint(*pair) for pair in pairs if _is_port_pair(pair))
+                return cls(order, version, is_ready, is_gone, failures, _sanitize(error), endpoints)
+        return cls(error="the agent's report is malformed")
+
+
+@dataclass(frozen=True, slots=True)
+class MachineReport:
+    """The drivers of a machine (`container`, `process`), and the state of each of its jobs."""
+
+    drivers: tuple[str, ...] = ()
+    jobs: Mapping[str, ReplicaReport] = field(default_factory=dict)
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the status of the machine's node."""
+        jobs = {name: replica.to_json() for name, replica in self.jobs.items()}
+        return {"drivers": list(self.drivers), "jobs": jobs}
+
+    @classmethod
+    def from_json(cls, document: object) -> MachineReport | None:
+        """Parse a node's status. Return None if it is missing or is not an agent's report."""
+        match document:
+            case {"drivers": list(drivers), "jobs": dict(entries)}:
+                jobs = {
+                    name: ReplicaReport.from_json(entry)
+                    for name, entry in entries.items()
+                    if _JOB_NAME.fullmatch(name)
+                }
+                return cls(tuple(name for name in drivers if isinstance(name, str)), jobs)
+        return None
+
+
+def _is_port_pair(value: object) -> bool:
+    return (
+        isinstance(value, list)
+        and len(value) == len(Endpoint._fields)
+        and all(type(port) is int and 0 < port < 2**16 for port in value)
+    )
+
+
+def _sanitize(error: str | None) -> str | None:
+    """Shorten an error, and remove the characters that could control a terminal."""
+    if error is None:
+        return None
+    return "".join(char if char.isprintable() else " " for char in error[:_ERROR_CHARACTERS])

@@ -1,0 +1,129 @@
+"""Allocations: the settings through which the scheduler tells agents what to run."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final, NamedTuple
+
+from ..errors import Invalid
+from .job_spec import RUNTIME_KEYS, JobSpec, parse_job_spec
+
+ALLOCATIONS_PREFIX: Final = "heroctl/allocations/"  # followed by JOB
+DRAINS_PREFIX: Final = "heroctl/drains/"  # followed by MACHINE
+# Followed by MACHINE/JOB. After a restore, an agent publishes here the version that it runs. The
+# version contains the job's `env`, so it cannot be part of the node's status.
+RUNNING_PREFIX: Final = "heroctl/running/"
+# In place of a digest: the machine continues with its previous order. Reports are untrusted, so a
+# version that is known only from a report never becomes part of an allocation.
+KEEP: Final = "keep"
+
+
+class SecretStamp(NamedTuple):
+    """One value of a secret. Version numbers repeat after a restore, but times do not."""
+
+    version: int
+    modified_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class JobVersion:
+    """Everything that an agent needs to run a job: its spec, and which value each secret has."""
+
+    spec: JobSpec
+    secrets: Mapping[str, SecretStamp]
+
+    @property
+    def digest(self) -> str:
+        """The version's name, which depends only on the runtime keys and the secrets' times."""
+        document = self.spec.document
+        runtime = {key: document[key] for key in RUNTIME_KEYS if document.get(key)}
+        times = {name: stamp.modified_ms for name, stamp in self.secrets.items()}
+        content = json.dumps([runtime, times], sort_keys=True)
+        return hashlib.sha256(content.encode()).hexdigest()[:12]
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the version as a JSON object."""
+        secrets = {name: list(stamp) for name, stamp in self.secrets.items()}
+        return {"spec": dict(self.spec.document), "secrets": secrets}
+
+    @classmethod
+    def from_json(cls, job: str, document: object) -> JobVersion:
+        """Parse a version of `job`, or raise Invalid."""
+        match document:
+            case {"spec": spec_document, "secrets": dict(stamps)}:
+                spec = parse_job_spec(job, spec_document)
+                if stamps.keys() == spec.secret_names and all(map(_is_stamp, stamps.values())):
+                    return cls(spec, {name: SecretStamp(*pair) for name, pair in stamps.items()})
+        raise Invalid(f"a stored version of job {job} is malformed")
+
+
+def _is_stamp(value: object) -> bool:
+    return isinstance(value, list) and [type(item) for item in value] == [int, int]
+
+
+@dataclass(frozen=True, slots=True)
+class Allocation:
+    """Which version of one job runs on which machine.
+
+    Attributes:
+        job_revision: The revision of the job row that this was planned from. For a deleted job, it
+            is a revision at which the job existed; for a held job, that of the restore.
+        machines: The digest that each machine must run, KEEP, or None if it must stop and confirm
+            that. A machine that is not listed must not run the job either.
+        versions: The versions that `machines` and `stable` refer to, by digest.
+        target: The digest that the job row asks for, or None if the job is deleted or held.
+        stable: The last digest that was ready on all machines, to which a rollback returns.
+        failure: Why the rollout of `target` was stopped, or None.
+    """
+
+    job_revision: int
+    machines: Mapping[str, str | None] = field(default_factory=dict)
+    versions: Mapping[str, JobVersion] = field(default_factory=dict)
+    target: str | None = None
+    stable: str | None = None
+    failure: str | None = None
+
+    def is_order(self, restored_revision: int) -> bool:
+        """Return whether agents may act on this, given a restored revision that was read later."""
+        return self.job_revision > restored_revision
+
+    def keeps(self, machine: str) -> bool:
+        """Return whether `machine` must ignore this allocation and follow its previous order."""
+        return self.machines.get(machine) == KEEP
+
+    def find_version(self, machine: str) -> JobVersion | None:
+        """Return the version that `machine` is ordered to run, or None if there is none."""
+        return self.versions.get(self.machines.get(machine) or "")
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the value of the allocation's setting."""
+        return {
+            "job_revision": self.job_revision,
+            "machines": dict(self.machines),
+            "versions": {digest: version.to_json() for digest, version in self.versions.items()},
+            "target": self.target,
+            "stable": self.stable,
+            "failure": self.failure,
+        }
+
+    @classmethod
+    def from_json(cls, job: str, document: object) -> Allocation:
+        """Parse the allocation of `job`, or raise Invalid."""
+        match document:
+            case {
+                "job_revision": int(revision),
+                "machines": dict(machines),
+                "versions": dict(stored),
+                "target": str() | None as target,
+                "stable": str() | None as stable,
+                "failure": str() | None as failure,
+            }:
+                parsed = [JobVersion.from_json(job, version) for version in stored.values()]
+                versions = {version.digest: version for version in parsed}
+                known = [None, *versions]
+                if stable in known and all(item in [KEEP, *known] for item in machines.values()):
+                    return cls(revision, machines, versions, target, stable, failure)
+        raise Invalid(f"the allocation of job {job} is malformed")

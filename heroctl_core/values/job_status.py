@@ -1,0 +1,53 @@
+"""The status that the scheduler writes for a job with `run_by: heroctl`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass, field
+from typing import Any, Literal
+
+JobState = Literal["waiting", "rolling", "stable", "failed", "held"]
+
+
+@dataclass(frozen=True, slots=True)
+class JobStatus:
+    """The progress of a job.
+
+    Attributes:
+        state: Whether the job is blocked, rolling out, fully ready, stopped by a failed rollout, or
+            held after a restore.
+        job_revision: The revision of the job row that this status describes.
+        desired: The number of replicas that the spec asks for.
+        running: The number of replicas that are ready, in any version.
+        version: The digest of the version that the job row asks for, if it is known.
+        message: The reason for the state, or an empty string.
+        machines: A short description of the replica on each machine.
+    """
+
+    state: JobState
+    job_revision: int
+    desired: int
+    running: int
+    version: str | None = None
+    message: str = ""
+    machines: Mapping[str, str] = field(default_factory=dict)
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the status as a JSON object."""
+        return asdict(self)
+
+    @classmethod
+    def from_json(cls, document: object) -> JobStatus | None:
+        """Parse a job's status. Return None if it is missing or another program wrote it."""
+        match document:
+            case {
+                "state": "waiting" | "rolling" | "stable" | "failed" | "held" as state,
+                "job_revision": int(revision),
+                "desired": int(desired),
+                "running": int(running),
+                "version": str() | None as version,
+                "message": str(message),
+                "machines": dict(machines),
+            }:
+                return cls(state, revision, desired, running, version, message, machines)
+        return None
