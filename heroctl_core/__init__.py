@@ -67,6 +67,8 @@ if TYPE_CHECKING:
     from .config.model import Keep as RetentionPeriods
     from .config.retention_policy import RetentionPolicy
     from .control_plane import ControlPlane
+    from .controller.context import Context
+    from .controller.controller import Controller
     from .crypto.keys import BackupKey, generate_key_file
     from .errors import (
         ArchiveError,
@@ -201,6 +203,8 @@ _MODULE_BY_NAME: Final = {
         "config.model": "Config RetentionPeriods",
         "config.retention_policy": "RetentionPolicy",
         "control_plane": "ControlPlane",
+        "controller.context": "Context",
+        "controller.controller": "Controller",
         "cache.async_cache": "AsyncLocalCopy",
         "cache.blocking_cache": "LocalCopy",
         "base.log_handler": "NonBlockingLogHandler",
@@ -275,7 +279,8 @@ __all__ = [
     "BackupArchive", "BackupCopy", "BackupCopyState", "BackupKey", "BackupRepository", "BackupRun",
     "BackupRunState", "Backups", "Busy", "CallStamp", "Change", "Check", "Client", "ClientWatch",
     "Cluster", "ClusterPosition", "Command", "CommandRejected", "CommitTimes", "Compacted",
-    "Config", "ConfigError", "Conflict", "Consistency", "ContinuousBackup", "ControlPlane",
+    "Config", "ConfigError", "Conflict", "Consistency", "Context", "ContinuousBackup",
+    "ControlPlane", "Controller",
     "Damaged", "Decision", "Delivery", "Denied", "Doctor", "Download", "DrillHost", "Election",
     "EpochChanged", "Evidence", "Expectation", "Extension", "ExtensionRow", "ExtensionTable",
     "FileFault", "Finding", "FindingLevel", "GroupMember", "Groups", "HeldLock", "HeroctlError",

@@ -71,7 +71,7 @@ _DECLARED: Final = (
         "nodes",
         table="nodes",
         fields=("address", "labels", "resources"),
-        optional_fields=("state", "state_ms", "ttl_s"),
+        optional_fields=("state", "state_ms", "status", "status_ms", "status_revision", "ttl_s"),
         is_transactional=True,
         example="""\
 name: node-1
@@ -115,7 +115,7 @@ expires: IN_A_YEAR""",
         "jobs",
         table="jobs",
         fields=("labels", "spec"),
-        optional_fields=("status", "status_ms"),
+        optional_fields=("status", "status_ms", "status_revision"),
         encoded_field="spec",
         is_versioned=True,
         is_transactional=True,

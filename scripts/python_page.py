@@ -42,6 +42,7 @@ TOPICS: Final = {
     "Resources and transactions": "values catalogue state",
     "Watches and local caches": "catalogue.watching cache",
     "Locks and scheduled tasks": "locks tasks values.tasks catalogue.locks catalogue.tasks",
+    "Controllers": "controller",
     "Access control and audit": "catalogue.access_control catalogue.audit values.permissions",
     "Snapshots and backups": "backup snapshot crypto node.snapshots node.doctor catalogue.backup "
     "config.retention_policy",

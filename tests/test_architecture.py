@@ -19,7 +19,18 @@ ROOT = Path(__file__).resolve().parents[1]
 # Modules directly in heroctl_core/ belong to the base layer, except for those in TOP.
 LAYERS = (
     *("base", "state", "values", "crypto", "config", "snapshot", "raft", "locks", "tasks"),
-    *("cache", "catalogue", "backup", "alerts", "client", "recovery", "server", "node", "top"),
+    *(
+        "cache",
+        "controller",
+        "catalogue",
+        "backup",
+        "alerts",
+        "client",
+        "recovery",
+        "server",
+        "node",
+        "top",
+    ),
     "orchestration",
     "testing",
     "heroctl_cli",

@@ -16,7 +16,7 @@ from ..terminal import output
 from .acl_reset import print_bootstrap_token, reset_tokens
 
 _DENIED_EXIT_CODE: Final = REJECT_REASONS["denied"][0]
-ACTIONS: Final = ("delete", "list", "read", "restore", "save", "status", "write")
+ACTIONS: Final = ("delete", "list", "read", "restore", "run", "save", "status", "write")
 
 _policy_group = build_resource_group(
     "policy",

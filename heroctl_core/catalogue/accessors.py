@@ -31,6 +31,8 @@ class CatalogueParts(ResourceServices):
         self.watches = catalogue.watches
         self.extensions = catalogue.extensions
         self.view = catalogue.view
+        self.restored_revision = catalogue.restored_revision
+        self.upgraded_revision = catalogue.upgraded_revision
         self.transaction = catalogue.transaction
 
     def submit(

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from ..crypto.sealed import Keyring
 from ..locks.lock import FencedLock, Lock
 from ..raft.interface import WRITE_TIMEOUT_S, Replicator
+from ..state.backups import RESTORED, UPGRADED
 from ..state.command_kinds import to_operation
 from ..state.commands import AppendMetrics, Command, Transaction
 from ..state.extensions import Extension
@@ -27,6 +28,7 @@ from .lock_shares import LockShares
 from .locks import Leases, Locks
 from .members import Members
 from .metrics import Metrics, SeriesShares
+from .milestones import read_milestone
 from .reads import Consistency, StateReader, check_type, document_read
 from .resources.ingress import Ingress
 from .resources.jobs import Jobs
@@ -161,6 +163,28 @@ class Catalogue(ResourceServices):
             consistency: "linearizable", or "stale" to read the node's local state.
         """
         return self.reader.view(consistency)
+
+    def restored_revision(self) -> int:
+        """Return the revision of the latest restore, or 0 if the cluster was never restored.
+
+        A row whose `revision` is not greater came out of a backup. This is a linearizable read that
+        needs no permission. Call it after reading the row, so that no restore falls between them.
+
+        Raises:
+            NotApplied: The cluster has no leader or no quorum.
+        """
+        return read_milestone(self.reader, RESTORED, "linearizable")
+
+    def upgraded_revision(self) -> int:
+        """Return the revision of `members.confirm_upgrade`, or 0 if it has not been called.
+
+        Only settings under `heroctl/allocations/` with a greater `revision` were certainly written
+        with the permission `write` on `operator`. This linearizable read needs no permission.
+
+        Raises:
+            NotApplied: The cluster has no leader or no quorum.
+        """
+        return read_milestone(self.reader, UPGRADED, "linearizable")
 
     def submit(
         self, command: Command, actor: Actor = OPERATOR, request_id: bytes | str | None = None

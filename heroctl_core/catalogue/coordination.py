@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import Callable, Iterable, Sized
+from collections.abc import Callable, Iterable, Mapping, Sized
 from functools import cached_property
+from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, Protocol, TypeVar, cast
 
 from ..base.files import register_fork_cleanup
@@ -26,12 +27,15 @@ if TYPE_CHECKING:
     from subprocess import CompletedProcess
     from zoneinfo import ZoneInfo
 
+    from ..controller.context import Context
+    from ..controller.controller import Controller
     from ..locks.acquisition import LockRequest
     from ..locks.election import Election
     from ..locks.groups import Groups
     from ..locks.lock import Lock
     from ..locks.session import LockService, LockSession
     from ..tasks.runner import ActiveRun, TaskRunner, TaskService
+    from ..values.rows import Change
 
     class _Dataclass(Protocol):
         __dataclass_fields__: ClassVar[dict[str, Any]]
@@ -58,6 +62,7 @@ class _ForkReset:
             "_holder_name",
             "_lock_session",
             "_elections",
+            "_controllers",
             "_task_runners",
             "_remote_tasks",
         ):
@@ -69,6 +74,7 @@ class CoordinationMixin:
 
     _get_lock_service: Callable[[], LockService]
     _get_task_service: Callable[[], TaskService]
+    _is_closing = False
     _timeout_s: float = math.inf  # The time limit of a client's calls.
 
     @cached_property
@@ -88,6 +94,11 @@ class CoordinationMixin:
 
     @cached_property
     def _elections(self) -> list[Election]:
+        return []
+
+    @cached_property
+    def _controllers(self) -> list[Controller]:
+        self._fork_reset = _ForkReset(vars(self))
         return []
 
     @cached_property
@@ -294,11 +305,62 @@ class CoordinationMixin:
 
         return register_task_function
 
+    def control(
+        self,
+        name: str,
+        reconcile: Callable[[str, Context], float | None],
+        *,
+        keys: Callable[[], Iterable[str]],
+        watch: Mapping[str, Callable[[Change], Iterable[str]]] = MappingProxyType({}),
+        elect: bool = False,
+        resync_s: float = 30.0,
+        workers: int = 1,
+    ) -> Controller:
+        """Start a controller: a loop that keeps something in line with the cluster's rows.
+
+        `reconcile` runs in background threads, never twice at a time for one key. If it raises, it
+        is retried with a backoff from 0.25 to 30 seconds. This call does not block and does not
+        need the cluster to be reachable.
+
+        Args:
+            name: The name of the controller, for logs and for the lock `controller/NAME`.
+            reconcile: A function that receives a key and a `Context`, reads the current state and
+                acts on it. It returns the seconds until it should run again, or None.
+            keys: A function that lists all keys. They are reconciled at the start, every
+                `resync_s` and after each gap in a watch. Include what the controller has created
+                elsewhere, because a restore removes rows without a delete event.
+            watch: For each prefix to watch, a function that returns the keys that a change affects.
+            elect: Run in only one of the processes that use this name.
+            resync_s: The seconds between two reconciliations of all keys.
+            workers: The number of keys that are reconciled at a time, from 1 to 64.
+
+        Returns:
+            The controller. It runs until it or the control plane is closed.
+
+        Raises:
+            Invalid: The name is not valid.
+            UsageError: Another argument is not valid, or `close()` was called.
+        """
+        from ..controller.controller import Controller
+        from ..controller.loop import ControllerSpec
+        from .values import check_new_name
+
+        check_new_name("controller", name)
+        spec = ControllerSpec(name, reconcile, keys, watch, resync_s, workers)
+        if self._is_closing:
+            raise UsageError(f"controller {name} cannot be started: this control plane is closed")
+        controller = Controller(cast("Any", self), spec, self.elect if elect else None)
+        self._controllers.append(controller)
+        return controller
+
     def _close_locks(self) -> None:
-        """Let task runs finish, close all elections and stop renewing lock leases.
+        """Let controllers and task runs finish, close all elections and stop renewing lock leases.
 
         Call this before the connection to the cluster is closed.
         """
+        self._is_closing = True
+        for controller in vars(self).get("_controllers", ()):
+            controller.close()
         if self._task_runners:
             from ..tasks.runner import stop_runners
 

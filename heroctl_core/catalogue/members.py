@@ -9,14 +9,17 @@ from dataclasses import replace
 from typing import Any, Final
 
 from .. import limits
+from ..base.codec import pack
 from ..base.service import Service
-from ..errors import CommandRejected, NotApplied, OutcomeUnknown
+from ..errors import CommandRejected, Conflict, NotApplied, OutcomeUnknown
 from ..raft.interface import SYNC_TIME, AdminOperation, Member, Replicator
 from ..raft.members.membership import CERTIFICATE_PREFIX
-from ..state.cluster_commands import RemoveMember, TransferLeader
+from ..state.backups import UPGRADED
+from ..state.cluster_commands import PutBackupRecord, RemoveMember, TransferLeader
 from ..state.lock_commands import DropLocks
 from .access_control.authorization import OPERATOR, Actor, check_permission
-from .reads import Consistency, check_type
+from .milestones import read_milestone
+from .reads import Consistency, StateReader, check_type
 from .writes import CommandWriter
 
 # The engine times out admin requests after 10 s, with a more precise error.
@@ -31,6 +34,7 @@ class Members(Service):
     def __init__(self, replicator: Replicator, writer: CommandWriter) -> None:
         self._replicator = replicator
         self._writer = writer
+        self._reader = StateReader(replicator)
 
     def list(self, *, consistency: Consistency = "linearizable") -> tuple[Member, ...]:
         """Return all members of the cluster.
@@ -124,6 +128,34 @@ class Members(Service):
             )
         log.warning("%s moved the state's time forward by %d s", actor.name, lag_ms // 1000)
         return lag_ms / 1000
+
+    def confirm_upgrade(self, *, actor: Actor = OPERATOR) -> int:
+        """Record that every member protects the settings under `heroctl/allocations/`.
+
+        Release 0.5.0 lets anyone who may write settings write allocations. The scheduler calls this
+        before it places a job. Only the first successful call writes anything.
+
+        Args:
+            actor: The caller whose permissions are checked.
+
+        Returns:
+            The revision of the record, which `upgraded_revision` returns from now on.
+
+        Raises:
+            Denied: The actor may not write `operator`.
+            NotApplied: A member may run an older release, or the cluster has no quorum.
+        """
+        check_permission(actor, "write", "operator", "*")
+        if revision := read_milestone(self._reader, UPGRADED, "linearizable"):
+            return revision
+        if outdated := self._replicator.status().outdated_members:
+            raise NotApplied(
+                f"node {min(outdated)} runs an older release or has not been contacted yet",
+                hint=f"upgrade node {min(outdated)}, or remove it from the cluster",
+            )
+        with suppress(Conflict):  # Another caller was faster.
+            self._writer.write(PutBackupRecord(UPGRADED, pack({}), 0), OPERATOR)
+        return read_milestone(self._reader, UPGRADED, "linearizable")
 
     def _measure_state_time_lag_ms(self) -> int:
         return max(0, self._replicator.clock_ms() - self._replicator.time_ms())

@@ -117,6 +117,7 @@ _CHECKS: Final[dict[int, Callable[[list[Any]], None]]] = {
     c.NoteTask.kind: _check_task_record_is_decodable,
     c.PutJob.kind: partial(_check_document_is_canonical_json, "spec of job", True),
     c.PutJobStatus.kind: partial(_check_document_is_canonical_json, "status of job", True),
+    c.PutNodeStatus.kind: partial(_check_document_is_canonical_json, "status of node", True),
     c.PutTask.kind: _check_task_record_is_decodable,
     c.Transaction.kind: _validate_transaction_payloads,
     PutBackupRecord.kind: _check_backup_record_is_decodable,

@@ -18,7 +18,7 @@ from ..raft.interface import WRITE_TIMEOUT_S, Replicator
 from ..state import envelope as envelopes
 from ..state.acl_commands import DeleteToken
 from ..state.command_kinds import can_grow_state, to_operation
-from ..state.commands import Command, Expectation
+from ..state.commands import Command, Expectation, PutJobStatus
 from ..state.envelope import REQUEST_ID_BYTES, encode_parts, request_stamp_ms
 from ..state.outcome import Outcome, Rejected
 from ..state.permissions import TOKEN_PREFIX
@@ -146,7 +146,10 @@ class CommandWriter:
         is_full = machine.size_bytes >= limits.STATE_BYTES
         if is_full and can_grow_state(command) and not machine.has_outcome(scoped_id):
             raise _build_state_full_error(machine.size_bytes)
-        envelope = encode_parts(scoped_id, stamp_ms, actor.name, actor.source, kind, body)
+        is_upgraded = kind == PutJobStatus.kind and self._replicator.status().is_upgraded
+        envelope = encode_parts(
+            scoped_id, stamp_ms, actor.name, actor.source, kind, body, is_upgraded=is_upgraded
+        )
         check_command_size(envelope)
         return envelope, scoped_id, request_id
 

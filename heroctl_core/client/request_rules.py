@@ -9,11 +9,11 @@ REPEATABLE_WRITES = (
     "DELETE /v1/settings/", "POST /v1/setting-revert/", "PUT /v1/acl/policies/",
     "DELETE /v1/acl/policies/", "PUT /v1/acl/roles/", "DELETE /v1/acl/roles/",
     "DELETE /v1/acl/tokens/", "PUT /v1/ingress/", "DELETE /v1/ingress/", "PUT /v1/nodes/",
-    "DELETE /v1/nodes/", "PUT /v1/node-heartbeat/", "POST /v1/keyring/rotate?", "POST /v1/metrics?",
-    "DELETE /v1/metrics/", "POST /v1/transaction?", "POST /v1/check?", "PUT /v1/locks/",
-    "DELETE /v1/locks/", "POST /v1/lock-renewals?", "POST /v1/lock-withdrawals?",
-    "DELETE /v1/lock-leases/", "POST /v1/backup/runs?", "DELETE /v1/tasks/", "POST /v1/task-claim/",
-    "POST /v1/task-end/", "POST /v1/extensions/",
+    "DELETE /v1/nodes/", "PUT /v1/node-status/", "PUT /v1/node-heartbeat/",
+    "POST /v1/keyring/rotate?", "POST /v1/metrics?", "DELETE /v1/metrics/", "POST /v1/transaction?",
+    "POST /v1/check?", "PUT /v1/locks/", "DELETE /v1/locks/", "POST /v1/lock-renewals?",
+    "POST /v1/lock-withdrawals?", "DELETE /v1/lock-leases/", "POST /v1/backup/runs?",
+    "DELETE /v1/tasks/", "POST /v1/task-claim/", "POST /v1/task-end/", "POST /v1/extensions/",
 )  # fmt: skip
 NODE_BOUND_REQUESTS = (
     "POST /v1/restore?", "GET /v1/status?", "POST /v1/cluster/resume?", "POST /v1/cluster/yield?",
@@ -25,7 +25,7 @@ NODE_BOUND_REQUESTS = (
 # Any JSON object counts as a node's response here; see intermediaries.py.
 PATHS_WITHOUT_NODE_KEYS = (
     "/v1/node-heartbeat/", "/v1/acl/can?", "/v1/keyring?", "/v1/keyring/rotate?", "/v1/drill?",
-    "/v1/audit/authors?", "/v1/audit/chain?", "/v1/cluster/members/",
+    "/v1/revisions?", "/v1/audit/authors?", "/v1/audit/chain?", "/v1/cluster/members/",
     "/v1/cluster/transfer-leader?", "/v1/cluster/sync-time?", "/v1/cluster/join?",
     "/v1/cluster/yield?", "/v1/alerts/test?", "/v1/alerts/acknowledge?", "/v1/lock-renewals?",
     "/v1/lock-turns?", "/v1/lock-withdrawals?", "/v1/backup/schedule?", "/v1/backup/runs/",

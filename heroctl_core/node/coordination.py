@@ -21,7 +21,6 @@ class NodeCoordination(CoordinationMixin, CatalogueParts):
     def __init__(self, catalogue: Catalogue, node: str) -> None:
         super().__init__(catalogue)
         self._holder_name = f"{node}, pid {os.getpid()}"
-        self._is_closing = False
 
     def _get_lock_service(self) -> Leases:
         return self.leases
@@ -30,7 +29,3 @@ class NodeCoordination(CoordinationMixin, CatalogueParts):
         if self._is_closing:
             raise UsageError("this control plane is closed")
         return self.tasks
-
-    def _close_locks(self) -> None:
-        self._is_closing = True
-        super()._close_locks()

@@ -217,6 +217,8 @@ class RaftStatus:
         commits: The commit latency of writes submitted on this node.
         read_only_s: The total time that this process has spent in READ_ONLY mode.
         state_ahead_s: How far the replicated state's time is ahead of real time.
+        outdated_members: The names of the members that are not known to support all commands of
+            this release.
     """
 
     member_id: str
@@ -243,6 +245,12 @@ class RaftStatus:
     commits: CommitTimes = field(default_factory=CommitTimes)
     read_only_s: float = 0.0
     state_ahead_s: float = 0.0
+    outdated_members: tuple[str, ...] = ()
+
+    @property
+    def is_upgraded(self) -> bool:
+        """Whether every member is known to support all commands of this release."""
+        return bool(self.members) and not self.outdated_members
 
     def silent_s(self, now_ms: int) -> Mapping[str, float]:
         """Return how long each unreachable voter has been silent.

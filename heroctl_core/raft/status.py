@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 
 from ..base.clock import Clock
 from ..errors import HeroctlError
+from ..state.envelope import SCHEMA
 from .generations.actions import GenerationActions
 from .interface import Mode, RaftStatus
 from .members.roster import get_live_members
@@ -100,6 +101,11 @@ def _collect_node_status(node: RaftNode, empty_sample: StatusSample) -> RaftStat
         last_index=node.log.entries[-1][1],
         last_contact_s=compute_staleness_s(node, empty_sample.at_s),
         members=node.list_members(),
+        outdated_members=tuple(
+            spec.name
+            for member_id, spec in node.configuration.members.items()
+            if node.schemas.get(member_id, 0) < SCHEMA
+        ),
         diverged=node.divergence.warning,
         leader_changes=node.leader_changes,
         failed_installs=node.compaction.failed_installs,

@@ -20,7 +20,7 @@ from ..snapshot.archive import ArchiveReader
 from ..snapshot.diff import DiffSide, UndecodableValue, decode_user_fields
 from ..snapshot.manifest import DIGESTS
 from ..state.audit import Audit
-from ..state.backups import PAUSED
+from ..state.backups import PAUSED, RESTORED
 from ..state.extensions import is_application_table
 from ..state.machine import DumpState, Row, StateMachine, View
 from ..state.metrics import block_start_ms
@@ -136,15 +136,16 @@ def build_restored_state(
         tables["acl"] = load_view(non_token_rows, revision).tables["acl"]
     # Drop the locks of the previous generation.
     tables[LOCKS] = load_view((), revision).tables[LOCKS]
-    added = {**(records or {}), **({PAUSED: {"since_ms": time_ms}} if paused else {})}
-    if added:
-        rows = dict(view.items(BACKUPS))
-        rows |= {
-            name: _encode_new_row(view, {"record": pack_canonical(record)})
-            for name, record in added.items()
-        }
-        table = [(BACKUPS, name, row) for name, row in sorted(rows.items())]
-        tables[BACKUPS] = load_view(table, revision).tables[BACKUPS]
+    added = {**(records or {}), RESTORED: {"revision": revision}}
+    if paused:
+        added[PAUSED] = {"since_ms": time_ms}
+    rows = dict(view.items(BACKUPS))
+    rows |= {
+        name: _encode_new_row(view, {"record": pack_canonical(record)})
+        for name, record in added.items()
+    }
+    table = [(BACKUPS, name, row) for name, row in sorted(rows.items())]
+    tables[BACKUPS] = load_view(table, revision).tables[BACKUPS]
     return DumpState(View(revision, epoch, time_ms, tables), RequestTable(), audit)
 
 

@@ -8,6 +8,7 @@ and members do not change.
 from __future__ import annotations
 
 import base64
+import logging
 import secrets
 import threading
 import time
@@ -19,9 +20,10 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
+from ..base.codec import pack
 from ..base.files import wrap_os_errors
 from ..base.secret_files import read_secret
-from ..catalogue.access_control.authorization import Actor
+from ..catalogue.access_control.authorization import LEADER, Actor
 from ..catalogue.backup_records import Check
 from ..catalogue.catalogue import Catalogue
 from ..catalogue.writes import unwrap_outcome
@@ -43,7 +45,8 @@ from ..raft.interface import Replicator
 from ..raft.members.membership import Configuration, MemberSpec
 from ..snapshot.archive import rewrap
 from ..state.audit import Audit
-from ..state.cluster_commands import CommitRestore, StageEmptyRows, StageRows
+from ..state.backups import RESTORED
+from ..state.cluster_commands import CommitRestore, PutBackupRecord, StageEmptyRows, StageRows
 from ..state.commands import Command
 from ..state.machine import DumpState, StateMachine, View
 from ..state.outcome import Outcome
@@ -54,6 +57,8 @@ from .content import ArchiveContent, build_restored_state
 from .facts import TargetFacts
 from .plan import RestorePlan
 from .target import KEY_HEADER, RestoreTestResult, TargetState
+
+log = logging.getLogger("heroctl.restore")
 
 # The size of the rows in one command. Other writes can run between commands.
 _BATCH_BYTES: Final = 64 * 1024
@@ -168,9 +173,14 @@ class RunningClusterTarget:
         head, view = plan.archive.header, None if over is None else over.view
         expected = None if view is None else collect_user_data_fingerprints(view.tables)
         self._replicator.machine.capture_view_on_restore(self._name)
+        is_upgraded = self._replicator.status().is_upgraded
         try:
-            self._commit_restore(
-                plan.revision, head.time_ms, paused=plan.options.paused, over=expected
+            revision = self._commit_restore(
+                plan.revision,
+                head.time_ms,
+                paused=plan.options.paused,
+                over=expected,
+                is_recorded=is_upgraded,
             )
         except OutcomeUnknown as error:
             error.hint = (
@@ -186,7 +196,18 @@ class RunningClusterTarget:
             ):
                 raise
             return False
+        if not is_upgraded:
+            self._record_restore_separately(revision)
         return True
+
+    def _record_restore_separately(self, revision: int) -> None:
+        """Store the revision of a restore whose commit could not, because of an older member."""
+        try:
+            self._writer.write(PutBackupRecord(RESTORED, pack({"revision": revision})), LEADER)
+        except (NotApplied, OutcomeUnknown) as error:
+            log.warning(
+                "controllers may not notice the restore at revision %d: %s", revision, error
+            )
 
     def get_replaced_state(self, before: TargetState) -> TargetState | None:
         """Return the state that the commit entry replaced, or None if it is unavailable.
@@ -206,12 +227,25 @@ class RunningClusterTarget:
         return replace(before, facts=facts, view=view)
 
     def _commit_restore(
-        self, revision: int, time_ms: int, *, paused: bool, over: dict[str, bytes] | None = None
-    ) -> None:
+        self,
+        revision: int,
+        time_ms: int,
+        *,
+        paused: bool,
+        over: dict[str, bytes] | None = None,
+        is_recorded: bool = False,
+    ) -> int:
         command = CommitRestore(
-            self._name, revision, time_ms, self._fingerprints, bool(paused), over, self._versions
+            self._name,
+            revision,
+            time_ms,
+            self._fingerprints,
+            bool(paused),
+            over,
+            self._versions,
+            is_recorded,
         )
-        self._writer.write(command, self._actor)
+        return self._writer.write(command, self._actor).revision
 
     def renumber(self, revision: int) -> bool:
         """Start a new epoch at `revision` by restoring the cluster's current rows onto itself.

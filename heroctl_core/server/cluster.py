@@ -76,6 +76,12 @@ def get_status(node: ApiNode, actor: Actor) -> Json:
     return node.status().to_json(actor)
 
 
+@operation("GET /v1/revisions", returns={"restored upgraded": int})
+def get_revisions(node: ApiNode) -> Json:
+    """Return the revisions of the latest restore and of the confirmed upgrade, or 0 for none."""
+    return {"restored": node.restored_revision(), "upgraded": node.upgraded_revision()}
+
+
 _AUDIT_RECORD: Final = Schema(
     {"number revision": int, "time": TIME, "actor source result": str, "what": [str]},
     title="AuditRecord",

@@ -20,7 +20,15 @@ from ..errors import CommandRejected
 from .wire import ApiCall, encode, encode_if_valid
 
 # The fields that the cluster maintains for a resource: plain values, then `_ms` timestamps.
-_META_FIELDS: Final = ("version", "revision", "status", "state", "ttl_s", "problem")
+_META_FIELDS: Final = (
+    "version",
+    "revision",
+    "status",
+    "status_revision",
+    "state",
+    "ttl_s",
+    "problem",
+)
 _META_TIMES: Final = tuple(
     (f"{what}_ms", f"{what}_at") for what in ("created", "modified", "status", "state", "seen")
 )

@@ -218,5 +218,11 @@ class ApiNode(Protocol):
                 future.
         """
 
+    def restored_revision(self) -> int:
+        """Return the revision of the latest restore, or 0."""
+
+    def upgraded_revision(self) -> int:
+        """Return the revision at which every member was confirmed to be upgraded, or 0."""
+
     def status(self) -> Status:
         """Return the latest status without waiting for the Raft thread."""

@@ -233,6 +233,17 @@ def put_node(
 
 
 @operation(
+    "PUT /v1/node-status/{name:.+}",
+    retry=Retry.WITH_KEY,
+    body=Document("node status"),
+    is_nonblocking=True,
+)
+def put_node_status(node: ResourceServices, name: str, *, status: Json) -> Command:
+    """Record the observed status of a node in the catalogue."""
+    return node.nodes.status_command(name, status)
+
+
+@operation(
     "PUT /v1/node-heartbeat/{name:.+}",
     retry=Retry.SAFE,
     body=Document("heartbeat"),

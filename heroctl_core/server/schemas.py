@@ -137,7 +137,7 @@ TIME: Final = Schema(str, format="date-time")
 WRITTEN: Final = Schema({"revision": int, "warnings?": [str]}, title="Written")
 META: Final = Schema(
     {
-        "revision version?": int,
+        "revision version? status_revision?": int,
         "ttl_s?": float,
         "state? problem? by?": str,
         "status? changes?": Json,

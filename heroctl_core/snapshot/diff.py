@@ -29,7 +29,7 @@ _IGNORED_KINDS: Final = ("keyring", DIGESTS)
 _COUNT_ONLY_KIND: Final = "metrics"
 _METADATA_FIELDS: Final = (
     *("created_ms", "created_revision", "modified_ms", "version", "history"),
-    *("status", "status_ms", "state", "state_ms", "ttl_s"),
+    *("status", "status_ms", "status_revision", "state", "state_ms", "ttl_s"),
 )
 _ENCODED_FIELDS: Final = {k.table: k.encoded_field for k in KINDS.values() if k.encoded_field}
 _SECRET_FIELDS: Final = ("value", "secret_hash")

@@ -21,6 +21,8 @@ from .rows import (
 
 PAUSED: Final = "paused"  # exists while a restored cluster is paused: see StateMachine.is_paused
 REHEARSAL: Final = "rehearsal"  # never deleted: see StateMachine.is_rehearsal
+RESTORED: Final = "restored"  # Its `revision` is that of the latest restore.
+UPGRADED: Final = "upgraded"  # It was written once every member protected allocations.
 NOUN: Final = "backup record"
 
 

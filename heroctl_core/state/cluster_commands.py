@@ -85,6 +85,8 @@ class CommitRestore(Command):
         paused: Whether to pause the cluster. See StateMachine.is_paused.
         seen: If given, commit only if `staging.collect_user_data_fingerprints` still returns this.
         versions: The version of the extension that wrote each table.
+        is_recorded: Whether to store the commit's revision as that of the latest restore. The log
+            omits this field if it is False, because it needs schema 9.
     """
 
     name: str
@@ -94,6 +96,7 @@ class CommitRestore(Command):
     paused: bool = False
     seen: dict[str, bytes] | None = None
     versions: dict[str, int] | None = None
+    is_recorded: bool = False
 
 
 @command(36)

@@ -15,12 +15,13 @@ from .commands import (
     Deletion,
     Expectation,
     PutJobStatus,
+    PutNodeStatus,
     Transaction,
 )
 
 # The commands with which a caller can fill the state. All others shrink it, have their own bound,
 # or are needed to recover a full cluster.
-_GROWING_COMMANDS: Final = {CallExtension, PutJobStatus} | {
+_GROWING_COMMANDS: Final = {CallExtension, PutJobStatus, PutNodeStatus} | {
     command for command in ROW_COMMANDS if not issubclass(command, Deletion)
 }
 KINDS: Final[dict[int, type[Command]]] = {
@@ -43,6 +44,8 @@ def to_operation(command: Any) -> list[Any]:
     if type(command) not in _FIELD_GETTERS:
         raise TypeError(f"{type(command).__name__} is not a command")
     values = _FIELD_GETTERS[type(command)](command)
+    if type(command) is cluster_commands.CommitRestore and command.is_recorded is False:
+        values = values[:-1]
     return [command.kind, [values] if len(command.__match_args__) == 1 else list(values)]
 
 

@@ -238,6 +238,14 @@ class PutNodeState(Command):
     ttl_s: int | None = None
 
 
+@command(50)
+class PutNodeStatus(Command):
+    """Write a catalog node's status, given as canonical msgpack, without changing its revision."""
+
+    name: str
+    status: bytes
+
+
 @command(31)
 class ExpireNode(Command):
     """Delete a catalog node if it has been lost since `lost_ms`."""

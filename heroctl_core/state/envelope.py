@@ -21,13 +21,13 @@ from .cluster_commands import (
     StageRows,
 )
 from .command_kinds import FIELD_COUNTS, KINDS, from_operation, to_operation
-from .commands import EXPECT, CallExtension, Command, Transaction
+from .commands import EXPECT, CallExtension, Command, PutJobStatus, PutNodeStatus, Transaction
 
 # The newest command version. A rule whose effect changes must check `StateRows.command_version`:
 # replaying the log must produce the same rows as on other nodes, so an old command keeps its old
 # effect. Each command is encoded with the oldest version whose nodes apply it as this release does.
 # See `_choose_command_version`.
-VERSION: Final = 3
+VERSION: Final = 4
 SCHEMA: Final = 9  # incremented by each release that adds commands
 LOCKS_SCHEMA: Final = 8  # Nodes with this schema also understand the lock messages.
 OLDEST_SCHEMA: Final = 3  # Nodes with an older schema cannot form a cluster with this release.
@@ -63,10 +63,11 @@ class UnknownKind(ValueError):
 
 
 _VERSION_3_SCHEMA: Final = 8  # the schema that introduced command version 3
+_VERSION_4_SCHEMA: Final = 9
 
 # For each kind, the length and schema of its bodies from before fields were appended. Older logs
 # contain them, and nodes of an older release write them during an upgrade.
-_LEGACY_BODIES: Final = {PutToken.kind: {6: OLDEST_SCHEMA}, CommitRestore.kind: {5: 5, 6: 6}}
+_LEGACY_BODIES: Final = {PutToken.kind: {6: OLDEST_SCHEMA}, CommitRestore.kind: {5: 5, 6: 6, 7: 7}}
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,15 +90,26 @@ def encode(envelope: Envelope) -> bytes:
 
 
 def encode_parts(
-    request_id: bytes, request_ms: int, actor: str, source: str, kind: int, body: list[Any]
+    request_id: bytes,
+    request_ms: int,
+    actor: str,
+    source: str,
+    kind: int,
+    body: list[Any],
+    *,
+    is_upgraded: bool = False,
 ) -> bytes:
     """Encode an envelope as the msgpack list [kind, version, id, ms, actor, source, body].
+
+    `is_upgraded` means that every member supports SCHEMA. A job status then records its revision.
 
     Raises:
         TypeError: msgpack cannot encode the type of a value.
         OverflowError: An integer is out of range.
     """
     version = _choose_command_version(kind, body) if kind in _MAY_NEED_VERSION_3 else 2
+    if is_upgraded and kind == PutJobStatus.kind:
+        version = 4
     return pack([kind, version, request_id, request_ms, actor, source, body])
 
 
@@ -108,8 +120,9 @@ EXPECTATION_TABLES: Final = frozenset({"locks", *(k.table for k in TRANSACTIONAL
 RESOURCES_ADDED_IN_V3: Final = frozenset({"lock", "setting", "task"})
 # The resources and actions of policy rules that older command versions do not know.
 UNKNOWN_IN_VERSION: Final = {
-    1: RESOURCES_ADDED_IN_V3 | {"backup", "extension", "status"},
-    2: RESOURCES_ADDED_IN_V3,
+    1: RESOURCES_ADDED_IN_V3 | {"backup", "extension", "run", "status"},
+    2: RESOURCES_ADDED_IN_V3 | {"run"},
+    3: frozenset({"run"}),
 }
 _MAY_NEED_VERSION_3: Final = {PutPolicy.kind, Transaction.kind} | set(KINDS).difference(V2_KINDS)
 
@@ -130,10 +143,13 @@ def get_expectation_tables(version: int) -> frozenset[str]:
 def _choose_command_version(kind: int, body: list[Any]) -> int:
     """Return the format version with which to write a command to the Raft log.
 
-    The result is 3 if a node that supports only version 2 would not know the command, one of its
-    policy rules or one of its transaction operations. Otherwise it is 2.
+    The result is 4 for a policy that names the action `run`. It is 3 if a node that supports only
+    version 2 would not know the command, one of its policy rules or one of its transaction
+    operations. Otherwise it is 2.
     """
     if kind == PutPolicy.kind:
+        if any(map(_policy_rule_needs_command_version_4, body[1])):
+            return 4
         is_new = any(map(_policy_rule_needs_command_version_3, body[1]))
     elif kind == Transaction.kind:
         is_new = type(body[0]) is list and any(map(_operation_needs_command_version_3, body[0]))
@@ -144,6 +160,10 @@ def _choose_command_version(kind: int, body: list[Any]) -> int:
 
 def _policy_rule_needs_command_version_3(rule: object) -> bool:
     return type(rule) is dict and rule.get("resource") in RESOURCES_ADDED_IN_V3
+
+
+def _policy_rule_needs_command_version_4(rule: object) -> bool:
+    return type(rule) is dict and type(rule.get("actions")) is list and "run" in rule["actions"]
 
 
 def _operation_needs_command_version_3(operation: object) -> bool:
@@ -160,9 +180,10 @@ _SCHEMA_BY_KIND: Final[dict[int, int]] = {
     kind: 4 for kind in KINDS if kind == PutToken.kind or kind > Transaction.kind
 } | {
     **{cls.kind: 5 for cls in (PutBackupRecord, DeleteBackupRecord, StageRows, AbortRestore)},
-    CommitRestore.kind: 7,
+    CommitRestore.kind: 9,
     **dict.fromkeys(set(KINDS).difference(V2_KINDS), _VERSION_3_SCHEMA),
     StageEmptyRows.kind: 9,
+    PutNodeStatus.kind: 9,
 }
 
 
@@ -189,6 +210,8 @@ def required_schema(data: bytes) -> int:
     The schema version increases with each release that adds commands.
     """
     newest = _SCHEMA_BY_KIND.get(data[1], OLDEST_SCHEMA)
+    if data[2] > 3:
+        return max(newest, _VERSION_4_SCHEMA)
     if data[2] > 2 and newest < _VERSION_3_SCHEMA:
         return _VERSION_3_SCHEMA
     legacy_schemas = _LEGACY_BODIES.get(data[1])
@@ -212,8 +235,8 @@ def read_restored_extension_versions(data: bytes) -> dict[str, int]:
     """
     if KINDS.get(data[1]) is not CommitRestore:
         return {}
-    # In an older body this is `seen`, whose values are bytes.
-    versions = decode_parts(data)[6][-1]
+    # An older body ends with `paused` or with `seen`, whose values are bytes.
+    versions = decode_parts(data)[6][:7][-1]
     return versions if is_version_map(versions) else {}
 
 

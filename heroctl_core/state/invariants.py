@@ -234,7 +234,7 @@ _CHECKS: Final[dict[str, Callable[[View, str, Fields], Iterator[str]]]] = {
     "ingress": _find_ingress_violations,
     LOCKS: _find_row_key_violations,
     "metrics": _find_metric_violations,
-    "nodes": _find_row_key_violations,
+    "nodes": _find_encoded_resource_violations,
     "policy": _find_policy_violations,
     "role": _find_role_violations,
     "secrets": _find_secret_violations,

@@ -26,7 +26,9 @@ TOKEN_PREFIX: Final = "token/"  # noqa: S105 – a key prefix, not a password
 RESOURCES: Final = frozenset(
     {"*", "backup", "extension", "operator", "snapshot", *(k.resource for k in KINDS.values())}
 )
-ACTIONS: Final = frozenset({"*", "delete", "list", "read", "restore", "save", "status", "write"})
+ACTIONS: Final = frozenset(
+    {"*", "delete", "list", "read", "restore", "run", "save", "status", "write"}
+)
 EFFECTS: Final = frozenset({"allow", "deny"})
 
 _FIELDS: Final = {"actions", "effect", "name", "resource"}

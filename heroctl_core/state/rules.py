@@ -14,7 +14,7 @@ from typing import Any, Final
 from .. import limits
 from ..base.codec import pack
 from ..errors import REJECT_REASONS, StateDefect
-from ..kinds import Kind
+from ..kinds import KINDS, Kind
 from . import acl, backups, ingress, locks, metrics, secrets, staging, tasks, versions
 from . import acl_commands as grants
 from . import cluster_commands as cluster
@@ -48,7 +48,7 @@ Rule = Callable[[StateRows, list[Any]], None]
 RowAddress = tuple[str, str]  # table and key
 
 STATES: Final = ("ready", "lost")
-_HEARTBEAT_FIELDS: Final = ("state", "state_ms", "ttl_s")
+_OBSERVED_NODE_FIELDS: Final = KINDS["node"].optional_fields
 
 
 def put_node(rows: StateRows, body: list[Any]) -> None:
@@ -63,7 +63,7 @@ def put_node(rows: StateRows, body: list[Any]) -> None:
     resources = _validate_node_resources(f"node {name}: resource", resources)
     fields = {"address": address, "labels": labels, "resources": resources}
     old = rows.get_row("nodes", name, expect) or {}
-    fields |= {key: old[key] for key in _HEARTBEAT_FIELDS if key in old}
+    fields |= {key: old[key] for key in _OBSERVED_NODE_FIELDS if key in old}
     rows.put("nodes", name, rows.encode_row(old or None, fields))
 
 
@@ -128,18 +128,20 @@ def put_job(rows: StateRows, body: list[Any]) -> None:
     versions.put(rows, "jobs", name, fields, expect)
 
 
-def put_job_status(rows: StateRows, body: list[Any]) -> None:
-    """Write the status of a job. The body is [name, status].
+def put_status(kind: Kind, rows: StateRows, body: list[Any]) -> None:
+    """Write the status of a job or a catalog node. The body is [name, status].
 
     The row's revision does not change, so a status update never conflicts with a change to the
     spec.
     """
     name, status = body
-    check_name("job", name)
+    check_name(kind.name, name)
     require_bytes("status", status)
-    row = rows.require_row("jobs", name, None)
+    row = rows.require_row(kind.table, name, None)
     row |= {"status": status, "status_ms": rows.time_ms}
-    rows.put("jobs", name, versions.pack_versioned_row(row))
+    if kind.name == "node" or rows.command_version >= 4:
+        row["status_revision"] = rows.revision + 1
+    rows.put(kind.table, name, versions.pack_versioned_row(row))
 
 
 def delete_job(rows: StateRows, body: list[Any]) -> None:
@@ -374,7 +376,8 @@ _RULES: Final[dict[type[c.Command], Rule]] = {
     c.ExpireMetrics: metrics.expire_metrics,
     c.PutKeyring: secrets.put_keyring,
     c.DeleteMetrics: metrics.delete_metrics,
-    c.PutJobStatus: put_job_status,
+    c.PutJobStatus: partial(put_status, KINDS["job"]),
+    c.PutNodeStatus: partial(put_status, KINDS["node"]),
     c.CloseKeyring: secrets.put_keyring_with_single_data_key,
     c.ResealSecret: secrets.replace_secret_ciphertexts,
     c.NoteTask: tasks.put_task_as_holder,

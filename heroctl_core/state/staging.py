@@ -13,7 +13,7 @@ from typing import Any, Final
 from .. import limits
 from ..base.codec import pack, unpack
 from . import acl, ingress, metrics
-from .backups import PAUSED
+from .backups import PAUSED, RESTORED
 from .envelope import is_version_map
 from .extensions import is_application_table, is_extension
 from .rows import (
@@ -73,10 +73,10 @@ def _record_restore_activity_time(rows: StateRows, restore: str) -> None:
 def commit_restore(rows: StateRows, body: list[Any]) -> None:
     """Finish an online restore by replacing the current rows with the staged rows.
 
-    The body is [restore, revision, time_ms, {kind: fingerprint}, paused, seen, {kind: version}],
-    where the numbers and maps describe the archive. `seen` optionally holds the hashes of the user
-    data when the restore was prepared; the command is rejected if that data has changed since.
-    Backup records and locks are kept, and so is the keyring if the archive has none.
+    The body is [restore, revision, time_ms, {kind: fingerprint}, paused, seen, {kind: version},
+    is_recorded], where the numbers and maps describe the archive. `seen` optionally holds the
+    hashes of the user data when the restore was prepared; the command is rejected if that data has
+    changed since. Backup records and locks are kept, and so is the keyring if the archive has none.
 
     This takes as long as reading `acl`, `ingress` and `metrics` once; the tables of jobs and
     secrets are just swapped. The node that proposed the restore has already loaded the same rows,
@@ -86,7 +86,7 @@ def commit_restore(rows: StateRows, body: list[Any]) -> None:
         StateDefect: A newer version of an extension than this node's wrote the rows.
     """
     restore, revision, time_ms, fingerprints, paused, *optional = body
-    expected, versions = (*optional, None, None)[:2]  # Older bodies lack one or both.
+    expected, versions, is_recorded = (*optional, None, None, None)[:3]  # Older bodies are shorter.
     versions = {} if versions is None else versions
     _check_restore_in_progress(rows, restore)
     if expected not in (None, collect_user_data_fingerprints(rows.tables)):
@@ -117,10 +117,14 @@ def commit_restore(rows: StateRows, body: list[Any]) -> None:
     rows.revision = max(rows.revision, revision)
     rows.time_ms = max(rows.time_ms, time_ms)
     if paused:
-        old = rows.get_row(BACKUPS, PAUSED, None)
-        rows.put(
-            BACKUPS, PAUSED, rows.encode_row(old, {"record": pack({"since_ms": rows.time_ms})})
-        )
+        _put_record(rows, PAUSED, {"since_ms": rows.time_ms})
+    if is_recorded:
+        _put_record(rows, RESTORED, {"revision": rows.revision + 1})
+
+
+def _put_record(rows: StateRows, name: str, record: dict[str, int]) -> None:
+    old = rows.get_row(BACKUPS, name, None)
+    rows.put(BACKUPS, name, rows.encode_row(old, {"record": pack(record)}))
 
 
 def collect_user_data_fingerprints(tables: Mapping[str, Table | TableView]) -> dict[str, bytes]:

@@ -244,7 +244,7 @@ _FIELDS: Final[dict[str, _Field]] = {
     **dict.fromkeys(("series", "state", "table"), _TEXT),
     **dict.fromkeys(("data_key", "lease", "payload", "record", "sealed", "secret_hash"), _BYTES),
     **dict.fromkeys(("spec", "status", "value", "wrapped"), _BYTES),
-    **dict.fromkeys(("at_once", "paused", "revoke"), _FLAG),
+    **dict.fromkeys(("at_once", "is_recorded", "paused", "revoke"), _FLAG),
     **dict.fromkeys(("expect", "fence", "version"), _REVISION),
     **dict.fromkeys(("keys", "policies", "roles"), _NAMES),
     **dict.fromkeys(("labels", "metadata"), _LABELS),

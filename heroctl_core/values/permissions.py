@@ -59,7 +59,12 @@ class Rule:
         Returns:
             True if the rule applies to at least some names.
         """
-        return self.resource in (resource, "*") and (action in self.actions or "*" in self.actions)
+        if self.resource not in (resource, "*"):
+            return False
+        if action == "run" and self.effect != "deny" and (self.resource, self.name) != ("*", "*"):
+            # `run` reveals secrets, so only an administrator's rule includes it through `*`.
+            return action in self.actions
+        return action in self.actions or "*" in self.actions
 
     def to_json(self) -> dict[str, Any]:
         """Return the rule in the form used by documents and stored rows."""

@@ -70,6 +70,8 @@ class Job:
         status: The status reported by the program that runs the job, or None.
         status_ms: The time at which the status was written, in Unix milliseconds.
         problem: The reason why this node cannot show the whole row, or None.
+        status_revision: The state revision at which the status was written. It is None without a
+            status, or if the cluster still had a member of release 0.5.0.
     """
 
     name: str
@@ -82,6 +84,7 @@ class Job:
     status: dict[str, Any] | None = None
     status_ms: int | None = None
     problem: str | None = None
+    status_revision: int | None = None
 
     def to_json(self) -> dict[str, Any]:
         """Return the job as a JSON object. The API moves cluster-managed fields to `meta`."""
@@ -196,6 +199,9 @@ class Node:
         state_ms: The time at which the node entered that state, in Unix milliseconds.
         ttl_s: The number of seconds after which a lost node is deleted, or None.
         seen_ms: The time of the last heartbeat known to the leader. It is None in a stale read.
+        status: The status reported by the node's agent, or None.
+        status_ms: The time at which the status was written, in Unix milliseconds.
+        status_revision: The state revision at which the status was written, or None.
     """
 
     name: str
@@ -209,6 +215,9 @@ class Node:
     state_ms: int | None = None
     ttl_s: int | None = None
     seen_ms: int | None = None
+    status: dict[str, Any] | None = None
+    status_ms: int | None = None
+    status_revision: int | None = None
 
     def to_json(self) -> dict[str, Any]:
         """Return the node as a JSON object. The API moves cluster-managed fields to `meta`."""

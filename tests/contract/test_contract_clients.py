@@ -98,6 +98,25 @@ def expect_rejection(reason: str) -> Iterator[None]:
     assert caught.value.reason == reason, caught.value
 
 
+def test_node_status_survives_a_put_and_keeps_the_revision(cp: Any) -> None:
+    with expect_rejection("not_found"):
+        cp.nodes.put_status("n1", {})
+    created = cp.nodes.put("n1", address="10.0.0.1")
+    reported = cp.nodes.put_status("n1", {"load": 1})
+    assert cp.nodes.get("n1").revision == created.revision
+    cp.nodes.put("n1", address="10.0.0.2")
+    [node] = cp.nodes.list()
+    assert (node.status, node.status_revision) == ({"load": 1}, reported.revision)
+    assert node.status_ms >= node.created_ms
+
+
+def test_job_status_records_its_revision(cp: Any) -> None:
+    cp.jobs.put("web", {})
+    reported = cp.jobs.put_status("web", {"running": 1})
+    cp.jobs.put("web", {"image": "web:2"})
+    assert cp.jobs.get("web").status_revision == reported.revision
+
+
 def test_job_is_written_read_and_deleted(cp: Any) -> None:
     """The name contains characters that must be quoted in a URL."""
     written = cp.jobs.put("shop/web ä?&#%", {"image": "shop/web:2"}, labels={"team": "shop"})
@@ -323,7 +342,8 @@ NODE_ONLY: Final = {
     "jobs": "revert_command status_command",
     "locks": "drop_command",
     "metrics": "append_command delete_command expire",
-    "nodes": "ages",
+    "members": "confirm_upgrade",
+    "nodes": "ages status_command",
     "restore_tests": "ask begin_due close look",
     "rotation": "advance look",
     "secrets": "revert_command",
@@ -349,6 +369,8 @@ def test_clients_have_every_call_of_a_node(
     roots = planes["member"], client_class("unix:unused.sock")
     ours, theirs = map(attrgetter(path), roots) if path else roots
     excluded = {*NODE_ONLY.get(path, "").split(), *ROW_DECODERS.split()}
+    if client_class is AsyncClient:
+        excluded.add("control")  # Controllers run on threads and make blocking calls.
     names = [name for name in dir(ours) if not name.startswith("_") and name not in excluded]
     methods = [name for name in names if inspect.isroutine(getattr(ours, name))]
     assert methods

@@ -34,6 +34,7 @@ def _build_example_bodies(fence: int) -> dict[str, Any]:
     samples = {"series": NAME, "labels": _LABELS, "samples": [[now_ms, 1.5]]}
     return {
         "/v1/jobs": {"kind": "job", "name": NAME, **_JOB},
+        "/v1/node-status": {"status": {"jobs": {}}},
         "/v1/job-status": {"status": {"running": 1}},
         "/v1/secrets": {"value": "hunter2", "metadata": _LABELS},
         "/v1/settings": {"value": {"limit": 5}},

@@ -114,6 +114,7 @@ BODIES[34] = st.tuples(
 BODIES[46] = st.tuples(
     restores, st.sampled_from(["ext-notes", "jobs"]), st.lists(names, max_size=2)
 )
+BODIES[50] = BODIES[18]
 BODIES[36] = st.tuples(restores)
 BODIES[35] = st.tuples(st.just("notes"), st.just(1), st.binary(max_size=3))
 leases = st.sampled_from([b"1" * 16, b"2" * 16, b"3" * 16, b"short"])

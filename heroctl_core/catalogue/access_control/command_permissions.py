@@ -40,6 +40,7 @@ _REQUIRED_PERMISSIONS: Final[dict[type[Command], tuple[str, str]]] = {
     cluster.RemoveMember: ("delete", "operator"),
     cluster.TransferLeader: ("write", "operator"),
     c.PutNodeState: ("status", "node"),
+    c.PutNodeStatus: ("run", "node"),
     c.ExpireNode: ("delete", "node"),
     cluster.PutBackupRecord: ("write", "backup"),
     cluster.DeleteBackupRecord: ("delete", "backup"),

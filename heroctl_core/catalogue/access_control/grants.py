@@ -217,11 +217,10 @@ def _require_acl_row(prefix: str, name: str, find: FindAclRow) -> dict[str, Any]
 
 def _rule_covers(broader_rule: Rule, narrower_rule: Rule) -> bool:
     """Return whether the broader rule certainly matches all that the narrower one does."""
-    return (
-        broader_rule.resource in ("*", narrower_rule.resource)
-        and ("*" in broader_rule.actions or set(narrower_rule.actions) <= set(broader_rule.actions))
-        and _is_glob_subset(narrower_rule.name, broader_rule.name)
-    )
+    resource = narrower_rule.resource
+    return all(
+        broader_rule.covers_action(action, resource) for action in narrower_rule.actions
+    ) and _is_glob_subset(narrower_rule.name, broader_rule.name)
 
 
 def _is_glob_subset(narrow: str, wide: str) -> bool:

@@ -26,7 +26,7 @@ _ROW_ACTIONS: Final = frozenset({"*", "delete", "list", "read", "write"})
 _ACTIONS: Final = {  # The resource types whose actions differ from the default.
     "*": ACTIONS,
     "job": _ROW_ACTIONS | {"status"},
-    "node": _ROW_ACTIONS | {"status"},
+    "node": _ROW_ACTIONS | {"run", "status"},
     "snapshot": frozenset({"*", "read", "restore", "save"}),
 }
 _RULE_FIELDS: Final = _REQUIRED_FIELDS | {"effect"}

@@ -8,20 +8,23 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
 from ...base.formatting import describe_type
 from ...base.quoting import as_text, quote
 from ...errors import CommandRejected, NoLeader, OutcomeUnknown
 from ...raft.interface import NodeHeartbeats, Replicator
-from ...state.commands import Command, DeleteNode, PutNode, PutNodeState
+from ...state.commands import Command, DeleteNode, PutNode, PutNodeState, PutNodeStatus
 from ...values.rows import Node as Node
 from ...values.rows import Written
 from ..access_control.authorization import OPERATOR, Actor, check_permission
-from ..reads import Consistency, StateReader
+from ..reads import Consistency, Fields, StateReader
 from ..values import (
+    check_name,
     check_new_name,
     check_unambiguous,
+    decode_stored_field,
+    encode_json_map,
     invalid_input,
     validate_expected_revision,
     validate_labels,
@@ -109,6 +112,54 @@ class Nodes(Resource[Node], kind="node"):
             name, address=address, labels=labels, resources=resources, expect=expect
         )
         return self._write(command, actor, request_id)
+
+    @staticmethod
+    def status_command(name: str, status: Mapping[str, Any]) -> Command:
+        """Build the command that writes a machine's status, for use with `submit`.
+
+        Args:
+            name: The name of the machine.
+            status: Any mapping that JSON can represent.
+
+        Returns:
+            The command. Nothing is written until it is submitted.
+
+        Raises:
+            Invalid: An argument is not valid.
+        """
+        check_name("node", name)
+        return PutNodeStatus(name, encode_json_map(f"status of node {name}", status))
+
+    @document_write
+    def put_status(
+        self,
+        name: str,
+        status: Mapping[str, Any],
+        *,
+        request_id: bytes | str | None = None,
+        actor: Actor = OPERATOR,
+    ) -> Written:
+        """Replace the observed status of a machine. This needs the permission `run` on it.
+
+        The machine's own revision does not change, and the write is not audited.
+
+        Args:
+            name: The name of the machine.
+            status: Any mapping that JSON can represent.
+            request_id: An idempotency key. Reuse it when you retry the write.
+            actor: The caller whose permissions are checked.
+
+        Returns:
+            The revision of the write.
+        """
+        check_permission(actor, "run", "node", as_text(name))
+        return self._write(self.status_command(name, status), actor, request_id)
+
+    def build_value(self, name: str, fields: Fields) -> Node:
+        """Build the machine called `name` from the decoded `fields` of its row."""
+        if "status" in fields:
+            decode_stored_field(fields, "status", is_map=True)
+        return super().build_value(name, fields)
 
     def heartbeat(self, name: str, *, ttl_s: int | None = None, actor: Actor = OPERATOR) -> None:
         """Report that a machine is alive. Its agent calls this about every ten seconds.

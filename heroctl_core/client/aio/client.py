@@ -153,8 +153,9 @@ class AsyncClient(EndpointMixin, ClientCoordination):
             if isinstance(member, LazyService):  # A service is bound to the client that created it.
                 vars(client).pop(name, None)
         # Share these, or `close` would miss the locks of the other client.
-        for shared in ("_get_lock_session", "elect", "task", "_end_coordination"):
-            setattr(client, shared, getattr(self, shared))
+        for shared in ("_get_lock_session", "elect", "task", "control", "_end_coordination"):
+            if hasattr(self, shared):  # Only the blocking client has `control`.
+                setattr(client, shared, getattr(self, shared))
         return client
 
     async def transaction(
@@ -231,6 +232,30 @@ class AsyncClient(EndpointMixin, ClientCoordination):
         from ...values.value import build_dataclass
 
         return build_dataclass(NodeStatus, (await self.get("/v1/status")).body)
+
+    async def restored_revision(self) -> int:
+        """Return the revision of the latest restore, or 0 if the cluster was never restored.
+
+        A row whose `revision` is not greater came out of a backup. This is a linearizable read that
+        needs no permission. Call it after reading the row, so that no restore falls between them.
+
+        Raises:
+            NotApplied: The cluster has no leader or no quorum.
+            Unreachable: No node responded.
+        """
+        return int((await self.get("/v1/revisions")).body["restored"])
+
+    async def upgraded_revision(self) -> int:
+        """Return the revision of `members.confirm_upgrade`, or 0 if it has not been called.
+
+        Only settings under `heroctl/allocations/` with a greater `revision` were certainly written
+        with the permission `write` on `operator`. This linearizable read needs no permission.
+
+        Raises:
+            NotApplied: The cluster has no leader or no quorum.
+            Unreachable: No node responded.
+        """
+        return int((await self.get("/v1/revisions")).body["upgraded"])
 
     async def close(self) -> None:
         """Stop this client's watches, elections, tasks and locks, and disconnect. Idempotent."""

@@ -375,6 +375,31 @@ class Nodes(RemoteResource[Node]):
         }
         return self._build_put(name, to_plain_json(f"node {as_text(name)}", document), expect)
 
+    def put_status(
+        self, name: str, status: Mapping[str, Any], *, request_id: bytes | str | None = None
+    ) -> Written:
+        """Replace the observed status of a machine. This needs the permission `run` on it.
+
+        The machine's own revision does not change, and the write is not audited.
+
+        Args:
+            name: The name of the machine.
+            status: Any mapping that JSON can represent.
+            request_id: An idempotency key. Reuse it when you retry the write.
+
+        Returns:
+            The revision of the write.
+
+        Raises:
+            CommandRejected: The write was refused, as Denied, Invalid, NotFound or TooLarge.
+            NotApplied: The write had no effect. It is safe to retry.
+            OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
+            Unreachable: No node responded.
+        """
+        path = build_path("node-status", check_name("node", name))
+        body = {"status": to_plain_json(f"status of node {as_text(name)}", status)}
+        return self._send_write("PUT", path, body=body, request_id=request_id)
+
     def heartbeat(self, name: str, *, ttl_s: int | None = None) -> None:
         """Report that a machine is alive. Its agent calls this about every ten seconds.
 

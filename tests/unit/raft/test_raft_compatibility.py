@@ -230,7 +230,7 @@ def test_rejection_from_a_non_leader_is_ignored(newer: None) -> None:
 
 
 OLDER_BODIES = [
-    (CommitRestore("r", 1, 1, {}), {5: 5, 6: 6, 7: 7}),
+    (CommitRestore("r", 1, 1, {}, is_recorded=True), {5: 5, 6: 6, 7: 7, 8: 9}),
     (PutToken("t", "a", bytes(32), []), {6: 3, 7: 4}),
 ]
 

@@ -16,6 +16,7 @@ from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.datadir.stored_state import read_stored_state
 from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.state.acl_commands import DeleteToken, PutPolicy, PutToken
+from heroctl_core.state.backups import RESTORED
 from heroctl_core.state.commands import Command, DeleteJob, PutJob, PutKeyring, PutSecret
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.machine import View
@@ -139,6 +140,7 @@ def rows(view: View) -> dict[tuple[str, str], bytes]:
     found = {(kind, key): row for kind, key, row in view.rows() if kind != "keyring"}
     found.pop((BACKUPS, HOLD), None)
     found.pop((BACKUPS, ORIGIN), None)
+    found.pop((BACKUPS, RESTORED), None)
     return found
 
 

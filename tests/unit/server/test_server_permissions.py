@@ -37,6 +37,7 @@ EVERYTHING = Rule("*", "*", ("*",))
 # These bodies are valid, so that a call can fail only on permissions.
 BODIES: dict[str, Any] = {
     "/v1/jobs/NAME": WEB,
+    "/v1/node-status/NAME": {"status": {}},
     "/v1/job-status/NAME": {"status": {}},
     "/v1/node-heartbeat/NAME": {"ttl_s": 30},
     "/v1/secrets/NAME": {"value": "x"},

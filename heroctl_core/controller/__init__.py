@@ -1,0 +1,1 @@
+"""The reconcile loop behind `control`: a work queue, and the threads that fill and drain it."""

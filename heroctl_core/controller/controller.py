@@ -1,0 +1,91 @@
+"""The public handle of a controller, which starts and stops its reconcile loop."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final, Self
+
+from .context import ControllerBackend
+from .loop import ControllerSpec, ReconcileLoop, check_key
+
+if TYPE_CHECKING:
+    from ..locks.election import Election
+    from ..locks.lock import Lock
+
+LOCK_PREFIX: Final = "controller/"
+_CLOSE_TIMEOUT_S: Final = 15.0
+
+
+class Controller:
+    """A running reconcile loop, as returned by `control`. Thread-safe, and a context manager."""
+
+    def __init__(
+        self,
+        backend: ControllerBackend,
+        spec: ControllerSpec,
+        elect: Callable[[str, Callable[[Lock], object]], Election] | None,
+    ) -> None:
+        self._backend, self._spec = backend, spec
+        self._mutex = threading.Lock()
+        self._is_closed = False
+        self._loop: ReconcileLoop | None = None
+        self._election = None if elect is None else elect(LOCK_PREFIX + spec.name, self._lead)
+        if elect is None:
+            self._start_loop(None)
+
+    def enqueue(self, key: str) -> None:
+        """Reconcile a key as soon as possible, for example after an event outside the cluster.
+
+        This never blocks. It has no effect after `close`, or while another process is elected.
+
+        Args:
+            key: The key to pass to `reconcile`.
+
+        Raises:
+            UsageError: The key is not text.
+        """
+        check_key(key)
+        if (loop := self._loop) is not None:
+            loop.queue.add(key)
+
+    def close(self) -> None:
+        """Stop the controller, and leave its election if it has one. Idempotent.
+
+        This waits up to 15 seconds for the calls of `reconcile` that are in progress.
+        """
+        with self._mutex:
+            self._is_closed, loop = True, self._loop
+        if loop is not None and loop.is_worker_thread() and self._election is not None:
+            # The election keeps its lock until this call of `reconcile` has returned.
+            loop.queue.close()
+            threading.Thread(target=self.close, name="heroctl-controller", daemon=True).start()
+            return
+        if loop is not None:
+            loop.stop(_CLOSE_TIMEOUT_S)
+        if self._election is not None:
+            self._election.close()
+
+    def __repr__(self) -> str:
+        state = "closed" if self._is_closed else "running" if self._loop else "standing by"
+        return f"<Controller {self._spec.name}, {state}>"
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _start_loop(self, lock: Lock | None) -> ReconcileLoop | None:
+        with self._mutex:
+            if not self._is_closed:
+                self._loop = ReconcileLoop(self._backend, self._spec, lock)
+                self._loop.start()
+            return self._loop
+
+    def _lead(self, lock: Lock) -> None:
+        """Run a loop while `lock` is held. The next term starts only after its workers end."""
+        if (loop := self._start_loop(lock)) is not None:
+            lock.lost.wait()
+            loop.stop(threading.TIMEOUT_MAX)
+            self._loop = None
