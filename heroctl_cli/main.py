@@ -46,7 +46,7 @@ COMMANDS: Final[dict[str, tuple[str, str]]] = {
     "snapshot": ("snapshot", "Save, inspect, verify and restore snapshots."),
     "status": ("status", "Show the cluster's health, members and recovery point."),
     "task": ("task", "Manage scheduled tasks (cluster-wide cron)."),
-    "tls": ("tls", "Create a certificate authority and node certificates."),
+    "tls": ("tls", "Print or create a certificate authority, and issue certificates."),
     "ui": ("ui", "Open the web console."),
     "version": ("version", "Show version information."),
     # These have no module. The summary is the first sentence of the help.

@@ -95,17 +95,24 @@ class ControlPlane(NodeCoordination):
         try:
             self._keys = read_node_keys(config, self._data_dir)
             backups = check_first_start(config, self._data_dir, alone=alone, bootstrap=bootstrap)
-            self._credentials = None if alone else read_credentials(config, clock)
-            key_id = self._keys.wrapping.key_id
+            key = self._keys.wrapping
+            self._credentials = None if alone else read_credentials(config, clock, key)
             settings = build_raft_settings(
-                config, key_id, extensions, alone=alone, old_backups=backups
+                config, key.key_id, extensions, alone=alone, old_backups=backups
             )
-            trust = PeerCredentials(derive_proof_key(self._keys.wrapping), self._credentials)
+            trust = PeerCredentials(derive_proof_key(key), self._credentials)
             self._runtime = Runtime(self._data_dir, settings, clock, trust)
         except BaseException:
             self._data_dir.close()
             raise
-        catalogue = Catalogue(self._runtime, self._get_or_create_keyring, extensions=extensions)
+        catalogue = Catalogue(
+            self._runtime,
+            self._get_or_create_keyring,
+            extensions=extensions,
+            trusts_derived_ca=lambda: bool(
+                self._credentials and self._credentials.trusts_derived_ca
+            ),
+        )
         super().__init__(catalogue, config.node.name)
         self._keyring = KeyringSource(self._runtime, catalogue.writer, self._keys.all_keys)
         self.rotation = Rotation(self._runtime, catalogue.writer, catalogue.reader, self._keyring)
@@ -147,22 +154,39 @@ class ControlPlane(NodeCoordination):
         *,
         data_dir: str | Path | None = None,
         key_file: str | Path | None = None,
+        listen: str | None = None,
+        peers: Sequence[str] | None = None,
+        name: str | None = None,
+        advertise: str | None = None,
+        backup: str | Path | None = None,
         socket: bool = False,
         bootstrap: bool = False,
         extensions: Sequence[Extension] = (),
         wait_s: float = 30.0,
     ) -> Self:
-        """Start a node from a configuration, or a standalone embedded node in `data_dir`.
+        """Start a node from a configuration, or an embedded node in `data_dir`.
+
+        With `listen`, the embedded node is a cluster member whose TLS certificates are derived from
+        `key_file`. Anyone who has that key and can reach `listen` controls the cluster. Without
+        `listen`, the node is standalone.
 
         The node serves the HTTP API if the configuration sets `api.listen`. For a cluster member,
         this call blocks until there is a quorum or `wait_s` has elapsed. After that, individual
         calls wait for the quorum.
 
         Args:
-            config: A configuration, or the path of its file. Omit it for a standalone embedded
-                node.
-            data_dir: The data directory of a standalone embedded node.
-            key_file: The backup key file of a standalone embedded node.
+            config: A configuration, or the path of its file. Omit it to use the next arguments.
+            data_dir: The data directory.
+            key_file: The backup key file. Every member needs the same key.
+            listen: The HOST:PORT on which this member listens for its peers.
+            peers: The addresses of all members, the same on every node. Exactly one is this node:
+                `advertise`, `listen`, or the one with this machine's host name. The cluster forms
+                once all of them have started.
+            name: The name of this member. By default it keeps the name in `data_dir`, and a new
+                member is named after its entry in `peers`.
+            advertise: This member's entry in `peers`, if it cannot be found otherwise.
+            backup: The destination of daily snapshots and continuous backup: `s3://BUCKET/PREFIX/`
+                or an existing directory. S3 uses the credentials that the AWS tools would find.
             socket: Whether to open the Unix socket through which the command line reaches this
                 process. A member with peers always opens it.
             bootstrap: Whether a server without peers may create a new cluster in an empty
@@ -175,17 +199,23 @@ class ControlPlane(NodeCoordination):
 
         Raises:
             ConfigError: The configuration is invalid.
-            UsageError: `data_dir` or `key_file` was passed together with a configuration.
+            UsageError: The arguments are incomplete, or cannot be combined.
             Busy: Another process is using the data directory.
             NoKey: The backup key is missing or unusable.
             WrongKey: The backup key does not decrypt the stored keyring.
             NodeFault: The data directory cannot be used safely.
             Damaged: A file in the data directory is corrupt.
         """
-        alone = config is None
-        from .node.opening import resolve_config, wait_for_quorum, wait_until_serving
+        alone = config is None and listen is None
+        from .node.opening import (
+            MemberArguments,
+            resolve_config,
+            wait_for_quorum,
+            wait_until_serving,
+        )
 
-        node_config, has_api_address = resolve_config(config, data_dir, key_file)
+        member = MemberArguments(listen, peers, name, advertise)
+        node_config, has_api_address = resolve_config(config, data_dir, key_file, member, backup)
         node = cls(node_config, alone=alone, bootstrap=bootstrap, extensions=extensions)
         try:
             node._start()
@@ -434,11 +464,11 @@ class ControlPlane(NodeCoordination):
         Raises:
             ConfigError: A file that the configuration names is unusable. Nothing was changed.
         """
-        from .node.keys import get_tls_files
+        from .node.keys import get_tls_source
 
-        files = get_tls_files(config)
-        if self._credentials is not None and files is not None:
-            self._credentials.switch_files(files)
+        source = get_tls_source(config, self._keys.wrapping)
+        if self._credentials is not None and source is not None:
+            self._credentials.switch_files(source)
         self._serving.apply_limits(config.limits)
         have_channels_changed = config.alerts != self.config.alerts
         self.config = config

@@ -9,8 +9,9 @@
 cluster:
 ##   The name of the cluster. Operators type it to confirm a restore.
   name: heroctl
-##   The number of nodes that must reach each other at first start before they form a cluster.
-##   Default: this node and all of raft.peers.
+##   The number of nodes that must reach each other at first start before they form a cluster. With
+##   0, this node never forms one: it only joins or restores a cluster. Default: this node and all
+##   of raft.peers.
 #  bootstrap_expect: 3
 
 ## Settings of this node.
@@ -30,7 +31,8 @@ cluster:
 ##   otherwise raft.listen.
 #  advertise: 10.0.0.1:7101
 ##   The Raft address of each node, by node name. It may include this node, so that every node can
-##   use the same list.
+##   use the same value. It may also be a list of addresses, exactly one of which is this node:
+##   raft.advertise, raft.listen, or the one with this machine's host name.
 #  peers: {n1: 10.0.0.1:7101, n2: 10.0.0.2:7101, n3: 10.0.0.3:7101}
 ##   The time in milliseconds without contact from the leader after which a new one is elected.
 #  election_timeout_ms: 1000
@@ -46,14 +48,21 @@ cluster:
 ##   If true, /metrics requires a token and shows only the series that the token may see.
 #  metrics_require_token: false
 
-## TLS for peers and clients. Set all three files or none.
+## TLS for peers and clients. Set auto, or all three files.
 #tls:
-##   The file with one or more trusted CA certificates.
+##   The file with one or more trusted CA certificates. With tls.auto, it is optional and they are
+##   trusted in addition to the derived CA.
 #  ca_file: /etc/heroctl/ca.crt
 ##   This node's certificate, as created by heroctl tls issue. It must name this node.
 #  cert_file: /etc/heroctl/n1.crt
 ##   The private key of tls.cert_file. The file must have mode 600.
 #  key_file: /etc/heroctl/n1.key
+##   If true, the CA and this node's certificate are derived from the secrets key. Anyone who has
+##   that key and can reach the Raft port then controls the cluster.
+#  auto: true
+##   More host names and IP addresses for the certificate of tls.auto. It always names the node's
+##   configured addresses, its host name and the loopback addresses.
+#  names: [heroctl.example.org]
 
 ## Encryption of stored secrets.
 #secrets:

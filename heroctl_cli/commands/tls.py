@@ -6,6 +6,9 @@ from pathlib import Path
 
 import click
 
+from heroctl_core.base.text import check_name
+from heroctl_core.crypto.derived_ca import export_ca_certificate
+from heroctl_core.crypto.keys import load_key_file
 from heroctl_core.crypto.pki import (
     CA_CERTIFICATE,
     CA_KEY,
@@ -13,10 +16,50 @@ from heroctl_core.crypto.pki import (
     create_ca,
     issue_certificate,
 )
+from heroctl_core.errors import UsageError
 
+from ..cluster.local import resolve_local_machine
 from ..terminal import output
 
 _DIRECTORY = click.Path(path_type=Path, file_okay=False)
+
+
+@click.command(
+    "ca",
+    help="Print the CA certificate that tls.auto derives from the secrets key. Clients need it to "
+    "verify the nodes. No node has to be running.",
+)
+@click.option(
+    "--key-file",
+    type=click.Path(path_type=Path),
+    help="File with the secrets key (default: the one in server.yaml, or HEROCTL_KEY_FILE).",
+)
+@click.option(
+    "--cluster", metavar="NAME", help="Cluster name (default: cluster.name in server.yaml)."
+)
+@output.add_output_option
+def _print_derived_ca(key_file: Path | None, cluster: str | None) -> None:
+    machine = resolve_local_machine(None)
+    config = machine.config
+    # HEROCTL_KEY_FILE may name a key for archives, so the node's own key takes precedence.
+    configured = (config.secrets.key_file, *config.backup.encryption_key_file) if config else ()
+    key_file = next(filter(None, (key_file, *configured, *machine.key_files)), None)
+    cluster = cluster or (config.cluster.name if config else None)
+    if key_file is None or cluster is None:
+        raise UsageError(
+            "the CA is derived from the secrets key and the cluster name",
+            hint="pass --key-file and --cluster, or run this on a node that has a server.yaml",
+        )
+    try:
+        check_name(cluster)
+    except ValueError as error:
+        raise UsageError(str(error)) from error
+    key = load_key_file(key_file)
+    certificate = export_ca_certificate(key, cluster).decode()
+    output.print_result(
+        {"cluster": cluster, "key_id": key.key_id, "certificate": certificate},
+        text=lambda: click.echo(certificate, nl=False),
+    )
 
 
 @click.command(
@@ -85,6 +128,6 @@ def _print_issued_certificate_paths(
 
 command = click.Group(
     "tls",
-    help="Create a certificate authority and node certificates.",
-    commands=[_create_ca, _issue_certificate],
+    help="Print or create a certificate authority, and issue certificates.",
+    commands=[_print_derived_ca, _create_ca, _issue_certificate],
 )

@@ -9,8 +9,10 @@ from typing import Final, NamedTuple
 from .redaction import redact
 
 API_PORT: Final = 7100
+WILDCARD_HOSTS: Final = ("0.0.0.0", "::")  # noqa: S104
 ADDRESS_RULE: Final = "HOST:PORT, as in 127.0.0.1:7101 or [::1]:7101"
 _SCHEME_PORTS: Final = {"https://": 443, "http://": 80}
+_HOST_NAME: Final = re.compile(r"[A-Za-z0-9]([A-Za-z0-9.-]{0,251}[A-Za-z0-9])?")
 _URL_PATH: Final = re.compile(r"(/[\w.~!$&'()*+;=:%-]+)*", re.ASCII)
 
 
@@ -57,6 +59,15 @@ def parse_api_url(text: str) -> ApiUrl:
     address = f"{authority}:{_SCHEME_PORTS[scheme]}" if scheme and not has_port else authority
     split_address(address)
     return ApiUrl(authority, address, slash + path)
+
+
+def is_host(text: str) -> bool:
+    """Return whether `text` is a host name or IP address that a certificate can name."""
+    try:
+        ipaddress.ip_address(text)
+    except ValueError:
+        return _HOST_NAME.fullmatch(text) is not None
+    return True
 
 
 def is_loopback(address: str) -> bool:

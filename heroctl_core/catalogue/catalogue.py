@@ -64,7 +64,8 @@ class Catalogue(ResourceServices):
     """All resource services of a node: jobs, secrets, settings, ACLs and the rest. Thread-safe.
 
     `seals` returns the current keyring. It is called for each secret, so a restored keyring takes
-    effect immediately. `entropy` returns random bytes.
+    effect immediately. `entropy` returns random bytes. While `trusts_derived_ca` returns true,
+    members cannot be revoked.
     """
 
     def __init__(
@@ -75,6 +76,7 @@ class Catalogue(ResourceServices):
         entropy: Callable[[int], bytes] = os.urandom,
         deadline_s: float = WRITE_TIMEOUT_S,
         extensions: Iterable[Extension] = (),
+        trusts_derived_ca: Callable[[], bool] = lambda: False,
     ) -> None:
         self.writer = CommandWriter(replicator, entropy, deadline_s)
         self.reader = StateReader(replicator, deadline_s)
@@ -96,7 +98,7 @@ class Catalogue(ResourceServices):
         self._series_shares = SeriesShares(replicator)
         self.metrics = Metrics(self.writer, self.reader, self._series_shares)
         self.tasks = Tasks(self.writer, self.reader, replicator)
-        self.members = Members(replicator, self.writer)
+        self.members = Members(replicator, self.writer, trusts_derived_ca)
         self.backups = Backups(self.writer, self.reader)
         self.restores = Restores(replicator, self.writer)
         self.audit = AuditLog(self.reader)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final
@@ -11,7 +11,7 @@ from typing import Any, Final
 from .. import limits
 from ..base.codec import pack
 from ..base.service import Service
-from ..errors import CommandRejected, Conflict, NotApplied, OutcomeUnknown
+from ..errors import CommandRejected, Conflict, NotApplied, OutcomeUnknown, UsageError
 from ..raft.interface import SYNC_TIME, AdminOperation, Member, Replicator
 from ..raft.members.membership import CERTIFICATE_PREFIX
 from ..state.backups import UPGRADED
@@ -31,10 +31,16 @@ log = logging.getLogger("heroctl.raft")
 class Members(Service):
     """The Raft members of the cluster. Requests are forwarded to the leader. Thread-safe."""
 
-    def __init__(self, replicator: Replicator, writer: CommandWriter) -> None:
+    def __init__(
+        self,
+        replicator: Replicator,
+        writer: CommandWriter,
+        trusts_derived_ca: Callable[[], bool] = lambda: False,
+    ) -> None:
         self._replicator = replicator
         self._writer = writer
         self._reader = StateReader(replicator)
+        self._trusts_derived_ca = trusts_derived_ca
 
     def list(self, *, consistency: Consistency = "linearizable") -> tuple[Member, ...]:
         """Return all members of the cluster.
@@ -63,6 +69,7 @@ class Members(Service):
 
         Raises:
             Denied: The actor lacks permission.
+            UsageError: `revoke` is set, but this node trusts the CA of `tls.auto`.
             NotFound: There is no such member.
             RecoveryError: The remaining reachable voters would not form a quorum.
             NotApplied: Nothing was changed.
@@ -70,6 +77,12 @@ class Members(Service):
         """
         check_type("member", member, str)
         check_permission(actor, "delete", "operator", member)  # The audit record may add more text.
+        if revoke and self._trusts_derived_ca():
+            raise UsageError(
+                f"{member} cannot be revoked: with tls.auto, or its CA in tls.ca_file, a machine "
+                "that has the key can issue itself a certificate with any name",
+                hint="remove it without the revoke option, then change the key on all other nodes",
+            )
         description = f"{member} and revoke its certificates" if revoke else member
         # Write the audit record first, because this node may be the one that is removed.
         self._writer.record_in_audit_log(RemoveMember(description), replace(actor, operator=True))

@@ -5,12 +5,19 @@ Libraries are imported on first use, because building a `Config` in code runs no
 
 from __future__ import annotations
 
-from ..base.addresses import check_loopback, parse_api_url, split_address
+from ..base.addresses import check_loopback, is_host, parse_api_url, split_address
 
 
 def check_address(text: str) -> str:
     """Return `text` if it is a HOST:PORT."""
     split_address(text)
+    return text
+
+
+def check_host(text: str) -> str:
+    """Return `text` if it is a host name or an IP address."""
+    if not is_host(text):
+        raise ValueError(f"{text!r} is neither a host name nor an IP address")
     return text
 
 

@@ -55,6 +55,8 @@ def _build_key_schema(key: Key) -> dict[str, Any]:
         schema["maxItems"] = key.option.max_items
     if key.option.accepts_single:
         schema = {"anyOf": [item, schema]}
+    if key.option.accepts_list:
+        schema = {"anyOf": [schema, {"items": item, "type": "array"}]}
     if key.default is None:
         schema = {"anyOf": [schema, {"type": "null"}]}
     if key.default is not REQUIRED:

@@ -8,7 +8,7 @@ import socket
 from collections.abc import Container, Iterator, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from ..base.addresses import is_loopback
 from ..base.formatting import shell_quote
@@ -21,6 +21,7 @@ from ..errors import ConfigError
 from . import model, values
 from .documents import read_documents, read_text_file
 from .options import list_keys
+from .peers import find_own_address, name_peers
 from .secret_paths import SECRET_KEYS, is_secret_path
 from .validation import ConfigValidator
 from .yaml_hints import describe_non_mapping
@@ -174,11 +175,13 @@ def _find_non_loopback_addresses(
 ) -> list[tuple[tuple[int, int], KeyPath, str]]:
     """Report each address that other machines can reach although TLS is not configured."""
     values = dict(walk_scalars(document.value))
+    if values.get(("tls", "cert_file")) is not None or values.get(("tls", "auto")):
+        return []
     problems: list[tuple[tuple[int, int], KeyPath, str]] = []
     paths: tuple[KeyPath, ...] = (("raft", "listen"), ("raft", "advertise"), ("api", "listen"))
     for path in paths:
         address = values.get(path)
-        if not isinstance(address, str) or values.get(("tls", "cert_file")) is not None:
+        if not isinstance(address, str):
             continue
         try:
             model.check_loopback(address)
@@ -210,11 +213,9 @@ def _build_config(blocks: dict[str, Any], document: ParsedDocument, name: str) -
     node_name = (
         node.name if _is_key_set_in_file(document, "node", "name") else _get_default_node_name()
     )
-    peers = dict(raft.peers)
-    # Every node may use the same list, which then includes the node itself.
-    listed_address = peers.pop(node_name, None)
-    advertise = raft.advertise or listed_address
     try:
+        peers, listed_address = _separate_own_address(raft, node_name)
+        advertise = raft.advertise or listed_address
         if listed_address is not None and listed_address != advertise:
             raise ConfigError(
                 f"raft.peers: {node_name} is at {listed_address}, but raft.advertise is {advertise}"
@@ -232,6 +233,19 @@ def _build_config(blocks: dict[str, Any], document: ParsedDocument, name: str) -
         key = tuple(str(error).split(":", 1)[0].split("."))
         line, column = document.locate(key)
         raise ConfigError(f"{name}:{line}:{column}: {error}") from error
+
+
+def _separate_own_address(raft: model.Raft, node_name: str) -> tuple[dict[str, str], str | None]:
+    """Split raft.peers, as written in the file, into the other nodes and this node's entry."""
+    entries = cast("Mapping[str, str] | tuple[str, ...]", raft.peers) or {}
+    if isinstance(entries, Mapping):
+        peers = dict(entries)
+        return peers, peers.pop(node_name, None)
+    try:
+        own = find_own_address(entries, raft.listen, raft.advertise, socket.gethostname())
+    except ValueError as error:
+        raise ConfigError(f"raft.peers: {error}") from error
+    return name_peers(address for address in entries if address != own), own
 
 
 def _is_key_set_in_file(document: ParsedDocument, *path: str) -> bool:

@@ -14,6 +14,7 @@ from typing import Final
 
 from .. import limits
 from ..base.addresses import API_PORT as API_PORT
+from ..base.addresses import WILDCARD_HOSTS
 from ..base.addresses import check_loopback as check_loopback
 from ..base.addresses import split_address as split_address
 from ..base.text import check_name
@@ -21,6 +22,7 @@ from ..errors import ConfigError
 from .checks import (
     check_address,
     check_api_address,
+    check_host,
     check_time_zone,
     normalize_recipient,
     validate_cron_expression,
@@ -36,7 +38,7 @@ SOCKET_NAME: Final = "heroctl.sock"
 # The allowed range. Below it, a busy machine is mistaken for a dead one.
 ELECTION_TIMEOUT_MS: Final = (100, 60_000)
 
-TLS_RULE: Final = "any address with tls: ca_file, cert_file and key_file"
+TLS_RULE: Final = "any address with tls: auto, or ca_file, cert_file and key_file"
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -60,10 +62,11 @@ class Cluster:
     )
     bootstrap_expect: int | None = option(
         None,
-        "The number of nodes that must reach each other at first start before they form a cluster.",
+        "The number of nodes that must reach each other at first start before they form a cluster. "
+        "With 0, this node never forms one: it only joins or restores a cluster.",
         example="3",
         computed="this node and all of `raft.peers`",
-        bounds=(1, 9),
+        bounds=(0, 9),
     )
 
 
@@ -105,8 +108,10 @@ class Raft:
     peers: Mapping[str, str] = option(
         dict,
         "The Raft address of each node, by node name. It may include this node, so that every "
-        "node can use the same list.",
+        "node can use the same value. It may also be a list of addresses, exactly one of which is "
+        "this node: `raft.advertise`, `raft.listen`, or the one with this machine's host name.",
         example="{n1: 10.0.0.1:7101, n2: 10.0.0.2:7101, n3: 10.0.0.3:7101}",
+        accepts_list=True,
         check=check_address,
     )
     election_timeout_ms: int = option(
@@ -147,10 +152,13 @@ class Api:
 
 @dataclass(frozen=True, slots=True)
 class Tls:
-    """The `tls:` block: certificate files for peers and clients. Set all three or none."""
+    """The `tls:` block: certificates for peers and clients. Set `auto`, or all three files."""
 
     ca_file: Path | None = option(
-        None, "The file with one or more trusted CA certificates.", example="/etc/heroctl/ca.crt"
+        None,
+        "The file with one or more trusted CA certificates. With `tls.auto`, it is optional and "
+        "they are trusted in addition to the derived CA.",
+        example="/etc/heroctl/ca.crt",
     )
     cert_file: Path | None = option(
         None,
@@ -161,6 +169,20 @@ class Tls:
         None,
         "The private key of `tls.cert_file`. The file must have mode 600.",
         example="/etc/heroctl/n1.key",
+    )
+    auto: bool = option(
+        False,
+        "If true, the CA and this node's certificate are derived from the secrets key. Anyone who "
+        "has that key and can reach the Raft port then controls the cluster.",
+        example="true",
+        reloads=False,
+    )
+    names: tuple[str, ...] = option(
+        (),
+        "More host names and IP addresses for the certificate of `tls.auto`. It always names the "
+        "node's configured addresses, its host name and the loopback addresses.",
+        example="[heroctl.example.org]",
+        check=check_host,
     )
 
 
@@ -611,7 +633,7 @@ class Config:
         node: This node's name and data directory.
         raft: The Raft addresses, peers and election timeout.
         api: The addresses on which clients connect.
-        tls: The certificate files for peers and clients.
+        tls: The certificates for peers and clients.
         secrets: The key file that protects stored secrets.
         limits: The limits of this node.
         log: The level and format of the server log.
@@ -628,7 +650,9 @@ class Config:
     node: Node = option(Node, "Settings of this node.")
     raft: Raft = option(Raft, "Communication between the nodes.")
     api: Api = option(Api, "The HTTP API for clients.")
-    tls: Tls = option(Tls, "TLS for peers and clients. Set all three files or none.", reloads=True)
+    tls: Tls = option(
+        Tls, "TLS for peers and clients. Set `auto`, or all three files.", reloads=True
+    )
     secrets: Secrets = option(Secrets, "Encryption of stored secrets.")
     limits: Limits = option(
         Limits, "Limits of this node. They may differ between nodes.", reloads=True
@@ -665,12 +689,16 @@ class Config:
     @property
     def has_tls(self) -> bool:
         """Whether the nodes communicate over TLS."""
-        return self.tls.cert_file is not None
+        return self.tls.auto or self.tls.cert_file is not None
 
     @property
     def expected_voters(self) -> int:
-        """The number of nodes that must respond at first start before a cluster is formed."""
-        return self.cluster.bootstrap_expect or len(self.raft.peers) + 1
+        """The number of nodes that must respond at first start before a cluster is formed.
+
+        It is 0 if this node never forms a cluster.
+        """
+        expect = self.cluster.bootstrap_expect
+        return len(self.raft.peers) + 1 if expect is None else expect
 
     def socket_path(self) -> Path:
         """Return the path of this node's Unix socket.
@@ -705,7 +733,7 @@ def find_config_conflict(config: Config) -> tuple[str, str] | None:
     for name, address in config.raft.peers.items():
         if (first := names_by_address.setdefault(address, name)) != name:
             return "raft.peers", f"{address} is the address of two nodes, {first} and {name}"
-    if conflict := _find_tls_or_address_error(config):
+    if conflict := _find_tls_error(config) or _find_address_error(config):
         return conflict
     backup = config.backup
     has_secrets_key = bool(config.secrets.key_file or backup.encryption_key_file)
@@ -735,16 +763,30 @@ def _find_duplicate_destination(config: Config) -> tuple[str, str] | None:
     return None
 
 
-def _find_tls_or_address_error(config: Config) -> tuple[str, str] | None:
-    """Report an incomplete TLS setup, or an address that is unreachable or needs TLS."""
-    is_set = [path is not None for path in (config.tls.ca_file, config.tls.cert_file,
-                                           config.tls.key_file)]  # fmt: skip
+def _find_tls_error(config: Config) -> tuple[str, str] | None:
+    """Report an incomplete or contradictory `tls` block."""
+    tls = config.tls
+    if tls.auto and (tls.cert_file or tls.key_file):
+        return "tls.auto", "it replaces cert_file and key_file; allowed: auto or these files"
+    if tls.auto and not (config.secrets.key_file or config.backup.encryption_key_file):
+        reason = "it needs a key; allowed: with backup.encryption_key_file or secrets.key_file"
+        return "tls.auto", reason
+    if tls.auto:
+        return None
+    if tls.names:
+        return "tls.names", "only a derived certificate uses them; allowed: with tls.auto"
+    is_set = [path is not None for path in (tls.ca_file, tls.cert_file, tls.key_file)]
     if any(is_set) and not all(is_set):
         return "tls", "ca_file, cert_file and key_file must be set together; allowed: all or none"
+    return None
+
+
+def _find_address_error(config: Config) -> tuple[str, str] | None:
+    """Report an address that is unreachable or needs TLS."""
     if config.has_tls:
         host, _ = split_address(config.raft.advertised)
         reason = f"no peer can reach {host}; allowed: this node's own address"
-        return ("raft.advertise", reason) if host in ("0.0.0.0", "::") else None  # noqa: S104
+        return ("raft.advertise", reason) if host in WILDCARD_HOSTS else None
     for key, address in (
         ("raft.listen", config.raft.listen),
         ("raft.advertise", config.raft.advertised),

@@ -30,6 +30,7 @@ class Option:
         check: A function that returns the string to use, or raises ValueError.
         max_items: The maximum length of a list.
         accepts_single: Whether one item may be written without a list around it.
+        accepts_list: Whether a mapping may be written as a list of its items. load.py names them.
     """
 
     doc: str
@@ -43,6 +44,7 @@ class Option:
     check: Callable[[str], str] | None = None
     max_items: int | None = None
     accepts_single: bool = False
+    accepts_list: bool = False
 
     @property
     def description(self) -> str:

@@ -55,7 +55,8 @@ class ConfigValidator:
             return self._read_item(key, value, path)
         if key.option.accepts_single and not isinstance(value, list):
             return (self._read_item(key, value, path),)
-        if not self._check_has_expected_type(list if key.container is tuple else dict, value, path):
+        is_list = key.container is tuple or (key.option.accepts_list and isinstance(value, list))
+        if not self._check_has_expected_type(list if is_list else dict, value, path):
             return None
         if isinstance(value, dict):
             for name in value:

@@ -76,10 +76,11 @@ def to_json_value(value: object) -> bool | int | str | list[object] | dict[str, 
 def merge_reloadable(running: Config, file: Config) -> Config:
     """Return `running` updated with the settings from `file` that need no restart.
 
-    TLS files can be replaced, but TLS itself cannot be turned on or off.
+    TLS files can be replaced, but TLS itself cannot be turned on or off, and neither can
+    `tls.auto`.
     """
     merged = _merge_reloadable_keys(running, file, is_reloadable=False)
-    if running.has_tls != file.has_tls:
+    if (running.has_tls, running.tls.auto) != (file.has_tls, file.tls.auto):
         merged["tls"] = running.tls
     return Config(**merged)
 

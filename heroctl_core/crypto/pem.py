@@ -15,6 +15,9 @@ _BEGIN: Final = re.compile(rb"-----BEGIN ([A-Z0-9 ]+)-----")
 _DER_SEQUENCE: Final = b"\x30"
 _UTF16_MARKS: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 CERTIFICATE_SCHEME: Final = "heroctl://"
+# The name of a derived CA is this prefix and the key id. No cluster name contains a space, so it
+# differs from the name of every CA that `heroctl tls init` creates.
+DERIVED_CA_PREFIX: Final = "HeroCtl key "
 # Certificates are backdated by this much, so that a clock that is slightly behind accepts them.
 CERTIFICATE_SLACK_S: Final = 300
 

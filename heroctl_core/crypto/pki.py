@@ -8,7 +8,6 @@ are verified by the TLS layer, in raft/network/credentials.py.
 from __future__ import annotations
 
 import ipaddress
-import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -21,6 +20,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from .. import limits
+from ..base.addresses import is_host
 from ..base.files import read_private_file, wrap_os_errors, write_atomic
 from ..base.text import check_name
 from ..errors import ConfigError, HeroctlError, UsageError
@@ -30,7 +30,8 @@ CA_CERTIFICATE: Final = "ca.crt"
 CA_KEY: Final = "ca.key"
 CA_DAYS: Final = 3650
 NODE_DAYS: Final = 365
-_HOST: Final = re.compile(r"[A-Za-z0-9]([A-Za-z0-9.-]{0,251}[A-Za-z0-9])?")
+
+Validity = tuple[datetime, datetime]  # The first and last moment at which a certificate is valid.
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,14 +51,9 @@ def create_ca(directory: Path, cluster: str, *, now: datetime | None = None) -> 
     """
     _check_subject_name_is_valid(cluster)
     key = ec.generate_private_key(ec.SECP256R1())
-    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"HeroCtl {cluster[:40]}")])
-    usage = _build_key_usage(key_cert_sign=True, crl_sign=True)
-    builder = (
-        _create_certificate_builder(name, name, key.public_key(), CA_DAYS, now or datetime.now(UTC))
-        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-        .add_extension(usage, critical=True)
-        .add_extension(_build_alternative_names(certificate_uri(cluster)), critical=False)
-    )
+    name, validity = f"HeroCtl {cluster[:40]}", _compute_validity(CA_DAYS, now)
+    serial = x509.random_serial_number()
+    builder = build_ca_certificate(name, key.public_key(), cluster, serial, validity)
     certificate = builder.sign(key, hashes.SHA256())
     return _write_key_and_certificate(
         directory / CA_CERTIFICATE, directory / CA_KEY, certificate, key
@@ -87,20 +83,8 @@ def issue_certificate(
     if ca_key.public_key() != ca.public_key():
         raise ConfigError(f"{ca_dir / CA_KEY} is not the key of {ca_dir / CA_CERTIFICATE}")
     key = ec.generate_private_key(ec.SECP256R1())
-    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, node)])
-    uri = certificate_uri(cluster or _read_cluster_name(ca, ca_dir), node)
-    purposes = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
-    signer = x509.AuthorityKeyIdentifier.from_issuer_public_key(ca_key.public_key())
-    builder = (
-        _create_certificate_builder(
-            name, ca.subject, key.public_key(), NODE_DAYS, now or datetime.now(UTC), ca
-        )
-        .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-        .add_extension(_build_key_usage(digital_signature=True), critical=True)
-        .add_extension(x509.ExtendedKeyUsage(purposes), critical=False)
-        .add_extension(_build_alternative_names(uri, addresses), critical=False)
-        .add_extension(signer, critical=False)
-    )
+    cluster, validity = cluster or _read_cluster_name(ca, ca_dir), _compute_validity(NODE_DAYS, now)
+    builder = build_node_certificate(ca, key.public_key(), cluster, node, addresses, validity)
     certificate = builder.sign(ca_key, hashes.SHA256())
     target = ca_dir if out is None else out
     return _write_key_and_certificate(
@@ -115,26 +99,73 @@ def _check_subject_name_is_valid(name: str) -> None:
         raise UsageError(str(error)) from error
 
 
-def _create_certificate_builder(
-    subject: x509.Name,
-    issuer: x509.Name,
-    key: ec.EllipticCurvePublicKey,
-    days: int,
-    now: datetime,
-    ca: x509.Certificate | None = None,
+def _compute_validity(days: int, now: datetime | None) -> Validity:
+    now = now or datetime.now(UTC)
+    return now - timedelta(seconds=CERTIFICATE_SLACK_S), now + timedelta(days=days)
+
+
+def build_ca_certificate(
+    name: str, key: ec.EllipticCurvePublicKey, cluster: str, serial: int, validity: Validity
 ) -> x509.CertificateBuilder:
-    """Set the fields common to CA and node certificates. A certificate never outlives its CA."""
-    end = now + timedelta(days=days)
+    """Return the unsigned certificate of a CA. Any change also changes every derived CA."""
+    return (
+        _create_certificate_builder(name, key, serial, validity)
+        .issuer_name(_build_name(name))
+        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+        .add_extension(_build_key_usage(key_cert_sign=True, crl_sign=True), critical=True)
+        .add_extension(_build_alternative_names(certificate_uri(cluster)), critical=False)
+    )
+
+
+def build_node_certificate(
+    ca: x509.Certificate,
+    key: ec.EllipticCurvePublicKey,
+    cluster: str,
+    node: str,
+    hosts: Sequence[str],
+    validity: Validity,
+) -> x509.CertificateBuilder:
+    """Return the unsigned certificate of a node. It never outlives its CA."""
+    validity = validity[0], min(validity[1], ca.not_valid_after_utc)
+    purposes = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
+    ca_key = ca.public_key()
+    assert isinstance(ca_key, ec.EllipticCurvePublicKey)
+    signer = x509.AuthorityKeyIdentifier.from_issuer_public_key(ca_key)
+    names = _build_alternative_names(certificate_uri(cluster, node), hosts)
+    return (
+        _create_certificate_builder(node, key, x509.random_serial_number(), validity)
+        .issuer_name(ca.subject)
+        .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+        .add_extension(_build_key_usage(digital_signature=True), critical=True)
+        .add_extension(x509.ExtendedKeyUsage(purposes), critical=False)
+        .add_extension(names, critical=False)
+        .add_extension(signer, critical=False)
+    )
+
+
+def encode_private_key(key: ec.EllipticCurvePrivateKey) -> bytes:
+    """Return a private key in PEM format, without a passphrase."""
+    form = serialization.PrivateFormat.PKCS8
+    return key.private_bytes(serialization.Encoding.PEM, form, serialization.NoEncryption())
+
+
+def _create_certificate_builder(
+    name: str, key: ec.EllipticCurvePublicKey, serial: int, validity: Validity
+) -> x509.CertificateBuilder:
+    """Set the fields common to CA and node certificates."""
     return (
         x509.CertificateBuilder()
-        .subject_name(subject)
-        .issuer_name(issuer)
+        .subject_name(_build_name(name))
         .public_key(key)
-        .serial_number(x509.random_serial_number())
-        .not_valid_before(now - timedelta(seconds=CERTIFICATE_SLACK_S))
-        .not_valid_after(min(end, ca.not_valid_after_utc) if ca is not None else end)
+        .serial_number(serial)
+        .not_valid_before(validity[0])
+        .not_valid_after(validity[1])
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
     )
+
+
+def _build_name(common_name: str) -> x509.Name:
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
 
 
 def _build_key_usage(
@@ -164,7 +195,7 @@ def _parse_host_or_ip(text: str) -> x509.GeneralName:
     try:
         return x509.IPAddress(ipaddress.ip_address(text))
     except ValueError:
-        if not _HOST.fullmatch(text):
+        if not is_host(text):
             raise UsageError(f"{text!r} is neither a host name nor an IP address") from None
         return x509.DNSName(text)
 
@@ -216,10 +247,8 @@ def _write_key_and_certificate(
             raise UsageError(f"{path} already exists", hint=hint)
     with wrap_os_errors(cert_file.parent):
         cert_file.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-    form = serialization.PrivateFormat.PKCS8
     pem = serialization.Encoding.PEM
-    text = key.private_bytes(pem, form, serialization.NoEncryption())
-    write_atomic(key_file, text, mode=0o600, overwrite=False)
+    write_atomic(key_file, encode_private_key(key), mode=0o600, overwrite=False)
     try:
         write_atomic(cert_file, certificate.public_bytes(pem), mode=0o644, overwrite=False)
     except HeroctlError:

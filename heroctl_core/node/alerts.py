@@ -48,12 +48,7 @@ def open_alerts(
     def get_certificate_expiry_ms() -> Mapping[str, int]:
         if credentials is None:
             return {}
-        tls, contexts = config().tls, credentials.contexts
-        expiries = {
-            tls.cert_file: contexts.node_expires_s,
-            tls.ca_file: contexts.ca_expires_s,
-        }
-        return {str(path): int(expires_s * 1000) for path, expires_s in expiries.items()}
+        return {path: int(end_s * 1000) for path, end_s in credentials.expiries_s.items()}
 
     current, started_s = config(), clock.monotonic_s()
     observer = Observer(

@@ -30,10 +30,18 @@ def check_first_start(
     `alone` marks an embedded node, which creates its cluster automatically.
 
     Raises:
-        UsageError: The node is a server without peers and `bootstrap` is not set.
+        UsageError: The node is a server without peers and `bootstrap` is not set, or it is set
+            although `cluster.bootstrap_expect` is 0.
     """
     joins = data_dir.read_marker("join") is not None or read_departure_record(data_dir) is not None
     if data_dir.header is not None or alone or joins:
+        return ""
+    if config.expected_voters == 0:
+        if bootstrap:
+            raise UsageError(
+                "cluster.bootstrap_expect is 0, so this node never creates a cluster at startup",
+                hint="create one first with heroctl cluster bootstrap, or remove that setting",
+            )
         return ""
     if config.expected_voters == 1 and not bootstrap:
         newest = _find_newest_backup(config)

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from ..base.addresses import WILDCARD_HOSTS, is_host, split_address
 from ..base.clock import Clock
 from ..base.codec import unpack
 from ..config.model import Config
@@ -16,7 +18,7 @@ from ..errors import ConfigError, NoKey
 from ..raft.datadir.directory import DataDirectory
 from ..raft.datadir.stored_state import read_stored_state
 from ..raft.network.authentication import PROOF_LABEL, Certificate
-from ..raft.network.credentials import TlsCredentials, TlsFiles
+from ..raft.network.credentials import DerivedTls, TlsCredentials, TlsFiles, TlsSource
 from ..server.status import TlsStatus
 from ..state.secrets import KEYRING_KEY
 
@@ -28,23 +30,49 @@ def derive_proof_key(key: BackupKey) -> bytes:
     return key.derive(PROOF_LABEL)
 
 
-def get_tls_files(config: Config) -> TlsFiles | None:
-    """Return the configured TLS files and their expected owner, or None without TLS."""
-    tls = config.tls
+def load_secrets_key(config: Config) -> BackupKey:
+    """Load the key that protects stored secrets, or raise NoKey."""
+    path = config.secrets.key_file or next(iter(config.backup.encryption_key_file), None)
+    if path is None:
+        raise NoKey(
+            "the configuration names no key",
+            hint="set backup.encryption_key_file or secrets.key_file",
+        )
+    return load_key_file(path)
+
+
+def get_tls_source(config: Config, key: BackupKey | None = None) -> TlsSource | None:
+    """Return where this node's certificates come from, or None without TLS.
+
+    `tls.auto` derives them from `key`, by default the secrets key in the configured file.
+    """
+    tls, owner = config.tls, Certificate(config.cluster.name, config.node.name)
+    if tls.auto:
+        return DerivedTls(key or load_secrets_key(config), owner, _list_hosts(config), tls.ca_file)
     if tls.ca_file is None or tls.cert_file is None or tls.key_file is None:
         return None
-    owner = Certificate(config.cluster.name, config.node.name)
     return TlsFiles(tls.ca_file, tls.cert_file, tls.key_file, owner)
 
 
-def read_credentials(config: Config, clock: Clock) -> TlsCredentials | None:
-    """Load the configured certificates, or return None without TLS.
+def _list_hosts(config: Config) -> tuple[str, ...]:
+    """Return the host names and IP addresses at which clients may reach this node."""
+    addresses = config.raft.advertised, config.raft.listen, config.api.listen
+    hosts = [split_address(address)[0] for address in addresses]
+    hosts += [socket.gethostname(), "localhost", "127.0.0.1", "::1"]
+    usable = [host for host in hosts if is_host(host) and host not in WILDCARD_HOSTS]
+    return tuple(dict.fromkeys([*usable, *config.tls.names]))
+
+
+def read_credentials(
+    config: Config, clock: Clock, key: BackupKey | None = None
+) -> TlsCredentials | None:
+    """Load or derive the certificates, or return None without TLS. See `get_tls_source`.
 
     Raises:
         ConfigError: A TLS file cannot be used.
     """
-    files = get_tls_files(config)
-    return None if files is None else TlsCredentials(files, clock)
+    source = get_tls_source(config, key)
+    return None if source is None else TlsCredentials(source, clock)
 
 
 def get_tls_status(credentials: TlsCredentials | None) -> TlsStatus | None:

@@ -3,22 +3,40 @@
 from __future__ import annotations
 
 import logging
+import socket
 import time
 from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
 from .. import limits
+from ..base.addresses import split_address
+from ..base.files import wrap_os_errors
 from ..catalogue.rotation import KeyringSource
 from ..catalogue.values import parse_path_argument
-from ..config.model import Api, Backup, Cluster, Config, Node
-from ..errors import NodeFault, NotApplied, UsageError
+from ..config.model import Api, Backup, Cluster, Config, Continuous, Node, Raft, Tls
+from ..errors import ConfigError, NodeFault, NotApplied, UsageError
+from ..raft.datadir.identity import read_identity
 from ..raft.runtime import RaftSettings, Runtime
 from ..state.extensions import Extension
 
 _POLL_S: Final = 0.02
 
 log = logging.getLogger("heroctl.config")
+
+
+@dataclass(frozen=True, slots=True)
+class MemberArguments:
+    """The arguments of `ControlPlane.open` that describe a cluster member."""
+
+    listen: str | None = None
+    peers: Sequence[str] | None = None
+    name: str | None = None
+    advertise: str | None = None
+
+
+NO_MEMBER: Final = MemberArguments()
 
 
 def validate_extensions(extensions: Iterable[Extension]) -> tuple[Extension, ...]:
@@ -65,7 +83,11 @@ def build_raft_settings(
 
 
 def resolve_config(
-    config: str | Path | Config | None, data_dir: str | Path | None, key_file: str | Path | None
+    config: str | Path | Config | None,
+    data_dir: str | Path | None,
+    key_file: str | Path | None,
+    member: MemberArguments = NO_MEMBER,
+    backup: str | Path | None = None,
 ) -> tuple[Config, bool]:
     """Return the given, loaded or default configuration, and whether it sets api.listen.
 
@@ -74,6 +96,10 @@ def resolve_config(
     """
     if config is not None and (data_dir, key_file) != (None, None):
         raise UsageError("data_dir and key_file cannot be combined with a configuration")
+    if config is not None and (member, backup) != (NO_MEMBER, None):
+        raise UsageError(
+            "listen, peers, name, advertise and backup cannot be combined with a configuration"
+        )
     if isinstance(config, Config):
         return config, config.api.listen != Api().listen
     if config is not None:
@@ -86,12 +112,63 @@ def resolve_config(
     if data_dir is None:
         raise UsageError("open() needs a configuration or data_dir")
     keys = (parse_path_argument("key_file", key_file),) if key_file is not None else ()
-    default_config = Config(
-        cluster=Cluster(bootstrap_expect=1),
-        node=Node(data_dir=parse_path_argument("data_dir", data_dir)),
-        backup=Backup(encryption_key_file=keys),
+    if not keys and (member.listen, backup) != (None, None):
+        raise UsageError(
+            "listen and backup need key_file",
+            hint="create it once with heroctl key generate FILE, and use it on every node",
+        )
+    directory, backup_block = parse_path_argument("data_dir", data_dir), _build_backup(keys, backup)
+    if member != NO_MEMBER:
+        return _build_member_config(directory, member, backup_block), False
+    standalone = Config(Cluster(bootstrap_expect=1), Node(data_dir=directory), backup=backup_block)
+    return standalone, False
+
+
+def _build_backup(keys: tuple[Path, ...], destination: str | Path | None) -> Backup:
+    """Return the `backup` block, with scheduled and continuous backup to any `destination`."""
+    block = Backup(encryption_key_file=keys)
+    if destination is None:
+        return block
+    from ..config.destinations import parse_destination
+
+    if not isinstance(destination, str):
+        destination = str(parse_path_argument("backup", destination))
+    storage = parse_destination(destination)
+    return replace(block, enabled=True, storage=(storage,), continuous=Continuous())
+
+
+def _build_member_config(data_dir: Path, member: MemberArguments, backup: Backup) -> Config:
+    """Return the configuration of a member whose certificates are derived from its key."""
+    from ..config.peers import derive_node_name, find_own_address, name_peers
+
+    listen, advertise = member.listen, member.advertise
+    if listen is None:
+        raise UsageError("peers, name and advertise need listen", hint='pass listen="HOST:PORT"')
+    for label, text in (("listen", listen), ("name", member.name), ("advertise", advertise)):
+        if text is not None and not isinstance(text, str):
+            raise UsageError(f"{label} must be a string, not {type(text).__name__}")
+    peers = [advertise or listen] if member.peers is None else member.peers
+    if not isinstance(peers, list | tuple) or not all(isinstance(peer, str) for peer in peers):
+        raise UsageError("peers must be a list of HOST:PORT strings")
+    try:
+        for address in (listen, advertise or listen, *peers):
+            split_address(address)
+    except ValueError as error:
+        raise ConfigError(str(error)) from error
+    try:
+        own = find_own_address(peers, listen, advertise, socket.gethostname())
+    except ValueError as error:
+        raise ConfigError(f"peers: {error}") from error
+    if (name := member.name) is None:
+        with wrap_os_errors(data_dir):
+            identity = read_identity(data_dir)
+        name = derive_node_name(own) if identity is None else identity.node_name
+    return Config(
+        node=Node(name, data_dir),
+        raft=Raft(listen, own, name_peers(peer for peer in peers if peer != own)),
+        tls=Tls(auto=True),
+        backup=backup,
     )
-    return default_config, False
 
 
 def wait_until_serving(runtime: Runtime, keyring: KeyringSource) -> None:

@@ -1,15 +1,47 @@
-"""Find the nodes that are still running before a restore."""
+"""Find running nodes before a restore or a join."""
 
 from __future__ import annotations
 
+import ssl
 from collections.abc import Sequence
+from typing import Final
 
 from ..base.clock import Clock
 from ..config.model import Config
 from ..crypto.keys import BackupKey
+from ..errors import NotApplied, UsageError
+from ..raft.network.authentication import Certificate, Greeting
+from ..raft.network.credentials import DerivedTls, TlsCredentials
+from ..raft.network.inspection import inspect_address
 from ..raft.network.probe import ProbeIdentity, probe_addresses
 from ..recovery.facts import ProbedPeer
 from .keys import derive_proof_key, read_credentials
+
+_TIMEOUT_S: Final = 5.0
+
+
+def identify_member(address: str) -> Greeting:
+    """Return the cluster name, node name and key id in the certificate at a Raft address.
+
+    The result is not authenticated. A handshake with that key, as in `probe_peers`, proves it.
+
+    Raises:
+        NotApplied: The address is unreachable.
+        UsageError: The address is invalid, or no node with `tls.auto` listens there.
+    """
+    hint = "pass the Raft address of a running node that has tls.auto"
+    try:
+        greeting = inspect_address(address, _TIMEOUT_S)
+    except (ssl.SSLError, ConnectionResetError) as error:
+        raise UsageError(f"{address} does not use TLS 1.3", hint=hint) from error
+    except OSError as error:
+        reason = (error.strerror or str(error)).lower()
+        raise NotApplied(f"{address} is unreachable: {reason}", hint=hint) from error
+    except ValueError as error:
+        raise UsageError(str(error), hint=hint) from error
+    if greeting is None:
+        raise UsageError(f"the certificate at {address} is not derived from a key", hint=hint)
+    return greeting
 
 
 def probe_peers(
@@ -22,16 +54,19 @@ def probe_peers(
     """Return the cluster members that respond at `addresses`, for the restore plan.
 
     One of `keys` must be the cluster's secrets key. `config` supplies the TLS certificates to
-    present.
+    present. With `tls.auto`, they are derived from `keys`, and no key file is read.
     """
     if not addresses:
         return []
-    identity = ProbeIdentity(
-        cluster_name,
-        config.node.name if config is not None else "probe",
-        {key.key_id: derive_proof_key(key) for key in keys},
-        read_credentials(config, clock) if config is not None else None,
-    )
+    owner = Certificate(cluster_name, config.node.name if config is not None else "probe")
+    credentials, derived = None, {}
+    if config is not None and config.tls.auto:
+        sources = [DerivedTls(key, owner, ca_file=config.tls.ca_file) for key in keys]
+        derived = {source.key.key_id: TlsCredentials(source, clock) for source in sources}
+    elif config is not None:
+        credentials = read_credentials(config, clock)
+    proof_keys = {key.key_id: derive_proof_key(key) for key in keys}
+    identity = ProbeIdentity(cluster_name, owner.node, proof_keys, credentials, derived)
     return [
         ProbedPeer(address, hello.name, hello.cluster_id, hello.has_quorum, hello.lineage)
         for address, hello in probe_addresses(addresses, identity)

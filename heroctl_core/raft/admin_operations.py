@@ -222,7 +222,8 @@ class AdminExecutor:
         if is_gone:  # The node may have received a new certificate since it was removed.
             task.index = node.log.entries[-1][1] + 1
             removed = {**configuration.removed, task.member: node.clocks.get_real_time_ms() // 1000}
-            node.leadership.append_configuration(replace(configuration, removed=removed))
+            after = replace(configuration, removed=removed).with_exposed_key(node.key_id)
+            node.leadership.append_configuration(after)
             return None
         member_id = self._resolve_member_id(name)
         self._check_removal_keeps_quorum(member_id)
@@ -234,6 +235,8 @@ class AdminExecutor:
         task.index = node.log.entries[-1][1] + 1
         revoked_s = None if name == task.member else node.clocks.get_real_time_ms() // 1000
         after = configuration.without_member(member_id, task.index, revoked_s=revoked_s)
+        if revoked_s is not None:
+            after = after.with_exposed_key(node.key_id)
         node.leadership.append_configuration(after)
         return None
 

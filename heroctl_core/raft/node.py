@@ -100,6 +100,7 @@ class RaftNode:
             member_id: {extension.name: extension.version for extension in machine.extensions}
         }
         self.last_contact_s: dict[str, float] = {}  # Time of the last frame from each member.
+        self.key_id = ""  # The id of the secrets key, which is recorded with each revocation.
         self.may_vote = False  # False until the startup check of the peers is complete.
         # The log may have lost committed entries, up to this index, that this node acknowledged.
         self.lost_below = 0

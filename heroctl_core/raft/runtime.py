@@ -18,7 +18,16 @@ from typing import Final, TypeVar, cast
 
 from ..base import files
 from ..base.clock import Clock
-from ..errors import FileLost, HeroctlError, LogFault, LogFull, NodeFault, ReadOnly, StateDefect
+from ..errors import (
+    ConfigError,
+    FileLost,
+    HeroctlError,
+    LogFault,
+    LogFull,
+    NodeFault,
+    ReadOnly,
+    StateDefect,
+)
 from ..state.machine import StateMachine
 from ..state.outcome import Outcome
 from .calls import EngineCallQueue, make_failed_future
@@ -32,6 +41,7 @@ from .generations.neighbours import RaftSettings
 from .generations.opening import transfer_leadership_and_drain
 from .interface import AdminOperation, Member, NodeHeartbeats, RaftStatus, Renewal, Waiter
 from .log.entry_log import DiskSpaceMonitor
+from .network.authentication import find_exposed_key_reason
 from .network.credentials import PeerCredentials
 from .network.dispatch import TransportDispatcher
 from .network.transport import Transport
@@ -87,12 +97,18 @@ class Runtime:
         )
         try:
             self._open_generation()
+            if self.node is not None and trust.credentials and trust.credentials.is_derived:
+                self._check_key_is_not_exposed(self.node)
             self._start_peer_discovery()
         except BaseException:
             self.close_generation()
             self._transport.close()
             raise
         files.register_fork_cleanup(self)
+
+    def _check_key_is_not_exposed(self, node: RaftNode) -> None:
+        if reason := find_exposed_key_reason(node.configuration.removed, self._settings.key_id):
+            raise ConfigError(reason, hint="until then, keep tls.cert_file and tls.key_file")
 
     def start(self, check: Callable[[], object] = lambda: None) -> None:
         """Start the engine thread.

@@ -95,9 +95,10 @@ def test_reference_lists_exactly_the_keys_that_need_a_restart() -> None:
         path, name = Path(f"/{number}"), f"n{number}"
         backup: Any = {field.name: (number,) for field in fields(model.Backup)}
         backup["storage"] = (model.Storage("local", name, path=path),)
+        tls = model.Tls(path, path, path) if number == 1 else model.Tls(path, auto=True)
         return model.Config(
             model.Cluster(name), model.Node(name), model.Raft(election_timeout_ms=100 + number),
-            model.Api(socket=path), model.Tls(path, path, path), model.Secrets(path),
+            model.Api(socket=path), tls, model.Secrets(path),
             model.Limits(number), model.Log(name), model.Backup(**backup),
             (model.AlertChannel("webhook", name),), {name: model.NamedCluster(name)},
             model.Drill(token_file=path),
@@ -111,6 +112,8 @@ def test_reference_lists_exactly_the_keys_that_need_a_restart() -> None:
         for field in fields(wanted)
         if field.name != "backup" and getattr(taken, field.name) != getattr(wanted, field.name)
     ]
+    assert merge_reloadable(build_config(2), build_config(3)).tls == build_config(3).tls
+    ignored[ignored.index("tls")] = "tls.auto"  # The line above shows that the other keys reload.
     sentence = re.search(
         r"(?s)These need a restart:(.*?)\.\s", read_page("reference/configuration.md")
     )

@@ -58,8 +58,8 @@ def test_json_schema_accepts_the_sample_and_rejects_errors() -> None:
 @pytest.mark.parametrize(
     "others",
     [
-        "access_key_id|secret_access_key|url",
-        "access_key_id_file|secret_access_key_file|url_file",
+        "access_key_id|secret_access_key|url|auto|names",
+        "access_key_id_file|secret_access_key_file|url_file|cert_file|key_file",
     ],
 )
 def test_every_line_of_the_sample_can_be_enabled(tmp_path: Path, others: str) -> None:

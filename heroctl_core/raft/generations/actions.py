@@ -90,6 +90,7 @@ class GenerationActions:
                 self.directory, self.host.node.schemas, self.host.node.extensions
             )
             self.host.node.locks.grants_from_s = math.inf
+            self.host.node.key_id = self.settings.key_id
         self.neighbours.query_all(self.get_peer_addresses())
         self.reachability.restart_grace_period(now_s)
 

@@ -19,6 +19,9 @@ _REMOVED: Final = "removed"  # Stored next to the member ids, which are hex and 
 # This prefix plus a node name denotes all of that node's certificates. Revocations are stored with
 # the removed members, where older releases preserve them without interpreting them.
 CERTIFICATE_PREFIX: Final = "certificate/"
+# This prefix plus a key id denotes the certificates derived from that secrets key, which a revoked
+# machine still has. No node name contains a colon.
+KEY_PREFIX: Final = CERTIFICATE_PREFIX + "key:"
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,6 +81,11 @@ class Configuration:
         certificates = [item for item in removed if item[0].startswith(CERTIFICATE_PREFIX)]
         former = [item for item in removed if not item[0].startswith(CERTIFICATE_PREFIX)]
         return Configuration(members, dict(former[-KEPT_REMOVED:] + certificates[-KEPT_REMOVED:]))
+
+    def with_exposed_key(self, key_id: str) -> Configuration:
+        """Return a copy which records that the machines revoked so far may have this key."""
+        times_s = [at for name, at in self.removed.items() if name.startswith(CERTIFICATE_PREFIX)]
+        return replace(self, removed={**self.removed, KEY_PREFIX + key_id: max(times_s)})
 
     def for_restored_member(self, member_id: str, spec: MemberSpec) -> Configuration:
         """Return the single-member configuration with which a restored generation starts.

@@ -14,14 +14,14 @@ to be closed with a reason (docs/explanation/raft.md). This module is pure.
 from __future__ import annotations
 
 import hmac
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
 from ...base import codec
 from ...base.clock import rfc3339
 from ...base.formatting import shell_quote
-from ..members.membership import CERTIFICATE_PREFIX
+from ..members.membership import CERTIFICATE_PREFIX, KEY_PREFIX
 from .handshake import (
     OLDEST_PROTOCOL,
     PROTOCOL,
@@ -44,6 +44,7 @@ class Certificate:
     cluster: str
     node: str
     issued_s: int = field(default=0, compare=False)  # Unix time.
+    is_derived: bool = field(default=False, compare=False)  # Its CA is derived from a key.
 
 
 @dataclass(frozen=True, slots=True)
@@ -259,6 +260,8 @@ def find_revoked_certificate_reason(
     removed = dict(local.removed)
     if certificate is None or member_id in removed:
         return ""
+    if certificate.is_derived:  # It has no date of issue, so only a key change can revoke it.
+        return find_exposed_key_reason(removed, local.key_id)
     until_s = removed.get(CERTIFICATE_PREFIX + certificate.node, -1)
     if certificate.issued_s > until_s:
         return ""
@@ -267,3 +270,31 @@ def find_revoked_certificate_reason(
         f"{rfc3339(until_s * 1000)}, when {certificate.node} was removed; to issue a new one, run: "
         f"heroctl tls issue --node {shell_quote(certificate.node)}"
     )
+
+
+def find_exposed_key_reason(removed: Mapping[str, int], key_id: str) -> str:
+    """Return why certificates derived from this key cannot be trusted, or "" if they can.
+
+    A revoked machine still has the secrets key of that time, and could derive a certificate with
+    any name from it. Releases up to 0.5.0 did not record that key, so it may be the current one.
+    """
+    keys = {name: at_s for name, at_s in removed.items() if name.startswith(KEY_PREFIX)}
+    revocations = [
+        (at_s, name.removeprefix(CERTIFICATE_PREFIX))
+        for name, at_s in removed.items()
+        if name.startswith(CERTIFICATE_PREFIX) and name not in keys
+    ]
+    if not revocations:
+        return ""
+    revoked_s, node = max(revocations)
+    if revoked_s > max(keys.values(), default=-1):
+        return (
+            f"tls.auto cannot be used, because the revoked node {node} may have the secrets key: "
+            f"run heroctl cluster remove {shell_quote(node)} --revoke again, then change the key"
+        )
+    if KEY_PREFIX + key_id in keys:
+        return (
+            f"tls.auto cannot be used, because the revoked node {node} has the secrets key "
+            f"{key_id}: change the key first"
+        )
+    return ""

@@ -19,9 +19,10 @@ from typing import Any, Final
 from ... import limits
 from ...base.clock import SystemClock, is_certificate_date_error, rfc3339
 from ...crypto.stream import FrameCipher
-from .authentication import Certificate, PeerHandshake
+from .authentication import Certificate, Greeting, PeerHandshake
 from .credentials import parse_certificate_subject
 from .handshake import Hello, compute_frame_tag
+from .inspection import create_inspection_context, read_inspection_result
 
 FRAME_HEAD: Final = struct.Struct(">I8s")
 HTTP_ON_RAFT_PORT: Final = "it sent an HTTP request to the Raft port: the API is at api.listen"
@@ -45,6 +46,10 @@ _ALERTS: Final = {  # TLS alerts with which the peer rejects this node's certifi
     "SSLV3_ALERT_UNSUPPORTED_CERTIFICATE": "it is not meant for this use",
     "TLSV13_ALERT_CERTIFICATE_REQUIRED": "no certificate was presented",
 }
+
+
+class UntrustedCertificate(ValueError):
+    """The peer's certificate cannot be verified."""
 
 
 class PeerStream:
@@ -266,9 +271,15 @@ class TlsStream(PeerStream):
         except ssl.SSLWantWriteError:
             return select.EPOLLOUT
         except ssl.SSLError as error:
+            if self._tls.server_side and self._tls.selected_alpn_protocol():
+                # An inspection presents no certificate, which is not worth a warning.
+                raise ConnectionError("the inspection has ended") from error
             raise _translate_tls_error(error) from error
-        self.certificate = parse_certificate_subject(self._tls.getpeercert() or {})
+        self._read_certificate()
         return 0
+
+    def _read_certificate(self) -> None:
+        self.certificate = parse_certificate_subject(self._tls.getpeercert() or {})
 
     def receive(self) -> bytes | None:
         """Return the available bytes, b"" at end of stream, or None if there are none yet."""
@@ -302,6 +313,23 @@ class TlsStream(PeerStream):
             return None
 
 
+class InspectionStream(TlsStream):
+    """A stream that only reads the certificate that the previous dial could not verify.
+
+    Attributes:
+        failure: The reason why the verification failed.
+        greeting: The claims of the peer, once the handshake is done, if its certificate is derived.
+    """
+
+    def __init__(self, stream: PeerStream, failure: str) -> None:
+        super().__init__(stream, create_inspection_context(), server_side=False)
+        self.failure = failure
+        self.greeting: Greeting | None = None
+
+    def _read_certificate(self) -> None:
+        self.greeting = read_inspection_result(self._tls)
+
+
 def _translate_tls_error(error: ssl.SSLError) -> Exception:
     """Convert a TLS error to a readable ValueError, or ConnectionError for a disconnect."""
     if isinstance(error, ssl.SSLCertVerificationError):
@@ -310,7 +338,7 @@ def _translate_tls_error(error: ssl.SSLError) -> Exception:
             # Use only the date, so that repeated refusals have the same text.
             day = rfc3339(SystemClock().time_ms())[:10]
             message += f"; this machine's clock shows {day}"
-        return ValueError(message)
+        return UntrustedCertificate(message)
     reason = error.reason or str(error)
     if reason in _ALERTS:
         return ValueError(f"it refused this node's certificate: {_ALERTS[reason]}")

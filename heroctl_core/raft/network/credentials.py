@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 import os
 import ssl
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
@@ -20,7 +20,8 @@ from ...base.clock import EXPIRED, NOT_YET_VALID, Clock, add_clock_hint, rfc3339
 from ...base.formatting import shell_quote
 from ...base.secret_files import resolve_credential_path
 from ...crypto import pem
-from ...crypto.pem import CERTIFICATE_SCHEME, CERTIFICATE_SLACK_S
+from ...crypto.keys import BackupKey
+from ...crypto.pem import CERTIFICATE_SCHEME, CERTIFICATE_SLACK_S, DERIVED_CA_PREFIX
 from ...errors import ConfigError, FileFault
 from .authentication import Certificate
 
@@ -44,6 +45,22 @@ class TlsFiles:
 
 
 @dataclass(frozen=True, slots=True)
+class DerivedTls:
+    """The inputs of a certificate that is derived from the secrets key, for `tls.auto`.
+
+    `hosts` are the names and addresses in the certificate. `ca_file` has more CAs to trust.
+    """
+
+    key: BackupKey
+    owner: Certificate
+    hosts: tuple[str, ...] = ()
+    ca_file: Path | None = None
+
+
+TlsSource = TlsFiles | DerivedTls
+
+
+@dataclass(frozen=True, slots=True)
 class TlsContexts:
     """A node's SSL contexts and their expiry in Unix seconds.
 
@@ -63,7 +80,7 @@ class TlsCredentials:
     Call `refresh` from only one thread. Everything else is thread-safe.
     """
 
-    def __init__(self, files: TlsFiles, clock: Clock) -> None:
+    def __init__(self, files: TlsSource, clock: Clock) -> None:
         """Load `files`, or raise a ConfigError that names the unusable file."""
         self._files = files
         self._clock = clock
@@ -71,7 +88,7 @@ class TlsCredentials:
         self._loaded_signature = _stat_tls_files(files)
         self.contexts = _load_ssl_contexts(files)
 
-    def switch_files(self, files: TlsFiles) -> None:
+    def switch_files(self, files: TlsSource) -> None:
         """Switch to other TLS files.
 
         If a concurrent `refresh` overwrites the change, the next one corrects it.
@@ -103,17 +120,32 @@ class TlsCredentials:
         if _stat_tls_files(self._files) != signature:
             return  # The files are being replaced right now.
         self.contexts, self._loaded_signature, self._problem = contexts, signature, None
-        log.info("new TLS files are used for new connections: %s", self._files.cert_file)
+        log.info("new TLS files are used for new connections: %s", ", ".join(self.expiries_s))
+
+    @property
+    def is_derived(self) -> bool:
+        """Whether this node's certificate is derived from the secrets key."""
+        return isinstance(self._files, DerivedTls)
+
+    @property
+    def trusts_derived_ca(self) -> bool:
+        """Whether this node accepts certificates that holders of a key can issue to themselves."""
+        return any(_is_derived_ca(ca["subject"]) for ca in self.contexts.server.get_ca_certs())
+
+    @property
+    def expiries_s(self) -> dict[str, float]:
+        """The expiry of each certificate file in Unix seconds, by path."""
+        files, contexts = self._files, self.contexts
+        cert_file = files.cert_file if isinstance(files, TlsFiles) else None
+        expiries = (cert_file, contexts.node_expires_s), (files.ca_file, contexts.ca_expires_s)
+        return {str(path): end_s for path, end_s in expiries if path is not None}
 
     @property
     def warnings(self) -> list[str]:
         """Warnings about unusable TLS files and expiring certificates."""
-        contexts, now_s = self.contexts, self._clock.time_ms() / 1000
+        now_s = self._clock.time_ms() / 1000
         warnings = [f"the new TLS files are not used: {self._problem}"] if self._problem else []
-        for path, end_s in (
-            (self._files.cert_file, contexts.node_expires_s),
-            (self._files.ca_file, contexts.ca_expires_s),
-        ):
+        for path, end_s in self.expiries_s.items():
             days = (end_s - now_s) / _DAY_S
             if days < 0:
                 warnings.append(
@@ -156,13 +188,22 @@ def parse_certificate_subject(fields: Mapping[str, Any]) -> Certificate:
         raise ValueError(f"its certificate has no name {CERTIFICATE_SCHEME}CLUSTER/NODE")
     cluster, node = subjects[0]
     not_before_s = ssl.cert_time_to_seconds(fields["notBefore"])
-    return Certificate(cluster, node, not_before_s + CERTIFICATE_SLACK_S)
+    is_derived = _is_derived_ca(fields.get("issuer", ()))
+    return Certificate(cluster, node, not_before_s + CERTIFICATE_SLACK_S, is_derived)
 
 
-def _stat_tls_files(files: TlsFiles) -> tuple[object, ...]:
+def _is_derived_ca(name: Any) -> bool:
+    """Check whether a subject or issuer, as the ssl module decodes it, is a derived CA."""
+    return any(value.startswith(DERIVED_CA_PREFIX) for part in name for _, value in part)
+
+
+def _stat_tls_files(files: TlsSource) -> tuple[object, ...]:
     """Return file metadata that changes whenever a TLS file is modified or replaced."""
     metadata: list[object] = []
-    for path in (files.ca_file, files.cert_file, resolve_credential_path(files.key_file)):
+    paths = [files.ca_file]
+    if isinstance(files, TlsFiles):
+        paths += [files.cert_file, resolve_credential_path(files.key_file)]
+    for path in filter(None, paths):
         try:
             status = path.stat()
         except OSError as error:
@@ -172,11 +213,52 @@ def _stat_tls_files(files: TlsFiles) -> tuple[object, ...]:
     return tuple(metadata)
 
 
-def _load_ssl_contexts(files: TlsFiles) -> TlsContexts:
+def _load_ssl_contexts(files: TlsSource) -> TlsContexts:
     """Build and verify the SSL contexts, or raise ConfigError."""
-    server = _create_ssl_context(files, ssl.PROTOCOL_TLS_SERVER)
+    server = _create_ssl_context(ssl.PROTOCOL_TLS_SERVER)
+    client = _create_ssl_context(ssl.PROTOCOL_TLS_CLIENT)
+    api = _create_ssl_context(ssl.PROTOCOL_TLS_SERVER)
     server.num_tickets = 0  # Disable resumption, so that every connection presents a certificate.
-    client = _create_ssl_context(files, ssl.PROTOCOL_TLS_CLIENT)
+    api.verify_mode = ssl.CERT_NONE
+    if isinstance(files, DerivedTls):
+        node_expiry = _load_derived_certificate(files, (server, client, api))
+    else:
+        for context in (server, client, api):
+            _load_files(files, context)
+        node_expiry = _verify_own_certificate(files, server, client)
+    ca_expiries = [ssl.cert_time_to_seconds(ca["notAfter"]) for ca in server.get_ca_certs()]  # type: ignore[arg-type]
+    return TlsContexts(server, client, api, node_expiry, min(ca_expiries))
+
+
+def _load_derived_certificate(source: DerivedTls, contexts: Sequence[ssl.SSLContext]) -> float:
+    """Issue a certificate, load it and the trusted CAs into `contexts`, and return its expiry."""
+    from ...crypto import derived_ca  # The X.509 code is slow to import.
+
+    key, owner = source.key, source.owner
+    ca = derived_ca.export_ca_certificate(key, owner.cluster).decode()
+    own = derived_ca.issue_derived_certificate(key, owner.cluster, owner.node, source.hosts)
+    for context in contexts:
+        if source.ca_file is not None:
+            _load_ca_file(source.ca_file, context)
+        context.load_verify_locations(cadata=ca)
+        _load_certificate_from_memory(own, context)
+    return derived_ca.VALIDITY[1].timestamp()
+
+
+def _load_certificate_from_memory(key_and_certificate: bytes, context: ssl.SSLContext) -> None:
+    """Load a private key without writing it to disk. The ssl module accepts only a path."""
+    try:
+        with open(os.memfd_create("heroctl-tls"), "wb", buffering=0) as file:
+            file.write(key_and_certificate)
+            context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
+    except OSError as error:
+        raise ConfigError(f"tls.auto cannot load this node's certificate: {error}") from error
+
+
+def _verify_own_certificate(
+    files: TlsFiles, server: ssl.SSLContext, client: ssl.SSLContext
+) -> float:
+    """Return the expiry of this node's certificate, or raise ConfigError if peers would refuse."""
     own = _verify_with_self_handshake(files, server, client)
     owner = parse_own_certificate_subject(files, own)
     if owner != files.owner:
@@ -186,11 +268,7 @@ def _load_ssl_contexts(files: TlsFiles) -> TlsContexts:
             hint="correct cluster.name or node.name in server.yaml, or issue a matching "
             f"certificate with: heroctl tls issue --node {shell_quote(files.owner.node)}",
         )
-    ca_expiries = [ssl.cert_time_to_seconds(ca["notAfter"]) for ca in server.get_ca_certs()]  # type: ignore[arg-type]
-    api = _create_ssl_context(files, ssl.PROTOCOL_TLS_SERVER)
-    api.verify_mode = ssl.CERT_NONE
-    node_expiry = ssl.cert_time_to_seconds(str(own["notAfter"]))
-    return TlsContexts(server, client, api, node_expiry, min(ca_expiries))
+    return ssl.cert_time_to_seconds(str(own["notAfter"]))
 
 
 def parse_own_certificate_subject(files: TlsFiles, own: Mapping[str, Any]) -> Certificate:
@@ -204,25 +282,33 @@ def parse_own_certificate_subject(files: TlsFiles, own: Mapping[str, Any]) -> Ce
         ) from error
 
 
-def _create_ssl_context(files: TlsFiles, protocol: int) -> ssl.SSLContext:
+def _create_ssl_context(protocol: int) -> ssl.SSLContext:
     context = ssl.SSLContext(protocol)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname = False  # Node names are verified instead of host names.
     context.verify_mode = ssl.CERT_REQUIRED
-    for key, path in (("ca_file", files.ca_file), ("cert_file", files.cert_file)):
-        _check_file_readable(key, path)
+    return context
+
+
+def _load_ca_file(path: Path, context: ssl.SSLContext) -> None:
+    _check_file_readable("ca_file", path)
+    try:
+        context.load_verify_locations(cafile=os.fspath(path))
+    except ssl.SSLError as error:
+        cause = pem.diagnose_pem_files([("tls.ca_file", path, pem.CERTIFICATE)])
+        raise ConfigError(
+            cause or f"tls.ca_file {path} contains no PEM certificate",
+            hint="use the ca.crt that heroctl tls init created",
+        ) from error
+
+
+def _load_files(files: TlsFiles, context: ssl.SSLContext) -> None:
+    _load_ca_file(files.ca_file, context)
+    _check_file_readable("cert_file", files.cert_file)
     try:
         secret_files.read_bytes(files.key_file)
     except FileFault as error:
         raise ConfigError(f"tls.key_file {error.message}", hint=error.hint) from error
-    try:
-        context.load_verify_locations(cafile=os.fspath(files.ca_file))
-    except ssl.SSLError as error:
-        cause = pem.diagnose_pem_files([("tls.ca_file", files.ca_file, pem.CERTIFICATE)])
-        raise ConfigError(
-            cause or f"tls.ca_file {files.ca_file} contains no PEM certificate",
-            hint="use the ca.crt that heroctl tls init created",
-        ) from error
     try:
         key_file = resolve_credential_path(files.key_file)
         context.load_cert_chain(files.cert_file, key_file, password=_return_empty_password)
@@ -230,7 +316,6 @@ def _create_ssl_context(files: TlsFiles, protocol: int) -> ssl.SSLContext:
         raise ConfigError(
             _describe_key_pair_error(files, error), hint=_make_reissue_hint(files)
         ) from error
-    return context
 
 
 def _return_empty_password() -> str:

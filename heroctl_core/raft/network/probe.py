@@ -12,7 +12,7 @@ import secrets
 import socket
 import ssl
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from ... import limits
@@ -22,7 +22,8 @@ from ...errors import WrongKey
 from .authentication import NONCE_BYTES, Greeting, HandshakeResult, PeerHandshake
 from .channel import FRAME_HEAD, NO_TAG
 from .credentials import TlsCredentials, parse_certificate_subject
-from .handshake import Hello
+from .handshake import Hello, describe_key_mismatch
+from .inspection import inspect_address
 
 _TIMEOUT_S: Final = 2.0
 _CONCURRENT_PROBES_MAX: Final = 8
@@ -34,13 +35,15 @@ log = logging.getLogger("heroctl.raft")
 class ProbeIdentity:
     """The identity and credentials with which a probe connects.
 
-    `proof_keys` maps key ids to handshake keys, most likely key first.
+    `proof_keys` maps key ids to handshake keys, most likely key first. With `tls.auto`,
+    `derived` maps the same ids to the certificates that are derived from each key.
     """
 
     cluster_name: str
     node_name: str
     proof_keys: Mapping[str, bytes]
     credentials: TlsCredentials | None = None
+    derived: Mapping[str, TlsCredentials] = field(default_factory=dict)
 
 
 def probe_addresses(addresses: Sequence[str], identity: ProbeIdentity) -> list[tuple[str, Hello]]:
@@ -92,10 +95,23 @@ def _connect_and_handshake(address: str, identity: ProbeIdentity, key_id: str) -
     host, _, port = address.rpartition(":")
     with socket.create_connection((host.strip("[]"), int(port)), _TIMEOUT_S) as plain:
         plain.settimeout(_TIMEOUT_S)
-        if identity.credentials is None:
+        credentials = identity.derived.get(key_id, identity.credentials)
+        if credentials is None:
             return _run_handshake(plain, identity, key_id)
-        with identity.credentials.contexts.client.wrap_socket(plain) as sock:
-            return _run_handshake(sock, identity, key_id)
+        try:
+            with credentials.contexts.client.wrap_socket(plain) as sock:
+                return _run_handshake(sock, identity, key_id)
+        except ssl.SSLCertVerificationError:
+            remote = inspect_address(address, _TIMEOUT_S) if identity.derived else None
+            if (
+                not remote
+                or remote.cluster_name != identity.cluster_name
+                or remote.key_id == key_id
+            ):
+                raise
+            return HandshakeResult(
+                refusal=describe_key_mismatch(remote.key_id, key_id), other_key=remote
+            )
 
 
 def _run_handshake(sock: socket.socket, identity: ProbeIdentity, key_id: str) -> HandshakeResult:

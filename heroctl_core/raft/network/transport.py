@@ -23,10 +23,11 @@ from ...base.clock import Clock
 from ..calls import Wakeup
 from ..datadir.header import validate_hello_header
 from .addresses import DialScheduler, DialState, ListeningSocket, Resolver
-from .authentication import NONCE_BYTES, PeerHandshake
-from .channel import PeerChannel, PeerStream, TlsStream
+from .authentication import NONCE_BYTES, PeerHandshake, find_greeting_refusal
+from .channel import InspectionStream, PeerChannel, PeerStream, TlsStream, UntrustedCertificate
 from .credentials import PeerCredentials
-from .handshake import Hello, Relation, classify_peer
+from .handshake import Hello, Relation, classify_peer, describe_key_mismatch
+from .inspection import set_inspection_response
 
 if TYPE_CHECKING:
     from .dispatch import TransportDispatcher
@@ -69,6 +70,7 @@ class Transport:
         self._channels: dict[int, PeerChannel] = {}
         self._outgoing: dict[str, PeerChannel] = {}
         self._dials = DialScheduler()
+        self._to_inspect: dict[str, str] = {}  # The last verification failure, by address.
         self._unflushed: set[PeerChannel] = set()
         self._next_maintenance_s = 0.0  # When dials and timeouts must be processed next.
         self.cut_off = 0  # Number of connections closed because of invalid input.
@@ -246,13 +248,19 @@ class Transport:
             self._flush_channel(channel)
 
     def _begin_tls(self, channel: PeerChannel) -> None:
-        if self._trust.credentials is None:
+        if (credentials := self._trust.credentials) is None:
             return
-        contexts, server_side = self._trust.credentials.contexts, channel.address is None
+        contexts, server_side = credentials.contexts, channel.address is None
         context = contexts.server if server_side else contexts.client
+        if server_side and credentials.is_derived:
+            has_cluster = bool(self._listener.build_local_hello().cluster_id)
+            set_inspection_response(context, has_cluster=has_cluster)
         fd = channel.stream.fileno()
         try:
-            channel.stream = TlsStream(channel.stream, context, server_side=server_side)
+            if failure := self._to_inspect.pop(channel.address or "", None):
+                channel.stream = InspectionStream(channel.stream, failure)
+            else:
+                channel.stream = TlsStream(channel.stream, context, server_side=server_side)
         except OSError:  # The peer has already disconnected, and the socket is closed.
             channel.close()
             self._remove_channel(channel, fd)
@@ -261,6 +269,9 @@ class Transport:
         """Advance the TLS handshake, and start the authentication handshake once it is done."""
         try:
             wait_event = channel.stream.continue_tls_handshake()
+        except UntrustedCertificate as error:
+            self._handle_untrusted_certificate(channel, str(error))
+            return
         except ValueError as error:
             self._disconnect_for_invalid_input(channel, str(error))
             return
@@ -273,6 +284,9 @@ class Transport:
             channel.wants_write = bool(wait_event & select.EPOLLOUT)
             self._epoll.modify(channel.stream.fileno(), select.EPOLLIN | wait_event)
             return
+        if isinstance(channel.stream, InspectionStream):
+            self._finish_inspection(channel, channel.stream)
+            return
         channel.handshake = PeerHandshake(
             self._listener.build_local_hello,
             self._trust.key,
@@ -283,6 +297,24 @@ class Transport:
         if channel.address is not None:
             self._queue_frame(channel, channel.handshake.build_greeting_frame())
         self._flush_channel(channel)
+
+    def _handle_untrusted_certificate(self, channel: PeerChannel, reason: str) -> None:
+        """Disconnect. With `tls.auto`, the next dial finds out whether the keys differ."""
+        credentials = self._trust.credentials
+        if channel.address is not None and credentials is not None and credentials.is_derived:
+            self._to_inspect[channel.address] = reason
+            self._close_channel(channel)
+        else:
+            self._disconnect_for_invalid_input(channel, reason)
+
+    def _finish_inspection(self, channel: PeerChannel, stream: InspectionStream) -> None:
+        """Report why a dialed node's certificate is not trusted, and disconnect."""
+        local, remote = self._listener.build_local_hello(), stream.greeting
+        reason = find_greeting_refusal(local, remote, None) if remote else ""
+        if remote and not reason and remote.key_id != local.key_id:
+            self._listener.on_key_mismatch(remote)
+            reason = describe_key_mismatch(remote.key_id, local.key_id)
+        self._disconnect_for_invalid_input(channel, reason or stream.failure)
 
     def _receive_frames(self, channel: PeerChannel) -> None:
         """Process all complete frames. Invalid input closes only this connection."""

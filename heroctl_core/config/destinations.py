@@ -1,0 +1,29 @@
+"""Parse a backup destination that is given as one string."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from ..base.redaction import redact
+from ..errors import UsageError
+from .model import Storage
+from .s3_providers import check_bucket
+
+
+def parse_destination(text: str) -> Storage:
+    """Return the destination for `s3://BUCKET[/PREFIX]` or a directory, or raise UsageError."""
+    scheme, is_url, location = text.partition("://")
+    if text and not is_url:
+        return Storage("local", "local-1", path=Path(text).absolute())
+    bucket, _, prefix = location.partition("/")
+    if scheme != "s3" or "@" in bucket:
+        raise UsageError(
+            f"{redact(text)!r} is not a backup destination",
+            hint="use s3://BUCKET/PREFIX/ without credentials, or the path of a directory",
+        )
+    try:
+        check_bucket(bucket)
+    except ValueError as error:
+        raise UsageError(f"{text}: {error}") from error
+    prefix = prefix.strip("/")
+    return Storage("s3", "s3-1", bucket=bucket, prefix=prefix and f"{prefix}/")

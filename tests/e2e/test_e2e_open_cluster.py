@@ -1,0 +1,113 @@
+"""Clusters that are opened from Python, without a configuration file or certificates."""
+
+from __future__ import annotations
+
+import shutil
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from heroctl_cli.cluster.local_cluster import find_free_ports
+from heroctl_core import ControlPlane, generate_key_file
+from heroctl_core.config.model import Config
+from heroctl_core.errors import ConfigError, UsageError
+from heroctl_core.node.opening import resolve_config
+from heroctl_core.raft.elections import Timing
+from heroctl_core.raft.interface import Mode
+from tests.harness.polling import wait
+
+
+@pytest.fixture
+def key_file(tmp_path: Path) -> Path:
+    """Generate the cluster's key."""
+    generate_key_file(path := tmp_path / "cluster.key")
+    return path
+
+
+def test_two_disks_lost_in_turn_leave_three_voters(
+    tmp_path: Path, key_file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Timing, "missing_s", 1.0)
+    (tmp_path / "backups").mkdir()
+    peers = [f"127.0.0.1:{port}" for port in find_free_ports(3)]
+    with ExitStack() as stack:
+
+        def open_member(i: int) -> ControlPlane:
+            return stack.enter_context(
+                ControlPlane.open(
+                    data_dir=tmp_path / f"n{i}",
+                    key_file=key_file,
+                    listen=peers[i],
+                    peers=peers,
+                    backup=str(tmp_path / "backups"),
+                    wait_s=0,
+                )
+            )
+
+        def have_only_each_other_as_voters() -> bool:
+            members = {(m.member_id, m.voter) for m in nodes[0].members.list()}
+            statuses = [node.status().raft for node in nodes]
+            is_normal = all(status.mode == Mode.NORMAL for status in statuses)
+            return is_normal and members == {(status.member_id, True) for status in statuses}
+
+        nodes = [open_member(i) for i in range(3)]
+        wait(have_only_each_other_as_voters)
+        nodes[0].secrets.put("db", b"example")
+        for i in (2, 1):
+            nodes[i].close()
+            shutil.rmtree(tmp_path / f"n{i}")
+            nodes[i] = open_member(i)
+            wait(have_only_each_other_as_voters)
+        wait(lambda: list((tmp_path / "backups").glob("*.tar.gz")))
+        nodes[0].close()
+        assert wait(lambda: nodes[1].secrets.get("db")).value == b"example"
+        assert nodes[1].status().tls is not None
+
+
+def test_name_is_the_argument_else_the_directorys_else_the_address(
+    tmp_path: Path, key_file: Path
+) -> None:
+    first, second = find_free_ports(2)
+
+    def get_name(port: int, **arguments: Any) -> str:
+        arguments |= {"data_dir": tmp_path / "state", "key_file": key_file, "bootstrap": True}
+        with ControlPlane.open(listen=f"127.0.0.1:{port}", wait_s=0, **arguments) as node:
+            return node.status().node
+
+    assert get_name(first) == get_name(second) == f"127.0.0.1-{first}"
+    assert get_name(first, name="web") == get_name(first) == "web"
+
+
+@pytest.mark.parametrize(("url", "prefix"), [("", ""), ("/prod", "prod/"), ("/a/b/", "a/b/")])
+def test_backup_takes_a_bucket(url: str, prefix: str) -> None:
+    backup = resolve_config(None, "state", "key", backup=f"s3://bucket{url}")[0].backup
+    assert [(s.type, s.bucket, s.prefix) for s in backup.storage] == [("s3", "bucket", prefix)]
+    assert backup.enabled and backup.continuous
+
+
+@pytest.mark.parametrize(
+    ("arguments", "expected"),
+    [
+        ({"key_file": None}, "need key_file"),
+        ({"listen": None, "peers": ["127.0.0.1:1"]}, "need listen"),
+        ({"listen": 7501}, "listen must be a string"),
+        ({"listen": "nonsense"}, "not a valid address"),
+        ({"listen": "0.0.0.0:1"}, "no peer can reach 0.0.0.0"),
+        ({"peers": "127.0.0.1:1"}, "must be a list"),
+        ({"peers": ["127.0.0.1:2", "127.0.0.1:3"]}, "exactly one entry must be this node"),
+        ({"name": "a b"}, "not a valid name"),
+        ({"backup": "gs://bucket/"}, "not a backup destination"),
+        ({"backup": "s3://id:hush@bucket/"}, "not a backup destination"),
+        ({"backup": 1}, "backup"),
+        ({"config": Config(), "data_dir": None, "key_file": None}, "cannot be combined"),
+    ],
+)
+def test_invalid_arguments_change_nothing(
+    tmp_path: Path, key_file: Path, arguments: dict[str, Any], expected: str
+) -> None:
+    valid = {"data_dir": tmp_path / "state", "key_file": key_file, "listen": "127.0.0.1:1"}
+    with pytest.raises((UsageError, ConfigError), match=expected) as error:
+        ControlPlane.open(**valid | arguments)
+    assert "hush" not in str(error.value) and not (tmp_path / "state").exists()
