@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 # Maps each command name to its module and its summary for --help. The module exports `command`.
 COMMANDS: Final[dict[str, tuple[str, str]]] = {
     "acl": ("acl", "Manage access control policies, roles and tokens."),
+    "agent": ("agent", "Run the jobs that the cluster places on this machine."),
     "alert": ("alert", "List, acknowledge and test alerts."),
     "apply": ("apply", "Create or update resources from YAML or JSON files."),
     "audit": ("audit", "Read and verify the audit log."),

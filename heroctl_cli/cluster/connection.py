@@ -130,6 +130,33 @@ def connect_to_first_reachable(
         raise
 
 
+def build_service_client(addr: str | None) -> Client:
+    """Return a client for a service that must start and keep running without the cluster.
+
+    It sends no request yet, and reads the token file again when the token is rejected.
+    """
+    context = _resolve_cluster_context(addr)
+    _warn_if_environment_conflicts()
+    if context is not None:
+        addr, token, token_file, tls = context.addr, None, context.token_file, context.tls
+    elif addr:
+        token, tls = discovery.read_env_token(), discovery.read_env_tls()
+        token_file = None
+        if token is not None and not os.environ.get("HEROCTL_TOKEN"):
+            token, token_file = None, Path(os.environ["HEROCTL_TOKEN_FILE"])
+    else:
+        return Client()
+    return Client(
+        addr,
+        token=token,
+        token_file=token_file,
+        ca_file=tls.ca_file,
+        cert_file=tls.cert_file,
+        key_file=tls.key_file,
+        ca_setting="HEROCTL_CACERT",
+    )
+
+
 def build_client_factory(
     addr: str | None, timeout_s: float = FAIL_FAST_TIMEOUT_S
 ) -> Callable[[], Client]:

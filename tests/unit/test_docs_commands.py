@@ -73,7 +73,10 @@ def find_usage_error(words: list[str]) -> str | None:
             command, context = found, click.Context(found, parent=context)
         if rest and not {"-h", "--help", "--version"} & {*rest}:
             made = command.make_context("heroctl", rest, parent=context)
-            if isinstance(made.command, click.Group):
+            is_option = rest and rest[0].startswith("-")  # `heroctl agent` runs by itself too.
+            if isinstance(made.command, click.Group) and not (
+                is_option and made.command.invoke_without_command
+            ):
                 made.command.resolve_command(made, rest)
     except click.NoSuchOption as error:
         return error.format_message()

@@ -99,7 +99,7 @@ def test_help_lists_every_exit_code(cli: Callable[..., Any]) -> None:
     ("words", "expected"),
     [
         (["jobs"], "no such command 'jobs'"),
-        ([], "error: a command is missing; allowed: acl, alert, "),
+        ([], "error: a command is missing; allowed: acl, agent, alert, "),
         (
             ["acl", "policy"],
             "error: a command is missing; allowed: delete, edit, get, list, put, watch\nhint",

@@ -1,0 +1,200 @@
+"""Run jobs as containers, through the command line of Podman or Docker."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import logging
+import math
+import os
+import shutil
+import subprocess
+import threading
+import time
+from collections.abc import Iterator, Mapping
+from datetime import datetime
+from pathlib import Path
+from typing import Any, Final
+
+from ..base.files import write_atomic
+from .drivers import LOG_LIMIT_BYTES, DriverError, Instance, InstanceConfig, decode_secret_variables
+
+ENGINE_TIMEOUT_S: Final = 60.0
+# Each call of the engine costs far more CPU time than the agent does, so a listing is reused for
+# this long, unless the agent changes a container or the process of one exits.
+LISTING_MAX_AGE_S: Final = 60.0
+_MACHINE_LABEL: Final = "heroctl.machine"
+_CONFIG_LABEL: Final = "heroctl.instance"
+# In any other state, such as `paused` or `stopping`, the container still has a process.
+_STOPPED_STATES: Final = {"configured", "created", "initialized", "exited", "stopped", "dead"}
+
+log = logging.getLogger("heroctl.agent")
+
+
+class ContainerDriver:
+    """A driver for `engine`, which is `podman` or `docker`. `directory` holds the secret files."""
+
+    def __init__(self, engine: str, machine: str, directory: Path) -> None:
+        self._engine, self._machine, self._directory = engine, machine, directory
+        self._lock = threading.Lock()
+        self._instances: list[Instance] = []
+        self._pids: list[int] = []
+        self._listing_expires_s = -math.inf
+
+    def list_instances(self, job: str | None = None) -> list[Instance]:
+        """Return the containers of one job, or of all."""
+        with self._lock:
+            has_exited = not all(Path(f"/proc/{pid}").exists() for pid in self._pids)
+            if has_exited or time.monotonic() >= self._listing_expires_s:
+                containers = self._inspect_containers()
+                self._instances = [_parse_container(container) for container in containers]
+                self._pids = [pid for item in containers if (pid := item["State"]["Pid"])]
+                self._listing_expires_s = time.monotonic() + LISTING_MAX_AGE_S
+            return [item for item in self._instances if job in (None, item.config.job)]
+
+    def create(self, config: InstanceConfig, secrets: Mapping[str, bytes]) -> None:
+        """Pull the image if it is missing, and create the container."""
+        spec = config.version.spec
+        # A secret must not be in the client's arguments, which all users can see, or in its
+        # environment, where a variable such as DOCKER_HOST would redirect it.
+        variables = decode_secret_variables(config, secrets)
+        env_file = "".join(f"{name}={value}\n" for name, value in variables.items())
+        self._pull_if_missing(str(spec.image), spec.update.deadline_s)
+        options = [*self._build_options(config), *self._write_secret_files(config, secrets)]
+        try:
+            self._change("create", *options, str(spec.image), *spec.command, stdin=env_file)
+        except DriverError:
+            # The name may be taken by a container that the previous agent was still creating.
+            if all(item.config.name != config.name for item in self.list_instances(config.job)):
+                self._delete_secret_files(config)
+            raise
+
+    def start(self, config: InstanceConfig) -> None:
+        """Start the container."""
+        self._change("start", config.name)
+
+    def stop(self, config: InstanceConfig, timeout_s: float) -> None:
+        """Stop the container, killing it after `timeout_s`."""
+        grace = str(math.ceil(timeout_s))
+        self._change("stop", "-t", grace, config.name, timeout_s=timeout_s + ENGINE_TIMEOUT_S)
+
+    def remove(self, config: InstanceConfig) -> None:
+        """Remove the container, and its image if this agent pulled it and nothing else uses it."""
+        self._change("rm", config.name)
+        self._delete_secret_files(config)
+        image = str(config.version.spec.image)
+        is_used = any(item.config.version.spec.image == image for item in self.list_instances())
+        marker = self._get_pull_marker(image)
+        if marker.exists() and not is_used:
+            try:
+                self._run("rmi", image)
+            except DriverError as error:
+                log.info("keeping the image %s: %s", image, error)
+            else:
+                marker.unlink(missing_ok=True)
+
+    def _inspect_containers(self) -> list[Any]:
+        # The engines disagree on the format of `ps`, but not on that of `inspect`.
+        def inspect() -> list[Any]:
+            label = f"label={_MACHINE_LABEL}={self._machine}"
+            ids = self._run("ps", "-aq", "--filter", label).split()
+            return json.loads(self._run("container", "inspect", *ids)) if ids else []
+
+        try:
+            return inspect()
+        except DriverError:  # A container may have been removed between the two calls.
+            return inspect()
+
+    def _pull_if_missing(self, image: str, timeout_s: float) -> None:
+        try:
+            self._run("image", "inspect", image)
+        except DriverError:
+            self._run("pull", "--quiet", image, timeout_s=timeout_s)
+            marker = self._get_pull_marker(image)
+            marker.parent.mkdir(parents=True, exist_ok=True)
+            marker.touch()
+
+    def _get_pull_marker(self, image: str) -> Path:
+        """Return the file that marks an image as pulled. Other images may be the only copy."""
+        return self._directory / "pulled" / hashlib.sha256(image.encode()).hexdigest()
+
+    def _build_options(self, config: InstanceConfig) -> Iterator[str]:
+        spec = config.version.spec
+        yield f"--name={config.name}"
+        yield f"--label={_MACHINE_LABEL}={config.machine}"
+        yield f"--label={_CONFIG_LABEL}={config.serialize()}"
+        yield from ("--restart=no", "--env-file=/dev/stdin")
+        yield from ("--log-driver=json-file", f"--log-opt=max-size={LOG_LIMIT_BYTES}")
+        if self._engine == "podman":
+            yield "--http-proxy=false"  # Podman would copy the agent's proxy variables.
+        for name, value in config.build_environment(spec.ports).items():
+            if name not in spec.secrets:
+                yield f"--env={name}={value}"
+        address = f"[{config.address}]" if ":" in config.address else config.address
+        for name, port in spec.ports.items():
+            yield f"--publish={address}:{config.host_ports[name]}:{port}"
+        for volume in spec.volumes:
+            yield f"--volume={config.get_volume_name(volume.name)}:{volume.path}"
+        if spec.memory_mb is not None:
+            yield f"--memory={spec.memory_mb}m"
+
+    def _write_secret_files(
+        self, config: InstanceConfig, secrets: Mapping[str, bytes]
+    ) -> Iterator[str]:
+        """Write the secret files, and yield the options that mount them."""
+        directory = self._directory / "secrets" / config.name
+        for index, (path, name) in enumerate(sorted(config.version.spec.secret_files.items())):
+            directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+            # The directory protects the file on the host. In the container, any user may read it.
+            write_atomic(directory / str(index), secrets[name])
+            (directory / str(index)).chmod(0o444)
+            yield f"--volume={directory / str(index)}:{path}:ro,z"
+
+    def _delete_secret_files(self, config: InstanceConfig) -> None:
+        if (directory := self._directory / "secrets" / config.name).exists():
+            shutil.rmtree(directory)
+
+    def _change(
+        self, *arguments: str, stdin: str = "", timeout_s: float = ENGINE_TIMEOUT_S
+    ) -> None:
+        """Run a command that changes a container, and discard the listing."""
+        try:
+            self._run(*arguments, stdin=stdin, timeout_s=timeout_s)
+        finally:
+            with self._lock:
+                self._listing_expires_s = -math.inf
+
+    def _run(self, *arguments: str, stdin: str = "", timeout_s: float = ENGINE_TIMEOUT_S) -> str:
+        """Run a command of the engine and return its output, or raise DriverError."""
+        action = f"{self._engine} {arguments[0]}"
+        env = {name: value for name, value in os.environ.items() if not name.startswith("HEROCTL_")}
+        try:
+            result = subprocess.run(
+                [self._engine, *arguments],
+                input=stdin.encode(),
+                capture_output=True,
+                env=env,
+                timeout=timeout_s,
+                check=False,
+                start_new_session=True,  # Ctrl-C must not interrupt the engine halfway.
+            )
+        except subprocess.TimeoutExpired:
+            raise DriverError(f"{action} did not finish within {timeout_s:g} s") from None
+        except OSError as error:
+            raise DriverError(f"{action}: {error.strerror}") from error
+        if result.returncode:
+            lines = result.stderr.decode(errors="replace").strip().splitlines()
+            errors = [line for line in lines if line.startswith("Error")] or lines
+            reason = errors[-1].removeprefix("Error: ") if errors else f"code {result.returncode}"
+            raise DriverError(f"{action}: {reason}")
+        return result.stdout.decode()
+
+
+def _parse_container(container: Mapping[str, Any]) -> Instance:
+    state = container["State"]
+    return Instance(
+        InstanceConfig.parse(container["Config"]["Labels"][_CONFIG_LABEL]),
+        is_running=state["Status"] not in _STOPPED_STATES,
+        started_s=datetime.fromisoformat(state["StartedAt"]).timestamp(),
+        exit_code=state["ExitCode"],
+    )

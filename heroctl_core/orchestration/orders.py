@@ -1,0 +1,87 @@
+"""An agent's last order for each job, kept on disk so that it needs no cluster to follow them."""
+
+from __future__ import annotations
+
+import json
+import threading
+from dataclasses import dataclass
+from pathlib import Path
+
+from ..base.files import write_atomic
+from ..base.formatting import shell_quote
+from ..errors import FileFault, Invalid
+from ..values.allocation import Allocation
+
+
+@dataclass(frozen=True, slots=True)
+class Order:
+    """An allocation that this machine has accepted.
+
+    Attributes:
+        machine: The name of this machine.
+        revision: The revision of the setting that held the allocation.
+        allocation: The allocation.
+        address: The node's registered address, or "" if the order is to stop.
+    """
+
+    machine: str
+    revision: int
+    allocation: Allocation
+    address: str
+
+    @property
+    def digest(self) -> str | None:
+        """The digest of the version to run, or None if the job must stop."""
+        return self.allocation.machines.get(self.machine)
+
+    @property
+    def is_listed(self) -> bool:
+        """Whether the allocation names this machine, so that the scheduler awaits its report."""
+        return self.machine in self.allocation.machines
+
+
+class OrderStore:
+    """The orders of one machine, with one file for each job. It is thread-safe."""
+
+    def __init__(self, machine: str, directory: Path) -> None:
+        """Load the stored orders, or raise FileFault if one is damaged or for another machine."""
+        self._directory = directory
+        self._lock = threading.Lock()
+        directory.mkdir(mode=0o700, exist_ok=True)
+        self._orders = {path.stem: _read_order(machine, path) for path in directory.glob("*.json")}
+
+    def list_jobs(self) -> set[str]:
+        """Return the names of the jobs that have an order."""
+        with self._lock:
+            return set(self._orders)
+
+    def get(self, job: str) -> Order | None:
+        """Return the job's order, or None."""
+        return self._orders.get(job)
+
+    def save(self, job: str, order: Order) -> None:
+        """Replace the job's order durably."""
+        document = [order.machine, order.revision, order.allocation.to_json(), order.address]
+        with self._lock:
+            write_atomic(self._directory / f"{job}.json", json.dumps(document).encode())
+            self._orders[job] = order
+
+    def discard(self, job: str, order: Order) -> None:
+        """Delete the job's order, unless a newer one has replaced `order`."""
+        with self._lock:
+            if self._orders.get(job) is order:
+                (self._directory / f"{job}.json").unlink(missing_ok=True)
+                del self._orders[job]
+
+
+def _read_order(machine: str, path: Path) -> Order:
+    try:
+        owner, revision, allocation, address = json.loads(path.read_bytes())
+        order = Order(owner, revision, Allocation.from_json(path.stem, allocation), address)
+    except (ValueError, TypeError, Invalid):
+        hint = "delete the file; the job keeps running, and the cluster sends the order again"
+        raise FileFault(f"{path} is damaged", hint=hint) from None
+    if owner != machine:
+        hint = f"start the agent with --machine {shell_quote(owner)}, or with another --data-dir"
+        raise FileFault(f"{path} is an order for {owner}, not for {machine}", hint=hint)
+    return order

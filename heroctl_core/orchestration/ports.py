@@ -1,0 +1,50 @@
+"""Choose the ports on which an agent publishes its jobs."""
+
+from __future__ import annotations
+
+import errno
+import random
+import socket
+import threading
+from collections import deque
+from collections.abc import Collection
+
+from .drivers import DriverError
+
+
+class PortPool:
+    """Hands out ports in rotation, so that a proxy with old routes does not reach another job."""
+
+    def __init__(self, ports: range) -> None:
+        self._range = ports
+        self._queue = deque(ports)
+        self._queue.rotate(random.randrange(len(ports)))
+        self._lock = threading.Lock()
+
+    def take(self, address: str, reserved: Collection[int]) -> int:
+        """Return a port that is free on `address` and not `reserved` by a stopped instance."""
+        with self._lock:
+            for _ in self._range:
+                self._queue.rotate(-1)
+                if self._queue[0] not in reserved and _is_free(address, self._queue[0]):
+                    return self._queue[0]
+        raise DriverError(f"no port from {self._range[0]} to {self._range[-1]} is free")
+
+
+def resolve_address(host: str) -> str:
+    """Return the IP address of a node's registered address, or raise DriverError."""
+    try:
+        return str(socket.getaddrinfo(host.strip("[]"), None, type=socket.SOCK_STREAM)[0][4][0])
+    except (OSError, UnicodeError):
+        raise DriverError(f"the node's address {host} is not a known host or IP address") from None
+
+
+def _is_free(address: str, port: int) -> bool:
+    with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET) as probe:
+        try:
+            probe.bind((address, port))
+        except OSError as error:
+            if error.errno == errno.EADDRINUSE:
+                return False
+            raise DriverError(f"cannot listen on {address}: {error.strerror}") from error
+    return True

@@ -1,0 +1,173 @@
+"""What an agent remembers about one job between two checks: health, failures and drains."""
+
+from __future__ import annotations
+
+import logging
+import math
+import time
+from dataclasses import dataclass, field
+from typing import Final
+
+from ..values.allocation import JobVersion
+from .drivers import Instance
+from .health import Health, record_check, run_check
+from .orders import Order
+from .report import Endpoint, ReplicaReport
+from .steps import Action, Step, compute_backoff_s
+
+CHECK_INTERVAL_S: Final = 2.0
+FORGET_FAILURES_AFTER_S: Final = 60.0  # of running and being ready
+_STARTUP_CHECK_INTERVAL_S: Final = 0.25
+_STARTUP_S: Final = 30.0
+_RETRY_S: Final = 5.0  # after an error that is not the fault of the job
+
+log = logging.getLogger("heroctl.agent")
+
+
+@dataclass(slots=True)
+class Replica:
+    """The state of one job on this machine. Instances are identified by their digests."""
+
+    job: str
+    order: Order | None = None
+    instances: dict[str, Instance] = field(default_factory=dict)
+    health: dict[str, Health] = field(default_factory=dict)  # of the instances that should run
+    next_check_s: dict[str, float] = field(default_factory=dict)
+    drained_s: dict[str, float] = field(default_factory=dict)  # when each drain ends
+    retry_s: dict[Step, float] = field(default_factory=dict)
+    failures: int = 0
+    error: str | None = None  # of the ordered version
+    cleanup_error: str | None = None  # of stopping or removing another
+
+    @property
+    def ready(self) -> set[str]:
+        """The digests of the instances that can serve requests."""
+        return {digest for digest, health in self.health.items() if health.is_ready}
+
+    @property
+    def digest(self) -> str | None:
+        """The digest that is ordered, or without an order, that of the newest running instance."""
+        if self.order is not None:
+            return self.order.digest
+        return max(self.health, key=lambda digest: self.instances[digest].started_s, default=None)
+
+    def get_version(self, digest: str) -> JobVersion:
+        """Return a version, preferring the order's copy, whose `health` and `update` are newer."""
+        versions = self.order.allocation.versions if self.order else {}
+        return versions.get(digest) or self.instances[digest].config.version
+
+    def follow(self, order: Order | None) -> None:
+        """Follow `order` from now on. Another version or a new put starts without failures."""
+        if _identify_attempt(order) != _identify_attempt(self.order):
+            self.failures, self.error, self.retry_s = 0, None, {}
+        self.order = order
+
+    def observe(self, instances: list[Instance]) -> None:
+        """Record the present instances, and count an exit of the ordered one as a failure."""
+        self.instances = {instance.config.digest: instance for instance in instances}
+        running = {digest for digest, instance in self.instances.items() if instance.is_running}
+        for digest in self.health.keys() - running:
+            self._forget_health(digest)
+            if self.order and digest == self.order.digest:
+                code = self.instances[digest].exit_code if digest in self.instances else None
+                self._count_failure("was killed" if code is None else f"exited with code {code}")
+                log.warning("job %s %s", self.job, self.error)
+        for digest in running - self.health.keys():
+            # An adopted instance has already run for a while, so one good check can be enough.
+            uptime_s = time.time() - self.instances[digest].started_s
+            self.health[digest] = Health(passing_since_s=time.monotonic() - uptime_s)
+
+    def check_health(self) -> None:
+        """Run the health checks that are due."""
+        for digest, health in self.health.items():
+            if time.monotonic() < self.next_check_s.get(digest, -math.inf):
+                continue
+            instance, spec = self.instances[digest], self.get_version(digest).spec
+            config, check = instance.config, spec.health
+            problem = None
+            if check is not None:
+                problem = run_check(config.address, config.host_ports[check.port], check.path)
+            now_s, uptime_s = time.monotonic(), time.time() - instance.started_s
+            is_ready = health.is_ready
+            self.health[digest] = record_check(health, problem, now_s, spec.update.min_healthy_s)
+            if self.health[digest].is_ready != is_ready:
+                log.info("%s is %s", config.name, f"not ready: {problem}" if is_ready else "ready")
+            is_starting = not self.health[digest].is_ready and uptime_s < _STARTUP_S
+            interval_s = _STARTUP_CHECK_INTERVAL_S if is_starting else CHECK_INTERVAL_S
+            self.next_check_s[digest] = now_s + interval_s
+            if digest == self.digest and self.health[digest].is_ready:
+                self.error = None
+                if uptime_s >= FORGET_FAILURES_AFTER_S:
+                    self.failures = 0
+
+    def finish(self, step: Step, error: str | None, *, is_transient: bool = False) -> None:
+        """Record the result of a step. `is_transient` marks an outage of the cluster."""
+        is_cleanup = step.action in (Action.STOP, Action.REMOVE)
+        if is_cleanup:
+            self.cleanup_error = error
+        elif error is not None:
+            self.error = error
+        if error is None and is_cleanup:
+            self._forget_health(step.digest)
+        elif error is None and step.action is Action.START:
+            self.health.setdefault(step.digest, Health())  # Even an immediate exit must count.
+        elif error is not None and (is_cleanup or is_transient):
+            self.retry_s[step] = time.monotonic() + _RETRY_S
+        elif error is not None:
+            self._count_failure(error)
+
+    def update_drains(self, retiring: set[str], *, is_reported: bool) -> set[str]:
+        """Start the drains of the `retiring` instances, and return those whose drain is over.
+
+        A replaced instance drains only after the cluster has the report without it. Otherwise an
+        outage in the middle of a rollout would stop the only instance that the proxy knows.
+        """
+        now_s = time.monotonic()
+        self.drained_s = {key: end_s for key, end_s in self.drained_s.items() if key in retiring}
+        for digest in retiring - self.drained_s.keys():
+            spec = self.get_version(digest).spec
+            if not spec.ports or digest not in self.ready:
+                self.drained_s[digest] = now_s
+            elif is_reported or self.digest is None:
+                self.drained_s[digest] = now_s + spec.update.drain_s
+        return {digest for digest, end_s in self.drained_s.items() if end_s <= now_s}
+
+    def build_report(self, retiring: set[str], *, is_busy: bool) -> ReplicaReport:
+        """Describe the job for the cluster. `is_busy` says that a step is in progress."""
+        health = self.health.get(self.digest or "", Health())
+        problem = None if health.is_ready or not health.problem else f"unhealthy: {health.problem}"
+        return ReplicaReport(
+            order=self.order.revision if self.order else 0,
+            version=self.digest,
+            is_ready=health.is_ready,
+            is_gone=self.digest is None and not self.health and not is_busy,
+            failures=self.failures,
+            error=self.error or problem or self.cleanup_error,
+            endpoints=tuple(
+                Endpoint(port, self.instances[digest].config.host_ports[name])
+                for digest in sorted(self.ready - retiring)
+                for name, port in self.get_version(digest).spec.ports.items()
+            ),
+        )
+
+    def compute_delay_s(self) -> float:
+        """Return the time until the next health check, retry or end of a drain."""
+        now_s = time.monotonic()
+        timers = [*self.retry_s.values(), *self.drained_s.values()]
+        due_s = [*self.next_check_s.values(), *(end_s for end_s in timers if end_s > now_s)]
+        return max(0.0, min([*due_s, now_s + CHECK_INTERVAL_S]) - now_s)
+
+    def _forget_health(self, digest: str) -> None:
+        self.health.pop(digest, None)
+        self.next_check_s.pop(digest, None)
+
+    def _count_failure(self, error: str) -> None:
+        self.failures += 1
+        self.error = error
+        due_s = time.monotonic() + compute_backoff_s(self.failures)
+        for action in (Action.CREATE, Action.START):
+            self.retry_s[Step(action, self.digest or "")] = due_s
+
+
+def _identify_attempt(order: Order | None) -> tuple[str | None, int] | None:
+    return None if order is None else (order.digest, order.allocation.job_revision)

@@ -1,0 +1,193 @@
+"""Make a machine run what its stored orders say. Only fetching a secret involves the cluster."""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections.abc import Callable, Mapping
+from concurrent.futures import Future
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from ..errors import HeroctlError, NotApplied, Unreachable
+from ..values.allocation import JobVersion
+from .drivers import Driver, DriverError, Instance, InstanceConfig
+from .orders import Order, OrderStore
+from .ports import PortPool, resolve_address
+from .replica import Replica
+from .report import ReplicaReport
+from .steps import Action, Step, plan_steps, select_retiring
+
+if TYPE_CHECKING:
+    from .. import Client, Context
+
+_WORKERS: Final = 8  # Each health check that times out occupies one.
+
+log = logging.getLogger("heroctl.agent")
+
+
+class JobState(NamedTuple):
+    """What the agent tells the cluster about a job: the report, and the version that it names."""
+
+    report: ReplicaReport
+    version: JobVersion | None
+
+
+class Supervisor:
+    """A controller that checks each job, and runs at most one step for it at a time.
+
+    A step has its own thread, so health checks continue during a slow pull or stop.
+    """
+
+    def __init__(
+        self,
+        client: Client,
+        orders: OrderStore,
+        drivers: Mapping[str, Driver],
+        ports: PortPool,
+        on_change: Callable[[], None],
+    ) -> None:
+        self._client, self._orders, self._drivers, self._ports = client, orders, drivers, ports
+        self._on_change = on_change
+        self._replicas: dict[str, Replica] = {}
+        self._steps: dict[str, tuple[Step, Future[None]]] = {}
+        self._states: dict[str, JobState] = {}
+        self._reported: Mapping[str, JobState] = {}
+        self._has_listed = False
+        self.controller = client.control(
+            "supervisor", self._supervise, keys=self.list_jobs, workers=_WORKERS
+        )
+
+    def list_jobs(self) -> set[str]:
+        """Return the jobs that have an order or an instance on this machine."""
+        return self._orders.list_jobs() | {item.config.job for item in self._list_instances()}
+
+    def collect_states(self) -> dict[str, JobState] | None:
+        """Return the state of every job, or None until all of them have been checked once.
+
+        A partial report would take healthy replicas out of the proxy.
+        """
+        states = dict(self._states)
+        self._has_listed = self._has_listed or self.list_jobs() <= states.keys()
+        return states if self._has_listed else None
+
+    def confirm_report(self, states: Mapping[str, JobState]) -> None:
+        """Record that the cluster has these states, so that their drains can begin."""
+        previous, self._reported = self._reported, states
+        for job, state in states.items():
+            if previous.get(job) != state:
+                self.controller.enqueue(job)
+
+    def _list_instances(self, job: str | None = None) -> list[Instance]:
+        return [item for driver in self._drivers.values() for item in driver.list_instances(job)]
+
+    def _supervise(self, job: str, _: Context) -> float | None:
+        replica = self._replicas.setdefault(job, Replica(job))
+        step = self._collect_step(replica)
+        if step is None:
+            replica.follow(self._orders.get(job))
+        engine_error = None
+        try:
+            replica.observe(self._list_instances(job))
+        except DriverError as error:
+            if job not in self._states:
+                raise
+            engine_error = error.message  # Containers may outlive their engine, so checks continue.
+        replica.check_health()
+
+        order = replica.order
+        is_settled = engine_error is None and step is None
+        if is_settled and not replica.instances and (order is None or not order.is_listed):
+            self._forget(job, order)
+            return None
+        retiring = select_retiring(order, replica.instances, replica.ready) if order else set()
+        version = None if replica.digest is None else replica.get_version(replica.digest)
+        report = replica.build_report(retiring, is_busy=not is_settled)
+        state = JobState(replace(report, error=engine_error or report.error), version)
+        if self._states.get(job) != state:
+            self._states[job] = state
+            self._on_change()
+        drained = replica.update_drains(retiring, is_reported=self._reported.get(job) == state)
+        if order is not None and is_settled:
+            for step in plan_steps(order, replica.instances, drained):
+                if time.monotonic() >= replica.retry_s.get(step, 0.0):
+                    self._start_step(replica, order, step)
+                    break
+        return replica.compute_delay_s()
+
+    def _forget(self, job: str, order: Order | None) -> None:
+        if order is not None:
+            self._orders.discard(job, order)
+        del self._replicas[job]
+        self._states.pop(job, None)
+        self._on_change()
+
+    def _collect_step(self, replica: Replica) -> Step | None:
+        """Return the job's step if it is still in progress, or else record its result."""
+        if replica.job not in self._steps:
+            return None
+        step, future = self._steps[replica.job]
+        if not future.done():
+            return step
+        del self._steps[replica.job]
+        try:
+            future.result()
+        except (HeroctlError, OSError) as error:
+            log.warning("cannot %s job %s: %s", step.action, replica.job, error)
+            is_transient = isinstance(error, NotApplied | Unreachable)
+            replica.finish(step, str(error), is_transient=is_transient)
+        else:
+            replica.finish(step, None)
+        return None
+
+    def _start_step(self, replica: Replica, order: Order, step: Step) -> None:
+        job, version = replica.job, replica.get_version(step.digest)
+        instance = replica.instances.get(step.digest)
+        future: Future[None] = Future()
+
+        def run_step() -> None:
+            try:
+                if instance is None:
+                    self._create_instance(job, order, version)
+                else:
+                    self._change_instance(step.action, instance.config, version)
+                future.set_result(None)
+            except Exception as error:  # noqa: BLE001 – the future passes it to the controller
+                future.set_exception(error)
+            self.controller.enqueue(job)
+
+        log.info("%s job %s, version %s", step.action, job, step.digest)
+        self._steps[job] = (step, future)
+        threading.Thread(target=run_step, name="heroctl-agent-step", daemon=True).start()
+
+    def _change_instance(self, action: Action, config: InstanceConfig, version: JobVersion) -> None:
+        driver = self._drivers[version.spec.driver]
+        if action is Action.START:
+            driver.start(config)
+        elif action is Action.STOP:
+            driver.stop(config, version.spec.update.stop_s)
+        else:
+            driver.remove(config)
+
+    def _create_instance(self, job: str, order: Order, version: JobVersion) -> None:
+        spec = version.spec
+        if spec.driver not in self._drivers:
+            options = "--driver podman or --driver docker" if spec.image else "--driver process"
+            raise DriverError(f"the job needs an agent with {options}")
+        secrets = {}
+        for name, stamp in version.secrets.items():
+            secret = self._client.secrets.get(name, version=stamp.version)
+            if secret.modified_ms != stamp.modified_ms or secret.value is None:
+                raise DriverError(f"secret {name} no longer has the ordered value; put it again")
+            secrets[name] = secret.value
+        address = resolve_address(order.address) if spec.ports else order.address
+        configs = [instance.config for instance in self._list_instances()]
+        reserved = {port for config in configs for port in config.host_ports.values()}
+        reserved.update(spec.host_ports.values())
+        ports = {
+            name: spec.host_ports.get(name) or self._ports.take(address, reserved)
+            for name in spec.ports
+        }
+        config = InstanceConfig(order.machine, job, version, address, ports)
+        self._drivers[spec.driver].create(config, secrets)

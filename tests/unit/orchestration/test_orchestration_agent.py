@@ -1,0 +1,183 @@
+"""An agent with real processes and an embedded node. The tests play the scheduler."""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from heroctl_cli.cluster.local_cluster import find_free_ports
+from heroctl_core import Busy, ControlPlane, FileFault, NoLeader
+from heroctl_core.orchestration import replica, steps
+from heroctl_core.orchestration.agent import Agent
+from heroctl_core.orchestration.processes import ProcessDriver
+from heroctl_core.orchestration.report import MachineReport, ReplicaReport
+from heroctl_core.values.allocation import ALLOCATIONS_PREFIX, Allocation, JobVersion, SecretStamp
+from heroctl_core.values.job_spec import parse_job_spec
+from tests.harness.polling import wait
+from tests.harness.workloads import Journal
+
+
+class Machine:
+    """The machine m1, its agent, and a cluster in which the test writes the allocations."""
+
+    def __init__(self, cp: ControlPlane, directory: Path) -> None:
+        self.cp, self.data_dir, self.journal = cp, directory / "agent", Journal(directory)
+        self._ports = find_free_ports(6)
+        self.agent = self.start_agent()
+
+    def start_agent(self, name: str = "m1") -> Agent:
+        ports = range(min(self._ports), max(self._ports) + 1)
+        return Agent(self.cp, name, self.data_dir, ["process"], ports)
+
+    def order(self, version: str | None, job: str = "web", **keys: Any) -> int:
+        """Order a version, or a stop, and return the revision of the order."""
+        revision = self.cp.settings.put("last-order", version).revision
+        allocation = Allocation(revision, {"m1": None})
+        if version is not None:
+            spec = parse_job_spec(job, self.journal.build_process_spec(version, **keys))
+            rows = map(self.cp.secrets.get, spec.secret_names)
+            stamps = {row.name: SecretStamp(row.version, row.modified_ms) for row in rows}
+            wanted = JobVersion(spec, stamps)
+            allocation = Allocation(revision, {"m1": wanted.digest}, {wanted.digest: wanted})
+        return self.cp.settings.put(ALLOCATIONS_PREFIX + job, allocation.to_json()).revision
+
+    def read_reports(self) -> dict[str, ReplicaReport]:
+        report = MachineReport.from_json(self.cp.nodes.get("m1").status)
+        return dict(report.jobs) if report else {}
+
+    def wait_for(
+        self, condition: Callable[[ReplicaReport], object], job: str = "web"
+    ) -> ReplicaReport:
+        """Return the job's first report that satisfies `condition`."""
+        return wait(lambda: (item := self.read_reports().get(job)) and condition(item) and item)
+
+    def run(self, version: str, job: str = "web", **keys: Any) -> ReplicaReport:
+        """Order a version, and wait until it is ready."""
+        revision = self.order(version, job, **keys)
+        return self.wait_for(lambda report: report.order == revision and report.is_ready, job)
+
+
+@pytest.fixture
+def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Machine]:
+    monkeypatch.setattr(replica, "CHECK_INTERVAL_S", 0.1)
+    monkeypatch.setattr(steps, "FIRST_BACKOFF_S", 0.05)
+    with ControlPlane.open(data_dir=tmp_path / "node") as cp:
+        cp.nodes.put("m1", address="127.0.0.1")
+        cp.members.confirm_upgrade()
+        machine = Machine(cp, tmp_path)
+        yield machine
+        machine.agent.close()
+    driver = ProcessDriver(machine.data_dir / "processes")
+    for instance in driver.list_instances():
+        driver.stop(instance.config, 0)
+
+
+def test_update_overlaps_and_a_stop_removes_everything(machine: Machine) -> None:
+    machine.run("1")
+    machine.run("2")
+    wait(lambda: machine.journal.list_running("web") == ["m1 2"])
+    machine.order(None)
+    machine.wait_for(lambda report: report.is_gone)
+    assert machine.journal.read() == [
+        *("start web m1 1", "start web m1 2", "stop web m1 1", "stop web m1 2")
+    ]
+    machine.cp.settings.delete(ALLOCATIONS_PREFIX + "web")
+    wait(lambda: not machine.read_reports())
+    assert [*machine.data_dir.glob("*/*")] == []
+
+
+def test_next_agent_adopts_and_never_reports_a_replica_as_unready(machine: Machine) -> None:
+    before = machine.run("1")
+    machine.agent.close()
+    written = machine.cp.nodes.get("m1").status_revision
+    seen_ms = machine.cp.nodes.get("m1").seen_ms
+    machine.agent = machine.start_agent()
+    wait(lambda: machine.cp.nodes.get("m1").seen_ms != seen_ms)
+    assert machine.cp.nodes.get("m1").status_revision == written
+    os.kill(machine.journal.find_pid("web"), signal.SIGKILL)
+    after = machine.wait_for(lambda report: report.failures == 1 and report.is_ready)
+    assert after.endpoints == before.endpoints
+    assert machine.journal.read() == ["start web m1 1"] * 2
+
+
+def test_exits_are_counted_without_output_until_a_new_put(machine: Machine) -> None:
+    machine.order("crash")
+    assert machine.wait_for(lambda report: report.failures == 3).error == "exited with code 1"
+    assert machine.run("1").failures == 0
+
+
+def test_failed_checks_withdraw_a_replica_without_restarting_it(machine: Machine) -> None:
+    machine.run("1")
+    (sick := machine.journal.path.with_name("sick-1")).touch()
+    report = machine.wait_for(lambda report: not report.is_ready)
+    assert (report.endpoints, report.error) == ((), "unhealthy: GET /healthz returned 500")
+    sick.unlink()
+    machine.wait_for(lambda report: report.is_ready)
+    assert machine.journal.read() == ["start web m1 1"]
+
+
+def test_old_version_runs_until_the_cluster_knows_the_new_one(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    old = machine.run("1")
+    refused: list[object] = []
+
+    def refuse_report(_: str, status: dict[str, Any]) -> None:
+        report = ReplicaReport.from_json(status["jobs"]["web"])
+        if report.is_ready and report.version != old.version:
+            refused.append(report)
+        raise NoLeader("the test has cut the connection")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(machine.cp.nodes, "put_status", refuse_report)
+        machine.order("2")
+        wait(lambda: len(refused) > 1)
+        assert machine.journal.list_running("web") == ["m1 1", "m1 2"]
+    wait(lambda: machine.journal.list_running("web") == ["m1 2"])
+
+
+def test_missing_malformed_and_restored_allocations_are_not_orders(machine: Machine) -> None:
+    machine.run("1")
+    name = ALLOCATIONS_PREFIX + "web"
+    stale = Allocation(machine.cp.restored_revision(), {"m1": None}).to_json()
+    for number, value in enumerate([None, {"machines": {"m1": None}}, stale]):
+        machine.cp.settings.delete(name) if value is None else machine.cp.settings.put(name, value)
+        machine.run(str(number), job="later")  # Orders are taken in sequence.
+    assert machine.journal.read("web") == ["start web m1 1"]
+
+
+@pytest.mark.parametrize(
+    ("keys", "error"),
+    [
+        ({"image": "app"}, "needs an agent with --driver podman"),
+        ({"secrets": {"PASSWORD": "lines"}}, "secret lines has a line break"),
+        ({"secret_files": {"/key": "lines"}}, "need a container"),
+    ],
+)
+def test_version_that_cannot_be_created_stops_nothing(
+    machine: Machine, keys: dict[str, Any], error: str
+) -> None:
+    machine.cp.secrets.put("lines", "hunter2\n")
+    volumes = {"machines": ["m1"], "volumes": [{"name": "data", "path": "/data"}]}
+    machine.run("1", **volumes)
+    machine.order("2", **volumes, **keys)
+    report = machine.wait_for(lambda report: report.failures == 3)
+    assert error in str(report.error) and "hunter2" not in str(report.error)
+    assert report.endpoints and machine.journal.read() == ["start web m1 1"]
+
+
+def test_data_directory_belongs_to_one_agent_and_one_machine(machine: Machine) -> None:
+    machine.run("1")
+    with pytest.raises(Busy):
+        machine.start_agent()
+    machine.agent.close()
+    with pytest.raises(FileFault, match="an order for m1, not for m2"):
+        machine.start_agent("m2")
+    (machine.data_dir / "orders" / "web.json").write_text("{")
+    with pytest.raises(FileFault, match="is damaged"):
+        machine.start_agent()

@@ -1,0 +1,120 @@
+"""The process driver, health checks and the choice of ports."""
+
+from __future__ import annotations
+
+import socket
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from heroctl_cli.cluster.local_cluster import find_free_ports
+from heroctl_core.orchestration.drivers import LOG_LIMIT_BYTES, DriverError, InstanceConfig
+from heroctl_core.orchestration.health import run_check
+from heroctl_core.orchestration.ports import PortPool
+from heroctl_core.orchestration.processes import ProcessDriver
+from heroctl_core.values.allocation import JobVersion
+from heroctl_core.values.job_spec import parse_job_spec
+from tests.harness.polling import wait
+
+
+@pytest.fixture
+def driver(tmp_path: Path) -> Iterator[ProcessDriver]:
+    driver = ProcessDriver(tmp_path)
+    yield driver
+    for instance in driver.list_instances():
+        driver.stop(instance.config, 0)
+
+
+def start_script(driver: ProcessDriver, script: str, **keys: Any) -> InstanceConfig:
+    spec = parse_job_spec("web", {"command": ["sh", "-c", script], **keys})
+    config = InstanceConfig("m1", "web", JobVersion(spec, {}), "127.0.0.1", {})
+    driver.create(config, {"password": b"hunter2"})
+    driver.start(config)
+    return config
+
+
+def test_process_gets_its_own_variables_and_keeps_its_volume(
+    driver: ProcessDriver, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("HEROCTL_TOKEN", "of the agent")
+    config = start_script(
+        driver,
+        'sleep 600 & echo "$MODE $PASSWORD $HEROCTL_TOKEN" > "$VOLUME_MY_DATA/out"; exit 7',
+        env={"MODE": "test"},
+        secrets={"PASSWORD": "password"},
+        machines=["m1"],
+        volumes=[{"name": "my-data", "path": "/data"}],
+    )
+    wait(lambda: not driver.list_instances()[0].is_running)  # The child was killed too.
+    assert driver.list_instances()[0].exit_code == 7
+    driver.remove(config)
+    assert [path.read_text() for path in tmp_path.rglob("*") if path.is_file()] == [
+        "test hunter2 \n"
+    ]
+
+
+def test_process_starts_once_and_is_killed_if_it_ignores_sigterm(
+    driver: ProcessDriver, tmp_path: Path
+) -> None:
+    config = start_script(driver, "trap '' TERM; touch started; sleep 600")
+    wait((tmp_path / config.name / "work" / "started").exists)
+    successor = ProcessDriver(tmp_path)
+    with pytest.raises(BlockingIOError):
+        successor.start(config)
+    successor.stop(config, 0.1)
+    assert not driver.list_instances()[0].is_running
+
+
+def test_log_of_a_process_keeps_only_its_end(driver: ProcessDriver, tmp_path: Path) -> None:
+    script = f"head -c {2 * LOG_LIMIT_BYTES} /dev/zero; echo end; touch written"
+    directory = tmp_path / start_script(driver, script).name
+    wait((directory / "work" / "written").exists)
+    driver.list_instances()
+    logs = b"".join(path.read_bytes() for path in directory.glob("log*"))
+    assert len(logs) <= LOG_LIMIT_BYTES and logs.endswith(b"end\n")
+
+
+@pytest.mark.parametrize(
+    ("path", "response", "problem"),
+    [
+        (None, b"220 ready\r\n", None),
+        (None, b"", "connection closed"),
+        ("/", b"HTTP/1.1 302 Found\r\n\r\n", None),
+        ("/", b"HTTP/1.1 404 Not Found\r\n\r\n", "GET / returned 404"),
+        ("/", b"confidential\r\n", "the response is not HTTP"),
+    ],
+)
+def test_check_judges_the_response(
+    path: str | None, response: bytes, problem: str | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("heroctl_core.orchestration.health._CLOSE_WAIT_S", 60)
+
+    def respond() -> None:
+        with server.accept()[0] as connection:
+            if path is not None:
+                connection.recv(4096)
+            connection.sendall(response)
+
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        threading.Thread(target=respond).start()
+        assert run_check(*server.getsockname(), path) == problem
+
+
+def test_tcp_check_accepts_a_silent_server_until_it_is_gone() -> None:
+    address = ("127.0.0.1", find_free_ports(1)[0])
+    with socket.create_server(address):
+        assert run_check(*address, None) is None
+    assert run_check(*address, None) == "connection refused"
+
+
+def test_ports_that_are_reserved_or_in_use_are_skipped() -> None:
+    (port,) = find_free_ports(1)
+    pool = PortPool(range(port, port + 1))
+    with pytest.raises(DriverError, match="no port"):
+        pool.take("127.0.0.1", {port})
+    with socket.create_server(("127.0.0.1", port)), pytest.raises(DriverError, match="no port"):
+        pool.take("127.0.0.1", ())
+    assert pool.take("127.0.0.1", ()) == port
