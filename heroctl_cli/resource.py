@@ -19,8 +19,6 @@ from typing import Any, Final
 import click
 
 from heroctl_core import ServerSentEvent, build_path
-from heroctl_core.base.clock import rfc3339
-from heroctl_core.base.formatting import shell_quote
 from heroctl_core.errors import (
     CommandRejected,
     Compacted,
@@ -32,7 +30,9 @@ from heroctl_core.errors import (
     UsageError,
     WatchEnded,
 )
-from heroctl_core.kinds import KINDS
+from heroctl_core.toolkit.clock import rfc3339
+from heroctl_core.toolkit.kinds import KINDS
+from heroctl_core.toolkit.text import shell_quote
 
 from .cluster import connection
 from .cluster.names import add_name_argument
@@ -148,7 +148,7 @@ def _build_selector_query(selector: str) -> dict[str, str]:
     if not selector:
         return {}
     # Imported here so that other commands start faster.
-    from heroctl_core.catalogue.resources.selectors import parse_selector
+    from heroctl_core.toolkit.names import parse_selector
 
     terms = parse_selector(selector)
     if all(term.values and len(term.values) == 1 and not term.is_negated for term in terms):

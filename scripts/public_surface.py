@@ -16,13 +16,14 @@ from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, is_dataclass
 from enum import Enum
 from importlib import import_module
+from pkgutil import iter_modules
 from typing import Any, Final
 
 import click
 
 import heroctl_core
 from heroctl_cli.main import heroctl
-from heroctl_core import AsyncClient, Client, ControlPlane, errors
+from heroctl_core import AsyncClient, Client, ControlPlane, errors, toolkit
 from heroctl_core.base.deprecation import DeprecatedAlias
 from heroctl_core.config.keys import KEYS
 from heroctl_core.raft.runtime import Runtime
@@ -49,13 +50,29 @@ OLD_HOMES: Final = {
 
 def surface() -> list[str]:
     """Every public name, sorted."""
-    library = {*python(), *reachable_lines()}
+    library = {*python(), *reachable_lines(), *list_module_names()}
     return sorted({*library, *commands(heroctl, "heroctl"), *requests(), *codes(), *keys()})
 
 
 def python() -> Iterator[str]:
     """List the library's public names with their arguments."""
     return (f"python {name.path}{name.arguments}" for name in names())
+
+
+def list_module_names() -> Iterator[str]:
+    """List the names in the public modules, with their arguments."""
+    subjects = [f"toolkit.{module.name}" for module in iter_modules(toolkit.__path__)]
+    for path in ("errors", "limits", *subjects):
+        module = import_module(f"heroctl_core.{path}")
+        own = [
+            name
+            for name, value in vars(module).items()
+            if not name.startswith("_")
+            and (name.isupper() or getattr(value, "__module__", None) == module.__name__)
+        ]
+        for name in getattr(module, "__all__", own):
+            public = Name(f"{module.__name__}.{name}", getattr(module, name))
+            yield f"python {public.path}{public.arguments}"
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,20 +19,8 @@ ROOT = Path(__file__).resolve().parents[1]
 # Modules directly in heroctl_core/ belong to the base layer, except for those in TOP.
 LAYERS = (
     *("base", "state", "values", "crypto", "config", "snapshot", "raft", "locks", "tasks"),
-    *(
-        "cache",
-        "controller",
-        "catalogue",
-        "backup",
-        "alerts",
-        "client",
-        "recovery",
-        "server",
-        "node",
-        "top",
-    ),
-    "orchestration",
-    "testing",
+    *("cache", "controller", "catalogue", "backup", "alerts", "client", "recovery", "server"),
+    *("node", "top", "toolkit", "orchestration", "testing"),
     "heroctl_cli",
 )
 TOP = {"heroctl_core", "cluster", "control_plane", "scratch_process", "typed_extension"}
@@ -50,19 +38,11 @@ OFFLINE_CLI = (
     *("commands.export", "commands.key", "commands.restore*", "commands.rewrap"),
     *("commands.server", "commands.snapshot", "commands.tls", "commands.version", "terminal.logs"),
 )
-# This checks permissions before it serves, and cuts a run short on a second signal. The public
-# `task` offers neither, so it runs a lock session of its own.
-TASK_RUNNER_CLI = ("commands.task_serve",)
-# The rest of the CLI imports the public names, and these helpers, which never contact a node.
-CLI_HELPERS = (
-    *("base", "base.*", "errors", "interpreter", "kinds", "limits", "client.discovery"),
-    *("backup.names", "config.documents", "config.yaml_*", "catalogue.resources.selectors"),
-    *("orchestration", "orchestration.*", "values.allocation", "values.job_*"),
-)
+# The rest of the CLI imports only these, which docs/reference/stability.md declares public.
+PUBLIC_MODULES = ("heroctl_core", "errors", "limits", "toolkit", "toolkit.*")
+ORCHESTRATION_MODULES = ("orchestration", "orchestration.*", "values.allocation", "values.job_*")
 # The orchestrator is an ordinary client: it imports the public names, and these pure helpers.
-ORCHESTRATION_HELPERS = (
-    *("heroctl_core", "base", "base.*", "errors", "limits", "values.allocation", "values.job_*"),
-)
+ORCHESTRATION_HELPERS = (*PUBLIC_MODULES, "base", "base.*", "values.allocation", "values.job_*")
 
 # Each of these builds one object from parts in its package, which may refer back to it.
 OWNERS_OF_PARTS = (
@@ -206,9 +186,9 @@ def _check_layer_import(module: str, layer: str, target: str) -> Iterator[str]:
 
 
 def _may_cli_import(module: str, target: str) -> bool:
-    if _matches(module.removeprefix("heroctl_cli."), OFFLINE_CLI + TASK_RUNNER_CLI):
+    if _matches(module.removeprefix("heroctl_cli."), OFFLINE_CLI):
         return get_layer(target) not in ("state", "raft")
-    return target == "heroctl_core" or _matches(target, CLI_HELPERS)
+    return _matches(target, PUBLIC_MODULES + ORCHESTRATION_MODULES)
 
 
 def _matches(name: str, patterns: tuple[str, ...]) -> bool:
@@ -255,9 +235,7 @@ def test_cli_does_not_use_private_attributes_of_a_client() -> None:
     """The import rules cannot see this way around the public API."""
     private = re.compile(r"(\bclient|\bconnect\(.*\))\._[a-z]")
     users = {module for module, (_, source) in read_sources().items() if private.search(source)}
-    assert {m.removeprefix("heroctl_cli.") for m in users if m.startswith("heroctl_cli.")} == {
-        *TASK_RUNNER_CLI
-    }
+    assert [module for module in users if module.startswith("heroctl_cli.")] == []
 
 
 def find_cycle(graph: Mapping[str, set[str]]) -> list[str]:

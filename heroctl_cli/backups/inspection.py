@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from heroctl_core import build_path
-from heroctl_core.base.formatting import format_count, shell_quote
 from heroctl_core.errors import ArchiveError, CommandRejected, StorageError, UsageError, WrongKey
 from heroctl_core.limits import TRANSFER_TIMEOUT_S
+from heroctl_core.toolkit.text import format_count, shell_quote
 
 from ..cluster import connection, local
 from ..terminal import output, progress

@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from heroctl_core import Client, build_path
-from heroctl_core.base.files import wrap_os_errors
 from heroctl_core.errors import Interrupted, WrongKey
+from heroctl_core.toolkit.files import wrap_os_errors
 
 from ..terminal import output, progress
 from . import restores

@@ -14,8 +14,8 @@ import click
 from click.shell_completion import CompletionItem
 
 from heroctl_core import build_path
-from heroctl_core.backup.names import parse_archive_name
 from heroctl_core.errors import HeroctlError
+from heroctl_core.toolkit.names import parse_archive_name
 
 from ..cluster import local, names
 

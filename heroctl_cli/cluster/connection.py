@@ -19,9 +19,9 @@ import click
 from click.core import ParameterSource
 
 from heroctl_core import Answer, Client
-from heroctl_core.client import discovery
 from heroctl_core.errors import ConfigError, NotApplied, Unreachable, UsageError
 from heroctl_core.limits import CLI_OVERLOAD_RETRIES, FAIL_FAST_TIMEOUT_S
+from heroctl_core.toolkit import discovery
 
 from ..terminal.output import CliSettings, add_output_option, warn
 

@@ -10,8 +10,8 @@ from typing import Final
 import click
 
 from heroctl_core import Client
-from heroctl_core.base.formatting import format_count, shell_quote
 from heroctl_core.errors import HeroctlError, OutcomeUnknown, UsageError
+from heroctl_core.toolkit.text import format_count, shell_quote
 
 from ..cluster import connection
 from ..documents import applying, owned, reading, records

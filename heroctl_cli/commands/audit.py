@@ -9,7 +9,7 @@ from typing import Any, Final
 import click
 
 from heroctl_core import build_path, limits
-from heroctl_core.base.formatting import format_count
+from heroctl_core.toolkit.text import format_count
 
 from ..cluster import connection
 from ..documents import reading

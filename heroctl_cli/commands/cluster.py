@@ -8,8 +8,8 @@ from typing import Any
 import click
 
 from heroctl_core import build_path
-from heroctl_core.base.formatting import format_age
 from heroctl_core.errors import RecoveryError
+from heroctl_core.toolkit.text import format_age
 
 from ..backups.restores import read_confirmation
 from ..cluster import connection

@@ -7,8 +7,8 @@ from typing import Any, Final
 import click
 
 from heroctl_core import build_path
-from heroctl_core.base.formatting import format_count
 from heroctl_core.errors import ReadOnly
+from heroctl_core.toolkit.text import format_count
 
 from ..cluster import connection
 from ..terminal import output

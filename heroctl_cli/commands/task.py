@@ -9,8 +9,8 @@ from typing import Any, Final
 import click
 
 from heroctl_core import Client, build_path
-from heroctl_core.base.formatting import quote_last_argument
 from heroctl_core.errors import HeroctlError, Interrupted, NotApplied, OutcomeUnknown
+from heroctl_core.toolkit.text import quote_last_argument
 
 from ..cluster import connection
 from ..cluster.names import add_name_argument
@@ -141,7 +141,7 @@ def _resume_task(addr: str | None, name: str) -> None:
 
 def _set_task_paused(addr: str | None, name: str, *, is_paused: bool) -> None:
     with connection.connect(addr) as client:
-        client.request("PUT", build_path("task-pause", name), body={"paused": is_paused})
+        (client.tasks.pause if is_paused else client.tasks.resume)(name)
     state = "paused; use heroctl task resume to resume it" if is_paused else "resumed"
     result = {"kind": "task", "name": name, "paused": is_paused}
     output.print_result(result, text=lambda: output.print_line(f"task {name}: {state}"))
@@ -154,7 +154,7 @@ def _set_task_paused(addr: str | None, name: str, *, is_paused: bool) -> None:
 def _delete_task(addr: str | None, name: str, *, yes: bool) -> None:
     output.confirm(f"delete task {name} and its history?", yes=yes)
     with connection.connect(addr) as client:
-        client.request("DELETE", build_path("tasks", name))
+        client.tasks.delete(name)
     result = {"kind": "task", "name": name}
     output.print_result(result, text=lambda: output.print_line(f"task {name}: deleted"))
 

@@ -3,34 +3,28 @@
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 import subprocess
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import partial
-from typing import Final
+from typing import Final, Literal
 
 import click
 
-from heroctl_core.base.clock import parse_duration_s
-from heroctl_core.base.schedule import find_cron_error
-from heroctl_core.client.remote_locks import RemoteLocks, RemoteTasks
-from heroctl_core.client.threads import start_in_thread
-from heroctl_core.errors import HeroctlError
-from heroctl_core.locks.election import Election
-from heroctl_core.locks.session import LockSession
-from heroctl_core.tasks.declaration import build_declared_task_plan, check_time_limits
-from heroctl_core.tasks.runner import ActiveRun, TaskRunner, stop_runners
-from heroctl_core.tasks.scheduling import TaskHolder
-from heroctl_core.values.tasks import DEFAULT_BACKOFF_S, DEFAULT_GRACE_S
+from heroctl_core import ActiveRun, Client, HeroctlError, Lock, UsageError, build_path
+from heroctl_core.toolkit.clock import parse_duration_s
+from heroctl_core.toolkit.schedules import DEFAULT_BACKOFF_S, DEFAULT_GRACE_S, find_cron_error
 
 from ..cluster import connection
 from ..terminal import output, signals, under_lock
 
 _SIGNAL_WAIT_S: Final = 3600.0
 _NO_FENCE: Final = 2**62
-_NO_LEASE: Final = bytes(16)
+_NO_LEASE: Final = bytes(16).hex()
 
 
 def _parse_interval(text: str) -> timedelta:
@@ -90,7 +84,7 @@ def serve_task(
     at: datetime | None,
     zone: str,
     late: int | None,
-    on_lost: str,
+    on_lost: Literal["leave", "again"],
     max_s: float | None,
     retries: int,
     backoff_s: float,
@@ -101,44 +95,68 @@ def serve_task(
     In the command's environment, HEROCTL_TASK_DUE is the scheduled time of the run, and
     HEROCTL_LOCK_FENCE increases with each machine that takes over the task.
     """
-    context, process = click.get_current_context(), connection.get_process_name()
+    context = click.get_current_context()
     # With --every or --at, the word after the name starts the command, unless it is a schedule.
     has_option = every is not None or at is not None
     if has_option and cron and not cron.startswith("@") and find_cron_error(cron):
         command, cron = (cron, *command), None
     if not command:
         raise click.UsageError("Missing argument 'COMMAND...'.")
-    plan = build_declared_task_plan(cron, every, at, zone, late, on_lost, retries, backoff_s)
-    check_time_limits(max_s, grace_s)
-    calls = connection.connect(addr)._calls
+    client = connection.build_service_client(addr)
+    register = client.task(
+        name,
+        cron,
+        every=every,
+        at=at,
+        zone=zone,
+        late_s=late,
+        on_lost=on_lost,
+        retries=retries,
+        backoff_s=backoff_s,
+        max_s=max_s,
+        grace_s=grace_s,
+    )
+    if shutil.which(command[0]) is None:
+        raise UsageError(f"cannot run {command[0]}: the program was not found")
+    with connection.connect(addr) as interactive_client:
+        _check_permissions(interactive_client, name)
+    active_locks: set[Lock] = set()
 
     def execute_task_run(run: ActiveRun) -> None:
-        with context.scope(cleanup=False):
-            if code := _run_task_command(run, command):
-                raise HeroctlError(f"{command[0]} exited with code {code}")
-
-    locks, tasks = RemoteLocks(calls), RemoteTasks(calls)
-    runner = TaskRunner(name, execute_task_run, plan, max_s, tasks, process, grace_s)
-    # These two calls change nothing. They report invalid arguments and missing permissions
-    # immediately.
-    locks.renew({_NO_LEASE: runner.lock}, ()).result()
-    tasks.claim(name, plan, TaskHolder(process, _NO_FENCE))
+        active_locks.add(run.lock)
+        try:
+            with context.scope(cleanup=False):
+                if code := _run_task_command(run, command):
+                    raise HeroctlError(f"{command[0]} exited with code {code}")
+        finally:
+            active_locks.discard(run.lock)
 
     signal_queue = signals.create_signal_queue(signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
-    session = LockSession(locks, process)
-    election = Election(session, runner.lock, runner.run_while_held)
-    output.print_notice(f"task {name}: {plan.schedule.describe()}; press Ctrl-C to stop serving it")
+    register(execute_task_run)
+    output.print_notice(f"serving task {name}; press Ctrl-C to stop")
     while signals.wait_for_signal(signal_queue, _SIGNAL_WAIT_S) is None:
         pass
-    stopping = start_in_thread(lambda: stop_runners([runner]))
-    stopping.add_done_callback(lambda _: signal_queue.put(0))
-    if signals.wait_for_signal(signal_queue, 1.0) is None:
-        output.print_notice(f"task {name}: the run may finish; press Ctrl-C again to stop it")
-        signal_queue.get()
-    election.close()
-    session.close()
-    tasks.close()
-    locks.close()
+    with ThreadPoolExecutor(1) as pool:
+        closing = pool.submit(client.close)  # This gives the current run its grace period.
+        closing.add_done_callback(lambda _: signal_queue.put(0))
+        if signals.wait_for_signal(signal_queue, 1.0) is None:
+            output.print_notice(f"task {name}: the run may finish; press Ctrl-C again to stop it")
+            signal_queue.get()
+        for lock in active_locks.copy():
+            lock.lose("a second signal stopped the run")
+        closing.result()
+
+
+def _check_permissions(client: Client, name: str) -> None:
+    """Raise Denied now if the caller may not serve the task, which `Client.task` only logs.
+
+    Neither request changes anything, because no holder has this lease or this fencing token.
+    """
+    renewal = {"leases": {_NO_LEASE: f"task/{name}"}, "waiting": []}
+    client.request("POST", build_path("lock-renewals"), body=renewal)
+    plan = {"cron": "0 0 1 1 *", "zone": "UTC", "on_lost": "leave"}
+    claim = {**plan, "runner": connection.get_process_name(), "fence": _NO_FENCE}
+    client.request("POST", build_path("task-claim", name), body=claim)
 
 
 def _run_task_command(run: ActiveRun, command: Sequence[str]) -> int:

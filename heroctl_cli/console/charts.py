@@ -8,7 +8,7 @@ from datetime import datetime
 from itertools import pairwise
 from typing import Any, Final
 
-from heroctl_core.base import formatting
+from heroctl_core.toolkit import text
 
 from .formatting import format_number
 
@@ -89,7 +89,7 @@ def drop_empty_charts(lines: Sequence[LineChart | None]) -> tuple[LineChart, ...
 
 def format_seconds(value: float) -> str:
     """Format a duration in seconds, or in a larger unit from two minutes on."""
-    return f"{value:.0f} s" if value < 120 else formatting.format_age(int(value))
+    return f"{value:.0f} s" if value < 120 else text.format_age(int(value))
 
 
 def format_milliseconds(value: float) -> str:
@@ -104,5 +104,5 @@ def format_count(value: float) -> str:
 
 def format_size(value: float) -> str:
     """Format a size in bytes, omitting the decimal place from 100 units on."""
-    amount, unit = formatting.format_size(int(value)).split(" ")
+    amount, unit = text.format_size(int(value)).split(" ")
     return f"{float(amount):.0f} {unit}" if float(amount) >= 100 else f"{amount} {unit}"

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from heroctl_core.base.formatting import format_age, format_count
+from heroctl_core.toolkit.text import format_age, format_count
 
 from .formatting import format_since_time
 from .page import StatusBadge

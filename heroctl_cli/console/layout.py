@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from heroctl_core.base.formatting import format_count
+from heroctl_core.toolkit.text import format_count
 
 from .health_summary import filter_alerts, summarize_health
 from .page import StatusBadge

@@ -7,8 +7,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from heroctl_core.backup.names import parse_archive_name
-from heroctl_core.base.clock import rfc3339
+from heroctl_core.toolkit.clock import rfc3339
+from heroctl_core.toolkit.names import parse_archive_name
 
 from . import facts
 from .formatting import format_since_time, format_time, lowercase_first

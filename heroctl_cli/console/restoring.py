@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from threading import Lock
 from typing import Any, Final
 
-from heroctl_core.base.formatting import format_age, shell_quote
 from heroctl_core.errors import HeroctlError
-from heroctl_core.kinds import EXTRA_SECTIONS
+from heroctl_core.toolkit.kinds import EXTRA_SECTIONS
+from heroctl_core.toolkit.text import format_age, shell_quote
 
 from .cluster import ClusterApi
 from .copies import BackupRow

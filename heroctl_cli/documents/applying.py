@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from heroctl_core import Client, build_path, limits
 from heroctl_core.errors import ArchiveError, CommandRejected, HeroctlError
-from heroctl_core.kinds import TRANSACTIONAL_KINDS
+from heroctl_core.toolkit.kinds import TRANSACTIONAL_KINDS
 
 from ..cluster.rows import BatchReadResult, ProgressCallback, RowKey, ignore_progress, read_rows
 from . import checks, owned, reading

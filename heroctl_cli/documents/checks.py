@@ -12,8 +12,8 @@ from collections.abc import Callable, Iterator, Sequence, Set
 from typing import Any, Final
 
 from heroctl_core import Client, build_path, limits, parse_problem
-from heroctl_core.base.formatting import format_count
 from heroctl_core.errors import CommandRejected, HeroctlError
+from heroctl_core.toolkit.text import format_count
 
 from ..cluster.rows import ProgressCallback, RowKey, ignore_progress
 from ..terminal import output

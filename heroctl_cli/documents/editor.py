@@ -18,9 +18,9 @@ from typing import Any, Final
 
 import click
 
-from heroctl_core.base.formatting import quote_last_argument, shell_quote
-from heroctl_core.config.yaml_text import dump
 from heroctl_core.errors import HeroctlError, UsageError
+from heroctl_core.toolkit.documents import dump_yaml
+from heroctl_core.toolkit.text import quote_last_argument, shell_quote
 
 from ..terminal import output
 from . import reading
@@ -38,7 +38,9 @@ class EditorDraft:
         self._revision = resource["meta"]["revision"]
         self._directory = Path(tempfile.mkdtemp(prefix="heroctl-"))  # The directory has mode 700.
         self._path = self._directory / f"{self._kind}.yaml"
-        self._original_text = dump({key: value for key, value in resource.items() if key != "meta"})
+        self._original_text = dump_yaml(
+            {key: value for key, value in resource.items() if key != "meta"}
+        )
         self._path.write_text(self._original_text, encoding="utf-8")
 
     def run_editor(self) -> reading.ResourceDocument:

@@ -14,12 +14,10 @@ from typing import Any, Final
 import click
 
 from heroctl_core import Client, limits
-from heroctl_core.base import json_text
-from heroctl_core.base.files import wrap_os_errors
-from heroctl_core.base.formatting import shell_quote
-from heroctl_core.base.secret_files import check_is_path_not_secret
-from heroctl_core.base.text import TextParseError
 from heroctl_core.errors import CommandRejected, UsageError
+from heroctl_core.toolkit.files import check_is_path_not_secret, wrap_os_errors
+from heroctl_core.toolkit.text import shell_quote
+from heroctl_core.toolkit.values import TextParseError, load_json, looks_like_json
 
 from ..cluster import connection
 from ..terminal import output
@@ -102,7 +100,7 @@ def _build_setting_document(name: str, text: str) -> ResourceDocument:
 
 def _read_setting_value_from_stdin() -> str:
     """Read a setting's value from stdin, without the line ending that `echo` or an editor adds."""
-    from heroctl_core.config.documents import read_text_stream
+    from heroctl_core.toolkit.documents import read_text_stream
 
     if sys.stdin.isatty():
         output.print_notice("enter the value, then press Ctrl-D on an empty line")
@@ -124,7 +122,7 @@ def _parse_setting_value(text: str) -> Any:
     if len(text) > _MAX_QUOTED_LENGTH:
         as_text = "text: write it as a JSON string"
     try:
-        value = json_text.load(text)
+        value = load_json(text)
     except TextParseError as error:
         if _is_json_with_surrounding_text(text):
             message = "VALUE is JSON with a comment, quotes or other text around it: remove that"
@@ -155,9 +153,9 @@ def _is_json_with_surrounding_text(text: str) -> bool:
     if inner.strip() == text.strip():
         return False
     try:
-        json_text.load(inner.rstrip("'`\r\n "))
+        load_json(inner.rstrip("'`\r\n "))
     except TextParseError:
-        return inner.startswith(("{", "[")) and json_text.looks_like_json(inner)
+        return inner.startswith(("{", "[")) and looks_like_json(inner)
     return True
 
 

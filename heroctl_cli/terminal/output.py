@@ -18,8 +18,8 @@ from typing import Any, Final, TypeVar
 
 import click
 
-from heroctl_core.base.redaction import redact
 from heroctl_core.errors import HeroctlError, UsageError
+from heroctl_core.toolkit.text import redact
 
 from . import streams
 from .tables import NO_VALUE, TableLayout
@@ -91,9 +91,9 @@ def print_result(value: Any, *, text: Callable[[], None] | None = None) -> None:
     if output_format == "json":
         print_line(json.dumps(value, ensure_ascii=False, indent=2))
     elif output_format == "yaml" or text is None:
-        from heroctl_core.config.yaml_text import dump
+        from heroctl_core.toolkit.documents import dump_yaml
 
-        click.echo(dump(value), nl=False)  # YAML already escapes control characters.
+        click.echo(dump_yaml(value), nl=False)  # YAML already escapes control characters.
     else:
         text()
 
@@ -107,9 +107,9 @@ def print_stream_item(value: Any, *, text: Callable[[Any], str]) -> None:
     if output_format == "json":
         print_line(json.dumps(value, ensure_ascii=False))
     elif output_format == "yaml":
-        from heroctl_core.config.yaml_text import dump
+        from heroctl_core.toolkit.documents import dump_yaml
 
-        click.echo("---\n" + dump(value), nl=False)
+        click.echo("---\n" + dump_yaml(value), nl=False)
     else:
         print_line(text(value))
     if not streams.stdout_has_reader():

@@ -16,7 +16,7 @@ from typing import Any, Final, TypeVar
 
 import click
 
-from heroctl_core.base.formatting import format_size as size_in_bytes
+from heroctl_core.toolkit.text import format_size as size_in_bytes
 
 from . import output
 

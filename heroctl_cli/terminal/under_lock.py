@@ -10,8 +10,8 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from heroctl_core import Lock
-from heroctl_core.base.clock import seconds_since_boot
 from heroctl_core.errors import LockLost
+from heroctl_core.toolkit.clock import seconds_since_boot
 
 from . import launch, output
 

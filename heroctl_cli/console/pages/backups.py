@@ -8,8 +8,8 @@ from typing import Any, Final
 from urllib.parse import urlencode
 
 from heroctl_core import build_path
-from heroctl_core.base.formatting import format_count
 from heroctl_core.errors import UsageError
+from heroctl_core.toolkit.text import format_count
 
 from .. import copies, recovery
 from ..cluster import ClusterApi

@@ -11,7 +11,7 @@ from typing import Any, Final
 from urllib.parse import urlencode
 
 from heroctl_core import build_path
-from heroctl_core.base.formatting import quote_last_argument
+from heroctl_core.toolkit.text import quote_last_argument
 
 from ..cluster import ClusterApi
 from ..formatting import build_detail_url

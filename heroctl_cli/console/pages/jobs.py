@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from heroctl_core.base.clock import rfc3339
+from heroctl_core.toolkit.clock import rfc3339
 
 from ..cluster import ClusterApi
 from ..formatting import build_detail_url, describe_cron, format_number

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from heroctl_core import build_path
-from heroctl_core.base.clock import rfc3339
+from heroctl_core.toolkit.clock import rfc3339
 
 from .. import charts, copies, facts, next_steps, recovery
 from ..cluster import ClusterApi

@@ -203,6 +203,7 @@ def test_serve_retries_and_lets_the_run_finish_after_sigterm(served: ServedNode)
         (("@daily", "--every", "30s", "true"), "exactly one of"),
         (("--at", "2027-01-01T03:00", "true"), "with a time zone"),
         (("*/90 * * * *", "true"), "--every"),
+        (("@daily", "no-such-program"), "the program was not found"),
     ],
 )
 def test_serve_rejects_an_invalid_schedule(cli: Cli, words: tuple[str, ...], message: str) -> None:

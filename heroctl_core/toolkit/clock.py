@@ -1,0 +1,5 @@
+"""Read clocks, and parse and format times and durations."""
+
+from ..base.clock import SystemClock, parse_duration_s, rfc3339, seconds_since_boot, to_unix_ms
+
+__all__ = ["SystemClock", "parse_duration_s", "rfc3339", "seconds_since_boot", "to_unix_ms"]

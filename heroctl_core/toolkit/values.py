@@ -1,0 +1,15 @@
+"""Parse and compare JSON values."""
+
+from ..base.json_text import diff_fields, is_same_json, looks_like_json
+from ..base.json_text import load as load_json
+from ..base.text import TextParseError, check_name, from_base64
+
+__all__ = [
+    "TextParseError",
+    "check_name",
+    "diff_fields",
+    "from_base64",
+    "is_same_json",
+    "load_json",
+    "looks_like_json",
+]
