@@ -182,8 +182,8 @@ class ControlPlane(NodeCoordination):
             peers: The addresses of all members, the same on every node. Exactly one is this node:
                 `advertise`, `listen`, or the one with this machine's host name. The cluster forms
                 once all of them have started.
-            name: The name of this member. By default it keeps the name in `data_dir`, and a new
-                member is named after its entry in `peers`.
+            name: The name of this member. By default it keeps a name that it was given before,
+                and is otherwise named after its entry in `peers`.
             advertise: This member's entry in `peers`, if it cannot be found otherwise.
             backup: The destination of daily snapshots and continuous backup: `s3://BUCKET/PREFIX/`
                 or an existing directory. S3 uses the credentials that the AWS tools would find.

@@ -16,7 +16,8 @@ cluster:
 
 ## Settings of this node.
 #node:
-##   The name of this node, unique in the cluster. Default: the short host name.
+##   The name of this node, unique in the cluster. Default: the short host name, or HOST-PORT if
+##   raft.peers is a list.
 #  name: n1
 ##   The directory for the Raft log, Raft snapshots, local backups and safety copies. It must be on
 ##   a local disk.

@@ -21,7 +21,7 @@ from ..errors import ConfigError
 from . import model, values
 from .documents import read_documents, read_text_file
 from .options import list_keys
-from .peers import find_own_address, name_peers
+from .peers import derive_node_name, find_own_address, name_peers
 from .secret_paths import SECRET_KEYS, is_secret_path
 from .validation import ConfigValidator
 from .yaml_hints import describe_non_mapping
@@ -210,11 +210,9 @@ def _find_secret_files_readable_by_others(
 def _build_config(blocks: dict[str, Any], document: ParsedDocument, name: str) -> model.Config:
     """Fill in the computed defaults, raising ConfigError if the values conflict."""
     node, raft, backup = blocks["node"], blocks["raft"], blocks["backup"]
-    node_name = (
-        node.name if _is_key_set_in_file(document, "node", "name") else _get_default_node_name()
-    )
+    explicit_name = node.name if _is_key_set_in_file(document, "node", "name") else None
     try:
-        peers, listed_address = _separate_own_address(raft, node_name)
+        node_name, listed_address, peers = _identify_node(raft, explicit_name)
         advertise = raft.advertise or listed_address
         if listed_address is not None and listed_address != advertise:
             raise ConfigError(
@@ -235,17 +233,18 @@ def _build_config(blocks: dict[str, Any], document: ParsedDocument, name: str) -
         raise ConfigError(f"{name}:{line}:{column}: {error}") from error
 
 
-def _separate_own_address(raft: model.Raft, node_name: str) -> tuple[dict[str, str], str | None]:
-    """Split raft.peers, as written in the file, into the other nodes and this node's entry."""
+def _identify_node(raft: model.Raft, name: str | None) -> tuple[str, str | None, dict[str, str]]:
+    """Return this node's name, its entry in the file's raft.peers, and the other entries."""
     entries = cast("Mapping[str, str] | tuple[str, ...]", raft.peers) or {}
     if isinstance(entries, Mapping):
-        peers = dict(entries)
-        return peers, peers.pop(node_name, None)
+        name, peers = name or _get_default_node_name(), dict(entries)
+        return name, peers.pop(name, None), peers
     try:
         own = find_own_address(entries, raft.listen, raft.advertise, socket.gethostname())
     except ValueError as error:
         raise ConfigError(f"raft.peers: {error}") from error
-    return name_peers(address for address in entries if address != own), own
+    peers = name_peers(address for address in entries if address != own)
+    return name or derive_node_name(own), own, peers
 
 
 def _is_key_set_in_file(document: ParsedDocument, *path: str) -> bool:

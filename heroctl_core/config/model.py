@@ -78,7 +78,7 @@ class Node:
         "node-1",
         "The name of this node, unique in the cluster.",
         example="n1",
-        computed="the short host name",
+        computed="the short host name, or `HOST-PORT` if `raft.peers` is a list",
         check=check_name,
     )
     data_dir: Path = option(

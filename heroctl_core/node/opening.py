@@ -159,16 +159,26 @@ def _build_member_config(data_dir: Path, member: MemberArguments, backup: Backup
         own = find_own_address(peers, listen, advertise, socket.gethostname())
     except ValueError as error:
         raise ConfigError(f"peers: {error}") from error
-    if (name := member.name) is None:
-        with wrap_os_errors(data_dir):
-            identity = read_identity(data_dir)
-        name = derive_node_name(own) if identity is None else identity.node_name
+    name = member.name
+    if name is None:
+        name = _read_stored_node_name(data_dir) or derive_node_name(own)
     return Config(
         node=Node(name, data_dir),
         raft=Raft(listen, own, name_peers(peer for peer in peers if peer != own)),
         tls=Tls(auto=True),
         backup=backup,
     )
+
+
+def _read_stored_node_name(data_dir: Path) -> str | None:
+    """Return the node name in a data directory, unless it is only the default.
+
+    A standalone node and a restore without a configuration store the default name. A member that
+    kept it would return under another name after losing its disk, and leave a dead voter behind.
+    """
+    with wrap_os_errors(data_dir):
+        identity = read_identity(data_dir)
+    return None if identity is None or identity.node_name == Node().name else identity.node_name
 
 
 def wait_until_serving(runtime: Runtime, keyring: KeyringSource) -> None:

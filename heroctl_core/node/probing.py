@@ -9,7 +9,7 @@ from typing import Final
 from ..base.clock import Clock
 from ..config.model import Config
 from ..crypto.keys import BackupKey
-from ..errors import NotApplied, UsageError
+from ..errors import Unreachable, UsageError
 from ..raft.network.authentication import Certificate, Greeting
 from ..raft.network.credentials import DerivedTls, TlsCredentials
 from ..raft.network.inspection import inspect_address
@@ -26,7 +26,7 @@ def identify_member(address: str) -> Greeting:
     The result is not authenticated. A handshake with that key, as in `probe_peers`, proves it.
 
     Raises:
-        NotApplied: The address is unreachable.
+        Unreachable: Nothing responds at the address.
         UsageError: The address is invalid, or no node with `tls.auto` listens there.
     """
     hint = "pass the Raft address of a running node that has tls.auto"
@@ -36,7 +36,7 @@ def identify_member(address: str) -> Greeting:
         raise UsageError(f"{address} does not use TLS 1.3", hint=hint) from error
     except OSError as error:
         reason = (error.strerror or str(error)).lower()
-        raise NotApplied(f"{address} is unreachable: {reason}", hint=hint) from error
+        raise Unreachable(f"{address} is unreachable: {reason}", hint=hint) from error
     except ValueError as error:
         raise UsageError(str(error), hint=hint) from error
     if greeting is None:

@@ -20,7 +20,7 @@ from ..catalogue.values import parse_path_argument, validate_confirm_cluster, va
 from ..config.model import Config
 from ..crypto.keys import load_key_file
 from .lifecycle import DryRunResult, Lifecycle
-from .opening import resolve_config
+from .opening import MemberArguments, resolve_config
 
 if TYPE_CHECKING:
     from ..recovery.plan_json import RestoreReport
@@ -138,6 +138,10 @@ def restore(
     *,
     data_dir: Path | str | None = None,
     key_file: Path | str | None = None,
+    listen: str | None = None,
+    peers: Sequence[str] | None = None,
+    name: str | None = None,
+    advertise: str | None = None,
     confirm_cluster: str,
     expect_sha256: str | None = None,
     encrypted: bool = True,
@@ -150,13 +154,17 @@ def restore(
     """Restore an archive into a data directory that is not open or does not exist yet.
 
     This blocks until the restore is complete. The next `ControlPlane.open` with the same `config`,
-    or the same `data_dir` and `key_file`, serves the restored state.
+    or the same arguments in its place, serves the restored state.
 
     Args:
         source: The path of the archive, or an open binary file, which is read to its end.
         config: The node's configuration, or the path of its server.yaml.
         data_dir: The data directory of a node without a configuration.
         key_file: The backup key file of a node without a configuration.
+        listen: The address of a cluster member without a configuration, as in `ControlPlane.open`.
+        peers: The addresses of all members. The restore is refused while they have a quorum.
+        name: The name of that member, as in `ControlPlane.open`.
+        advertise: That member's entry in `peers`, as in `ControlPlane.open`.
         confirm_cluster: The name of the cluster. If the directory belongs to another cluster than
             the archive, give at least the first eight characters of the archive's cluster id
             instead.
@@ -182,8 +190,9 @@ def restore(
     from .offline import open_restore
     from .probing import probe_peers
 
-    resolved_config, _ = resolve_config(config, data_dir, key_file)
-    local = _describe_stopped_node(resolved_config, alone=config is None)
+    member = MemberArguments(listen, peers, name, advertise)
+    resolved_config, _ = resolve_config(config, data_dir, key_file, member)
+    local = _describe_stopped_node(resolved_config, alone=config is None and listen is None)
     options = RestoreOptions(
         force_bootstrap=force_bootstrap,
         confirm_cluster=validate_confirm_cluster(confirm_cluster),
@@ -195,14 +204,14 @@ def restore(
         rehearsal=rehearsal,
         without=validate_section_names(without),
     )
-    name, keys, clock = resolved_config.cluster.name, local.load_all_keys(), SystemClock()
+    cluster, keys, clock = resolved_config.cluster.name, local.load_all_keys(), SystemClock()
     with (
         _as_archive_path(source, None) as archive,
         open_restore(
             archive,
             local,
             options,
-            probe=lambda addresses: probe_peers(addresses, name, keys, resolved_config, clock),
+            probe=lambda addresses: probe_peers(addresses, cluster, keys, resolved_config, clock),
         ) as opened,
     ):
         return opened.execute()

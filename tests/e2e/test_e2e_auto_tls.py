@@ -20,11 +20,12 @@ from heroctl_core.config.model import Backup, Cluster, Config, Raft, Tls
 from heroctl_core.crypto.derived_ca import export_ca_certificate
 from heroctl_core.crypto.keys import generate_key_file, load_key_file
 from heroctl_core.crypto.pki import create_ca, issue_certificate
-from heroctl_core.errors import ConfigError, HeroctlError, NotApplied, UsageError, WrongKey
+from heroctl_core.errors import ConfigError, HeroctlError, Unreachable, UsageError, WrongKey
 from heroctl_core.node.probing import identify_member, probe_peers
 from heroctl_core.raft.interface import Mode
 from tests.harness.polling import wait
 from tests.harness.skewed_clock import SkewedClocks
+from tests.harness.tls import connect_strictly
 
 AUTO = Tls(auto=True)
 
@@ -126,6 +127,11 @@ def test_client_with_both_cas_survives_a_key_change(cluster: TlsNodes, tmp_path:
     ca_file.write_bytes(b"".join(export_ca_certificate(key, "test") for key in keys))
     with Client(url, token=token, ca_file=ca_file) as client:
         assert client.secrets.get("db").value == b"example"
+    node = cluster.nodes["n0"]
+    node.reload(replace(node.config, tls=Tls(auto=True, names=("added.example.org",))))
+    assert node.api_tls and connect_strictly(
+        node.api_tls, ca_file.read_bytes(), "added.example.org"
+    )
 
 
 def test_only_an_empty_node_facing_a_cluster_stops_with_wrong_key(cluster: TlsNodes) -> None:
@@ -148,7 +154,7 @@ def test_only_an_empty_node_facing_a_cluster_stops_with_wrong_key(cluster: TlsNo
 def test_member_is_identified_and_probed_with_any_of_the_keys(cluster: TlsNodes) -> None:
     key, other = load_key_file(cluster.key_file), generate_key_file(cluster.folder / "other.key")
     address, config = cluster.addresses["n0"], cluster.config("n1")
-    with pytest.raises(NotApplied, match="is unreachable: connection refused"):
+    with pytest.raises(Unreachable, match="is unreachable: connection refused"):
         identify_member(address)
     with ControlPlane.open(cluster.config("n0", raft=Raft(address)), bootstrap=True) as node:
         member = identify_member(address)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import re
 import shutil
 from contextlib import ExitStack
 from pathlib import Path
@@ -10,13 +12,17 @@ from typing import Any
 import pytest
 
 from heroctl_cli.cluster.local_cluster import find_free_ports
-from heroctl_core import ControlPlane, generate_key_file
+from heroctl_core import ControlPlane, generate_key_file, restore
+from heroctl_core.config.load import load
 from heroctl_core.config.model import Config
-from heroctl_core.errors import ConfigError, UsageError
-from heroctl_core.node.opening import resolve_config
+from heroctl_core.errors import ConfigError, RecoveryError, UsageError
+from heroctl_core.node.opening import MemberArguments, resolve_config
 from heroctl_core.raft.elections import Timing
 from heroctl_core.raft.interface import Mode
+from tests.harness.forked import run_command
 from tests.harness.polling import wait
+
+PAGE = Path(__file__).parents[2] / "docs/how-to/embedding.md"
 
 
 @pytest.fixture
@@ -64,6 +70,69 @@ def test_two_disks_lost_in_turn_leave_three_voters(
         nodes[0].close()
         assert wait(lambda: nodes[1].secrets.get("db")).value == b"example"
         assert nodes[1].status().tls is not None
+
+
+def test_standalone_node_grows_into_a_cluster_and_is_restored(
+    tmp_path: Path, key_file: Path
+) -> None:
+    ports = find_free_ports(2)
+    peers, archive = [f"127.0.0.1:{port}" for port in ports], tmp_path / "saved.tar.gz"
+
+    def describe(directory: str, i: int) -> dict[str, Any]:
+        return {
+            "data_dir": tmp_path / directory,
+            "key_file": key_file,
+            "listen": peers[i],
+            "peers": peers,
+        }
+
+    with ControlPlane.open(data_dir=tmp_path / "first", key_file=key_file) as node:
+        node.secrets.put("db", b"example")
+        node.snapshot.save(archive)
+    with (
+        ControlPlane.open(**describe("first", 0)) as node,
+        ControlPlane.open(**describe("second", 1)),
+    ):
+        names = {f"127.0.0.1-{port}" for port in ports}
+        wait(lambda: {member.name for member in node.members.list() if member.voter} == names)
+        with pytest.raises(RecoveryError, match="quorum"):
+            restore(archive, confirm_cluster="heroctl", **describe("new", 1))
+    restore(archive, confirm_cluster="heroctl", **describe("new", 1))
+    with ControlPlane.open(**describe("new", 1)) as node:
+        assert wait(lambda: node.secrets.get("db")).value == b"example"
+
+
+def test_cluster_is_recovered_with_the_documented_file(
+    tmp_path: Path, key_file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("PWD", str(tmp_path))
+    section = PAGE.read_text().split("\n## Running a cluster\n")[1].split("\n## ")[0]
+    peers = [f"127.0.0.1:{port}" for port in find_free_ports(3)]
+    for number, address in enumerate(peers, 1):
+        section = section.replace(f"10.0.0.{number}:7101", address)
+    text = re.findall(r"(?s)```yaml\n(.*?)```", section)[0]
+    Path("server.yaml").write_text(text)
+    arguments = MemberArguments(peers[0], peers)
+    assert (
+        load("server.yaml")
+        == resolve_config(None, tmp_path / "state", key_file, arguments, "s3://bucket/prod/")[0]
+    )
+
+    (far := tmp_path / "far").mkdir()
+    Path("server.yaml").write_text(re.sub("{type: s3.*", f"{{type: local, path: {far}}}", text))
+    member: dict[str, Any] = {"key_file": key_file, "listen": peers[0], "backup": far}
+    with ControlPlane.open(data_dir="lost", bootstrap=True, **member) as node:
+        node.settings.put("first", 1)
+        wait(lambda: list(far.glob("*.tar.gz")))
+        node.settings.put("last", 2)
+        wait(node.continuous_backup.flush)
+        name = node.status().node
+    command = ("snapshot", "restore", "--latest", "--yes", "--confirm-cluster", "heroctl")
+    done = run_command(*command, cwd=tmp_path, env=os.environ | {"HEROCTL_CONFIG": "server.yaml"})
+    assert done.returncode == 0, done.stderr
+    with ControlPlane.open(data_dir="state", peers=peers, **member) as node:
+        assert (node.settings.get("last").value, node.status().node) == (2, name)
 
 
 def test_name_is_the_argument_else_the_directorys_else_the_address(

@@ -76,13 +76,14 @@ def test_old_release_preserves_revoked_certificates(old: Path) -> None:
     """An old leader rewrites whole configurations while the other nodes are upgraded."""
     spec = MemberSpec("node-1", "h:1", voter=True)
     ours = Configuration({"a": spec, "b": spec}).without_member("b", 7, revoked_s=1_800_000_000)
+    ours = ours.with_exposed_key("0123456789abcdef")
     again = "import sys; from heroctl_core.raft.membership import decode; "
     again += "print(decode(bytes.fromhex(sys.argv[1])).encode().hex())"
     theirs = run(
         sys.executable, "-P", "-c", again, ours.encode().hex(), env={"PYTHONPATH": str(old)}
     )
     assert decode(bytes.fromhex(theirs)) == ours
-    assert len(ours.removed) == 2
+    assert len(ours.removed) == 3
 
 
 class Writer(threading.Thread):

@@ -21,6 +21,7 @@ def test_auto_allows_any_address_and_peers_may_be_a_list(tmp_path: Path) -> None
     config = load(write(tmp_path, f"{KEY}tls: {{auto: true}}\n{raft}"))
     assert config.raft.peers == {"10.0.0.1-7501": "10.0.0.1:7501", "c-7501": "c:7501"}
     assert (config.raft.advertised, config.expected_voters) == ("10.0.0.2:7501", 3)
+    assert config.node.name == "10.0.0.2-7501"
 
 
 def test_bootstrap_expect_zero_is_not_the_default(tmp_path: Path) -> None:

@@ -17,6 +17,7 @@ from heroctl_core.crypto.pki import create_ca, issue_certificate
 from heroctl_core.errors import ConfigError
 from heroctl_core.node.keys import read_credentials
 from heroctl_core.raft.network.credentials import TlsCredentials
+from tests.harness.tls import connect_strictly
 
 KEY = BackupKey(bytes(range(32)))
 OTHER_KEY = BackupKey(bytes(32))
@@ -33,20 +34,6 @@ def derive_credentials(ca_file: Path | None = None) -> TlsCredentials:
     credentials = read_credentials(config, SystemClock(), KEY)
     assert credentials is not None
     return credentials
-
-
-def connect_strictly(server: ssl.SSLContext, ca: bytes, host: str) -> bytes | None:
-    """Run a handshake with the checks of Python 3.13, and return the server's certificate."""
-    context = ssl.create_default_context(cadata=ca.decode())
-    context.verify_flags |= ssl.VERIFY_X509_STRICT
-    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
-    client = context.wrap_bio(to_client, to_server, server_hostname=host)
-    for end in [client, server.wrap_bio(to_server, to_client, server_side=True)] * 2:
-        try:
-            end.do_handshake()
-        except ssl.SSLWantReadError:
-            pass
-    return client.getpeercert(binary_form=True)
 
 
 def test_fixed_key_gives_fixed_ca_certificate() -> None:

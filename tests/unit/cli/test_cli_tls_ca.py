@@ -1,0 +1,30 @@
+"""Tests for `heroctl tls ca`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from heroctl_core.crypto.derived_ca import export_ca_certificate
+from heroctl_core.crypto.keys import generate_key_file
+
+
+def test_ca_is_derived_from_the_secrets_key_or_the_given_key(
+    cli: Callable[..., Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    backup, secrets = (generate_key_file(tmp_path / name) for name in ("backup", "secrets"))
+    done = cli("tls", "ca", "--key-file", backup.source)
+    assert (done.code, done.out) == (2, "") and "--cluster" in done.err
+    done = cli("tls", "ca", "--key-file", backup.source, "--cluster", "shop")
+    assert done.out.encode() == export_ca_certificate(backup, "shop")
+
+    (config := tmp_path / "server.yaml").write_text(
+        f"cluster: {{name: prod}}\nsecrets: {{key_file: {secrets.source}}}\n"
+        f"backup: {{encryption_key_file: {backup.source}}}\n"
+    )
+    monkeypatch.setenv("HEROCTL_CONFIG", str(config))
+    monkeypatch.setenv("HEROCTL_KEY_FILE", backup.source)
+    assert cli("tls", "ca").out.encode() == export_ca_certificate(secrets, "prod")
