@@ -5,8 +5,5 @@ raft:
   listen: 0.0.0.0:7101
   peers: {node-1: "node-1:7101", node-2: "node-2:7101", node-3: "node-3:7101"}
 api: {listen: "0.0.0.0:7100"}
-tls:
-  ca_file: /run/secrets/ca.crt
-  cert_file: /run/secrets/${HEROCTL_NODE}.crt
-  key_file: /run/secrets/${HEROCTL_NODE}.key
+tls: {auto: true}
 backup: {encryption_key_file: /run/secrets/backup.key}

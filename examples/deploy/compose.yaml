@@ -1,5 +1,5 @@
 # A three-node demo cluster on one machine. In production, give each node its own machine, so that one disk failure
-# cannot affect them all. To create the secrets, see "In containers" in docs/how-to/install.md.
+# cannot affect them all. To create the key, see "In containers" in docs/how-to/install.md.
 name: heroctl
 
 x-node: &node
@@ -11,24 +11,22 @@ x-node: &node
   restart: unless-stopped
   stop_grace_period: 1m
   configs: [{source: server.yaml, target: /etc/heroctl/server.yaml}]
+  secrets: [backup.key]
 
 services:
   node-1:
     <<: *node
     environment: {HEROCTL_NODE: node-1}
-    secrets: [backup.key, ca.crt, node-1.crt, node-1.key]
     volumes: [node-1:/var/lib/heroctl]
     ports: ["127.0.0.1:7100:7100"]
   node-2:
     <<: *node
     environment: {HEROCTL_NODE: node-2}
-    secrets: [backup.key, ca.crt, node-2.crt, node-2.key]
     volumes: [node-2:/var/lib/heroctl]
     ports: ["127.0.0.1:7200:7100"]
   node-3:
     <<: *node
     environment: {HEROCTL_NODE: node-3}
-    secrets: [backup.key, ca.crt, node-3.crt, node-3.key]
     volumes: [node-3:/var/lib/heroctl]
     ports: ["127.0.0.1:7300:7100"]
 
@@ -37,12 +35,5 @@ configs:
 
 secrets:
   backup.key: {file: secrets/backup.key}
-  ca.crt: {file: secrets/ca.crt}
-  node-1.crt: {file: secrets/node-1.crt}
-  node-1.key: {file: secrets/node-1.key}
-  node-2.crt: {file: secrets/node-2.crt}
-  node-2.key: {file: secrets/node-2.key}
-  node-3.crt: {file: secrets/node-3.crt}
-  node-3.key: {file: secrets/node-3.key}
 
 volumes: {node-1: {}, node-2: {}, node-3: {}}

@@ -11,9 +11,15 @@ data:
       peers: {heroctl-0: "heroctl-0.heroctl:7101", heroctl-1: "heroctl-1.heroctl:7101", heroctl-2: "heroctl-2.heroctl:7101"}
     api: {listen: "0.0.0.0:7100"}
     tls:
-      ca_file: /run/secrets/ca.crt
-      cert_file: /run/secrets/${HEROCTL_NODE}.crt
-      key_file: /run/secrets/${HEROCTL_NODE}.key
+      auto: true
+      names:  # the two Services; the certificate always has this pod's entry in raft.peers
+        - heroctl-api
+        - heroctl-api.${HEROCTL_NAMESPACE}
+        - heroctl-api.${HEROCTL_NAMESPACE}.svc
+        - heroctl-api.${HEROCTL_NAMESPACE}.svc.cluster.local
+        - ${HEROCTL_NODE}.heroctl.${HEROCTL_NAMESPACE}
+        - ${HEROCTL_NODE}.heroctl.${HEROCTL_NAMESPACE}.svc
+        - ${HEROCTL_NODE}.heroctl.${HEROCTL_NAMESPACE}.svc.cluster.local
     backup:
       enabled: true
       encryption_key_file: /run/secrets/backup.key
@@ -84,6 +90,8 @@ spec:
           env:
             - name: HEROCTL_NODE
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: HEROCTL_NAMESPACE
+              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
           ports: [{name: api, containerPort: 7100}, {name: raft, containerPort: 7101}]
           securityContext:
             allowPrivilegeEscalation: false

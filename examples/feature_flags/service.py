@@ -9,6 +9,7 @@ GET /changes              stream changes as server-sent events
 
 import asyncio
 import json
+import os
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 
@@ -17,13 +18,22 @@ from flags import FLAGS, is_on
 
 from heroctl_core import CommandRejected, ControlPlane, HeroctlError, NodeFault, Rejected
 
+PEERS = ["127.0.0.1:7211", "127.0.0.1:7221", "127.0.0.1:7231"]
 PLANE = web.AppKey("plane", ControlPlane)
 routes = web.RouteTableDef()
 
 
 async def run_node(app: web.Application) -> AsyncIterator[None]:
     """Open the node at startup, and close it however the service stops."""
-    app[PLANE] = await asyncio.to_thread(ControlPlane.open, "node.yaml", extensions=[FLAGS])
+    number = int(os.environ["N"])
+    app[PLANE] = await asyncio.to_thread(
+        ControlPlane.open,
+        data_dir=f"data/node-{number}",
+        key_file="flags.key",
+        listen=PEERS[number - 1],
+        peers=PEERS,
+        extensions=[FLAGS],
+    )
     yield
     await asyncio.to_thread(app[PLANE].close)
 

@@ -11,6 +11,7 @@ from fastapi import FastAPI, Request
 
 from heroctl_core import ActiveRun, Conflict, ControlPlane
 
+PEERS = ["127.0.0.1:7311", "127.0.0.1:7321", "127.0.0.1:7331"]
 CUSTOMERS = ("ann", "bob", "eve", "kim", "lea", "max")
 SECONDS_EACH = float(os.environ.get("SECONDS_EACH", "3"))  # a real invoice takes a moment
 
@@ -18,7 +19,15 @@ SECONDS_EACH = float(os.environ.get("SECONDS_EACH", "3"))  # a real invoice take
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
     """Open the node and register the task. Only one of the processes runs it."""
-    plane = app.state.plane = await asyncio.to_thread(ControlPlane.open, "node.yaml")
+    number = int(os.environ["N"])
+    plane = app.state.plane = await asyncio.to_thread(
+        ControlPlane.open,
+        data_dir=f"data/node-{number}",
+        key_file="invoices.key",
+        listen=PEERS[number - 1],
+        peers=PEERS,
+        name=f"node-{number}",
+    )
 
     @plane.task("invoices", "0 3 1 * *", zone="Europe/Berlin", on_lost="again", max_s=3600)
     def invoices(run: ActiveRun) -> None:

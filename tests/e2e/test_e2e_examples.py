@@ -84,20 +84,24 @@ def heroctl(folder: Path, *arguments: str, node: int = 1) -> str:
     return done.stdout
 
 
+def replace_peers(program: Path, ports: list[int]) -> None:
+    """Make an example use free ports for Raft."""
+    peers = [f"127.0.0.1:{port}" for port in ports]
+    text, count = re.subn(r"(?m)^PEERS = .*", f"PEERS = {peers}", program.read_text())
+    assert count == 1
+    program.write_text(text)
+
+
 def test_feature_flags_replicate_and_restore_from_snapshot(tmp_path: Path) -> None:
     folder = tmp_path / "flags"
     shutil.copytree(EXAMPLES / "feature_flags", folder)
     generate_key_file(folder / "flags.key")
     ports = find_free_ports(6)
-    config = (folder / "node.yaml").read_text().replace("127.0.0.1:72${N}1", "127.0.0.1:${RAFT}")
-    for number, port in enumerate(ports[:3], 1):
-        config = config.replace(f"127.0.0.1:72{number}1", f"127.0.0.1:{port}")
-    (folder / "node.yaml").write_text(config)
+    replace_peers(folder / "service.py", ports[:3])
     one, two, three = (f"http://127.0.0.1:{port}" for port in ports[3:])
 
     def service(number: int) -> Any:
-        raft, http = ports[number - 1], ports[number + 2]
-        return run_service(folder, "service.py", http, N=str(number), RAFT=str(raft))
+        return run_service(folder, "service.py", ports[number + 2], N=str(number))
 
     with ExitStack() as services:
         for number in (1, 2, 3):
@@ -128,7 +132,7 @@ def test_feature_flags_replicate_and_restore_from_snapshot(tmp_path: Path) -> No
 
     restore = ("--data-dir", "data/node-1", "--key-file", "flags.key", "--yes")
     output = heroctl(
-        folder, "snapshot", "restore", "flags.tar.gz", *restore, "--confirm-cluster", "flags"
+        folder, "snapshot", "restore", "flags.tar.gz", *restore, "--confirm-cluster", "heroctl"
     )
     assert "no safety copy" not in output  # A cleanly closed node is readable without the service.
     with service(1):
@@ -176,15 +180,12 @@ def test_nightly_job_resumes_in_another_process_after_kill(tmp_path: Path) -> No
     shutil.copytree(EXAMPLES / "nightly_job", folder)
     generate_key_file(folder / "invoices.key")
     ports = find_free_ports(6)
-    config = (folder / "node.yaml").read_text().replace("127.0.0.1:73${N}1", "127.0.0.1:${RAFT}")
-    for number, port in enumerate(ports[:3], 1):
-        config = config.replace(f"127.0.0.1:73{number}1", f"127.0.0.1:{port}")
-    (folder / "node.yaml").write_text(config)
+    replace_peers(folder / "app.py", ports[:3])
     urls = [f"http://127.0.0.1:{port}/invoices" for port in ports[3:]]
 
     def service(number: int) -> Any:
-        raft, http = ports[number], ports[number + 3]
-        names = {"N": str(number + 1), "RAFT": str(raft), "SECONDS_EACH": "0.5"}
+        http = ports[number + 3]
+        names = {"N": str(number + 1), "SECONDS_EACH": "0.5"}
         return run_service(folder, "-m", "uvicorn", "app:app", "--port", http, **names)
 
     with ExitStack() as services:

@@ -24,7 +24,7 @@ def prepare_deployment(tool: str, directory: Path) -> Path:
     deploy = directory / "examples" / "deploy"
     shutil.copytree(ROOT / "examples" / "deploy", deploy, ignore=shutil.ignore_patterns("secrets"))
     steps = [step for step in read_commands(f"$ {tool} ") if not step.startswith(tool)]
-    script = "\n".join(steps).replace("/somewhere/safe", str(directory))
+    script = "\n".join(steps)
     env = {
         **os.environ,
         "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 import sys
 import zipfile
@@ -14,11 +15,13 @@ import jsonschema_rs
 import pytest
 import yaml
 from compose import resolve_project
-from cryptography import x509
 from install_page import prepare_deployment
 
-from heroctl_core.config.load import load, load_with_origins
+from heroctl_core.base.clock import SystemClock
+from heroctl_core.config.load import LoadedConfig, load_with_origins
 from heroctl_core.config.values import flatten_config
+from heroctl_core.node.keys import read_credentials
+from tests.harness.tls import connect_strictly
 
 DEPLOY = Path(__file__).resolve().parents[2] / "examples" / "deploy"
 KUBERNETES = [*yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text(encoding="utf-8"))]
@@ -72,6 +75,22 @@ def test_compose_file_matches_schema(tmp_path: Path) -> None:
     assert [error.message for error in validator.iter_errors(COMPOSE)] == []
 
 
+def load_example(
+    text: str, node: str, directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> LoadedConfig:
+    """Load a server.yaml with the environment of its container."""
+    monkeypatch.setenv("HEROCTL_NODE", node)
+    monkeypatch.setenv("HEROCTL_NAMESPACE", "shop")
+    (directory / "server.yaml").write_text(text, encoding="utf-8")
+    return load_with_origins(directory / "server.yaml")
+
+
+def test_kubernetes_pod_sets_every_variable_of_its_configuration() -> None:
+    (container,) = KUBERNETES[-1]["spec"]["template"]["spec"]["containers"]
+    used = re.findall(r"\$\{(\w+)\}", KUBERNETES[0]["data"]["server.yaml"])
+    assert set(used) == {variable["name"] for variable in container["env"]}
+
+
 @pytest.mark.parametrize(
     ("text", "node"),
     [
@@ -84,16 +103,14 @@ def test_compose_file_matches_schema(tmp_path: Path) -> None:
 def test_example_node_configuration_loads(
     text: str, node: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("HEROCTL_NODE", node)
-    (tmp_path / "server.yaml").write_text(text, encoding="utf-8")
-    config = load(tmp_path / "server.yaml")
+    config = load_example(text, node, tmp_path, monkeypatch).config
     assert config.node.name == node and node not in config.raft.peers
 
 
 def test_compose_mounts_only_files_into_read_only_services(tmp_path: Path) -> None:
     """`docker compose up` refuses every other source there, but only an engine gets that far."""
     project = resolve_project(prepare_deployment("docker compose", tmp_path))
-    assert len(project["services"]) == 3
+    assert len(project["services"]) == 3 and list(project["secrets"]) == ["backup.key"]
     for service in project["services"].values():
         assert service["read_only"]
         for kind in ("configs", "secrets"):
@@ -116,10 +133,12 @@ def test_kubernetes_has_a_service_of_ready_nodes() -> None:
 
 @pytest.mark.parametrize("pod", ["heroctl-0", "heroctl-2"])
 def test_kubernetes_certificates_are_valid_in_other_namespaces(
-    kubernetes_secret: Path, pod: str
+    kubernetes_secret: Path, pod: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    certificate = x509.load_pem_x509_certificate((kubernetes_secret / f"{pod}.crt").read_bytes())
-    names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    monkeypatch.setenv("CREDENTIALS_DIRECTORY", str(kubernetes_secret))
+    config = load_example(KUBERNETES[0]["data"]["server.yaml"], pod, tmp_path, monkeypatch).config
+    credentials = read_credentials(config, SystemClock())
+    assert credentials is not None
     hosts = [
         f"{pod}.{item['metadata']['name']}"
         if "clusterIP" in item["spec"]
@@ -128,18 +147,17 @@ def test_kubernetes_certificates_are_valid_in_other_namespaces(
         if item["kind"] == "Service"
     ]
     domains = ("", ".shop", ".shop.svc", ".shop.svc.cluster.local")
-    expected = {host + domain for host in hosts for domain in domains}
-    assert expected == set(names.get_values_for_type(x509.DNSName))
+    ca = (kubernetes_secret.parent / "ca.crt").read_bytes()
+    for name in (host + domain for host in hosts for domain in domains):
+        assert connect_strictly(credentials.contexts.api, ca, name)
 
 
 def test_kubernetes_backs_up_with_files_of_its_secret(
     kubernetes_secret: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("HEROCTL_NODE", "heroctl-1")
-    (tmp_path / "server.yaml").write_text(KUBERNETES[0]["data"]["server.yaml"], encoding="utf-8")
-    loaded = load_with_origins(tmp_path / "server.yaml")
+    loaded = load_example(KUBERNETES[0]["data"]["server.yaml"], "heroctl-1", tmp_path, monkeypatch)
     assert loaded.config.backup.enabled and loaded.config.backup.storage and not loaded.warnings
     paths = [value for _, value in flatten_config(loaded.config) if isinstance(value, Path)]
     needed = {path.name for path in paths if path.parent == Path("/run/secrets")}
     present = {path.name for path in kubernetes_secret.iterdir()}
-    assert len(needed) == 6 and needed <= present and "ca.key" not in present
+    assert needed == present == {"backup.key", "s3.id", "s3.secret"}
