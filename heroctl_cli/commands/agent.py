@@ -16,6 +16,7 @@ from heroctl_core.toolkit.values import check_name
 
 from ..cluster import connection
 from ..terminal import signals
+from .agent_token import create_agent_token
 
 _MAX_PORT: Final = 65_535
 
@@ -84,3 +85,6 @@ def command(
         signal_queue.get()
         log.info("stopping; the jobs keep running")
         client.close()  # This ends the requests that wait for an unreachable cluster.
+
+
+command.add_command(create_agent_token)

@@ -175,7 +175,7 @@ class Catalogue(ResourceServices):
         Raises:
             NotApplied: The cluster has no leader or no quorum.
         """
-        return read_milestone(self.reader, RESTORED, "linearizable")
+        return read_milestone(self.reader, RESTORED)
 
     def upgraded_revision(self) -> int:
         """Return the revision of `members.confirm_upgrade`, or 0 if it has not been called.
@@ -186,7 +186,7 @@ class Catalogue(ResourceServices):
         Raises:
             NotApplied: The cluster has no leader or no quorum.
         """
-        return read_milestone(self.reader, UPGRADED, "linearizable")
+        return read_milestone(self.reader, UPGRADED)
 
     def submit(
         self, command: Command, actor: Actor = OPERATOR, request_id: bytes | str | None = None

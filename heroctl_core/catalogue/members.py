@@ -159,7 +159,7 @@ class Members(Service):
             NotApplied: A member may run an older release, or the cluster has no quorum.
         """
         check_permission(actor, "write", "operator", "*")
-        if revision := read_milestone(self._reader, UPGRADED, "linearizable"):
+        if revision := read_milestone(self._reader, UPGRADED):
             return revision
         if outdated := self._replicator.status().outdated_members:
             raise NotApplied(
@@ -168,7 +168,7 @@ class Members(Service):
             )
         with suppress(Conflict):  # Another caller was faster.
             self._writer.write(PutBackupRecord(UPGRADED, pack({}), 0), OPERATOR)
-        return read_milestone(self._reader, UPGRADED, "linearizable")
+        return read_milestone(self._reader, UPGRADED)
 
     def _measure_state_time_lag_ms(self) -> int:
         return max(0, self._replicator.clock_ms() - self._replicator.time_ms())

@@ -2,12 +2,27 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from ..base.codec import unpack
 from ..state.rows import BACKUPS
-from .reads import Consistency, StateReader
+from .reads import Fields, StateReader
+
+if TYPE_CHECKING:
+    from ..state.machine import View
 
 
-def read_milestone(reader: StateReader, name: str, consistency: Consistency) -> int:
-    """Return the revision of the backup record `RESTORED` or `UPGRADED`, or 0 if it is missing."""
-    row = reader.find(BACKUPS, name, consistency)
+def read_milestone(reader: StateReader, name: str) -> int:
+    """Return the revision of the record `RESTORED` or `UPGRADED`, or 0. This is linearizable."""
+    return _get_revision(reader.find(BACKUPS, name, "linearizable"))
+
+
+def find_milestone(view: View, name: str) -> int:
+    """Return the revision of the record `RESTORED` or `UPGRADED` in `view`, or 0."""
+    row = view.get(BACKUPS, name)
+    return _get_revision(None if row is None else unpack(row))
+
+
+def _get_revision(row: Fields | None) -> int:
+    """Return the revision that a record names, or else the one at which it was written."""
     return 0 if row is None else int(unpack(row["record"]).get("revision", row["revision"]))

@@ -301,6 +301,31 @@ def test_previous_release_serves_alongside_current(previous: Path, tmp_path: Pat
         assert_same_jobs(cluster, writer)
 
 
+@pytest.mark.parametrize("previous", [PREVIOUS], ids=["previous"], indirect=True)
+def test_statuses_and_restores_suit_an_older_member(previous: Path, tmp_path: Path) -> None:
+    """The older member would stop at a newer command, or store different rows."""
+    run_rule = {"resource": "node", "name": "n1", "actions": ["run"]}
+    with LocalCluster(tmp_path / "cluster", size=2, election_timeout_ms=500) as cluster:
+        ours, theirs = cluster.nodes.values()
+        theirs.env["PYTHONPATH"] = str(previous)
+        cluster.start()
+        cluster.wait_ready()
+        with ours.client() as client, theirs.client() as older:
+            client.jobs.put("web", {})
+            client.jobs.put_status("web", {"running": 1})
+            client.nodes.put("n1", address="10.0.0.1")
+            with pytest.raises(NotApplied, match="supports only schema 8"):
+                client.nodes.put_status("n1", {})
+            with pytest.raises(NotApplied, match="supports only schema 8"):
+                client.acl.policies.put("agent", [run_rule])
+            client.snapshot.save(saved := tmp_path / "saved.tar.gz")
+            before = client.jobs.put("lost", {}).revision
+            client.snapshot.restore(saved, confirm_cluster=client.status().cluster)
+            assert before < client.restored_revision() < client.jobs.put("new", {}).revision
+            assert older.jobs.list() == client.jobs.list()
+            assert client.jobs.get("web").status_revision is None
+
+
 def test_rolling_upgrade_and_downgrade_lose_no_write(old: Path, tmp_path: Path) -> None:
     """A command that an old voter does not know waits until that voter is upgraded."""
     with run_cluster(tmp_path / "cluster", old) as cluster:

@@ -81,6 +81,10 @@ def check_command_permissions(
     action, resource = _REQUIRED_PERMISSIONS[type(command)]
     for name in _list_affected_resource_names(command, token_name):
         actor.check(action, resource, name)
+        if resource == "setting" and name.startswith("heroctl/"):
+            from .allocations import check_reserved_setting
+
+            check_reserved_setting(actor, action, name)
 
 
 def _authorize_transaction_operation(actor: Actor, operation: list[Any]) -> None:

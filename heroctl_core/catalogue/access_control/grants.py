@@ -58,6 +58,11 @@ def find_excess_rule(actor: Actor, rules: Sequence[Rule]) -> Rule | None:
             )
             if not has_all or any(_may_rules_overlap(rule, deny) for deny in dropped_denials):
                 return rule
+            # `run` reads secrets, so the caller's own denials of secrets must come with it.
+            if "run" in rule.actions and any(
+                deny.covers_action("read", "secret") for deny in dropped_denials
+            ):
+                return rule
     return None
 
 

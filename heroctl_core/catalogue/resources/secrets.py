@@ -10,18 +10,25 @@ from contextlib import suppress
 from dataclasses import replace
 
 from ... import limits
+from ...base.codec import unpack
 from ...base.formatting import describe_type
 from ...base.quoting import as_text
 from ...crypto.sealed import Keyring
-from ...errors import ArchiveError, CommandRejected
+from ...errors import ArchiveError, CommandRejected, Denied
 from ...state.commands import Command, DeleteSecret, PutSecret, RevertSecret
 from ...values.rows import Secret as Secret
 from ...values.rows import Written
 from ..access_control.authorization import OPERATOR, Actor, check_permission
-from ..reads import Fields, StateReader
-from ..values import check_new_name, invalid_input, validate_expected_revision, validate_text_map
+from ..reads import Consistency, Fields, StateReader
+from ..values import (
+    check_name,
+    check_new_name,
+    invalid_input,
+    validate_expected_revision,
+    validate_text_map,
+)
 from ..writes import CommandWriter, document_write
-from .versions import Versioned
+from .versions import Versioned, find_version
 
 
 class Secrets(Versioned[Secret], kind="secret"):
@@ -110,6 +117,30 @@ class Secrets(Versioned[Secret], kind="secret"):
         """
         command = self.put_command(name, value, metadata=metadata, expect=expect, actor=actor)
         return self._write(command, actor, request_id)
+
+    def _read_version(
+        self, name: str, version: int | None, consistency: Consistency, actor: Actor
+    ) -> Fields:
+        """Read a version of a secret with the permission `read`, or with `run` for a placed job."""
+        try:
+            return super()._read_version(name, version, consistency, actor)
+        except Denied as denial:
+            if not actor.may_some("run", "node"):
+                raise
+            if actor.decide("read", "secret", check_name("secret", name)).policy is not None:
+                raise  # A deny rule on the secret wins.
+            from ..access_control.allocations import may_read_for_job
+
+            view = self._reader.view(consistency)
+            row = view.get(self.table, name)
+            wanted = None if row is None else find_version(current := unpack(row), version)
+            if wanted and may_read_for_job(actor, view, name, current, wanted):
+                return wanted
+            denial.hint = (
+                "an agent reads a secret only for a job that is placed on its node and that "
+                "matches the secret's metadata, such as jobs: shop-*"
+            )
+            raise
 
     def _build_full_value(self, name: str, fields: Fields) -> Secret:
         """Build a secret with its decrypted value."""

@@ -150,14 +150,17 @@ class Versioned(Resource[V]):
     def _read_version(
         self, name: str, version: int | None, consistency: Consistency, actor: Actor
     ) -> Fields:
-        fields = self._read_row(name, consistency, actor)
-        if version is None:
+        if fields := find_version(self._read_row(name, consistency, actor), version):
             return fields
-        for version_fields in _list_versions(fields):
-            if version_fields["version"] == version:
-                return version_fields
         missing = as_text(version)
         raise CommandRejected("not_found", f"{self.noun} {name} has no version {missing} any more")
+
+
+def find_version(fields: Fields, version: int | None) -> Fields | None:
+    """Return the fields of one version of a row, by default the current one, or None."""
+    if version is None:
+        return fields
+    return next((each for each in _list_versions(fields) if each["version"] == version), None)
 
 
 def _list_versions(fields: Fields) -> builtins.list[Fields]:

@@ -1,0 +1,74 @@
+"""The permissions that involve the orchestrator's settings. This module is imported on demand.
+
+An allocation tells agents what to run and lets them read secrets, so writing one takes more than
+the permission to write settings.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+from ...base.codec import unpack
+from ...errors import Invalid
+from ...kinds import KINDS
+from ...state.backups import RESTORED, UPGRADED
+from ...values.allocation import ALLOCATIONS_PREFIX, DRAINS_PREFIX, RUNNING_PREFIX, Allocation
+from ...values.job_secrets import is_shared_with_job
+from ..milestones import find_milestone
+from ..reads import Fields
+from .authorization import Actor
+
+if TYPE_CHECKING:
+    from ...state.machine import View
+
+
+def check_reserved_setting(actor: Actor, action: str, name: str) -> None:
+    """Raise Denied unless the actor has the extra permission to write or delete this setting."""
+    if name.startswith((ALLOCATIONS_PREFIX, DRAINS_PREFIX)):
+        if not actor.may("write", "operator", "*"):
+            raise actor.build_denial(f"{action} setting {name}: that needs write on operator")
+    elif name.startswith(RUNNING_PREFIX) and action == "write":
+        machine = name.removeprefix(RUNNING_PREFIX).rpartition("/")[0]
+        if not actor.may("run", "node", machine):
+            raise actor.build_denial(f"write setting {name}: that needs run on node {machine}")
+
+
+def may_read_for_job(actor: Actor, view: View, name: str, current: Fields, wanted: Fields) -> bool:
+    """Return whether a job on one of the actor's nodes may use one version of the secret `name`.
+
+    `current` holds the fields of the secret's current version, and `wanted` those of the requested
+    one. Both must be shared with the job, and an earlier version must be the allocated one.
+    """
+    for job, allocation in _iter_orders_that_mention(view, name):
+        if not all(is_shared_with_job(fields["metadata"], job) for fields in (current, wanted)):
+            continue
+        digests = {
+            digest
+            for machine, digest in allocation.machines.items()
+            if digest is not None and actor.may("run", "node", machine)
+        }
+        if digests and allocation.stable is not None:
+            digests.add(allocation.stable)  # A rollback may return to it at any time.
+        for digest in digests:
+            stamp = allocation.versions[digest].secrets.get(name)
+            if stamp is not None and wanted["version"] in (current["version"], stamp.version):
+                return True
+    return False
+
+
+def _iter_orders_that_mention(view: View, text: str) -> Iterator[tuple[str, Allocation]]:
+    """Yield the job and the allocation of each row that agents act on and that contains `text`."""
+    upgraded, restored = find_milestone(view, UPGRADED), find_milestone(view, RESTORED)
+    encoded = text.encode()
+    for key, row in view.by_name(KINDS["setting"].table, ALLOCATIONS_PREFIX):
+        if encoded not in row:  # Parsing every allocation would make each read slow.
+            continue
+        job, fields = key.removeprefix(ALLOCATIONS_PREFIX), unpack(row)
+        try:
+            allocation = Allocation.from_json(job, unpack(fields["value"]))
+        except (Invalid, ValueError):
+            continue  # A malformed allocation places nothing.
+        is_protected = upgraded and fields["revision"] > max(upgraded, restored)
+        if is_protected and allocation.is_order(restored):
+            yield job, allocation

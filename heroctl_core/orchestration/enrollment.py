@@ -1,0 +1,56 @@
+"""Enroll a machine: register its node, and create a token with just what its agent needs."""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from heroctl_core import Invalid, NotFound, Rule
+
+from ..base.quoting import quote
+from ..base.text import NAME_RULE
+from ..values.allocation import ALLOCATIONS_PREFIX, RUNNING_PREFIX
+from .addresses import is_host
+
+if TYPE_CHECKING:
+    from heroctl_core import Cluster
+
+AGENT_PREFIX: Final = "heroctl-agent-"  # With the machine's name, it names the policy and token.
+_MACHINE: Final = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,61}[A-Za-z0-9])?")
+
+
+def enroll_machine(cp: Cluster, machine: str, address: str | None = None) -> str:
+    """Return a new token for the agent of `machine`, and revoke its previous one.
+
+    A missing node is registered with `address`, by default its name. An existing node keeps its
+    labels and resources, and also its address unless one is given.
+    """
+    if not _MACHINE.fullmatch(machine):  # The name becomes part of the policy's patterns.
+        raise Invalid(f"the machine name {quote(machine)} must be {NAME_RULE}")
+    if address is not None and not is_host(address):
+        raise Invalid(
+            f"the address {quote(address)} must be an IP address or host name, without a port"
+        )
+    name = AGENT_PREFIX + machine
+    rules = [
+        Rule("node", machine, ("read", "run", "status")),
+        Rule("setting", f"{ALLOCATIONS_PREFIX}*", ("read",)),
+        Rule("setting", f"{RUNNING_PREFIX}{machine}/*", ("delete", "read", "write")),
+    ]
+    # This comes first, because it fails if a member is too old or the caller may not grant it.
+    cp.acl.policies.put(name, rules)
+    node = cp.nodes.get(machine, default=None)
+    if node is None:
+        cp.nodes.put(machine, address=address or machine, expect=0)
+    elif address is not None and address != node.address:
+        cp.nodes.put(
+            machine,
+            address=address,
+            labels=node.labels,
+            resources=node.resources,
+            expect=node.revision,
+        )
+    with suppress(NotFound):
+        cp.acl.tokens.delete(name)
+    return str(cp.acl.tokens.put(name, [name], expect=0).text)
