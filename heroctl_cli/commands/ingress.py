@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from ..resource import build_resource_group
+from .ingress_write import write_ingress
 
 command = build_resource_group(
     "ingress",
     "Manage ingress routes, which map hosts and paths to jobs.",
     {"HOST": "host", "PATH": "path", "JOB": "job", "PORT": "port", "TLS": "tls"},
 )
+command.add_command(write_ingress)

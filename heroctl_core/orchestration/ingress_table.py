@@ -1,0 +1,132 @@
+"""The routing table of the ingress writer, and the pure functions that update it.
+
+The table remembers what a restore removed from the cluster. Each entry notes the history (the
+cluster's id and restored revision) in which its row was last seen. A row that disappears within one
+history was deleted. Any other missing row was lost, and its entry stays.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import asdict, dataclass, field, replace
+from typing import Any, NamedTuple
+
+from heroctl_core import IngressRoute, Node
+
+from .report import MachineReport
+
+
+class History(NamedTuple):
+    """A stretch of a cluster's life between two restores."""
+
+    cluster_id: str
+    restored_revision: int
+
+
+@dataclass(frozen=True, slots=True)
+class RouteEntry:
+    """The newest known version of a route."""
+
+    host: str
+    path: str
+    job: str
+    port: int
+    tls: bool
+    seen_in: History
+
+
+@dataclass(frozen=True, slots=True)
+class MachineEntry:
+    """A machine's IP address and, from its last report, the (job, port, host port) it serves."""
+
+    address: str
+    endpoints: tuple[tuple[str, int, int], ...]
+    is_lost: bool
+    seen_in: History
+
+
+@dataclass(frozen=True, slots=True)
+class RoutingTable:
+    """Routes and machines by name. If two routes have the same host and path, the first wins."""
+
+    routes: Mapping[str, RouteEntry] = field(default_factory=dict)
+    machines: Mapping[str, MachineEntry] = field(default_factory=dict)
+
+    def find_upstreams(self, route: RouteEntry) -> list[tuple[str, int]]:
+        """Return the addresses and ports that serve a route.
+
+        Lost machines count only if there is no other, because a job outlives its silent agent.
+        """
+        upstreams = {
+            (machine.address, host_port): machine.is_lost
+            for machine in self.machines.values()
+            for job, port, host_port in machine.endpoints
+            if (job, port) == (route.job, route.port)
+        }
+        return sorted([key for key, is_lost in upstreams.items() if not is_lost] or upstreams)
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the table as a JSON object."""
+        return asdict(self)
+
+    @classmethod
+    def from_json(cls, document: Any) -> RoutingTable:
+        """Parse the result of `to_json`, or raise AttributeError, KeyError or TypeError."""
+        routes = {
+            name: RouteEntry(**{**route, "seen_in": History(*route["seen_in"])})
+            for name, route in document["routes"].items()
+        }
+        machines = {
+            name: MachineEntry(
+                machine["address"],
+                tuple(map(tuple, machine["endpoints"])),
+                machine["is_lost"],
+                History(*machine["seen_in"]),
+            )
+            for name, machine in document["machines"].items()
+        }
+        return cls(routes, machines)
+
+
+def merge_routes(
+    known: Mapping[str, RouteEntry], rows: Iterable[IngressRoute], history: History
+) -> dict[str, RouteEntry]:
+    """Return the routes to serve: rows written since the restore, then known and restored ones."""
+    routes: dict[str, RouteEntry] = {}
+    restored: dict[str, RouteEntry] = {}
+    for row in rows:
+        entry = RouteEntry(row.host, row.path, row.job, row.port, row.tls, history)
+        (routes if row.revision > history.restored_revision else restored)[row.name] = entry
+    taken = {(entry.host, entry.path) for entry in routes.values()}
+    for name, entry in known.items():
+        if name in restored:
+            routes[name] = replace(entry, seen_in=history)
+        elif entry.seen_in != history and (entry.host, entry.path) not in taken:
+            routes.setdefault(name, entry)
+    return routes | {name: entry for name, entry in restored.items() if name not in routes}
+
+
+def merge_machines(
+    known: Mapping[str, MachineEntry],
+    nodes: Iterable[Node],
+    addresses: Mapping[str, str | None],
+    history: History,
+) -> dict[str, MachineEntry]:
+    """Return the machines to send traffic to. `addresses` has each node's IP address, if any.
+
+    A report from a backup is ignored, because another job may use its ports by now.
+    """
+    machines = {name: entry for name, entry in known.items() if entry.seen_in != history}
+    for node in nodes:
+        entry, address = known.get(node.name), addresses.get(node.name)
+        if entry is not None and (address is None or node.revision <= history.restored_revision):
+            address = entry.address
+        report = MachineReport.from_json(node.status)
+        if report is not None and (node.status_revision or 0) > history.restored_revision:
+            jobs = report.jobs.items()
+            endpoints = tuple((job, *pair) for job, replica in jobs for pair in replica.endpoints)
+        else:
+            endpoints = () if entry is None else entry.endpoints
+        if address is not None:
+            machines[node.name] = MachineEntry(address, endpoints, node.state == "lost", history)
+    return machines

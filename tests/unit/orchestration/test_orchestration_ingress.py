@@ -1,0 +1,132 @@
+"""What the ingress writer keeps and drops. tests/system runs its files on real proxies."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from heroctl_core import Client, ControlPlane, Damaged, HeroctlError, generate_key_file
+from heroctl_core.orchestration.ingress import IngressWriter
+from heroctl_core.orchestration.ingress_formats import Listeners, build_sites
+from heroctl_core.orchestration.ingress_table import RoutingTable
+from heroctl_core.state.commands import PutNodeState
+from tests.harness.ingress_rows import put_report, put_route
+
+
+class Setup:
+    """A node, and a writer that is restarted for each update, so that it relies on its disk."""
+
+    def __init__(self, cp: ControlPlane, client: Client, directory: Path) -> None:
+        self.cp, self.client, self.directory = cp, client, directory
+        self.file = directory / "routes.conf"
+
+    def open_writer(self, *reload: str) -> IngressWriter:
+        return IngressWriter(self.client, "nginx", self.file, Listeners(), reload)
+
+    def update(self) -> dict[str, list[str]]:
+        """Return the upstreams of each host and path."""
+        self.open_writer().update()
+        saved = json.loads((self.directory / "routes.conf.json").read_text())
+        sites, _ = build_sites(RoutingTable.from_json(saved))
+        return {site.host + path: list(pool) for site in sites for path, pool in site.paths}
+
+    def restore(self) -> None:
+        cluster = self.cp.config.cluster.name
+        self.cp.snapshot.restore(self.directory / "snapshot", confirm_cluster=cluster)
+
+
+@pytest.fixture
+def setup(tmp_path: Path) -> Iterator[Setup]:
+    generate_key_file(tmp_path / "key")
+    with (
+        ControlPlane.open(data_dir=tmp_path / "data", key_file=tmp_path / "key", socket=True) as cp,
+        Client(f"unix:{cp.config.socket_path()}") as client,
+    ):
+        put_route(cp, "shop", "web", "shop.test")
+        put_report(cp, "n1", "127.0.0.1", web=3001)
+        cp.snapshot.save(tmp_path / "snapshot")
+        yield Setup(cp, client, tmp_path)
+
+
+def test_restore_changes_no_route_or_address(setup: Setup) -> None:
+    cp = setup.cp
+    put_route(cp, "shop", "web", "shop.test", "/v2")
+    put_route(cp, "blog", "blog", "blog.test")
+    cp.nodes.put("n1", address="127.0.0.3")
+    put_report(cp, "n1", "127.0.0.3", web=3002)
+    put_report(cp, "n2", "::1", web=3003, blog=3004)
+    expected = {"shop.test/v2": ["127.0.0.3:3002", "[::1]:3003"], "blog.test": ["[::1]:3004"]}
+    assert setup.update() == expected
+    for _ in range(2):
+        setup.restore()
+        assert setup.update() == setup.update() == expected
+
+    put_report(cp, "n1", "127.0.0.1", web=3005)
+    put_route(cp, "shop", "web", "shop.test", "/v3")
+    put_route(cp, "journal", "web", "blog.test")
+    pool = ["127.0.0.3:3005", "[::1]:3003"]
+    assert setup.update() == {"shop.test/v3": pool, "blog.test": pool}
+    cp.ingress.delete("journal")
+    cp.nodes.delete("n1")
+    assert setup.update() == {"shop.test/v3": ["[::1]:3003"]}
+
+
+def test_restore_between_two_reads_removes_nothing(
+    setup: Setup, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    put_route(setup.cp, "blog", "web", "blog.test")
+    expected = setup.update()
+    with monkeypatch.context() as patch, pytest.raises(HeroctlError, match="was restored"):
+        patch.setattr(setup.client.nodes, "list", lambda: setup.restore() or [])
+        setup.update()
+    assert setup.update() == expected
+
+
+def test_new_writer_ignores_restored_reports_and_follows_deletions(setup: Setup) -> None:
+    setup.restore()
+    assert setup.update() == {"shop.test": []}
+    setup.cp.ingress.delete("shop")
+    assert setup.update() == {}
+
+
+def test_lost_machine_is_used_only_if_no_other_serves_the_job(setup: Setup) -> None:
+    put_report(setup.cp, "n2", "127.0.0.2", web=3002)
+    setup.cp.submit(PutNodeState("n1", "lost")).result()
+    assert setup.update() == {"shop.test": ["127.0.0.2:3002"]}
+    put_report(setup.cp, "n2", "127.0.0.2")
+    assert setup.update() == {"shop.test": ["127.0.0.1:3001"]}
+    put_report(setup.cp, "n1", "127.0.0.1")
+    assert setup.update() == {"shop.test": []}
+
+
+def test_only_registered_addresses_and_numeric_ports_are_used(
+    setup: Setup, caplog: pytest.LogCaptureFixture
+) -> None:
+    for number, address in enumerate(["localhost", "127.0.0.1:22", "a; }", "::1%a;}"], 2):
+        put_report(setup.cp, f"n{number}", address, web=3000 + number)
+    status = setup.cp.nodes.get("n1").status or {}
+    status["jobs"]["web"]["endpoints"] = [[8080, "127.0.0.9:80"], [8080, 0], [9090, 3009]]
+    setup.cp.nodes.put_status("n1", status)
+    assert setup.update() == {"shop.test": ["127.0.0.1:3002"]}
+    assert "the address of node n4 is not an IP address" in caplog.text
+
+
+def test_reload_runs_after_a_change_and_until_it_succeeds(setup: Setup) -> None:
+    runs, ready = setup.directory / "runs", setup.directory / "ready"
+    writer = setup.open_writer("sh", "-c", f"echo >> {runs}; cat {ready}")
+    with pytest.raises(HeroctlError, match=r"exited with code 1: .*No such file"):
+        writer.update()
+    ready.touch()
+    writer.update()
+    put_report(setup.cp, "n1", "127.0.0.1", web=3001, unrouted=3002)
+    writer.update()
+    assert runs.read_text() == "\n\n"
+
+
+def test_damaged_table_is_refused(setup: Setup) -> None:
+    (setup.directory / "routes.conf.json").write_text('{"routes": {"a": 1}}')
+    with pytest.raises(Damaged, match="not a saved routing table"):
+        setup.open_writer()
