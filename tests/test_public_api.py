@@ -28,6 +28,13 @@ def list_modules_loaded_by(statement: str) -> set[str]:
     return set(subprocess.check_output([sys.executable, "-c", code], text=True).split())
 
 
+@pytest.mark.parametrize("name", ["ControlPlane", "Client"])
+def test_importing_an_entry_point_does_not_load_the_state_machine(name: str) -> None:
+    """The state machine's commands would double the import time."""
+    check = "assert 'heroctl_core.state.commands' not in sys.modules"
+    list_modules_loaded_by(f"import sys\nfrom heroctl_core import {name}\n{check}")
+
+
 def get_sort_key(name: str) -> tuple[bool, bool, str]:
     """Return the sort key of ruff's RUF022: constants, then classes, then other names."""
     return (not name.isupper(), not name[0].isupper(), name)

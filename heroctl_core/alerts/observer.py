@@ -19,8 +19,8 @@ from ..catalogue.backups import Backups as Records
 from ..catalogue.tasks import Tasks
 from ..config.model import Backup
 from ..raft.interface import Mode, Replicator
+from ..state.names import TASK_LOCK_PREFIX
 from ..state.rows import LOCKS
-from ..state.tasks import TASK_LOCK_PREFIX
 from .facts import DAY_MS, HOUR_MS, AlertFacts, BackupFacts, RestoreTestFacts
 
 if TYPE_CHECKING:

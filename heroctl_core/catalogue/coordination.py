@@ -12,11 +12,10 @@ from functools import cached_property
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, Protocol, TypeVar, cast
 
-from ..base.files import register_fork_cleanup
 from ..base.quoting import quote
 from ..base.service import attach_service
 from ..errors import UsageError
-from ..state.tasks import TASK_LOCK_PREFIX
+from ..state.names import TASK_LOCK_PREFIX
 from ..values.tasks import DEFAULT_BACKOFF_S, DEFAULT_GRACE_S
 
 if TYPE_CHECKING:
@@ -53,6 +52,8 @@ class _ForkReset:
     """Makes a forked child forget its parent's identity, locks, elections and tasks."""
 
     def __init__(self, attributes: dict[str, Any]) -> None:
+        from ..base.files import register_fork_cleanup
+
         self._attributes = attributes
         register_fork_cleanup(self)
 

@@ -20,8 +20,8 @@ from ..base.formatting import quote_last_argument
 from ..errors import CommandRejected, OutcomeUnknown, RecoveryError
 from ..raft.interface import Replicator
 from ..state.commands import DeleteTask, NoteTask, PutTask
+from ..state.names import TASK_LOCK_PREFIX
 from ..state.rows import LOCKS
-from ..state.tasks import TASK_LOCK_PREFIX
 from ..tasks.records import TaskRecord
 from ..tasks.waiting import POLL_INTERVAL_S, RunWaiter
 from ..values.rows import Written

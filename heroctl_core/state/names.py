@@ -7,6 +7,8 @@ from typing import Final
 
 from .. import limits
 
+TASK_LOCK_PREFIX: Final = "task/"  # A task's lock is named by this prefix and the task's name.
+
 # These are listed explicitly because `str.isprintable` depends on Python's Unicode tables, and
 # nodes with different Python versions must agree.
 _CONTROLS: Final = "\x00-\x1f\x7f-\x9f\u200b-\u200f\u2028-\u202e\u2060-\u2069\ufeff\\ud800-\\udfff"

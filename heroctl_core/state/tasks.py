@@ -6,12 +6,11 @@ write happened in between.
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any
 
 from .extensions import TASKS
+from .names import TASK_LOCK_PREFIX
 from .rows import LOCKS, StateRows, check_name, check_row_size_within_limit, require_bytes
-
-TASK_LOCK_PREFIX: Final = "task/"  # A task's lock is named by this prefix and the task's name.
 
 
 def put_task(rows: StateRows, body: list[Any]) -> None:

@@ -23,7 +23,7 @@ from ..errors import (
     Unreachable,
 )
 from ..locks.lock import Lock
-from ..state.tasks import TASK_LOCK_PREFIX
+from ..state.names import TASK_LOCK_PREFIX
 from ..values.tasks import DEFAULT_GRACE_S, TaskRun, TaskRunState
 from .scheduling import TaskHolder, TaskPlan
 

@@ -16,8 +16,8 @@ from heroctl_core.errors import CommandRejected, OutcomeUnknown, RecoveryError
 from heroctl_core.state.backups import PAUSED
 from heroctl_core.state.extensions import TASKS
 from heroctl_core.state.lock_commands import TakeLock
+from heroctl_core.state.names import TASK_LOCK_PREFIX
 from heroctl_core.state.outcome import Outcome
-from heroctl_core.state.tasks import TASK_LOCK_PREFIX
 from heroctl_core.tasks.records import TaskRun, TaskRunState
 from heroctl_core.tasks.scheduling import TaskHolder, TaskPlan
 from tests.harness.clock import ManualClock

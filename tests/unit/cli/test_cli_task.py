@@ -22,7 +22,7 @@ from heroctl_core.client.response_parser import ResponseHead
 from heroctl_core.client.wire import Answer, ResponseLost
 from heroctl_core.locks.election import Election
 from heroctl_core.locks.session import LockSession
-from heroctl_core.state.tasks import TASK_LOCK_PREFIX
+from heroctl_core.state.names import TASK_LOCK_PREFIX
 from heroctl_core.tasks.runner import TaskRunner, Work
 from heroctl_core.tasks.scheduling import build_plan
 from tests.harness.memory_node import ServedNode

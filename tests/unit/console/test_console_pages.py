@@ -9,7 +9,7 @@ import pytest
 
 from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.state.lock_commands import TakeLock
-from heroctl_core.state.tasks import TASK_LOCK_PREFIX
+from heroctl_core.state.names import TASK_LOCK_PREFIX
 from tests.harness.console_browser import ConsoleBrowser
 from tests.harness.memory_node import ServedNode
 

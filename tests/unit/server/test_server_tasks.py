@@ -10,7 +10,7 @@ from test_server_api import raw
 from heroctl_core import build_path
 from heroctl_core.errors import CommandRejected
 from heroctl_core.state.lock_commands import TakeLock
-from heroctl_core.state.tasks import TASK_LOCK_PREFIX
+from heroctl_core.state.names import TASK_LOCK_PREFIX
 from tests.harness.memory_node import ServedNode
 
 CLAIM = {

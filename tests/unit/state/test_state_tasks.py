@@ -11,8 +11,8 @@ from heroctl_core.state.extensions import TASKS
 from heroctl_core.state.invariants import find_violations
 from heroctl_core.state.lock_commands import BreakLock, TakeLock
 from heroctl_core.state.machine import StateMachine
+from heroctl_core.state.names import TASK_LOCK_PREFIX
 from heroctl_core.state.outcome import Applied, Outcome, Rejected, Stamp
-from heroctl_core.state.tasks import TASK_LOCK_PREFIX
 
 NUMBERS = count(1)
 
