@@ -1,4 +1,4 @@
-"""How long `--help` takes, and how long a loaded node takes to become ready.
+"""How long `--help` and `exec` take, and how long a loaded node takes to become ready.
 
 Commands are timed as whole processes, next to Python's own startup. A node is ready once it
 acknowledges a write, which implies that it has all earlier data. Its 100,000 jobs come either from
@@ -17,9 +17,10 @@ from concurrent.futures import Future
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks.cluster import run_in_new_process, wait_until_ready
+from benchmarks.cluster import run_in_new_process, serving, wait_until_ready
 from benchmarks.filled import CLUSTER, fill_directories, job_name, small_spec
 from benchmarks.report import Line, show
+from heroctl_core import Client
 from heroctl_core.config.model import Backup, Cluster, Config, Node
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file
@@ -27,9 +28,11 @@ from heroctl_core.crypto.keys import generate_key_file
 ROUNDS: Final = 15
 NODE_ROUNDS: Final = 5
 JOBS: Final = 100_000
+VALUES: Final = 100
 _WINDOW: Final = 2000
 LINES: Final = (
     Line("help_ms", "heroctl --help, the whole process", "ms", at_most=150),
+    Line("exec_ms", "heroctl exec with 100 values, running `true`", "ms", at_most=250),
     Line("python_ms", "python itself (python -c pass)", "ms"),
     Line("dump_ready_s", "a node with 100 000 jobs in a Raft snapshot, first write", "s"),
     Line("log_ready_s", "a node with 100 000 jobs in its log, first write", "s"),
@@ -38,17 +41,29 @@ LINES: Final = (
 
 def main(as_json: bool) -> int:
     """Print the figures: medians."""
-    figures = _time_processes()
+    with serving(1) as nodes:
+        address = f"unix:{nodes.socket(nodes.leader())}"
+        _store_values(address)
+        figures = _time_processes(address)
     with tempfile.TemporaryDirectory(prefix="heroctl-bench-") as folder:
         figures |= _time_nodes(Path(folder))
     return show((__doc__ or "").partition("\n")[0], LINES, figures, as_json=as_json)
 
 
-def _time_processes() -> dict[str, float]:
+def _store_values(address: str) -> None:
+    with Client(address) as client:
+        for number in range(VALUES // 2):
+            client.secrets.put(f"shop/secret-{number}", "s" * 40)
+            client.settings.put(f"shop/setting-{number}", "s" * 40)
+
+
+def _time_processes(address: str) -> dict[str, float]:
     """Time the commands alternately, so that load on the machine affects all equally."""
     script = Path(sys.executable).with_name("heroctl")
     program = [str(script)] if script.exists() else [sys.executable, "-m", "heroctl_cli"]
     commands = {"help_ms": [*program, "--help"], "python_ms": [sys.executable, "-c", "pass"]}
+    selection = ["--secrets", "shop/", "--settings", "shop/"]
+    commands["exec_ms"] = [*program, "exec", "--addr", address, *selection, "--", "true"]
     found: dict[str, list[float]] = {key: [] for key in commands}
     for _ in range(ROUNDS + 1):
         for key, command in commands.items():

@@ -36,6 +36,8 @@ COMMANDS: Final[dict[str, tuple[str, str]]] = {
     "completion": ("completion", "Print a shell completion script."),
     "config": ("config", "Validate and show the server configuration (server.yaml)."),
     "dev": ("dev", "Run a local cluster for development."),
+    "exec": ("exec", "Run a command with secrets and settings in its environment."),
+    "import": ("import_file", "Import a .env, Kubernetes, Consul or Compose file."),
     "ingress": ("ingress", "Manage ingress routes, which map hosts and paths to jobs."),
     "job": ("job", "Manage job definitions."),
     "key": ("key", "Manage backup keys and rotate the key that encrypts secrets."),
@@ -47,6 +49,7 @@ COMMANDS: Final[dict[str, tuple[str, str]]] = {
     "snapshot": ("snapshot", "Save, inspect, verify and restore snapshots."),
     "status": ("status", "Show the cluster's health, members and recovery point."),
     "task": ("task", "Manage scheduled tasks (cluster-wide cron)."),
+    "template": ("template", "Render a file with secrets and settings, and keep it current."),
     "tls": ("tls", "Print or create a certificate authority, and issue certificates."),
     "ui": ("ui", "Open the web console."),
     "version": ("version", "Show version information."),
@@ -82,6 +85,8 @@ class LazyGroup(click.Group):
             ctx.meta[_OPTION_AWAITING_VALUE] = leading_options[-1]
         # Arguments after "--" belong to another program.
         end = args.index("--") if "--" in args else len(args)
+        if args[:1] == ["exec"]:  # The arguments of its program need no "--" before them.
+            end = 1
         return super().parse_args(
             ctx, [*args[:end], *leading_options, *args[end:]] if args else args
         )

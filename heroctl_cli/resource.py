@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import sys
 import time
-from base64 import b64decode
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import reduce
@@ -33,6 +32,7 @@ from heroctl_core.errors import (
 from heroctl_core.toolkit.clock import rfc3339
 from heroctl_core.toolkit.kinds import KINDS
 from heroctl_core.toolkit.text import shell_quote
+from heroctl_core.toolkit.variables import encode_value
 
 from .cluster import connection
 from .cluster.names import add_name_argument
@@ -72,6 +72,10 @@ def build_resource_group(kind: str, summary: str, columns: Columns) -> click.Gro
     commands = [_build_list_command(kind, columns), *(build(kind) for build in builders)]
     if KINDS[kind].is_versioned:
         commands += [_build_history_command(kind, columns), _build_revert_command(kind)]
+    if kind == "setting":
+        from .values.export import export_values
+
+        commands.append(export_values)
     return click.Group(name=kind, help=summary, commands=commands)
 
 
@@ -168,9 +172,7 @@ def _build_get_command(kind: str) -> click.Command:
             document = connection.read_with_stale_fallback(client, path, {"version": version}).body
         output.warn_if_incomplete(document)
         if only_value:
-            value = document.get("value", "").encode() or b64decode(
-                document.get("value_base64", "")
-            )
+            value = encode_value(document)
             if sys.stdout.isatty():  # Escape control characters, which a terminal would interpret.
                 output.print_line(value.decode(errors="backslashreplace"))
             else:
@@ -178,7 +180,7 @@ def _build_get_command(kind: str) -> click.Command:
         else:
             output.print_result(document)
 
-    if kind == "secret":
+    if kind in ("secret", "setting"):
         help_text = "Print only the raw value, for use in a pipe or file."
         run_get.params.append(click.Option(["--value", "only_value"], is_flag=True, help=help_text))
     if KINDS[kind].is_versioned:

@@ -61,6 +61,7 @@ RESERVED_FILES: Final = 200  # descriptors for the log, Raft snapshots, peers an
 TOKEN_RULES: Final = 1000  # across all policies of one token
 API_BODY_BYTES: Final = MIB
 API_OPERATIONS: Final = 10_000  # in one request to /v1/read or /v1/check
+VALUE_PREFIXES: Final = 100  # of each kind in one request to /v1/values
 API_CONNECTIONS: Final = 12_000  # more than WATCHERS, so that other clients can still connect
 API_REQUESTS_PER_S: Final = 5_000  # per token
 API_UNAUTHENTICATED_PER_S: Final = 100  # requests without a valid token, per address

@@ -62,7 +62,7 @@ def python() -> Iterator[str]:
 def list_module_names() -> Iterator[str]:
     """List the names in the public modules, with their arguments."""
     subjects = [f"toolkit.{module.name}" for module in iter_modules(toolkit.__path__)]
-    for path in ("errors", "limits", *subjects):
+    for path in ("errors", "limits", "settings_source", *subjects):
         module = import_module(f"heroctl_core.{path}")
         own = [
             name

@@ -24,6 +24,7 @@ LAYERS = (
     "heroctl_cli",
 )
 TOP = {"heroctl_core", "cluster", "control_plane", "scratch_process", "typed_extension"}
+TOP |= {"settings_source"}
 # These layers use the engine only through its interface, so that it can be replaced in tests.
 ENGINE_INTERFACE_LAYERS = {"catalogue", "backup", "alerts", "server"}
 ENGINE_INTERFACE = {"raft.interface", "raft.members.membership", "raft.waiter_ids"}
@@ -60,12 +61,14 @@ ADAPTERS: dict[str, tuple[str, ...]] = {
     "click": ("heroctl_cli.*",),
     "croniter": ("base.schedule",),
     "cryptography": ("crypto.*",),
+    "dotenv": ("heroctl_cli.importing.env_file",),
     "httptools": ("client.response_parser", "server.http.request"),
-    "jinja2": ("heroctl_cli.console.rendering",),
+    "jinja2": ("heroctl_cli.console.rendering", "heroctl_cli.values.templates"),
     "msgpack": ("base.codec",),
+    "pydantic_settings": ("settings_source",),
     "pysyncobj": ("raft.pysyncobj_adapter",),
     "pytest": ("testing.fixtures",),
-    "yaml": ("config.yaml_text",),
+    "yaml": ("config.yaml_text", "config.yaml_foreign"),
     "zstandard": ("snapshot.sections",),
 }
 

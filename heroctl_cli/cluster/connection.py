@@ -44,6 +44,11 @@ def complete_context_name(_: click.Context, __: click.Parameter, prefix: str) ->
 
 def add_connection_options(function: F) -> F:
     """Add --addr, --context and -o to a command that connects to a node."""
+    return add_output_option(add_cluster_options(function))
+
+
+def add_cluster_options(function: F) -> F:
+    """Add --addr and --context to a command that has its own output formats."""
 
     def store_context_name(context: click.Context, _: click.Parameter, name: str | None) -> None:
         context.find_object(CliSettings).context = name  # type: ignore[union-attr]
@@ -62,7 +67,7 @@ def add_connection_options(function: F) -> F:
         shell_complete=complete_context_name,
         help="Cluster defined in ~/.config/heroctl/config.yaml (HEROCTL_CONTEXT).",
     )
-    return add_output_option(addr_option(context_option(function)))
+    return addr_option(context_option(function))
 
 
 def connect(

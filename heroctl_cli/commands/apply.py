@@ -56,6 +56,18 @@ def apply_documents(
     loaded_documents = reading.load_documents(
         sources, progress=progress.track_progress("read", unit="documents")
     )
+    apply_loaded_documents(addr, loaded_documents, set_name, dry_run=dry_run, yes=yes)
+
+
+def apply_loaded_documents(
+    addr: str | None,
+    loaded_documents: reading.LoadedDocuments,
+    set_name: str | None = None,
+    *,
+    dry_run: bool = False,
+    yes: bool = False,
+) -> None:
+    """Plan, validate and print the changes, and write them unless `dry_run` is set."""
     with connection.connect(addr) as client:
         record = (
             _read_managed_resource_list(client, set_name, loaded_documents) if set_name else None

@@ -144,7 +144,7 @@ def _load_documents_from_file(
         text = _read_file_or_stdin(file)
         if text.strip():
             loaded_documents.files += 1
-            documents = _parse_documents(_format_input_file_name(file), text, kind)
+            documents = _parse_or_identify_format(file, text, kind)
             loaded_documents.documents += documents
             on_progress(len(documents))
         else:
@@ -207,6 +207,18 @@ def _read_file_or_stdin(source: str) -> str:
     if sys.stdin.isatty():
         output.print_notice("enter the documents, then press Ctrl-D on an empty line")
     return read_text_stream(sys.stdin.buffer, name=_format_input_file_name(source))
+
+
+def _parse_or_identify_format(source: str, text: str, kind: str | None) -> list[ResourceDocument]:
+    """Parse documents, or raise ConfigError, which names the format of another tool's file."""
+    try:
+        return _parse_documents(_format_input_file_name(source), text, kind)
+    except ConfigError as error:
+        from ..importing.formats import explain_foreign_format
+
+        if explanation := explain_foreign_format(source, text):
+            raise ConfigError(f"{_format_input_file_name(source)}: {explanation}") from error
+        raise
 
 
 def _parse_documents(name: str, text: str, expected_kind: str | None) -> list[ResourceDocument]:

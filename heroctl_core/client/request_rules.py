@@ -14,6 +14,7 @@ REPEATABLE_WRITES = (
     "POST /v1/check?", "PUT /v1/locks/", "DELETE /v1/locks/", "POST /v1/lock-renewals?",
     "POST /v1/lock-withdrawals?", "DELETE /v1/lock-leases/", "POST /v1/backup/runs?",
     "DELETE /v1/tasks/", "POST /v1/task-claim/", "POST /v1/task-end/", "POST /v1/extensions/",
+    "POST /v1/values?",
 )  # fmt: skip
 NODE_BOUND_REQUESTS = (
     "POST /v1/restore?", "GET /v1/status?", "POST /v1/cluster/resume?", "POST /v1/cluster/yield?",

@@ -16,6 +16,7 @@ from . import (
     restores,
     series,
     tasks,
+    values,
 )
 from .declaration import collect_routes, operation
 from .openapi import build_openapi_document
@@ -37,5 +38,6 @@ def _encode_openapi_document() -> bytes:
 ROUTES: Final = (
     *collect_routes(resources, series, operations, restores, cluster, locks, backups, tasks),
     *collect_routes(extensions, monitoring),
+    *collect_routes(values),
     get_openapi,
 )

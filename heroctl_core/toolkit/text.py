@@ -9,7 +9,7 @@ from ..base.formatting import (
     quote_last_argument,
     shell_quote,
 )
-from ..base.redaction import HIDDEN, redact
+from ..base.redaction import HIDDEN, is_plain_word, redact
 
 __all__ = [
     "HIDDEN",
@@ -18,6 +18,7 @@ __all__ = [
     "format_age",
     "format_count",
     "format_size",
+    "is_plain_word",
     "quote_last_argument",
     "redact",
     "shell_quote",

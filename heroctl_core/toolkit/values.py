@@ -2,12 +2,20 @@
 
 from ..base.json_text import diff_fields, is_same_json, looks_like_json
 from ..base.json_text import load as load_json
-from ..base.text import TextParseError, check_name, from_base64
+from ..base.text import (
+    TextParseError,
+    check_name,
+    describe_character,
+    find_stray_character,
+    from_base64,
+)
 
 __all__ = [
     "TextParseError",
     "check_name",
+    "describe_character",
     "diff_fields",
+    "find_stray_character",
     "from_base64",
     "is_same_json",
     "load_json",

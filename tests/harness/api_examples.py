@@ -48,6 +48,7 @@ def _build_example_bodies(fence: int) -> dict[str, Any]:
         "/v1/metrics": [samples, {"series": NAME, **steps}],
         "/v1/transaction": {"operations": [{**job, "name": "other", "expect": 0}]},
         "/v1/check": {"operations": [job, {"action": "put", "kind": "metrics", **samples}]},
+        "/v1/values": {"secrets": [NAME], "setting_prefixes": ["shop/"]},
         "/v1/read": {"operations": [{"action": "get", "kind": "job", "name": NAME}]},
         "/v1/cluster/transfer-leader": {"to": "node-1"},
         "/v1/cluster/join": {"address": "127.0.0.1:1"},

@@ -45,6 +45,8 @@ TESTS = {
     "tzdata": ["unit/backup/test_backup_schedule.py"],
     "boto3": ["contract/test_contract_storage.py", "unit/backup/test_backup_s3_errors.py"],
     "Jinja2": ["unit/console/test_console_pages.py"],
+    "python-dotenv": ["unit/cli/test_cli_import.py"],
+    "pydantic-settings": ["unit/test_settings_source.py"],
     "apprise": ["unit/alerts/test_alerts_channels.py"],
 }
 

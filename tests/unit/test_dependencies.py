@@ -41,5 +41,6 @@ def test_embedded_node_imports_only_three_dependencies(tmp_path: Path) -> None:
     """Each additional one slows the start of every program that embeds a node."""
     command = [sys.executable, "-c", EMBEDDED]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=True)
-    importable = {{"PyYAML": "yaml", "Jinja2": "jinja2"}.get(name, name) for name in dependencies()}
+    modules = {"PyYAML": "yaml", "Jinja2": "jinja2", "python-dotenv": "dotenv"}
+    importable = {modules.get(name, name) for name in dependencies()}
     assert importable & set(done.stdout.split()) == set(dependencies()[:3])

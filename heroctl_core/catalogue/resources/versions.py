@@ -143,6 +143,10 @@ class Versioned(Resource[V]):
             self._reader.wait_for_barrier("linearizable")
         return self._write(self.revert_command(name, to=to, expect=expect), actor, request_id)
 
+    def _decode_full_row(self, name: str, row: bytes) -> V:
+        """Decode a row of a view as `get` would return it. The caller checks the permission."""
+        return self._build_full_value(name, unpack(row))
+
     def _build_full_value(self, name: str, fields: Fields) -> V:
         """Build the resource for `get`, including what lists omit, such as a secret's value."""
         return self.build_value(name, fields)

@@ -1,0 +1,93 @@
+"""`heroctl exec`: run a command with secrets and settings in its environment."""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections.abc import Mapping, Sequence
+from typing import Final, NoReturn
+
+import click
+
+from heroctl_core.errors import HeroctlError, UsageError
+
+from ..cluster import connection
+from ..values.environment import add_mapping_options, assign_variables, parse_sources
+from ..values.selection import read_values
+
+# These hold or lead to this process's credentials, which the command must not inherit.
+_CREDENTIAL_VARIABLES: Final = (
+    *(b"HEROCTL_TOKEN", b"HEROCTL_TOKEN_FILE", b"HEROCTL_CONTEXT"),
+    *(b"HEROCTL_CLIENT_CERT", b"HEROCTL_CLIENT_KEY"),
+)
+
+
+@click.command(
+    "exec",
+    help="Run COMMAND with secrets and settings as environment variables. Under the prefix shop/, "
+    "the name shop/db-password becomes DB_PASSWORD. All values come from one revision.",
+    context_settings={"allow_interspersed_args": False},
+)
+@click.argument("arguments", metavar="COMMAND...", nargs=-1, required=True, type=click.UNPROCESSED)
+@click.option(
+    "--secrets", multiple=True, metavar="PREFIX",
+    help="Set a variable for each secret under PREFIX. Can be repeated.",
+)  # fmt: skip
+@click.option(
+    "--settings", multiple=True, metavar="PREFIX",
+    help="Set a variable for each setting under PREFIX. Can be repeated.",
+)  # fmt: skip
+@add_mapping_options
+@click.option("--restart-on-change", is_flag=True, help="Restart COMMAND when a variable changes.")
+@connection.add_connection_options
+def command(
+    addr: str | None,
+    arguments: tuple[str, ...],
+    secrets: tuple[str, ...],
+    settings: tuple[str, ...],
+    secret: tuple[str, ...],
+    setting: tuple[str, ...],
+    *,
+    restart_on_change: bool,
+) -> int:
+    sources = [
+        *parse_sources("secret", secrets, secret),
+        *parse_sources("setting", settings, setting),
+    ]
+    if not sources:
+        hint = "heroctl exec --secrets PREFIX --settings PREFIX -- COMMAND"
+        raise UsageError("no secrets or settings were selected", hint=hint)
+    if not arguments[0]:
+        raise UsageError("COMMAND is empty")
+    selectors = [source.selector for source in sources]
+    open_client = connection.build_client_factory(addr)
+    inherited = {k: v for k, v in os.environb.items() if k and k not in _CREDENTIAL_VARIABLES}
+
+    def read_environment() -> dict[bytes, bytes]:
+        with open_client() as client:
+            assigned = assign_variables(sources, read_values(client, selectors))
+        return inherited | {name.encode(): value.data for name, value in assigned.items()}
+
+    environment = read_environment()
+    if not restart_on_change:
+        _replace_process(arguments, environment)
+    # Imported here so that a plain `exec` starts faster.
+    from ..values.changes import ChangeMonitor
+    from ..values.restarting import RestartingCommand
+
+    monitor = ChangeMonitor(open_client)
+    monitor.select(selectors)
+    return RestartingCommand(arguments, environment).run(monitor, read_environment)
+
+
+def _replace_process(arguments: Sequence[str], environment: Mapping[bytes, bytes]) -> NoReturn:
+    """Replace this process with the command, or raise an error with a shell's exit code."""
+    # Python ignores these signals, and the command would inherit that.
+    for number in (signal.SIGPIPE, signal.SIGXFSZ):
+        signal.signal(number, signal.SIG_DFL)
+    try:
+        os.execvpe(arguments[0], list(arguments), environment)  # noqa: S606 – no shell is wanted
+    except OSError as error:
+        failure = HeroctlError(f"{arguments[0]}: {str(error.strerror).lower()}")
+        failure.exit_code = 127 if isinstance(error, FileNotFoundError) else 126
+        raise failure from None

@@ -1,0 +1,139 @@
+"""`heroctl import`: convert the file of another tool to documents, and optionally apply them."""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections import Counter
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from heroctl_core.errors import ConfigError, UsageError
+from heroctl_core.toolkit.documents import dump_yaml as dump
+from heroctl_core.toolkit.documents import parse_foreign_documents, read_text_file, read_text_stream
+from heroctl_core.toolkit.files import write_atomic
+from heroctl_core.toolkit.text import format_count
+from heroctl_core.toolkit.values import TextParseError
+from heroctl_core.toolkit.variables import check_prefix
+
+from ..cluster import connection
+from ..documents.reading import LoadedDocuments, ResourceDocument
+from ..importing.compose import convert_compose
+from ..importing.consul import convert_consul
+from ..importing.conversion import Conversion, MalformedInput
+from ..importing.env_file import convert_env_file
+from ..importing.formats import ALTERNATIVES, FileFormat, detect_format
+from ..importing.kubernetes import convert_kubernetes
+from ..terminal import output
+from .apply import apply_loaded_documents
+
+_SOPS_VALUE: Final = re.compile(r"ENC\[AES256_GCM,data:")
+
+
+@click.command(
+    "import",
+    help="Convert a .env file, Kubernetes Secrets and ConfigMaps, a Consul KV export or a Compose "
+    "file to HeroCtl documents, and print them with secret values hidden. Everything that is not "
+    "carried over is listed. Use - as FILE for stdin.",
+)
+@click.argument("file", type=click.Path(allow_dash=True))
+@click.option("--prefix", default="", help="Put this before each secret's and setting's name.")
+@click.option(
+    "--as", "plural", type=click.Choice(("secrets", "settings")),
+    help="What the variables of a .env file become (default: secrets).",
+)  # fmt: skip
+@click.option("--machine", metavar="NAME", help="Run the services of a Compose file on this node.")
+@click.option(
+    "--to", "path", type=click.Path(path_type=Path), metavar="FILE",
+    help="Write the documents with their secret values to this new file, with mode 600.",
+)  # fmt: skip
+@click.option("--apply", is_flag=True, help="Print the plan and write it to the cluster.")
+@connection.add_connection_options
+def command(
+    addr: str | None,
+    file: str,
+    prefix: str,
+    plural: str | None,
+    machine: str | None,
+    path: Path | None,
+    *,
+    apply: bool,
+) -> None:
+    if apply and path:
+        raise UsageError("--to and --apply cannot be used together")
+    conversion = Conversion(check_prefix(prefix))
+    name = "stdin" if file == "-" else file
+    text = read_text_stream(sys.stdin.buffer, name=name) if file == "-" else read_text_file(file)
+    try:
+        _convert(name, text, conversion, plural, machine)
+        _report_and_check(conversion)
+    except TextParseError as error:
+        raise ConfigError(f"{name}:{error.line}:{error.column}: {error.problem}") from None
+    except MalformedInput as error:
+        raise ConfigError(f"{name}: {error}") from None
+    documents = conversion.documents
+    count = format_count(len(documents), "document")
+    if apply:
+        loaded = [ResourceDocument(name, body["kind"], body["name"], body) for body in documents]
+        apply_loaded_documents(addr, LoadedDocuments(loaded, files=1))
+    elif path:
+        write_atomic(path, "---\n".join(map(dump, documents)).encode(), overwrite=False)
+        result = {"file": str(path), "documents": len(documents)}
+        output.print_result(result, text=lambda: output.print_line(f"{path}: {count}"))
+    else:
+        output.print_result([_hide_secret_value(document) for document in documents])
+        output.print_notice(f"{count}; nothing was written: add --apply, or --to FILE")
+
+
+def _convert(
+    name: str, text: str, conversion: Conversion, plural: str | None, machine: str | None
+) -> None:
+    file_format = detect_format(name, text)
+    if file_format is None:
+        formats = ", ".join(f.value for f in FileFormat if f not in ALTERNATIVES)
+        raise ConfigError(
+            f"{name}: found nothing to import; allowed: {formats}",
+            hint="for HeroCtl documents, use heroctl apply",
+        )
+    if file_format in ALTERNATIVES:
+        message = f"{name}: this is {file_format.value}, which cannot be imported"
+        raise ConfigError(message, hint=ALTERNATIVES[file_format])
+    if _SOPS_VALUE.search(text):
+        raise ConfigError(f"{name}: its values are encrypted with SOPS: decrypt it first")
+    for option, value, applies_to in (
+        ("--as", plural, FileFormat.ENV),
+        ("--machine", machine, FileFormat.COMPOSE),
+    ):
+        if value and file_format is not applies_to:
+            raise UsageError(f"{option} is for {applies_to.value}, but this is {file_format.value}")
+    if file_format is FileFormat.ENV:
+        convert_env_file(text, conversion, kind="setting" if plural == "settings" else "secret")
+    elif file_format is FileFormat.KUBERNETES:
+        convert_kubernetes(parse_foreign_documents(text), conversion)
+    elif file_format is FileFormat.CONSUL:
+        convert_consul(parse_foreign_documents(text), conversion)
+    else:
+        convert_compose(parse_foreign_documents(text), conversion, machine)
+
+
+def _report_and_check(conversion: Conversion) -> None:
+    """Print what is not carried over, and raise MalformedInput if the rest is unusable."""
+    for entry in conversion.omitted:
+        output.warn(output.escape_to_single_line(f"not imported: {entry}"))
+    for warning in conversion.warnings:
+        output.warn(output.escape_to_single_line(warning))
+    if not conversion.documents:
+        raise MalformedInput("nothing in it can be imported")
+    counts = Counter(f"{body['kind']} {body['name']}" for body in conversion.documents)
+    if duplicates := [name for name, count in counts.items() if count > 1]:
+        raise MalformedInput(f"defined more than once: {', '.join(duplicates)}")
+
+
+def _hide_secret_value(document: dict[str, Any]) -> dict[str, Any]:
+    """Replace a secret's value with a field that `apply` refuses, so the mask is never stored."""
+    if document["kind"] != "secret":
+        return document
+    visible = {key: item for key, item in document.items() if key not in ("value", "value_base64")}
+    return visible | {"value_hidden": True}

@@ -1,0 +1,100 @@
+"""Convert a .env file to secrets or settings.
+
+This is the adapter for python-dotenv, which defines how quotes, escapes and comments are read.
+"""
+
+from __future__ import annotations
+
+import io
+import re
+from collections.abc import Iterator
+from typing import Final
+
+from dotenv.parser import Binding, parse_stream
+
+from heroctl_core.toolkit import variables
+from heroctl_core.toolkit.values import describe_character, find_stray_character
+
+from ..values.environment import format_mapping_option
+from .conversion import Conversion, MalformedInput
+
+_REFERENCE: Final = re.compile(r"\$[{(]|^\$[A-Z_]+\b")
+_QUOTED_VALUE: Final = re.compile(r"[^=]*=\s*['\"]")
+
+
+def is_env_file(text: str) -> bool:
+    """Return whether the text has assignments and nothing else but comments."""
+    bindings = list(_parse_bindings(text))
+    return bool(bindings) and not any(_find_problem(binding) for _, binding in bindings)
+
+
+def convert_env_file(text: str, conversion: Conversion, *, kind: str) -> None:
+    """Add a secret or setting for each variable, or raise MalformedInput."""
+    last: dict[str, tuple[int, Binding]] = {}
+    for line, binding in _parse_bindings(text):
+        if problem := _find_problem(binding):
+            raise MalformedInput(f"line {line} {problem}")
+        assert binding.key is not None
+        if binding.key in last:
+            earlier = f"{binding.key} in line {last[binding.key][0]}"
+            conversion.omit(earlier, f"line {line} sets it again")
+        last[binding.key] = line, binding
+    for variable, (_, binding) in last.items():
+        data = (binding.value or "").encode()
+        if kind == "setting":
+            conversion.add_setting(variable, data)
+        elif variables.derive_variable_name(variable) == variable:
+            conversion.add_secret(variable, data)
+        else:
+            conversion.add_secret(variable, data, **{variables.SPELLING_KEY: variable})
+        conversion.warnings += _find_name_differences(kind, variable, conversion.prefix + variable)
+        conversion.warnings += (f"{variable} {text}" for text in _find_value_surprises(binding))
+
+
+def _parse_bindings(text: str) -> Iterator[tuple[int, Binding]]:
+    """Yield each statement with its line number. All line endings are read as line feeds."""
+    for binding in parse_stream(io.StringIO(text, newline=None)):
+        if binding.key is not None or binding.error:
+            source = binding.original.string
+            blank_lines = source[: len(source) - len(source.lstrip())].count("\n")
+            yield binding.original.line + blank_lines, binding
+
+
+def _find_problem(binding: Binding) -> str | None:
+    """Explain why a statement is invalid without quoting it, since it may be part of a secret."""
+    if binding.error and _QUOTED_VALUE.match(binding.original.string):
+        return "has a quote that is never closed, or text after the closing quote"
+    if binding.key is None or binding.value is None:
+        return "is not NAME=VALUE; begin a comment with #, and quote a value with several lines"
+    if stray := find_stray_character(binding.key):
+        return f"has {describe_character(stray)} in the name: remove that character"
+    if not variables.VARIABLE_NAME.fullmatch(binding.key):
+        return "has an invalid name; allowed: ASCII letters, digits, '_', '.' and '-'"
+    if "\0" in binding.value:
+        return "contains a NUL byte, which a variable cannot hold"
+    return None
+
+
+def _find_name_differences(kind: str, variable: str, name: str) -> Iterator[str]:
+    """Yield a warning if `heroctl exec` would not set this variable under the same name."""
+    derived = variables.derive_variable_name(variable, variable if kind == "secret" else "")
+    option = format_mapping_option(kind, variable, name)
+    if variables.is_protected_variable(derived):
+        yield f"{variable} is protected: exec sets it only with {option}"
+    elif derived != variable:
+        yield f"exec will set {variable} as {derived}: to keep its name, add {option}"
+
+
+def _find_value_surprises(binding: Binding) -> Iterator[str]:
+    """Yield the ways in which another .env reader, or the author, may understand a value."""
+    value, source = binding.value or "", binding.original.string
+    if _REFERENCE.search(value):
+        yield "contains a reference with $, which is stored as written and never expanded"
+    if _QUOTED_VALUE.match(source):
+        return
+    if value.startswith("`"):
+        yield "begins with a backtick, which is stored as part of the value"
+    elif "#" in value:
+        yield "contains an unquoted #, which is stored as part of the value"
+    elif stray := find_stray_character(value):
+        yield f"contains {describe_character(stray)}, which is stored as part of the value"

@@ -1,0 +1,1 @@
+"""Deliver secrets and settings to other programs, as variables or rendered files."""

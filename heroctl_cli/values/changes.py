@@ -1,0 +1,75 @@
+"""Notice changes to selected secrets and settings, across outages and restores."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Iterable
+from typing import Final
+
+import click
+
+from heroctl_core import Client
+from heroctl_core.errors import HeroctlError
+
+from ..terminal import output
+from .selection import Selector
+
+_RETRY_DELAY_S: Final = 1.0
+_MAX_RETRY_DELAY_S: Final = 30.0
+_SETTLE_S: Final = 0.2  # A burst of writes within this time causes one refresh.
+
+
+class ChangeMonitor:
+    """Call a function whenever selected values may have changed.
+
+    Each watch also causes a call when it opens and when it breaks, so no change is missed.
+    """
+
+    def __init__(self, open_client: Callable[[], Client]) -> None:
+        self._open_client = open_client
+        self._context = click.get_current_context()
+        self._selectors: frozenset[Selector] = frozenset()
+        self._watched_kinds: set[str] = set()
+        self._changed = threading.Event()
+
+    def select(self, selectors: Iterable[Selector]) -> None:
+        """Replace the selection, and start watching any kind that is new."""
+        previous, self._selectors = self._selectors, frozenset(selectors)
+        if self._selectors - previous:
+            self._changed.set()  # Changes to these values have been ignored so far.
+        for kind in {selector.kind for selector in self._selectors} - self._watched_kinds:
+            self._watched_kinds.add(kind)
+            threading.Thread(target=self._watch_kind, args=(kind,), daemon=True).start()
+
+    def run(self, refresh: Callable[[], object], fallback: str) -> None:
+        """Call `refresh` after each change, forever, and retry it when it fails.
+
+        Each new error is printed once as a warning, after the text `fallback`.
+        """
+        reported, retry_s = None, None
+        while True:
+            self._changed.wait(retry_s)
+            time.sleep(_SETTLE_S)
+            self._changed.clear()
+            try:
+                refresh()
+                reported, retry_s = None, None
+            except HeroctlError as error:
+                if error.message != reported:
+                    with self._context.scope(cleanup=False):
+                        output.warn(f"{fallback}: {error.message}")
+                reported = error.message
+                retry_s = min(2 * retry_s, _MAX_RETRY_DELAY_S) if retry_s else _RETRY_DELAY_S
+
+    def _watch_kind(self, kind: str) -> None:
+        while True:
+            try:
+                with self._open_client() as client, client.watch(f"{kind}s/") as watch:
+                    self._changed.set()
+                    for change in watch:
+                        if any(s.matches(kind, change.name) for s in self._selectors):
+                            self._changed.set()
+            except HeroctlError:  # The refresh reports the error if it persists.
+                self._changed.set()
+                time.sleep(_RETRY_DELAY_S)

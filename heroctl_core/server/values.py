@@ -1,0 +1,79 @@
+"""The route that reads a program's secrets and settings from a single revision."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from .. import limits
+from ..catalogue.access_control.authorization import Actor
+from ..catalogue.reads import check_list_permission
+from ..catalogue.values import check_name
+from ..errors import CommandRejected
+from ..kinds import KINDS
+from ..state.machine import View
+from . import documents
+from .declaration import operation
+from .node_interface import ApiNode
+from .resource_routes import PAGE_BYTES, get_service
+from .resources import DOCUMENTS
+from .route import Retry
+from .schemas import any_of
+from .wire import ApiReply
+
+_RESULT: Final = {"revision": int, "items": [any_of(DOCUMENTS["secret"], DOCUMENTS["setting"])]}
+
+
+@operation("POST /v1/values", retry=Retry.SAFE, body="selection", returns=_RESULT)
+def read_values(
+    node: ApiNode,
+    actor: Actor,
+    *,
+    secrets: list[str] | None = None,
+    settings: list[str] | None = None,
+    secret_prefixes: list[str] | None = None,
+    setting_prefixes: list[str] | None = None,
+) -> ApiReply:
+    """Return secrets with their values and settings, by name or prefix, all from one revision.
+
+    Names that do not exist are omitted, as are rows under a prefix that the caller may not see.
+    """
+    selections = (
+        ("secret", secrets or [], secret_prefixes or []),
+        ("setting", settings or [], setting_prefixes or []),
+    )
+    view = node.view()
+    encoded: list[bytes] = []
+    size_bytes = 0
+    for kind, names, prefixes in selections:
+        service = get_service(node, kind)
+        for name, row in sorted(dict(_select_rows(view, actor, kind, names, prefixes)).items()):
+            actor.check("read", kind, name)
+            resource = service._decode_full_row(name, row)
+            encoded.append(documents.encode_document(documents.serialize_resource(resource)))
+            size_bytes += len(encoded[-1])
+            if size_bytes > PAGE_BYTES:
+                message = f"the selected values have more than {PAGE_BYTES} bytes"
+                raise CommandRejected("too_large", message, hint="select a longer prefix")
+    return ApiReply(b'{"revision":%d,"items":[%b]}' % (view.revision, b",".join(encoded)))
+
+
+def _select_rows(
+    view: View, actor: Actor, kind: str, names: list[str], prefixes: list[str]
+) -> Iterator[tuple[str, bytes]]:
+    """Yield the named rows, and the rows under the prefixes that the actor may see."""
+    for count, limit, noun in (
+        (len(names), limits.API_OPERATIONS, "names"),
+        (len(prefixes), limits.VALUE_PREFIXES, "prefixes"),
+    ):
+        if count > limit:
+            message = f"the selection has {count} {kind} {noun}, the limit is {limit}"
+            raise CommandRejected("too_large", message)
+    table = KINDS[kind].table
+    for name in names:
+        actor.check("read", kind, check_name(kind, name))  # A denial must not reveal what exists.
+        if (row := view.get(table, name)) is not None:
+            yield name, row
+    for prefix in prefixes:
+        check_list_permission(actor, kind)
+        yield from (item for item in view.items(table, prefix) if actor.may_see(kind, item[0]))

@@ -1,0 +1,19 @@
+"""Convert secrets and settings to environment variables, as `heroctl exec` does."""
+
+from ..base.variables import (
+    SPELLING_KEY,
+    VARIABLE_NAME,
+    check_prefix,
+    derive_variable_name,
+    encode_value,
+    is_protected_variable,
+)
+
+__all__ = [
+    "SPELLING_KEY",
+    "VARIABLE_NAME",
+    "check_prefix",
+    "derive_variable_name",
+    "encode_value",
+    "is_protected_variable",
+]

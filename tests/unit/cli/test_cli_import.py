@@ -1,0 +1,252 @@
+"""Tests for `heroctl import`, and for recognizing its formats in other commands."""
+
+from __future__ import annotations
+
+import json
+import stat
+from base64 import b64encode
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.harness.memory_node import ServedNode
+
+SECRET = "s3cr3tXq9"
+ENV = f"""\
+# Shop
+export DB_PASSWORD='{SECRET} # kept'
+
+http_proxy = http://proxy:3128  # a comment
+EMPTY=
+UNSET= # nothing
+KEY="first
+second\\tcolumn"
+URL=${{HOST}}/ü
+"""
+VALUES = {
+    "DB_PASSWORD": f"{SECRET} # kept",
+    "http_proxy": "http://proxy:3128",
+    "EMPTY": "",
+    "UNSET": "",
+    "KEY": "first\nsecond\tcolumn",
+    "URL": "${HOST}/ü",
+}
+KUBERNETES = f"""\
+apiVersion: v1
+kind: List
+items:
+- apiVersion: v1
+  kind: Secret
+  type: Opaque
+  metadata: {{name: db, namespace: prod, annotations: {{last-applied: {SECRET}}}}}
+  data: {{user: c2hvcA==, pin: b2xk, der: /wA=}}
+  stringData: {{pin: 0123}}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata: {{name: web}}
+data:
+  country: NO
+  app.ini: |
+    a=1
+binaryData: {{logo: /wA=}}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {{name: web}}
+"""
+CONSUL = json.dumps(
+    [
+        {"key": "app/", "flags": 0, "value": ""},
+        {"key": "app/port", "flags": 42, "value": b64encode(b"080").decode()},
+        {"key": "app/empty", "flags": 0, "value": None},
+        {"key": "app/binary", "flags": 0, "value": "/wA="},
+    ],
+    indent="\t",
+)
+COMPOSE = f"""\
+x-common: &common
+  image: shop/web:2
+  restart: always
+services:
+  web:
+    <<: *common
+    command: serve --motd "costs $$5"
+    environment: [MODE=on, "DB=postgres://shop:{SECRET}@db/shop", INHERITED, "HOST=${{HOST}}"]
+    ports: ["22:22", 9000, "127.0.0.1:81:81", "53:53/udp", {{target: 80, published: 8080}}]
+    deploy: {{replicas: 2, resources: {{limits: {{memory: 0.5G, cpus: 1}}}}}}
+  db:
+    image: postgres:17
+    environment: {{POSTGRES_PASSWORD: {SECRET}}}
+    volumes: [data:/var/lib/data/, ./init:/init]
+  built: {{build: .}}
+  wrapped: {{image: a, entrypoint: b}}
+  tagged: {{image: "a:${{TAG}}"}}
+"""
+SECRET_HEAD = "apiVersion: v1\nkind: Secret\nmetadata: {name: a}\n"
+CRONTAB = "MAILTO=ops\n# nightly\n*/5 3 * * mon-fri /usr/bin/backup\n"
+HCL = 'job "web" {\n  datacenters = ["dc1"]\n}\n'
+
+
+def read_secrets(served: ServedNode) -> dict[str, Any]:
+    secrets = served.node.secrets
+    return {item.name: secrets.get(item.name).value for item in secrets.list()}
+
+
+def read_settings(served: ServedNode) -> dict[str, Any]:
+    return {item.name: item.value for item in served.node.settings.list()}
+
+
+@pytest.mark.parametrize(
+    ("encoding", "newline"), [("utf-8", "\n"), ("utf-8-sig", "\r\n"), ("utf-16", "\r\n")]
+)
+def test_env_file_is_imported_as_editors_save_it(
+    cli: Any, served: ServedNode, encoding: str, newline: str
+) -> None:
+    data = ENV.replace("\n", newline).encode(encoding)
+    done = cli("import", "-", "--prefix", "shop/", "--apply", stdin=data)
+    assert (done.code, done.out) == (0, "created: 6 secrets\n")
+    assert read_secrets(served) == {f"shop/{k}": v.encode() for k, v in VALUES.items()}
+    assert "create  secret shop/KEY" in done.err and "URL contains a reference" in done.err
+    assert SECRET not in done.err
+    again = cli("import", "-", "--prefix", "shop/", "--apply", stdin=data)
+    assert again.out == "unchanged: 6 secrets\n"
+
+
+def test_review_hides_secrets_and_cannot_be_applied(cli: Any, served: ServedNode) -> None:
+    review = cli("import", "-", stdin=ENV)
+    assert review.code == 0 and "name: DB_PASSWORD" in review.out
+    assert SECRET not in review.out + review.err
+    refused = cli("apply", "-f", "-", stdin=review.out)
+    assert refused.code != 0 and "value_hidden" in refused.err
+    assert read_secrets(served) == {}
+
+
+def test_written_file_is_private_complete_and_never_overwritten(
+    cli: Any, served: ServedNode, tmp_path: Path
+) -> None:
+    path = tmp_path / "shop.yaml"
+    assert cli("import", "-", "--to", path, stdin=ENV).code == 0
+    assert stat.S_IMODE(path.stat().st_mode) == 0o600
+    assert cli("import", "-", "--to", path, stdin="A=1").code == 2
+    assert cli("apply", "-f", path).code == 0
+    assert read_secrets(served) == {name: value.encode() for name, value in VALUES.items()}
+
+
+def test_import_names_each_variable_that_would_change(cli: Any, served: ServedNode) -> None:
+    text = "A=1\n\nA=2\nlower=1\nPYTHONPATH=x\nCOLOR=a#b\nTICK=`a`\n"
+    done = cli("import", "-", "--as", "settings", "--prefix", "s/", "--apply", stdin=text)
+    assert read_settings(served)["s/A"] == "2"
+    for warning in (
+        "not imported: A in line 1: line 3 sets it again",
+        "will set lower as LOWER: to keep its name, add --setting lower=s/lower",
+        "only with --setting PYTHONPATH=s/PYTHONPATH",
+        "COLOR contains an unquoted #",
+        "TICK begins with a backtick",
+    ):
+        assert warning in done.err
+
+
+def test_kubernetes_values_keep_their_spelling(cli: Any, served: ServedNode) -> None:
+    done = cli("import", "-", "--apply", stdin=KUBERNETES)
+    assert read_secrets(served) == {"db/user": b"shop", "db/pin": b"0123", "db/der": b"\xff\0"}
+    assert read_settings(served) == {"web/country": "NO", "web/app.ini": "a=1\n"}
+    for omitted in ("type, metadata.namespace, metadata.annotations", "web/logo", "Deployment web"):
+        assert omitted in done.err
+    assert SECRET not in done.err
+
+
+def test_consul_export_becomes_text_settings(cli: Any, served: ServedNode) -> None:
+    done = cli("import", "-", "--apply", stdin=CONSUL)
+    assert read_settings(served) == {"app/port": "080", "app/empty": ""}
+    for omitted in ("app/: folders", "app/port: flags", "app/binary: a setting cannot hold"):
+        assert f"not imported: {omitted}" in done.err
+
+
+def test_compose_service_becomes_a_job(cli: Any, served: ServedNode) -> None:
+    done = cli("import", "-", "--prefix", "shop/", "--apply", stdin=COMPOSE)
+    (job,) = served.node.jobs.list()
+    assert job.name == "shop-web"
+    assert job.spec == {
+        "run_by": "heroctl",
+        "image": "shop/web:2",
+        "command": ["serve", "--motd", "costs $5"],
+        "env": {"MODE": "on"},
+        "secrets": {"DB": "shop/web/DB"},
+        "ports": {"port_22": 22, "port_9000": 9000, "port_8080": 80},
+        "host_ports": {"port_22": 22, "port_8080": 8080},
+        "replicas": 2,
+        "resources": {"memory_mb": 512},
+    }
+    assert [(s.name, s.metadata) for s in served.node.secrets.list()] == [
+        ("shop/web/DB", {"jobs": "shop-web"})
+    ]
+    for omitted in (
+        *("x-common", "restart", "INHERITED", "environment HOST", "127.0.0.1:81:81", "53:53/udp"),
+        *("limits.cpus", "add --machine", "service built", "service wrapped", "service tagged"),
+    ):
+        assert omitted in done.err
+    assert SECRET not in done.err
+
+
+def test_compose_volume_stays_on_the_chosen_machine(cli: Any) -> None:
+    done = cli("import", "-", "--machine", "node-1", "-o", "json", stdin=COMPOSE)
+    spec = json.loads(done.out)[-1]["spec"]
+    assert spec["machines"] == ["node-1"]
+    assert spec["volumes"] == [{"name": "data", "path": "/var/lib/data"}]
+    assert "volume ./init:/init" in done.err and SECRET not in done.out
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        (f'A=1\n\nB="{SECRET}\n', "line 3 has a quote that is never closed"),
+        (f"A=1\n{SECRET}\n", "line 2 is not NAME=VALUE"),
+        (f"A=1\n{SECRET}+/==\n", "line 2 has an invalid name"),
+        ("A=1\nB\u200b=2\n", "U+200B"),
+        ("A=1\nB=a\0b\n", "NUL"),
+        ("A=1\nB=ENC[AES256_GCM,data:x]\n", "SOPS"),
+        ("A=1\nB..C=2\n", '".."'),
+        (SECRET_HEAD + f"data: {{a: YQ==, b: {SECRET}}}", "data.b is not valid base64"),
+        (SECRET_HEAD + "stringData: {a: 1, a: 2}", "duplicate key"),
+        (SECRET_HEAD + f"stringData:\n  a: !{SECRET} x", "tags are not supported"),
+        (SECRET_HEAD + "stringData:\n  a: {{ .Values.a }}", "template"),
+        (SECRET_HEAD + "stringData: &a {b: *a}", "nested too deeply"),
+        (SECRET_HEAD + f"stringData:\n  a: '{SECRET}", "never closed"),
+        ("---\n".join([SECRET_HEAD + "data: {a: YQ==}\n"] * 2), "more than once: secret a/a"),
+        ('[{"key": "a", "value": "YQ=="}, {"key": "b"}]', "entry 2 needs a key and a value"),
+        ("services: {a: {image: a}, b: {image: b, ports: 80}}", "ports is text, not a list"),
+        ("kind: job\nname: web\n", "heroctl apply"),
+        ("# nothing\n", "found nothing to import"),
+        (CRONTAB, "a crontab"),
+        (HCL, "HCL"),
+    ],
+)
+def test_malformed_file_writes_nothing(
+    cli: Any, served: ServedNode, text: str, message: str
+) -> None:
+    revision = served.node.revision
+    done = cli("import", "-", "--apply", stdin=text)
+    assert done.code != 0 and message in done.err and SECRET not in done.err
+    assert served.node.revision == revision
+
+
+@pytest.mark.parametrize("command", [("apply",), ("secret", "put"), ("setting", "put")])
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        (ENV, "a .env file, not a HeroCtl document; convert it with: heroctl import"),
+        (KUBERNETES, "this is a Kubernetes manifest"),
+        (CONSUL, "this is a Consul KV export"),
+        (COMPOSE, "this is a Compose file"),
+        (CRONTAB, "this is a crontab"),
+        (HCL, "this is HCL"),
+    ],
+    ids=["env", "kubernetes", "consul", "compose", "crontab", "hcl"],
+)
+def test_other_commands_name_the_format(
+    cli: Any, command: tuple[str, ...], text: str, message: str
+) -> None:
+    done = cli(*command, "-f", "-", stdin=text)
+    assert done.code == 2 and message in done.err and SECRET not in done.err
