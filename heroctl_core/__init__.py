@@ -134,6 +134,7 @@ if TYPE_CHECKING:
     from .state.table_view import TableView
     from .tasks.runner import ActiveRun
     from .typed_extension import AsyncTypedTable, TypedExtension, TypedTable
+    from .values.job_status import JobStatus
     from .values.permissions import Decision, Policy, Role, Rule, Token, TokenWritten
     from .values.rows import (
         Change,
@@ -244,6 +245,7 @@ _MODULE_BY_NAME: Final = {
         "state.table_view": "TableView",
         "tasks.runner": "ActiveRun",
         "typed_extension": "AsyncTypedTable TypedExtension TypedTable",
+        "values.job_status": "JobStatus",
         "values.permissions": "Decision Policy Role Rule Token TokenWritten",
         "values.rows": (
             "Change ExtensionRow HeldLock IngressRoute Job MetricSeries Node NodeStatus Secret "
@@ -284,7 +286,9 @@ __all__ = [
     "Damaged", "Decision", "Delivery", "Denied", "Doctor", "Download", "DrillHost", "Election",
     "EpochChanged", "Evidence", "Expectation", "Extension", "ExtensionRow", "ExtensionTable",
     "FileFault", "Finding", "FindingLevel", "GroupMember", "Groups", "HeldLock", "HeroctlError",
-    "Ingress", "IngressRoute", "Invalid", "Job", "Jobs", "Leases", "Lifecycle", "LocalCopy", "Lock",
+    "Ingress", "IngressRoute", "Invalid", "Job",
+    "JobStatus", "Jobs",
+    "Leases", "Lifecycle", "LocalCopy", "Lock",
     "LockHeld", "LockLost", "Locks", "Loss", "MadeOf", "Manifest", "ManifestHeader", "Member",
     "Members", "Membership", "MetricSeries", "Metrics", "Mode", "NoKey", "NoLeader", "Node",
     "NodeFault", "NodeStatus", "Nodes", "NonBlockingLogHandler", "NotAnArchive", "NotApplied",

@@ -578,6 +578,7 @@ class ControlPlane(NodeCoordination):
             self._runtime,
             self.backups,
             self.tasks,
+            self.jobs,
             self._node_backups,
             self._data_dir,
             self._credentials,

@@ -2,31 +2,20 @@
 
 from __future__ import annotations
 
-import click
+from typing import Any
 
-from heroctl_core import build_path
+from heroctl_core.values.job_status import JobStatus
 
-from ..cluster import connection
-from ..cluster.names import add_name_argument
-from ..documents import reading
 from ..resource import build_resource_group
-from ..terminal import output
+from .job_progress import run_status_command, wait_for_job
+from .job_release import adopt_job, resume_jobs
 
 
-@click.command(
-    "status", help="Set a job's observed status. The status is a mapping with arbitrary keys."
-)
-@add_name_argument("job")
-@reading.add_source_option(metavar="FILE|-")
-@connection.add_connection_options
-def _set_job_status(addr: str | None, name: str, sources: tuple[str, ...]) -> None:
-    status = reading.load_mapping(sources)
-    with connection.connect(addr) as client:
-        response = client.request(
-            "PUT", build_path("job-status", name), body={"status": status}
-        ).body
-    result = {"kind": "job", "name": name, **response}
-    output.print_result(result, text=lambda: output.print_line(f"job {name}: status written"))
+def _summarize_status(item: dict[str, Any]) -> object:
+    """Shorten a status that the scheduler wrote, and return any other status as it is."""
+    stored = item["meta"].get("status")
+    status = JobStatus.from_json(stored)
+    return stored if status is None else f"{status.state} {status.running}/{status.desired}"
 
 
 command = build_resource_group(
@@ -36,7 +25,8 @@ command = build_resource_group(
         "IMAGE": "spec.image",
         "REPLICAS": "spec.replicas",
         "LABELS": "labels",
-        "STATUS": "meta.status",
+        "STATUS": _summarize_status,
     },
 )
-command.add_command(_set_job_status)
+for subcommand in (run_status_command, wait_for_job, resume_jobs, adopt_job):
+    command.add_command(subcommand)

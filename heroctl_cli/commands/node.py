@@ -7,7 +7,7 @@ import time
 import click
 
 from heroctl_core import build_path
-from heroctl_core.errors import NotApplied, OutcomeUnknown, Unreachable
+from heroctl_core.errors import NotApplied, NotFound, OutcomeUnknown, Unreachable
 
 from ..cluster import connection
 from ..cluster.names import add_name_argument
@@ -51,6 +51,32 @@ def _send_heartbeat(addr: str | None, name: str, body: dict[str, int]) -> None:
         client.request("PUT", build_path("node-heartbeat", name), body=body)
 
 
+@click.command(
+    "drain",
+    help="Move the replicas off a machine, and place no more there. Jobs that name the machine in "
+    "`machines` stay.",
+)
+@add_name_argument("node")
+@click.option("--undo", is_flag=True, help="Allow new replicas on the machine again.")
+@connection.add_connection_options
+def _drain_node(addr: str | None, name: str, *, undo: bool) -> None:
+    # A drain is a row of its own, so that applying the node's document does not undo it.
+    from heroctl_core.values.allocation import DRAINS_PREFIX
+
+    with connection.connect(addr) as client:
+        if undo:
+            try:
+                client.settings.delete(DRAINS_PREFIX + name)
+            except NotFound:
+                client.nodes.get(name)  # Only an unknown node is an error.
+        else:
+            client.nodes.get(name)
+            client.settings.put(DRAINS_PREFIX + name, {})
+    text = f"node {name}: {'accepts replicas' if undo else 'draining'}"
+    result = {"kind": "node", "name": name, "drained": not undo}
+    output.print_result(result, text=lambda: output.print_line(text))
+
+
 command = build_resource_group(
     "node",
     "Manage the machines registered in the catalog. For the cluster's own members, see heroctl "
@@ -64,3 +90,4 @@ command = build_resource_group(
     },
 )
 command.add_command(_run_heartbeat_command)
+command.add_command(_drain_node)

@@ -26,6 +26,7 @@ from heroctl_core.interpreter import (
     suspend_gc,
 )
 from heroctl_core.limits import RESERVED_FILES
+from heroctl_core.orchestration.scheduler import Scheduler
 from heroctl_core.version import __version__
 
 from ..terminal import logs, output, signals
@@ -62,7 +63,7 @@ def _run_node(
     with suspend_gc():
         plane = _open_node(path, settings, bootstrap=bootstrap)
         freeze_gc()
-    with plane:
+    with plane, Scheduler(plane):
         plane.serve()
         config = plane.config
         _log.info(

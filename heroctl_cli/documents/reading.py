@@ -72,13 +72,13 @@ class LoadedDocuments:
         return [entry.file for entry in self.skipped if entry.may_contain_documents]
 
 
-def add_source_option(*, metavar: str) -> Callable[[F], F]:
+def add_source_option(*, metavar: str, required: bool = True) -> Callable[[F], F]:
     """Add the repeatable -f option, which names the files to read documents from."""
     help_text = "YAML or JSON with one document, a list, or several documents separated by ---."
     # The type enables shell completion. Errors are reported when the file is read.
     path = click.Path(allow_dash=True)
     return click.option(
-        "-f", "--file", "sources", required=True, multiple=True, type=path, metavar=metavar,
+        "-f", "--file", "sources", required=required, multiple=True, type=path, metavar=metavar,
         help=f"{help_text} Use - for stdin. Can be repeated.",
     )  # fmt: skip
 

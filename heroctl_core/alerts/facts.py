@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from ..catalogue.backup_records import Archive, RestoreTest, Run
 from ..values.tasks import Task
+
+if TYPE_CHECKING:
+    from ..values.job_status import JobStatus
 
 HOUR_MS: Final = 3_600_000
 DAY_MS: Final = 24 * HOUR_MS
@@ -85,6 +88,9 @@ class AlertFacts:
     tasks: tuple[Task, ...] = ()
     # The number of seconds for which no process has held each task.
     unheld: Mapping[str, float] = field(default_factory=dict)
+    jobs: Mapping[str, JobStatus] = field(default_factory=dict)  # those with `run_by: heroctl`
+    # The number of seconds for which each job has had too few ready replicas.
+    short_of_replicas: Mapping[str, float] = field(default_factory=dict)
     unreadable_records: tuple[str, ...] = ()  # The names of undecodable backup records.
     # The error of each fact or rule that could not be evaluated.
     failures: Mapping[str, str] = field(default_factory=dict)

@@ -25,6 +25,7 @@ from .facts import DAY_MS, HOUR_MS, AlertFacts, BackupFacts, RestoreTestFacts
 
 if TYPE_CHECKING:
     from ..base.schedule import Schedule
+    from ..values.job_status import JobStatus
 
 T = TypeVar("T")
 
@@ -47,6 +48,9 @@ class Observer:
     uptime_s: Callable[[], float]  # This clock is monotonic.
     lag_s: Callable[[], Mapping[str, float]]  # The backup lag of each destination in seconds.
     scheduled: Tasks
+    job_statuses: Callable[[], Mapping[str, JobStatus]] = dict
+    # The uptime at which each job was first seen with too few replicas.
+    _short_since_s: dict[str, float] = field(default_factory=dict, init=False)
     # The uptime at which each task was first seen without a holder.
     _unheld_since_s: dict[str, float] = field(default_factory=dict, init=False)
     _last_values: dict[str, Any] = field(
@@ -73,6 +77,8 @@ class Observer:
             return value
 
         accepts_writes = status.mode in (Mode.NORMAL, Mode.DEGRADED)
+        jobs: Mapping[str, JobStatus] = read_fact_or_last_value("jobs", self.job_statuses, {})
+        short = [n for n, job in jobs.items() if job.running < job.desired and job.state != "held"]
         return AlertFacts(
             now_ms=now_ms,
             since_ms=since_ms,
@@ -94,6 +100,8 @@ class Observer:
             unheld=read_fact_or_last_value(
                 "task holders", self._measure_task_seconds_without_holder, {}
             ),
+            jobs=jobs,
+            short_of_replicas=_update_durations(self._short_since_s, short, self.uptime_s()),
             unreadable_records=self.records.unreadable(),
             failures=isolation.failures,
         )
@@ -110,10 +118,7 @@ class Observer:
         unheld_names = [
             name for name in names if machine.get(LOCKS, TASK_LOCK_PREFIX + name) is None
         ]
-        since = {name: self._unheld_since_s.get(name, now_s) for name in unheld_names}
-        self._unheld_since_s.clear()
-        self._unheld_since_s.update(since)
-        return {name: now_s - at_s for name, at_s in since.items()}
+        return _update_durations(self._unheld_since_s, unheld_names, now_s)
 
     def _gather_backup_facts(self) -> BackupFacts | None:
         if self.replicator.machine.is_rehearsal:  # A rehearsal cluster makes no backups.
@@ -196,6 +201,16 @@ class Observer:
         schedule, now_ms = Schedule(cron, self.plan().timezone), self.replicator.clock_ms()
         max_age_ms = INTERVALS_MAX * _get_longest_schedule_gap_ms(schedule)
         return max_age_ms + schedule.compute_clock_setback_ms(now_ms - max_age_ms - HOUR_MS, now_ms)
+
+
+def _update_durations(
+    since_s: dict[str, float], names: list[str], now_s: float
+) -> dict[str, float]:
+    """Keep only `names` in `since_s`, and return for how many seconds each has been there."""
+    current = {name: since_s.get(name, now_s) for name in names}
+    since_s.clear()
+    since_s.update(current)
+    return {name: now_s - at_s for name, at_s in current.items()}
 
 
 @cache

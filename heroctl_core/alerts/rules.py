@@ -19,6 +19,7 @@ from typing import Final
 from ..base.formatting import quote_last_argument
 from ..base.isolation import Isolation
 from . import backup_rules as backups
+from . import job_rules as jobs
 from . import node_rules as nodes
 from . import task_rules as tasks
 from .alert import Alert, AlertProblem, ProblemsBySubject, Severity, format_action
@@ -223,6 +224,27 @@ RULES: Final = (
         "upgrade tzdata or HeroCtl on this node and restart it, change the schedule, or delete it",
         ("heroctl task delete {}",),
         is_local=True,
+    ),
+    AlertRule(
+        "job_replicas_missing",
+        _WARNING,
+        jobs.find_missing_replicas,
+        "check the job's status to see what it is waiting for",
+        ("heroctl job status {}",),
+    ),
+    AlertRule(
+        "job_rollout_failed",
+        _WARNING,
+        jobs.find_failed_rollouts,
+        "fix the cause and put the job again, or return to its previous spec",
+        ("heroctl job status {}", "heroctl job revert {}"),
+    ),
+    AlertRule(
+        "job_held",
+        _WARNING,
+        jobs.check_held_jobs,
+        "release the jobs that run as they are stored; the command lists the others",
+        ("heroctl job resume --all",),
     ),
     AlertRule(
         "read_only",

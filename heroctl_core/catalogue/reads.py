@@ -94,6 +94,10 @@ class StateReader:
         """Return a number that changes whenever the table `kind` changes on this node."""
         return self._replicator.machine.fingerprint(kind)
 
+    def count(self, kind: str) -> int:
+        """Return the number of rows in the table `kind` on this node."""
+        return self._replicator.machine.count(kind)
+
     def view(self, consistency: Consistency) -> View:
         """Return a point-in-time view of all tables, which later writes do not change."""
         self.wait_for_barrier(consistency)

@@ -15,6 +15,7 @@ from ..base.formatting import shell_quote
 from ..base.secret_files import read_secret
 from ..base.text import from_base64
 from ..catalogue.backups import Backups
+from ..catalogue.resources.jobs import Jobs
 from ..catalogue.tasks import Tasks
 from ..config.model import AlertChannel, Config, Secret
 from ..errors import ChannelError, FileFault
@@ -31,6 +32,7 @@ def open_alerts(
     replicator: Replicator,
     records: Backups,
     tasks: Tasks,
+    jobs: Jobs,
     node_backups: NodeBackups,
     data_dir: DataDirectory,
     credentials: TlsCredentials | None,
@@ -63,6 +65,7 @@ def open_alerts(
         lambda: clock.monotonic_s() - started_s,
         node_backups.get_lag_s,
         tasks,
+        jobs.list_managed_statuses,
     )
     return Alerts(
         replicator,

@@ -113,6 +113,16 @@ class MachineReport:
         return None
 
 
+def find_changed_jobs(old: object, new: object) -> set[str] | None:
+    """Return the jobs in which two statuses of a node differ, or None if more has changed."""
+    match old, new:
+        case {"drivers": drivers, "jobs": dict(before)}, {"drivers": same, "jobs": dict(after)} if (
+            drivers == same
+        ):
+            return {name for name in {*before, *after} if before.get(name) != after.get(name)}
+    return None
+
+
 def _is_port_pair(value: object) -> bool:
     return (
         isinstance(value, list)

@@ -35,6 +35,7 @@ class ArchiveFacts:
         keys: The ids of the available keys that decrypt the archive.
         left_out: The number of rows in each section excluded by `RestoreOptions.without`.
         versions: The version of each extension that wrote rows in the archive.
+        has_managed_jobs: Whether the archive has jobs with `run_by: heroctl`, which will be held.
     """
 
     path: str
@@ -46,6 +47,7 @@ class ArchiveFacts:
     keys: tuple[str, ...] = ()
     left_out: Mapping[str, int] = field(default_factory=dict)
     versions: Mapping[str, int] = field(default_factory=dict)
+    has_managed_jobs: bool = False
 
     @property
     def lineage(self) -> Lineage:

@@ -52,6 +52,12 @@ NOT_IN_ARCHIVE: Final = (
     "the audit log",
     "records of backup runs and restore tests",
 )
+_HELD_JOB_STEPS: Final = (
+    "for each machine that was enrolled after this backup: heroctl agent token MACHINE",
+    "jobs run on, but are held; release those that run as stored: heroctl job resume --all",
+    "for each other job, keep what runs: heroctl job adopt NAME",
+    "or replace it with what is stored: heroctl job resume NAME",
+)
 _REPLAN_HINT: Final = "the restore has changed nothing: run it again and review the new plan"
 _ACCEPT_LOSS_HINT: Final = (
     "; with --yes --confirm-cluster NAME, writes made in the meantime are lost and counted in the "
@@ -234,7 +240,10 @@ def make_plan(
             foreign=foreign,
         ),
     )
-    return _adapt_plan_to_online_restore(plan) if options.online else plan
+    plan = _adapt_plan_to_online_restore(plan) if options.online else plan
+    if archive.has_managed_jobs and not plan.is_rehearsal:
+        return replace(plan, next_steps=(*plan.next_steps, *_HELD_JOB_STEPS))
+    return plan
 
 
 def _warn_about_newer_backup(

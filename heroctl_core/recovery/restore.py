@@ -16,6 +16,7 @@ from typing import Final
 from ..backup.save import count_objects, unwrap_keyring
 from ..base.clock import Clock
 from ..base.formatting import shell_quote
+from ..catalogue.resources.jobs import has_managed_jobs
 from ..crypto.keys import BackupKey
 from ..errors import RecoveryError
 from ..raft.apply_failure import describe_error
@@ -98,6 +99,7 @@ def prepare_restore(
     """
     stored = target.read_state()
     facts, content = _exclude_sections(*source(stored), options.without)
+    facts = replace(facts, has_managed_jobs=has_managed_jobs(content.view))
     now_ms, restored = (
         clock.time_ms() if confirmed_plan is None else confirmed_plan.now_ms,
         content.view,

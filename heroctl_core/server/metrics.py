@@ -22,6 +22,7 @@ from ..catalogue.access_control.authorization import OPERATOR, Actor
 from ..catalogue.backup_records import Archive, CopyState, RestoreTest, Verdict
 from ..catalogue.reads import may_see_table
 from ..raft.interface import COMMIT_BOUNDS_S, CommitTimes, RaftStatus
+from ..values.job_status import JobStatus
 from ..values.tasks import Task
 from .status import Status
 
@@ -87,6 +88,16 @@ def collect_task_metrics(tasks: Iterable[Task]) -> Mapping[str, Samples]:
         "heroctl_task_next_run_timestamp_seconds": {
             (task.name,): task.next_ms / 1000 for task in tasks if task.next_ms is not None
         },
+    }
+
+
+def collect_job_metrics(statuses: Mapping[str, JobStatus]) -> Mapping[str, Samples]:
+    """Return the metrics of the jobs with `run_by: heroctl` by name."""
+    jobs = statuses.items()
+    return {
+        "heroctl_job_replicas_desired": {(name,): status.desired for name, status in jobs},
+        "heroctl_job_replicas_ready": {(name,): status.running for name, status in jobs},
+        "heroctl_job_state": {(name, status.state): 1 for name, status in jobs},
     }
 
 
@@ -197,6 +208,16 @@ FAMILIES: Final[dict[str, MetricFamily]] = {
     "heroctl_task_next_run_timestamp_seconds": MetricFamily(
         "gauge", "Time at which a scheduled task is due; in the past while a run waits.", ("task",)
     ),
+    # Prometheus reserves the label `job` for the scraped service.
+    "heroctl_job_replicas_desired": MetricFamily(
+        "gauge", "Number of replicas that a job's spec asks for.", ("job_name",)
+    ),
+    "heroctl_job_replicas_ready": MetricFamily(
+        "gauge", "Number of a job's replicas that are ready.", ("job_name",)
+    ),
+    "heroctl_job_state": MetricFamily(
+        "gauge", "1 for the current state of a job.", ("job_name", "state")
+    ),
     "heroctl_alerts": MetricFamily(
         "gauge", "Number of active alerts, as seen by this node.", ("name", "severity")
     ),
@@ -298,6 +319,8 @@ def _may_see_label(actor: Actor, label: str, name: str) -> bool:
     match label:
         case "task":
             return actor.may_see("task", name)
+        case "job_name":
+            return actor.may_see("job", name)
         case "dest":
             return actor.may_see("backup", name)
         case "channel":

@@ -96,6 +96,7 @@ def _render_metrics(node: ApiNode, actor: Actor) -> ApiReply:
                 node.backups.restore_tests(), now_ms
             ),
             "tasks": lambda: metrics.collect_task_metrics(node.tasks.list_local()),
+            "jobs": lambda: metrics.collect_job_metrics(node.jobs.list_managed_statuses()),
         }
     )
     text = metrics.render_exposition(node_status, extra_metrics, actor)

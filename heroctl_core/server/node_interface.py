@@ -21,6 +21,7 @@ from ..catalogue.locks import Leases, Locks
 from ..catalogue.members import Members
 from ..catalogue.metrics import Metrics
 from ..catalogue.reads import Consistency
+from ..catalogue.resources.jobs import Jobs
 from ..catalogue.rotation import Rotation
 from ..catalogue.tasks import Tasks
 from ..catalogue.watching.registry import Watches
@@ -162,6 +163,8 @@ class ApiNode(Protocol):
     def leases(self) -> Leases: ...
     @property
     def tasks(self) -> Tasks: ...
+    @property
+    def jobs(self) -> Jobs: ...
     @property
     def members(self) -> Members: ...
     @property

@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Any, Final, Literal
+
+if TYPE_CHECKING:
+    from .rows import Job
 
 JobState = Literal["waiting", "rolling", "stable", "failed", "held"]
+HELD_MESSAGE: Final = "it came out of a backup, so nothing is started, replaced or stopped"
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +42,14 @@ class JobStatus:
 
     @classmethod
     def from_json(cls, document: object) -> JobStatus | None:
-        """Parse a job's status. Return None if it is missing or another program wrote it."""
+        """Parse the status of a job.
+
+        Args:
+            document: The job's `status`.
+
+        Returns:
+            The status, or None if it is missing or another program wrote it.
+        """
         match document:
             case {
                 "state": "waiting" | "rolling" | "stable" | "failed" | "held" as state,
@@ -51,3 +62,21 @@ class JobStatus:
             }:
                 return cls(state, revision, desired, running, version, message, machines)
         return None
+
+
+def derive_status(job: Job, restored_revision: int) -> JobStatus:
+    """Return the present status of a job with `run_by: heroctl`.
+
+    The stored status does not apply if it came out of a backup or describes an earlier put.
+    """
+    is_recent = max(job.revision, job.status_revision or 0) > restored_revision
+    stored = JobStatus.from_json(job.status) if is_recent else None
+    if stored is not None and stored.job_revision == job.revision:
+        return stored
+    machines, replicas = job.spec.get("machines"), job.spec.get("replicas")
+    desired = len(machines) if type(machines) is list else replicas if type(replicas) is int else 1
+    running = stored.running if stored else 0
+    if job.revision <= restored_revision:
+        return JobStatus("held", job.revision, desired, running, message=HELD_MESSAGE)
+    message = "the scheduler has not processed it yet"
+    return JobStatus("waiting", job.revision, desired, running, message=message)

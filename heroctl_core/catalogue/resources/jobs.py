@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import builtins
 from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any, Final
 
+from ...base.codec import pack, unpack
 from ...base.quoting import as_text
+from ...state.backups import RESTORED
 from ...state.commands import Command, DeleteJob, PutJob, PutJobStatus, RevertJob
 from ...values.rows import Job as Job
 from ...values.rows import Written
 from ...values.value import build_row_value
 from ..access_control.authorization import OPERATOR, Actor, check_permission
+from ..milestones import find_milestone
 from ..reads import Fields
 from ..values import (
     check_name,
@@ -22,6 +26,14 @@ from ..values import (
 )
 from ..writes import document_write
 from .versions import Versioned
+
+if TYPE_CHECKING:
+    from ...state.machine import View
+    from ...values.job_status import JobStatus
+
+# An encoded spec or row without these bytes is not that of a job with `run_by: heroctl`.
+_RUN_BY_HEROCTL: Final = pack("run_by") + pack("heroctl")
+_ROWS_SCANNED_PER_MS: Final = 50  # At this rate, scanning takes about 1% of a core.
 
 
 def is_missing_replicas(fields: Fields) -> bool:
@@ -35,11 +47,19 @@ def is_missing_replicas(fields: Fields) -> bool:
     return type(running) is int and type(desired) is int and running < desired
 
 
+def has_managed_jobs(view: View) -> bool:
+    """Return whether `view` has a job with `run_by: heroctl`."""
+    specs = (unpack(row)["spec"] for _, row in view.items("jobs") if _RUN_BY_HEROCTL in row)
+    return any(_RUN_BY_HEROCTL in spec for spec in specs)
+
+
 class Jobs(Versioned[Job], kind="job"):
     """Job definitions. A job that an ingress route uses cannot be deleted. Thread-safe."""
 
     deletion, value = DeleteJob, Job
     reversion = RevertJob
+    # The table's fingerprint and the time at the last scan, and the jobs that it found, by row.
+    _last_scan: tuple[int, int, Mapping[tuple[str, bytes], Job]] = (0, 0, {})
 
     @staticmethod
     def put_command(
@@ -66,7 +86,13 @@ class Jobs(Versioned[Job], kind="job"):
         check_new_name("job", name)
         validate_expected_revision(expect)
         labels = validate_labels(f"job {name}", labels)
-        return PutJob(name, encode_json_map(f"spec of job {name}", spec), labels, expect)
+        encoded = encode_json_map(f"spec of job {name}", spec)
+        if _RUN_BY_HEROCTL in encoded:
+            from ...values.job_spec import is_run_by_heroctl, parse_job_spec
+
+            if is_run_by_heroctl(spec):
+                parse_job_spec(name, spec)
+        return PutJob(name, encoded, labels, expect)
 
     @document_write
     def put(
@@ -137,6 +163,31 @@ class Jobs(Versioned[Job], kind="job"):
         """
         check_permission(actor, "status", "job", as_text(name))
         return self._write(self.status_command(name, status), actor, request_id)
+
+    def list_managed(self) -> builtins.list[Job]:
+        """Return the jobs with `run_by: heroctl` from this node's local state. For internal use.
+
+        The scheduler and the alerts poll this. A large table without such jobs is therefore scanned
+        less often, so its first one may appear late: by a second for every 50,000 jobs.
+        """
+        known_fingerprint, scanned_ms, jobs = self._last_scan
+        fingerprint, now_ms = self._reader.fingerprint(self.table), self._reader.clock_ms()
+        pause_ms = 0 if jobs else self._reader.count(self.table) // _ROWS_SCANNED_PER_MS
+        if fingerprint != known_fingerprint and abs(now_ms - scanned_ms) >= pause_ms:
+            rows = self._reader.view("stale").items(self.table)
+            candidates = sorted(row for row in rows if _RUN_BY_HEROCTL in row[1])
+            jobs = {row: jobs.get(row) or self.decode_row(*row) for row in candidates}
+            self._last_scan = fingerprint, now_ms, jobs
+        return [job for job in jobs.values() if job.spec.get("run_by") == "heroctl"]
+
+    def list_managed_statuses(self) -> Mapping[str, JobStatus]:
+        """Return the status of each job in `list_managed`, by name. For internal use."""
+        if not (jobs := self.list_managed()):
+            return {}
+        from ...values.job_status import derive_status
+
+        restored_revision = find_milestone(self._reader.view("stale"), RESTORED)
+        return {job.name: derive_status(job, restored_revision) for job in jobs}
 
     def build_value(self, name: str, fields: Fields) -> Job:
         """Build the job called `name` from the decoded `fields` of its row."""

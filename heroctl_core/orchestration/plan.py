@@ -1,0 +1,224 @@
+"""Pure functions that compute the next allocation of a job: rollouts, rollbacks and moves."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+
+from ..values.allocation import KEEP, Allocation, JobVersion
+from .machines import Machine, collect_replicas, list_unreported
+from .report import MAX_FAILURES, ReplicaReport
+
+_Assignments = dict[str, str | None]
+
+
+@dataclass(frozen=True)
+class Observation:
+    """What is known about one job at one revision.
+
+    Attributes:
+        job: The name of the job.
+        machines: All machines, by name.
+        restored_revision: The revision of the last restore, or 0.
+        allocation: The job's allocation, or None if none was made since the last restore.
+        allocation_revision: The revision of the allocation's setting, or 0 if there is none.
+    """
+
+    job: str
+    machines: Mapping[str, Machine]
+    restored_revision: int
+    allocation: Allocation | None = None
+    allocation_revision: int = 0
+
+    @cached_property
+    def replicas(self) -> Mapping[str, ReplicaReport]:
+        """What each machine reports about the job."""
+        return collect_replicas(self.job, self.machines)
+
+    @property
+    def has_target(self) -> bool:
+        """Whether the allocation says what to run. If not, only the reports show what runs."""
+        return self.allocation is not None and self.allocation.target is not None
+
+    def is_available(self, machine: str) -> bool:
+        """Return whether `machine` exists and its agent responds."""
+        return machine in self.machines and self.machines[machine].is_available
+
+    def is_ready(self, machine: str, digest: str | None) -> bool:
+        """Return whether `machine` reports the version `digest` as ready. KEEP matches any."""
+        replica = self.replicas.get(machine)
+        if replica is None or digest is None or not self.is_available(machine):
+            return False
+        return replica.is_ready and digest in (replica.version, KEEP)
+
+    def is_serving(self, machine: str) -> bool:
+        """Return whether `machine` last reported any version as ready for traffic."""
+        replica = self.replicas.get(machine)
+        return replica is not None and (replica.is_ready or bool(replica.endpoints))
+
+    def find_response(self, machine: str) -> ReplicaReport | None:
+        """Return the report of `machine`, if it was made under the current allocation."""
+        replica = self.replicas.get(machine)
+        return replica if replica and replica.order == self.allocation_revision else None
+
+
+def find_restore_obstacle(
+    target: JobVersion, seen: Observation, running: Iterable[JobVersion]
+) -> str | None:
+    """Return why a job cannot get its first order after a restore yet, or None if it can.
+
+    `running` are the versions that the agents have published.
+    """
+    if seen.has_target or not seen.restored_revision:
+        return None
+    unreported = list_unreported(seen.machines)
+    if target.spec.may_overlap:  # It waits only for agents that are about to report.
+        machines = [(name, seen.machines[name]) for name in unreported]
+        unreported = [name for name, each in machines if each.has_agent and each.state == "ready"]
+    if unreported:
+        return f"it may still run on {', '.join(unreported)}: no report since the restore"
+    for version in running:
+        for name, stamp in target.secrets.items():
+            if version.secrets.get(name, stamp).modified_ms > stamp.modified_ms:
+                return f"it runs with a newer secret {name} than the backup has: put it again"
+    return None
+
+
+def list_assignments(seen: Observation) -> _Assignments:
+    """Return the allocation's machines, without confirmed stops and with unlisted replicas."""
+    assignments = dict(seen.allocation.machines) if seen.allocation else {}
+    is_ordered = seen.allocation is not None and seen.allocation.is_order(seen.restored_revision)
+    for name, replica in seen.replicas.items():
+        if name not in assignments and (replica.version or not replica.is_gone):
+            assignments[name] = KEEP if replica.version and not is_ordered else None
+    return {
+        name: digest
+        for name, digest in assignments.items()
+        if digest is not None or not _has_stopped(name, seen)
+    }
+
+
+def _has_stopped(machine: str, seen: Observation) -> bool:
+    response = seen.find_response(machine)
+    is_confirmed = response is not None and response.is_gone and response.version is None
+    return is_confirmed or machine not in seen.machines
+
+
+def plan_deletion(seen: Observation) -> Allocation | None:
+    """Return the allocation of a job that is no longer to run, or None if it needs none."""
+    if seen.allocation is None:
+        return None  # A restore may have removed the job, which is no reason to stop it.
+    stopping = dict.fromkeys(name for name in list_assignments(seen) if name in seen.machines)
+    if not stopping and not (seen.restored_revision and list_unreported(seen.machines)):
+        return None
+    is_ordered = seen.allocation.is_order(seen.restored_revision)
+    revision = seen.allocation.job_revision if is_ordered else seen.allocation_revision
+    return Allocation(revision, stopping)
+
+
+def plan_allocation(
+    job_revision: int,
+    target: JobVersion,
+    wanted: Sequence[str],
+    seen: Observation,
+    overdue: Collection[str],
+) -> Allocation:
+    """Return the allocation that takes a job one step closer to `target` on the `wanted` machines.
+
+    `overdue` are the machines that have been starting `target` for longer than its deadline.
+    """
+    old, digest = seen.allocation or Allocation(0), target.digest
+    versions, stable = {**old.versions, digest: target}, old.stable
+    assignments, failure = list_assignments(seen), None
+    if (old.job_revision, old.target) == (job_revision, digest) and stable != digest:
+        failure = old.failure or _find_failure(target, list_starting(old, seen), seen, overdue)
+    goal = stable if failure and stable else digest
+    in_use = {goal, digest, *assignments.values()}
+    may_overlap = all(each.spec.may_overlap for key, each in versions.items() if key in in_use)
+
+    _stop_unwanted(assignments, wanted, seen, may_overlap=may_overlap)
+    _start_missing(assignments, wanted, goal, seen, may_overlap=may_overlap)
+    if not failure:
+        _replace_next(assignments, wanted, goal, seen)
+    elif stable and target.spec.update.rollback:
+        broken = [
+            m for m in wanted if assignments.get(m) == digest and not seen.is_ready(m, digest)
+        ]
+        assignments |= dict.fromkeys(broken, stable)
+        _replace_next(assignments, wanted, goal, seen)
+
+    available = [name for name in wanted if seen.is_available(name)]
+    if available and all(
+        assignments.get(m) == digest and seen.is_ready(m, digest) for m in available
+    ):
+        stable, failure = digest, None
+    needed = {key: each for key, each in versions.items() if key in (stable, *assignments.values())}
+    return Allocation(job_revision, assignments, needed, digest, stable, failure)
+
+
+def list_starting(allocation: Allocation, seen: Observation) -> list[str]:
+    """Return the available machines on which the allocation's target is not ready yet."""
+    return [
+        name
+        for name, digest in allocation.machines.items()
+        if digest == allocation.target
+        and seen.is_available(name)
+        and not seen.is_ready(name, digest)
+    ]
+
+
+def _find_failure(
+    target: JobVersion, starting: Sequence[str], seen: Observation, overdue: Collection[str]
+) -> str | None:
+    for name in starting:
+        response = seen.find_response(name) or ReplicaReport()
+        cause = f": {response.error}" if response.error else ""
+        if response.failures >= MAX_FAILURES:
+            return f"failed {MAX_FAILURES} times on {name}{cause}"
+        if name in overdue:
+            return f"not ready on {name} within {target.spec.update.deadline_s:g} s{cause}"
+    return None
+
+
+def _stop_unwanted(
+    assignments: _Assignments, wanted: Sequence[str], seen: Observation, *, may_overlap: bool
+) -> None:
+    """Stop the other machines. If the job may overlap, they serve until they are replaced."""
+    available = [name for name in wanted if seen.is_available(name)]
+    is_replaced = bool(available or not wanted) and all(
+        seen.is_ready(name, assignments.get(name)) for name in available
+    )
+    for name in [name for name in assignments if name not in wanted]:
+        if name not in seen.machines:
+            del assignments[name]
+        elif not may_overlap or is_replaced or not seen.is_serving(name):
+            assignments[name] = None
+
+
+def _start_missing(
+    assignments: _Assignments,
+    wanted: Sequence[str],
+    goal: str,
+    seen: Observation,
+    *,
+    may_overlap: bool,
+) -> None:
+    """Order `goal` on the wanted machines without a replica, and on those that already run it."""
+    may_start = may_overlap or all(name in wanted for name in assignments)
+    for name in wanted:
+        current, replica = assignments.get(name), seen.replicas.get(name, ReplicaReport())
+        if (current is None and may_start) or (current == KEEP and replica.version == goal):
+            assignments[name] = goal
+
+
+def _replace_next(
+    assignments: _Assignments, wanted: Sequence[str], goal: str, seen: Observation
+) -> None:
+    """Order `goal` on one more machine, once it is ready on all machines that have it."""
+    current = {name: assignments.get(name) for name in wanted if seen.is_available(name)}
+    if any(digest == goal and not seen.is_ready(name, goal) for name, digest in current.items()):
+        return
+    behind = [name for name, digest in current.items() if digest not in (None, goal)]
+    if behind:  # Replacing a broken replica first costs no capacity.
+        assignments[min(behind, key=lambda name: (seen.is_ready(name, current[name]), name))] = goal

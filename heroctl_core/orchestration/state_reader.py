@@ -1,0 +1,125 @@
+"""Read the rows that the scheduler needs from one consistent view of the state."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from ..errors import Invalid, NotFound
+from ..values.allocation import (
+    ALLOCATIONS_PREFIX,
+    DRAINS_PREFIX,
+    RUNNING_PREFIX,
+    Allocation,
+    JobVersion,
+    SecretStamp,
+)
+from ..values.job_secrets import is_shared_with_job
+from ..values.job_spec import JobSpec, is_run_by_heroctl
+from .machines import Machine
+from .plan import Observation
+from .report import find_changed_jobs
+
+if TYPE_CHECKING:
+    from heroctl_core import ControlPlane, Job, Node, Setting, View
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterState:
+    """The state at one revision, and the revision of the last restore before it."""
+
+    cp: ControlPlane
+    view: View
+    restored_revision: int
+    machines: Mapping[str, Machine]
+
+    def find_managed_job(self, name: str) -> Job | None:
+        """Return the job, or None if it does not exist or lacks `run_by: heroctl`."""
+        row = self.view.get(self.cp.jobs.table, name)
+        job = None if row is None else self.cp.jobs.decode_row(name, row)
+        return job if job and is_run_by_heroctl(job.spec) else None
+
+    def observe(self, job: str, upgraded_revision: int) -> Observation:
+        """Collect the job's allocation and reports.
+
+        An allocation is ignored if it is malformed, was planned before the last restore, or was
+        written before `upgraded_revision`, when anyone who writes settings could have forged it.
+        """
+        row, restored = self._find_setting(ALLOCATIONS_PREFIX + job), self.restored_revision
+        allocation = None
+        if row is not None and row.revision > max(restored, upgraded_revision):
+            with suppress(Invalid):
+                allocation = Allocation.from_json(job, row.value)
+        if allocation and not allocation.is_order(restored) and allocation != Allocation(restored):
+            allocation = None
+        return Observation(job, self.machines, restored, allocation, row.revision if row else 0)
+
+    def stamp_secrets(self, job: str, spec: JobSpec) -> JobVersion:
+        """Return the version that runs `spec` with the current secrets.
+
+        Raises:
+            NotFound: A secret does not exist.
+            Invalid: A secret's metadata does not allow the job.
+        """
+        stamps = {}
+        for name in sorted(spec.secret_names):
+            row = self.view.get(self.cp.secrets.table, name)
+            if row is None:
+                raise NotFound(f"secret {name} does not exist")
+            secret = self.cp.secrets.decode_row(name, row)
+            if not is_shared_with_job(secret.metadata, job):
+                raise Invalid(f"secret {name} does not allow this job: add it to metadata.jobs")
+            stamps[name] = SecretStamp(secret.version, secret.modified_ms)
+        return JobVersion(spec, stamps)
+
+    def iter_running(self, seen: Observation) -> Iterator[JobVersion]:
+        """Yield the versions of a job that the agents have published since a restore."""
+        for machine, replica in seen.replicas.items():
+            row = self._find_setting(f"{RUNNING_PREFIX}{machine}/{seen.job}")
+            if version := replica.verify_version(seen.job, row and row.value):
+                yield version
+
+    def _find_setting(self, name: str) -> Setting | None:
+        row = self.view.get(self.cp.settings.table, name)
+        return None if row is None else self.cp.settings.decode_row(name, row)
+
+
+class ClusterReader:
+    """A reader that parses a machine's report only when its row has changed. Thread-safe."""
+
+    def __init__(self, cp: ControlPlane) -> None:
+        self._cp = cp
+        self._restored_revision = 0
+        self._parsed: Mapping[tuple[str, bytes, int, bool], Machine] = {}
+
+    def read(self) -> ClusterState:
+        """Return this node's state, which includes each change that its watches have delivered."""
+        cp, restored = self._cp, self._restored_revision
+        while True:
+            view = cp.view(consistency="stale")
+            # The same answer before and after the view shows that no restore fell in between.
+            before, restored = restored, cp.restored_revision()
+            if before == restored:
+                break
+        self._restored_revision = restored
+        known, parsed = self._parsed, {}
+        for name, row in view.items(cp.nodes.table):
+            is_drained = view.get(cp.settings.table, DRAINS_PREFIX + name) is not None
+            key = (name, row, restored, is_drained)
+            parsed[key] = known.get(key) or Machine.from_node(
+                cp.nodes.decode_row(name, row), restored, is_drained=is_drained
+            )
+        self._parsed = parsed
+        return ClusterState(cp, view, restored, {key[0]: each for key, each in parsed.items()})
+
+    def diff_reports(self, old: Node | None, new: Node) -> set[str] | None:
+        """Return the jobs whose reports differ, or None if the change may affect any job."""
+        if old is None or old.state != new.state:
+            return None
+        if old.status_revision == new.status_revision:
+            return set()
+        if (old.status_revision or 0) <= self._restored_revision:
+            return None
+        return find_changed_jobs(old.status, new.status)

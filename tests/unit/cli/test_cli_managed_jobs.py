@@ -1,0 +1,113 @@
+"""The commands for jobs with `run_by: heroctl`, against a real node with simulated agents."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from heroctl_core import Client, Invalid
+from tests.harness.simulated_agents import VOLUMES, SimulatedFleet, open_fleet
+from tests.unit.cli.conftest import Cli
+
+
+@pytest.fixture
+def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[SimulatedFleet]:
+    with open_fleet(tmp_path) as fleet:
+        monkeypatch.setenv("HEROCTL_DATA_DIR", str(tmp_path / "node"))
+        yield fleet
+
+
+def test_typo_is_refused_on_every_write_path(cli: Cli, fleet: SimulatedFleet) -> None:
+    spec = {"run_by": "heroctl", "image": "v1", "replica": 2}
+    document = json.dumps({"kind": "job", "name": "web", "spec": spec})
+    for command in (("job", "put"), ("apply",), ("apply", "--dry-run")):
+        done = cli(*command, "-f", "-", stdin=document)
+        assert done.code != 0 and "did you mean replicas?" in done.err, command
+    with Client(f"unix:{fleet.cp.config.socket_path()}") as client:
+        for cp in (client, fleet.cp):
+            with pytest.raises(Invalid, match="did you mean replicas"):
+                cp.jobs.put("web", spec)
+            with pytest.raises(Invalid, match="did you mean replicas"):
+                cp.transaction([cp.jobs.put_command("web", spec)])
+    assert fleet.cp.jobs.list() == []
+    fleet.cp.jobs.put("a/b", {**spec, "run_by": "nomad", "note": {"run_by": "heroctl"}})
+
+
+def test_status_and_wait_follow_a_rollout(cli: Cli, fleet: SimulatedFleet) -> None:
+    fleet.put("web", replicas=2)
+    fleet.settle()
+    done, version = cli("job", "wait", "web"), fleet.read_status("web").version
+    assert (done.code, done.out.splitlines()[0]) == (
+        0,
+        f"job web: stable, 2 of 2 ready, version {version}",
+    )
+    assert cli("job", "status", "web").out.splitlines()[2].split() == ["a", version, "ready"]
+    assert "stable 2/2" in cli("job", "list").out
+
+    fleet.put("web", "crash", replicas=2)  # The stored status describes the previous put.
+    done = cli("job", "wait", "web", "--timeout", 1)
+    assert done.code == 1 and "not stable after 1 s" in done.err
+    fleet.settle()
+    done = cli("job", "wait", "web")
+    assert done.code == 1 and "failed 3 times on a: exit code 1" in done.err
+
+
+def test_status_of_a_stored_job_is_shown_as_it_was_written(cli: Cli, fleet: SimulatedFleet) -> None:
+    fleet.cp.jobs.put("web", {"image": "v1"})
+    assert "has no status" in cli("job", "status", "web").err
+    assert cli("job", "status", "web", "-f", "-", stdin="running: 3").code == 0
+    assert cli("job", "status", "web").out == "running: 3\n"
+    assert cli("job", "wait", "web").code == 2
+
+
+def test_resume_and_adopt_restart_nothing(cli: Cli, fleet: SimulatedFleet) -> None:
+    for job in ("same", "updated", "deleted"):
+        fleet.put(job)
+    fleet.put("db", machines=["a"], volumes=VOLUMES)
+    fleet.settle()
+    fleet.save()
+    fleet.put("updated", "v2", replicas=2)
+    fleet.put("db", machines=["b"], volumes=VOLUMES)
+    fleet.put("added", env={"MODE": "confidential"})
+    fleet.cp.jobs.delete("deleted")
+    fleet.settle()
+    before = {job.name: job.spec for job in fleet.cp.jobs.list()}
+    fleet.restore()
+    assert "is held" in cli("job", "wait", "same").err
+    assert "no report since the restore from a, b, c" in cli("job", "resume", "--all").err
+    fleet.settle()
+    assert "confidential" not in str(fleet.cp.nodes.list())
+
+    assert cli("job", "resume", "--all").out.splitlines() == [
+        "job same: resumed",
+        "job db: still held, because it runs on b",
+        "job deleted: still held, because no machine reports it",
+        "job updated: still held, because another version runs, or it has a newer secret",
+        "job added: it runs, but the catalog lacks it",
+    ]
+    unconfirmed = cli("job", "adopt", "added")
+    assert unconfirmed.code == 2 and "MODE: confidential" in unconfirmed.err
+    assert fleet.cp.jobs.get("added", default=None) is None
+    for job in ("added", "db", "updated"):
+        assert cli("job", "adopt", job, "--yes").out == f"job {job}: adopted\n"
+    assert fleet.settle() == []
+    assert {name: fleet.cp.jobs.get(name).spec for name in before} == before
+    assert {fleet.read_status(name).state for name in before} == {"stable"}
+    for command in (("resume", "same"), ("adopt", "same", "--yes")):
+        assert "is not held" in cli("job", *command).err
+
+    assert cli("job", "resume", "deleted").out == "job deleted: resumed\n"
+    assert [event.split()[:2] for event in fleet.settle()] == [["start", "deleted"]]
+
+
+def test_drain_and_its_reverse(cli: Cli, fleet: SimulatedFleet) -> None:
+    fleet.put("web", replicas=3)
+    fleet.settle()
+    assert cli("node", "drain", "a").out == "node a: draining\n"
+    assert fleet.settle() == ["stop web v1 on a"]
+    assert cli("node", "drain", "a", "--undo").out == "node a: accepts replicas\n"
+    assert fleet.settle() == ["start web v1 on a"]
+    assert "does not exist" in cli("node", "drain", "z").err

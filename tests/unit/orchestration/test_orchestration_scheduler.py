@@ -1,0 +1,112 @@
+"""The scheduler's start on demand, its watches and its election, and the alerts about jobs."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+from pathlib import Path
+
+from heroctl_core import Client
+from heroctl_core.alerts.facts import AlertFacts
+from heroctl_core.alerts.rules import evaluate_rules
+from heroctl_core.orchestration.reconciler import JobReconciler
+from heroctl_core.orchestration.scheduler import Scheduler
+from heroctl_core.testing import LocalCluster
+from heroctl_core.values.allocation import ALLOCATIONS_PREFIX, DRAINS_PREFIX
+from heroctl_core.values.job_status import JobStatus
+from tests.harness.polling import wait
+from tests.harness.simulated_agents import SimulatedFleet, open_fleet
+
+BEFORE_RESYNC_S = 25  # A change that only the periodic resync notices would take 30 s.
+
+
+def run_agents_until_stable(fleet: SimulatedFleet, job: str, starts: int) -> None:
+    def is_done() -> bool:
+        for agent in fleet.agents.values():
+            agent.take_orders(fleet.cp)
+            agent.execute_orders()
+            agent.report(fleet.cp)
+        has_started = sum(event.startswith("start") for event in fleet.events) == starts
+        return has_started and fleet.read_status(job).state == "stable"
+
+    wait(is_done, BEFORE_RESYNC_S)
+
+
+def test_scheduler_writes_nothing_until_a_job_needs_it(tmp_path: Path) -> None:
+    with open_fleet(tmp_path) as fleet:
+        cp, polls = fleet.cp, list[int]()
+        list_managed = cp.jobs.list_managed
+        cp.jobs.list_managed = lambda: polls.append(1) or list_managed()  # type: ignore[method-assign]
+        revision = cp.jobs.put("stored", {"note": {"run_by": "heroctl"}}).revision
+        with Scheduler(cp):
+            wait(lambda: len(polls) >= 4)
+            assert (cp.revision, cp.locks.list()) == (revision, [])
+            fleet.put("web", secrets={"KEY": "key"})
+            wait(lambda: "secret key" in fleet.read_status("web").message)
+            cp.secrets.put("key", "one", metadata={"jobs": "web"})
+            run_agents_until_stable(fleet, "web", starts=1)
+            cp.settings.put(DRAINS_PREFIX + "a", True)
+            run_agents_until_stable(fleet, "web", starts=2)
+            assert fleet.find_images("web") == {"b": "v1"}
+            assert cp.jobs.get("stored").status is None
+
+
+def test_scheduler_stops_a_job_that_was_deleted_before_it_started(tmp_path: Path) -> None:
+    with open_fleet(tmp_path) as fleet:
+        fleet.put("web")
+        fleet.settle()
+        fleet.cp.jobs.delete("web")
+        with Scheduler(fleet.cp):
+            wait(lambda: fleet.cp.settings.get(ALLOCATIONS_PREFIX + "web").value["target"] is None)
+
+
+def test_another_node_takes_over_scheduling(tmp_path: Path) -> None:
+    with LocalCluster(tmp_path) as cluster, ExitStack() as stack:
+        fleet = SimulatedFleet(cluster.leader, tmp_path)
+        first = stack.enter_context(Scheduler(cluster.nodes[0]))
+        fleet.put("web", replicas=2)
+        run_agents_until_stable(fleet, "web", starts=2)
+        stack.enter_context(Scheduler(cluster.nodes[1]))
+        first.close()
+        fleet.put("web", "v2", replicas=2)
+        run_agents_until_stable(fleet, "web", starts=4)
+
+
+def test_report_queues_only_the_jobs_that_it_changes(tmp_path: Path) -> None:
+    with open_fleet(tmp_path) as fleet:
+        for job in ("one", "two"):
+            fleet.put(job, machines=["a"])
+        fleet.settle()
+        scheduler = JobReconciler(fleet.cp)
+        scheduler.list_jobs()
+        with fleet.cp.watch("nodes/") as watch:
+            fleet.put("two", "v2", machines=["a"])
+            fleet.step()
+            fleet.disconnect("c")
+            changes = iter(watch)
+            assert set(scheduler._map_node_change(next(changes))) == {"two"}
+            assert set(scheduler._map_node_change(next(changes))) == {"one", "two"}
+
+
+def test_held_jobs_show_in_alerts_and_metrics_before_any_scheduler_runs(tmp_path: Path) -> None:
+    with open_fleet(tmp_path) as fleet, Client(f"unix:{fleet.cp.config.socket_path()}") as client:
+        fleet.put("web", replicas=2)
+        fleet.settle()
+        assert 'heroctl_job_replicas_ready{job_name="web"} 2' in client.get("/metrics").body
+        fleet.save()
+        fleet.restore()
+        assert 'heroctl_job_state{job_name="web",state="held"} 1' in client.get("/metrics").body
+        assert fleet.cp.jobs.list_managed_statuses()["web"].state == "held"
+
+
+def test_alerts_report_missing_replicas_failed_rollouts_and_held_jobs() -> None:
+    jobs = {
+        "brief": JobStatus("rolling", 1, 2, 1),
+        "short": JobStatus("waiting", 1, 2, 1),
+        "broken": JobStatus("failed", 1, 2, 2),
+        "old": JobStatus("held", 1, 2, 2),
+    }
+    short = {"brief": 119.0, "short": 120.0}
+    facts = AlertFacts(now_ms=10**6, since_ms=0, node="n1", jobs=jobs, short_of_replicas=short)
+    assert [(alert.name, alert.subject) for alert in evaluate_rules(facts)] == [
+        *(("job_replicas_missing", "short"), ("job_rollout_failed", "broken"), ("job_held", ""))
+    ]

@@ -1,0 +1,70 @@
+"""Checks of the job spec, and parsing of untrusted reports."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from heroctl_core import Invalid
+from heroctl_core.orchestration.report import Endpoint, MachineReport, ReplicaReport
+from heroctl_core.values.allocation import JobVersion
+from heroctl_core.values.job_spec import parse_job_spec
+
+SPEC = {"run_by": "heroctl", "image": "web:1", "ports": {"http": 80}}
+
+
+@pytest.mark.parametrize(
+    ("keys", "message"),
+    [
+        ({"replica": 2}, "did you mean replicas?"),
+        ({"update": {"deadline": 5}}, "did you mean deadline_s?"),
+        ({"schedule": "* * * * *"}, "heroctl task serve"),
+        ({"replicas": True}, "spec.replicas must be an integer"),
+        ({"replicas": 1, "machines": ["a"]}, "both machines and replicas"),
+        ({"machines": ["a", "a"]}, "machine a twice"),
+        ({"machines": "a"}, "not a list"),
+        ({"volumes": [{"name": "data", "path": "/data"}]}, "needs machines"),
+        ({"machines": ["a"], "volumes": [{"name": "/etc", "path": "/data"}]}, "volumes[0].name"),
+        ({"machines": ["a"], "volumes": [{"name": "data", "path": "/data:z"}]}, "absolute path"),
+        ({"secret_files": {"/run/../key": "key"}}, "absolute path"),
+        ({"image": "--privileged"}, "spec.image must be"),
+        ({"env": {"PORT": 80}}, "put it in quotes"),
+        ({"env": {"KEY": "hunter2\n"}}, "spec.env.KEY must be a single line"),
+        ({"env": {"KEY": ""}, "secrets": {"KEY": "key"}}, "variable KEY twice"),
+        ({"health": {"port": "web"}}, "no port named web"),
+        ({"host_ports": {"http": 65536}}, "from 1 to 65535"),
+        ({"update": {"deadline_s": 10}}, "greater than min_healthy_s"),
+        ({"resources": {"cpu": 1}}, "allowed: memory_mb"),
+    ],
+)
+def test_invalid_spec_is_refused_with_its_key(keys: dict[str, Any], message: str) -> None:
+    with pytest.raises(Invalid) as caught:
+        parse_job_spec("web", {**SPEC, **keys})
+    assert message in caught.value.message
+    assert "hunter2" not in caught.value.message
+
+
+def test_version_digest_is_stable_across_releases() -> None:
+    """A different digest would restart every job on an upgrade."""
+    assert JobVersion(parse_job_spec("web", SPEC), {}).digest == "394f064e42b1"
+
+
+def test_report_drops_malformed_parts() -> None:
+    entry = ReplicaReport(1, "0" * 12, is_ready=True).to_json()
+    entry |= {"error": "\x1b[2Jx", "endpoints": [[80, 20_000], [80, "1; evil"], [80, 0], [80]]}
+    jobs = {"web": entry, "odd": {**entry, "version": "\n", "is_gone": True}, "../x": entry}
+    report = MachineReport.from_json({"drivers": ["process", {}], "jobs": jobs})
+    assert report == MachineReport(
+        ("process",),
+        {
+            "web": ReplicaReport(1, "0" * 12, True, False, 0, " [2Jx", (Endpoint(80, 20_000),)),
+            "odd": ReplicaReport(error="the agent's report is malformed"),
+        },
+    )
+
+
+def test_published_version_must_match_the_reported_digest() -> None:
+    version = JobVersion(parse_job_spec("web", SPEC), {})
+    assert ReplicaReport(version=version.digest).verify_version("web", version.to_json()) == version
+    assert ReplicaReport(version="0" * 12).verify_version("web", version.to_json()) is None
