@@ -8,7 +8,6 @@ and Python version. Otherwise, or with `HEROCTL_PURE=1`, it is pure Python.
 from __future__ import annotations
 
 import atexit
-import fcntl
 import hashlib
 import os
 import re
@@ -117,11 +116,13 @@ class WheelHook(BuildHookInterface):  # type: ignore[type-arg]
 def can_compile() -> bool:
     """Check whether the modules can and should be compiled on this machine.
 
-    Free-threaded Python is excluded, because mypyc's modules would re-enable the GIL.
+    Free-threaded Python is excluded, because mypyc's modules would re-enable the GIL. Windows
+    is excluded, because only nodes use the compiled code.
     """
     compiler = shlex.split(os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc")[0]
     return (
         not os.environ.get("HEROCTL_PURE")
+        and sys.platform != "win32"
         and sys.implementation.name == "cpython"
         and not sysconfig.get_config_var("Py_GIL_DISABLED")
         and shutil.which(compiler) is not None
@@ -164,6 +165,8 @@ def compile_modules() -> Path:
 
     Compiling takes up to a minute.
     """
+    import fcntl  # Windows lacks this module.
+
     target = get_compiled_dir()
     with (
         Path(target.parent, "lock").open("w") as lock,

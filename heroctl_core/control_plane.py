@@ -13,6 +13,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Self
 
 from .base.clock import Clock, SystemClock
+from .base.portable import require_posix
 from .base.service import attach_service, attach_services
 from .catalogue.access_control.authorization import OPERATOR, Actor
 from .node.coordination import NodeCoordination
@@ -206,6 +207,7 @@ class ControlPlane(NodeCoordination):
             NodeFault: The data directory cannot be used safely.
             Damaged: A file in the data directory is corrupt.
         """
+        require_posix("running a node")
         alone = config is None and listen is None
         from .node.opening import (
             MemberArguments,

@@ -81,6 +81,19 @@ BANNED_IN_STATE = {
 BANNED_CALLS_IN_STATE = {"open", "print", "input", "id", "hash", "SystemClock"}
 BANNED_EVERYWHERE = {"pickle", "cPickle", "dill", "marshal", "shelve"}
 
+# Only base/portable.py may use these. macOS or Windows lacks them, or treats them differently.
+NOT_PORTABLE = re.compile(
+    r"\b(select\.(e?poll|EPOLL\w*)|signal\.pidfd\w*|prctl\("
+    r"|os\.(eventfd\w*|memfd_create|fsync|fdatasync|posix_f\w+|pidfd_open|pipe2|sched_\w+|O_PATH"
+    r"|O_TMPFILE|register_at_fork)|time\.CLOCK_BOOTTIME"
+    r"|socket\.(SOCK_CLOEXEC|SOCK_NONBLOCK|SO_PEERCRED|TCP_USER_TIMEOUT))"
+    r"""|["']/proc\b|bind\(f?"\\0|^import (fcntl|grp|pwd|resource|termios)$""",
+    re.MULTILINE,
+)
+# The launcher runs without the package on its path, so it guards its one call itself.
+# Containers exist only on Linux.
+LINUX_ONLY_MODULES = ("base.portable", "heroctl_cli.terminal.launch", "orchestration.containers")
+
 
 @dataclass(frozen=True, slots=True)
 class Import:
@@ -232,6 +245,18 @@ def test_every_module_follows_the_import_rules() -> None:
         )
     ]
     assert not violations, "\n" + "\n".join(violations)
+
+
+def test_linux_only_calls_stay_in_the_portable_module() -> None:
+    """Nodes also run on macOS, and every module can be imported on Windows."""
+    uses = [
+        f"{module} uses {match[0]}: call base/portable.py instead"
+        for module, (_, source) in read_sources().items()
+        if not _matches(module, LINUX_ONLY_MODULES)
+        for match in NOT_PORTABLE.finditer(source)
+    ]
+    assert not uses, "\n" + "\n".join(uses)
+    assert NOT_PORTABLE.search(read_sources()["base.portable"][1])
 
 
 def test_cli_does_not_use_private_attributes_of_a_client() -> None:

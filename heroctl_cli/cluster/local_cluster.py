@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any, Final, Self, TypeVar
 
 from heroctl_core import Client
+from heroctl_core.base import portable
 from heroctl_core.base.files import write_atomic
 from heroctl_core.config.documents import read_documents, read_text_file
 from heroctl_core.config.yaml_text import dump
@@ -401,7 +402,7 @@ def find_free_ports(count: int) -> list[int]:
 def _cycle_reserved_ports() -> Iterator[int]:
     """Reserve a range of ports for this process and cycle through it forever."""
     for first in _PORT_RANGE[::_PORTS_PER_PROCESS]:
-        if _reserve_port_range(first):
+        if portable.try_claim_port_range(first):
             yield from itertools.cycle(range(first, first + _PORTS_PER_PROCESS))
     range_count = len(_PORT_RANGE) // _PORTS_PER_PROCESS
     raise UsageError(
@@ -412,20 +413,6 @@ def _cycle_reserved_ports() -> Iterator[int]:
 _RESERVED_PORTS: Final = _cycle_reserved_ports()
 
 
-def _reserve_port_range(first: int) -> bool:
-    """Try to reserve the port range that starts at `first` until this process exits.
-
-    The reservation is an abstract Unix socket, so it holds even while no node is listening.
-    """
-    with socket.socket(socket.AF_UNIX) as claim:
-        try:
-            claim.bind(f"\0heroctl ports {first}")
-        except OSError:
-            return False
-        claim.detach()
-    return True
-
-
 def _assign_node_addresses(
     node_prefix: str, size: int, ports: Iterable[int] | None
 ) -> list[dict[str, str]]:
@@ -434,7 +421,7 @@ def _assign_node_addresses(
     if (
         len(chosen) < 2 * size
         or not all(map(_is_port_free, chosen))
-        or not _reserve_port_range(chosen[0])
+        or not portable.try_claim_port_range(chosen[0])
     ):
         chosen = find_free_ports(2 * size)
     return [

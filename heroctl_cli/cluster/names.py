@@ -18,6 +18,7 @@ import click
 from click.shell_completion import CompletionItem
 
 from heroctl_core.errors import CommandRejected, HeroctlError, UsageError
+from heroctl_core.toolkit import portable
 
 from ..documents import reading
 from . import connection
@@ -121,6 +122,9 @@ def fetch_with_short_timeout(path: str, query: Mapping[str, object] | None = Non
 @contextmanager
 def _interrupt_block_after(seconds: float) -> Iterator[None]:
     """Raise TimeoutError in the block after `seconds`, even if it is blocked in a call."""
+    if portable.IS_WINDOWS:  # It has no SIGALRM, so only the client's own timeout applies.
+        yield
+        return
 
     def raise_timeout(_: int, __: FrameType | None) -> None:
         raise TimeoutError

@@ -12,6 +12,7 @@ import click
 from click.core import ParameterSource
 
 from heroctl_core.errors import UsageError
+from heroctl_core.toolkit import portable
 from heroctl_core.toolkit.values import check_name
 
 from ..cluster import connection
@@ -74,6 +75,7 @@ def command(
 
     from ..terminal.logs import server_logging
 
+    portable.require_posix("running an agent")
     signal_queue = signals.create_signal_queue(signal.SIGINT, signal.SIGTERM)
     with (
         connection.build_service_client(addr) as client,

@@ -13,6 +13,7 @@ import click
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
 from heroctl_core import Client
+from heroctl_core.base import portable
 from heroctl_core.base.files import wrap_os_errors, write_atomic
 from heroctl_core.base.formatting import format_count, shell_quote
 from heroctl_core.base.secret_files import read_secret
@@ -45,6 +46,7 @@ def _get_default_dev_cluster_directory() -> Path:
     help="Directory for configuration, keys and data. It is reused on the next run.",
 )
 def run_dev_cluster(nodes: int, data_dir: Path) -> None:
+    portable.require_posix("running a node")
     signal_queue = signals.create_signal_queue(signal.SIGTERM, signal.SIGINT)
     backups = data_dir.resolve() / _BACKUP_DIR_NAME
     # An existing server.yaml may have been edited, so only a new cluster gets the backup block.

@@ -8,20 +8,19 @@ import signal
 import sys
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
 import click
 
 from heroctl_core import Client, Lock, build_path, limits
 from heroctl_core.errors import CommandRejected, NotApplied, OutcomeUnknown, UsageError
+from heroctl_core.toolkit import portable
 
 from ..cluster import connection
 from ..cluster.names import add_name_argument
 from ..cluster.pages import fetch_pages
 from ..resource import build_watch_command
 from ..terminal import output, signals, under_lock
-
-_FORWARDED_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 class _LockCommandGroup(click.Group):
@@ -77,6 +76,7 @@ def _run_with_lock(
     limit: int | None,
     conflict_exit_code: int,
 ) -> int:
+    portable.require_posix("running a command under a lock")
     for option, seconds in (("--wait", wait), ("--ttl", ttl)):
         if seconds is not None and math.isnan(seconds):  # It passes click's range check.
             raise UsageError(f"{option} is nan, not a number of seconds")
@@ -118,7 +118,8 @@ def _run_child_process(lock: Lock, command: Sequence[str]) -> int:
     On a terminal, the command stays in our process group so that it can read input.
     """
     own_process_group = not sys.stdin.isatty()
-    signal_queue = signals.create_signal_queue(signal.SIGCHLD, *_FORWARDED_SIGNALS)
+    forwarded = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+    signal_queue = signals.create_signal_queue(signal.SIGCHLD, *forwarded)
     child = under_lock.start_command(lock, command, own_process_group=own_process_group)
 
     def send_signal_to_child(number: int) -> None:
@@ -126,7 +127,7 @@ def _run_child_process(lock: Lock, command: Sequence[str]) -> int:
 
     def wait_and_forward_signal(seconds: float) -> None:
         number = signals.wait_for_signal(signal_queue, seconds)
-        if number in _FORWARDED_SIGNALS and (own_process_group or number != signal.SIGINT):
+        if number in forwarded and (own_process_group or number != signal.SIGINT):
             send_signal_to_child(number)
 
     return under_lock.supervise_command(child, lock, send_signal_to_child, wait_and_forward_signal)

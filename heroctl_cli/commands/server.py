@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import os
-import resource
 import signal
 import socket
 import time
@@ -15,6 +14,7 @@ from typing import Final
 
 import click
 
+from heroctl_core.base import portable
 from heroctl_core.base.clock import Clock, SystemClock
 from heroctl_core.config.load import load_with_origins
 from heroctl_core.config.values import diff_configs, merge_reloadable
@@ -51,6 +51,7 @@ _log = logging.getLogger("heroctl.server")
 @click.pass_obj
 def run_server(settings: output.CliSettings, path: Path, *, bootstrap: bool) -> None:
     """Run a node, reloading its configuration on SIGHUP."""
+    portable.require_posix("running a node")
     signal_queue = signals.create_signal_queue(signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
     with logs.server_logging():
         _run_node(path, settings, signal_queue, bootstrap=bootstrap)
@@ -101,11 +102,10 @@ def _raise_open_file_limit(count: int) -> None:
 
     Shells and systemd default to a soft limit of 1024, for compatibility with old programs.
     """
-    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
-    if hard_limit < count + RESERVED_FILES:
+    limit = portable.raise_open_file_limit()
+    if limit < count + RESERVED_FILES:
         _log.warning(
-            "the open file limit of %d is too low: limits.api_connections is %d", hard_limit, count
+            "the open file limit of %d is too low: limits.api_connections is %d", limit, count
         )
 
 
@@ -180,7 +180,7 @@ def notify_systemd(state: str) -> bool:
     if address[:1] not in ("/", "@"):
         return False
     name = "\0" + address[1:] if address.startswith("@") else address
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as channel:
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as channel:
         channel.settimeout(_NOTIFY_TIMEOUT_S)
         try:
             channel.sendto(state.encode(), name)

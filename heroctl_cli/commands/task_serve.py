@@ -16,6 +16,7 @@ from typing import Final, Literal
 import click
 
 from heroctl_core import ActiveRun, Client, HeroctlError, Lock, UsageError, build_path
+from heroctl_core.toolkit import portable
 from heroctl_core.toolkit.clock import parse_duration_s
 from heroctl_core.toolkit.schedules import DEFAULT_BACKOFF_S, DEFAULT_GRACE_S, find_cron_error
 
@@ -102,6 +103,7 @@ def serve_task(
         command, cron = (cron, *command), None
     if not command:
         raise click.UsageError("Missing argument 'COMMAND...'.")
+    portable.require_posix("running a command as a task")
     client = connection.build_service_client(addr)
     register = client.task(
         name,

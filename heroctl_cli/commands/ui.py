@@ -14,6 +14,7 @@ from typing import Final
 import click
 
 from heroctl_core.errors import HeroctlError
+from heroctl_core.toolkit import portable
 from heroctl_core.toolkit.files import write_atomic
 
 from ..cluster import connection
@@ -69,7 +70,7 @@ def _open_in_browser(link: str) -> Iterator[None]:
 
 def _has_display() -> bool:
     """Check for a graphical display. A text browser would take over this terminal."""
-    return any(os.environ.get(name) for name in ("DISPLAY", "WAYLAND_DISPLAY"))
+    return not portable.IS_LINUX or any(map(os.environ.get, ("DISPLAY", "WAYLAND_DISPLAY")))
 
 
 command = serve_console

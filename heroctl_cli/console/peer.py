@@ -5,13 +5,13 @@ from __future__ import annotations
 import socket
 import sys
 from collections.abc import Iterator
-from contextlib import suppress
-from pathlib import Path
 from typing import Final
+
+from heroctl_core.toolkit import portable
 
 Address = tuple[str, int]
 # An IPv6 socket can connect to an IPv4 address.
-_TABLES: Final = (Path("/proc/net/tcp"), Path("/proc/net/tcp6"))
+_TABLES: Final = ("net/tcp", "net/tcp6")
 _ESTABLISHED: Final = "01"  # A closed socket has no owner and is listed as root's.
 
 
@@ -30,9 +30,8 @@ def find_peer_uid(peer: Address, server: Address) -> int | None:
 
 def _read_socket_tables() -> Iterator[list[str]]:
     for table in _TABLES:
-        # A kernel without IPv6 has no tcp6 table.
-        with suppress(OSError), table.open(encoding="ascii") as lines:
-            yield from map(str.split, lines)
+        # A kernel without IPv6 has no tcp6 table, and other systems than Linux have neither.
+        yield from map(str.split, (portable.read_proc(table) or "").splitlines())
 
 
 def _format_proc_address(host: str, port: int) -> str:

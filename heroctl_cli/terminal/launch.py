@@ -2,7 +2,8 @@
 
 Usage: `python launch.py PID COMMAND...`, where PID is the parent. This is a separate program
 because only the child process itself can request the parent-death signal, before it executes the
-command. It uses only the standard library.
+command. It uses only the standard library. Other systems than Linux have no such signal, and rely
+on the guard process of under_lock.py.
 """
 
 from __future__ import annotations
@@ -16,7 +17,8 @@ PR_SET_PDEATHSIG = 1
 
 if __name__ == "__main__":
     parent, *command = sys.argv[1:]
-    ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+    if sys.platform == "linux":
+        ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
     if os.getppid() != int(parent):  # The parent exited before the signal was requested.
         sys.exit(1)
     # Python ignores these signals, and the command would inherit that.

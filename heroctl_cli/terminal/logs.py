@@ -9,7 +9,6 @@ from __future__ import annotations
 import json
 import logging
 import os
-import select
 import threading
 import time
 from collections.abc import Iterator
@@ -17,6 +16,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
+from heroctl_core.base import portable
 from heroctl_core.base.log_handler import NonBlockingLogHandler
 from heroctl_core.base.redaction import redact
 from heroctl_core.config.model import Log
@@ -116,9 +116,7 @@ def _log_thread_exception(failure: threading.ExceptHookArgs) -> None:
 
 def _discard_stderr_if_blocked() -> None:
     """Redirect a full stderr to /dev/null, so that printing a final error cannot block the exit."""
-    poll = select.poll()
-    poll.register(2, select.POLLOUT)
-    if not poll.poll(0):
+    if not portable.wait_until_writable(2, 0):
         with Path(os.devnull).open("wb") as null:
             os.dup2(null.fileno(), 2)
 

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import errno
 import io
 import os
-import select
 import sys
 from typing import Any, Final, TextIO
 
+from heroctl_core.toolkit import portable
+
 _STDOUT: Final = 1
+_broken_descriptors: Final[set[int]] = set()
 
 
 class _BrokenPipeTolerantFile(io.FileIO):
@@ -20,7 +23,12 @@ class _BrokenPipeTolerantFile(io.FileIO):
     def write(self, data: Any, /) -> int:
         try:
             return super().write(data)
-        except BrokenPipeError:
+        except OSError as error:
+            # Windows reports a closed pipe as EINVAL.
+            is_closed = portable.IS_WINDOWS and error.errno == errno.EINVAL
+            if not (is_closed or isinstance(error, BrokenPipeError)):
+                raise
+            _broken_descriptors.add(self.fileno())
             return memoryview(data).nbytes
 
 
@@ -43,14 +51,14 @@ def prepare_standard_streams() -> None:
 
 
 def stdout_has_reader() -> bool:
-    """Check whether stdout still has a reader. A pipe without one polls as an error."""
-    poll = select.poll()
-    poll.register(_STDOUT, 0)
-    return not poll.poll(0)
+    """Check whether stdout still has a reader."""
+    return _STDOUT not in _broken_descriptors and not portable.has_lost_reader(_STDOUT)
 
 
 def _wrap_output_stream(stream: TextIO) -> TextIO:
     is_terminal = stream.isatty()
+    if is_terminal and portable.IS_WINDOWS:
+        return stream  # Its console does not take UTF-8 bytes.
     return io.TextIOWrapper(
         io.BufferedWriter(_BrokenPipeTolerantFile(stream.fileno(), "w", closefd=False)),
         encoding=stream.encoding if is_terminal else "utf-8",

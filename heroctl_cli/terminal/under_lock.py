@@ -11,14 +11,15 @@ from typing import Final
 
 from heroctl_core import Lock
 from heroctl_core.errors import LockLost
+from heroctl_core.toolkit import portable
 from heroctl_core.toolkit.clock import seconds_since_boot
 
 from . import launch, output
 
 _KILL_MARGIN_S: Final = 0.5  # SIGKILL is sent this long before the lease can expire.
 _POLL_INTERVAL_S: Final = 1.0
-# This program kills a process group when the other end of its stdin pipe is closed.
-_GUARD_PROGRAM: Final = "import os, sys; sys.stdin.read(1); os.killpg(int(sys.argv[1]), 9)"
+# This program kills a process or process group when the other end of its stdin pipe is closed.
+_GUARD_PROGRAM: Final = "import os, sys; sys.stdin.read(1); os.kill(int(sys.argv[1]), 9)"
 
 
 def start_command(
@@ -53,7 +54,7 @@ def supervise_command(
     Raises:
         LockLost: The command was stopped because the lock could not be renewed.
     """
-    guard = _start_process_group_guard(child)
+    guard = _start_guard_process(child)
     # SIGTERM is sent this long before the lease expires.
     terminate_margin_s, is_terminating = lock.renewal_interval_s, False
     while (code := child.poll()) is None:
@@ -74,16 +75,21 @@ def supervise_command(
     return code if code >= 0 else 128 - code
 
 
-def _start_process_group_guard(child: subprocess.Popen[bytes]) -> subprocess.Popen[bytes] | None:
+def _start_guard_process(child: subprocess.Popen[bytes]) -> subprocess.Popen[bytes] | None:
     """Start a helper that kills the command's process group if this process is killed.
 
-    The kernel would kill only the command itself, but a script does its work in child processes.
-    Return None if the command shares our process group.
+    Linux would kill only the command itself, but a script does its work in child processes. If the
+    command shares our process group, the helper kills just the command; Linux needs none for that.
     """
-    if os.getpgid(child.pid) != child.pid:
+    try:
+        has_own_group = os.getpgid(child.pid) == child.pid
+    except ProcessLookupError:  # macOS reports this for a child that has already exited.
         return None
+    if portable.IS_LINUX and not has_own_group:
+        return None
+    target = -child.pid if has_own_group else child.pid
     return subprocess.Popen(
-        [sys.executable, "-I", "-S", "-c", _GUARD_PROGRAM, str(child.pid)],
+        [sys.executable, "-I", "-S", "-c", _GUARD_PROGRAM, str(target)],
         stdin=subprocess.PIPE,
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,

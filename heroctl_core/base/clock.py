@@ -47,11 +47,6 @@ def is_valid_duration_s(value: object) -> bool:
     return type(value) is float and value >= 0
 
 
-def seconds_since_boot() -> float:
-    """Return the seconds since boot, including time that the machine spent suspended."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
-
-
 def rfc3339(time_ms: int) -> str:
     """Format Unix milliseconds as an RFC 3339 time in UTC, such as 2026-04-26T03:00:00Z.
 

@@ -8,12 +8,12 @@ from __future__ import annotations
 import errno
 import logging
 import math
-import resource
 import threading
 import time
 from typing import Final
 
 from .. import limits
+from . import portable
 
 # accept() fails with these until something is closed, while the listener stays readable.
 EXHAUSTED: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
@@ -28,7 +28,7 @@ def is_reserved_descriptor(fd: int) -> bool:
     The kernel hands out the lowest free number, so a high number means that few descriptors are
     left.
     """
-    limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    limit = portable.get_open_file_limit()
     return fd >= limit - min(limits.RESERVED_FILES, limit // 4)
 
 
@@ -42,7 +42,7 @@ class AcceptFailures:
 
     def record(self, listener: str, cause: str) -> None:
         """Record that `listener` could not accept a connection."""
-        now_s, (limit, _) = time.monotonic(), resource.getrlimit(resource.RLIMIT_NOFILE)
+        now_s, limit = time.monotonic(), portable.get_open_file_limit()
         message = (
             f"{listener} cannot accept connections: {cause}; the limit is {limit} open files, "
             "raise it with LimitNOFILE or ulimit -n"

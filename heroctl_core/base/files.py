@@ -8,7 +8,6 @@ file format.
 from __future__ import annotations
 
 import errno
-import fcntl
 import os
 import stat
 import sys
@@ -23,6 +22,7 @@ from weakref import WeakSet
 
 from .. import limits
 from ..errors import Busy, FileFault, UsageError
+from . import portable
 from .formatting import shell_quote
 from .mounts import NETWORK_FILE_SYSTEMS, detect_file_system, is_accessible_to_others
 
@@ -35,6 +35,8 @@ KEPT_S: Final = 7 * 24 * 3600
 MIN_FREE_FRACTION: Final = 0.1
 AMPLE_FREE_BYTES: Final = 5 * 1024**3  # This much free space is enough on a disk of any size.
 
+# The errors of link(2) on a file system without hard links. Windows reports EINVAL.
+_NO_HARD_LINKS: Final = (errno.EPERM, errno.ENOTSUP, errno.ENOSYS, errno.EMLINK, errno.EINVAL)
 _HINTS: Final = {
     errno.ENOSPC: "free some space or choose another directory, then try again",
     errno.EDQUOT: "this user's disk quota is exhausted: free some space, then try again",
@@ -59,11 +61,7 @@ def wrap_os_errors(path: Path | str) -> Iterator[None]:
 def fsync_dir(path: Path | str) -> None:
     """Fsync a directory so that changes to its entries are durable."""
     with wrap_os_errors(path):
-        fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        try:
-            os.fsync(fd)
-        finally:
-            os.close(fd)
+        portable.sync_directory(path)
 
 
 def write_all(fd: int, data: bytes | memoryview) -> None:
@@ -115,14 +113,14 @@ class AtomicFile:
             write_all(self.fd, data)
             self._unsynced_bytes += len(data)
             if self._unsynced_bytes >= UNSYNCED_BYTES_MAX:
-                os.fdatasync(self.fd)
+                portable.sync_data(self.fd)
                 self._unsynced_bytes = 0
 
     def sync(self) -> None:
         """Sync the data written so far and evict it from the page cache, so reads hit the disk."""
         with wrap_os_errors(self.path):
-            os.fsync(self.fd)
-            os.posix_fadvise(self.fd, 0, 0, os.POSIX_FADV_DONTNEED)
+            portable.sync_file(self.fd)
+            portable.evict_from_page_cache(self.fd)
 
     def __exit__(
         self,
@@ -133,27 +131,37 @@ class AtomicFile:
         try:
             if error is None:
                 with wrap_os_errors(self.path):
-                    os.fsync(self.fd)
+                    portable.sync_file(self.fd)
+                    self._close_early_on_windows()
                     self._move_into_place()
         finally:
+            self._close_early_on_windows()
             self._discard_partial_file()
-            os.close(self.fd)
+            if self.fd >= 0:
+                os.close(self.fd)
         if error is None:
             fsync_dir(self.path.parent)
 
+    def _close_early_on_windows(self) -> None:
+        """Close the file on Windows, which cannot rename or delete an open file."""
+        if portable.IS_WINDOWS and self.fd >= 0:
+            os.close(self.fd)
+            self.fd = -1
+
     def _create_partial_file(self) -> int:
-        flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
+        flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | portable.O_BINARY
         try:
             fd = os.open(self.partial, flags, self._mode)
         except FileExistsError:
             self._remove_stale_partial_file()
             fd = os.open(self.partial, flags, self._mode)
-        try:
-            fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            os.fchmod(fd, self._mode)  # This overrides the umask.
-        except BlockingIOError as error:
+        self._partial_status = os.fstat(fd)
+        if portable.IS_WINDOWS:  # The open file needs no lock, because it cannot be deleted.
+            return fd
+        if not portable.try_lock(fd):
             os.close(fd)
-            raise self._build_busy_error() from error
+            raise self._build_busy_error()
+        os.fchmod(fd, self._mode)  # This overrides the umask.
         return fd
 
     def _remove_stale_partial_file(self) -> None:
@@ -163,15 +171,15 @@ class AtomicFile:
         never written to.
         """
         with self._open_existing_partial_file() as fd:
-            if fd is not None:
-                try:
-                    fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                except BlockingIOError as error:
-                    raise self._build_busy_error() from error
+            if fd is not None and not portable.try_lock(fd):
+                raise self._build_busy_error()
             self.partial.unlink(missing_ok=True)
 
     @contextmanager
     def _open_existing_partial_file(self) -> Iterator[int | None]:
+        if portable.IS_WINDOWS:
+            yield None
+            return
         flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
         try:
             fd = os.open(self.partial, flags)
@@ -197,7 +205,7 @@ class AtomicFile:
             self._check_target_absent()
             raise
         except OSError as error:
-            if error.errno not in (errno.EPERM, errno.ENOTSUP, errno.ENOSYS, errno.EMLINK):
+            if error.errno not in _NO_HARD_LINKS:
                 raise
             # This is the closest equivalent on a file system without hard links.
             self._check_target_absent()
@@ -217,7 +225,7 @@ class AtomicFile:
             partial_status = os.lstat(self.partial)
         except OSError:
             return False
-        return os.path.samestat(partial_status, os.fstat(self.fd))
+        return os.path.samestat(partial_status, self._partial_status)
 
     def _check_target_absent(self) -> None:
         if not self._overwrite and os.path.lexists(self.path):
@@ -244,7 +252,7 @@ def read_private_file(path: Path | str, *, max_bytes: int, any_mode: bool = Fals
     as systemd's credentials directory.
     """
     with wrap_os_errors(path):
-        fd = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
+        fd = os.open(path, os.O_RDONLY | portable.O_NONBLOCK | portable.O_BINARY)
         with os.fdopen(fd, "rb") as file:
             status = os.fstat(fd)
             if not stat.S_ISREG(status.st_mode):
@@ -284,7 +292,7 @@ def _reset_all_after_fork() -> None:
         owner.reset_after_fork()
 
 
-os.register_at_fork(after_in_child=_reset_all_after_fork)
+portable.after_fork_in_child(_reset_all_after_fork)
 
 
 class DirLock:
@@ -322,17 +330,16 @@ def lock_dir(path: Path | str) -> DirLock:
 
     Network file systems are rejected, because two machines could both acquire the lock.
     """
+    portable.require_posix("opening a data directory")
     directory = Path(path)
     require_local_disk(directory)
     lock_file = directory / LOCK_NAME
     with wrap_os_errors(lock_file):
         fd = os.open(lock_file, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
-        try:
-            fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError as error:
+        if not portable.try_lock(fd):
             owner = os.pread(fd, 256, 0).decode(errors="replace").split()
             os.close(fd)
-            raise _build_in_use_error(directory, owner) from error
+            raise _build_in_use_error(directory, owner)
         try:
             os.ftruncate(fd, 0)
             os.pwrite(fd, f"{os.getpid()} {_get_program_name()}\n".encode(), 0)
@@ -353,7 +360,8 @@ def describe_lock_holder(directory: Path) -> str | None:
         pid, program = (directory / LOCK_NAME).read_text().split()
     except (OSError, ValueError):
         return None
-    return f"{program} (pid {pid})" if Path("/proc", pid).exists() else None
+    is_running = pid.isdecimal() and portable.is_process_running(int(pid))
+    return f"{program} (pid {pid})" if is_running else None
 
 
 def _get_program_name() -> str:
@@ -378,7 +386,7 @@ def is_nearly_full(free_bytes: int, total_bytes: int) -> bool:
 
 def require_local_disk(path: Path | str) -> None:
     """Raise UsageError if `path` is on a network file system."""
-    with wrap_os_errors("/proc/self/mounts"):
+    with wrap_os_errors("the table of mounted file systems"):
         kind = detect_file_system(path)
     if kind in NETWORK_FILE_SYSTEMS:
         raise UsageError(
@@ -394,7 +402,7 @@ def chown_to_match_owner(path: Path | str, like: Path | str) -> None:
     command wrote. Symbolic links are not followed. Files with several hard links are skipped,
     because another link may be outside the directory.
     """
-    if os.geteuid() != 0:
+    if portable.IS_WINDOWS or os.geteuid() != 0:
         return
     with wrap_os_errors(path):
         owner = Path(like).stat()
@@ -412,15 +420,15 @@ def chown_to_match_owner(path: Path | str, like: Path | str) -> None:
 def _chown_entry(name: str, owner: os.stat_result, directory_fd: int | None = None) -> None:
     # Use a descriptor, because the owner could meanwhile replace the entry with a hard link to one
     # of root's files.
-    fd = os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=directory_fd)
-    try:
+    with portable.open_entry(name, directory_fd) as entry:
+        if entry is None:
+            return
+        fd, target = entry
         status = os.fstat(fd)
         if stat.S_ISREG(status.st_mode) and status.st_nlink > 1:
             return
         if (status.st_uid, status.st_gid) != (owner.st_uid, owner.st_gid):
-            os.chown(f"/proc/self/fd/{fd}", owner.st_uid, owner.st_gid)
-    finally:
-        os.close(fd)
+            os.chown(target, owner.st_uid, owner.st_gid)
 
 
 def select_expired_safety_copies(paths: Iterable[Path]) -> list[Path]:
@@ -442,9 +450,4 @@ def has_systemd_unit() -> bool:
 @cache
 def runs_in_systemd_unit() -> bool:
     """Check whether this process runs in HeroCtl's systemd unit, for use in hints."""
-    try:
-        return _SYSTEMD_UNIT in Path("/proc/self/cgroup").read_text(
-            encoding="utf-8", errors="replace"
-        )
-    except OSError:
-        return False
+    return _SYSTEMD_UNIT in (portable.read_proc("self/cgroup") or "")

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import logging
 import os
-import select
 import stat
 import threading
 import time
@@ -18,6 +17,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from .. import limits
+from . import portable
 
 _FLUSH_TIMEOUT_S: Final = 2.0
 _BATCH_S: Final = 0.005  # fewer wake-ups leave the GIL to the threads that serve requests
@@ -176,9 +176,7 @@ class NonBlockingLogHandler(logging.Handler):
             try:
                 data = data[os.write(self._fd, data) :]
             except BlockingIOError:  # another process made the shared descriptor non-blocking
-                poll = select.poll()
-                poll.register(self._fd, select.POLLOUT)
-                poll.poll()
+                portable.wait_until_writable(self._fd, None)
             except OSError:
                 return False
         return True
@@ -189,7 +187,7 @@ def _batch_lines(lines: list[bytes]) -> Iterator[list[bytes]]:
     batch: list[bytes] = []
     size_bytes = 0
     for line in lines:
-        if batch and size_bytes + len(line) > select.PIPE_BUF:
+        if batch and size_bytes + len(line) > portable.PIPE_BUF:
             yield batch
             batch, size_bytes = [], 0
         batch.append(line)

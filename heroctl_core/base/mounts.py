@@ -6,11 +6,14 @@ import os
 from pathlib import Path
 from typing import Final
 
+from . import portable
+
 # Locks and fsync on these file systems do not give the guarantees that HeroCtl relies on.
 NETWORK_FILE_SYSTEMS: Final = frozenset(
     {
         *("9p", "afs", "beegfs", "ceph", "cifs", "lustre", "ncpfs", "nfs", "nfs4", "smb3", "smbfs"),
         *("fuse.ceph", "fuse.glusterfs", "fuse.rclone", "fuse.s3fs", "fuse.sshfs"),
+        *("afpfs", "webdav"),
     }
 )
 _IN_MEMORY: Final = frozenset({"ramfs", "tmpfs"})
@@ -19,8 +22,7 @@ _ESCAPES: Final = (("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "
 
 def detect_file_system(path: Path | str) -> str:
     """Return the type of the file system that contains `path` on this machine."""
-    mounts = Path("/proc/self/mounts").read_text(encoding="utf-8", errors="surrogateescape")
-    return find_mounted_file_system(Path(path).resolve(), mounts)
+    return find_mounted_file_system(Path(path).resolve(), portable.read_mount_table())
 
 
 def is_accessible_to_others(path: Path | str, status: os.stat_result) -> bool:
@@ -28,9 +30,10 @@ def is_accessible_to_others(path: Path | str, status: os.stat_result) -> bool:
 
     Secrets that Kubernetes or Swarm mounts into a container are exempt: they are owned by root, in
     memory and read-only, and cannot be chmodded from inside. A read-only mount alone is not enough,
-    because systemd makes most of the disk read-only for a service.
+    because systemd makes most of the disk read-only for a service. Windows has access
+    control lists instead of these permission bits, and they are not checked.
     """
-    if not status.st_mode & 0o077:
+    if portable.IS_WINDOWS or not status.st_mode & 0o077:
         return False
     only_root_can_write = status.st_uid == 0 and not status.st_mode & 0o022
     is_read_only = os.statvfs(path).f_flag & os.ST_RDONLY

@@ -11,7 +11,7 @@ import math
 from collections.abc import Callable, Iterable
 from typing import Generic, TypeVar
 
-from ..base.clock import seconds_since_boot
+from ..base.portable import seconds_since_boot
 from ..errors import HeroctlError
 from .frozen import freeze, register_yaml_representers
 

@@ -8,8 +8,8 @@ import threading
 from collections.abc import Callable, Iterator
 from typing import Final, Generic, Protocol, TypeVar
 
-from ..base.clock import seconds_since_boot
 from ..base.files import register_fork_cleanup
+from ..base.portable import seconds_since_boot
 from ..errors import CommandRejected, HeroctlError, NodeFault, NotApplied, UsageError
 from .contents import CacheContents, OnChange
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import os
+from ..base import portable
 
 _forks = 0
 
@@ -17,4 +17,4 @@ def _record_fork() -> None:
     _forks += 1
 
 
-os.register_at_fork(after_in_child=_record_fork)
+portable.after_fork_in_child(_record_fork)

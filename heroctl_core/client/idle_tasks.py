@@ -6,7 +6,7 @@ import logging
 import threading
 from typing import Final
 
-from ..base.clock import seconds_since_boot
+from ..base.portable import seconds_since_boot
 from ..errors import HeroctlError
 from .blocking.calls import ClientTransport
 from .blocking.watching import Watch

@@ -1,33 +1,32 @@
 """Unix socket helpers: listen, connect and identify the peer, independent of any protocol.
 
-A socket's path may have any length. If it exceeds the kernel's limit of 107 bytes, the socket is
-reached through an open descriptor of its directory.
+A socket's path may have any length, even beyond the kernel's limit for socket addresses.
 """
 
 from __future__ import annotations
 
+import errno
 import os
 import socket
 import stat
-import struct
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
+from ..base import portable
 from ..errors import Busy, FileFault
 
-_NAME_BYTES_MAX: Final = 107  # The size of sun_path on Linux, without the final NUL.
 _NO_LOGIN: Final = 2**32 - 1
 LOGIN_HEADER: Final = "X-Heroctl-Login"  # A hardened service cannot inspect other users' processes.
 
 
 def connect(path: Path | str, timeout_s: float) -> socket.socket:
     """Open a connection to the socket at `path`, or raise OSError."""
+    if portable.IS_WINDOWS:
+        raise OSError(errno.EAFNOSUPPORT, "a Unix socket needs Linux or macOS")
     connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     connection.settimeout(timeout_s)
     try:
-        with _shorten_socket_path(Path(path)) as name:
+        with portable.shorten_socket_path(Path(path)) as name:
             connection.connect(name)
     except OSError:
         connection.close()
@@ -46,9 +45,7 @@ def listen(path: Path) -> socket.socket:
     _remove_stale_socket(path)
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
-        os.fchmod(listener.fileno(), 0o600)  # bind() creates the file with this mode.
-        with _shorten_socket_path(path) as name:
-            listener.bind(name)
+        portable.bind_private_socket(listener, path)
         listener.listen(128)
     except OSError as error:
         listener.close()
@@ -56,23 +53,12 @@ def listen(path: Path) -> socket.socket:
     return listener
 
 
-def get_peer_uid(connection: socket.socket) -> int:
-    """Return the peer's user id, as the kernel recorded it at connect(2)."""
-    layout = "3i"
-    data = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, struct.calcsize(layout))
-    _, uid, _ = struct.unpack(layout, data)
-    return int(uid)
-
-
 def get_login_name() -> str:
     """Return `local:<uid>` for the user who logged in, which sudo does not change.
 
     This is the loginuid of proc(5). If there is none, as in a container, it is the process's uid.
     """
-    try:
-        login = int(Path("/proc/self/loginuid").read_bytes())
-    except (OSError, ValueError):
-        login = _NO_LOGIN
+    login = int(portable.read_proc("self/loginuid") or _NO_LOGIN)
     return f"local:{os.getuid() if login == _NO_LOGIN else login}"
 
 
@@ -100,16 +86,3 @@ def _remove_stale_socket(path: Path) -> None:
         return  # bind() will report the problem.
     else:
         raise Busy(f"another node is listening at {path}", hint="stop it first, or set api.socket")
-
-
-@contextmanager
-def _shorten_socket_path(path: Path) -> Iterator[str]:
-    """Yield a path to the same socket that is short enough for a socket address."""
-    if len(os.fsencode(path)) <= _NAME_BYTES_MAX:
-        yield os.fspath(path)
-        return
-    directory_fd = os.open(path.parent, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        yield f"/proc/self/fd/{directory_fd}/{path.name}"
-    finally:
-        os.close(directory_fd)

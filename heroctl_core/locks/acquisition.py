@@ -14,7 +14,8 @@ from dataclasses import dataclass
 from typing import Final, Protocol
 
 from .. import limits
-from ..base.clock import is_valid_duration_s, seconds_since_boot
+from ..base.clock import is_valid_duration_s
+from ..base.portable import seconds_since_boot
 from ..base.quoting import as_text, escape_surrogates, quote
 from ..errors import (
     CommandRejected,

@@ -7,8 +7,8 @@ import threading
 from collections.abc import Callable
 from typing import Final, Protocol, runtime_checkable
 
-from ..base.clock import seconds_since_boot
 from ..base.deprecation import DeprecatedAlias
+from ..base.portable import seconds_since_boot
 from ..errors import LockLost, UsageError
 
 # The fraction of the TTL for which the holder trusts the lock, counted from when it sent the last

@@ -16,8 +16,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, Protocol
 
-from ..base.clock import seconds_since_boot
 from ..base.files import register_fork_cleanup
+from ..base.portable import seconds_since_boot
 from ..errors import (
     CommandRejected,
     HeroctlError,

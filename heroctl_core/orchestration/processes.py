@@ -6,12 +6,12 @@ inherited, so a process id that was reused after a reboot is never mistaken for 
 
 from __future__ import annotations
 
-import fcntl
 import json
 import os
 import shutil
 import signal
 import subprocess
+import sys
 import threading
 import time
 from collections.abc import Mapping
@@ -20,6 +20,9 @@ from typing import Final
 
 from ..base.files import write_atomic
 from .drivers import LOG_LIMIT_BYTES, DriverError, Instance, InstanceConfig, decode_secret_variables
+
+if sys.platform != "win32":
+    import fcntl
 
 _KILL_TIMEOUT_S: Final = 5.0
 _POLL_S: Final = 0.02

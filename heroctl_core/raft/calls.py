@@ -9,7 +9,6 @@ must not keep the parent's ports or connections open either, so every engine is 
 from __future__ import annotations
 
 import os
-import select
 import threading
 from collections import deque
 from collections.abc import Callable
@@ -17,6 +16,7 @@ from concurrent.futures import Future
 from threading import get_ident
 from typing import Any, Final, TypeVar
 
+from ..base import portable
 from ..errors import HeroctlError, UsageError
 from .reply import EngineFuture
 
@@ -25,7 +25,7 @@ T = TypeVar("T")
 _current_pid: Final = [os.getpid()]  # Cached, because a system call would slow down every read.
 
 
-os.register_at_fork(after_in_child=lambda: _current_pid.__setitem__(0, os.getpid()))
+portable.after_fork_in_child(lambda: _current_pid.__setitem__(0, os.getpid()))
 
 
 class EngineCallQueue:
@@ -111,14 +111,12 @@ class Wakeup:
     """
 
     def __init__(self) -> None:
-        self._event_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        self._channel = portable.WakeupChannel()
+        self._is_open = True
         # Reentrant, because a signal handler may interrupt `set` and call it again.
         self._lock = threading.RLock()
         self._is_set = False
-        # Edge-triggered epoll reports each write once, so the eventfd never has to be read.
-        self._epoll = select.epoll()
-        self._epoll.register(self._event_fd, select.EPOLLIN | select.EPOLLET)
-        self.fileno = self._epoll.fileno()
+        self.fileno = self._channel.fileno
 
     def set(self) -> None:
         """Wake the waiting thread. Does nothing if the event is already set or closed."""
@@ -126,13 +124,13 @@ class Wakeup:
             return
         # Without the lock, `close` could free the descriptor for reuse during the write.
         with self._lock:
-            if self._event_fd >= 0:
+            if self._is_open:
                 self._is_set = True
-                os.eventfd_write(self._event_fd, 1)
+                self._channel.send()
 
     def wait(self, timeout_s: float = 0.0) -> bool:
         """Wait up to `timeout_s` and return whether the event was set since the last wait."""
-        if not self._epoll.poll(timeout_s):
+        if not self._channel.receive(timeout_s):
             return False
         self._is_set = False  # Reset before the caller looks for new work.
         return True
@@ -140,16 +138,15 @@ class Wakeup:
     def close(self) -> None:
         """Close the descriptors. Safe to call more than once."""
         with self._lock:
-            if self._event_fd >= 0:
-                self._epoll.close()
-                os.close(self._event_fd)
-                self._event_fd = -1
+            if self._is_open:
+                self._is_open = False
+                self._channel.close()
 
     def reset_after_fork(self) -> None:
         """Close the inherited descriptors in a forked child.
 
         This does not take the lock, because the thread that holds it may not exist in the child.
         """
-        self._epoll.close()
-        os.close(self._event_fd)
-        self._event_fd = -1
+        if self._is_open:
+            self._is_open = False
+            self._channel.close()

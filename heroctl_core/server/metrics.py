@@ -1,21 +1,20 @@
 """A node's own metrics in the Prometheus text format.
 
 The format is simple enough to write without a library. The metric names are documented in
-docs/how-to/monitoring.md. The only I/O is reading process statistics from Linux.
+docs/how-to/monitoring.md. The only I/O is reading process statistics.
 """
 
 from __future__ import annotations
 
 import os
-import resource
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import accumulate
-from pathlib import Path
 from typing import Final
 
+from ..base import portable
 from ..base.clock import is_future_dated
 from ..base.isolation import Isolation
 from ..catalogue.access_control.authorization import OPERATOR, Actor
@@ -371,19 +370,20 @@ def _escape_label_value(text: str) -> str:
     return text.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")
 
 
-_PROC_SELF = Path("/proc/self")
-
-
 def collect_process_metrics() -> Mapping[str, float]:
-    """Read the current metrics of this process from /proc, which takes about 50 µs."""
-    ticks = os.sysconf("SC_CLK_TCK")
-    # The program name is in parentheses and may contain spaces; see proc(5).
-    fields = (_PROC_SELF / "stat").read_text().rpartition(")")[2].split()
-    age_s = time.clock_gettime(time.CLOCK_BOOTTIME) - int(fields[19]) / ticks
-    return {
-        "process_start_time_seconds": round(time.time() - age_s, 2),
-        "process_cpu_seconds_total": (int(fields[11]) + int(fields[12])) / ticks,
-        "process_resident_memory_bytes": int(fields[21]) * os.sysconf("SC_PAGE_SIZE"),
-        "process_open_fds": sum(1 for _ in (_PROC_SELF / "fd").iterdir()),
-        "process_max_fds": resource.getrlimit(resource.RLIMIT_NOFILE)[0],
+    """Read the current metrics of this process, which takes about 50 µs.
+
+    The start time and the resident memory are available only on Linux.
+    """
+    metrics = {
+        "process_cpu_seconds_total": round(sum(os.times()[:2]), 2),
+        "process_open_fds": portable.count_open_files(),
+        "process_max_fds": portable.get_open_file_limit(),
     }
+    if (status := portable.read_proc("self/stat")) is not None:
+        # The program name is in parentheses and may contain spaces; see proc(5).
+        fields = status.rpartition(")")[2].split()
+        age_s = portable.seconds_since_boot() - int(fields[19]) / os.sysconf("SC_CLK_TCK")
+        metrics["process_start_time_seconds"] = round(time.time() - age_s, 2)
+        metrics["process_resident_memory_bytes"] = int(fields[21]) * os.sysconf("SC_PAGE_SIZE")
+    return metrics

@@ -21,6 +21,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
+from ..base import portable
 from ..errors import Damaged, NotAnArchive, Truncated
 
 BLOCK: Final = 512
@@ -270,7 +271,7 @@ class GzipReader:
         self.size = 0
         self.sha256 = ""
         position, magic = _USTAR
-        self._is_plain_tar = os.pread(fd, len(magic), position) == magic
+        self._is_plain_tar = portable.read_at(fd, len(magic), position) == magic
         if self._is_plain_tar:
             self._compute_gzipped_size_and_digest()
         else:
@@ -295,7 +296,7 @@ class GzipReader:
         return b"".join(chunks)
 
     def _pread(self, offset: int, length: int) -> bytes:
-        data = os.pread(self._fd, length, offset)
+        data = portable.read_at(self._fd, length, offset)
         if len(data) != length:
             raise Damaged(f"{self._location}: changed while it was read")
         return data
@@ -310,7 +311,7 @@ class GzipReader:
             sizes.append(len(chunk))
 
         writer = GzipWriter(record_output)
-        while data := os.pread(self._fd, _BLOCKS_PER_READ * BLOCK_BYTES, self.size):
+        while data := portable.read_at(self._fd, _BLOCKS_PER_READ * BLOCK_BYTES, self.size):
             writer.feed(data)
             self.size += len(data)
         writer.finish()
@@ -323,7 +324,7 @@ class GzipReader:
             digest.update(raw)
             crc = zlib.crc32(block, crc)
             self.size += len(block)
-        trailer = os.pread(self._fd, _TRAILER.size + 1, self.file_size - _TRAILER.size)
+        trailer = portable.read_at(self._fd, _TRAILER.size + 1, self.file_size - _TRAILER.size)
         digest.update(trailer)
         if trailer != _TRAILER.pack(crc, self.size & 0xFFFFFFFF):
             raise Damaged(f"{self._location}: gzip checksum mismatch")
@@ -331,7 +332,7 @@ class GzipReader:
 
     def _iter_gzip_blocks(self) -> Iterator[tuple[bytes, memoryview]]:
         """Yield the raw bytes and the content of the gzip header and of each block."""
-        head = os.pread(self._fd, len(HEADER), 0)
+        head = portable.read_at(self._fd, len(HEADER), 0)
         if head != HEADER[: len(head)]:
             raise self._make_not_an_archive_error()
         if len(head) < len(HEADER):
@@ -340,7 +341,7 @@ class GzipReader:
         offset = len(HEADER)
         last = False
         while not last:
-            raw = os.pread(self._fd, _BLOCK_STRIDE, offset)
+            raw = portable.read_at(self._fd, _BLOCK_STRIDE, offset)
             length, last = self._parse_block_header(raw, offset)
             raw_block = raw[: _BLOCK_HEAD.size + length]
             yield raw_block, memoryview(raw_block)[_BLOCK_HEAD.size :]
@@ -368,7 +369,7 @@ class GzipReader:
 
     def _make_not_an_archive_error(self) -> NotAnArchive:
         hint = None
-        if os.pread(self._fd, len(_GZIP_MAGIC), 0) == _GZIP_MAGIC:
+        if portable.read_at(self._fd, len(_GZIP_MAGIC), 0) == _GZIP_MAGIC:
             hint = "if it is a snapshot that was recompressed, gunzip it and use the result"
         return NotAnArchive(f"{self._location} is not a heroctl snapshot", hint=hint)
 

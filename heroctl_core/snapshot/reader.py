@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Final, Self
 
 from .. import limits
+from ..base import portable
 from ..base.files import wrap_os_errors
 from ..crypto.keys import BackupKey
 from ..crypto.stream import decrypt_chunks
@@ -413,7 +414,7 @@ class _OpenFile:
             if isinstance(path, int):
                 self.fd = path
             else:
-                self.fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
+                self.fd = os.open(path, os.O_RDONLY | portable.O_BINARY | portable.O_NONBLOCK)
             if not stat.S_ISREG(os.fstat(self.fd).st_mode):
                 self.close()
                 raise NotAnArchive(f"{self.location} is not a regular file")

@@ -11,7 +11,6 @@ the same keys produces the same bytes on any machine.
 from __future__ import annotations
 
 import hashlib
-import os
 import secrets
 import shutil
 import tempfile
@@ -21,6 +20,7 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from ..base import portable
 from ..base.codec import shard_for_key
 from ..base.files import AtomicFile, chown_to_match_owner, wrap_os_errors
 from ..crypto.keys import BackupKey
@@ -298,7 +298,7 @@ def _count_records(section: Section) -> int:
 def _read_spool_chunks(spool: BinaryIO, span: _SpoolSpan) -> Iterator[bytes]:
     copied_bytes = 0
     while copied_bytes < span.size:
-        chunk = os.pread(
+        chunk = portable.read_at(
             spool.fileno(), min(_COPY_BYTES, span.size - copied_bytes), span.offset + copied_bytes
         )
         if not chunk:

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from heroctl_core import ControlPlane, Lock
-from heroctl_core.base.clock import seconds_since_boot
+from heroctl_core.base.portable import seconds_since_boot
 from heroctl_core.config.model import Cluster, Config, Node, Raft, Secrets
 from heroctl_core.errors import CommandRejected, LockLost, NotApplied, OutcomeUnknown
 

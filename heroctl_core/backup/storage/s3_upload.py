@@ -21,6 +21,7 @@ from hashlib import md5
 from pathlib import Path
 from typing import Any, Final, cast
 
+from ...base import portable
 from ...base.files import wrap_os_errors
 from ...errors import (
     FileFault,
@@ -58,7 +59,7 @@ class _UploadFile:
         """Read the part with the given number, starting at 1."""
         offset = (number - 1) * self.part_bytes
         length = min(self.part_bytes, self.size_bytes - offset)
-        data = os.pread(self.fd, length, offset)
+        data = portable.read_at(self.fd, length, offset)
         if len(data) < length:
             raise FileFault(f"{self.path} became shorter while it was sent")
         return data

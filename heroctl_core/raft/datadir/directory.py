@@ -18,7 +18,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, Self
 
-from ...base import files
+from ...base import files, portable
 from ...base.clock import rfc3339
 from ...errors import Damaged, NodeFault, UsageError
 from ..interface import Generation
@@ -326,7 +326,7 @@ class DataDirectory:
 
         Until then, the page cache may show data that never reached the disk.
         """
-        self.write_marker("suspect", {"boot_id": _read_boot_id(), "reason": reason})
+        self.write_marker("suspect", {"boot_id": portable.read_boot_id(), "reason": reason})
 
     def get_own_departures(self) -> tuple[tuple[str, str], ...]:
         """Return the record of this node leaving its old cluster for a restored one, if any.
@@ -422,7 +422,7 @@ class DataDirectory:
         suspect = self.read_marker("suspect")
         if suspect is None:
             return
-        if suspect.get("boot_id") == _read_boot_id():
+        if suspect.get("boot_id") == portable.read_boot_id():
             raise NodeFault(
                 f"{self.path} may be inconsistent after a failed write: {suspect.get('reason')}",
                 hint="check the disk, reboot the machine, then start the node again",
@@ -453,7 +453,3 @@ def _start_retention_period(directory: Path) -> None:
     """Set a retired generation's modification time, which starts its retention period."""
     with files.wrap_os_errors(directory):
         os.utime(directory)
-
-
-def _read_boot_id() -> str:
-    return Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()

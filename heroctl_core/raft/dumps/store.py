@@ -15,6 +15,7 @@ from pathlib import Path
 from threading import Thread
 from typing import Final, TypeVar
 
+from ...base import portable
 from ...base.files import PARTIAL_SUFFIX, fsync_dir, wrap_os_errors, write_all
 from ...errors import FileFault, HeroctlError, NodeFault
 from ...interpreter import yield_gil
@@ -77,7 +78,7 @@ class FileSink:
     def _create_file(self, size: int) -> None:
         flags = os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC
         self._fd = os.open(self._path, flags, 0o600)
-        os.posix_fallocate(self._fd, 0, size)
+        portable.preallocate(self._fd, size)
 
     def write(self, data: bytes) -> None:
         self._run_deferring_errors(lambda: write_all(self._fd, data))
@@ -104,7 +105,7 @@ class FileSink:
         if self._error is not None:
             raise self._error
         with wrap_os_errors(self._path):
-            os.fsync(self._fd)
+            portable.sync_file(self._fd)
             os.close(self._fd)
             self._fd = -1
             self._path.rename(target)

@@ -10,6 +10,8 @@ import os
 import threading
 from pathlib import Path
 
+from ...base import portable
+
 
 class Disk:
     """File operations on the real disk. Methods raise OSError as the system calls do."""
@@ -21,7 +23,7 @@ class Disk:
         """Create a zero-filled, preallocated file and return its descriptor."""
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
         try:
-            os.posix_fallocate(fd, 0, size_bytes)
+            portable.preallocate(fd, size_bytes)
         except OSError:
             os.close(fd)
             raise
@@ -38,10 +40,10 @@ class Disk:
             written += os.pwrite(fd, memoryview(data)[written:], offset + written)
 
     def sync_data(self, fd: int) -> None:
-        os.fdatasync(fd)
+        portable.sync_data(fd)
 
     def sync(self, fd: int) -> None:
-        os.fsync(fd)
+        portable.sync_file(fd)
 
     def rename(self, source: Path, target: Path) -> None:
         source.rename(target)
@@ -76,11 +78,7 @@ class Disk:
             self._delete_thread.join()
 
     def sync_directory(self, path: Path) -> None:
-        fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        try:
-            os.fsync(fd)
-        finally:
-            os.close(fd)
+        portable.sync_directory(path)
 
     def close(self, fd: int) -> None:
         os.close(fd)

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import errno
 import ipaddress
-import select
 import socket
 import threading
 from collections.abc import Callable, Iterator
@@ -16,6 +15,7 @@ from operator import attrgetter
 from typing import Any, Final
 
 from ...base.file_limit import EXHAUSTED, accept_failures
+from ...base.portable import READABLE, Poller
 from ...config.model import split_address
 from ...errors import Busy, ConfigError
 from .channel import PeerChannel
@@ -107,7 +107,7 @@ def bind_listener(address: str, *, anywhere: bool) -> socket.socket:
     """
     try:
         family, target = resolve(address)[0]
-        server = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_CLOEXEC)
+        server = socket.socket(family, socket.SOCK_STREAM)
     except OSError as error:
         text = error.strerror or str(error)
         raise ConfigError(f"raft.listen {address!r} is not a valid address: {text}") from error
@@ -143,16 +143,16 @@ class ListeningSocket:
     It pauses when file descriptors run out. `address` includes the port that was actually bound.
     """
 
-    def __init__(self, address: str, epoll: select.epoll, *, anywhere: bool) -> None:
+    def __init__(self, address: str, poller: Poller, *, anywhere: bool) -> None:
         """Bind to `address`, or raise ConfigError if that is not possible."""
         self._server = bind_listener(address, anywhere=anywhere)
-        self._epoll = epoll
+        self._poller = poller
         self.address = f"{address.rpartition(':')[0]}:{self._server.getsockname()[1]}"
         self._is_open = self._accepting = False
         self._resume_s = 0.0
 
     def fileno(self) -> int:
-        """Return the file descriptor that is registered with epoll."""
+        """Return the file descriptor that is registered with the poller."""
         return self._server.fileno()
 
     def open(self) -> None:
@@ -160,12 +160,12 @@ class ListeningSocket:
         if not self._is_open:
             self._server.listen(_BACKLOG)
             self._is_open = True
-            self._register_with_epoll()
+            self._register_with_poller()
 
     def resume(self, now_s: float) -> None:
         """Resume accepting connections if the pause has ended."""
         if self._is_open and not self._accepting and self._resume_s <= now_s:
-            self._register_with_epoll()
+            self._register_with_poller()
 
     def accept(self, now_s: float) -> tuple[socket.socket, str] | None:
         """Return a new connection and its remote host, or None if there is none."""
@@ -177,7 +177,7 @@ class ListeningSocket:
             # Out of descriptors or memory: keep the open connections and let new ones wait.
             if error.errno in EXHAUSTED:
                 accept_failures.record("the Raft listener", str(error.strerror).lower())
-            self._epoll.unregister(self._server.fileno())
+            self._poller.unregister(self._server.fileno())
             self._accepting = False
             self._resume_s = now_s + _PAUSE_S
             return None
@@ -186,8 +186,8 @@ class ListeningSocket:
     def close(self) -> None:
         self._server.close()
 
-    def _register_with_epoll(self) -> None:
-        self._epoll.register(self._server.fileno(), select.EPOLLIN)
+    def _register_with_poller(self) -> None:
+        self._poller.register(self._server.fileno(), READABLE)
         self._accepting = True
 
 

@@ -8,7 +8,6 @@ stopped node and relay traffic.
 
 from __future__ import annotations
 
-import select
 import socket
 import ssl
 import struct
@@ -18,6 +17,7 @@ from typing import Any, Final
 
 from ... import limits
 from ...base.clock import SystemClock, is_certificate_date_error, rfc3339
+from ...base.portable import READABLE, WRITABLE, reduce_tcp_latency
 from ...crypto.stream import FrameCipher
 from .authentication import Certificate, Greeting, PeerHandshake
 from .credentials import parse_certificate_subject
@@ -33,8 +33,6 @@ RECEIVE_BYTES: Final = 256 * limits.KIB
 _OUTBOX_BYTES: Final = 64 * limits.MIB  # A peer that falls further behind is disconnected.
 # Limit for the kernel's send queue, where frames can no longer be prioritized.
 _UNSENT_BYTES: Final = 128 * limits.KIB
-# Fall back to Linux's value, because Python builds with older headers (conda-forge) lack the name.
-_TCP_NOTSENT_LOWAT: Final = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
 # Larger than a TLS record, so that no data stays in OpenSSL's buffer.
 _READ_BYTES: Final = 64 * 1024
 _RECORD_BYTES: Final = 16 * 1024  # Payload of a full TLS record (RFC 8446, section 5.1).
@@ -63,8 +61,7 @@ class PeerStream:
     def __init__(self, sock: socket.socket) -> None:
         sock.setblocking(False)
         if sock.family in (socket.AF_INET, socket.AF_INET6):
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            sock.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, _UNSENT_BYTES)
+            reduce_tcp_latency(sock, _UNSENT_BYTES)
         self._sock = sock
 
     def detach_socket(self) -> socket.socket:
@@ -86,7 +83,7 @@ class PeerStream:
         return self._sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
 
     def continue_tls_handshake(self) -> int:
-        """Advance the TLS handshake. Return 0 when done, or the epoll event to wait for.
+        """Advance the TLS handshake. Return 0 when done, or the event to wait for.
 
         A plain stream returns 0 immediately.
 
@@ -263,13 +260,13 @@ class TlsStream(PeerStream):
         self._sock: socket.socket = self._tls
 
     def continue_tls_handshake(self) -> int:
-        """Advance the TLS handshake. Return 0 when done, or the epoll event to wait for."""
+        """Advance the TLS handshake. Return 0 when done, or the event to wait for."""
         try:
             self._tls.do_handshake()
         except ssl.SSLWantReadError:
-            return select.EPOLLIN
+            return READABLE
         except ssl.SSLWantWriteError:
-            return select.EPOLLOUT
+            return WRITABLE
         except ssl.SSLError as error:
             if self._tls.server_side and self._tls.selected_alpn_protocol():
                 # An inspection presents no certificate, which is not worth a warning.
@@ -293,7 +290,7 @@ class TlsStream(PeerStream):
                     return bytes(received)  # The next call reports the end of the stream again.
                 received += data
                 if len(data) < _RECORD_BYTES:
-                    break  # The burst has probably ended; otherwise epoll reports it again.
+                    break  # The burst has probably ended; if not, the poller reports it again.
         except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
             pass
         except ssl.SSLError as error:

@@ -18,6 +18,7 @@ from typing import Any, Final
 from ...base import secret_files
 from ...base.clock import EXPIRED, NOT_YET_VALID, Clock, add_clock_hint, rfc3339, strip_clock_advice
 from ...base.formatting import shell_quote
+from ...base.portable import open_memory_file
 from ...base.secret_files import resolve_credential_path
 from ...crypto import pem
 from ...crypto.keys import BackupKey
@@ -246,11 +247,10 @@ def _load_derived_certificate(source: DerivedTls, contexts: Sequence[ssl.SSLCont
 
 
 def _load_certificate_from_memory(key_and_certificate: bytes, context: ssl.SSLContext) -> None:
-    """Load a private key without writing it to disk. The ssl module accepts only a path."""
+    """Load a private key, on Linux from memory. The ssl module accepts only a path."""
     try:
-        with open(os.memfd_create("heroctl-tls"), "wb", buffering=0) as file:
-            file.write(key_and_certificate)
-            context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
+        with open_memory_file(key_and_certificate) as path:
+            context.load_cert_chain(path)
     except OSError as error:
         raise ConfigError(f"tls.auto cannot load this node's certificate: {error}") from error
 

@@ -14,12 +14,13 @@ from __future__ import annotations
 
 import errno
 import os
-import select
 import socket
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from ...base import codec
 from ...base.clock import Clock
+from ...base.portable import FAILED, READABLE, WRITABLE, create_poller
 from ..calls import Wakeup
 from ..datadir.header import validate_hello_header
 from .addresses import DialScheduler, DialState, ListeningSocket, Resolver
@@ -58,11 +59,11 @@ class Transport:
         self._trust = trust
         self._listener = listener
         self._clock = clock
-        self._epoll = select.epoll()
+        self._poller = create_poller()
         self._listening: ListeningSocket | None = None
         if listen is not None:
             has_tls = trust.credentials is not None
-            self._listening = ListeningSocket(listen, self._epoll, anywhere=has_tls)
+            self._listening = ListeningSocket(listen, self._poller, anywhere=has_tls)
         self.address = self._listening.address if self._listening is not None else ""
         self._wakeup = Wakeup()
         self.wake = self._wakeup.set
@@ -74,7 +75,7 @@ class Transport:
         self._unflushed: set[PeerChannel] = set()
         self._next_maintenance_s = 0.0  # When dials and timeouts must be processed next.
         self.cut_off = 0  # Number of connections closed because of invalid input.
-        self._epoll.register(self._wakeup.fileno, select.EPOLLIN)
+        self._poller.register(self._wakeup.fileno, READABLE)
 
     def accept_connections(self) -> None:
         """Start accepting peer connections. The Raft log must be loaded first.
@@ -115,7 +116,7 @@ class Transport:
         if now >= self._next_maintenance_s:
             self._next_maintenance_s = self._dial_peers_and_expire_handshakes(now)
         unidentified = 0
-        for fd, event in self._epoll.poll(min(timeout_s, self._next_maintenance_s - now)):
+        for fd, event in self._poller.poll(min(timeout_s, self._next_maintenance_s - now)):
             if (channel := self._channels.get(fd)) is not None:
                 unidentified += (is_unidentified := channel.is_unidentified)
                 if not is_unidentified or unidentified <= _UNIDENTIFIED_PER_POLL:
@@ -150,7 +151,7 @@ class Transport:
         if self._listening is not None:
             self._listening.close()
         self._wakeup.close()
-        self._epoll.close()
+        self._poller.close()
 
     def reset_after_fork(self) -> None:
         """Close the inherited descriptors in a forked child; the parent keeps using them."""
@@ -158,7 +159,7 @@ class Transport:
             channel.close()
         if self._listening is not None:
             self._listening.close()
-        self._epoll.close()
+        self._poller.close()
         self._wakeup.reset_after_fork()
 
     # -- Dialing and accepting
@@ -190,7 +191,7 @@ class Transport:
                 )
                 return
             family, target = targets[dial.record_attempt(now) % len(targets)]
-            stream = PeerStream(socket.socket(family, socket.SOCK_STREAM | socket.SOCK_CLOEXEC))
+            stream = PeerStream(socket.socket(family, socket.SOCK_STREAM))
         except OSError as error:
             dial.resolving = False
             dial.record_attempt(now)
@@ -204,7 +205,7 @@ class Transport:
         channel = PeerChannel(stream, address, now, address, connecting=True, wants_write=True)
         dial.channel = channel
         self._channels[stream.fileno()] = channel
-        self._epoll.register(stream.fileno(), select.EPOLLIN | select.EPOLLOUT)
+        self._poller.register(stream.fileno(), READABLE | WRITABLE)
 
     def _accept_pending_connections(self, listening: ListeningSocket) -> None:
         now = self._clock.monotonic_s()
@@ -215,7 +216,7 @@ class Transport:
             self._evict_oldest_unauthenticated()
             channel = PeerChannel(PeerStream(sock), None, now, f"a peer at {host}")
             self._channels[sock.fileno()] = channel
-            self._epoll.register(sock.fileno(), select.EPOLLIN)
+            self._poller.register(sock.fileno(), READABLE)
             self._next_maintenance_s = min(self._next_maintenance_s, now + _HANDSHAKE_TIMEOUT_S)
             self._begin_tls(channel)
 
@@ -228,10 +229,10 @@ class Transport:
     # -- Handling one connection
 
     def _handle_socket_event(self, channel: PeerChannel, event: int) -> None:
-        if event == select.EPOLLIN and channel.member_id is not None:  # This is the common case.
+        if event == READABLE and channel.member_id is not None:  # This is the common case.
             self._receive_frames(channel)
             return  # Responses to a member are sent on the outgoing connection.
-        if channel.connecting and event & (select.EPOLLOUT | select.EPOLLERR | select.EPOLLHUP):
+        if channel.connecting and event & (WRITABLE | FAILED):
             if problem := channel.stream.get_connect_error():
                 self._close_failed_connection(channel, OSError(problem, os.strerror(problem)))
                 return
@@ -241,9 +242,9 @@ class Transport:
             self._continue_tls_handshake(channel)
         if channel.handshake is None or not channel.is_open:
             return
-        if event & select.EPOLLOUT:
+        if event & WRITABLE:
             self._flush_channel(channel)
-        if event & (select.EPOLLIN | select.EPOLLHUP | select.EPOLLERR) and channel.is_open:
+        if event & (READABLE | FAILED) and channel.is_open:
             self._receive_frames(channel)
             self._flush_channel(channel)
 
@@ -262,6 +263,8 @@ class Transport:
             else:
                 channel.stream = TlsStream(channel.stream, context, server_side=server_side)
         except OSError:  # The peer has already disconnected, and the socket is closed.
+            with suppress(OSError):  # epoll has already forgotten the descriptor.
+                self._poller.unregister(fd)
             channel.close()
             self._remove_channel(channel, fd)
 
@@ -281,8 +284,8 @@ class Transport:
             )
             return
         if wait_event:
-            channel.wants_write = bool(wait_event & select.EPOLLOUT)
-            self._epoll.modify(channel.stream.fileno(), select.EPOLLIN | wait_event)
+            channel.wants_write = bool(wait_event & WRITABLE)
+            self._poller.modify(channel.stream.fileno(), READABLE | wait_event)
             return
         if isinstance(channel.stream, InspectionStream):
             self._finish_inspection(channel, channel.stream)
@@ -434,8 +437,8 @@ class Transport:
             channel.stream.shutdown_write()  # The peer closes after reading everything.
         elif channel.has_output != channel.wants_write:
             channel.wants_write = channel.has_output
-            interest = select.EPOLLIN | (select.EPOLLOUT if channel.wants_write else 0)
-            self._epoll.modify(channel.stream.fileno(), interest)
+            interest = READABLE | (WRITABLE if channel.wants_write else 0)
+            self._poller.modify(channel.stream.fileno(), interest)
 
     def _close_failed_connection(self, channel: PeerChannel, problem: OSError) -> None:
         """Close a connection, and report `problem` if a dialed node never identified itself."""
@@ -452,7 +455,7 @@ class Transport:
         if not channel.is_open:
             return
         fd = channel.stream.fileno()
-        self._epoll.unregister(fd)
+        self._poller.unregister(fd)
         channel.close()
         self._remove_channel(channel, fd)
 

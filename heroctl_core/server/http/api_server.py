@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import socket
 import threading
+from concurrent.futures import Future
 from pathlib import Path
 from typing import Final
 
 from ...client import local_socket
 from ...config.model import Limits
-from ...errors import HeroctlError
+from ...errors import HeroctlError, UsageError
 from ..node_interface import ApiNode
 from .connection import ApiConnectionManager
 from .dispatcher import RequestDispatcher
@@ -58,7 +59,8 @@ class ApiServer:
             self._unauthenticated,
             metrics_require_token=metrics_require_token,
         )
-        self._thread = threading.Thread(target=self._loop.run_forever, name="api", daemon=True)
+        self._loop_started: Future[None] = Future()
+        self._thread = threading.Thread(target=self._run_loop, name="api", daemon=True)
         self._connections: ApiConnectionManager | None = None
         self._listeners: list[asyncio.Server] = []
 
@@ -68,10 +70,26 @@ class ApiServer:
         Raises:
             ConfigError: The address cannot be bound.
             Busy: Another process is already listening on the address.
+            UsageError: gevent has patched threading, and another event loop is running.
         """
         sockets = self._open_sockets()
         self._thread.start()
+        if error := self._loop_started.exception():
+            for listener in sockets:
+                listener.close()
+            raise error
         asyncio.run_coroutine_threadsafe(self._start_listeners(sockets), self._loop).result()
+
+    def _run_loop(self) -> None:
+        # Under gevent, all threads share one system thread, which can run only one event loop.
+        if asyncio._get_running_loop() is None:
+            self._loop_started.set_result(None)
+            self._loop.run_forever()
+        else:
+            self._loop.close()
+            message = "under gevent, a process can serve the socket or api.listen, but not both"
+            hint = "run the node in a process of its own with heroctl_core.connect()"
+            self._loop_started.set_exception(UsageError(message, hint=hint))
 
     def set_limits(self, limit: Limits) -> None:
         """Apply new limits to all subsequent requests."""

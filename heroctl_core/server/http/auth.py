@@ -14,6 +14,7 @@ import time
 from hashlib import sha256
 from typing import Final
 
+from ...base import portable
 from ...catalogue.access_control.acl import Acl
 from ...catalogue.access_control.authorization import Actor
 from ...client import local_socket
@@ -147,7 +148,7 @@ class RequestAuthenticator:
         """Identify the caller by peer credentials on the Unix socket, or by token over TCP."""
         connection, header = request.connection, request.headers.get("authorization")
         if connection.is_local:
-            uid = local_socket.get_peer_uid(connection.socket)
+            uid = portable.get_peer_uid(connection.socket)
             return authenticate_local_user(
                 uid, request.headers.get(local_socket.LOGIN_HEADER.lower(), "")
             )

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from ... import limits
+from ...base import portable
 from ...base.file_limit import EXHAUSTED, accept_failures, is_reserved_descriptor
 from ...config.model import split_address
 from ...errors import Busy, ConfigError
@@ -141,7 +142,7 @@ def listen_tcp(address: str, unauthenticated: UnauthenticatedApiConnections) -> 
         # Accepted connections inherit this option, so the kernel closes those whose client stops
         # reading. The kernel already tracks this, whereas a deadline around each response would
         # slow down every client.
-        listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, _UNREAD_TIMEOUT_MS)
+        portable.set_unread_timeout(listener, _UNREAD_TIMEOUT_MS)
         listener.bind((host, port))
         listener.listen()
     except OSError as error:

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 import pytest
 from folders import ME, founded, opened, reopened
 
+from heroctl_core.base import portable
 from heroctl_core.errors import NodeFault
-from heroctl_core.raft.datadir import directory as folder_module
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.interface import Generation
 
@@ -109,7 +109,7 @@ def test_directory_is_refused_after_failed_fsync_until_reboot(
         ) as caught:
             opened(folder.path)
         assert "reboot" in str(caught.value.hint)
-    monkeypatch.setattr(folder_module, "_read_boot_id", lambda: "another boot")
+    monkeypatch.setattr(portable, "read_boot_id", lambda: "another boot")
     again = opened(folder.path)
     assert again.read_marker("suspect") is None
     again.close()

@@ -343,7 +343,7 @@ def test_wakeup_is_never_lost_under_contention(make: Make) -> None:
 def test_wakeup_during_another_wakeup_is_not_lost(make: Make) -> None:
     """The descriptor is never read, so each write must produce a new event."""
     one = make(hello("a"))
-    epoll = one.transport._epoll
+    epoll = one.transport._poller
 
     class OthersWakeMeanwhile:
         def poll(self, timeout_s: float) -> list[tuple[int, int]]:
@@ -354,13 +354,13 @@ def test_wakeup_during_another_wakeup_is_not_lost(make: Make) -> None:
         def __getattr__(self, name: str) -> Any:
             return getattr(epoll, name)
 
-    one.transport._epoll = OthersWakeMeanwhile()  # type: ignore[assignment]
+    one.transport._poller = OthersWakeMeanwhile()  # type: ignore[assignment]
     began = time.monotonic()
     for _ in range(3):
         one.transport.wake()
         one.transport.poll(LOST_S)
     assert time.monotonic() - began < LOST_S
-    one.transport._epoll = epoll
+    one.transport._poller = epoll
     one.transport.poll(0)
     one.transport.poll(0.001)  # No wakeup is pending, so this waits.
     assert not epoll.poll(0)

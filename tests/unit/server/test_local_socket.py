@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from heroctl_core.base import portable
 from heroctl_core.client import local_socket
 from heroctl_core.errors import Busy, FileFault
 
@@ -24,7 +25,7 @@ def test_listener_is_private_and_reports_the_peer_uid(tmp_path: Path) -> None:
         assert stat.S_IMODE(path.stat().st_mode) == 0o600
         accepted, _ = listener.accept()
         with accepted:
-            assert local_socket.get_peer_uid(accepted) == os.getuid()
+            assert portable.get_peer_uid(accepted) == os.getuid()
 
 
 def test_path_longer_than_the_kernel_limit_works(tmp_path: Path) -> None:
