@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from .errors import HeroctlError
     from .node.doctor import Doctor
     from .node.restore_test_host import DrillHost
+    from .node.shared_config import SharedConfigReplica, SharedConfigService
     from .node.snapshots import Snapshots
     from .recovery.repository import BackupRepository
     from .recovery.restore_tests import RestoreTests
@@ -50,7 +51,8 @@ class ControlPlane(NodeCoordination):
     not survive a fork, so open it after forking.
 
     Attributes:
-        config: The configuration in effect.
+        config: The configuration in effect, including the shared configuration.
+        local_config: The node's own configuration, as passed to `open` or `reload`.
         rotation: The service that rotates the key that encrypts secrets.
         lifecycle: The service that restores state and changes the node's generation.
         alerts: The node's current alerts and their delivery state.
@@ -84,7 +86,8 @@ class ControlPlane(NodeCoordination):
         from .raft.runtime import Runtime
 
         extensions = validate_extensions(extensions)
-        self.config = config
+        self.config = self.local_config = config
+        self._reload_lock = threading.Lock()
         self._pid = os.getpid()
         self._serving = ApiListeners(self)
         self._close_lock = threading.RLock()
@@ -116,7 +119,14 @@ class ControlPlane(NodeCoordination):
         )
         super().__init__(catalogue, config.node.name)
         self._keyring = KeyringSource(self._runtime, catalogue.writer, self._keys.all_keys)
-        self.rotation = Rotation(self._runtime, catalogue.writer, catalogue.reader, self._keyring)
+        self.rotation = Rotation(
+            self._runtime,
+            catalogue.writer,
+            catalogue.reader,
+            self._keyring,
+            self._reseal_shared_config,
+        )
+        self.config = config = self._add_shared_config(config)
         self.lifecycle = Lifecycle(
             self._runtime, catalogue, self._data_dir, self._keys, config, clock, lambda: self.config
         )
@@ -147,6 +157,8 @@ class ControlPlane(NodeCoordination):
         self.alerts.start()
         self._hooks.start()
         self._node_backups.start()
+        if self.config.cluster.shared:
+            self._shared_replica.start()
 
     @classmethod
     def open(
@@ -253,6 +265,38 @@ class ControlPlane(NodeCoordination):
 
         snapshots = Snapshots(self._snapshot_saver, self.lifecycle, self._data_dir.spool)
         return attach_service(snapshots, self)
+
+    @cached_property
+    def shared_config(self) -> SharedConfigService:
+        """The service that reads and changes the `backup` and `alerts` blocks of all nodes."""
+        from .node.shared_config import SharedConfigService
+
+        return attach_service(SharedConfigService(self._shared_replica), self)
+
+    @cached_property
+    def _shared_replica(self) -> SharedConfigReplica:
+        from .node.shared_config import SharedConfigReplica
+
+        return SharedConfigReplica(
+            self._runtime,
+            self._catalogue,
+            self._keys,
+            self._data_dir.path,
+            lambda: self.local_config,
+            self._apply_shared_config,
+        )
+
+    def _add_shared_config(self, local: Config) -> Config:
+        return self._shared_replica.apply_to(local) if local.cluster.shared else local
+
+    def _apply_shared_config(self) -> None:
+        with self._reload_lock:
+            if (config := self._add_shared_config(self.local_config)) != self.config:
+                self._apply_config(config)
+
+    def _reseal_shared_config(self) -> None:
+        if len(self._keys.all_keys) > 1:  # Otherwise there is no older key to replace.
+            self._shared_replica.reseal()
 
     @cached_property
     def _snapshot_saver(self) -> Saving:
@@ -418,7 +462,10 @@ class ControlPlane(NodeCoordination):
             exposed=self.acl.warnings(),
             is_paused=machine.is_paused,
             is_rehearsal=machine.is_rehearsal,
-            backup=self._node_backups.find_config_warnings(),
+            backup=(
+                *self._node_backups.find_config_warnings(),
+                *(self._shared_replica.list_warnings() if self.config.cluster.shared else ()),
+            ),
             backup_failures=self._node_backups.failures,
             backup_seconds=self._node_backups.phase_durations_s,
             destinations=tuple(storage.name for storage in self.config.backup.storage),
@@ -461,16 +508,23 @@ class ControlPlane(NodeCoordination):
 
         Args:
             config: The new configuration. It must equal the current one in every setting that needs
-                a restart.
+                a restart. With `cluster.shared`, derive it from `local_config`, because its
+                `backup` and `alerts` blocks override the shared ones.
 
         Raises:
             ConfigError: A file that the configuration names is unusable. Nothing was changed.
         """
         from .node.keys import get_tls_source
 
-        source = get_tls_source(config, self._keys.wrapping)
-        if self._credentials is not None and source is not None:
-            self._credentials.switch_files(source)
+        with self._reload_lock:
+            effective = self._add_shared_config(config)
+            source = get_tls_source(config, self._keys.wrapping)
+            if self._credentials is not None and source is not None:
+                self._credentials.switch_files(source)
+            self.local_config = config
+            self._apply_config(effective)
+
+    def _apply_config(self, config: Config) -> None:
         self._serving.apply_limits(config.limits)
         have_channels_changed = config.alerts != self.config.alerts
         self.config = config
@@ -519,6 +573,8 @@ class ControlPlane(NodeCoordination):
         self._serving.close()
         self.watches.close(self.fault)
         self._hooks.close()
+        if self.config.cluster.shared:
+            self._shared_replica.close()
         self._node_backups.close()
         self._runtime.close()
         self._periodic_tasks.close()

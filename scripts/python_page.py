@@ -203,7 +203,7 @@ def fields(of: Any) -> str:
         return ""
     lines = source.splitlines()[written[0].lineno - 1 : written[-1].end_lineno]
     if of.__module__ == "heroctl_core.config.model":
-        lines = [format_option(part) for part in written]
+        lines = [format_option(part) for part in written if "option(" in ast.unparse(part)]
     return f"\n```python\n{exported(textwrap.dedent(chr(10).join(lines)), of)}\n```\n"
 
 

@@ -77,7 +77,8 @@ def test_types_returned_by_control_plane_are_exported(tmp_path: Path) -> None:
         seen.add(kind)
         if kind not in public:
             missing.add(kind)
-        if kind is not heroctl_core.Config and kind.__name__ not in SERVER_ONLY:
+        is_config = kind in (heroctl_core.Config, heroctl_core.SharedConfig)  # of the same blocks
+        if not is_config and kind.__name__ not in SERVER_ONLY:
             pending += [
                 found
                 for each in iter_public_annotations(kind)

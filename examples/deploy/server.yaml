@@ -13,6 +13,9 @@ cluster:
 ##   0, this node never forms one: it only joins or restores a cluster. Default: this node and all
 ##   of raft.peers.
 #  bootstrap_expect: 3
+##   If true, backup and alerts come from the cluster's shared configuration, unless this file sets
+##   them. See heroctl config share.
+#  shared: false
 
 ## Settings of this node.
 #node:

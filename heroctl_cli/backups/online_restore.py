@@ -92,6 +92,7 @@ def restore_through_node(
         "paused": options.paused or None,
         "unencrypted": not options.encrypted or None,
         "without": ",".join(options.without) or None,
+        "not_ours": None if options.online else ",".join(options.not_ours) or None,
         "dry_run": None,
     }
     if restores.is_verbose():

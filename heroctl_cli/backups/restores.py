@@ -50,6 +50,13 @@ dry_run_option = click.option(
 revoke_tokens_option = click.option(
     "--revoke-tokens", is_flag=True, help="Revoke all restored tokens."
 )
+not_ours_option = click.option(
+    "--not-ours",
+    metavar="ADDRESS",
+    multiple=True,
+    help="Proceed although this Raft address responds and cannot be asked, because it no longer "
+    "belongs to this cluster. Can be repeated.",
+)
 verbose_option = click.option(
     "--verbose",
     is_flag=True,

@@ -115,7 +115,7 @@ class LocalMachine:
         from heroctl_core.base.clock import SystemClock
         from heroctl_core.node.probing import probe_peers
 
-        name, keys = stopped.cluster_name or "", stopped.load_all_keys()
+        name, keys = stopped.find_cluster_name(), stopped.load_all_keys()
         return lambda peers: probe_peers(peers, name, keys, self.config, SystemClock())
 
 
@@ -131,7 +131,22 @@ def resolve_local_machine(
         key_files = config.backup.encryption_key_file
     if data_dir is None:
         data_dir = config.node.data_dir if config is not None else DEFAULT_DATA_DIR
+    if config is not None:
+        config = add_shared_config(config, data_dir, key_files)
     return LocalMachine(data_dir, key_files, config)
+
+
+def add_shared_config(
+    config: Config, data_dir: Path | None = None, key_files: tuple[Path, ...] = ()
+) -> Config:
+    """Return `config` completed with the data directory's copy of the shared configuration."""
+    if not config.cluster.shared:
+        return config
+    from heroctl_core.recovery.shared_config import (  # This import is slow.
+        apply_stored_shared_config,
+    )
+
+    return apply_stored_shared_config(config, data_dir, key_files, output.warn)
 
 
 def load_readable_keys(key_files: tuple[Path, ...]) -> list[BackupKey]:

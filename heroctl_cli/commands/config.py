@@ -1,10 +1,11 @@
-"""`heroctl config`: validate and show server.yaml."""
+"""`heroctl config`: validate and show server.yaml, and share its backup and alert settings."""
 
 from __future__ import annotations
 
 import json
 import os
 from collections.abc import Iterator
+from dataclasses import replace
 from itertools import islice
 from pathlib import Path
 from typing import Any
@@ -12,6 +13,7 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
+from heroctl_core import build_path
 from heroctl_core.base.clock import SystemClock, rfc3339
 from heroctl_core.base.formatting import format_age
 from heroctl_core.base.json_text import HIDDEN
@@ -20,10 +22,13 @@ from heroctl_core.base.schedule import Schedule
 from heroctl_core.config.keys import build_json_schema
 from heroctl_core.config.load import LoadedConfig, load_with_origins
 from heroctl_core.config.model import DEFAULT_CONFIG_FILE
+from heroctl_core.config.shared import extract_shared_config, serialize_blocks
 from heroctl_core.config.values import flatten_config, to_json_tree, to_json_value
 from heroctl_core.crypto.keys import load_key_file
+from heroctl_core.errors import UsageError
 from heroctl_core.node.keys import read_credentials
 
+from ..cluster import connection, local
 from ..terminal import output
 
 config_option = click.option(
@@ -48,7 +53,7 @@ def _validate_config_file(path: Path) -> None:
     loaded = load_with_origins(path)
     for warning in loaded.warnings:
         output.warn(warning)
-    config = loaded.config
+    config = local.add_shared_config(loaded.config)
     for key in (*config.backup.encryption_key_file, config.secrets.key_file):
         if key is not None:
             load_key_file(key)
@@ -78,10 +83,19 @@ def _validate_config_file(path: Path) -> None:
 )
 @config_option
 @click.option("--origin", is_flag=True, help="Show where each value comes from.")
+@click.option(
+    "--shared", is_flag=True, help="Show the shared configuration, as read from the local node."
+)
 @output.add_output_option
 @click.pass_context
-def _show_config(context: click.Context, path: Path, *, origin: bool) -> None:
-    loaded = load_with_origins(path)
+def _show_config(context: click.Context, path: Path, *, origin: bool, shared: bool) -> None:
+    if shared:
+        if origin:
+            raise UsageError("--origin and --shared cannot be used together")
+        result = _request_shared_config(context, path, "GET")
+        output.print_result(result)
+        return
+    loaded = _load_effective_config(path)
     if origin:
         rows = [
             _describe_config_path(context, path),
@@ -94,6 +108,55 @@ def _show_config(context: click.Context, path: Path, *, origin: bool) -> None:
         )
     else:
         output.print_result(to_json_tree(loaded.config))
+
+
+def _load_effective_config(path: Path) -> LoadedConfig:
+    """Load server.yaml and add the values, and their origin, of the shared configuration."""
+    loaded = load_with_origins(path)
+    config, own = local.add_shared_config(loaded.config), dict(flatten_config(loaded.config))
+    shared = {
+        key: "shared configuration"
+        for key, value in flatten_config(config)
+        if key not in own or own[key] != value
+    }
+    return replace(loaded, config=config, origins={**loaded.origins, **shared})
+
+
+@click.command(
+    "share",
+    help="Replace the backup and alerts blocks of all nodes with those in FILE. Run it on a node "
+    "of the cluster.",
+)
+@click.argument("file", type=click.Path(path_type=Path))
+@config_option
+@output.add_output_option
+@click.pass_context
+def _share_config(context: click.Context, file: Path, path: Path) -> None:
+    loaded = load_with_origins(file, is_shared=True)
+    blocks = serialize_blocks(extract_shared_config(loaded.config, str(file)), with_secrets=True)
+    for warning in loaded.warnings:
+        output.warn(warning)
+    result = _request_shared_config(context, path, "PUT", blocks)
+    members = ", ".join(result["members"]) or "this node"
+    output.print_result(result, text=lambda: output.print_line(f"shared {file} with {members}"))
+
+
+def _request_shared_config(
+    context: click.Context, path: Path, method: str, body: dict[str, Any] | None = None
+) -> dict[str, Any]:
+    """Send a request over the local node's Unix socket, and print the node's warnings."""
+    if context.get_parameter_source("path") is ParameterSource.COMMANDLINE:
+        socket = load_with_origins(path).config.socket_path()
+        client = connection.connect_to_first_reachable([f"unix:{socket}"])
+    else:
+        client = connection.connect_to_local_node()
+    with client:
+        result: dict[str, Any] = client.request(
+            method, build_path("cluster", "config"), body=body
+        ).body
+    for warning in result.pop("warnings"):
+        output.warn(warning)
+    return result
 
 
 def _describe_config_path(context: click.Context, path: Path) -> tuple[str, Any, str]:
@@ -126,6 +189,6 @@ def _print_config_schema() -> None:
 
 command = click.Group(
     "config",
-    help="Validate and show the server configuration (server.yaml).",
-    commands=[_validate_config_file, _print_config_schema, _show_config],
+    help="Validate, show and share the server configuration (server.yaml).",
+    commands=[_validate_config_file, _print_config_schema, _share_config, _show_config],
 )

@@ -78,6 +78,7 @@ if TYPE_CHECKING:
     multiple=True,
     help="Exclude a section: metrics or ext-NAME. Can be repeated.",
 )
+@restores.not_ours_option
 @restores.add_report_option
 @restores.verbose_option
 @local.data_dir_option
@@ -95,6 +96,7 @@ def restore_snapshot(
     key_files: tuple[Path, ...],
     report: Path | None,
     without: tuple[str, ...],
+    not_ours: tuple[str, ...],
     *,
     force_bootstrap: bool,
     online: bool,
@@ -139,6 +141,7 @@ def restore_snapshot(
         online=online,
         has_unit=has_systemd_unit(),
         without=without,
+        not_ours=not_ours,
     )
     with ExitStack() as stack:
         source = _select_archive_to_restore(stack, requested, machine, connect if online else None)
@@ -282,6 +285,7 @@ def _connect_to_running_node(machine: local.LocalMachine) -> Client | None:
     help="Confirm by giving the cluster's name, or the previous cluster's id.",
 )
 @restores.revoke_tokens_option
+@restores.not_ours_option
 @restores.add_report_option
 @restores.verbose_option
 @local.data_dir_option
@@ -293,6 +297,7 @@ def undo_restore(
     data_dir: Path | None,
     key_files: tuple[Path, ...],
     report: Path | None,
+    not_ours: tuple[str, ...],
     *,
     force: bool,
     dry_run: bool,
@@ -311,6 +316,7 @@ def undo_restore(
         confirm_cluster=confirm_cluster,
         revoke_tokens=revoke_tokens,
         has_unit=has_systemd_unit(),
+        not_ours=not_ours,
     )
     try:
         with open_undo(stopped, options, probe=machine.build_peer_probe(stopped)) as opened:

@@ -153,7 +153,7 @@ def reload_config(path: Path, plane: ControlPlane) -> None:
 
 
 def _apply_config_file(path: Path, plane: ControlPlane) -> None:
-    running, loaded = plane.config, load_with_origins(path)
+    running, loaded = plane.local_config, load_with_origins(path)
     config = merge_reloadable(running, loaded.config)
     plane.reload(config)
     logs.apply_log_config(config.log, node=config.node.name)

@@ -9,7 +9,7 @@ leader continues where the previous one stopped.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import islice
 from typing import Any, Final
@@ -131,7 +131,9 @@ class Rotation(Service):
         writer: CommandWriter,
         reader: StateReader,
         keyring: KeyringSource,
+        reseal_shared_config: Callable[[], None] = lambda: None,
     ) -> None:
+        self._reseal_shared_config = reseal_shared_config
         self._replicator = replicator
         self._writer = writer
         self._reader = reader
@@ -156,6 +158,7 @@ class Rotation(Service):
         """
         check_permission(actor, "write", "operator", "*")
         self._keyring.get_or_create()
+        self._reseal_shared_config()
         view = self._reader.view("linearizable")
         keyring, row = self._read_keyring(view)
         if not keyring.has_old_keys:

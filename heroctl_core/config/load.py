@@ -29,6 +29,7 @@ from .yaml_text import ParsedDocument, Value, format_key_path, format_problem, w
 
 _VARIABLE: Final = re.compile(r"\$\{([^}]*)\}")
 _DAY_MS: Final = 24 * 3600 * 1000
+_BACKUP_KEY_SETTINGS: Final = frozenset({"encryption_key_file", "encryption_recipients"})
 _PUBLIC_FILES: Final = frozenset({"ca_file", "cert_file"})
 
 
@@ -48,8 +49,34 @@ def load(path: str | os.PathLike[str]) -> model.Config:
     return load_with_origins(path).config
 
 
-def load_with_origins(path: str | os.PathLike[str]) -> LoadedConfig:
-    """Load a configuration file and return it with its warnings and key origins."""
+def load_tree(tree: Mapping[str, Any], name: str) -> model.Config:
+    """Validate shared blocks that are already parsed. Errors refer to them as `name`.
+
+    Environment variables are not substituted, and the files that the blocks name are not examined.
+    """
+    document = ParsedDocument(value={k: v for k, v in tree.items() if v is not None})
+    _report_unshareable_blocks(document)
+    validator = ConfigValidator(document, {})
+    blocks = validator.read_keys(model.Config, document.value, ())  # type: ignore[arg-type]
+    if problems := document.problems or validator.problems:
+        lines = [f"{name}: {format_key_path(path)}: {message}" for _, path, message in problems]
+        raise ConfigError("\n".join(lines))
+    return _build_config(blocks, document, name)
+
+
+def _report_unshareable_blocks(document: ParsedDocument) -> None:
+    assert isinstance(document.value, dict)
+    for block in list_keys(model.Config):
+        if block in document.value and block not in model.SHARED_BLOCKS:
+            message = f"cannot be shared; allowed: {', '.join(model.SHARED_BLOCKS)}"
+            document.problems.append((document.locate((block,)), (block,), message))
+
+
+def load_with_origins(path: str | os.PathLike[str], *, is_shared: bool = False) -> LoadedConfig:
+    """Load a configuration file and return it with its warnings and key origins.
+
+    With `is_shared`, the file may contain only the blocks of the shared configuration.
+    """
     name = os.fspath(path)
     try:
         text = read_text_file(path)
@@ -64,6 +91,8 @@ def load_with_origins(path: str | os.PathLike[str]) -> LoadedConfig:
         )
     mode = Path(path).stat().st_mode
     document = _parse_single_document(text, name)
+    if is_shared:
+        _report_unshareable_blocks(document)
     substituted = _substitute_environment_variables(document)
     _report_world_readable_inline_secrets(document, substituted, name, mode)
     blocks = _validate_document(document, substituted, name)
@@ -78,7 +107,7 @@ def load_with_origins(path: str | os.PathLike[str]) -> LoadedConfig:
     warnings = [
         *_warn_if_advertised_port_differs(blocks["raft"], config),
         *_warn_if_api_defaults_to_loopback(document, config),
-        *_collect_config_warnings(config),
+        *_collect_config_warnings(config, is_shared=is_shared),
     ]
     return LoadedConfig(config, tuple(warnings), origins)
 
@@ -225,6 +254,7 @@ def _build_config(blocks: dict[str, Any], document: ParsedDocument, name: str) -
             "node": replace(node, name=node_name),
             "raft": replace(raft, peers=peers, advertise=advertise),
             "backup": replace(backup, storage=storage),
+            "explicit_blocks": _find_explicit_blocks(document),
         }
         return model.Config(**blocks | completed)
     except (ConfigError, ValueError) as error:
@@ -245,6 +275,17 @@ def _identify_node(raft: model.Raft, name: str | None) -> tuple[str, str | None,
         raise ConfigError(f"raft.peers: {error}") from error
     peers = name_peers(address for address in entries if address != own)
     return name or derive_node_name(own), own, peers
+
+
+def _find_explicit_blocks(document: ParsedDocument) -> frozenset[str]:
+    """Return the shared blocks in which the file sets anything other than keys."""
+    assert isinstance(document.value, dict)
+    backup, alerts = document.value.get("backup"), document.value.get("alerts")
+    is_set = {
+        "backup": isinstance(backup, dict) and not _BACKUP_KEY_SETTINGS.issuperset(backup),
+        "alerts": alerts is not None,
+    }
+    return frozenset(block for block in model.SHARED_BLOCKS if is_set[block])
 
 
 def _is_key_set_in_file(document: ParsedDocument, *path: str) -> bool:
@@ -290,15 +331,19 @@ def _warn_if_api_defaults_to_loopback(
         )
 
 
-def _collect_config_warnings(config: model.Config) -> list[str]:
-    """Return warnings for settings that are valid but unlikely to work as intended."""
+def _collect_config_warnings(config: model.Config, *, is_shared: bool) -> list[str]:
+    """Return warnings for settings that are valid but unlikely to work as intended.
+
+    A file of shared blocks has neither keys nor `clusters`, which each node sets itself.
+    """
     warnings = [
         f"{key} is {HIDDEN}, the placeholder from heroctl config show: set the real secret"
         for key, value in values.flatten_config(config)
         if value == model.Secret(HIDDEN)
     ]
     backup = config.backup
-    if backup.enabled and not (backup.encryption_key_file or backup.encryption_recipients):
+    has_key = is_shared or backup.encryption_key_file or backup.encryption_recipients
+    if backup.enabled and not has_key:
         warnings.append(
             "backup.enabled is true without backup.encryption_key_file: no snapshot can be taken"
         )
@@ -317,7 +362,7 @@ def _collect_config_warnings(config: model.Config) -> list[str]:
             "them"
         )
     target = backup.test_restore.target
-    if backup.test_restore.enabled and target and target not in config.clusters:
+    if backup.test_restore.enabled and target and target not in config.clusters and not is_shared:
         warnings.append(f"backup.test_restore.target is {target}, which is not defined in clusters")
     if len(config.raft.peers) == 1:
         warnings.append("a two-node cluster stops if either node is lost; use one, three or five")

@@ -8,7 +8,7 @@ node builds these values directly.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
@@ -37,6 +37,9 @@ RUN_SOCKET: Final = Path("/run/heroctl/heroctl.sock")
 SOCKET_NAME: Final = "heroctl.sock"
 # The allowed range. Below it, a busy machine is mistaken for a dead one.
 ELECTION_TIMEOUT_MS: Final = (100, 60_000)
+
+# The blocks that the shared configuration supplies. See shared.py.
+SHARED_BLOCKS: Final = ("backup", "alerts")
 
 TLS_RULE: Final = "any address with tls: auto, or ca_file, cert_file and key_file"
 
@@ -67,6 +70,11 @@ class Cluster:
         example="3",
         computed="this node and all of `raft.peers`",
         bounds=(0, 9),
+    )
+    shared: bool = option(
+        False,
+        "If true, `backup` and `alerts` come from the cluster's shared configuration, unless this "
+        "file sets them. See `heroctl config share`.",
     )
 
 
@@ -641,6 +649,8 @@ class Config:
         alerts: The channels that receive alerts.
         clusters: Other clusters that restore tests can restore into, by name.
         drill: Whether other clusters may run restore tests on this cluster.
+        explicit_blocks: The blocks that override the shared configuration even if all their
+            settings have default values. It is filled in when a file is loaded.
 
     Raises:
         ConfigError: A name or address is invalid, or two values conflict.
@@ -670,6 +680,7 @@ class Config:
     drill: Drill = option(
         Drill, "Use of this cluster as the target of other clusters' restore tests.", reloads=True
     )
+    explicit_blocks: frozenset[str] = field(default=frozenset(), compare=False, repr=False)
 
     def __post_init__(self) -> None:
         try:

@@ -96,6 +96,11 @@ class Key:
         return self.default() if isinstance(self.default, type) else self.default
 
 
+def list_option_fields(block: Any) -> list[Field[Any]]:
+    """Return the fields of a block, or of its class, that are keys of server.yaml."""
+    return [declared for declared in fields(block) if "option" in declared.metadata]
+
+
 def get_key_name(declared: Field[Any]) -> str:
     """Return the name that a field has in server.yaml."""
     return str(declared.metadata["option"].name or declared.name)
@@ -105,7 +110,10 @@ def get_key_name(declared: Field[Any]) -> str:
 def list_keys(block: type) -> Mapping[str, Key]:
     """Return the keys of a block by their names in server.yaml, in order of declaration."""
     hints = get_type_hints(block)
-    keys = [_build_key_from_field(declared, hints[declared.name]) for declared in fields(block)]
+    keys = [
+        _build_key_from_field(declared, hints[declared.name])
+        for declared in list_option_fields(block)
+    ]
     return {key.name: key for key in keys}
 
 

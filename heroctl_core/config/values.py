@@ -7,14 +7,14 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, fields, is_dataclass
+from dataclasses import dataclass, is_dataclass
 from hashlib import sha256
 from typing import Any, Final
 
 from ..base.json_text import HIDDEN
 from ..base.redaction import redact
 from .model import Config, Secret
-from .options import get_key_name, list_keys
+from .options import get_key_name, list_keys, list_option_fields
 
 _UNSET_CONTINUOUS: Final = ("continuous", None)
 
@@ -38,7 +38,7 @@ def flatten_config(value: object, key: str = "") -> Iterator[tuple[str, object]]
     An empty list or mapping counts as a value.
     """
     if is_dataclass(value) and not isinstance(value, Secret):
-        for field in fields(value):
+        for field in list_option_fields(value):
             name = f"{key}.{get_key_name(field)}"
             yield from flatten_config(getattr(value, field.name), name.removeprefix("."))
     elif isinstance(value, Mapping) and value:
@@ -54,7 +54,9 @@ def flatten_config(value: object, key: str = "") -> Iterator[tuple[str, object]]
 def to_json_tree(value: object) -> Any:
     """Convert a block to nested JSON values, with defaults included and secrets hidden."""
     if is_dataclass(value) and not isinstance(value, Secret):
-        return {get_key_name(f): to_json_tree(getattr(value, f.name)) for f in fields(value)}
+        return {
+            get_key_name(f): to_json_tree(getattr(value, f.name)) for f in list_option_fields(value)
+        }
     if isinstance(value, tuple):
         return [to_json_tree(item) for item in value]
     if isinstance(value, Mapping):
@@ -82,7 +84,7 @@ def merge_reloadable(running: Config, file: Config) -> Config:
     merged = _merge_reloadable_keys(running, file, is_reloadable=False)
     if (running.has_tls, running.tls.auto) != (file.has_tls, file.tls.auto):
         merged["tls"] = running.tls
-    return Config(**merged)
+    return Config(**merged, explicit_blocks=file.explicit_blocks)
 
 
 def _merge_reloadable_keys(

@@ -132,11 +132,7 @@ class Keyring:
         The result is the format byte, the key id, the nonce and the AES-GCM ciphertext of
         `export()`.
         """
-        header = _FORMAT + bytes.fromhex(key.key_id)
-        nonce = secrets.token_bytes(_NONCE_BYTES)
-        return (
-            header + nonce + AESGCM(key.derive(_WRAP_LABEL)).encrypt(nonce, self.export(), header)
-        )
+        return encrypt_with_key(self.export(), key, _WRAP_LABEL, b"")
 
     @classmethod
     def unwrap(cls, data: bytes, keys: Sequence[BackupKey]) -> Self:
@@ -148,20 +144,49 @@ class Keyring:
             Damaged: The bytes were modified.
         """
         wrapped_by, nonce, ciphertext = _split_encrypted_value(data, "wrapped keyring")
-        key = next((key for key in keys if key.key_id == wrapped_by.hex()), None)
-        if key is None:
-            needs = f"the keyring is wrapped by key {wrapped_by.hex()}"
-            if not keys:
-                raise NoKey(f"{needs}, and no key was given", hint=_MISSING_KEY_HINT)
-            raise WrongKey(
-                f"{needs}, the given key files have {format_key_ids(keys)}", hint=_MISSING_KEY_HINT
-            )
+        key = _find_key(keys, wrapped_by, f"the keyring is wrapped by key {wrapped_by.hex()}")
         try:
             cipher = AESGCM(key.derive(_WRAP_LABEL))
             plaintext = cipher.decrypt(nonce, ciphertext, _FORMAT + wrapped_by)
         except InvalidTag as error:
             raise Damaged("wrapped keyring: tag mismatch") from error
         return cls.load(plaintext)
+
+
+def encrypt_with_key(plaintext: bytes, key: BackupKey, label: str, context: bytes) -> bytes:
+    """Encrypt with the subkey `label` of `key`, bound to `context`, in the format of `wrap`."""
+    header, nonce = _FORMAT + bytes.fromhex(key.key_id), secrets.token_bytes(_NONCE_BYTES)
+    return header + nonce + AESGCM(key.derive(label)).encrypt(nonce, plaintext, header + context)
+
+
+def decrypt_with_key(
+    data: bytes, keys: Sequence[BackupKey], label: str, context: bytes, description: str
+) -> bytes:
+    """Decrypt the output of `encrypt_with_key`. Errors refer to it as `description`.
+
+    Raises:
+        NoKey: `keys` is empty.
+        WrongKey: None of the keys encrypted it.
+        Damaged: The bytes were modified, or the context differs.
+    """
+    key_id, nonce, ciphertext = _split_encrypted_value(data, description)
+    key = _find_key(keys, key_id, f"{description} is sealed by key {key_id.hex()}")
+    try:
+        return AESGCM(key.derive(label)).decrypt(nonce, ciphertext, _FORMAT + key_id + context)
+    except InvalidTag as error:
+        raise Damaged(f"{description} belongs to another cluster, or is damaged") from error
+
+
+def _find_key(keys: Sequence[BackupKey], key_id: bytes, needs: str) -> BackupKey:
+    """Return the key with this id, or raise an error whose message starts with `needs`."""
+    if not keys:
+        raise NoKey(f"{needs}, and no key was given", hint=_MISSING_KEY_HINT)
+    for key in keys:
+        if key.key_id == key_id.hex():
+            return key
+    raise WrongKey(
+        f"{needs}, the given key files have {format_key_ids(keys)}", hint=_MISSING_KEY_HINT
+    )
 
 
 def format_key_ids(keys: Sequence[BackupKey]) -> str:

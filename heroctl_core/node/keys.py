@@ -5,7 +5,6 @@ from __future__ import annotations
 import socket
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Final
 
 from ..base.addresses import WILDCARD_HOSTS, is_host, split_address
 from ..base.clock import Clock
@@ -15,14 +14,13 @@ from ..crypto.keys import BackupKey, generate_key_file, load_key_file
 from ..crypto.recipients import Recipient
 from ..crypto.sealed import read_wrapping_key_id
 from ..errors import ConfigError, NoKey
+from ..raft.datadir.checks import CLUSTER_KEY as CLUSTER_KEY
 from ..raft.datadir.directory import DataDirectory
 from ..raft.datadir.stored_state import read_stored_state
 from ..raft.network.authentication import PROOF_LABEL, Certificate
 from ..raft.network.credentials import DerivedTls, TlsCredentials, TlsFiles, TlsSource
 from ..server.status import TlsStatus
 from ..state.secrets import KEYRING_KEY
-
-CLUSTER_KEY: Final = "cluster.key"
 
 
 def derive_proof_key(key: BackupKey) -> bytes:

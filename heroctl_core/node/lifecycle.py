@@ -307,13 +307,24 @@ class Lifecycle(Service):
             actor: The caller.
 
         Raises:
-            RecoveryError: A conflicting generation is still running, or there is nothing to resume.
+            RecoveryError: A conflicting generation is still running, a previous generation has
+                stored a backup since the restore, or there is nothing to resume.
         """
-        is_contested = self._runtime.status().fencing == "contested"
+        fencing = self._runtime.status().fencing
+        is_contested = fencing == "contested"
+        if others_destroyed and fencing != "serving" and not self._runtime.machine.is_rehearsal:
+            self._check_former_generations_are_silent()
         if self._runtime.machine.is_paused and not (is_contested or others_destroyed):
             self._catalogue.backups.change(PAUSED, lambda _: None, actor)
         else:
             self._conflicts.resume(others_destroyed=others_destroyed)
+
+    def _check_former_generations_are_silent(self) -> None:
+        from ..recovery.former_generations import check_no_backups_since_restore
+
+        if (header := self._data_dir.header) is not None and len(header.lineage) > 1:
+            stored = self._find_last_backed_up_revisions()
+            check_no_backups_since_restore(header, self._data_dir.generation_directory, stored)
 
     def yield_to(self, name: str, *, confirm_cluster: str) -> str:
         """Give up this node's generation in favor of another node's.
@@ -403,6 +414,7 @@ class Lifecycle(Service):
             cluster_name=config.cluster.name,
             address=self._runtime.address,
             wrapping=lambda: self._keys.wrapping,
+            keys=self._keys.all_keys,
             is_running=True,
         )
         return prepare_restore(

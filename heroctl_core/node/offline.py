@@ -23,7 +23,7 @@ from ..crypto.recipients import Recipient
 from ..errors import NoKey, RecoveryError, UsageError
 from ..raft.datadir.checks import check_no_foreign_files
 from ..raft.datadir.directory import DataDirectory
-from ..raft.datadir.identity import IDENTITY_FILE
+from ..raft.datadir.identity import IDENTITY_FILE, read_identity
 from ..raft.datadir.stored_state import StoredState, UnappliedEntries, read_state_until_failure
 from ..recovery.execution import PreparedRestore
 from ..recovery.facts import RestoreOptions, StoredEnds
@@ -67,6 +67,13 @@ class LocalSettings:
     def wrappers(self) -> list[KeyWrapper]:
         """The backup key and public keys with which this node's archives are encrypted."""
         return [*self.keys[:1], *self.recipients]
+
+    def find_cluster_name(self) -> str:
+        """Return the configured cluster name, or that of the data directory if there is one."""
+        if self.cluster_name is not None:
+            return self.cluster_name
+        identity = read_identity(self.data_dir)
+        return "" if identity is None else identity.cluster_name
 
     def load_all_keys(self) -> list[BackupKey]:
         """Return every key that may decrypt the keyring in the data directory."""
@@ -298,6 +305,7 @@ def _build_restore_target(
         cluster_name=cluster_name,
         address=local.address,
         wrapping=lambda: _load_or_generate_wrapping_key(local, keys),
+        keys=keys,
     )
 
 

@@ -13,7 +13,7 @@ from ..errors import Unreachable, UsageError
 from ..raft.network.authentication import Certificate, Greeting
 from ..raft.network.credentials import DerivedTls, TlsCredentials
 from ..raft.network.inspection import inspect_address
-from ..raft.network.probe import ProbeIdentity, probe_addresses
+from ..raft.network.probe import ProbeFailure, ProbeIdentity, probe_addresses
 from ..recovery.facts import ProbedPeer
 from .keys import derive_proof_key, read_credentials
 
@@ -54,7 +54,8 @@ def probe_peers(
     """Return the cluster members that respond at `addresses`, for the restore plan.
 
     One of `keys` must be the cluster's secrets key. `config` supplies the TLS certificates to
-    present. With `tls.auto`, they are derived from `keys`, and no key file is read.
+    present. With `tls.auto`, they are derived from `keys`, and no key file is read. An address that
+    responds but cannot be asked is returned with a `problem`.
     """
     if not addresses:
         return []
@@ -68,7 +69,9 @@ def probe_peers(
     proof_keys = {key.key_id: derive_proof_key(key) for key in keys}
     identity = ProbeIdentity(cluster_name, owner.node, proof_keys, credentials, derived)
     return [
-        ProbedPeer(address, hello.name, hello.cluster_id, hello.has_quorum, hello.lineage)
-        for address, hello in probe_addresses(addresses, identity)
-        if hello.cluster_id
+        ProbedPeer(address, "", "", has_quorum=False, problem=result.reason)
+        if isinstance(result, ProbeFailure)
+        else ProbedPeer(address, result.name, result.cluster_id, result.has_quorum, result.lineage)
+        for address, result in probe_addresses(addresses, identity)
+        if isinstance(result, ProbeFailure) or result.cluster_id
     ]

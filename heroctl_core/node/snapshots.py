@@ -19,6 +19,7 @@ from ..catalogue.access_control.authorization import OPERATOR, Actor, check_perm
 from ..catalogue.values import parse_path_argument, validate_confirm_cluster, validate_section_names
 from ..config.model import Config
 from ..crypto.keys import load_key_file
+from ..errors import UsageError
 from .lifecycle import DryRunResult, Lifecycle
 from .opening import MemberArguments, resolve_config
 
@@ -81,6 +82,7 @@ class Snapshots(Service):
         paused: bool = False,
         without: Sequence[str] = (),
         force_bootstrap: bool = False,
+        not_ours: Sequence[str] = (),
         actor: Actor = OPERATOR,
     ) -> RestoreReport:
         """Replace the state of the running cluster with an archive, on all nodes at once.
@@ -98,6 +100,8 @@ class Snapshots(Service):
             without: The sections to leave out: "metrics" or "ext-NAME".
             force_bootstrap: Continue with this node as the only voter, in a cluster that has
                 permanently lost its quorum. Only the operator may do this.
+            not_ours: The Raft addresses that no longer belong to this cluster. Any other address
+                that responds but cannot be asked refuses a forced bootstrap.
             actor: The caller, who needs `restore` permission on `snapshot`.
 
         Returns:
@@ -121,6 +125,7 @@ class Snapshots(Service):
             paused=paused,
             by=actor.name,
             without=validate_section_names(without),
+            not_ours=_validate_addresses(not_ours),
         )
         with _as_archive_path(source, self._spool_dir) as archive:
             if force_bootstrap:
@@ -150,6 +155,7 @@ def restore(
     without: Sequence[str] = (),
     force_bootstrap: bool = False,
     rehearsal: bool = False,
+    not_ours: Sequence[str] = (),
 ) -> RestoreReport:
     """Restore an archive into a data directory that is not open or does not exist yet.
 
@@ -176,6 +182,8 @@ def restore(
         force_bootstrap: Proceed even if other nodes are running, as long as none has a quorum.
         rehearsal: Prevent the restored cluster from writing to backup destinations or sending
             alerts.
+        not_ours: The Raft addresses that no longer belong to this cluster. Any other address that
+            responds but cannot be asked refuses the restore.
 
     Returns:
         A report of what was lost and where the safety copy of the previous state is.
@@ -203,6 +211,7 @@ def restore(
         in_service=True,
         rehearsal=rehearsal,
         without=validate_section_names(without),
+        not_ours=_validate_addresses(not_ours),
     )
     cluster, keys, clock = resolved_config.cluster.name, local.load_all_keys(), SystemClock()
     with (
@@ -217,6 +226,12 @@ def restore(
         return opened.execute()
 
 
+def _validate_addresses(addresses: Sequence[str]) -> tuple[str, ...]:
+    if not isinstance(addresses, list | tuple) or not all(isinstance(a, str) for a in addresses):
+        raise UsageError("not_ours must be a list of addresses, such as ['10.0.0.1:7101']")
+    return tuple(addresses)
+
+
 def _as_archive_path(
     source: Path | str | BinaryIO, spool_dir: Path | None
 ) -> AbstractContextManager[Path]:
@@ -228,6 +243,7 @@ def _as_archive_path(
 def _describe_stopped_node(config: Config, *, alone: bool) -> LocalSettings:
     """Describe the stopped node, with the keys that node/keys.py will load at startup."""
     from ..crypto.recipients import Recipient
+    from ..recovery.shared_config import apply_stored_shared_config
     from ..recovery.stored_ends import find_stored_ends
     from .offline import LocalSettings
 
@@ -244,5 +260,5 @@ def _describe_stopped_node(config: Config, *, alone: bool) -> LocalSettings:
         cluster_name=config.cluster.name,
         address=None if alone else config.raft.advertised,
         peers=config.raft.peers,
-        find_ends=lambda: find_stored_ends(config, keys),
+        find_ends=lambda: find_stored_ends(apply_stored_shared_config(config), keys),
     )

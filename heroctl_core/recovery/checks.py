@@ -23,7 +23,7 @@ from ..errors import ArchiveError, WrongKey
 from ..snapshot.archive import ArchiveReader, open_archive
 from ..snapshot.manifest import DIGESTS
 from ..state.acl import has_bootstrap_token
-from ..state.extensions import is_application_table
+from ..state.extensions import SHARED_CONFIG, is_application_table
 from ..state.invariants import find_table_violations
 from ..state.machine import StateMachine, View
 from ..state.secrets import list_ciphertexts
@@ -128,7 +128,7 @@ class ExpectedState:
     Attributes:
         cluster_id: The id of the cluster that the archive comes from.
         rows: The row count and fingerprint of each section except the keyring, which a restore
-            rewraps.
+            rewraps, and the shared configuration, which the target keeps.
         acl: The archive's policies, roles and tokens, with its revision and time.
         metrics_ms: The latest time that its metric samples can have.
     """
@@ -190,7 +190,7 @@ def _read_section_counts_and_fingerprints(archive: ArchiveReader) -> dict[str, t
     return {
         entry.name: (entry.records, int.from_bytes(digests[entry.name]))
         for entry in archive.manifest.sections
-        if entry.name not in (DIGESTS, "keyring")
+        if entry.name not in (DIGESTS, "keyring", SHARED_CONFIG)
     }
 
 

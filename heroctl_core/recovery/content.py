@@ -21,13 +21,14 @@ from ..snapshot.diff import DiffSide, UndecodableValue, decode_user_fields
 from ..snapshot.manifest import DIGESTS
 from ..state.audit import Audit
 from ..state.backups import PAUSED, RESTORED
-from ..state.extensions import is_application_table
+from ..state.extensions import SHARED_CONFIG, is_application_table
 from ..state.machine import DumpState, Row, StateMachine, View
 from ..state.metrics import block_start_ms
 from ..state.permissions import TOKEN_PREFIX
 from ..state.requests import RequestTable
 from ..state.rows import BACKUPS, LOCKS, NOT_ARCHIVED, describe_row
 from ..state.secrets import KEYRING_KEY, list_ciphertexts
+from ..state.shared_config import SHARED_CONFIG_KEY
 from ..state.tables import FINGERPRINT_MASK, STAGED, row_digest, sum_row_digests
 from ..state.versions import HISTORY
 from .facts import METRICS, ROW_OUTCOMES, Loss
@@ -85,6 +86,13 @@ def drop_sections(content: ArchiveContent, sections: Collection[str]) -> Archive
     kept = {kind: table for kind, table in view.tables.items() if kind not in sections}
     emptied = {kind: table for kind, table in empty.items() if kind in sections}
     return replace(content, view=replace(view, tables={**kept, **emptied}))
+
+
+def replace_shared_config(view: View, row: bytes | None) -> View:
+    """Return a copy of `view` whose shared configuration is the sealed `row`, or none."""
+    rows = [] if row is None else [(SHARED_CONFIG, SHARED_CONFIG_KEY, row)]
+    table = load_view(rows, view.revision).tables[SHARED_CONFIG]
+    return replace(view, tables={**view.tables, SHARED_CONFIG: table})
 
 
 def open_diff_side(archive: ArchiveReader, keys: Sequence[BackupKey]) -> DiffSide:
@@ -236,7 +244,7 @@ def clamp_timestamps(view: View, time_ms: int) -> Iterator[Row]:
     Token expiry times were chosen by users and are kept. Extension rows are unchanged.
     """
     for kind, key, row in view.rows():
-        if is_application_table(kind):
+        if is_application_table(kind) or kind == SHARED_CONFIG:
             yield kind, key, row
         elif kind != "metrics" or block_start_ms(key) <= time_ms:
             yield kind, key, _clamp_row_timestamps(row, time_ms)
@@ -271,8 +279,8 @@ def compute_restore_data_loss(
 
 
 def _is_kind_archived_verbatim(kind: str) -> bool:
-    """Return whether archives store rows of `kind` unchanged. Keyrings are rewrapped."""
-    return kind not in ("keyring", *NOT_ARCHIVED) and not kind.startswith(STAGED)
+    """Return whether a restore takes the rows of `kind` unchanged from the archive."""
+    return kind not in ("keyring", SHARED_CONFIG, *NOT_ARCHIVED) and not kind.startswith(STAGED)
 
 
 def _count_rows_affected_by_restore(

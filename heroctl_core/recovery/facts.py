@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from ..base.addresses import split_address
 from ..errors import UsageError
 from ..raft.members.membership import EMPTY, Configuration
 from ..raft.network.handshake import Lineage
@@ -127,13 +128,17 @@ class TargetFacts:
 
 @dataclass(frozen=True, slots=True)
 class ProbedPeer:
-    """A node that responded to the probe before a restore."""
+    """A node that responded to the probe before a restore.
+
+    If it could not be asked for its state, `problem` says why, and only its address is known.
+    """
 
     address: str
     name: str
     cluster_id: str
     has_quorum: bool
     lineage: Lineage = ()
+    problem: str = ""
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -185,10 +190,12 @@ class RestoreOptions:
         file_key: The archive's own file key, if it was sent with the archive.
         present_epoch: The epoch of the running cluster when the operator reviewed the plan.
         rehearsal: Prevent the restored cluster from writing to destinations or sending alerts.
+        not_ours: The Raft addresses that may respond without being asked, because they no longer
+            belong to this cluster.
 
     Raises:
-        UsageError: `without` names a required section, or `rehearsal` is combined with `online` or
-            `force_bootstrap`.
+        UsageError: `without` names a required section, `not_ours` has an invalid address, or
+            `rehearsal` is combined with `online` or `force_bootstrap`.
     """
 
     force_bootstrap: bool = False
@@ -211,8 +218,14 @@ class RestoreOptions:
     file_key: bytes | None = field(default=None, compare=False, repr=False)
     present_epoch: int | None = field(default=None, compare=False)
     rehearsal: bool = False
+    not_ours: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
+        for address in self.not_ours:
+            try:
+                split_address(address)
+            except ValueError as error:
+                raise UsageError(f"--not-ours: {error}") from error
         if self.rehearsal and (self.online or self.force_bootstrap):
             raise UsageError(
                 "--rehearsal cannot be combined with --online or --force-bootstrap",

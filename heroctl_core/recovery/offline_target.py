@@ -6,8 +6,9 @@ one rename. A killed restore therefore leaves nothing that could be mistaken for
 
 from __future__ import annotations
 
+import logging
 import shutil
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
@@ -26,13 +27,20 @@ from ..raft.generations.markers import is_confirmed
 from ..raft.interface import Generation
 from ..raft.log.entry_log import RaftLog
 from ..raft.members.membership import Configuration, MemberSpec
-from ..state.machine import DumpState
+from ..state.extensions import SHARED_CONFIG
+from ..state.machine import DumpState, View
+from ..state.shared_config import SHARED_CONFIG_KEY
+from .content import replace_shared_config
 from .facts import TargetFacts
+from .former_generations import write_seen_revisions
 from .plan import RestorePlan
+from .shared_config import StoredRow, read_copy, rebind_row, write_copy
 from .target import TargetState
 
 FIRST_INDEX: Final = 2  # This differs from the anchor (1, 0) of an empty log.
 FIRST_TERM: Final = 1
+
+log = logging.getLogger("heroctl.config")
 
 
 class DataDirTarget:
@@ -47,6 +55,7 @@ class DataDirTarget:
         cluster_name: str,
         address: str | None,
         wrapping: Callable[[], BackupKey],
+        keys: Sequence[BackupKey] = (),
         is_running: bool = False,
     ) -> None:
         """Create the target.
@@ -58,6 +67,7 @@ class DataDirTarget:
             cluster_name: The name of the cluster.
             address: The address at which other members will reach this node.
             wrapping: Returns the key that wraps the restored keyring.
+            keys: The keys that may have sealed the shared configuration.
             is_running: Whether the directory belongs to a running node that restores itself.
         """
         self._opened_dir = data_dir
@@ -66,7 +76,9 @@ class DataDirTarget:
         self._cluster_name = cluster_name
         self._address = address
         self._wrapping = wrapping
+        self._keys = keys
         self._is_running = is_running
+        self._shared_row: bytes | None = None  # the present row, or after `stage` the new one
 
     @property
     def _data_dir(self) -> DataDirectory:
@@ -110,6 +122,7 @@ class DataDirTarget:
             return TargetState(self._collect_data_dir_facts(data_dir, None, unreadable=str(error)))
         facts = self._collect_data_dir_facts(data_dir, state)
         machine = state.machine
+        self._shared_row = machine.get(SHARED_CONFIG, SHARED_CONFIG_KEY)
         return TargetState(facts, machine.view(), state.index, state.term, machine.audit)
 
     def refresh_state(self, stored: TargetState) -> TargetState:
@@ -195,12 +208,37 @@ class DataDirTarget:
     def stage(self, plan: RestorePlan, state: DumpState) -> None:
         """Write the new generation to the spool, removing it again on failure."""
         header = self._build_generation_header(plan)
+        self._shared_row = self._choose_shared_row(plan, state.view)
+        state = replace(state, view=replace_shared_config(state.view, self._shared_row))
         staged = self.spool / header.directory_name
         try:
             self._write_generation(staged, header, plan, state)
         except BaseException:
             shutil.rmtree(staged, ignore_errors=True)  # Free the space in case the disk is full.
             raise
+
+    def _choose_shared_row(self, plan: RestorePlan, restored: View) -> bytes | None:
+        """Return the shared configuration of the new generation.
+
+        Only an empty directory takes the archive's, so a copy of production that is restored into
+        staging never uses production's destinations.
+        """
+        cluster_id, row = plan.present.cluster_id, self._shared_row
+        if plan.is_rehearsal:
+            return None
+        if cluster_id is None:
+            return restored.get(SHARED_CONFIG, SHARED_CONFIG_KEY)
+        if row is None:  # The state may be unreadable, or the row not yet published.
+            try:
+                copy = read_copy(self._data_dir.path)
+            except (ArchiveError, FileFault) as error:
+                log.warning("the shared configuration cannot be kept: %s", error)
+                return None
+            row = None if copy is None else copy.row
+        if row is None or not plan.is_foreign:
+            return row
+        present = StoredRow(row, (cluster_id, plan.cluster_name))
+        return rebind_row(present, plan.cluster_id, self._keys)
 
     def _write_generation(
         self, staged: Path, header: Header, plan: RestorePlan, state: DumpState
@@ -220,6 +258,7 @@ class DataDirTarget:
         )
         RaftLog.create(staged / "log", dump=ref).close()
         write_json(staged / GENERATION_RECEIPT_FILE, plan.receipt())
+        write_seen_revisions(staged, plan.stored)
         write_json(staged / "header.json", header.to_value())  # This also syncs the directory.
         files.chown_to_match_owner(staged, self._data_dir.path)
 
@@ -235,6 +274,9 @@ class DataDirTarget:
     def switch(self, plan: RestorePlan, over: TargetState | None = None) -> bool:
         """Make the new generation current. This always succeeds, as there are no writers."""
         self._data_dir.make_current(self._build_generation_header(plan))
+        if not self._is_running:  # A running node maintains its copy itself.
+            row, cluster = self._shared_row, (plan.cluster_id, plan.cluster_name)
+            write_copy(self._data_dir.path, None if row is None else StoredRow(row, cluster))
         files.chown_to_match_owner(self._data_dir.path, self._data_dir.path)
         return True
 

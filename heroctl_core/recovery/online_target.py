@@ -48,12 +48,14 @@ from ..state.audit import Audit
 from ..state.backups import RESTORED
 from ..state.cluster_commands import CommitRestore, PutBackupRecord, StageEmptyRows, StageRows
 from ..state.commands import Command
+from ..state.extensions import SHARED_CONFIG
 from ..state.machine import DumpState, StateMachine, View
 from ..state.outcome import Outcome
 from ..state.rows import NOT_ARCHIVED
+from ..state.shared_config import SHARED_CONFIG_KEY
 from ..state.staging import collect_user_data_fingerprints
 from ..state.tables import STAGED
-from .content import ArchiveContent, build_restored_state
+from .content import ArchiveContent, build_restored_state, replace_shared_config
 from .facts import TargetFacts
 from .plan import RestorePlan
 from .target import KEY_HEADER, RestoreTestResult, TargetState
@@ -153,6 +155,9 @@ class RunningClusterTarget:
 
     def _stage_rows(self, description: str, view: View) -> None:
         self._name = self._restores.begin(description, self._actor)
+        # The cluster keeps its shared configuration, which cannot change while rows are staged.
+        present = self._reader.view("linearizable").get(SHARED_CONFIG, SHARED_CONFIG_KEY)
+        view = replace_shared_config(view, present)
         kinds = [kind for kind in view.kinds if view.count(kind) and kind not in NOT_ARCHIVED]
         self._versions = view.versions
         self._fingerprints = {kind: view.fingerprint(kind).to_bytes(32) for kind in kinds}
@@ -265,7 +270,10 @@ class RunningClusterTarget:
         return True
 
     def wipe(self) -> None:
-        """Erase everything except the backup records, and replace the keyring."""
+        """Erase all user data and replace the keyring.
+
+        The backup records and the shared configuration are kept.
+        """
         empty_content = ArchiveContent(StateMachine().view(), Keyring.create(), b"")
         state = build_restored_state(
             empty_content,

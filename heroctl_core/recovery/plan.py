@@ -200,7 +200,9 @@ def make_plan(
     foreign = is_foreign(archive, target_facts)
     time_ms, time_warnings = _choose_restored_cluster_time(head, target_facts, options, now_ms)
     cluster_peers = [
-        peer for peer in peers if peer.cluster_id in (head.cluster_id, target_facts.cluster_id)
+        peer
+        for peer in peers
+        if peer.problem or peer.cluster_id in (head.cluster_id, target_facts.cluster_id)
     ]
     parent_lineage = head.lineage if foreign else _choose_parent_lineage(target_facts, archive)
     parent = EMPTY if foreign else _choose_old_members_to_fence(target_facts, parent_lineage)

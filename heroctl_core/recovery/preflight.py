@@ -72,7 +72,9 @@ def find_reasons_to_refuse_restore(
     results += [_refuse_mixing_rehearsal_and_real_cluster(target_facts, options)]
     start, stop = get_start_stop_instructions(archive, target_facts, options)
     if not is_finishing(archive, target_facts, options):
-        results += [_refuse_while_peers_are_running(peers, options, stop)]
+        asked = [peer for peer in peers if not peer.problem]
+        results += [_refuse_while_peers_are_running(asked, options, stop)]
+        results += [_refuse_beside_unasked_addresses(peers, stop)]
         results += [_refuse_repeated_forced_restore(archive, target_facts, options, start)]
         results += [_refuse_undo_after_peers_joined(target_facts, options)]
     return tuple(refusal for refusal in results if refusal is not None)
@@ -196,6 +198,24 @@ def _refuse_while_peers_are_running(
             f"{'--force' if options.undo else '--force-bootstrap'}",
         )
     return None
+
+
+def _refuse_beside_unasked_addresses(
+    peers: Sequence[ProbedPeer], stop: str
+) -> RestoreRefusal | None:
+    """Refuse while an address responds but cannot be asked, because it may serve this cluster."""
+    unasked = [peer for peer in peers if peer.problem]
+    if not unasked:
+        return None
+    flags = " ".join(f"--not-ours {shell_quote(peer.address)}" for peer in unasked)
+    return RestoreRefusal(
+        "; ".join(
+            f"{peer.address} responds, but cannot be asked whether it serves this cluster "
+            f"({peer.problem})"
+            for peer in unasked
+        ),
+        f"if it is a node of this cluster, stop it first: {stop}; if not, add {flags}",
+    )
 
 
 def _build_hint_for_running_quorum(options: RestoreOptions, stop: str) -> str:

@@ -48,6 +48,7 @@ from .downloads import DownloadedSnapshot, Downloader, Reporter, copy_archive, t
 from .facts import StoredEnds
 from .replay import Replay, SegmentSource, load_snapshot_for_replay, measure_clock_offset
 from .selection import SnapshotSelector
+from .shared_config import apply_stored_shared_config
 from .stored_ends import read_stored_ends
 from .timeline_report import TimelineReport, describe_timelines
 from .verification import VerificationReport, verify_destinations
@@ -157,7 +158,8 @@ class BackupRepository(Service):
 
         Args:
             config: The configuration, which names the cluster and its destinations.
-            keys: The backup keys. The default is those of the configuration.
+            keys: The backup keys. The default is those of the configuration, which is then
+                completed with the data directory's copy of the shared configuration.
             data_dir: The data directory whose own backups count too, if not the configured one.
             locate: Asks the running cluster for its position. The default assumes that none runs.
             spool_dir: Where temporary files go. The default is the system's temporary directory.
@@ -169,6 +171,7 @@ class BackupRepository(Service):
             NoKey: A configured key file cannot be read.
         """
         if keys is None:
+            config = apply_stored_shared_config(config, data_dir)
             keys = [load_key_file(path) for path in config.backup.encryption_key_file]
         return cls(
             open_locations(config, data_dir),

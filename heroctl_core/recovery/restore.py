@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from hashlib import sha256
 from typing import Final
@@ -18,10 +19,10 @@ from ..base.clock import Clock
 from ..base.formatting import shell_quote
 from ..catalogue.resources.jobs import has_managed_jobs
 from ..crypto.keys import BackupKey
-from ..errors import RecoveryError
+from ..errors import RecoveryError, WrongKey
 from ..raft.apply_failure import describe_error
 from ..snapshot.archive import ArchiveReader
-from ..state.extensions import is_extension
+from ..state.extensions import SHARED_CONFIG, is_extension
 from ..state.invariants import find_violations
 from ..state.machine import View
 from .content import ArchiveContent, count_revived_tokens, drop_sections, read_content
@@ -118,7 +119,7 @@ def prepare_restore(
     plan = make_plan(
         facts,
         stored.facts,
-        probe(sorted(_list_peer_addresses(stored) | set(peers))),
+        _probe_peers(probe, _list_peer_addresses(stored) | set(peers), options.not_ours),
         options,
         restore_id=secrets.token_hex(8) if confirmed_plan is None else confirmed_plan.restore_id,
         now_ms=now_ms,
@@ -143,10 +144,24 @@ def _exclude_sections(
     extra_counts = {
         kind: table.count
         for kind, table in content.view.tables.items()
-        if table.count and (kind in ("ingress", METRICS) or is_extension(kind))
+        if table.count
+        and kind != SHARED_CONFIG
+        and (kind in ("ingress", METRICS) or is_extension(kind))
     }
     counts, versions = {**facts.counts, **extra_counts}, content.view.versions
     return replace(facts, left_out=left_out, counts=counts, versions=versions), content
+
+
+def _probe_peers(probe: Probe, addresses: set[str], not_ours: Sequence[str]) -> list[ProbedPeer]:
+    """Probe the addresses, ignoring those of `not_ours` that cannot be asked.
+
+    An address in `not_ours` that turns out to be a node of this cluster still counts.
+    """
+    peers = list(probe(sorted(addresses.difference(not_ours))))
+    for address in sorted(addresses.intersection(not_ours)):
+        with suppress(WrongKey):
+            peers += [peer for peer in probe([address]) if not peer.problem]
+    return peers
 
 
 def _list_peer_addresses(stored: TargetState) -> set[str]:

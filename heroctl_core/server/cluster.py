@@ -14,7 +14,7 @@ from .. import limits
 from ..alerts.message import serialize_active_alert
 from ..catalogue.access_control.authorization import Actor
 from ..catalogue.members import serialize_members
-from ..errors import UsageError
+from ..errors import CommandRejected, UsageError
 from ..raft.interface import Mode
 from .backups import LAG
 from .declaration import IGNORED, operation
@@ -197,6 +197,48 @@ def resume_cluster(node: ApiNode, actor: Actor, *, others_destroyed: bool = Fals
 def yield_generation(node: ApiNode, *, to: str, confirm_cluster: str) -> Json:
     """Resolve a split brain by abandoning this node's generation for that of the node `to`."""
     return {"done": node.lifecycle.yield_to(to, confirm_cluster=confirm_cluster)}
+
+
+_SHARED_CONFIG: Final = Schema(
+    {"backup": Json, "alerts": [Json], "members": dict[str, str], "warnings": [str]},
+    title="SharedConfig",
+)
+
+
+def _require_operator_for_shared_config(actor: Actor) -> None:
+    actor.check_operator("the shared configuration can be used")
+
+
+@operation(
+    "GET /v1/cluster/config",
+    guard=_require_operator_for_shared_config,
+    returns=_SHARED_CONFIG,
+    is_bound=True,
+)
+def get_shared_config(node: ApiNode, actor: Actor) -> Json:
+    """Return the shared configuration, without its secrets and defaults."""
+    if (shared := node.shared_config.get(actor=actor)) is None:
+        raise CommandRejected(
+            "not_found",
+            "the cluster has no shared configuration",
+            hint="create it: heroctl config share FILE",
+        )
+    return {**shared.to_json(), "warnings": node.shared_config.list_warnings()}
+
+
+@operation(
+    "PUT /v1/cluster/config",
+    body="shared configuration",
+    guard=_require_operator_for_shared_config,
+    returns=_SHARED_CONFIG,
+    is_bound=True,
+)
+def put_shared_config(
+    node: ApiNode, actor: Actor, *, backup: Json | None = None, alerts: list[Json] | None = None
+) -> Json:
+    """Replace the `backup` and `alerts` blocks that all nodes share."""
+    shared = node.shared_config.share({"backup": backup, "alerts": alerts}, actor=actor)
+    return {**shared.to_json(), "warnings": node.shared_config.list_warnings()}
 
 
 @operation(

@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from ..backup.planned import Planned  # This loads croniter.
     from ..backup.save import Snapshot
     from ..backup.stored_archives import StoredBackups  # This loads the archive formats.
+    from ..config.shared import SharedConfig
     from ..crypto.keys import BackupKey
     from ..recovery.facts import RestoreOptions
     from ..recovery.repository import BackupRepository
@@ -146,6 +147,19 @@ class RestoreTestHostInterface(Protocol):
         """Restore the archive and return the test result. `key` decrypts only this archive."""
 
 
+class SharedConfigInterface(Protocol):
+    """Reads and changes the shared configuration, for the local operator only."""
+
+    def share(self, blocks: Mapping[str, Any], *, actor: Actor = OPERATOR) -> SharedConfig:
+        """Replace the shared configuration with `blocks`, or raise ConfigError."""
+
+    def get(self, *, actor: Actor = OPERATOR) -> SharedConfig | None:
+        """Return the shared configuration, or None if the cluster has none."""
+
+    def list_warnings(self) -> list[str]:
+        """Return the reasons why the shared configuration does not fully apply on this node."""
+
+
 class ApiNode(Protocol):
     """A running node as the API server sees it. All members are thread-safe.
 
@@ -197,6 +211,8 @@ class ApiNode(Protocol):
     def drill_host(self) -> RestoreTestHostInterface: ...
     @property
     def lifecycle(self) -> LifecycleInterface: ...
+    @property
+    def shared_config(self) -> SharedConfigInterface: ...
     @property
     def spool_dir(self) -> Path: ...
 

@@ -43,6 +43,8 @@ _RESTORE_QUERY: Final = {
     "dry_run": flag("report what would happen without changing anything"),
     "plan": Query("the restore_id from a dry run on this node; only that plan is executed"),
 }
+_NOT_OURS: Final = Query("comma-separated Raft addresses that no longer belong to this cluster")
+_FORCED_QUERY: Final = {**_RESTORE_QUERY, "not_ours": _NOT_OURS}
 _EPOCH: Final = "the epoch from a dry run; the restore is refused if another one has happened since"
 _ONLINE_QUERY: Final = {**_RESTORE_QUERY, "present_epoch": integer(_EPOCH, 2**53)}
 _STORED_QUERY: Final = {k: query for k, query in _ONLINE_QUERY.items() if k != "archive_name"}
@@ -88,7 +90,7 @@ TRANSFERS: Final = [
         "POST /v1/restore",
         StreamRoute.RESTORE,
         "force_bootstrap",
-        _RESTORE_QUERY,
+        _FORCED_QUERY,
         _build_restore_report_schema,
         is_bound=True,
     ),
@@ -142,9 +144,10 @@ def parse_restore_options(
     actor: Actor, call: ApiCall, file_key: bytes | None = None
 ) -> RestoreOptions:
     """Build the restore options from the request's query parameters."""
-    query = read_query(_ONLINE_QUERY, call)
+    query = read_query(_ONLINE_QUERY | _FORCED_QUERY, call)
     query["encrypted"] = not query.pop("unencrypted")
-    query["without"] = tuple(filter(None, (query["without"] or "").split(",")))
+    for name in ("without", "not_ours"):
+        query[name] = tuple(filter(None, (query[name] or "").split(",")))
     return RestoreOptions(**query, by=actor.name, file_key=file_key)
 
 

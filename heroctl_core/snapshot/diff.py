@@ -17,14 +17,14 @@ from ..base.json_text import ValuePair, diff_fields, replace_non_json_values
 from ..crypto.sealed import Keyring
 from ..errors import Damaged
 from ..kinds import DOCUMENT_KINDS, KINDS
-from ..state.extensions import is_application_table
+from ..state.extensions import SHARED_CONFIG, is_application_table
 from ..state.rows import describe_row
 from .manifest import DIGESTS
 from .sections import Record
 
 Action = Literal["added", "removed", "changed"]
 
-_IGNORED_KINDS: Final = ("keyring", DIGESTS)
+_IGNORED_KINDS: Final = ("keyring", SHARED_CONFIG, DIGESTS)
 # There are thousands of blocks, with keys that mean nothing to users.
 _COUNT_ONLY_KIND: Final = "metrics"
 _METADATA_FIELDS: Final = (

@@ -55,7 +55,7 @@ _TOKEN_KINDS: Final = _collect_command_kinds(acl.PutToken, acl.Bootstrap)
 _SECURITY_KINDS: Final = _collect_command_kinds(
     *(acl.PutPolicy, acl.DeletePolicy, acl.PutToken, acl.DeleteToken, acl.PutRole, acl.DeleteRole),
     *(acl.Bootstrap, c.PutKeyring, c.CloseKeyring, cluster.SaveSnapshot, cluster.RemoveMember),
-    *(cluster.TransferLeader, cluster.DeleteBackupRecord),
+    *(cluster.TransferLeader, cluster.DeleteBackupRecord, cluster.PutSharedConfig),
     *(cluster.CommitRestore, cluster.AbortRestore),
 ) | {RESTORE}
 

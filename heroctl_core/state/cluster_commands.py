@@ -48,6 +48,21 @@ class DeleteBackupRecord(Deletion):
     """Delete a backup record."""
 
 
+@command(47)
+class PutSharedConfig(Command):
+    """Write the sealed row of the shared configuration. See state/shared_config.py.
+
+    Attributes:
+        name: What changes, for the audit log: "settings", "members" or "key".
+        sealed: The new row.
+        was: If given, write only if the current row has this digest.
+    """
+
+    name: str
+    sealed: bytes
+    was: str | None = None
+
+
 @command(33)
 class StageRows(Command):
     """Stage rows of an archive, given as [[key, row], ...], for an online restore.

@@ -17,6 +17,7 @@ from .cluster_commands import (
     CommitRestore,
     DeleteBackupRecord,
     PutBackupRecord,
+    PutSharedConfig,
     StageEmptyRows,
     StageRows,
 )
@@ -184,6 +185,7 @@ _SCHEMA_BY_KIND: Final[dict[int, int]] = {
     **dict.fromkeys(set(KINDS).difference(V2_KINDS), _VERSION_3_SCHEMA),
     StageEmptyRows.kind: 9,
     PutNodeStatus.kind: 9,
+    PutSharedConfig.kind: 9,
 }
 
 

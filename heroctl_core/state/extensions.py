@@ -28,6 +28,9 @@ PREFIX: Final = "ext-"
 BUILTIN_SECTIONS: Final = tuple(EXTRA_SECTIONS)
 SETTINGS: Final = KINDS["setting"].table
 TASKS: Final = KINDS["task"].table
+# This table holds no user data, only the sealed row of state/shared_config.py.
+SHARED_CONFIG: Final = "ext-heroctl-cluster"
+_RESERVED_SECTIONS: Final = (*BUILTIN_SECTIONS, SHARED_CONFIG)
 _NAME: Final = re.compile(r"[a-z0-9][a-z0-9-]{0,62}")
 
 
@@ -38,7 +41,7 @@ def is_extension(kind: str) -> bool:
 
 def is_application_table(kind: str) -> bool:
     """Check whether a table belongs to an embedding service, which alone can interpret it."""
-    return kind not in BUILTIN_SECTIONS and is_extension(kind)
+    return kind not in _RESERVED_SECTIONS and is_extension(kind)
 
 
 def is_extension_name(name: str) -> bool:
@@ -151,7 +154,7 @@ class Extension:
                 f"extension name {self.name!r} must be at most 63 lowercase letters, digits "
                 "and hyphens"
             )
-        if self.section in BUILTIN_SECTIONS:
+        if self.section in _RESERVED_SECTIONS:
             raise ValueError(f"extension name {self.name} is reserved: choose another one")
         if type(self.version) is not int or not 1 <= self.version < 2**63:
             raise ValueError(

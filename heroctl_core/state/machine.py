@@ -16,7 +16,7 @@ from .. import limits
 from ..errors import StateDefect
 from . import acl, backups, ingress, locks, metrics, staging
 from .audit import UNAUDITED_KINDS, Audit
-from .cluster_commands import CommitRestore
+from .cluster_commands import CommitRestore, PutSharedConfig
 from .commands import CloseKeyring, PutKeyring, ResealSecret
 from .envelope import UnknownKind, decode_parts
 from .events import WatchHistory
@@ -35,7 +35,8 @@ Row = tuple[str, str, bytes]  # kind, key, row
 # Watchers are not notified of these commands: the keyring and ciphertexts are internal, and a
 # restore starts a new history.
 _UNWATCHED: Final = frozenset(
-    command.kind for command in (CloseKeyring, CommitRestore, PutKeyring, ResealSecret)
+    command.kind
+    for command in (CloseKeyring, CommitRestore, PutKeyring, PutSharedConfig, ResealSecret)
 )
 _BUILTIN_TABLES: Final = frozenset({*KINDS, *NOT_ARCHIVED, staging.RESTORE})  # the built-in tables
 # Backups do not contain the effects of these commands.

@@ -17,7 +17,7 @@ from ..base.quoting import quote
 from ..errors import StateDefect
 from .envelope import VERSION
 from .events import TABLES_WITHOUT_EVENTS, Event
-from .extensions import BUILTIN_SECTIONS, Extension
+from .extensions import BUILTIN_SECTIONS, SHARED_CONFIG, Extension
 from .names import find_name_error, has_hidden_characters
 from .tables import STAGED, Table
 
@@ -140,7 +140,7 @@ class StateRows:
     )
 
     def __init__(self, *, revision: int = 0, epoch: int = 1, time_ms: int = 0) -> None:
-        names = (*KINDS, *BUILTIN_SECTIONS, *NOT_ARCHIVED)
+        names = (*KINDS, *BUILTIN_SECTIONS, SHARED_CONFIG, *NOT_ARCHIVED)
         self.tables: dict[str, Table] = {name: Table(name) for name in names}
         self.revision = revision
         self.epoch = epoch

@@ -15,7 +15,18 @@ from .. import limits
 from ..base.codec import pack
 from ..errors import REJECT_REASONS, StateDefect
 from ..kinds import KINDS, Kind
-from . import acl, backups, ingress, locks, metrics, secrets, staging, tasks, versions
+from . import (
+    acl,
+    backups,
+    ingress,
+    locks,
+    metrics,
+    secrets,
+    shared_config,
+    staging,
+    tasks,
+    versions,
+)
 from . import acl_commands as grants
 from . import cluster_commands as cluster
 from . import commands as c
@@ -391,6 +402,7 @@ _RULES: Final[dict[type[c.Command], Rule]] = {
     c.PutNodeState: put_node_state,
     c.ExpireNode: expire_node,
     cluster.DeleteBackupRecord: _build_delete_handler(BACKUPS, backups.NOUN),
+    cluster.PutSharedConfig: shared_config.put_shared_config,
     cluster.StageRows: staging.stage_rows,
     cluster.StageEmptyRows: staging.stage_empty_rows,
     cluster.CommitRestore: staging.commit_restore,

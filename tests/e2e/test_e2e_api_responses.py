@@ -173,13 +173,15 @@ def exercise_restore_test_host(api: Recorder, directory: Path) -> None:
 
 
 def exercise_embedded_node(api: Recorder, directory: Path, patch: pytest.MonkeyPatch) -> None:
-    """Call the extension routes, and two routes that only wrap a text from the node's lifecycle."""
+    """Call the extension routes, and the cluster routes that need no real cluster."""
     with serve(directory, extensions=[Extension(NAME, lambda *_: {"key": b"row"})]) as served:
         api.client = served.client()
         api.write("POST", f"/v1/extensions/{NAME}", {"payload": "YQ=="})
         assert api.get(f"/v1/extensions/{NAME}")["items"]
         patch.setattr(type(served.node.lifecycle), "join", lambda *_: None)
         patch.setattr(type(served.node.lifecycle), "yield_to", lambda *_, **__: "yielded")
+        api.write("PUT", "/v1/cluster/config", {"backup": {"retention_days": 7}})
+        api.get("/v1/cluster/config")
         api.write("POST", "/v1/cluster/join", {"address": "127.0.0.1:1"})
         api.write("POST", "/v1/cluster/yield", {"to": "other", "confirm_cluster": "other"})
         with requests.get(

@@ -54,6 +54,7 @@ def _build_example_bodies(fence: int) -> dict[str, Any]:
         "/v1/cluster/join": {"address": "127.0.0.1:1"},
         "/v1/cluster/resume": {"others_destroyed": False},
         "/v1/cluster/yield": {"to": "node-2", "confirm_cluster": "other"},
+        "/v1/cluster/config": {"backup": {"retention_days": 7}, "alerts": []},
         "/v1/alerts/acknowledge": {"name": "task_failed", "subject": NAME},
         "/v1/locks": {"lease": LEASE, "holder": "holder", "ttl_s": 120, "note": "a note"},
         "/v1/lock-renewals": {"leases": {LEASE: NAME}, "waiting": [waiter]},

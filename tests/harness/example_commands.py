@@ -105,6 +105,7 @@ _EXAMPLES: list[c.Command] = [
     cluster.TransferLeader("node-1"),
     cluster.PutBackupRecord("run/2", _RUN),
     cluster.DeleteBackupRecord("run/1"),
+    cluster.PutSharedConfig("settings", b"sealed"),
     cluster.StageRows("restore", "jobs", [["web", _JOB_ROW]]),
     cluster.StageEmptyRows("restore", "ext-notes", ["ann"]),
     cluster.CommitRestore("restore", 1, 1, {}, False, None, {"ext-other": 1}, True),

@@ -37,6 +37,8 @@ from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import CommandRejected, RecoveryError, UsageError
 from heroctl_core.node.doctor import Doctor
+from heroctl_core.node.keys import NodeKeys
+from heroctl_core.node.shared_config import SharedConfigReplica, SharedConfigService
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.recovery.repository import BackupRepository
 from heroctl_core.recovery.restore_test_runner import RestoreTestRunner
@@ -166,6 +168,15 @@ class MemoryNode(CatalogueParts):
             cluster=CLUSTER,
             node=CLUSTER,
         )
+        replica = SharedConfigReplica(
+            self.replicator,
+            catalogue,
+            NodeKeys([KEY], KEY),
+            spool_dir,
+            lambda: config,
+            lambda: None,
+        )
+        self.shared_config = SharedConfigService(replica)
         self.drill_host = RefusingRestoreTestHost()
         self.restore_tests = RestoreTests(
             self.replicator,

@@ -44,6 +44,7 @@ _REQUIRED_PERMISSIONS: Final[dict[type[Command], tuple[str, str]]] = {
     c.ExpireNode: ("delete", "node"),
     cluster.PutBackupRecord: ("write", "backup"),
     cluster.DeleteBackupRecord: ("delete", "backup"),
+    cluster.PutSharedConfig: ("*", "*"),
     c.CallExtension: ("write", "extension"),
     **dict.fromkeys((locks.TakeLock, locks.DropLocks, locks.BreakLock), ("write", "lock")),
     **dict.fromkeys(
@@ -54,6 +55,7 @@ _REQUIRED_PERMISSIONS: Final[dict[type[Command], tuple[str, str]]] = {
 
 
 _CLUSTER_WIDE_COMMANDS: Final = (
+    cluster.PutSharedConfig,
     *(c.ExpireMetrics, c.PutKeyring, c.CloseKeyring, acl.Bootstrap, cluster.SaveSnapshot),
     *(cluster.StageRows, cluster.StageEmptyRows, cluster.CommitRestore, cluster.AbortRestore),
 )

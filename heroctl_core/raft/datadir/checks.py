@@ -15,6 +15,7 @@ from . import header as headers
 from .header import Header, parse_header
 from .identity import IDENTITY_FILE, read_json
 
+CLUSTER_KEY: Final = "cluster.key"
 RECEIPT_FILE: Final = "receipt.json"
 SUBDIRECTORIES: Final = ("generations", "quarantine", "backups", "spool")
 _MARKERS: Final = (
@@ -22,7 +23,7 @@ _MARKERS: Final = (
     *("join", "removed", "capabilities", "locks"),
 )
 _KNOWN_NAMES: Final = {
-    *("lock", IDENTITY_FILE, "CURRENT", RECEIPT_FILE, "cluster.key", "token"),
+    *("lock", IDENTITY_FILE, "CURRENT", RECEIPT_FILE, CLUSTER_KEY, "token"),
     *("alerts", "reports", "heroctl.sock", "lost+found"),
     *SUBDIRECTORIES,
     *(f"{name}.json" for name in _MARKERS),

@@ -76,12 +76,14 @@ class HandshakeResult:
         hello: The peer's authenticated hello.
         refusal: The reason to close the connection.
         other_key: The peer's greeting, if it uses a different secrets key.
+        is_other_cluster: Whether the peer's greeting names another cluster.
     """
 
     replies: tuple[list[object], ...] = ()
     hello: Hello | None = None
     refusal: str = ""
     other_key: Greeting | None = None
+    is_other_cluster: bool = False
 
 
 class PeerHandshake:
@@ -160,7 +162,12 @@ class PeerHandshake:
             reason = describe_key_mismatch(remote.key_id, local.key_id)
         if reason:
             refused: list[object] = ["refused", reason[:_REASON_LENGTH]]
-            return HandshakeResult((*greeting, refused), refusal=reason, other_key=other_key)
+            return HandshakeResult(
+                (*greeting, refused),
+                refusal=reason,
+                other_key=other_key,
+                is_other_cluster=remote.cluster_name != local.cluster_name,
+            )
         return HandshakeResult((self._build_hello_frame(),) if self._dialed else greeting)
 
     def _handle_refusal(self, reason: object) -> HandshakeResult:

@@ -46,36 +46,41 @@ class ProbeIdentity:
     derived: Mapping[str, TlsCredentials] = field(default_factory=dict)
 
 
-def probe_addresses(addresses: Sequence[str], identity: ProbeIdentity) -> list[tuple[str, Hello]]:
-    """Return (address, hello) for each node that responds within two seconds, in order.
+@dataclass(frozen=True, slots=True)
+class ProbeFailure:
+    """The reason why an address that accepted the connection could not be asked for its state."""
+
+    reason: str
+
+
+def probe_addresses(
+    addresses: Sequence[str], identity: ProbeIdentity
+) -> list[tuple[str, Hello | ProbeFailure]]:
+    """Return the result for each address that accepts a connection within two seconds, in order.
 
     Raises:
         WrongKey: A node of this cluster uses a key that is not available, so it may be serving.
     """
-    if not identity.proof_keys:
-        return []
     with DaemonThreadPool(_CONCURRENT_PROBES_MAX) as pool:
         hellos = pool.map(lambda address: _probe_address(address, identity), addresses)
         return [(a, h) for a, h in zip(addresses, hellos, strict=True) if h is not None]
 
 
-def _probe_address(address: str, identity: ProbeIdentity) -> Hello | None:
+def _probe_address(address: str, identity: ProbeIdentity) -> Hello | ProbeFailure | None:
+    """Return None if the address is down, or its node says that it is not of this cluster."""
     try:
-        result = _connect_and_handshake(address, identity, next(iter(identity.proof_keys)))
-        if result.other_key is not None and result.other_key.key_id in identity.proof_keys:
+        result = _connect_and_handshake(address, identity, next(iter(identity.proof_keys), None))
+        if result and result.other_key and result.other_key.key_id in identity.proof_keys:
             result = _connect_and_handshake(address, identity, result.other_key.key_id)
-    except socket.gaierror as error:
-        log.warning("cannot resolve %s, so it is assumed to be down: %s", address, error)
-        return None
     except (OSError, ValueError) as error:
-        if not isinstance(error, ConnectionRefusedError | TimeoutError):
-            log.warning(
-                "%s accepted the connection, but the Raft handshake failed: %s", address, error
-            )
+        return ProbeFailure(f"the Raft handshake failed: {error}")
+    if result is None or result.is_other_cluster:
         return None
-    if result.other_key is not None and result.other_key.has_cluster:
-        raise _make_wrong_key_error(address, result.other_key)
-    return result.hello
+    if result.other_key is not None:
+        if result.other_key.has_cluster:
+            raise _make_wrong_key_error(address, result.other_key)
+        return None
+    return result.hello or ProbeFailure(result.refusal)
 
 
 def _make_wrong_key_error(address: str, remote: Greeting) -> WrongKey:
@@ -86,14 +91,26 @@ def _make_wrong_key_error(address: str, remote: Greeting) -> WrongKey:
     )
 
 
-def _connect_and_handshake(address: str, identity: ProbeIdentity, key_id: str) -> HandshakeResult:
-    """Connect to `address` and return the result of the handshake.
+def _connect_and_handshake(
+    address: str, identity: ProbeIdentity, key_id: str | None
+) -> HandshakeResult | None:
+    """Return the result of a handshake with `address`, or None if it accepts no connection.
 
     Raises:
         OSError, ValueError: The handshake did not finish.
     """
     host, _, port = address.rpartition(":")
-    with socket.create_connection((host.strip("[]"), int(port)), _TIMEOUT_S) as plain:
+    try:
+        plain = socket.create_connection((host.strip("[]"), int(port)), _TIMEOUT_S)
+    except (OSError, ValueError) as error:
+        if isinstance(error, socket.gaierror):
+            log.warning("cannot resolve %s, so it is assumed to be down: %s", address, error)
+        elif not isinstance(error, ConnectionRefusedError | TimeoutError):
+            log.warning("cannot connect to %s, so it is assumed to be down: %s", address, error)
+        return None
+    with plain:
+        if key_id is None:
+            return HandshakeResult(refusal="no key was given")
         plain.settimeout(_TIMEOUT_S)
         credentials = identity.derived.get(key_id, identity.credentials)
         if credentials is None:

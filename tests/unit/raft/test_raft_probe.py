@@ -16,14 +16,16 @@ from heroctl_core.errors import WrongKey
 from heroctl_core.raft.network.authentication import Certificate
 from heroctl_core.raft.network.credentials import PeerCredentials, TlsCredentials, TlsFiles
 from heroctl_core.raft.network.handshake import Hello
-from heroctl_core.raft.network.probe import ProbeIdentity, probe_addresses
+from heroctl_core.raft.network.probe import ProbeFailure, ProbeIdentity, probe_addresses
 
 __all__ = ["make"]  # fixtures
 
 ASKER = ProbeIdentity("prod", "probe", {"key": TRUST.key})
 
 
-def run_probe(end: End, address: str, asker: ProbeIdentity) -> list[tuple[str, Hello]]:
+def run_probe(
+    end: End, address: str, asker: ProbeIdentity
+) -> list[tuple[str, Hello | ProbeFailure]]:
     """Probe `address` while polling the node at the other end."""
     with ThreadPoolExecutor(1) as pool:
         found = pool.submit(probe_addresses, [address], asker)
@@ -83,13 +85,16 @@ def test_empty_node_and_other_cluster_are_ignored(make: Make) -> None:
     )
 
 
-def test_failed_handshake_is_logged_as_a_warning(
-    make: Make, tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_failed_handshake_is_reported(make: Make, tmp_path: Path) -> None:
     one = make(hello("a"), trust=trust(tmp_path, "node-a"))
-    with caplog.at_level(logging.WARNING):
-        assert run_probe(one, one.address, ASKER) == []
-    assert "but the Raft handshake failed" in caplog.text
+    ((_, failure),) = run_probe(one, one.address, ASKER)
+    assert "the Raft handshake failed" in failure.reason
+
+
+def test_node_cannot_be_asked_without_a_key(make: Make) -> None:
+    one = make(hello("a"))
+    results = run_probe(one, one.address, ProbeIdentity("prod", "probe", {}))
+    assert results == [(one.address, ProbeFailure("no key was given"))]
 
 
 def test_unresolved_name_is_not_reported_as_a_response(

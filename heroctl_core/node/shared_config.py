@@ -1,0 +1,263 @@
+"""Keep a running node in line with the cluster's shared configuration, and change it."""
+
+from __future__ import annotations
+
+import logging
+import math
+import threading
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final
+
+from ..base.periodic import PeriodicRunner
+from ..base.service import Service
+from ..catalogue.access_control.authorization import LEADER, OPERATOR, Actor
+from ..catalogue.catalogue import Catalogue
+from ..config.model import Config
+from ..config.shared import (
+    SharedConfig,
+    apply_shared_config,
+    find_overriding_blocks,
+    open_shared_config,
+    parse_blocks,
+    seal_shared_config,
+)
+from ..crypto.sealed import read_wrapping_key_id
+from ..errors import CommandRejected, HeroctlError
+from ..raft.interface import Replicator
+from ..recovery.shared_config import StoredRow, read_copy, write_copy
+from ..state.cluster_commands import PutSharedConfig
+from ..state.extensions import SHARED_CONFIG
+from ..state.shared_config import SHARED_CONFIG_KEY, compute_row_digest
+from .keys import NodeKeys
+
+_POLL_S: Final = 0.25
+
+log = logging.getLogger("heroctl.config")
+
+
+class SharedConfigService(Service):
+    """The `backup` and `alerts` blocks that the cluster replicates to all nodes. Thread-safe."""
+
+    def __init__(self, replica: SharedConfigReplica) -> None:
+        self._replica = replica
+
+    def share(self, blocks: Mapping[str, Any], *, actor: Actor = OPERATOR) -> SharedConfig:
+        """Replace the shared configuration. This waits for a quorum.
+
+        This node applies it before the call returns, and the others shortly afterwards.
+
+        Args:
+            blocks: The `backup` and `alerts` blocks, as in server.yaml but without keys. A block
+                that is omitted returns to its defaults.
+            actor: The caller, who must be the local operator.
+
+        Returns:
+            The new shared configuration.
+
+        Raises:
+            ConfigError: The blocks are invalid.
+            Denied: The caller is not the local operator.
+            NotApplied: There is no quorum, or a voter runs a release without this feature.
+            Conflict: An online restore is in progress.
+        """
+        actor.check_operator("the shared configuration can be changed")
+        return self._replica.write(parse_blocks(blocks), actor)
+
+    def get(self, *, actor: Actor = OPERATOR) -> SharedConfig | None:
+        """Read the shared configuration. This waits for a quorum.
+
+        Args:
+            actor: The caller, who must be the local operator.
+
+        Returns:
+            The shared configuration, or None if the cluster has none.
+
+        Raises:
+            Denied: The caller is not the local operator.
+            ArchiveError: It was sealed with another key or for another cluster.
+        """
+        actor.check_operator("the shared configuration can be read")
+        return self._replica.read()
+
+    def list_warnings(self) -> list[str]:
+        """Return the reasons why the shared configuration does not fully apply on this node."""
+        return self._replica.list_warnings()
+
+
+class SharedConfigReplica:
+    """One node's view of the shared configuration, which follows the row. Thread-safe."""
+
+    def __init__(
+        self,
+        replicator: Replicator,
+        catalogue: Catalogue,
+        keys: NodeKeys,
+        data_dir: Path,
+        get_local: Callable[[], Config],
+        on_change: Callable[[], None],
+    ) -> None:
+        """Load the data directory's copy, which applies until the node has caught up.
+
+        Args:
+            replicator: The node's Raft engine.
+            catalogue: The node's catalog services.
+            keys: The node's encryption keys.
+            data_dir: The node's data directory.
+            get_local: Returns the node's own configuration.
+            on_change: Makes the node apply the result of `apply_to`.
+        """
+        self._replicator = replicator
+        self._catalogue = catalogue
+        self._keys = keys
+        self._data_dir = data_dir
+        self._get_local = get_local
+        self._on_change = on_change
+        self._lock = threading.Lock()
+        self._runner = PeriodicRunner(self._follow_row, self._publish, every_s=_POLL_S)
+        self._stored: StoredRow | None = None
+        self._is_copy_outdated = False
+        self._shared: SharedConfig | None = None  # It is None unless `_stored` is usable.
+        self._problem = ""
+        if get_local().cluster.shared:
+            try:
+                self._open_row(read_copy(data_dir))
+            except HeroctlError as error:
+                self._report_problem(error)
+
+    def write(self, shared: SharedConfig, actor: Actor) -> SharedConfig:
+        """Replicate `shared`, apply it on this node, and return it with the current members."""
+        apply_shared_config(self._get_local(), shared)  # This checks it against the local settings.
+        self._catalogue.view()  # The cluster id and the members must be current.
+        shared = replace(shared, members=self._list_members())
+        self._write_row("settings", shared, None, actor)
+        if self._get_local().cluster.shared:
+            self._follow_row()
+        return shared
+
+    def read(self) -> SharedConfig | None:
+        """Read the shared configuration linearizably, or return None if there is none."""
+        row = self._catalogue.view().get(SHARED_CONFIG, SHARED_CONFIG_KEY)
+        return None if row is None else open_shared_config(row, self._keys.all_keys, self._cluster)
+
+    def list_warnings(self) -> list[str]:
+        """Return the reasons why the shared configuration does not fully apply on this node."""
+        local = self._get_local()
+        node, overriding = local.node.name, find_overriding_blocks(local)
+        if not local.cluster.shared:
+            return [f"{node} ignores the shared configuration: cluster.shared is not true"]
+        if self._problem:
+            return [self._problem]
+        if self._stored is None:
+            is_missing = self._has_caught_up and self._read_row() is None
+            advice = "the cluster has no shared configuration yet: heroctl config share FILE"
+            return [advice] if is_missing and "backup" not in overriding else []
+        return [
+            f"the {block} block in server.yaml of {node} overrides the shared configuration"
+            for block in overriding
+        ] + self._runner.list_warnings()
+
+    def apply_to(self, local: Config) -> Config:
+        """Return the effective configuration of a node whose own configuration is `local`."""
+        shared, stored = self._shared, self._stored
+        # The first backup must contain the row, so a pending configuration does not apply yet.
+        if shared is None or stored is None or stored.is_pending:
+            return local
+        return apply_shared_config(local, shared)
+
+    def reseal(self) -> None:
+        """Seal the row with the current secrets key, if one of the node's older keys sealed it."""
+        row = self._catalogue.view().get(SHARED_CONFIG, SHARED_CONFIG_KEY)
+        older_keys = self._keys.all_keys[1:]
+        if row is not None and read_wrapping_key_id(row) in [key.key_id for key in older_keys]:
+            shared = open_shared_config(row, older_keys, self._cluster)
+            self._write_row("key", shared, compute_row_digest(row), OPERATOR)
+
+    def start(self) -> None:
+        """Start following the replicated row in a background thread."""
+        self._runner.start()
+
+    def close(self) -> None:
+        """Stop the background thread and wait for it."""
+        self._runner.close()
+
+    @property
+    def _cluster(self) -> tuple[str, str]:
+        return self._replicator.status().cluster_id, self._get_local().cluster.name
+
+    @property
+    def _has_caught_up(self) -> bool:
+        """Whether the state is newer than the copy, which it is not while the log is replayed."""
+        return math.isfinite(self._replicator.status().last_contact_s)
+
+    def _read_row(self) -> bytes | None:
+        return self._replicator.machine.get(SHARED_CONFIG, SHARED_CONFIG_KEY)
+
+    def _list_members(self) -> dict[str, str]:
+        members = self._replicator.status().members
+        return dict(sorted((member.name, member.address) for member in members if member.address))
+
+    def _write_row(self, name: str, shared: SharedConfig, was: str | None, actor: Actor) -> None:
+        row = seal_shared_config(shared, self._keys.wrapping, self._cluster)
+        self._catalogue.writer.write(PutSharedConfig(name, row, was), actor)
+
+    def _follow_row(self) -> None:
+        """Apply the replicated row if it has changed, and update the data directory's copy."""
+        with self._lock:
+            if not self._has_caught_up:
+                return
+            row, cluster, stored = self._read_row(), self._cluster, self._stored
+            if row is None and stored and stored.is_pending and stored.cluster == cluster:
+                return
+            current = None if row is None else StoredRow(row, cluster)
+            if current != stored:
+                self._is_copy_outdated = True
+                try:
+                    self._open_row(current)
+                except HeroctlError as error:
+                    self._report_problem(error)
+                try:
+                    self._on_change()
+                except HeroctlError as error:
+                    self._report_problem(error)
+            if self._is_copy_outdated:  # A full disk delays only the copy.
+                write_copy(self._data_dir, current)
+                self._is_copy_outdated = False
+
+    def _open_row(self, stored: StoredRow | None) -> None:
+        shared = None
+        try:
+            if stored is not None:
+                opened = open_shared_config(stored.row, self._keys.all_keys, stored.cluster)
+                apply_shared_config(self._get_local(), opened)
+                shared = opened
+        finally:
+            self._stored, self._shared, self._problem = stored, shared, ""
+
+    def _report_problem(self, error: HeroctlError) -> None:
+        reason = "; ".join(error.message.splitlines())
+        self._problem = f"the shared configuration is not in effect on this node: {reason}"
+        log.error("%s", self._problem)
+
+    def _publish(self) -> None:
+        """Write the initial configuration, or as the leader a change of the members."""
+        with self._lock:
+            stored, shared = self._stored, self._shared
+        status = self._replicator.status()
+        if stored is None or shared is None or not (self._has_caught_up and status.leader_id):
+            return
+        if self._replicator.machine.active_restore is not None:
+            return
+        updated = replace(shared, members=self._list_members())
+        try:
+            if stored.is_pending:
+                self._write_row("settings", updated, compute_row_digest(None), OPERATOR)
+            elif status.role == "leader" and updated != shared:
+                self._write_row("members", updated, compute_row_digest(stored.row), LEADER)
+            else:
+                return
+        except CommandRejected as error:
+            if error.reason != "conflict":  # After a conflict, the next call sees the newer row.
+                raise
+        self._follow_row()

@@ -1,0 +1,165 @@
+"""The shared configuration outside a running node: in a data directory and in an archive.
+
+Each data directory has a copy of the sealed row. Offline commands read it, and so does a node
+until it has caught up with its cluster.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from ..base import files
+from ..base.secret_files import resolve_credential_path
+from ..config.model import Config
+from ..config.shared import (
+    SharedConfig,
+    apply_shared_config,
+    open_shared_config,
+    parse_blocks,
+    seal_shared_config,
+    serialize_blocks,
+)
+from ..crypto.keys import BackupKey, load_key_file
+from ..errors import HeroctlError, UsageError
+from ..raft.datadir.checks import CLUSTER_KEY
+from ..raft.datadir.identity import read_identity, read_json, write_json
+from ..state.extensions import SHARED_CONFIG
+from ..state.shared_config import SHARED_CONFIG_KEY
+
+if TYPE_CHECKING:
+    from ..snapshot.archive import ArchiveReader
+
+COPY_FILE: Final = "shared.json"
+
+log = logging.getLogger("heroctl.config")
+
+
+@dataclass(frozen=True, slots=True)
+class StoredRow:
+    """The sealed row of the shared configuration, as a data directory stores it.
+
+    Attributes:
+        row: The sealed row.
+        cluster: The id and name of the cluster that holds the row.
+        is_pending: Whether the row is an initial configuration that the node has yet to publish.
+    """
+
+    row: bytes
+    cluster: tuple[str, str]
+    is_pending: bool = False
+
+
+def read_copy(data_dir: Path) -> StoredRow | None:
+    """Return the data directory's copy, or None if it has none of its current cluster.
+
+    Raises:
+        Damaged: The file is corrupt.
+    """
+    path = data_dir / COPY_FILE
+    # Unlike Path.exists, this is false for a user who may not enter the directory.
+    if not os.access(path, os.F_OK) or (identity := read_identity(data_dir)) is None:
+        return None
+    value = read_json(path, hint=f"delete {path}: the running node writes it again")
+    if value.get("cluster_id") != identity.cluster_id:
+        return None
+    cluster = value["cluster_id"], identity.cluster_name
+    return StoredRow(bytes.fromhex(value["row"]), cluster, value["pending"])
+
+
+def write_copy(data_dir: Path, stored: StoredRow | None) -> None:
+    """Durably replace the data directory's copy, or delete it if `stored` is None."""
+    path = data_dir / COPY_FILE
+    if stored is None:
+        with files.wrap_os_errors(path):
+            path.unlink(missing_ok=True)
+        return
+    value = {"cluster_id": stored.cluster[0], "row": stored.row.hex(), "pending": stored.is_pending}
+    write_json(path, value)
+    files.chown_to_match_owner(path, data_dir)
+
+
+def store_initial_shared_config(data_dir: Path, key: BackupKey, shared: SharedConfig) -> None:
+    """Store the configuration that a newly bootstrapped node publishes at its first start.
+
+    `key` is the secrets key. The call has no effect once the node has a published configuration.
+
+    Raises:
+        UsageError: The directory does not belong to a cluster yet.
+        ConfigError: `shared` is invalid.
+    """
+    identity = read_identity(data_dir)
+    if identity is None or identity.cluster_id is None:
+        raise UsageError(f"{data_dir} does not belong to a cluster yet")
+    existing = read_copy(data_dir)
+    if existing is None or existing.is_pending:
+        cluster = identity.cluster_id, identity.cluster_name
+        validated = parse_blocks(serialize_blocks(shared, with_secrets=True))
+        row = seal_shared_config(validated, key, cluster)
+        write_copy(data_dir, StoredRow(row, cluster, is_pending=True))
+
+
+def apply_stored_shared_config(
+    config: Config,
+    data_dir: Path | None = None,
+    key_files: Sequence[Path] = (),
+    warn: Callable[[str], None] = log.warning,
+) -> Config:
+    """Return the effective configuration of a node, using the copy in its data directory.
+
+    `key_files` are tried in addition to the configured keys. A copy that cannot be used is reported
+    to `warn`, because it must not block a restore.
+    """
+    if not config.cluster.shared:
+        return config
+    data_dir = data_dir or config.node.data_dir
+    paths = (config.secrets.key_file, *config.backup.encryption_key_file, data_dir / CLUSTER_KEY)
+    try:
+        if (stored := read_copy(data_dir)) is None:
+            return config
+        keys = [
+            load_key_file(path)
+            for path in (*paths, *key_files)
+            if path is not None and os.access(resolve_credential_path(path), os.F_OK)
+        ]
+        return apply_shared_config(config, open_shared_config(stored.row, keys, stored.cluster))
+    except HeroctlError as error:
+        warn(f"{data_dir / COPY_FILE} is ignored: {error.message}")
+        return config
+
+
+def read_archived_shared_config(
+    archive: ArchiveReader, keys: Sequence[BackupKey]
+) -> SharedConfig | None:
+    """Return the shared configuration in an archive, or None if it has none.
+
+    Raises:
+        ArchiveError: None of `keys` sealed the row, or the row or archive is damaged.
+        ConfigError: This release does not accept the configuration.
+    """
+    if all(section.name != SHARED_CONFIG for section in archive.manifest.sections):
+        return None
+    row, header = (
+        dict(archive.records(SHARED_CONFIG)).get(SHARED_CONFIG_KEY),
+        archive.manifest.header,
+    )
+    cluster = header.cluster_id, header.cluster_name
+    return None if row is None else open_shared_config(row, keys, cluster)
+
+
+def rebind_row(stored: StoredRow, cluster_id: str, keys: Sequence[BackupKey]) -> bytes:
+    """Return the row for a data directory that takes over `cluster_id` in a restore.
+
+    A row that does not open is returned unchanged, and the node then reports it in its status.
+    """
+    for key in keys:
+        try:
+            shared = open_shared_config(stored.row, [key], stored.cluster)
+        except HeroctlError:
+            continue
+        return seal_shared_config(shared, key, (cluster_id, stored.cluster[1]))
+    return stored.row

@@ -1,0 +1,330 @@
+"""The shared configuration: replication, overrides, secrecy, key changes and restores."""
+
+from __future__ import annotations
+
+import json
+import logging
+import shutil
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+from cluster_fixture import ELECTION_MS, ThreeNodes
+
+import heroctl_core
+from heroctl_cli.cluster.local_cluster import find_free_ports
+from heroctl_cli.main import run
+from heroctl_core import ControlPlane
+from heroctl_core.catalogue.access_control.authorization import OPERATOR
+from heroctl_core.config.load import load
+from heroctl_core.config.model import Backup, Cluster, Config, Storage
+from heroctl_core.config.shared import SharedConfig
+from heroctl_core.crypto.keys import generate_key_file, load_key_file
+from heroctl_core.errors import CommandRejected, RecoveryError, WrongKey
+from heroctl_core.node import offline
+from heroctl_core.recovery.shared_config import (
+    apply_stored_shared_config,
+    read_archived_shared_config,
+    store_initial_shared_config,
+)
+from heroctl_core.snapshot.archive import open_archive
+from tests.harness.polling import wait
+from tests.harness.s3_faults import S3Faults, s3_faults
+from tests.harness.s3_server import s3_server
+
+HOOK = {"type": "webhook", "name": "chat", "url": "http://127.0.0.1:9/hook-secret"}
+
+
+class Site:
+    """The server.yaml, key and data directory of a single node with `cluster.shared`."""
+
+    def __init__(self, folder: Path, key_file: Path | None = None, cluster: str = "prod") -> None:
+        folder.mkdir()
+        self.folder, self.file, self.data_dir = folder, folder / "server.yaml", folder / "data"
+        self.key_file = key_file or folder / "backup.key"
+        if key_file is None:
+            generate_key_file(self.key_file)
+        raft_port, api_port = find_free_ports(2)
+        self.blocks: dict[str, Any] = {
+            "cluster": {"name": cluster, "shared": True},
+            "node": {"name": "n1", "data_dir": str(self.data_dir)},
+            "raft": {"listen": f"127.0.0.1:{raft_port}", "election_timeout_ms": ELECTION_MS},
+            "api": {"listen": f"127.0.0.1:{api_port}"},
+            "backup": {"encryption_key_file": str(self.key_file)},
+        }
+        self.write()
+
+    def write(self, **blocks: Any) -> Config:
+        """Replace blocks of server.yaml, and return the resulting configuration."""
+        self.blocks |= blocks
+        self.file.write_text(yaml.safe_dump(self.blocks))
+        return load(self.file)
+
+    def open(self) -> ControlPlane:
+        return ControlPlane.open(self.file, bootstrap=True, socket=True)
+
+    def run(self, *arguments: object) -> int:
+        """Run a command on this site's machine, and return its exit code."""
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv("HEROCTL_CONFIG", str(self.file))
+            return run([str(argument) for argument in arguments])
+
+    def back_up_to(self, name: str, **settings: Any) -> dict[str, Any]:
+        """Return shared blocks that enable backups to a new directory called `name`."""
+        (self.folder / name).mkdir()
+        storage = {"type": "local", "name": name, "path": str(self.folder / name)}
+        return {"backup": {"enabled": True, "storage": [storage], **settings}}
+
+
+def list_destinations(config: Config) -> list[str]:
+    return [storage.name for storage in config.backup.storage]
+
+
+def find_warnings(plane: ControlPlane) -> list[str]:
+    return [text for text in plane.status().warnings if "shared configuration" in text]
+
+
+def wait_for_backup(plane: ControlPlane, destination: Path, revision: int = 0) -> Path:
+    """Wait until `destination` has a snapshot of at least `revision`, and return its path."""
+
+    def find_stored() -> Path | None:
+        names = [each.name for each in plane.backups.archives() if each.revision >= revision]
+        return next((path for name in names for path in destination.rglob(name)), None)
+
+    return wait(find_stored)
+
+
+class SharedNodes(ThreeNodes):
+    def config(self, name: str, **fields: Any) -> Config:
+        return super().config(name, cluster=Cluster("test", shared=True), **fields)
+
+
+def test_all_nodes_apply_it_and_the_members_stay_current(tmp_path: Path) -> None:
+    three = SharedNodes(tmp_path)
+    try:
+        three.start()
+        three.wait_ready()
+        sender, leaver = three.followers()
+        service = three.nodes[sender].shared_config
+        shared = service.share({"backup": {"retention_days": 9}, "alerts": [HOOK]})
+        assert shared.members == three.addresses
+        for plane in three.nodes.values():
+            wait(lambda plane=plane: list(plane.alerts.deliveries) == ["chat"])
+            assert plane.config.backup == Backup(
+                retention_days=9, encryption_key_file=(three.key_file,)
+            )
+        three.stop(leaver)
+        three.nodes[sender].members.remove(leaver)
+        wait(lambda: leaver not in service.get().members)
+        assert service.get() == replace(
+            shared, members={name: three.addresses[name] for name in three.nodes}
+        )
+        three.close()
+        three.start(sender)  # Without a quorum, only the data directory's copy can supply it.
+        assert three.nodes[sender].config.backup.retention_days == 9
+    finally:
+        three.close()
+
+
+def test_local_block_overrides_it_until_it_is_removed(tmp_path: Path) -> None:
+    site = Site(tmp_path / "site")
+    keys = site.blocks["backup"]
+    with site.open() as plane:
+        wait(lambda: "no shared configuration yet" in str(find_warnings(plane)))
+        plane.shared_config.share({"backup": {"retention_days": 9}, "alerts": [HOOK]})
+        assert find_warnings(plane) == []
+        # Even a setting that has its default value overrides the whole block.
+        plane.reload(site.write(backup=keys | {"enabled": False}))
+        assert (plane.config.backup.retention_days, len(plane.config.alerts)) == (30, 1)
+        assert find_warnings(plane) == [
+            "the backup block in server.yaml of n1 overrides the shared configuration"
+        ]
+        plane.reload(site.write(backup=keys, alerts=[]))
+        assert (plane.config.backup.retention_days, plane.config.alerts) == (9, ())
+    site.write(cluster={"name": "prod"})
+    with site.open() as plane:
+        assert plane.shared_config.get().backup.retention_days == 9
+        assert plane.config == plane.local_config
+
+
+def test_initial_configuration_is_in_the_first_backup_and_serves_offline_commands(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    site, far = Site(tmp_path / "site"), tmp_path / "far"
+    far.mkdir()
+    key, address = load_key_file(site.key_file), site.blocks["raft"]["listen"]
+    initial = SharedConfig(Backup(enabled=True, storage=(Storage("local", "far", path=far),)))
+    offline.bootstrap(
+        offline.LocalSettings(site.data_dir, node_name="n1", cluster_name="prod", address=address)
+    )
+    store_initial_shared_config(site.data_dir, key, initial)
+    with site.open() as plane:
+        archive = wait_for_backup(plane, far)
+    with open_archive(archive, [key]) as opened:
+        archived = read_archived_shared_config(opened, [key])
+        assert archived == replace(initial, members={"n1": address})
+        with pytest.raises(WrongKey):
+            read_archived_shared_config(opened, [generate_key_file(tmp_path / "other.key")])
+    store_initial_shared_config(site.data_dir, key, SharedConfig())  # It is too late for this.
+    shutil.rmtree(site.data_dir / "backups")
+    assert site.run("snapshot", "restore", "--latest", "--yes", "--confirm-cluster", "prod") == 0
+    output = capfd.readouterr().out
+    assert "heroctl server" in output and "ext-heroctl" not in output
+    assert site.run("config", "show", "--origin", "-o", "json") == 0
+    origins = {row["key"]: row["origin"] for row in json.loads(capfd.readouterr().out)}
+    assert origins["backup.storage[0].path"] == "shared configuration"
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("raft: {election_timeout_ms: 500}", "raft: cannot be shared"),
+        ("backup: {encryption_key_file: /key}", "encryption_recipients cannot be shared"),
+        ("backup: {schedule: often}", "shared.yaml:1:20: backup.schedule"),
+        ("alerts: [{type: slack, name: a, url: (hidden)}]", "is the placeholder"),
+    ],
+)
+def test_file_that_cannot_be_shared_is_refused(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str], text: str, message: str
+) -> None:
+    (tmp_path / "shared.yaml").write_text(text)
+    assert Site(tmp_path / "site").run("config", "share", tmp_path / "shared.yaml") == 2
+    assert message in capfd.readouterr().err
+
+
+def test_restores_keep_the_present_configuration(tmp_path: Path) -> None:
+    site, archive = Site(tmp_path / "site"), tmp_path / "old.tar.gz"
+    with site.open() as plane:
+        plane.shared_config.share({"backup": {"retention_days": 1}})
+        plane.snapshot.save(archive)
+        plane.shared_config.share({"backup": {"retention_days": 2}})
+        assert plane.snapshot.restore(archive, confirm_cluster="prod").plan.losses == ()
+        assert plane.shared_config.get().backup.retention_days == 2
+        restore = plane._catalogue.restores.begin("a test", OPERATOR)
+        with pytest.raises(CommandRejected, match="a restore into this cluster is in progress"):
+            plane.shared_config.share({})
+        plane._catalogue.restores.end(restore)
+    heroctl_core.restore(archive, site.file, confirm_cluster="prod")
+    for file in site.data_dir.glob("generations/2-*/dumps/*"):
+        file.write_bytes(b"damaged")
+    assert heroctl_core.restore(archive, site.file, confirm_cluster="prod").plan.present.unreadable
+    with site.open() as plane:
+        assert plane.shared_config.get().backup.retention_days == 2
+    for name, rehearsal, days in (("empty", False, 1), ("rehearsal", True, 30)):
+        other = Site(tmp_path / name, site.key_file)
+        heroctl_core.restore(archive, other.file, confirm_cluster="prod", rehearsal=rehearsal)
+        assert apply_stored_shared_config(load(other.file)).backup.retention_days == days
+
+
+@pytest.fixture
+def bucket(tmp_path: Path) -> Iterator[S3Faults]:
+    """Run an S3 server behind a proxy that records each request."""
+    with s3_server(tmp_path / "s3") as server, s3_faults(server) as proxy:
+        yield proxy
+
+
+def share_bucket(site: Site, bucket: S3Faults) -> None:
+    file = site.folder / "shared.yaml"
+    file.touch(0o600)
+    entry = bucket.server.format_yaml_entry()
+    file.write_text(f"backup: {{enabled: true, storage: {entry}}}\nalerts: [{json.dumps(HOOK)}]")
+    assert site.run("config", "share", file) == 0
+
+
+def test_production_archive_in_staging_never_reaches_its_bucket(
+    tmp_path: Path, bucket: S3Faults
+) -> None:
+    production = Site(tmp_path / "production")
+    with production.open() as plane:
+        share_bucket(production, bucket)
+        archive = wait_for_backup(plane, bucket.server.directory)
+        cluster_id = plane.status().raft.cluster_id
+    assert bucket.requests
+    bucket.requests.clear()
+
+    # This staging cluster even has production's key and name.
+    staging = Site(tmp_path / "staging", production.key_file)
+    with staging.open() as plane:
+        plane.shared_config.share(staging.back_up_to("own", continuous={"every_s": 1}))
+        wait_for_backup(plane, staging.folder / "own")
+        report = plane.snapshot.restore(archive, confirm_cluster=cluster_id)
+        wait_for_backup(plane, staging.folder / "own", report.plan.revision)
+        assert list_destinations(plane.config) == ["own"]
+    report = heroctl_core.restore(archive, staging.file, confirm_cluster=cluster_id)
+    with staging.open() as plane:
+        assert plane.status().raft.cluster_id == cluster_id
+        plane.lifecycle.resume(others_destroyed=True)
+        wait_for_backup(plane, staging.folder / "own", report.plan.revision)
+        assert (list_destinations(plane.config), find_warnings(plane)) == (["own"], [])
+
+    # An empty directory takes the row, but it opens only with production's key and name.
+    other_key, other_name = (
+        Site(tmp_path / "key"),
+        Site(tmp_path / "name", production.key_file, "b"),
+    )
+    for site, reason in ((other_key, "is sealed by key"), (other_name, "another cluster")):
+        arguments = ("--key-file", production.key_file, "--yes", "--confirm-cluster", cluster_id)
+        assert site.run("snapshot", "restore", archive, *arguments) == 0
+        with site.open() as plane:
+            plane.lifecycle.resume(others_destroyed=True)
+            assert plane.config == plane.local_config
+            assert reason in find_warnings(plane)[0]
+    assert bucket.requests == []
+
+
+def test_secrets_stay_hidden_and_survive_a_key_change(
+    tmp_path: Path,
+    bucket: S3Faults,
+    caplog: pytest.LogCaptureFixture,
+    capfd: pytest.CaptureFixture[str],
+) -> None:
+    caplog.set_level(logging.DEBUG, "heroctl")
+    site, new_key = Site(tmp_path / "site"), tmp_path / "new.key"
+    with site.open() as plane:
+        share_bucket(site, bucket)
+        wait_for_backup(plane, bucket.server.directory)
+        for command in ("config show --shared", "config show", "status -o json", "audit tail"):
+            assert site.run(*command.split()) == 0
+        assert site.run("snapshot", "save", site.data_dir / "backups/plain", "--unencrypted") == 0
+        plane._runtime.call(plane._runtime.node.begin_dump).result()
+        wait(lambda: plane._runtime.node.log.dump)
+    generate_key_file(new_key)
+    site.write(backup={"encryption_key_file": [str(new_key), str(site.key_file)]})
+    with site.open() as plane:
+        plane.rotation.begin()
+        wait(lambda: plane._shared_replica._stored.row[1:9].hex() == load_key_file(new_key).key_id)
+    config = site.write(backup={"encryption_key_file": str(new_key)})
+    (storage,) = apply_stored_shared_config(config).backup.storage
+    assert storage.secret_access_key.value == bucket.server.secret_access_key
+
+    printed = "".join(capfd.readouterr())
+    assert "secret_access_key: (hidden)" in printed and "put shared config settings" in printed
+    files = [path.read_bytes() for path in site.data_dir.rglob("*") if path.is_file()]
+    for secret in (bucket.server.secret_access_key, "hook-secret"):
+        assert secret not in printed + caplog.text
+        for encoded in (secret.encode(), secret.encode().hex().encode()):
+            assert not any(encoded in content for content in files)
+
+
+def test_others_cannot_be_declared_destroyed_while_they_store_backups(tmp_path: Path) -> None:
+    old = Site(tmp_path / "old")
+    new = Site(tmp_path / "new", old.key_file)
+    with old.open() as survivor:
+        survivor.shared_config.share(old.back_up_to("far", continuous={"every_s": 1}))
+        archive = wait_for_backup(survivor, old.folder / "far")
+        restored_ms = heroctl_core.restore(archive, new.file, confirm_cluster="prod").plan.now_ms
+        with new.open() as plane:
+            wait(lambda: survivor._runtime.clock_ms() > restored_ms + 1000)
+            survivor.jobs.put("late", {})
+            survivor.continuous_backup.flush()
+            with pytest.raises(RecoveryError, match=r"generation 1 stored revision .* at far"):
+                plane.lifecycle.resume(others_destroyed=True)
+            assert plane.status().raft.fencing == "unconfirmed"
+    # The error's hint leads out of the situation.
+    assert new.run("snapshot", "restore", "--latest", "--yes", "--confirm-cluster", "prod") == 0
+    with new.open() as plane:
+        plane.lifecycle.resume(others_destroyed=True)
+        assert plane.jobs.get("late").name == "late"
