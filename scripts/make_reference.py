@@ -180,8 +180,10 @@ def row(name: str, key: Key) -> str:
 
 def iter_help_texts(command: click.Command, context: click.Context) -> Iterator[tuple[str, str]]:
     """Yield the full name and help text of a command and all its subcommands."""
-    if not isinstance(command, click.Group) or any(
-        isinstance(parameter, click.Argument) for parameter in command.params
+    if (
+        not isinstance(command, click.Group)
+        or command.invoke_without_command
+        or any(isinstance(parameter, click.Argument) for parameter in command.params)
     ):
         yield context.command_path, command.get_help(context)
     if not isinstance(command, click.Group):
