@@ -319,7 +319,7 @@ class LocalCluster:
         command = [sys.executable, "-m", "heroctl_cli", *arguments]
         with node.log_file.open("ab") as log:
             return subprocess.Popen(
-                [*_build_exit_with_parent_command(), *node.command_prefix, *command],
+                [*build_exit_with_parent_command(), *node.command_prefix, *command],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
@@ -440,7 +440,7 @@ def _is_port_free(port: int) -> bool:
     return True
 
 
-def _build_exit_with_parent_command() -> list[str]:
+def build_exit_with_parent_command() -> list[str]:
     """Return a command prefix that stops a node when this process dies, if available."""
     setpriv = shutil.which("setpriv")
     return [setpriv, "--pdeathsig", "TERM", "--"] if setpriv and os.name == "posix" else []

@@ -5,12 +5,15 @@ from __future__ import annotations
 import os
 import signal
 import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
 
 import click
 
+from heroctl_cli.cluster.local_agents import LocalAgent
 from heroctl_cli.cluster.local_cluster import LocalCluster
 from heroctl_core import Client
 from heroctl_core.base import portable
@@ -27,6 +30,7 @@ from ..terminal import output, signals
 _ENV_FILE_NAME = "env"  # A shell sources this file to connect to the nodes.
 _BACKUP_DIR_NAME = "backups"  # The backup destination that all nodes share.
 _PORTS = (7100, 7101, 7200, 7201, 7300, 7301, 7400, 7401, 7500, 7501)
+_AGENT_PORTS = range(15_000, 20_000, 1000)  # The first port of each agent.
 
 
 def _get_default_dev_cluster_directory() -> Path:
@@ -45,7 +49,14 @@ def _get_default_dev_cluster_directory() -> Path:
     show_default="~/.local/state/heroctl/dev",
     help="Directory for configuration, keys and data. It is reused on the next run.",
 )
-def run_dev_cluster(nodes: int, data_dir: Path) -> None:
+@click.option(
+    "--agents",
+    "has_agents",
+    is_flag=True,
+    help="Also run one agent for each node, which runs jobs as processes of your user. The jobs "
+    "stop with the cluster, and start again on the next run with this option.",
+)
+def run_dev_cluster(nodes: int, data_dir: Path, has_agents: bool) -> None:
     portable.require_posix("running a node")
     signal_queue = signals.create_signal_queue(signal.SIGTERM, signal.SIGINT)
     backups = data_dir.resolve() / _BACKUP_DIR_NAME
@@ -63,10 +74,29 @@ def run_dev_cluster(nodes: int, data_dir: Path) -> None:
         cluster.start(bootstrap=nodes == 1)
         cluster.wait_ready()
         cluster.make_token()
-        with web.serve_console(partial(_connect_to_cluster, cluster)) as link:
-            _print_connection_instructions(cluster, link)
-            _report_node_exits_until_signal(cluster, signal_queue)
-        output.print_notice("stopping")
+        with (
+            _run_agents(cluster, count=nodes if has_agents else 0) as agents,
+            web.serve_console(partial(_connect_to_cluster, cluster)) as link,
+        ):
+            _print_connection_instructions(cluster, agents, link)
+            _report_exits_until_signal(cluster, agents, signal_queue)
+            output.print_notice("stopping the jobs and the cluster" if agents else "stopping")
+
+
+@contextmanager
+def _run_agents(cluster: LocalCluster, count: int) -> Iterator[list[LocalAgent]]:
+    """Run `count` agents. When the block ends, stop them and their jobs."""
+    agents = [
+        LocalAgent(cluster, f"machine-{number}", range(first, first + _AGENT_PORTS.step))
+        for number, first in enumerate(_AGENT_PORTS[:count], 1)
+    ]
+    with ExitStack() as stack:
+        with next(iter(cluster.nodes.values())).client() as client:
+            for agent in agents:
+                agent.enroll(client)
+                stack.callback(agent.close)
+                agent.start()
+        yield agents
 
 
 def _build_backup_config_section(directory: Path) -> dict[str, object]:
@@ -95,10 +125,12 @@ def _check_no_node_is_running(cluster: LocalCluster) -> None:
         )
 
 
-def _report_node_exits_until_signal(cluster: LocalCluster, signal_queue: SimpleQueue[int]) -> None:
-    """Report nodes that exit, until a signal arrives.
+def _report_exits_until_signal(
+    cluster: LocalCluster, agents: list[LocalAgent], signal_queue: SimpleQueue[int]
+) -> None:
+    """Report nodes and agents that exit, until a signal arrives.
 
-    Nodes are not restarted, because the user may have killed one to see how the others react.
+    They are not restarted, because the user may have killed one to see how the others react.
     """
     reported: set[str] = set()
     while signals.wait_for_signal(signal_queue, 0.5) is None:
@@ -109,11 +141,19 @@ def _report_node_exits_until_signal(cluster: LocalCluster, signal_queue: SimpleQ
             output.warn(f"{node.name} exited with code {node.process.returncode}")
             config = shell_quote(node.config_file)
             output.print_notice(f"start it again with: heroctl server --config {config}")
+        for agent in agents:
+            if agent.process is not None and (code := agent.process.poll()) is not None:
+                agent.process = None
+                output.warn(f"the agent of {agent.name} exited with code {code}: {agent.log_file}")
 
 
-def _print_connection_instructions(cluster: LocalCluster, link: str) -> None:
+def _print_connection_instructions(
+    cluster: LocalCluster, agents: list[LocalAgent], link: str
+) -> None:
     for node in cluster.nodes.values():
         click.echo(f"{node.name}  api {node.api}  raft {node.raft}")
+    for agent in agents:
+        click.echo(f"{agent.name}  agent, runs jobs on ports {agent.ports[0]}-{agent.ports[-1]}")
     click.echo(f"server.yaml, logs, keys and data are in {cluster.directory}")
     if (cluster.directory / _BACKUP_DIR_NAME).is_dir():
         click.echo(f"snapshots and continuous backup go to {cluster.directory / _BACKUP_DIR_NAME}")
@@ -121,7 +161,7 @@ def _print_connection_instructions(cluster: LocalCluster, link: str) -> None:
     click.echo("to use the cluster, run in another terminal:")
     click.echo(f"  . {shell_quote(_write_env_file(cluster))}")
     click.echo("  heroctl status")
-    output.print_notice("press Ctrl-C to stop the cluster")
+    output.print_notice(f"press Ctrl-C to stop the cluster{' and its jobs' if agents else ''}")
 
 
 def _write_env_file(cluster: LocalCluster) -> Path:

@@ -48,7 +48,7 @@ class ProcessDriver:
             self._children = [child for child in self._children if child.poll() is None]
             configs = [config for config in self._configs.values() if job in (None, config.job)]
             for config in configs:
-                _rotate_log(self._directory / config.name / "log")
+                _rotate_log(self._directory / config.name / "output.log")
             return [self._inspect(config) for config in configs]
 
     def create(self, config: InstanceConfig, secrets: Mapping[str, bytes]) -> None:
@@ -77,7 +77,7 @@ class ProcessDriver:
             for name in ("pid", "exit"):
                 (directory / name).unlink(missing_ok=True)
             os.utime(lock.fileno())  # This is the time of the start.
-            with (directory / "log").open("ab") as output:
+            with (directory / "output.log").open("ab") as output:
                 child = subprocess.Popen(
                     ["/bin/sh", "-c", _WRAPPER, directory, *config.version.spec.command],
                     cwd=directory / "work",
@@ -146,11 +146,11 @@ def _read_number(path: Path) -> int | None:
 
 
 def _rotate_log(path: Path) -> None:
-    """Move the end of a full log to `log.1`. The process keeps appending to the emptied file."""
+    """Move the end of a full log to a second file. The process appends to the emptied one."""
     limit_bytes = LOG_LIMIT_BYTES // 2
     if path.exists() and path.stat().st_size > limit_bytes:
         with path.open("r+b") as file:
             file.seek(-limit_bytes, os.SEEK_END)
             recent = file.read(limit_bytes)
             file.truncate(0)
-        path.with_suffix(".1").write_bytes(recent)
+        path.with_suffix(".log.1").write_bytes(recent)

@@ -16,7 +16,9 @@ _EVERY_S: Final = 0.005
 T = TypeVar("T")
 
 
-def wait(condition: Callable[[], T | None], timeout_s: float = 120.0) -> T:
+def wait(
+    condition: Callable[[], T | None], timeout_s: float = 120.0, every_s: float = _EVERY_S
+) -> T:
     """Poll `condition` and return its first truthy result. A HeroctlError counts as false."""
     end_s = time.monotonic() + timeout_s
     while True:
@@ -27,4 +29,4 @@ def wait(condition: Callable[[], T | None], timeout_s: float = 120.0) -> T:
         except HeroctlError as error:
             last = error
         assert time.monotonic() < end_s, f"not within {timeout_s} s: {last}"
-        time.sleep(_EVERY_S)
+        time.sleep(every_s)

@@ -76,13 +76,14 @@ class Containers:
 
     def __init__(self, folder: Path, pid: int) -> None:
         self.folder = folder
-        self._pid = pid  # The process whose mount namespace the commands share.
+        # Commands share the mount namespace of the process `pid`.
+        self.command_prefix = ["nsenter", f"--target={pid}", "--mount"]
+        self.env = {"CONTAINERS_CONF": str(folder / "containers.conf"),
+                    "CONTAINERS_STORAGE_CONF": str(folder / "storage.conf")}  # fmt: skip
 
     def run(self, *words: object, stdin: str = "") -> subprocess.CompletedProcess[str]:
         """Run a command and return its result."""
-        command = ["nsenter", f"--target={self._pid}", "--mount", *map(str, words)]
-        env = {**os.environ, "CONTAINERS_CONF": str(self.folder / "containers.conf"),
-               "CONTAINERS_STORAGE_CONF": str(self.folder / "storage.conf")}  # fmt: skip
+        command, env = [*self.command_prefix, *map(str, words)], os.environ | self.env
         return subprocess.run(
             command, capture_output=True, text=True, check=False, env=env, input=stdin
         )
@@ -100,13 +101,13 @@ class Containers:
 
 
 @contextmanager
-def containers(folder: Path) -> Iterator[Containers]:
-    """Run a private container engine. Requires root."""
+def containers(folder: Path, settings: str = "") -> Iterator[Containers]:
+    """Run a private container engine, with more `settings` in containers.conf. Requires root."""
     folder.mkdir()
     runtime = folder / "crun"
     runtime.write_text(RUNTIME)
     runtime.chmod(0o755)
-    (folder / "containers.conf").write_text(SETTINGS.format(runtime=runtime))
+    (folder / "containers.conf").write_text(SETTINGS.format(runtime=runtime) + settings)
     (folder / "storage.conf").write_text(STORAGE.format(folder=folder))
     command = ["unshare", "--mount", "sh", "-ec", NAMESPACE]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as holder:

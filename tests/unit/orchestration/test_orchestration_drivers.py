@@ -73,7 +73,7 @@ def test_log_of_a_process_keeps_only_its_end(driver: ProcessDriver, tmp_path: Pa
     directory = tmp_path / start_script(driver, script).name
     wait((directory / "work" / "written").exists)
     driver.list_instances()
-    logs = b"".join(path.read_bytes() for path in directory.glob("log*"))
+    logs = b"".join(path.read_bytes() for path in directory.glob("output.log*"))
     assert len(logs) <= LOG_LIMIT_BYTES and logs.endswith(b"end\n")
 
 
