@@ -26,8 +26,8 @@ _DIRECTORY = click.Path(path_type=Path, file_okay=False)
 
 @click.command(
     "ca",
-    help="Print the CA certificate that tls.auto derives from the secrets key. Clients need it to "
-    "verify the nodes. No node has to be running.",
+    help="Print the CA certificate of a cluster with tls.auto. It is derived from the secrets key, "
+    "and clients need it to verify the nodes. No node has to be running.",
 )
 @click.option(
     "--key-file",
