@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import threading
+from contextlib import suppress
 from functools import cached_property
 from typing import TYPE_CHECKING, Self
 
@@ -16,6 +17,7 @@ from .base.clock import Clock, SystemClock
 from .base.portable import require_posix
 from .base.service import attach_service, attach_services
 from .catalogue.access_control.authorization import OPERATOR, Actor
+from .errors import HeroctlError
 from .node.coordination import NodeCoordination
 
 if TYPE_CHECKING:
@@ -33,7 +35,6 @@ if TYPE_CHECKING:
     from .catalogue.watching.watch import Watch
     from .config.model import Config
     from .crypto.sealed import Keyring
-    from .errors import HeroctlError
     from .node.doctor import Doctor
     from .node.restore_test_host import DrillHost
     from .node.shared_config import SharedConfigReplica, SharedConfigService
@@ -293,6 +294,10 @@ class ControlPlane(NodeCoordination):
         with self._reload_lock:
             if (config := self._add_shared_config(self.local_config)) != self.config:
                 self._apply_config(config)
+                # Otherwise the nodes would warn about each other's settings until their periodic
+                # task runs, which also repeats a failed attempt.
+                with suppress(HeroctlError):
+                    self._node_backups.publish_config_digest()
 
     def _reseal_shared_config(self) -> None:
         if len(self._keys.all_keys) > 1:  # Otherwise there is no older key to replace.
@@ -523,6 +528,8 @@ class ControlPlane(NodeCoordination):
                 self._credentials.switch_files(source)
             self.local_config = config
             self._apply_config(effective)
+            if config.cluster.shared:
+                self._shared_replica.mark_applied()
 
     def _apply_config(self, config: Config) -> None:
         self._serving.apply_limits(config.limits)

@@ -137,14 +137,14 @@ def reload_config(path: Path, plane: ControlPlane) -> None:
 
     An invalid file changes nothing.
     """
-    running = plane.config
+    running = plane.local_config
     notify_systemd(f"RELOADING=1\nMONOTONIC_USEC={time.monotonic_ns() // 1000}")
     try:
         _apply_config_file(path, plane)
     except HeroctlError as error:
         for line in error.message.splitlines():
             _log.error("%s", line)
-        if plane.config is running:
+        if plane.local_config is running:
             _log.error("%s was not reloaded: the configuration is unchanged", path)
         else:  # The configuration was applied, but backups could not start.
             _log.error("%s was applied except for the error above: fix it and reload again", path)

@@ -20,7 +20,7 @@ from .model import SHARED_BLOCKS, AlertChannel, Backup, Config, Secret
 from .options import list_keys
 from .values import flatten_config, to_json_tree
 
-_LABEL: Final = "heroctl shared configuration v1"
+_LABEL: Final = "heroctl configuration v1"
 _DESCRIPTION: Final = "the shared configuration"
 
 

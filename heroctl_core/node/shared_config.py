@@ -166,6 +166,11 @@ class SharedConfigReplica:
             return local
         return apply_shared_config(local, shared)
 
+    def mark_applied(self) -> None:
+        """Clear the warning about a failure to start backups, after a successful reload."""
+        if self._shared is not None:
+            self._problem = ""
+
     def reseal(self) -> None:
         """Seal the row with the current secrets key, if one of the node's older keys sealed it."""
         row = self._catalogue.view().get(SHARED_CONFIG, SHARED_CONFIG_KEY)

@@ -350,3 +350,27 @@ def test_rolling_upgrade_and_downgrade_lose_no_write(old: Path, tmp_path: Path) 
         assert all("PYTHONPATH" not in node.env for node in cluster.nodes.values())
         assert_same_jobs(cluster, writer)
         assert len(writer.acknowledged) >= 90
+
+
+@pytest.mark.parametrize("previous", [PREVIOUS], ids=["previous"], indirect=True)
+def test_shared_configuration_waits_for_all_voters(previous: Path, tmp_path: Path) -> None:
+    """The previous release never receives the command, but verifies archives with the row."""
+    blocks, archive = {"backup": {"retention_days": 9}}, tmp_path / "shared.tar.gz"
+    old = {"PYTHONPATH": str(previous)}
+    with LocalCluster(tmp_path / "cluster", size=2, election_timeout_ms=500) as cluster:
+        current, older = cluster.nodes.values()
+        older.env.update(old)
+        cluster.start()
+        cluster.wait_ready()
+        with current.client() as client:
+            with pytest.raises(NotApplied, match=f"node {older.name} supports only schema 8"):
+                client.request("PUT", "/v1/cluster/config", body=blocks)
+            with pytest.raises(HeroctlError, match="has no shared configuration"):
+                client.get("/v1/cluster/config")
+            client.members.transfer_leader(current.name)
+            client.members.remove(older.name)
+            client.request("PUT", "/v1/cluster/config", body=blocks)
+            client.snapshot.save(archive)
+        verify = ("snapshot", "verify", archive, "--key-file", cluster.key_file, "-o", "json")
+        verified = run(sys.executable, "-P", "-m", "heroctl_cli", *verify, env=old)
+    assert yaml.safe_load(verified)["sections"]["ext-heroctl-cluster"] == 1

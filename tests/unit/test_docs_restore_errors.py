@@ -40,6 +40,7 @@ GAP = "\0"  # This stands for a runtime value.
 DEFECTS = [
     "the data directory is not open",
     "has no section",
+    "does not belong to a cluster yet",
     "revision and time_ms must be non-negative integers",
     "versions must map each kind to an integer",
     "is not a kind of row",

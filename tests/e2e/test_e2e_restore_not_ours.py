@@ -1,0 +1,85 @@
+"""A restore beside an address that responds, but cannot be asked what it serves."""
+
+from __future__ import annotations
+
+import socketserver
+import threading
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from test_e2e_shared_config import Site
+
+import heroctl_core
+from heroctl_core.errors import RecoveryError, UsageError, WrongKey
+from heroctl_core.raft.datadir.directory import DataDirectory
+
+
+@pytest.fixture
+def stranger() -> Iterator[str]:
+    """Run a server that closes every connection, and return its address."""
+    with socketserver.TCPServer(("127.0.0.1", 0), socketserver.BaseRequestHandler) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        yield f"127.0.0.1:{server.server_address[1]}"
+        server.shutdown()
+
+
+def make_site_with_peer(folder: Path, key_file: Path, address: str) -> Site:
+    site = Site(folder, key_file)
+    site.write(raft=site.blocks["raft"] | {"peers": {"n2": address}})
+    return site
+
+
+def test_restore_is_refused_until_the_address_is_declared_foreign(
+    tmp_path: Path, stranger: str, capfd: pytest.CaptureFixture[str]
+) -> None:
+    old, archive = Site(tmp_path / "old"), tmp_path / "old.tar.gz"
+    with old.open() as plane:
+        plane.snapshot.save(archive)
+    new = make_site_with_peer(tmp_path / "new", old.key_file, stranger)
+    restore = ("snapshot", "restore", archive, "--yes", "--confirm-cluster", "prod")
+    assert new.run(*restore) == new.run(*restore, "--not-ours", "127.0.0.1:1") == 9
+    assert f"--not-ours {stranger}" in capfd.readouterr().err
+    assert not new.data_dir.exists()
+    assert new.run(*restore, "--not-ours", "no port") == 2
+    for _ in range(2):  # The second restore leaves a state to return to.
+        assert new.run(*restore, "--not-ours", stranger) == 0
+    undo = ("snapshot", "undo-restore", "--yes", "--confirm-cluster", "prod")
+    assert (new.run(*undo), new.run(*undo, "--not-ours", stranger)) == (9, 0)
+
+
+def test_forced_bootstrap_of_a_running_node_is_refused_too(tmp_path: Path, stranger: str) -> None:
+    old, archive = Site(tmp_path / "old"), tmp_path / "old.tar.gz"
+    with old.open() as plane:
+        plane.snapshot.save(archive)
+        cluster_id = plane.status().raft.cluster_id
+    site = make_site_with_peer(tmp_path / "survivor", old.key_file, stranger)
+    with closing(DataDirectory.open(site.data_dir, node_name="n1", cluster_name="prod")) as data:
+        members = {
+            data.member_id: ("n1", site.blocks["raft"]["listen"]),
+            "b" * 32: ("n2", stranger),
+        }
+        data.bootstrap_cluster("prod", members)
+    force = ("snapshot", "restore", archive, "--force-bootstrap", "--confirm-cluster", cluster_id)
+    with heroctl_core.ControlPlane.open(site.file, wait_s=0):
+        assert site.run(*force, "--dry-run") == 9
+        assert site.run(*force, "--dry-run", "--not-ours", stranger) == 0
+
+
+def test_not_ours_overrides_an_unknown_key_but_never_a_quorum(tmp_path: Path) -> None:
+    old, other, archive = Site(tmp_path / "old"), Site(tmp_path / "other"), tmp_path / "old.tar.gz"
+    ours, theirs = old.blocks["raft"]["listen"], other.blocks["raft"]["listen"]
+    with old.open() as plane:
+        plane.snapshot.save(archive)
+        new = make_site_with_peer(tmp_path / "beside-old", old.key_file, ours)
+        with pytest.raises(RecoveryError, match="running with a quorum"):
+            heroctl_core.restore(archive, new.file, confirm_cluster="prod", not_ours=[ours])
+    with other.open():
+        new = make_site_with_peer(tmp_path / "beside-other", old.key_file, theirs)
+        with pytest.raises(WrongKey):
+            heroctl_core.restore(archive, new.file, confirm_cluster="prod")
+        with pytest.raises(UsageError, match="not_ours must be a list"):
+            heroctl_core.restore(archive, new.file, confirm_cluster="prod", not_ours=theirs)
+        report = heroctl_core.restore(archive, new.file, confirm_cluster="prod", not_ours=[theirs])
+    assert report.plan.generation == 2
