@@ -83,7 +83,7 @@ class _ServiceConverter:
         image = require_text(self._service.get("image"), f"{self._subject}: image")
         if not image:
             raise _UnsupportedService("it has no image, and HeroCtl does not build images")
-        if "entrypoint" in self._service:
+        if self._service.get("entrypoint") is not None:
             raise _UnsupportedService("a job cannot replace the entrypoint of its image")
         command, subject = self._service.get("command"), f"{self._subject}: command"
         if isinstance(command, str):

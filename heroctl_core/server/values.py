@@ -74,6 +74,6 @@ def _select_rows(
         actor.check("read", kind, check_name(kind, name))  # A denial must not reveal what exists.
         if (row := view.get(table, name)) is not None:
             yield name, row
-    for prefix in prefixes:
+    for prefix in set(prefixes):
         check_list_permission(actor, kind)
         yield from (item for item in view.items(table, prefix) if actor.may_see(kind, item[0]))

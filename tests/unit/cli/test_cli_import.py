@@ -78,6 +78,7 @@ services:
     deploy: {{replicas: 2, resources: {{limits: {{memory: 0.5G, cpus: 1}}}}}}
   db:
     image: postgres:17
+    entrypoint: null
     environment: {{POSTGRES_PASSWORD: {SECRET}}}
     volumes: [data:/var/lib/data/, ./init:/init]
   built: {{build: .}}
@@ -164,6 +165,21 @@ def test_consul_export_becomes_text_settings(cli: Any, served: ServedNode) -> No
         assert f"not imported: {omitted}" in done.err
 
 
+def test_consul_export_from_powershell_keeps_its_values(cli: Any, served: ServedNode) -> None:
+    """The file is UTF-16, and each value, even a folder's, has its own byte order mark."""
+    value = "\ufeffa: 1\r\n"
+    entries = [{"key": key, "value": b64encode(value.encode()).decode()} for key in ("a/", "a/b")]
+    done = cli("import", "-", "--apply", stdin=json.dumps(entries).encode("utf-16"))
+    assert read_settings(served) == {"a/b": value}
+    assert "not imported: a/: this folder has a value" in done.err
+
+
+def test_items_of_a_typed_kubernetes_list_need_no_kind(cli: Any, served: ServedNode) -> None:
+    text = "apiVersion: v1\nitems:\n- {metadata: {name: a}, data: {b: c}}\nkind: ConfigMapList\n"
+    assert cli("import", "-", "--apply", stdin=text).code == 0
+    assert read_settings(served) == {"a/b": "c"}
+
+
 def test_compose_service_becomes_a_job(cli: Any, served: ServedNode) -> None:
     done = cli("import", "-", "--prefix", "shop/", "--apply", stdin=COMPOSE)
     (job,) = served.node.jobs.list()
@@ -204,6 +220,7 @@ def test_compose_volume_stays_on_the_chosen_machine(cli: Any) -> None:
         (f'A=1\n\nB="{SECRET}\n', "line 3 has a quote that is never closed"),
         (f"A=1\n{SECRET}\n", "line 2 is not NAME=VALUE"),
         (f"A=1\n{SECRET}+/==\n", "line 2 has an invalid name"),
+        ("A=`one\ntwo three`\n", "line 2 is not NAME=VALUE"),
         ("A=1\nB\u200b=2\n", "U+200B"),
         ("A=1\nB=a\0b\n", "NUL"),
         ("A=1\nB=ENC[AES256_GCM,data:x]\n", "SOPS"),

@@ -35,10 +35,12 @@ def read_child_environment(*options: str, **variables: str) -> dict[bytes, bytes
 
 
 @contextmanager
-def start(tmp_path: Path, *arguments: object) -> Iterator[subprocess.Popen[bytes]]:
+def start(
+    tmp_path: Path, *arguments: object, program: list[str] = HEROCTL
+) -> Iterator[subprocess.Popen[bytes]]:
     """Run heroctl in `tmp_path`, with its output in the file `log`."""
     with (tmp_path / "log").open("w") as log:
-        command = [*HEROCTL, *map(str, arguments)]
+        command = [*program, *map(str, arguments)]
         process = subprocess.Popen(
             command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=tmp_path
         )
@@ -151,6 +153,27 @@ def test_command_restarts_on_change_and_receives_signals(
         process.terminate()
         assert process.wait() == 7
     assert log.read_text().count("started") == 2
+
+
+def test_restart_kills_a_wrapped_service_that_ignores_sigterm(
+    served: ServedNode, tmp_path: Path
+) -> None:
+    served.node.settings.put("shop/a", "one")
+    impatient = (
+        "from heroctl_cli import main; from heroctl_cli.values import restarting\n"
+        "restarting.STOP_TIMEOUT_S = 0.2; main.main()"
+    )
+    os.mkfifo(tmp_path / "input")
+    # The second service gets the lock only after the first one has ended.
+    script = """(trap '' TERM; flock lock sh -c 'echo locked $A; read line' < input); true"""
+    arguments = ("exec", "--settings", "shop/", "--restart-on-change", "sh", "-c", script)
+    with (
+        (tmp_path / "input").open("r+b", buffering=0),  # Closing it ends the last service.
+        start(tmp_path, *arguments, program=[sys.executable, "-c", impatient]),
+    ):
+        wait_for_text(tmp_path / "log", "locked one")
+        served.node.settings.put("shop/a", "two")
+        wait_for_text(tmp_path / "log", "locked two")
 
 
 def test_exported_env_file_reads_back(cli: Any, served: ServedNode, write: Any) -> None:
