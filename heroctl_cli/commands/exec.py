@@ -10,6 +10,7 @@ from typing import Final, NoReturn
 import click
 
 from heroctl_core.errors import HeroctlError, UsageError
+from heroctl_core.toolkit import portable
 
 from ..cluster import connection
 from ..values.environment import add_mapping_options, assign_variables, parse_sources
@@ -50,6 +51,7 @@ def command(
     *,
     restart_on_change: bool,
 ) -> int:
+    portable.require_posix("heroctl exec")
     sources = [
         *parse_sources("secret", secrets, secret),
         *parse_sources("setting", settings, setting),

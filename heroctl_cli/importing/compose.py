@@ -160,7 +160,8 @@ class _ServiceConverter:
             if machine is None:
                 raise _UnsupportedService("its volume must stay on one node: add --machine NAME")
             self._spec.setdefault("volumes", []).append({"name": match[1], "path": match[2]})
-            self._conversion.warnings.append(f"{self._subject}: volume {match[1]} starts empty")
+            warning = f"volume {match[1]} starts empty, and no other job shares it"
+            self._conversion.warnings.append(f"{self._subject}: {warning}")
 
     def _convert_deployment(self, machine: str | None) -> None:
         deploy = self._read_section(self._service, "deploy", ("replicas", "resources"))
