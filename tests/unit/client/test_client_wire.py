@@ -22,6 +22,7 @@ from heroctl_core.state.envelope import request_stamp_ms
 HARMLESS = {  # Repeating these has no further effect.
     ("PUT", "/v1/node-heartbeat/{name:.+}"),
     ("POST", "/v1/check"),
+    ("POST", "/v1/values"),
     ("POST", "/v1/lock-renewals"),
     ("POST", "/v1/lock-withdrawals"),
     ("POST", "/v1/task-claim/{name:.+}"),
