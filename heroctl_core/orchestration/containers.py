@@ -11,17 +11,18 @@ import shutil
 import subprocess
 import threading
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import contextmanager
 from datetime import datetime
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from ..base.files import write_atomic
 from .drivers import LOG_LIMIT_BYTES, DriverError, Instance, InstanceConfig, decode_secret_variables
 
 ENGINE_TIMEOUT_S: Final = 60.0
 # Each call of the engine costs far more CPU time than the agent does, so a listing is reused for
-# this long, unless the agent changes a container or the process of one exits.
+# this long. In between, only containers that were changed or whose process exited are inspected.
 LISTING_MAX_AGE_S: Final = 60.0
 _MACHINE_LABEL: Final = "heroctl.machine"
 _CONFIG_LABEL: Final = "heroctl.instance"
@@ -31,26 +32,36 @@ _STOPPED_STATES: Final = {"configured", "created", "initialized", "exited", "sto
 log = logging.getLogger("heroctl.agent")
 
 
+class _Container(NamedTuple):
+    instance: Instance
+    pid: int  # of its main process on this machine, or 0
+
+
 class ContainerDriver:
     """A driver for `engine`, which is `podman` or `docker`. `directory` holds the secret files."""
 
     def __init__(self, engine: str, machine: str, directory: Path) -> None:
         self._engine, self._machine, self._directory = engine, machine, directory
         self._lock = threading.Lock()
-        self._instances: list[Instance] = []
-        self._pids: list[int] = []
+        self._containers: dict[str, _Container] = {}
+        self._changed: set[str] = set()  # the names of containers that must be inspected again
         self._listing_expires_s = -math.inf
 
     def list_instances(self, job: str | None = None) -> list[Instance]:
         """Return the containers of one job, or of all."""
         with self._lock:
-            has_exited = not all(Path(f"/proc/{pid}").exists() for pid in self._pids)
-            if has_exited or time.monotonic() >= self._listing_expires_s:
-                containers = self._inspect_containers()
-                self._instances = [_parse_container(container) for container in containers]
-                self._pids = [pid for item in containers if (pid := item["State"]["Pid"])]
-                self._listing_expires_s = time.monotonic() + LISTING_MAX_AGE_S
-            return [item for item in self._instances if job in (None, item.config.job)]
+            self._changed.update(
+                name
+                for name, (_, pid) in self._containers.items()
+                if pid and not Path(f"/proc/{pid}").exists()
+            )
+            try:
+                self._refresh()
+            except DriverError:  # A container may have been removed, or was never created.
+                self._listing_expires_s = -math.inf
+                self._refresh()
+            instances = [container.instance for container in self._containers.values()]
+        return [instance for instance in instances if job in (None, instance.config.job)]
 
     def create(self, config: InstanceConfig, secrets: Mapping[str, bytes]) -> None:
         """Pull the image if it is missing, and create the container."""
@@ -62,7 +73,8 @@ class ContainerDriver:
         self._pull_if_missing(str(spec.image), spec.update.deadline_s)
         options = [*self._build_options(config), *self._write_secret_files(config, secrets)]
         try:
-            self._change("create", *options, str(spec.image), *spec.command, stdin=env_file)
+            with self._changing(config):
+                self._run("create", *options, str(spec.image), *spec.command, stdin=env_file)
         except DriverError:
             # The name may be taken by a container that the previous agent was still creating.
             if all(item.config.name != config.name for item in self.list_instances(config.job)):
@@ -71,16 +83,22 @@ class ContainerDriver:
 
     def start(self, config: InstanceConfig) -> None:
         """Start the container."""
-        self._change("start", config.name)
+        with self._changing(config):
+            self._run("start", config.name)
 
     def stop(self, config: InstanceConfig, timeout_s: float) -> None:
         """Stop the container, killing it after `timeout_s`."""
         grace = str(math.ceil(timeout_s))
-        self._change("stop", "-t", grace, config.name, timeout_s=timeout_s + ENGINE_TIMEOUT_S)
+        with self._changing(config):
+            self._run("stop", "-t", grace, config.name, timeout_s=timeout_s + ENGINE_TIMEOUT_S)
 
     def remove(self, config: InstanceConfig) -> None:
         """Remove the container, and its image if this agent pulled it and nothing else uses it."""
-        self._change("rm", config.name)
+        with self._changing(config):
+            self._run("rm", config.name)
+        with self._lock:
+            self._containers.pop(config.name, None)
+            self._changed.discard(config.name)
         self._delete_secret_files(config)
         image = str(config.version.spec.image)
         is_used = any(item.config.version.spec.image == image for item in self.list_instances())
@@ -93,17 +111,19 @@ class ContainerDriver:
             else:
                 marker.unlink(missing_ok=True)
 
-    def _inspect_containers(self) -> list[Any]:
-        # The engines disagree on the format of `ps`, but not on that of `inspect`.
-        def inspect() -> list[Any]:
+    def _refresh(self) -> None:
+        if time.monotonic() < self._listing_expires_s:
+            self._containers |= self._inspect(self._changed)
+        else:
+            # The engines disagree on the format of `ps`, but not on that of `inspect`.
             label = f"label={_MACHINE_LABEL}={self._machine}"
-            ids = self._run("ps", "-aq", "--filter", label).split()
-            return json.loads(self._run("container", "inspect", *ids)) if ids else []
+            self._containers = self._inspect(self._run("ps", "-aq", "--filter", label).split())
+            self._listing_expires_s = time.monotonic() + LISTING_MAX_AGE_S
+        self._changed.clear()
 
-        try:
-            return inspect()
-        except DriverError:  # A container may have been removed between the two calls.
-            return inspect()
+    def _inspect(self, names: Collection[str]) -> dict[str, _Container]:
+        documents = json.loads(self._run("container", "inspect", *names)) if names else []
+        return {item.instance.config.name: item for item in map(_parse_container, documents)}
 
     def _pull_if_missing(self, image: str, timeout_s: float) -> None:
         try:
@@ -154,15 +174,14 @@ class ContainerDriver:
         if (directory := self._directory / "secrets" / config.name).exists():
             shutil.rmtree(directory)
 
-    def _change(
-        self, *arguments: str, stdin: str = "", timeout_s: float = ENGINE_TIMEOUT_S
-    ) -> None:
-        """Run a command that changes a container, and discard the listing."""
+    @contextmanager
+    def _changing(self, config: InstanceConfig) -> Iterator[None]:
+        """Inspect the container again after the block, even if it fails."""
         try:
-            self._run(*arguments, stdin=stdin, timeout_s=timeout_s)
+            yield
         finally:
             with self._lock:
-                self._listing_expires_s = -math.inf
+                self._changed.add(config.name)
 
     def _run(self, *arguments: str, stdin: str = "", timeout_s: float = ENGINE_TIMEOUT_S) -> str:
         """Run a command of the engine and return its output, or raise DriverError."""
@@ -190,11 +209,12 @@ class ContainerDriver:
         return result.stdout.decode()
 
 
-def _parse_container(container: Mapping[str, Any]) -> Instance:
+def _parse_container(container: Mapping[str, Any]) -> _Container:
     state = container["State"]
-    return Instance(
+    instance = Instance(
         InstanceConfig.parse(container["Config"]["Labels"][_CONFIG_LABEL]),
         is_running=state["Status"] not in _STOPPED_STATES,
         started_s=datetime.fromisoformat(state["StartedAt"]).timestamp(),
         exit_code=state["ExitCode"],
     )
+    return _Container(instance, state["Pid"])
