@@ -38,7 +38,7 @@ NOT_IN_IMAGES = ("/usr/share/doc/", "/usr/share/man/", "/usr/share/locale/", "/u
 MERGED = ("bin", "lib", "lib64", "sbin")  # These are links to the same names in /usr.
 
 # A crun wrapper that drops rlimits, because raising them is not allowed everywhere.
-RUNTIME = f"""#!{sys.executable}
+RUNTIME = f"""#!{sys.executable} -IS
 import json, os, sys
 
 words = sys.argv[1:]

@@ -1,0 +1,194 @@
+"""The scheduler, agents and ingress on three nodes, with real Podman and Debian's nginx.
+
+The workloads record their own starts and stops. All tests share one site, and each leaves the job
+`web` running on both machines. The restores come last, because they hold every job.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from agent_site import Site, run_site
+
+from heroctl_core import Client, Denied
+from heroctl_core.orchestration.drivers import LOG_LIMIT_BYTES
+from tests.harness.forked import run_command
+from tests.harness.polling import wait
+
+pytestmark = pytest.mark.system
+
+WEB_UPDATE = {"min_healthy_s": 1, "drain_s": 5, "stop_s": 10}
+VOLUMES = [{"name": "data", "path": "/data"}]
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+    with run_site(tmp_path_factory.mktemp("site")) as site:
+        put_web(site, "1")
+        site.client.ingress.put("web", host="web.test", job="web", port=8080, tls=False)
+        site.wait_for("web", "m1 1", "m2 1")
+        wait(lambda: site.request("web.test") == "1", every_s=0.2)
+        yield site
+
+
+def put_web(site: Site, version: str) -> None:
+    site.put("web", version, "m1", "m2", update=WEB_UPDATE)
+
+
+def find_web_version(site: Site) -> str:
+    return site.journal.list_running("web")[0].split()[1]
+
+
+def run_cli(site: Site, *words: object) -> None:
+    config = site.cluster.nodes["node-1"].config_file
+    result = run_command(*words, env=os.environ | {"HEROCTL_CONFIG": str(config)})
+    assert result.returncode == 0, result.stdout + result.stderr
+
+
+def test_rollout_survives_sigkill_of_agent_and_scheduler_and_fails_no_request(site: Site) -> None:
+    old, mark = find_web_version(site), len(site.journal.read())
+    holder = site.client.locks.get("controller/scheduler").holder
+    (scheduler,) = (name for name in site.cluster.nodes if name in holder)
+    with site.send_requests("web.test") as answers:
+        put_web(site, "2")
+        wait(lambda: "start web m1 2" in site.journal.read(), every_s=0.05)
+        site.agents["m1"].stop(kill=True)
+        site.cluster.kill(scheduler)
+        site.agents["m1"].start()
+        site.cluster.start(scheduler)
+        site.wait_for("web", "m1 2", "m2 2")
+    assert answers.keys() == {old, "2"}
+    events = site.journal.read()[mark:]
+    assert sorted(events) == [
+        *("start web m1 2", "start web m2 2", f"stop web m1 {old}", f"stop web m2 {old}")
+    ]
+    site.cluster.wait_for_all_voters()
+
+
+def test_failure_on_the_second_machine_returns_the_first_to_its_container(site: Site) -> None:
+    old, mark = find_web_version(site), len(site.journal.read())
+    containers = {item["Id"] for item in site.inspect("-web-").values()}
+    with site.send_requests("web.test") as answers:
+        put_web(site, "crash-on-m2")
+        wait(lambda: f"stop web m1 {old}" in site.journal.read()[mark:], every_s=0.2)
+        site.journal.path.with_name("crash").touch()
+        status = site.wait_for("web", f"m1 {old}", f"m2 {old}", state="failed")
+    assert answers.keys() == {old, "crash-on-m2"}
+    assert "m2" in status.message and "exited with code 1" in status.message
+    assert f"stop web m2 {old}" not in site.journal.read()[mark:]
+    assert {item["Id"] for item in site.inspect("-web-").values()} == containers
+
+
+def test_missing_image_stops_nothing(site: Site) -> None:
+    site.put("db", "1", "m1", volumes=VOLUMES)
+    site.wait_for("db", "m1 1")
+    mark = len(site.journal.read())
+    site.put("db", "2", "m1", volumes=VOLUMES, image=f"{site.registry}/absent:1")
+    assert "podman pull" in site.wait_for("db", "m1 1", state="failed").message
+    assert site.journal.read()[mark:] == []
+
+
+def test_secrets_reach_only_their_container_and_are_deleted_with_it(
+    site: Site, tmp_path: Path
+) -> None:
+    socket = f"unix://{tmp_path}/absent.sock"
+    site.client.secrets.put("docker-host", socket, metadata={"jobs": "vault"})
+    site.client.secrets.put("key", b"two\nlines\xff", metadata={"jobs": "vault"})
+    site.put(
+        *("vault", "1", "m2"),
+        image=f"{site.registry}/app:vault",
+        secrets={"DOCKER_HOST": "docker-host"},
+        secret_files={"/etc/shop/key": "key"},
+        volumes=VOLUMES,
+        resources={"memory_mb": 64},
+        health={"port": "http"},
+    )
+    site.wait_for("vault", "m2 1")
+
+    (container,) = site.inspect("-vault-").values()
+    process = Path(f"/proc/{container['State']['Pid']}")
+    assert f"DOCKER_HOST={socket}" in (process / "environ").read_text().split("\0")
+    assert (process / "root/etc/shop/key").read_bytes() == b"two\nlines\xff"
+    (process / "root/data/file").write_text("kept")
+    calls = site.docker_calls.read_text()
+    assert "--memory=64m" in calls and f"max-size={LOG_LIMIT_BYTES}" in calls
+    assert socket not in calls and "DOCKER_HOST=" not in calls and "HEROCTL_TOKEN" not in calls
+    address = site.cluster.nodes["node-1"].api
+    with Client(address, token_file=site.agents["m1"].token_file) as other, pytest.raises(Denied):
+        other.secrets.get("key")
+
+    site.client.jobs.delete("vault")
+    wait(lambda: "vault" not in site.client.nodes.get("m2").status["jobs"], every_s=0.2)
+    assert site.journal.read("vault") == ["start vault m2 1", "stop vault m2 1"]
+    assert list((site.agents["m2"].data_dir / "containers" / "secrets").iterdir()) == []
+    assert "app:vault" not in site.engine.must("podman", "images", "--format={{.Names}}")
+    (volume,) = (mount for mount in container["Mounts"] if mount["Destination"] == "/data")
+    assert Path(volume["Source"], "file").read_text() == "kept"
+
+
+def test_restores_start_and_stop_nothing_and_crashes_restart_without_a_cluster(
+    site: Site, tmp_path: Path
+) -> None:
+    client, cluster, snapshot = site.client, site.cluster, tmp_path / "snapshot.tar.gz"
+    client.secrets.put("password", "one", metadata={"jobs": "api"})
+    site.put("api", "1", "m2", secrets={"PASSWORD": "password"})
+    site.put("db", "1", "m1", volumes=VOLUMES)
+    site.put("old", "1", "m1")
+    for job, instance in (("api", "m2 1"), ("db", "m1 1"), ("old", "m1 1")):
+        site.wait_for(job, instance)
+    run_cli(site, "snapshot", "save", snapshot)
+
+    # Update, move, add and delete jobs, add a route, and rotate a secret.
+    put_web(site, "3")
+    site.put("db", "1", "m2", volumes=VOLUMES)
+    site.put("new", "1", "m1")
+    client.ingress.put("new", host="new.test", job="new", port=8080, tls=False)
+    client.jobs.delete("old")
+    client.secrets.put("password", "two", metadata={"jobs": "api"})
+    site.wait_for("web", "m1 3", "m2 3")
+    site.wait_for("db", "m2 1")
+    wait(lambda: len(site.journal.read("api")) == 3 and not site.journal.list_running("old"))
+    wait(lambda: site.request("new.test") == "1", every_s=0.2)
+    assert site.journal.read("db")[-2:] == ["stop db m1 1", "start db m2 1"]
+    wait(lambda: len(site.engine.must("podman", "ps", "-aq").split()) == 5, every_s=2)
+    identities, events, steps = site.read_identities(), site.journal.read(), site.count_steps()
+
+    def check_nothing_changed() -> None:
+        site.wait_for_reports()
+        assert [site.request("new.test"), site.request("web.test")] == ["1", "3"]
+        assert (site.read_identities(), site.journal.read()) == (identities, events)
+        assert site.count_steps() == steps  # A wrong step may not have had an effect yet.
+
+    restore = ("snapshot", "restore", snapshot, "--yes", "--confirm-cluster", cluster.name)
+    with site.send_requests("web.test") as answers:
+        run_cli(site, *restore, "--online")
+        wait(lambda: {job.status["state"] for job in client.jobs.list()} == {"held"}, every_s=0.2)
+        check_nothing_changed()
+        for job, *instances in (("web", "m1 3", "m2 3"), ("db", "m2 1"), ("new", "m1 1")):
+            run_cli(site, "job", "adopt", job, "--yes")
+            site.wait_for(job, *instances)
+        check_nothing_changed()
+
+        # Destroy the cluster, and kill an agent and one of its containers.
+        cluster.kill()
+        for name in cluster.nodes:
+            cluster.destroy(name)
+        site.agents["m2"].stop(kill=True)
+        (container,) = site.inspect("-api-").values()
+        os.kill(container["State"]["Pid"], signal.SIGKILL)
+        site.agents["m2"].start()
+        events = [*events, "start api m2 1"]
+        wait(lambda: site.journal.read() == events, every_s=0.2)
+        (container,) = site.inspect("-api-").values()
+        assert "PASSWORD=two" in container["Config"]["Env"]
+        identities, steps = site.read_identities(), steps + 1
+
+        run_cli(site, *restore, "--force-bootstrap")
+        cluster.start()
+        cluster.wait_ready()
+        check_nothing_changed()
+    assert answers.keys() == {"3"}
