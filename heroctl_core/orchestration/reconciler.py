@@ -83,6 +83,8 @@ class JobReconciler:
             return sorted({*self._jobs, *(job.name for job in self._cp.jobs.list_managed())})
 
     def _map_job_change(self, change: Change) -> list[str]:
+        if change.action == "put" and change.revision != change.value.revision:
+            return []  # Only the status has changed.
         is_relevant = is_run_by_heroctl(change.value.spec) or change.name in self._jobs
         return [change.name] if is_relevant else []
 
@@ -103,7 +105,8 @@ class JobReconciler:
         """Bring the allocation and status of one job up to date."""
         with self._lock:  # The watches report changes only for known jobs, so this comes first.
             memory = self._jobs.setdefault(name, _JobMemory())
-        state, watched_secrets = self._reader.read(), memory.secrets
+        watched_secrets = memory.secrets
+        state = self._reader.read(context.lock.fence if context.lock else 0)
         job = state.find_managed_job(name)
         try:
             seen = state.observe(name, self._confirm_upgrade(state.restored_revision))

@@ -7,7 +7,7 @@ untrusted: parsing drops whatever is malformed and never raises.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
@@ -87,6 +87,25 @@ class ReplicaReport:
         return cls(error="the agent's report is malformed")
 
 
+class _LazyReplicas(Mapping[str, ReplicaReport]):
+    """A report's entries, parsed on access, because the scheduler needs one job's at a time."""
+
+    def __init__(self, entries: Mapping[str, object]) -> None:
+        self._entries = entries
+
+    def __getitem__(self, job: str) -> ReplicaReport:
+        return ReplicaReport.from_json(self._entries[job])
+
+    def __contains__(self, job: object) -> bool:
+        return job in self._entries
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._entries)
+
+    def __len__(self) -> int:
+        return len(self._entries)
+
+
 @dataclass(frozen=True, slots=True)
 class MachineReport:
     """The drivers of a machine (`container`, `process`), and the state of each of its jobs."""
@@ -104,11 +123,7 @@ class MachineReport:
         """Parse a node's status. Return None if it is missing or is not an agent's report."""
         match document:
             case {"drivers": list(drivers), "jobs": dict(entries)}:
-                jobs = {
-                    name: ReplicaReport.from_json(entry)
-                    for name, entry in entries.items()
-                    if _JOB_NAME.fullmatch(name)
-                }
+                jobs = _LazyReplicas({n: e for n, e in entries.items() if _JOB_NAME.fullmatch(n)})
                 return cls(tuple(name for name in drivers if isinstance(name, str)), jobs)
         return None
 
@@ -119,8 +134,17 @@ def find_changed_jobs(old: object, new: object) -> set[str] | None:
         case {"drivers": drivers, "jobs": dict(before)}, {"drivers": same, "jobs": dict(after)} if (
             drivers == same
         ):
-            return {name for name in {*before, *after} if before.get(name) != after.get(name)}
+            return {
+                name for name in {*before, *after} if _differs(before.get(name), after.get(name))
+            }
     return None
+
+
+def _differs(old: object, new: object) -> bool:
+    """Compare two entries. The order that a ready replica follows affects no decision."""
+    if old != new and isinstance(old, dict) and isinstance(new, dict) and new.get("is_ready"):
+        return {**old, "order": new.get("order")} != new
+    return old != new
 
 
 def _is_port_pair(value: object) -> bool:

@@ -91,28 +91,38 @@ class ClusterReader:
 
     def __init__(self, cp: ControlPlane) -> None:
         self._cp = cp
-        self._restored_revision = 0
+        self._last_restore = (-1, -1), 0  # a term and an epoch, and their restored revision
         self._parsed: Mapping[tuple[str, bytes, int, bool], Machine] = {}
 
-    def read(self) -> ClusterState:
-        """Return this node's state, which includes each change that its watches have delivered."""
-        cp, restored = self._cp, self._restored_revision
-        while True:
+    def read(self, term: int) -> ClusterState:
+        """Return this node's state, which includes each change that its watches have delivered.
+
+        `term` is the fencing token of the scheduler's lock. An offline restore ends the term and
+        an online one raises the epoch, so the restored revision is read only when these change.
+        """
+        cp, view = self._cp, self._cp.view(consistency="stale")
+        period, restored = self._last_restore
+        while period != (term, view.epoch):
+            # The next iteration checks that no restore fell between the view and this read.
+            period, restored = (term, cp.view().epoch), cp.restored_revision()
             view = cp.view(consistency="stale")
-            # The same answer before and after the view shows that no restore fell in between.
-            before, restored = restored, cp.restored_revision()
-            if before == restored:
-                break
-        self._restored_revision = restored
-        known, parsed = self._parsed, {}
-        for name, row in view.items(cp.nodes.table):
+        self._last_restore = period, restored
+        return ClusterState(cp, view, restored, self._read_machines(view, restored))
+
+    def _read_machines(self, view: View, restored: int) -> dict[str, Machine]:
+        cp, known, parsed = self._cp, self._parsed, {}
+        # Looking up the known names is much faster than iterating over a table.
+        rows = {name: row for name, *_ in known if (row := view.get(cp.nodes.table, name))}
+        if len(rows) != view.count(cp.nodes.table):
+            rows = dict(view.items(cp.nodes.table))
+        for name, row in rows.items():
             is_drained = view.get(cp.settings.table, DRAINS_PREFIX + name) is not None
             key = (name, row, restored, is_drained)
             parsed[key] = known.get(key) or Machine.from_node(
                 cp.nodes.decode_row(name, row), restored, is_drained=is_drained
             )
         self._parsed = parsed
-        return ClusterState(cp, view, restored, {key[0]: each for key, each in parsed.items()})
+        return {key[0]: machine for key, machine in parsed.items()}
 
     def diff_reports(self, old: Node | None, new: Node) -> set[str] | None:
         """Return the jobs whose reports differ, or None if the change may affect any job."""
@@ -120,6 +130,6 @@ class ClusterReader:
             return None
         if old.status_revision == new.status_revision:
             return set()
-        if (old.status_revision or 0) <= self._restored_revision:
+        if (old.status_revision or 0) <= self._last_restore[1]:
             return None
         return find_changed_jobs(old.status, new.status)

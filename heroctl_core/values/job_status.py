@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 if TYPE_CHECKING:
@@ -38,7 +38,7 @@ class JobStatus:
 
     def to_json(self) -> dict[str, Any]:
         """Return the status as a JSON object."""
-        return asdict(self)
+        return {name: getattr(self, name) for name in self.__match_args__}
 
     @classmethod
     def from_json(cls, document: object) -> JobStatus | None:

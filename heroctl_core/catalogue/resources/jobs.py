@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 # An encoded spec or row without these bytes is not that of a job with `run_by: heroctl`.
 _RUN_BY_HEROCTL: Final = pack("run_by") + pack("heroctl")
-_ROWS_SCANNED_PER_MS: Final = 50  # At this rate, scanning takes about 1% of a core.
+_ROWS_SCANNED_PER_MS: Final = 50  # This keeps the scans to a few percent of a core at most.
 
 
 def is_missing_replicas(fields: Fields) -> bool:
@@ -47,9 +47,15 @@ def is_missing_replicas(fields: Fields) -> bool:
     return type(running) is int and type(desired) is int and running < desired
 
 
+def _find_candidate_rows(view: View) -> list[tuple[str, bytes]]:
+    """Return the name and row of each job that may have `run_by: heroctl`, sorting only those."""
+    rows = (item for part in view.tables["jobs"].parts for item in part.items())
+    return sorted(item for item in rows if _RUN_BY_HEROCTL in item[1])
+
+
 def has_managed_jobs(view: View) -> bool:
     """Return whether `view` has a job with `run_by: heroctl`."""
-    specs = (unpack(row)["spec"] for _, row in view.items("jobs") if _RUN_BY_HEROCTL in row)
+    specs = (unpack(row)["spec"] for _, row in _find_candidate_rows(view))
     return any(_RUN_BY_HEROCTL in spec for spec in specs)
 
 
@@ -174,8 +180,7 @@ class Jobs(Versioned[Job], kind="job"):
         fingerprint, now_ms = self._reader.fingerprint(self.table), self._reader.clock_ms()
         pause_ms = 0 if jobs else self._reader.count(self.table) // _ROWS_SCANNED_PER_MS
         if fingerprint != known_fingerprint and abs(now_ms - scanned_ms) >= pause_ms:
-            rows = self._reader.view("stale").items(self.table)
-            candidates = sorted(row for row in rows if _RUN_BY_HEROCTL in row[1])
+            candidates = _find_candidate_rows(self._reader.view("stale"))
             jobs = {row: jobs.get(row) or self.decode_row(*row) for row in candidates}
             self._last_scan = fingerprint, now_ms, jobs
         return [job for job in jobs.values() if job.spec.get("run_by") == "heroctl"]

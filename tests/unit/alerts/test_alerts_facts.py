@@ -26,6 +26,7 @@ from heroctl_core.config.model import RestoreTest as Monthly
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.raft.interface import Member, Mode, RaftStatus
 from heroctl_core.state.backups import REHEARSAL
+from heroctl_core.values.job_status import JobStatus
 from tests.harness.clock import ManualClock
 from tests.harness.replicator import InMemoryReplicator
 
@@ -61,6 +62,7 @@ class Watched:
             self.clock.monotonic_s,
             lambda: {"far": 7.5},
             self.tasks,
+            self.catalogue.jobs.list_managed_statuses,
         )
 
     def facts(self) -> AlertFacts:
@@ -84,6 +86,16 @@ def test_overdue_after_two_schedule_intervals(watched: Watched) -> None:
     assert watched.names_after(2 * DAY_MS) == set()
     assert watched.names_after(1000) == {"backup_overdue"}
     assert watched.names_after(60 * DAY_MS) == {"backup_overdue", "restore_test_overdue"}
+
+
+def test_missing_replicas_are_reported_after_two_minutes_without_recovery(watched: Watched) -> None:
+    jobs = watched.catalogue.jobs
+    revision = jobs.put("web", {"run_by": "heroctl", "image": "web", "replicas": 2}).revision
+    assert watched.names_after(0) == watched.names_after(119_000) == set()
+    assert watched.names_after(1000) == {"job_replicas_missing"}
+    for running in (2, 1):
+        jobs.put_status("web", JobStatus("waiting", revision, 2, running).to_json())
+        assert watched.names_after(1000) == set()
 
 
 def test_repeated_dst_hour_does_not_make_a_backup_overdue(watched: Watched) -> None:

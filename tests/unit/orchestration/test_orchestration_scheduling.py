@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections import Counter
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -219,6 +220,17 @@ def test_allocation_from_before_the_upgrade_is_not_trusted(fleet: SimulatedFleet
     allocation = Allocation(1, {"b": forged.digest}, {forged.digest: forged}, "x", forged.digest)
     fleet.cp.settings.put(ALLOCATIONS_PREFIX + "web", allocation.to_json())
     assert deploy(fleet, "web", "crash") == ["start web crash on a"]
+
+
+def test_jobs_wait_until_every_member_is_upgraded(
+    fleet: SimulatedFleet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    mixed = replace(fleet.cp.status().raft, outdated_members=("old",))
+    with monkeypatch.context() as patch:
+        patch.setattr(fleet.cp._runtime, "status", lambda: mixed)
+        assert deploy(fleet, "web") == []
+        assert "node old runs an older release" in fleet.read_status("web").message
+    assert fleet.settle() == ["start web v1 on a"]
 
 
 def test_malformed_rows_do_not_stop_the_scheduler(fleet: SimulatedFleet) -> None:
