@@ -83,9 +83,8 @@ class IngressWriter:
         """Merge the cluster's rows into the table, and return it with warnings about it."""
         history = self._read_history()
         rows, nodes = self._client.ingress.list(), self._client.nodes.list()
-        if (
-            self._read_history() != history
-        ):  # The next update would take lost rows for deleted ones.
+        if self._read_history() != history:
+            # The next update would take lost rows for deleted ones.
             raise NotApplied("the cluster was restored while its routes were being read")
         # nginx rejects the whole file if it cannot resolve one name, so it gets only IP addresses.
         addresses = {node.name: resolve_host(node.address) for node in nodes if node.status}
