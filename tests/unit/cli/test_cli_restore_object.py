@@ -26,6 +26,7 @@ def restore_object(
     node.acl.roles.put("team", ["look"])
     node.nodes.put("n1", address="10.0.0.1", labels={"zone": "a"})
     node.nodes.heartbeat("n1", ttl_s=3600)
+    node.nodes.put_status("n1", {"jobs": {}})
     node.ingress.put("shop", host="shop.example.org", job="team/web", port=80)
     cli("snapshot", "save", path)
     return lambda *words: cli("snapshot", "restore-object", path, *words, "--key-file", key_file)
@@ -177,3 +178,23 @@ def test_mistyped_object_is_not_taken_for_an_archive(cli: Any, word: str) -> Non
     refused = cli("snapshot", "restore-object", "--latest", word)
     assert refused.code == 2
     assert f"{word} is not a valid object name" in refused.err and "the kinds are" in refused.err
+
+
+def test_allocation_is_not_restored_or_applied_without_write_on_operator(
+    cli: Any, served: ServedNode, key_file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    name, archive = "heroctl/allocations/web", tmp_path / "a.tar.gz"
+    served.node.settings.put(name, 1)
+    cli("snapshot", "save", archive)
+    served.node.settings.put(name, 2)
+    token = served.token({"resource": "setting", "name": "*", "actions": ["*"]})
+    monkeypatch.setenv("HEROCTL_ADDR", served.address)
+    monkeypatch.setenv("HEROCTL_TOKEN", token)
+    for done in (
+        cli("snapshot", "restore-object", archive, f"setting/{name}", "--key-file", key_file),
+        cli("apply", "-f", "-", stdin=f"kind: setting\nname: {name}\nvalue: 3\n"),
+        cli("setting", "revert", name),
+        cli("setting", "delete", name, "--yes"),
+    ):
+        assert (done.code, "needs write on operator" in done.err) == (5, True), done.err
+    assert served.node.settings.get(name).value == 2
