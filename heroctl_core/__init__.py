@@ -116,6 +116,7 @@ if TYPE_CHECKING:
     from .node.restore_test_host import DrillHost
     from .node.shared_config import SharedConfigService
     from .node.snapshots import Snapshots, restore
+    from .node.workers.connecting import connect
     from .raft.interface import CommitTimes, Member, Mode, RaftStatus
     from .recovery.audit_report import Evidence
     from .recovery.facts import ArchiveFacts, Loss, RestoreOptions, RestoreRefusal
@@ -232,6 +233,7 @@ _MODULE_BY_NAME: Final = {
         "node.restore_test_host": "DrillHost",
         "node.lifecycle": "Lifecycle",
         "node.snapshots": "Snapshots restore",
+        "node.workers.connecting": "connect",
         "raft.interface": "CommitTimes Member Mode RaftStatus",
         "recovery.audit_report": "Evidence",
         "recovery.facts": "ArchiveFacts Loss RestoreOptions RestoreRefusal",
@@ -308,7 +310,7 @@ __all__ = [
     "Task", "TaskRun", "TaskRunState", "Tasks", "TimelineReport", "TlsStatus", "Token",
     "TokenWritten", "Tokens", "TooLarge", "Truncated", "TypedExtension", "TypedTable",
     "Unreachable", "UnsupportedVersion", "UsageError", "VerificationReport", "View", "Watch",
-    "WatchEnded", "Watches", "Written", "WrongKey", "__version__", "build_path",
+    "WatchEnded", "Watches", "Written", "WrongKey", "__version__", "build_path", "connect",
     "generate_key_file", "let_threads_alternate", "new_request_id", "outline", "parse_problem",
     "restore",
 ]

@@ -24,6 +24,7 @@ ESSENTIAL: Final = {
     "Client": "Connect to a cluster from another process",
     "AsyncClient": "The same client for asyncio",
     "ControlPlane": "Run a node inside your own process",
+    "connect": "Share one node among the worker processes of a service",
     "Cluster": "Annotate code that accepts a `Client` or a `ControlPlane`",
     "Job": "A job definition, as `cp.jobs.get` returns it",
     "Secret": "A secret and its metadata",

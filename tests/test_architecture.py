@@ -23,7 +23,14 @@ LAYERS = (
     *("node", "top", "toolkit", "orchestration", "testing"),
     "heroctl_cli",
 )
-TOP = {"heroctl_core", "cluster", "control_plane", "scratch_process", "typed_extension"}
+TOP = {
+    "heroctl_core",
+    "cluster",
+    "control_plane",
+    "node_process",
+    "scratch_process",
+    "typed_extension",
+}
 TOP |= {"settings_source"}
 # These layers use the engine only through its interface, so that it can be replaced in tests.
 ENGINE_INTERFACE_LAYERS = {"catalogue", "backup", "alerts", "server"}

@@ -8,18 +8,20 @@ import time
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from .. import limits
 from ..base.addresses import split_address
 from ..base.files import wrap_os_errors
-from ..catalogue.rotation import KeyringSource
 from ..catalogue.values import parse_path_argument
 from ..config.model import Api, Backup, Cluster, Config, Continuous, Node, Raft, Tls
 from ..errors import ConfigError, NodeFault, NotApplied, UsageError
 from ..raft.datadir.identity import read_identity
-from ..raft.runtime import RaftSettings, Runtime
 from ..state.extensions import Extension
+
+if TYPE_CHECKING:
+    from ..catalogue.rotation import KeyringSource
+    from ..raft.runtime import RaftSettings, Runtime
 
 _POLL_S: Final = 0.02
 
@@ -67,6 +69,8 @@ def build_raft_settings(
     old_backups: str = "",
 ) -> RaftSettings:
     """Build the engine's settings. `alone` marks an embedded node without listener or peers."""
+    from ..raft.runtime import RaftSettings  # Callers of `connect` never load the engine.
+
     raft = config.raft
     return RaftSettings(
         node_name=config.node.name,

@@ -15,6 +15,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from tests.harness.worker_nodes import stop_node
+
 PAGE = (Path(__file__).parents[2] / "docs/how-to/coordination.md").read_text("utf-8")
 BLOCKS = re.findall(r"^```python\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
 # This imitates gunicorn: it forks workers, and each one calls the hook.
@@ -40,6 +42,7 @@ def run_program(folder: Path, *arguments: str) -> Iterator[subprocess.Popen[str]
             yield process
         finally:
             os.killpg(process.pid, signal.SIGKILL)
+            stop_node(folder / "state")
 
 
 def heroctl(folder: Path, *arguments: str) -> str:

@@ -24,7 +24,7 @@ _MARKERS: Final = (
 )
 _KNOWN_NAMES: Final = {
     *("lock", IDENTITY_FILE, "CURRENT", RECEIPT_FILE, CLUSTER_KEY, "token"),
-    *("alerts", "reports", "heroctl.sock", "lost+found"),
+    *("alerts", "reports", "heroctl.sock", "lost+found", "workers"),
     *SUBDIRECTORIES,
     *(f"{name}.json" for name in _MARKERS),
 }

@@ -1,0 +1,215 @@
+"""`connect`: a client of this machine's node, which is started if it is not running."""
+
+from __future__ import annotations
+
+import atexit
+import os
+import sys
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Final
+
+from ...base.clock import is_valid_duration_s
+from ...base.files import wrap_os_errors
+from ...base.portable import require_posix
+from ...client import local_socket
+from ...client.blocking.client import Client
+from ...client.wire import parse_problem
+from ...config.model import Config
+from ...errors import NodeFault, NotApplied, Unreachable, UsageError
+from ...raft.datadir.checks import check_no_foreign_files, create_data_directory
+from ..opening import MemberArguments, resolve_config
+from .request import build_request
+from .run_directory import DIRECTORY_NAME, NodeRequest, RunDirectory
+from .supervisor import NODE_PROGRAM, NodeSupervisor
+
+START_TIMEOUT_S: Final = 120.0  # A node with a large state needs a while to load it.
+_LAUNCHES_MAX: Final = 5
+_POLL_S: Final = 0.05
+_PROBE_TIMEOUT_S: Final = 1.0
+
+
+class _SupervisingClient(Client):
+    """A client that keeps its node running until it is closed."""
+
+    def __init__(self, address: str, supervisor: NodeSupervisor) -> None:
+        super().__init__([address])
+        self._supervisor = supervisor
+        # A recycled worker hands its tasks and elections over, instead of letting them expire.
+        atexit.register(self.close)
+
+    def close(self) -> None:
+        atexit.unregister(self.close)
+        try:
+            super().close()
+        finally:
+            self._supervisor.close()
+
+
+def connect(
+    config: str | Path | None = None,
+    *,
+    data_dir: str | Path | None = None,
+    key_file: str | Path | None = None,
+    listen: str | None = None,
+    peers: Sequence[str] | None = None,
+    name: str | None = None,
+    advertise: str | None = None,
+    backup: str | Path | None = None,
+    socket: bool = True,
+    bootstrap: bool = False,
+    extensions: Sequence[str] = (),
+    wait_s: float = 30.0,
+) -> Client:
+    """Return a client of this machine's node, and start that node if it is not running.
+
+    Call it in every worker of a service, before or after forking. The node runs in a process of its
+    own, which the workers restart if it dies. It exits 30 seconds after the last client was closed
+    or its process ended. A call with other arguments, another release, or a changed configuration
+    file or extension replaces the node. A node that something else started, such as `heroctl
+    server`, is used as it is, and never restarted.
+
+    The call blocks until the node has started, and then until it has a quorum or `wait_s` has
+    elapsed. It raises the errors of `ControlPlane.open`.
+
+    Args:
+        config: The path of a configuration file. Omit it to use the next arguments.
+        data_dir: The data directory.
+        key_file: The backup key file. Every member needs the same key.
+        listen: The HOST:PORT on which this member listens for its peers.
+        peers: The addresses of all members, as for `ControlPlane.open`.
+        name: The name of this member.
+        advertise: This member's entry in `peers`, if it cannot be found otherwise.
+        backup: The destination of backups: `s3://BUCKET/PREFIX/` or an existing directory.
+        socket: Ignored, because this node always opens its Unix socket.
+        bootstrap: Whether a server without peers may create a new cluster in an empty directory.
+        extensions: The application's own replicated tables, each as `"module:attribute"`. The node
+            imports these modules, so they must not call `connect` themselves.
+        wait_s: The maximum number of seconds to wait for a quorum.
+
+    Returns:
+        A client with an operator's permissions. It is closed when the process exits.
+
+    Raises:
+        ConfigError: The configuration is invalid.
+        UsageError: An argument is invalid, or the data directory belongs to another user.
+        Busy: A process that has no Unix socket is using the data directory.
+        NodeFault: The node's process could not be started.
+        Unreachable: The node did not start within two minutes.
+    """
+    require_posix("running a node")
+    _check_call(config, wait_s)
+    member = MemberArguments(listen, peers, name, advertise)
+    node_config, _ = resolve_config(config, data_dir, key_file, member, backup)
+    request = build_request(
+        {"config": config, "data_dir": data_dir, "key_file": key_file, "backup": backup}
+        | {"listen": listen, "peers": peers, "name": name, "advertise": advertise}
+        | {"bootstrap": bool(bootstrap)},
+        extensions,
+    )
+    socket_path = node_config.socket_path().absolute()
+    directory = RunDirectory(node_config.node.data_dir.absolute() / DIRECTORY_NAME)
+    with wrap_os_errors(directory.path):
+        if _has_external_node(directory, socket_path):
+            client = Client([f"unix:{socket_path}"])
+            _wait_for_quorum(client, wait_s)
+            return client
+        _create_run_directory(directory.path)
+        supervisor = NodeSupervisor(directory, request)
+        client = _SupervisingClient(f"unix:{socket_path}", supervisor)
+        try:
+            _start_node(directory, supervisor, request, socket_path)
+            _wait_for_quorum(client, wait_s, lambda: _raise_recent_failure(directory, request))
+        except BaseException:
+            client.close()
+            raise
+    supervisor.start()
+    return client
+
+
+def _check_call(config: object, wait_s: object) -> None:
+    if getattr(getattr(sys.modules["__main__"], "__spec__", None), "name", "") == NODE_PROGRAM:
+        raise UsageError(
+            "the module of an extension calls connect() when the node imports it",
+            hint="move the extension to a module of its own",
+        )
+    if isinstance(config, Config):
+        raise UsageError("connect() takes the path of a configuration file, not a Config")
+    if not is_valid_duration_s(wait_s):
+        raise UsageError(f"wait_s is {wait_s!r}, not a number of seconds")
+
+
+def _has_external_node(directory: RunDirectory, socket_path: Path) -> bool:
+    """Check whether a node that no worker started is listening on the socket."""
+    # Check the lock twice, because a worker's node may start or exit in between.
+    return not directory.has_node() and _is_listening(socket_path) and not directory.has_node()
+
+
+def _is_listening(socket_path: Path) -> bool:
+    try:
+        local_socket.connect(socket_path, _PROBE_TIMEOUT_S).close()
+    except OSError:
+        return False
+    return True
+
+
+def _create_run_directory(path: Path) -> None:
+    """Create the directory, and check that no other user controls what the workers will execute."""
+    data_dir = path.parent
+    check_no_foreign_files(data_dir)
+    create_data_directory(data_dir)
+    if (owner := data_dir.stat().st_uid) not in (0, os.geteuid()):
+        raise UsageError(f"{data_dir} belongs to user {owner}", hint="run the service as that user")
+    path.mkdir(mode=0o700, exist_ok=True)
+    status = path.lstat()
+    if status.st_uid != os.geteuid() or status.st_mode & 0o022:
+        raise UsageError(
+            f"{path} can be changed by another user", hint="stop the service and delete it"
+        )
+
+
+def _start_node(
+    directory: RunDirectory, supervisor: NodeSupervisor, request: NodeRequest, socket_path: Path
+) -> None:
+    """Make `request` the newest, and wait until its node, or that of a newer one, is listening."""
+    _raise_recent_failure(directory, request)
+    directory.write_request(request)
+    deadline_s, launches = time.monotonic() + START_TIMEOUT_S, 0
+    hint = f"see {directory.log_file}"
+    while time.monotonic() < deadline_s:
+        has_node = directory.has_node()  # Read it first: a node records its failure, then exits.
+        _raise_recent_failure(directory, request)
+        newest, outcome = directory.read_request() or request, directory.read_outcome()
+        if outcome is not None and outcome.fingerprint == newest.fingerprint:
+            if outcome.problem is None and has_node and _is_listening(socket_path):
+                return
+            if outcome.problem is not None and newest.fingerprint != request.fingerprint:
+                directory.write_request(newest := request)  # A newer caller has failed.
+        if not has_node:
+            if (launches := launches + 1) > _LAUNCHES_MAX:
+                raise NodeFault("the node's process keeps exiting while it starts", hint=hint)
+            supervisor.launch(newest)
+        time.sleep(_POLL_S)
+    raise Unreachable(f"the node did not start within {START_TIMEOUT_S:g} s", hint=hint)
+
+
+def _raise_recent_failure(directory: RunDirectory, request: NodeRequest) -> None:
+    outcome = directory.read_outcome()
+    is_own = outcome is not None and outcome.fingerprint == request.fingerprint
+    if outcome is not None and is_own and outcome.is_recent_failure(time.time()):
+        raise parse_problem(outcome.problem)
+
+
+def _wait_for_quorum(
+    client: Client, wait_s: float, check_node: Callable[[], None] = lambda: None
+) -> None:
+    """Wait up to `wait_s` seconds until the node is ready. `check_node` raises if it has failed."""
+    deadline_s = time.monotonic() + wait_s
+    while (remaining_s := deadline_s - time.monotonic()) > 0:
+        try:
+            client.within(min(remaining_s, _PROBE_TIMEOUT_S)).get("/readyz")
+            return
+        except (NotApplied, NodeFault, Unreachable):
+            check_node()
+            time.sleep(_POLL_S)

@@ -1,0 +1,146 @@
+"""The files through which workers and their node process coordinate, in DATA_DIR/workers/.
+
+    request.json   the release and arguments of the newest caller of `connect`
+    status.json    the outcome of the latest start
+    node.lock      locked by the node process
+    users.lock     locked, shared, by every process that uses the node
+    node.log       the output of the node process
+
+The kernel releases the locks of a process that dies, so none of these files needs cleaning up.
+Several releases may use them at the same time, so their fields must stay compatible.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import threading
+from contextlib import suppress
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from typing import Any, Final
+
+from ...base import portable
+
+DIRECTORY_NAME: Final = "workers"
+RETRY_DELAY_S: Final = 2.0  # A start that has failed is not repeated sooner.
+
+
+@dataclass(frozen=True, slots=True)
+class NodeRequest:
+    """Everything that is needed to start the node of a caller of `connect`.
+
+    Attributes:
+        fingerprint: A digest of the release, arguments, configuration and extensions. A running
+            node is replaced if it changes.
+        python: The caller's interpreter.
+        import_path: The caller's `sys.path`.
+        working_directory: The caller's working directory.
+        arguments: The arguments of `ControlPlane.open`, as JSON values.
+        extensions: The extensions, as `module:attribute`.
+    """
+
+    fingerprint: str
+    python: str
+    import_path: list[str]
+    working_directory: str
+    arguments: dict[str, Any]
+    extensions: list[str]
+
+
+@dataclass(frozen=True, slots=True)
+class NodeOutcome:
+    """The result of starting a request. `problem` is the problem document of a failure."""
+
+    fingerprint: str
+    time_s: float
+    problem: dict[str, Any] | None = None
+
+    def is_recent_failure(self, now_s: float) -> bool:
+        """Check whether the node failed so recently that it should not be started again yet."""
+        return self.problem is not None and 0 <= now_s - self.time_s < RETRY_DELAY_S
+
+
+class RunDirectory:
+    """The coordination files of one node. Methods raise OSError."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self.log_file = path / "node.log"
+
+    def read_request(self) -> NodeRequest | None:
+        fields = self._read_json("request.json")
+        return None if fields is None else NodeRequest(**fields)
+
+    def write_request(self, request: NodeRequest) -> None:
+        self._write_json("request.json", asdict(request))
+
+    def read_outcome(self) -> NodeOutcome | None:
+        fields = self._read_json("status.json")
+        return None if fields is None else NodeOutcome(**fields)
+
+    def write_outcome(self, outcome: NodeOutcome) -> None:
+        self._write_json("status.json", asdict(outcome))
+
+    def clear_outcome(self) -> None:
+        (self.path / "status.json").unlink(missing_ok=True)
+
+    def try_become_node(self) -> bool:
+        """Try to take the node's lock until this process exits.
+
+        Unlike flock, this kind of lock can be tested without taking it, and no fork inherits it.
+        """
+        fd = self._open_lock_file("node.lock")
+        try:
+            os.lockf(fd, os.F_TLOCK, 0)
+        except (BlockingIOError, PermissionError):
+            os.close(fd)
+            return False
+        return True
+
+    def has_node(self) -> bool:
+        """Check whether a node process exists. Calling this in that process would unlock it."""
+        try:
+            fd = os.open(self.path / "node.lock", os.O_RDWR | os.O_NOFOLLOW)
+        except FileNotFoundError:
+            return False
+        try:
+            os.lockf(fd, os.F_TEST, 0)
+        except (BlockingIOError, PermissionError):
+            return True
+        finally:
+            os.close(fd)
+        return False
+
+    def try_register_user(self) -> int | None:
+        """Return a descriptor that counts as a user while it is open, also in forked children.
+
+        Return None if the node is checking for users at this moment.
+        """
+        fd = self._open_lock_file("users.lock")
+        if portable.try_lock(fd, shared=True):
+            return fd
+        os.close(fd)
+        return None
+
+    def has_users(self) -> bool:
+        fd = self._open_lock_file("users.lock")
+        try:
+            return not portable.try_lock(fd)
+        finally:
+            os.close(fd)
+
+    def _open_lock_file(self, name: str) -> int:
+        return os.open(self.path / name, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+
+    def _read_json(self, name: str) -> Any:
+        # The files are not synced, so a power failure may leave one empty.
+        with suppress(FileNotFoundError, ValueError):
+            return json.loads((self.path / name).read_bytes())
+        return None
+
+    def _write_json(self, name: str, fields: object) -> None:
+        # Unlike `write_atomic`, this allows concurrent writers. The last one wins.
+        partial = self.path / f"{name}.{os.getpid()}.{threading.get_ident()}"
+        partial.write_text(json.dumps(fields), encoding="utf-8")
+        partial.replace(self.path / name)

@@ -1,0 +1,126 @@
+"""The process that runs the node for the callers of `connect`.
+
+Usage: `python -m heroctl_core.node_process DATA_DIR/workers`. The command returns as soon as a
+node process holds the lock in that directory. The node continues in the background.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import signal
+import sys
+import time
+from logging.handlers import RotatingFileHandler
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from . import limits
+from .base import portable
+from .errors import HeroctlError, NodeFault
+from .interpreter import freeze_gc, let_threads_alternate, suspend_gc
+from .node.workers.run_directory import NodeOutcome, NodeRequest, RunDirectory
+
+if TYPE_CHECKING:
+    from .control_plane import ControlPlane
+
+LINGER_S: Final = 30.0  # A server may recycle all of its workers at the same time.
+TERMINATION_GRACE_S: Final = 10.0  # Workers that are stopped too need the node to release locks.
+_POLL_S: Final = 0.25
+_LOG_BYTES: Final = 10 * limits.MIB
+
+log = logging.getLogger("heroctl.workers")
+
+
+def decide_exit(unused_s: float, since_signal_s: float | None) -> str | None:
+    """Return the reason for the node to exit, or None if it must keep running.
+
+    Args:
+        unused_s: The time for which the node has had no user, or 0 while it has one.
+        since_signal_s: The time since it was asked to stop, or None if it was not.
+    """
+    if since_signal_s is not None and (unused_s > 0 or since_signal_s >= TERMINATION_GRACE_S):
+        return "it received a signal"
+    return f"it has had no user for {LINGER_S:g} s" if unused_s >= LINGER_S else None
+
+
+def _detach_as_node(directory: RunDirectory) -> bool:
+    """Fork, and return True only in a child that has taken the node's lock.
+
+    The parent exits, so the node is not the child of a worker, which would have to reap it.
+    """
+    read_fd, write_fd = os.pipe()
+    if os.fork():
+        os.close(write_fd)
+        os.read(read_fd, 1)  # This returns when the child has tried the lock.
+        return False
+    is_node = directory.try_become_node()
+    os.close(read_fd)
+    os.close(write_fd)
+    return is_node
+
+
+def _open_node(request: NodeRequest) -> ControlPlane:
+    # A process that loses the race for the lock exits without these slow imports.
+    with suspend_gc():
+        from .control_plane import ControlPlane
+        from .node.workers.request import load_extensions
+
+        portable.raise_open_file_limit()
+        let_threads_alternate()
+        extensions = load_extensions(request.extensions)
+        node = ControlPlane.open(**request.arguments, socket=True, extensions=extensions, wait_s=0)
+        freeze_gc()
+    return node
+
+
+def _serve(directory: RunDirectory, request: NodeRequest, signals_s: list[float]) -> None:
+    """Run the node until it is no longer needed, or raise the error that stopped it."""
+    with _open_node(request) as node:
+        directory.write_outcome(NodeOutcome(request.fingerprint, time.time()))
+        log.info("the node has started, pid %d", os.getpid())
+        used_s, reason = time.monotonic(), None
+        while reason is None:
+            time.sleep(_POLL_S)
+            if node.fault is not None:
+                raise node.fault
+            now_s = time.monotonic()
+            used_s = now_s if directory.has_users() else used_s
+            reason = decide_exit(now_s - used_s, now_s - signals_s[0] if signals_s else None)
+            if (directory.read_request() or request).fingerprint != request.fingerprint:
+                reason = "a caller needs another release or other arguments"
+        log.info("the node is stopping, because %s", reason)
+
+
+def _record_failure(directory: RunDirectory, request: NodeRequest, error: Exception) -> None:
+    from .server.wire import build_problem_document
+
+    if not isinstance(error, HeroctlError):
+        message = f"the node's process failed: {type(error).__name__}: {error}"
+        error = NodeFault(message, hint=f"see {directory.log_file}")
+    problem = build_problem_document(error)
+    directory.write_outcome(NodeOutcome(request.fingerprint, time.time(), problem))
+
+
+def _main() -> None:
+    directory = RunDirectory(Path(sys.argv[1]))
+    signals_s: list[float] = []
+    if not _detach_as_node(directory) or (request := directory.read_request()) is None:
+        return
+    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+        signal.signal(number, lambda *_: signals_s.append(time.monotonic()))
+    directory.clear_outcome()
+    handler = RotatingFileHandler(directory.log_file, maxBytes=_LOG_BYTES, backupCount=1)
+    logging.basicConfig(
+        format="%(asctime)s %(levelname)s %(name)s: %(message)s", handlers=[handler]
+    )
+    log.setLevel(logging.INFO)
+    try:
+        _serve(directory, request, signals_s)
+    except Exception as error:
+        _record_failure(directory, request, error)
+        raise
+
+
+if __name__ == "__main__":
+    _main()

@@ -1,0 +1,169 @@
+"""`heroctl_core.connect` with real node processes. tests/system runs it under web servers."""
+
+from __future__ import annotations
+
+import inspect
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from heroctl_core import (
+    Busy,
+    Client,
+    Config,
+    ConfigError,
+    ControlPlane,
+    UsageError,
+    WrongKey,
+    connect,
+    generate_key_file,
+)
+from heroctl_core.node_process import decide_exit
+from tests.harness.polling import wait
+from tests.harness.worker_nodes import find_node_processes, list_started_nodes, stop_node
+
+ROOT = Path(__file__).parents[2]
+EXTENSION = """
+from heroctl_core import Extension
+MARK = Extension("mark", lambda rows, payload, stamp: {"release": b"%s"}, 1)
+"""
+
+
+@pytest.fixture
+def state(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+    """Return the path of a data directory, whose node is stopped after the test."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path)
+    yield tmp_path / "state"
+    stop_node(tmp_path / "state")
+    sys.modules.pop("own_tables", None)
+
+
+def test_node_is_shared_restarted_and_replaced_once(state: Path) -> None:
+    generate_key_file("key")
+    generate_key_file("other.key")
+    Path("own_tables.py").write_text(EXTENSION % "old")
+    options: dict[str, Any] = {"key_file": "key", "extensions": ["own_tables:MARK"]}
+    with connect(data_dir="state", **options) as old, old.lock("held", ttl_s=60) as lock:
+        connect(data_dir=state, **options).close()
+        old.secrets.put("password", b"x")
+        old.extensions["mark"].call(b"")
+        assert old.extensions["mark"].get("release") == b"old"
+        (first,) = list_started_nodes(state)
+
+        os.kill(first, signal.SIGKILL)
+        wait(lambda: len(list_started_nodes(state)) == 2)  # No request is needed for that.
+        assert old.secrets.get("password").value == b"x"
+
+        Path("own_tables.py").write_text(EXTENSION % "newer")
+        connect(data_dir="state", **options).close()
+        old.extensions["mark"].call(b"")
+        assert old.extensions["mark"].get("release") == b"newer"
+        assert len(list_started_nodes(state)) == 3
+
+        # A caller whose node cannot start gets the error, and the others get their node back.
+        with pytest.raises(WrongKey):
+            connect(data_dir="state", **{**options, "key_file": "other.key"})
+        assert wait(lambda: old.secrets.get("password")).value == b"x"
+        assert old.locks.get("held").revision == lock.fence
+        os.kill(list_started_nodes(state)[-1], signal.SIGTERM)
+    wait(lambda: not find_node_processes(state))
+    with ControlPlane.open(data_dir=state, key_file="key") as node:
+        assert not node.locks.list()  # The node stayed until the lock was released.
+
+
+def test_exiting_parent_hands_over_and_its_fork_keeps_the_node_running(state: Path) -> None:
+    program = """
+import os, sys, heroctl_core
+from tests.harness.polling import wait
+cp = heroctl_core.connect(data_dir="state")
+cp.task("yearly", "0 0 1 1 *")(lambda: None)
+wait(cp.locks.list)
+if os.fork() == 0:
+    sys.stdin.read()
+"""
+    command, env = [sys.executable, "-c", program], {**os.environ, "PYTHONPATH": str(ROOT)}
+    with subprocess.Popen(command, stdin=subprocess.PIPE, env=env) as parent:
+        assert parent.wait() == 0
+        os.kill(list_started_nodes(state)[0], signal.SIGKILL)
+        with Client(f"unix:{state}/heroctl.sock").within(60) as client:
+            assert client.locks.list() == []
+        wait(lambda: len(list_started_nodes(state)) == 2)
+
+
+def test_running_node_is_used_as_it_is(state: Path) -> None:
+    with ControlPlane.open(data_dir=state, socket=True) as node, connect(data_dir=state) as client:
+        client.settings.put("a", 1)
+        assert node.settings.get("a").value == 1
+    assert not (state / "workers").exists()
+
+
+def test_directory_in_use_without_a_socket_is_busy(state: Path) -> None:
+    with ControlPlane.open(data_dir=state), pytest.raises(Busy, match="is in use by"):
+        connect(data_dir=state)
+
+
+def test_extension_module_must_not_connect(state: Path) -> None:
+    program = EXTENSION % "" + "import heroctl_core, sys\n"
+    program += "if 'pytest' not in sys.modules: heroctl_core.connect(data_dir='state')"
+    Path("own_tables.py").write_text(program)
+    with pytest.raises(UsageError, match="calls connect"):
+        connect(data_dir=state, extensions=["own_tables:MARK"])
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ({"data_dir": None}, "needs a configuration or data_dir"),
+        ({"data_dir": "."}, "is not a HeroCtl data directory"),
+        ({"data_dir": None, "config": Config()}, "the path of a configuration file"),
+        ({"listen": "127.0.0.1:1"}, "need key_file"),
+        ({"listen": "nowhere", "key_file": "key"}, "nowhere"),
+        ({"wait_s": "long"}, "not a number of seconds"),
+        ({"extensions": "tables:A"}, "must be a list"),
+        ({"extensions": [object()]}, 'form "module:attribute"'),
+        ({"extensions": ["__main__:A"]}, 'form "module:attribute"'),
+        ({"extensions": ["missing:A"]}, "No module named 'missing'"),
+        ({"extensions": ["os:sep"]}, "is a str, not an Extension"),
+    ],
+)
+def test_invalid_call_creates_nothing(state: Path, arguments: dict[str, Any], message: str) -> None:
+    Path("file").touch()
+    with pytest.raises((UsageError, ConfigError), match=message):
+        connect(**{"data_dir": state, **arguments})
+    assert os.listdir() == ["file"]
+
+
+def test_directory_that_others_can_change_is_refused(state: Path) -> None:
+    (state / "workers").mkdir(parents=True)
+    (state / "workers").chmod(0o777)
+    with pytest.raises(UsageError, match="can be changed by another user"):
+        connect(data_dir=state)
+
+
+def test_connect_takes_the_arguments_of_open() -> None:
+    names = list(inspect.signature(connect).parameters)
+    assert names == list(inspect.signature(ControlPlane.open).parameters)
+
+
+@pytest.mark.parametrize(
+    ("unused_s", "since_signal_s", "exits"),
+    [
+        (0, None, False),
+        (29, None, False),
+        (30, None, True),
+        (0, 9, False),
+        (0, 10, True),
+        (1, 0, True),
+    ],
+)
+def test_node_exits_when_unused_or_signaled(
+    unused_s: float, since_signal_s: float | None, exits: bool
+) -> None:
+    assert (decide_exit(unused_s, since_signal_s) is not None) is exits
