@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from heroctl_core import build_path
-from heroctl_core.base.formatting import quote_last_argument
 from heroctl_core.errors import HeroctlError, NotApplied, Unreachable, UsageError
+from heroctl_core.toolkit.text import quote_last_argument
 from heroctl_core.values.job_spec import is_run_by_heroctl
 from heroctl_core.values.job_status import JobStatus, derive_status
 
@@ -74,8 +74,7 @@ def _print_status(name: str, status: JobStatus) -> None:
 
 @click.command(
     "wait",
-    help="Wait until all replicas of a job are ready in its current version. Fail if its rollout "
-    "fails or the job is held.",
+    help="Wait until a job is stable. Fail if its rollout fails or the job is held.",
 )
 @add_name_argument("job")
 @click.option(

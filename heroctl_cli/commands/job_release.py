@@ -79,22 +79,22 @@ def _resume_matching_jobs(client: Client) -> None:
 
 
 @click.command(
-    "adopt", help="After a restore, store the version of a job that runs. Nothing is restarted."
+    "adopt", help="Store the running version of a job after a restore. Nothing is restarted."
 )
 @add_name_argument("job")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @connection.add_connection_options
 def adopt_job(addr: str | None, name: str, *, yes: bool) -> None:
-    from heroctl_core.config.yaml_text import dump
     from heroctl_core.orchestration.inventory import Inventory
     from heroctl_core.orchestration.machines import list_unreported
+    from heroctl_core.toolkit.documents import dump_yaml
 
     with connection.connect(addr) as client:
         job = client.jobs.get(name, default=None)
         inventory = Inventory.read(client)
         spec = inventory.build_running_spec(name)
         output.print_notice(f"job {name} runs on {', '.join(inventory.find_digests(name))} as:")
-        output.print_notice(dump(spec).rstrip())
+        output.print_notice(dump_yaml(spec).rstrip())
         if unreported := list_unreported(inventory.machines):
             output.warn(f"it may also run on {', '.join(unreported)}: no report since the restore")
         output.confirm("This spec comes from an agent. Store it as the job?", yes=yes)
