@@ -274,9 +274,6 @@ class DataDirTarget:
     def switch(self, plan: RestorePlan, over: TargetState | None = None) -> bool:
         """Make the new generation current. This always succeeds, as there are no writers."""
         self._data_dir.make_current(self._build_generation_header(plan))
-        if not self._is_running:  # A running node maintains its copy itself.
-            row, cluster = self._shared_row, (plan.cluster_id, plan.cluster_name)
-            write_copy(self._data_dir.path, None if row is None else StoredRow(row, cluster))
         files.chown_to_match_owner(self._data_dir.path, self._data_dir.path)
         return True
 
@@ -285,7 +282,14 @@ class DataDirTarget:
         return before
 
     def write_receipt(self, receipt: Mapping[str, Any]) -> None:
-        """Write receipt.json, which marks the restore as complete."""
+        """Update the files that mirror the new generation, then mark the restore as complete.
+
+        This is the only step of a run that finishes an interrupted restore.
+        """
+        if not self._is_running:  # A running node maintains these files itself.
+            self._data_dir.copy_cluster_id_to_identity_file()
+            row, cluster = self._shared_row, (receipt["cluster_id"], self._cluster_name)
+            write_copy(self._data_dir.path, None if row is None else StoredRow(row, cluster))
         write_json(self._data_dir.path / RECEIPT_FILE, receipt)
         files.chown_to_match_owner(self._data_dir.path, self._data_dir.path)
 

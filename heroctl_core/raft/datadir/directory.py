@@ -233,9 +233,9 @@ class DataDirectory:
         files.write_atomic(self.path / "CURRENT", f"{header.directory_name}\n".encode())
         self._markers.clear()
         self.reload()
-        self._copy_cluster_id_to_identity_file()
+        self.copy_cluster_id_to_identity_file()
 
-    def _copy_cluster_id_to_identity_file(self) -> None:
+    def copy_cluster_id_to_identity_file(self) -> None:
         """Copy the header's cluster id into node.json.
 
         This keeps a directory whose CURRENT was lost from being mistaken for an empty one.
@@ -390,7 +390,7 @@ class DataDirectory:
         self.check_not_removed()
         self._recover_restore_receipt()
         self.finish_leaving_generation()
-        self._copy_cluster_id_to_identity_file()
+        self.copy_cluster_id_to_identity_file()
         with files.wrap_os_errors(self.spool):
             # The process may be killed right after this.
             shutil.rmtree(self.spool, ignore_errors=True)
