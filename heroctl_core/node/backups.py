@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from ..backup.continuous.lag import LagSummary, compute_recovery_point
@@ -277,6 +278,8 @@ class NodeBackups:
     def _create_backup_config_comparison(self) -> BackupConfigCheck:
         block = self._config.backup
         name, is_default = self._config.node.name, block == Backup()
+        if self._config.cluster.shared:  # Each node says where it keeps its copy of the key.
+            block = replace(block, encryption_key_file=())
         return BackupConfigCheck(
             self._replicator,
             self._backups,
