@@ -1,24 +1,27 @@
-"""Demonstrate recovery from site loss, with only a bucket and the backup key left.
+"""Demonstrate setup, and recovery from site loss with only the recovery kit and a bucket left.
 
-Three real nodes back up continuously to a real S3 server over TLS. All their data is deleted while
-clients are writing. Three new machines with different names and addresses then follow the steps in
-docs/how-to/runbooks.md.
+Three real nodes back up continuously to a real S3 server over TLS. All their files are deleted
+while clients are writing. Three new machines with other addresses then follow the disaster recovery
+runbook in docs/how-to/runbooks.md.
 """
 
 from __future__ import annotations
 
 import argparse
+import json
 import os
+import shlex
 import shutil
 import subprocess
 import sys
 import tempfile
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import Any, Final
 
 import yaml
 from demo import last_writes, state
-from demo.last_writes import LastWrites
 from demo.screen import (
     DemoFailed,
     Stopwatch,
@@ -28,172 +31,234 @@ from demo.screen import (
     run_to_exit_code,
     say,
 )
-from demo.state import CatalogState
 
-from benchmarks.filled import CLUSTER, fill_directories
-from heroctl_cli.cluster.local_cluster import LocalCluster
+from benchmarks.filled import job_name, job_spec, secret_name
+from heroctl_core import Client
+from heroctl_core.base.files import write_atomic
 from heroctl_core.errors import HeroctlError
+from tests.harness.minio_server import run_minio
 from tests.harness.s3_server import S3Server, s3_server
-from tests.harness.write_record import EVERY_S, PREFIX
+from tests.harness.site import Machine, Site, find_loopback_addresses
+from tests.harness.write_record import PREFIX
+from tests.system.namespaces import HUB_IP, Namespaces
 
 CATALOGUE: Final = Path(__file__).resolve().parents[1] / "examples" / "catalogue"
 HEROCTL: Final = Path(sys.executable).with_name("heroctl")
+CLUSTER: Final = "prod"
+DESTINATION: Final = "s3-1"  # The name that heroctl init gives to the bucket.
+OLD_MACHINES: Final = ("old-1", "old-2", "old-3")
+NEW_MACHINES: Final = ("new-1", "new-2", "new-3")
 SECRETS: Final = 100
+EVERY_S: Final = 5  # The interval of continuous backup.
 
 
 class RebuildDemo:
-    """The steps of the demo. The old site, key vault and new site are in `directory`."""
+    """The steps of the demo. Both sites and the operator's vault are in `directory`."""
 
-    def __init__(self, directory: Path, bucket: S3Server) -> None:
-        self.datacenter, self.elsewhere = directory / "datacenter", directory / "elsewhere"
-        self.vault = directory / "vault.key"
-        self.backup: dict[str, dict[str, Any]] = {
-            "backup": {
-                "enabled": True,
-                "schedule": "0 3 * * *",
-                "continuous": {"every_s": EVERY_S},
-                "storage": yaml.safe_load(bucket.format_yaml_entry("far", "cluster-prod/"))
-                | {"offsite": True},
-            }
-        }
+    def __init__(self, directory: Path, bucket: S3Server, network: Namespaces | None) -> None:
+        self.directory, self.bucket, self.network = directory, bucket, network
+        self.kit, self.credentials = directory / "kit.txt", directory / "s3.env"
+        self.ca_file = directory / "ca.crt"
         self.watch = Stopwatch()
+        lines = f"AWS_ACCESS_KEY_ID={bucket.access_key_id}\n"
+        lines += f"AWS_SECRET_ACCESS_KEY={bucket.secret_access_key}\n"
+        write_atomic(self.credentials, lines.encode())
 
     def run(self, jobs: int) -> None:
         """Run every step, and raise DemoFailed as soon as one goes wrong."""
-        self.fill(jobs)
-        before, written = self.back_up_and_write()
-        print_heading("Site loss: every node, disk and server.yaml is destroyed")
-        print_command(f"rm -rf {self.datacenter}")
-        shutil.rmtree(self.datacenter)
-        self.elsewhere.mkdir(mode=0o700)
-        shutil.copy(self.vault, self.elsewhere / "backup.key")
-        with LocalCluster(
-            self.elsewhere, name=CLUSTER, node_prefix="new", tls=True, blocks=self.backup
-        ) as cluster:
-            self.rebuild(cluster)
-            print_heading("Check for lost data")
-            written.report_loss(cluster)
-            state.compare(cluster, before, ignored_prefix=PREFIX)
-            self.resume_backups(cluster)
+        with self.create_site("datacenter", OLD_MACHINES) as old:
+            self.set_up(old)
+            self.change_settings(old)
+            token = self.fill(old, jobs)
+            settings = read_shared_settings(old.machines[0])
+            with old.machines[0].client() as client:
+                before = state.capture(client)
+            say(f"the cluster contains {state.format_counts(before)}")
+            written = last_writes.write_until_killed(old, EVERY_S)
+        self.destroy(old)
+        with self.create_site("elsewhere", NEW_MACHINES) as new:
+            self.rebuild(new)
+            print_heading("Check the data, the settings and the clients")
+            written.report_loss(new)
+            state.compare(new, before, ignored_prefix=PREFIX)
+            for machine in new.machines:
+                self.check_settings_and_trust(machine, settings, token)
+            wait_for_backup(new)
+            run_heroctl(new.machines[0], "snapshot", "list", "--dest", DESTINATION)
+            run_heroctl(new.machines[0], "status")
         print_heading("Timings")
         self.watch.print_table()
 
-    def fill(self, jobs: int) -> None:
-        """Create a cluster with `jobs` jobs and the example catalog, without backups."""
-        print_heading("Start three nodes, and keep a copy of the backup key in a vault")
-        with LocalCluster(self.datacenter, name=CLUSTER, tls=True) as cluster:
-            shutil.copy(cluster.key_file, self.vault)
-            nodes = cluster.nodes.values()
-            fill_directories(
-                {node.name: node.data_dir for node in nodes},
-                {node.name: node.raft for node in nodes},
-                cluster.key_file,
-                jobs,
-                SECRETS,
+    def create_site(self, name: str, machines: tuple[str, ...]) -> Site:
+        """Return three empty machines."""
+        if self.network is None:
+            return Site(self.directory / name, find_loopback_addresses(*machines))
+        site = Site(self.directory / name, {m: self.network.addresses[m] for m in machines})
+        for machine in site.machines:
+            machine.command_prefix = self.network.inside(machine.name)
+        return site
+
+    def set_up(self, site: Site) -> None:
+        """Create a cluster with TLS and continuous backup, with one command per machine."""
+        print_heading("Set up three machines with three commands")
+        first, bucket = site.machines[0], self.bucket
+        with self.watch.time_step("set up a new cluster of three voters"):
+            run_heroctl(
+                first,
+                *("init", "--cluster", CLUSTER, "--address", first.raft, "--kit", self.kit),
+                *("--backup", f"s3://{bucket.bucket}/{CLUSTER}/"),
+                *("--endpoint", bucket.endpoint_url, "--s3-ca-file", bucket.ca_file),
+                *("--s3-credentials", self.credentials),
             )
-            cluster.start()
-            cluster.wait_for_all_voters()
-            run_heroctl(cluster, "apply", "-f", CATALOGUE, last_line_only=True)
+            site.start(first.name)
+            site.wait_ready(first.name)
+            self.join_others(site)
+        wait_for_backup(site)
+        if read_shared_settings(first)["backup"]["continuous"] is None:
+            raise DemoFailed("continuous backup is off")
 
-    def back_up_and_write(self) -> tuple[CatalogState, LastWrites]:
-        """Enable backups, then return the backed-up state and the writes that follow it."""
-        print_heading("Enable backups; the first one starts immediately")
-        with LocalCluster(self.datacenter, name=CLUSTER, tls=True, blocks=self.backup) as cluster:
-            cluster.start()
-            cluster.wait_for_all_voters()
-            with cluster.nodes["node-1"].client() as client:
-                before = state.capture(client)
-                say(f"the cluster contains {state.format_counts(before)}")
-                wait_for_backup(cluster)
-            run_heroctl(cluster, "snapshot", "list", "--dest", "far")
-            return before, last_writes.write_until_killed(cluster)
+    def join_others(self, site: Site) -> None:
+        """Join the other machines to the first one, and wait for three voters."""
+        first, *others = site.machines
+        for machine in others:
+            arguments = ("--key-file", self.kit, *self.list_address_option(machine))
+            run_heroctl(machine, "join", first.raft, *arguments)
+            site.start(machine.name)
+        site.wait_for_all_voters()
 
-    def rebuild(self, cluster: LocalCluster) -> None:
-        """Follow the runbook on machines that have only heroctl, server.yaml and the key."""
-        print_heading("Restore on one new machine, and let the others join")
-        first, *others = cluster.nodes
-        with self.watch.time_step("total time until three nodes are running"):
-            with self.watch.time_step("total time until the first acknowledged write"):
-                self.restore(cluster)
-                with self.watch.time_step("start the node: load, election, write"):
-                    cluster.start(first)
-                    cluster.wait_ready(first)
-                    with cluster.nodes[first].client() as client:
-                        client.request("PUT", "/v1/jobs/first", body={"spec": {}})
-            cluster.start(*others)
-            cluster.wait_for_all_voters()
-        with cluster.nodes[first].client() as client:
-            client.request("DELETE", "/v1/jobs/first")
+    def list_address_option(self, machine: Machine) -> tuple[str, ...]:
+        """Return --address if the machines share one host, and so need ports of their own."""
+        return ("--address", machine.raft) if self.network is None else ()
 
-    def restore(self, cluster: LocalCluster) -> None:
-        """Run the restore command, and time its two phases."""
-        arguments = [
-            "snapshot",
-            "restore",
-            "--latest",
-            "--verbose",
-            "--yes",
-            "--confirm-cluster",
-            CLUSTER,
+    def change_settings(self, site: Site) -> None:
+        """Change the backup schedule and interval of all nodes."""
+        print_heading("Change the backup settings of all nodes")
+        storage = yaml.safe_load(self.bucket.format_yaml_entry(DESTINATION, f"{CLUSTER}/"))
+        backup = {
+            "enabled": True,
+            "schedule": "30 4 * * *",
+            "continuous": {"every_s": EVERY_S},
+            "storage": storage | {"offsite": True},
+        }
+        file = site.directory / "backup.yaml"
+        write_atomic(file, yaml.safe_dump({"backup": backup}).encode())
+        run_heroctl(site.machines[0], "config", "share", file)
+
+    def fill(self, site: Site, jobs: int) -> str:
+        """Load and back up a catalog, save the CA for a client, and return that client's token."""
+        print_heading("Load a catalog, and give a client a token and the CA certificate")
+        first, file = site.machines[0], site.directory / "generated.json"
+        documents: list[dict[str, Any]] = [
+            *({"kind": "job", "name": job_name(n), "spec": job_spec(n)} for n in range(jobs)),
+            *({"kind": "secret", "name": secret_name(n), "value": str(n)} for n in range(SECRETS)),
         ]
-        print_command(f"heroctl {' '.join(arguments)}")
-        with subprocess.Popen(
-            [HEROCTL, *arguments],
-            env=build_environment(cluster),
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            text=True,
-        ) as process:
-            assert process.stdout is not None
-            with self.watch.time_step("find and download the newest archive"):
-                say(process.stdout.readline().rstrip())
-            with self.watch.time_step("verify it and write the new state"):
-                say(process.stdout.read().rstrip().replace("\n", "\n  "))
-        if process.returncode:
-            raise DemoFailed(f"the restore failed with exit code {process.returncode}")
+        write_atomic(file, json.dumps(documents).encode())
+        run_heroctl(first, "apply", "-f", CATALOGUE, "-f", file, last_line_only=True)
+        self.ca_file.write_text(capture_heroctl(first, "tls", "ca"))
+        token = site.make_token().read_text().strip()
+        run_heroctl(first, "backup", "run")
+        return token
 
-    def resume_backups(self, cluster: LocalCluster) -> None:
-        """Confirm that the old nodes are gone, and wait for the new cluster's backup."""
-        print_heading("Confirm that the old machines are gone, so that backups resume")
-        run_heroctl(cluster, "cluster", "resume", "--others-destroyed")
-        wait_for_backup(cluster)
-        run_heroctl(cluster, "snapshot", "list", "--dest", "far")
+    def destroy(self, site: Site) -> None:
+        """Delete all files of the site, and its network if it has one."""
+        print_heading("Site loss: every node, disk, key file and server.yaml is destroyed")
+        print_command(f"rm -rf {site.directory}")
+        shutil.rmtree(site.directory)
+        if self.network is not None:
+            for name in site.nodes:
+                self.network.remove(name)
+
+    def rebuild(self, site: Site) -> None:
+        """Follow the runbook on empty machines, starting with the command in the kit."""
+        print_heading("Recover on three new machines with four commands")
+        first = site.machines[0]
+        (line,) = (line for line in self.kit.read_text().splitlines() if "heroctl recover" in line)
+        words = [self.kit if word == "KIT" else word for word in shlex.split(line)[2:]]
+        with self.watch.time_step("total time from the first command to three voters"):
+            with self.watch.time_step("total time until the first acknowledged write"):
+                with self.watch.time_step("recover: download, ask the old nodes, restore"):
+                    run_heroctl(
+                        first,
+                        *(*words, *self.list_address_option(first)),
+                        *("--s3-credentials", self.credentials),
+                        *("--verbose", "--yes", "--confirm-cluster", CLUSTER),
+                    )
+                site.start(first.name)
+                site.wait_ready(first.name)
+                with first.client() as client:
+                    client.request("PUT", f"/v1/jobs/{PREFIX}first", body={"spec": {}})
+            self.join_others(site)
+        run_heroctl(first, "cluster", "resume", "--others-destroyed")
+
+    def check_settings_and_trust(self, machine: Machine, settings: object, token: str) -> None:
+        """Raise an error unless a new node has the old settings, and accepts the old client."""
+        if read_shared_settings(machine) != settings:
+            raise DemoFailed(f"{machine.name} has other backup or alert settings")
+        with Client(f"https://{machine.api}", token=token, ca_file=self.ca_file) as client:
+            client.get("/v1/jobs", {"limit": 1})
+        say(f"{machine.name}: same settings; the old ca.crt and token work at {machine.api}")
 
 
-def build_environment(cluster: LocalCluster) -> dict[str, str]:
-    """Return the environment of an operator on the cluster's first machine."""
-    node = next(iter(cluster.nodes.values()))
-    return {**os.environ, "HEROCTL_CONFIG": str(node.config_file)}
+def run_heroctl(machine: Machine, *arguments: str | Path, last_line_only: bool = False) -> None:
+    """Run a heroctl command on a machine, and print it with its output."""
+    program, *words = [*machine.command_prefix, HEROCTL, *arguments]
+    shown = f"[{machine.name}] heroctl {shlex.join(map(str, arguments))}"
+    environment = {"HEROCTL_CONFIG": str(machine.config_file)}
+    run(Path(program), words, environment, shown=shown, last_line_only=last_line_only)
 
 
-def run_heroctl(
-    cluster: LocalCluster, *arguments: str | Path, last_line_only: bool = False
-) -> None:
-    """Run a heroctl command on the first machine, and print it with its output."""
-    run(HEROCTL, arguments, build_environment(cluster), last_line_only=last_line_only)
+def capture_heroctl(machine: Machine, *arguments: str) -> str:
+    """Return the output of a heroctl command that needs no network."""
+    environment = os.environ | {"HEROCTL_CONFIG": str(machine.config_file)}
+    return subprocess.check_output([HEROCTL, *arguments], env=environment, text=True)
 
 
-def wait_for_backup(cluster: LocalCluster) -> None:
+def read_shared_settings(machine: Machine) -> dict[str, Any]:
+    """Return the effective backup and alert settings of a machine, without its key's path."""
+    config = json.loads(capture_heroctl(machine, "config", "show", "-o", "json"))
+    return {"backup": config["backup"] | {"encryption_key_file": None}, "alerts": config["alerts"]}
+
+
+def wait_for_backup(site: Site) -> None:
     """Wait until a scheduled backup is in the bucket and has been verified."""
-    with next(iter(cluster.nodes.values())).client() as client:
+    with site.machines[0].client() as client:
 
         def is_stored() -> bool:
             runs = client.get("/v1/backup/runs").body["items"]
-            return any(run["copies"].get("far", {}).get("state") == "ok" for run in runs)
+            return any(run["copies"].get(DESTINATION, {}).get("state") == "ok" for run in runs)
 
-        cluster.wait(is_stored, "a backup is in the bucket")
+        site.wait(is_stored, "a backup is in the bucket")
 
 
-def run_demo(jobs: int) -> None:
+@contextmanager
+def provide_infrastructure(
+    directory: Path, *, namespaces: bool
+) -> Iterator[tuple[S3Server, Namespaces | None]]:
+    """Run the S3 server and, with `namespaces`, a private network for it and all machines."""
+    directory.mkdir()
+    with ExitStack() as stack:
+        if not namespaces:
+            yield stack.enter_context(s3_server(directory)), None
+            return
+        network = stack.enter_context(closing(Namespaces([*OLD_MACHINES, *NEW_MACHINES])))
+        network.make()
+        network.enter_hub()
+        os.environ["no_proxy"] = HUB_IP  # A proxy cannot be reached from this network.
+        yield stack.enter_context(run_minio(directory, HUB_IP)).server, network
+
+
+def run_demo(jobs: int, *, namespaces: bool) -> None:
     """Run the demo in a temporary directory."""
-    with tempfile.TemporaryDirectory(prefix="heroctl-rebuild-") as name:
-        directory = Path(name)
-        (directory / "provider").mkdir()
-        with s3_server(directory / "provider") as bucket:
-            try:
-                RebuildDemo(directory, bucket).run(jobs)
-            except HeroctlError as error:
-                raise DemoFailed(str(error)) from error
+    if namespaces and os.geteuid() != 0:
+        raise DemoFailed("--namespaces needs root")
+    with (
+        tempfile.TemporaryDirectory(prefix="heroctl-rebuild-") as name,
+        provide_infrastructure(Path(name, "provider"), namespaces=namespaces) as (bucket, network),
+    ):
+        try:
+            RebuildDemo(Path(name), bucket, network).run(jobs)
+        except HeroctlError as error:
+            raise DemoFailed(str(error)) from error
 
 
 def main() -> int:
@@ -202,8 +267,13 @@ def main() -> int:
     parser.add_argument(
         "--jobs", type=int, default=1000, help="number of jobs besides the examples"
     )
+    parser.add_argument(
+        "--namespaces",
+        action="store_true",
+        help="give each machine a network namespace, and use the MinIO of scripts/test --system",
+    )
     arguments = parser.parse_args()
-    return run_to_exit_code(lambda: run_demo(arguments.jobs))
+    return run_to_exit_code(lambda: run_demo(arguments.jobs, namespaces=arguments.namespaces))
 
 
 if __name__ == "__main__":

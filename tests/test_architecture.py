@@ -44,6 +44,7 @@ OFFLINE_CLI = (
     *("commands.acl_reset", "commands.audit_verify", "commands.backup_doctor"),
     *("commands.cluster_setup", "commands.config", "commands.dev", "commands.diff"),
     *("commands.export", "commands.key", "commands.restore*", "commands.rewrap"),
+    *("commands.init", "commands.join", "commands.recover", "setup.*"),
     *("commands.server", "commands.snapshot", "commands.tls", "commands.version", "terminal.logs"),
 )
 # The rest of the CLI imports only these, which docs/reference/stability.md declares public.

@@ -50,6 +50,19 @@ dry_run_option = click.option(
 revoke_tokens_option = click.option(
     "--revoke-tokens", is_flag=True, help="Revoke all restored tokens."
 )
+paused_option = click.option(
+    "--paused",
+    is_flag=True,
+    help="Pause backups, retention, alerts and expiry until you run heroctl cluster resume.",
+)
+rehearsal_option = click.option(
+    "--rehearsal",
+    is_flag=True,
+    help="Practice in an empty directory: that cluster never writes backups or sends alerts.",
+)
+yes_option = click.option(
+    "--yes", is_flag=True, help="Do not ask for confirmation. Requires --confirm-cluster."
+)
 not_ours_option = click.option(
     "--not-ours",
     metavar="ADDRESS",

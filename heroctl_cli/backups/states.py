@@ -29,29 +29,35 @@ if TYPE_CHECKING:
 F = TypeVar("F", bound=Callable[..., Any])
 _SECOND_MS: Final = 1000
 
+at_option = click.option(
+    "--at",
+    metavar="TIME",
+    help="Use the state at this audit log time: 2027-01-01T14:05:00Z, or '10 minutes ago'.",
+)
+before_option = click.option(
+    "--before",
+    "revision",
+    type=click.IntRange(1),
+    metavar="REVISION",
+    help="Use the state just before this revision, as heroctl audit shows it.",
+)
+timeline_option = click.option(
+    "--timeline",
+    metavar="ID",
+    help="Use this timeline if several conflict: its id, or the name of one of its snapshots.",
+)
 _OPTIONS: Final = (
     click.option("--latest", is_flag=True, help="Use the latest stored state instead of FILE."),
+    at_option,
+    before_option,
     click.option(
-        "--at",
-        metavar="TIME",
-        help="Use the state at this audit log time: 2027-01-01T14:05:00Z, or '10 minutes ago'.",
-    ),
-    click.option(
-        "--before",
-        "revision",
-        type=click.IntRange(1),
-        metavar="REVISION",
-        help="Use the state just before this revision, as heroctl audit shows it.",
-    ),
-    click.option(
-        "--dest", metavar="NAME", help="Read only from this destination.",
+        "--dest",
+        metavar="NAME",
+        help="Read only from this destination.",
         shell_complete=stored_names.complete_destination_name,
     ),
-    click.option(
-        "--timeline", metavar="ID",
-        help="Use this timeline if several conflict: its id, or the name of one of its snapshots.",
-    ),
-)  # fmt: skip
+    timeline_option,
+)
 
 
 @dataclass(frozen=True, slots=True)

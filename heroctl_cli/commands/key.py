@@ -8,16 +8,17 @@ still exists.
 
 from __future__ import annotations
 
-import sys
 from pathlib import Path
 
 import click
 
-from heroctl_core import build_path, limits
-from heroctl_core.crypto.keys import BackupKey, generate_key_file, load_key_file, parse_key
+from heroctl_core import build_path
+from heroctl_core.base.files import write_atomic
+from heroctl_core.crypto.keys import generate_key_file, load_key_file
 from heroctl_core.errors import NoKey, UsageError
 
 from ..cluster import connection, local
+from ..setup.keys import format_kit, read_backup_key
 from ..terminal import output
 from .key_rotate import rotate_secrets_key
 
@@ -42,23 +43,6 @@ def _generate_backup_key(file: Path) -> None:
     )
 
 
-def _read_backup_key(file: str) -> BackupKey:
-    """Read a backup key from `file`, or from stdin or a prompt if `file` is `-`."""
-    if file != "-":
-        try:
-            return load_key_file(file)
-        except NoKey as error:
-            if Path(file).exists():
-                raise
-            raise NoKey(
-                error.message, hint="give the path of the key file, or - to type the key"
-            ) from error
-    if not sys.stdin.isatty():
-        return parse_key(sys.stdin.buffer.read(limits.KEY_FILE_BYTES), "stdin")
-    entered = output.run_prompt(lambda: click.prompt("backup key", hide_input=True, err=True))
-    return parse_key(str(entered).encode(), "you typed")
-
-
 @click.command(
     "id",
     help="Print the id of the key in FILE, as shown in archives. Use - to type the key or read it "
@@ -67,7 +51,7 @@ def _read_backup_key(file: str) -> BackupKey:
 @click.argument("file", type=click.Path(allow_dash=True))
 @output.add_output_option
 def _print_key_id(file: str) -> None:
-    key_id = _read_backup_key(file).key_id
+    key_id = read_backup_key(file).key_id
     output.print_result({"file": file, "key_id": key_id}, text=lambda: click.echo(key_id))
 
 
@@ -80,7 +64,7 @@ def _print_key_id(file: str) -> None:
 @connection.add_connection_options
 def _confirm_external_key_copy(addr: str | None, copy: str) -> None:
     """Record that an external copy of the backup key exists, sending only the key's id."""
-    key = _read_backup_key(copy)
+    key = read_backup_key(copy)
     node_key_files = [path for path in local.resolve_local_machine(None).key_files if path.exists()]
     if copy != "-" and any(path.samefile(copy) for path in node_key_files):
         raise UsageError(
@@ -110,6 +94,33 @@ def _print_public_key(file: Path) -> None:
     )
 
 
+@click.command(
+    "kit",
+    help="Write this node's recovery kit to FILE. It has the backup key and the commands that "
+    "recover the cluster. The file gets mode 600, and an existing file is never overwritten.",
+)
+@click.argument("file", type=click.Path(path_type=Path))
+@output.add_output_option
+def _write_recovery_kit(file: Path) -> None:
+    if str(file) == "-":
+        raise UsageError("a key cannot be written to stdout", hint="give the name of a new file")
+    config = local.resolve_local_machine(None).config
+    if config is None or not config.backup.encryption_key_file:
+        raise NoKey(
+            "no server.yaml names a backup key",
+            hint="run this on a node, as root or with HEROCTL_CONFIG set",
+        )
+    key_file, *other_files = config.backup.encryption_key_file
+    key = load_key_file(key_file)
+    write_atomic(file, format_kit(key, config), overwrite=False)
+    for path in filter(None, (*other_files, config.secrets.key_file)):
+        output.warn(f"the kit does not contain the key in {path}: keep a copy of that file too")
+    output.print_result(
+        {"file": str(file), "key_id": key.key_id},
+        text=lambda: output.print_line(f"{file}: recovery kit with key {key.key_id}"),
+    )
+
+
 command = click.Group(
     "key",
     help="Manage backup keys and rotate the key that encrypts secrets.",
@@ -118,6 +129,7 @@ command = click.Group(
         _print_key_id,
         _confirm_external_key_copy,
         _print_public_key,
+        _write_recovery_kit,
         rotate_secrets_key,
     ],
 )

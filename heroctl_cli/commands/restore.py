@@ -49,9 +49,7 @@ if TYPE_CHECKING:
     "--online", is_flag=True, help="Restore into the running cluster, on all nodes at once."
 )
 @restores.dry_run_option
-@click.option(
-    "--yes", is_flag=True, help="Do not ask for confirmation. Requires --confirm-cluster."
-)
+@restores.yes_option
 @click.option(
     "--confirm-cluster",
     metavar="NAME",
@@ -62,16 +60,8 @@ if TYPE_CHECKING:
     "--expect-sha256", metavar="HEX", help="Restore only if the archive has this SHA-256 digest."
 )
 @restores.revoke_tokens_option
-@click.option(
-    "--paused",
-    is_flag=True,
-    help="Pause backups, retention, alerts and expiry until you run heroctl cluster resume.",
-)
-@click.option(
-    "--rehearsal",
-    is_flag=True,
-    help="Practice in an empty directory: that cluster never writes backups or sends alerts.",
-)
+@restores.paused_option
+@restores.rehearsal_option
 @click.option(
     "--without",
     metavar="SECTION",
@@ -276,9 +266,7 @@ def _connect_to_running_node(machine: local.LocalMachine) -> Client | None:
     help="Undo even if other nodes are running or have joined since the restore.",
 )
 @restores.dry_run_option
-@click.option(
-    "--yes", is_flag=True, help="Do not ask for confirmation. Requires --confirm-cluster."
-)
+@restores.yes_option
 @click.option(
     "--confirm-cluster",
     metavar="NAME",

@@ -1,4 +1,4 @@
-"""Parse a backup destination that is given as one string."""
+"""Parse and format a backup destination that is given as one string."""
 
 from __future__ import annotations
 
@@ -11,7 +11,10 @@ from .s3_providers import check_bucket
 
 
 def parse_destination(text: str) -> Storage:
-    """Return the destination for `s3://BUCKET[/PREFIX]` or a directory, or raise UsageError."""
+    """Return the destination for `s3://BUCKET[/PREFIX]` or a directory, or raise UsageError.
+
+    PREFIX is a directory in the bucket. With a final `*`, it is the literal start of every key.
+    """
     scheme, is_url, location = text.partition("://")
     if text and not is_url:
         return Storage("local", "local-1", path=Path(text).absolute())
@@ -25,5 +28,15 @@ def parse_destination(text: str) -> Storage:
         check_bucket(bucket)
     except ValueError as error:
         raise UsageError(f"{text}: {error}") from error
-    prefix = prefix.strip("/")
-    return Storage("s3", "s3-1", bucket=bucket, prefix=prefix and f"{prefix}/")
+    directory = prefix.strip("/")
+    prefix = prefix[:-1] if prefix.endswith("*") else directory and f"{directory}/"
+    return Storage("s3", "s3-1", bucket=bucket, prefix=prefix)
+
+
+def format_destination(storage: Storage) -> str:
+    """Return the URL or directory that `parse_destination` reads as this location."""
+    if storage.type == "local":
+        return str(storage.path)
+    prefix = storage.prefix
+    is_directory = prefix in ("", f"{prefix.strip('/')}/") and prefix != "/"
+    return f"s3://{storage.bucket}/{prefix}{'' if is_directory else '*'}"

@@ -364,6 +364,7 @@ def _collect_config_warnings(config: model.Config, *, is_shared: bool) -> list[s
     target = backup.test_restore.target
     if backup.test_restore.enabled and target and target not in config.clusters and not is_shared:
         warnings.append(f"backup.test_restore.target is {target}, which is not defined in clusters")
-    if len(config.raft.peers) == 1:
+    # A node that joined lists only the members that it met, which says nothing about their number.
+    if len(config.raft.peers) == 1 and config.expected_voters > 0:
         warnings.append("a two-node cluster stops if either node is lost; use one, three or five")
     return warnings

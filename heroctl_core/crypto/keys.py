@@ -1,6 +1,7 @@
 """Load, generate and use backup keys.
 
-The bytes of a key never leave this module. Other modules ask the key to wrap, unwrap or derive.
+The bytes of a key leave this module only as the content of a key file. Other modules ask the key to
+wrap, unwrap or derive.
 """
 
 from __future__ import annotations
@@ -35,6 +36,7 @@ KEY_ID_BYTES: Final = 8
 _ID_LABEL: Final = b"heroctl key id"
 _PRIVATE_LABEL: Final = "heroctl recipient v1"
 _HEX: Final = re.compile(r"[0-9a-fA-F]{64}")
+_COMMENT_LINE: Final = re.compile(r"^[ \t]*#.*", re.MULTILINE)
 _FORMAT_HINT: Final = (
     "the file must contain one line, such as the output of: openssl rand -base64 32"
 )
@@ -185,13 +187,24 @@ def generate_key_file(path: Path | str) -> BackupKey:
         UsageError: The file already exists. A key is never overwritten.
         FileFault: The file cannot be written.
     """
-    key = secrets.token_bytes(KEY_BYTES)
+    key = generate_key(source=str(path))
     try:
-        write_atomic(path, base64.b64encode(key) + b"\n", mode=0o600, overwrite=False)
+        write_atomic(path, format_key_file(key), mode=0o600, overwrite=False)
     except UsageError as error:
         hint = "a key is never overwritten, because archives may need it: choose another name"
         raise UsageError(error.message, hint=hint) from error
-    return BackupKey(key, source=str(path))
+    return key
+
+
+def generate_key(*, source: str = "") -> BackupKey:
+    """Return a new random key, which exists only in memory."""
+    return BackupKey(secrets.token_bytes(KEY_BYTES), source=source)
+
+
+def format_key_file(key: BackupKey, comment: str = "") -> bytes:
+    """Return the content of a key file: `comment` as lines that start with #, then the secret."""
+    head = "".join(f"# {line}".rstrip() + "\n" for line in comment.splitlines())
+    return head.encode() + base64.b64encode(key._key) + b"\n"
 
 
 def _decode_key(path: str, data: bytes) -> bytes:
@@ -200,6 +213,7 @@ def _decode_key(path: str, data: bytes) -> bytes:
         text = parse_secret(data, path, allow_any_text=True)
     except FileFault as error:
         raise NoKey(f"key file {error.message}", hint=_FORMAT_HINT) from error
+    text = _COMMENT_LINE.sub("", text).strip()  # A recovery kit is a key file with comments.
     if _HEX.fullmatch(text):  # Decoded as base64, these digits would have the wrong length.
         return bytes.fromhex(text)
     try:

@@ -38,9 +38,8 @@ from ..crypto.keys import load_key_file
 from ..crypto.recipients import Recipient
 from ..errors import HeroctlError, WrongKey
 
-_RETRY_POLICY = S3RetryPolicy(
-    idle_timeout_s=10.0, waits_s=()
-)  # No retries: an operator is waiting.
+# There are no retries, because an operator is waiting.
+INTERACTIVE_RETRY_POLICY = S3RetryPolicy(idle_timeout_s=10.0, waits_s=())
 
 
 def examine_backup_setup(
@@ -82,7 +81,7 @@ def examine_backup_setup(
         findings.append(_check_alert_channels_work(config, failing or {}))
     if node.data_dir.is_dir():
         findings.append(check_space(node.data_dir, backup))
-    return findings + _diagnose_backup_destinations(
+    return findings + diagnose_backup_destinations(
         config, [*key_ids, *recipient_ids], clock, cluster_id
     )
 
@@ -114,7 +113,7 @@ def _load_key_ids(backup: Backup) -> tuple[list[str], list[Finding]]:
     return key_ids, findings
 
 
-def _diagnose_backup_destinations(
+def diagnose_backup_destinations(
     config: Config, key_ids: Sequence[str], clock: Clock, cluster_id: str | None
 ) -> list[Finding]:
     """Check all destinations concurrently, and the local backup directory if it exists."""
@@ -128,7 +127,7 @@ def _diagnose_backup_destinations(
         rule = build_lifecycle_rule(destination.prefix, config.backup.retention_days)
         advice = f"they use space until a lifecycle rule expires them, for example: {rule}"
         try:
-            storage = open_storage(destination, _RETRY_POLICY)
+            storage = open_storage(destination, INTERACTIVE_RETRY_POLICY)
             findings = check_destination(storage, key_ids, clock, is_from_this_cluster, advice)
             is_healthy = all(finding.level is not Level.FAIL for finding in findings)
             if (
@@ -136,7 +135,7 @@ def _diagnose_backup_destinations(
                 and is_healthy
                 and not destination.name.startswith(LOCAL_PREFIX)
             ):
-                changes = open_segment_storage(destination, _RETRY_POLICY)
+                changes = open_segment_storage(destination, INTERACTIVE_RETRY_POLICY)
                 findings.append(check_segment_storage(changes, config.backup))
                 if key_ids:
                     findings += check_former_key(

@@ -11,6 +11,7 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, field, replace
+from enum import Enum, auto
 from pathlib import Path
 from typing import BinaryIO
 
@@ -20,14 +21,14 @@ from ..base.files import chown_to_match_owner
 from ..client.local_socket import get_login_name
 from ..crypto.keys import BackupKey, generate_key_file, load_key_file
 from ..crypto.recipients import Recipient
-from ..errors import NoKey, RecoveryError, UsageError
+from ..errors import Busy, NoKey, RecoveryError, UsageError
 from ..raft.datadir.checks import check_no_foreign_files
 from ..raft.datadir.directory import DataDirectory
 from ..raft.datadir.identity import IDENTITY_FILE, read_identity
 from ..raft.datadir.stored_state import StoredState, UnappliedEntries, read_state_until_failure
 from ..recovery.execution import PreparedRestore
 from ..recovery.facts import RestoreOptions, StoredEnds
-from ..recovery.offline_target import DataDirTarget
+from ..recovery.offline_target import FIRST_INDEX, DataDirTarget
 from ..recovery.restore import FindEnds, Probe, make_archive_source, prepare_restore
 from ..snapshot.archive import KeyWrapper, open_archive
 from ..snapshot.manifest import ManifestHeader
@@ -331,6 +332,39 @@ def _load_or_generate_wrapping_key(local: LocalSettings, keys: Sequence[BackupKe
     return generate_key_file(local.data_dir / CLUSTER_KEY)
 
 
+class DataDirStage(Enum):
+    """How far a data directory has come. Only IN_USE can hold acknowledged writes of its own."""
+
+    EMPTY = auto()
+    BOOTSTRAPPED = auto()
+    RESTORED = auto()
+    IN_USE = auto()
+
+
+def classify_data_dir(path: Path) -> DataDirStage:
+    """Return IN_USE if a node runs or has run on this directory's state, and else its origin.
+
+    Raises UsageError if the directory contains unrelated files.
+    """
+    check_no_foreign_files(path)
+    if not (path / IDENTITY_FILE).exists():
+        return DataDirStage.EMPTY
+    try:
+        data_dir = DataDirectory.open_existing(path)
+    except Busy:
+        return DataDirStage.IN_USE
+    with closing(data_dir):
+        if (header := data_dir.header) is None:
+            return DataDirStage.EMPTY
+        # A node that starts appends an entry to the log as soon as it is elected.
+        stored = _read_stored_state(data_dir, include_uncommitted=True)
+    if header.origin == "bootstrap" and stored.last_term == 0:
+        return DataDirStage.BOOTSTRAPPED
+    if header.origin == "restore" and stored.last_index == FIRST_INDEX:
+        return DataDirStage.RESTORED
+    return DataDirStage.IN_USE
+
+
 def join(local: LocalSettings, address: str) -> None:
     """Mark a stopped, empty node to join the member at `address` on its next start.
 
@@ -340,10 +374,11 @@ def join(local: LocalSettings, address: str) -> None:
         data_dir.set_join_address(address)
 
 
-def bootstrap(local: LocalSettings) -> None:
+def bootstrap(local: LocalSettings, *, exist_ok: bool = False) -> None:
     """Create a one-member cluster in the empty data directory of a stopped node.
 
-    Raises Busy, RecoveryError or UsageError.
+    With `exist_ok`, an earlier bootstrap is kept, and completed if it was interrupted. Raises Busy,
+    RecoveryError or UsageError.
     """
     if local.peers:
         raise UsageError(
@@ -352,6 +387,8 @@ def bootstrap(local: LocalSettings) -> None:
         )
     with _open_configured_data_dir(local) as (data_dir, node_name, cluster_name):
         if data_dir.header is not None:
+            if exist_ok:
+                return
             raise RecoveryError(
                 f"{data_dir.path} already belongs to cluster {data_dir.header.cluster_name}",
                 hint="start its node: heroctl server",

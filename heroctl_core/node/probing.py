@@ -71,7 +71,14 @@ def probe_peers(
     return [
         ProbedPeer(address, "", "", has_quorum=False, problem=result.reason)
         if isinstance(result, ProbeFailure)
-        else ProbedPeer(address, result.name, result.cluster_id, result.has_quorum, result.lineage)
+        else ProbedPeer(
+            address,
+            result.name,
+            result.cluster_id,
+            result.has_quorum,
+            result.lineage,
+            members=result.members,
+        )
         for address, result in probe_addresses(addresses, identity)
         if isinstance(result, ProbeFailure) or result.cluster_id
     ]

@@ -139,6 +139,7 @@ class ProbedPeer:
     has_quorum: bool
     lineage: Lineage = ()
     problem: str = ""
+    members: tuple[str, ...] = ()  # The Raft addresses of its cluster's members.
 
 
 @dataclass(frozen=True, slots=True, order=True)

@@ -17,15 +17,16 @@ from tests.harness.write_record import (
 
 from .screen import DemoFailed, say
 
-WRITING_S = 17.0  # By then, some changes are uploaded and others are pending.
+WRITING_INTERVALS = 1.7  # By then, some changes are uploaded and others are pending.
 
 
 @dataclass(frozen=True, slots=True)
 class LastWrites:
-    """All writes, and the monotonic time at which the nodes were killed."""
+    """All writes, the monotonic time at which the nodes were killed, and the backup interval."""
 
     written: list[Write]
     killed_at_s: float
+    every_s: int
 
     def report_loss(self, cluster: LocalCluster) -> None:
         """Print the writes that are missing from the first node's restored state.
@@ -44,20 +45,22 @@ class LastWrites:
         first, last = lost[0], lost[-1]
         say(f"lost in the last {lost_s:.1f} s: {len(lost):,} writes,")
         say(f"from {first.job} at revision {first.revision} to {last.job} at {last.revision}")
-        if lost_s > EVERY_S + UPLOAD_S:
+        if lost_s > self.every_s + UPLOAD_S:
             raise DemoFailed(
-                f"{lost_s:.1f} s of writes were lost; the limit is {EVERY_S} s plus the upload time"
+                f"{lost_s:.1f} s of writes were lost; the limit is {self.every_s} s plus the "
+                "upload time"
             )
 
 
-def write_until_killed(cluster: LocalCluster) -> LastWrites:
+def write_until_killed(cluster: LocalCluster, every_s: int = EVERY_S) -> LastWrites:
     """Write to every node for a while, then kill all nodes at once."""
-    say(f"clients write to every node for {WRITING_S:.0f} s")
+    writing_s = WRITING_INTERVALS * every_s
+    say(f"clients write to every node for {writing_s:.0f} s")
     writers = Writers([node.client for node in cluster.nodes.values()], pause_s=0.01)
     writers.start()
-    time.sleep(WRITING_S)
+    time.sleep(writing_s)
     lag = cluster.status(cluster.wait_leader())["exposure"]["text"]
     say(f"after {writers.acknowledged:,} writes, heroctl status says: {lag}")
     killed_at_s = time.monotonic()
     cluster.kill()
-    return LastWrites(writers.stop(), killed_at_s)
+    return LastWrites(writers.stop(), killed_at_s, every_s)

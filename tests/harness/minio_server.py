@@ -15,6 +15,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
+from urllib.parse import urlsplit
 
 import boto3
 import pytest
@@ -65,7 +66,8 @@ class Minio:
         directory = self.server.ca_file.parent
         port, console_port = self._ports
         command = [PROGRAM, "server", "--quiet", f"--certs-dir={directory / 'certs'}"]
-        command += [f"--address=127.0.0.1:{port}", f"--console-address=127.0.0.1:{console_port}"]
+        host = urlsplit(self.server.endpoint_url).hostname
+        command += [f"--address={host}:{port}", f"--console-address=127.0.0.1:{console_port}"]
         settings = {
             "HOME": str(directory),
             "MINIO_BROWSER": "off",
@@ -168,17 +170,17 @@ class Minio:
 
 
 @contextmanager
-def run_minio(directory: Path) -> Iterator[Minio]:
+def run_minio(directory: Path, host: str = "127.0.0.1") -> Iterator[Minio]:
     """Run a server with an empty bucket on a free local port. It starts in about a second."""
     assert PROGRAM.exists(), "MinIO is missing: scripts/test --system installs it"
     pki.create_ca(directory, "minio")
-    issued = pki.issue_certificate(directory, "s3", addresses=["127.0.0.1"])
+    issued = pki.issue_certificate(directory, "s3", addresses=[host])
     (directory / "certs").mkdir()
     (directory / "objects").mkdir()
     shutil.copy(issued.cert_file, directory / "certs" / "public.crt")
     shutil.copy(issued.key_file, directory / "certs" / "private.key")
     ports = find_free_ports(2)
-    address = f"https://127.0.0.1:{ports[0]}"
+    address = f"https://{host}:{ports[0]}"
     running = Minio(S3Server(address, directory / "ca.crt", directory / "objects"), ports)
     try:
         running.start()

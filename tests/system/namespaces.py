@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ctypes
 import json
 import os
 import subprocess
@@ -12,6 +13,7 @@ from pathlib import Path
 from tests.harness.faulty_cluster import FaultyCluster, Network
 
 PORT = 7101
+HUB_IP = "10.93.0.254"
 
 
 def run(*words: str) -> None:
@@ -53,6 +55,21 @@ class Namespaces:
     def inside(self, name: str) -> list[str]:
         """Return the command prefix that runs a program in a node's namespace."""
         return ["ip", "netns", "exec", self.ids[name]]
+
+    def enter_hub(self) -> None:
+        """Connect this thread, and the threads and processes that it starts, to the bridge only.
+
+        They then have the address `HUB_IP`. There is no way back.
+        """
+        run("ip", "-n", self._hub, "address", "add", f"{HUB_IP}/24", "dev", "bridge")
+        run("ip", "-n", self._hub, "link", "set", "lo", "up")
+        with Path("/run/netns", self._hub).open("rb") as namespace:
+            if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), 0) != 0:
+                raise OSError(ctypes.get_errno(), "cannot enter the network namespace")
+
+    def remove(self, name: str) -> None:
+        """Remove a node's namespace, so that its address no longer answers at all."""
+        run("ip", "netns", "delete", self.ids[name])
 
     def cut(self, sources: Iterable[str], targets: Iterable[str]) -> None:
         """Drop packets from `sources` to `targets`."""

@@ -23,13 +23,14 @@ pytestmark = pytest.mark.system
 def test_installed_node_works_from_install_to_uninstall(tmp_path: Path) -> None:
     with booted(tmp_path / "machine") as machine:
         result = machine.run("/source/scripts/install", online=True)
-        assert result.returncode == 0 and "openssl rand -base64 32" in result.stderr, result.stderr
+        assert result.returncode == 0 and "heroctl init" in result.stderr, result.stderr
         _check_start_needs_key_and_cluster(machine)
         _check_save_and_restore(machine)
         _check_unit_and_metrics(machine)
         _check_restore_test(machine)
         _check_reload(machine)
         _check_upgrade(machine)
+        _check_init_and_recover(machine)
         _check_uninstall(machine)
 
 
@@ -115,6 +116,22 @@ def _check_upgrade(machine: Machine) -> None:
     after = machine.must("readlink /opt/heroctl/current; systemctl show -p MainPID heroctl-server")
     assert before.split()[0] != after.split()[0] and before.split()[1] == after.split()[1]
     assert "level: debug" in machine.must("cat /etc/heroctl/server.yaml")
+
+
+def _check_init_and_recover(machine: Machine) -> None:
+    """Check that the service starts from what root sets up on a fresh installation."""
+    machine.must("systemctl stop heroctl-server; mv /var/lib/heroctl/far /root/backups")
+    machine.must("heroctl key kit /root/kit.txt")
+    for command in (
+        "heroctl init --cluster prod",
+        "heroctl recover /root/backups --key-file /root/kit.txt --yes --confirm-cluster heroctl",
+    ):
+        machine.must("systemctl stop heroctl-server; rm -r /var/lib/heroctl/* /etc/heroctl/*")
+        machine.must("systemctl reset-failed; cp /source/examples/deploy/server.yaml /etc/heroctl")
+        machine.must(f"{command} --address 127.0.0.1 --start")
+        machine.wait_for("mode            NORMAL", "heroctl status")
+        assert machine.must("find /var/lib/heroctl ! -user heroctl") == ""
+    assert "app:2" in machine.must("heroctl job get web")
 
 
 def _check_uninstall(machine: Machine) -> None:

@@ -1,0 +1,121 @@
+"""`heroctl init`: set up the first node of a new cluster."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+import click
+
+from heroctl_core.backup.destination_doctor import Level
+from heroctl_core.base.clock import SystemClock
+from heroctl_core.base.files import write_atomic
+from heroctl_core.base.formatting import shell_quote
+from heroctl_core.config import model
+from heroctl_core.config.destinations import format_destination
+from heroctl_core.config.shared import SharedConfig
+from heroctl_core.crypto.keys import BackupKey, generate_key
+from heroctl_core.errors import RecoveryError, StorageDenied, StorageError, UsageError
+from heroctl_core.node import offline
+from heroctl_core.node.doctor import diagnose_backup_destinations
+from heroctl_core.recovery.shared_config import store_initial_shared_config
+
+from ..setup.destination import BucketOptions, add_bucket_options, build_destination, list_clusters
+from ..setup.keys import format_kit
+from ..setup.node_options import NodeOptions, add_node_options
+from ..terminal import output
+
+
+@click.command(
+    "init",
+    help="Set up this machine as the first node of a new cluster, with TLS and continuous backup. "
+    "Writes the backup key, server.yaml and the recovery kit. The key is new unless you give one.",
+)
+@click.option("--cluster", required=True, metavar="NAME", help="Name of the new cluster.")
+@click.option(
+    "--backup", "url", metavar="URL", help="Backup destination: s3://BUCKET/PREFIX or a directory."
+)
+@click.option(
+    "--kit",
+    type=click.Path(path_type=Path, dir_okay=False),
+    help="Where to write the recovery kit. Default: recovery-kit.txt next to server.yaml.",
+)
+@add_bucket_options
+@add_node_options
+@output.add_output_option
+def create_cluster(
+    cluster: str, url: str | None, kit: Path | None, bucket: BucketOptions, node: NodeOptions
+) -> None:
+    files = node.files
+    files.check_usable(offline.DataDirStage.BOOTSTRAPPED)
+    config = files.check_config(node.build_config(cluster, node.choose_address()))
+    if config.raft.peers:
+        raise RecoveryError(
+            f"{files.config_file} belongs to a member of an existing cluster: nothing was changed",
+            hint="use heroctl join or heroctl recover, or move the file aside",
+        )
+    has_key = node.key_file is not None or files.key_file.exists()
+    key = files.load_key(node.key_file) if has_key else generate_key()
+    effective = config
+    if url is None:
+        bucket.reject_if_given()
+        output.warn("backups are off without --backup; to turn them on: heroctl config share FILE")
+    else:
+        storage = (build_destination(url, bucket),)
+        backup = replace(
+            config.backup, enabled=True, storage=storage, continuous=model.Continuous()
+        )
+        effective = replace(config, backup=backup)
+    kit = kit or files.config_file.with_name("recovery-kit.txt")
+    kit_content = format_kit(key, effective)
+    _check_kit_path(kit, kit_content, node)
+    _check_destinations(effective, key)
+
+    files.write(key, config)
+    if not kit.exists():
+        write_atomic(kit, kit_content, overwrite=False)
+    offline.bootstrap(files.describe_node(config, key), exist_ok=True)
+    store_initial_shared_config(files.data_dir, key, SharedConfig(backup=effective.backup))
+    node.start_if_requested()
+    steps = [
+        f"move the recovery kit to a vault, because backups cannot be read without it: {kit}",
+        "confirm the vault's copy: heroctl key confirm KIT",
+        f"on each other machine: heroctl join {shell_quote(config.raft.listen)} --key-file KIT",
+    ]
+    summary = f"created cluster {cluster} with node {config.node.name} and key {key.key_id}"
+    node.print_result(summary, config, steps, key_id=key.key_id, kit=str(kit))
+
+
+def _check_kit_path(kit: Path, content: bytes, node: NodeOptions) -> None:
+    """Raise UsageError unless the kit can be written, or an earlier attempt has written it."""
+    files, path = node.files, kit.absolute()
+    is_taken = path in (files.config_file, files.key_file) or str(kit) == "-"
+    if is_taken or (kit.exists() and kit.read_bytes() != content):
+        raise UsageError(f"cannot write the kit to {kit}: it is in use", hint="pass --kit FILE")
+    if path.parent != files.config_file.parent and not path.parent.is_dir():
+        raise UsageError(f"--kit {kit}: directory {kit.parent} does not exist")
+
+
+def _check_destinations(config: model.Config, key: BackupKey) -> None:
+    """Raise an error if a destination has backups of this cluster name or cannot be written."""
+    for storage in config.backup.storage:
+        url = format_destination(storage)
+        try:
+            clusters = list_clusters(storage)
+        except StorageDenied:
+            continue  # The checks below tell write-only credentials from wrong ones.
+        if config.cluster.name in clusters:
+            raise RecoveryError(
+                f"{url} already has backups of a cluster named {config.cluster.name}",
+                hint="if that cluster was lost, use heroctl recover; otherwise choose another name "
+                "or destination",
+            )
+    for finding in diagnose_backup_destinations(config, [key.key_id], SystemClock(), None):
+        message = f"{finding.subject}: {finding.text}"
+        if finding.level is Level.FAIL:
+            raise StorageError(message, hint=finding.action or None)
+        if finding.level is Level.WARN:
+            output.warn(message)
+
+
+command = create_cluster

@@ -1,0 +1,198 @@
+"""`heroctl recover`: set up the first node of a lost cluster from its backups and its key."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+import click
+
+from heroctl_core.base.clock import SystemClock
+from heroctl_core.base.formatting import shell_quote
+from heroctl_core.config import model
+from heroctl_core.config.destinations import format_destination
+from heroctl_core.crypto.keys import BackupKey
+from heroctl_core.errors import ConfigError, Damaged, NoKey, ObjectMissing, UsageError, WrongKey
+from heroctl_core.interpreter import suspend_gc
+from heroctl_core.node import offline
+from heroctl_core.node.probing import probe_peers
+from heroctl_core.recovery.facts import RestoreOptions, StoredEnds
+from heroctl_core.recovery.plan_json import PlanJson, serialize_plan
+from heroctl_core.recovery.repository import BackupRepository, RecoveredState
+from heroctl_core.recovery.shared_config import read_archived_shared_config
+from heroctl_core.recovery.stored_ends import find_stored_ends
+from heroctl_core.snapshot.archive import open_archive
+
+from ..backups import restores, states
+from ..backups.reporter import TerminalReporter
+from ..cluster.local import LocalMachine
+from ..setup.destination import BucketOptions, add_bucket_options, build_destination, list_clusters
+from ..setup.node_files import add_peers
+from ..setup.node_options import NodeOptions, add_node_options
+from ..terminal import output, progress
+
+
+@click.command(
+    "recover",
+    help="Set up this machine as the first node of a lost cluster, from its backups. URL is "
+    "s3://BUCKET/PREFIX or a directory. Asks for the cluster's key, writes it and server.yaml, and "
+    "restores the latest state with its backup and alert settings.",
+)
+@click.argument("url")
+@click.option(
+    "--cluster", metavar="NAME", help="The cluster to recover, if URL has backups of several."
+)
+@states.at_option
+@states.before_option
+@states.timeline_option
+@add_bucket_options
+@add_node_options
+@restores.dry_run_option
+@restores.yes_option
+@click.option(
+    "--confirm-cluster", metavar="NAME", help="Confirm by giving the cluster's name or id."
+)
+@restores.not_ours_option
+@restores.revoke_tokens_option
+@restores.paused_option
+@restores.rehearsal_option
+@restores.add_report_option
+@restores.verbose_option
+@progress.add_progress_option
+@output.add_output_option
+def recover_cluster(
+    url: str,
+    cluster: str | None,
+    at: str | None,
+    revision: int | None,
+    timeline: str | None,
+    bucket: BucketOptions,
+    node: NodeOptions,
+    confirm_cluster: str | None,
+    not_ours: tuple[str, ...],
+    report: Path | None,
+    *,
+    dry_run: bool,
+    yes: bool,
+    revoke_tokens: bool,
+    paused: bool,
+    rehearsal: bool,
+) -> None:
+    node.files.check_usable(offline.DataDirStage.RESTORED)
+    key = node.files.load_key(node.key_file)
+    storage = build_destination(url, bucket)
+    # This configuration holds the bucket's credentials, and is never written.
+    source = model.Config(
+        model.Cluster(_choose_cluster(storage, cluster)),
+        model.Node(data_dir=node.files.data_dir),
+        backup=model.Backup(storage=(storage,)),
+    )
+    selection = states.StateOptions(at is None and revision is None, at, revision, None, timeline)
+    machine = LocalMachine(node.files.data_dir, (), source)
+    request = states.build_recovery_request(selection, machine, confirm_cluster)
+    options = RestoreOptions(
+        newest=selection.latest,
+        confirm_cluster=confirm_cluster,
+        not_ours=not_ours,
+        revoke_tokens=revoke_tokens,
+        paused=paused,
+        rehearsal=rehearsal,
+        has_unit=node.is_service,
+    )
+    with BackupRepository.open(source, keys=[key]).recover(request, TerminalReporter()) as state:
+        state = replace(state, stored_ends=state.stored_ends or find_stored_ends(source, [key]))
+        config, warnings = _plan_config(node, source.cluster.name, state, key, rehearsal=rehearsal)
+        result = _restore(node, config, state, key, options, warnings, dry_run=dry_run, yes=yes)
+    restores.print_restore_result(result, report, dry_run=dry_run, yes=yes)
+    if not dry_run:
+        node.start_if_requested()
+
+
+def _choose_cluster(storage: model.Storage, requested: str | None) -> str:
+    """Return the name of the cluster to recover from the snapshots at a destination."""
+    url, clusters = format_destination(storage), sorted(list_clusters(storage))
+    if not clusters:
+        raise ObjectMissing(f"{url} has no snapshots", hint="use the URL in the recovery kit")
+    if requested in clusters:
+        return str(requested)
+    if requested is not None or len(clusters) > 1:
+        raise UsageError(
+            f"{url} has backups of {', '.join(clusters)}", hint="choose one with --cluster NAME"
+        )
+    return clusters[0]
+
+
+def _plan_config(
+    node: NodeOptions, cluster: str, state: RecoveredState, key: BackupKey, *, rehearsal: bool
+) -> tuple[model.Config, tuple[str, ...]]:
+    """Return the new node's configuration, whose peers are the old members, and any warnings."""
+    if rehearsal:
+        address = node.choose_address([model.Raft().listen])
+        return node.files.check_config(node.build_config(cluster, address, shared=False)), ()
+    shared, problem = None, "the backups have no shared configuration"
+    with open_archive(state.path, [key]) as archive:
+        try:
+            shared = read_archived_shared_config(archive, [key])
+        except (WrongKey, NoKey, Damaged, ConfigError) as error:
+            problem = error.message
+    old_addresses = [] if shared is None else list(shared.members.values())
+    config = node.build_config(cluster, node.choose_address(old_addresses))
+    config = node.files.check_config(add_peers(config, old_addresses))
+    if shared is not None:
+        return config, ()
+    warnings = [f"{problem}, so backups and alerts are off until you run heroctl config share FILE"]
+    if not config.raft.peers:
+        warnings.append("no old node was asked whether it is running: make sure that none is")
+    return config, tuple(warnings)
+
+
+@suspend_gc()
+def _restore(
+    node: NodeOptions,
+    config: model.Config,
+    state: RecoveredState,
+    key: BackupKey,
+    options: RestoreOptions,
+    warnings: tuple[str, ...],
+    *,
+    dry_run: bool,
+    yes: bool,
+) -> PlanJson:
+    """Write the node's files and restore `state` after confirmation, unless this is a dry run."""
+    local = replace(
+        node.files.describe_node(config, key), find_ends=lambda: state.stored_ends or StoredEnds()
+    )
+    with offline.open_restore(
+        state.path,
+        local,
+        replace(options, archive_name=state.name),
+        probe=lambda peers: probe_peers(peers, config.cluster.name, [key], config, SystemClock()),
+        thorough=dry_run,
+    ) as opened:
+        present = opened.plan.present
+        receipt = present.unfinished or present.receipt
+        if not present.is_empty and receipt.get("archive") != state.name:
+            raise node.files.build_existing_state_error()  # This does not repeat the last command.
+        plan = replace(
+            opened.plan,
+            warnings=(*opened.plan.warnings, *warnings),
+            next_steps=tuple(_list_next_steps(node, config, options)),
+        )
+        restores.review_restore_plan(serialize_plan(plan), options, dry_run=dry_run, yes=yes)
+        if dry_run:
+            return serialize_plan(plan)
+        node.files.write(key, config)
+        return replace(opened, plan=plan).execute(progress.report_step).to_json()
+
+
+def _list_next_steps(node: NodeOptions, config: model.Config, options: RestoreOptions) -> list[str]:
+    if options.rehearsal:
+        return [*node.list_start_steps(), "check the data: heroctl status"]
+    return [
+        *node.list_start_steps(),
+        f"on each other machine: heroctl join {shell_quote(config.raft.listen)} --key-file KIT",
+        "to resume backups once the old nodes are gone: heroctl cluster resume --others-destroyed",
+    ]
+
+
+command = recover_cluster

@@ -1,0 +1,1 @@
+"""Code shared by `heroctl init`, `join` and `recover`, which set up a node on this machine."""

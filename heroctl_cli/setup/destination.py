@@ -1,0 +1,173 @@
+"""Build a backup destination from a URL, command-line options and bucket credentials."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from functools import wraps
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+import click
+
+from heroctl_core.backup.destination_contents import list_stored_archives
+from heroctl_core.backup.names import parse_archive_name
+from heroctl_core.backup.storage.factory import open_storage
+from heroctl_core.base import secret_files
+from heroctl_core.config.destinations import parse_destination
+from heroctl_core.config.load import load_tree
+from heroctl_core.config.model import Secret, Storage
+from heroctl_core.errors import UsageError
+from heroctl_core.node.doctor import INTERACTIVE_RETRY_POLICY
+
+from ..terminal import output
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+# This matches both ~/.aws/credentials and a file of environment variables.
+_CREDENTIAL_LINE: Final = re.compile(
+    r"""^[ \t]*(?:export[ \t]+)?aws_(\w+)[ \t]*=[ \t]*(["']?)(\S+?)\2[ \t\r]*$""",
+    re.IGNORECASE | re.MULTILINE,
+)
+_CREDENTIALS_HINT: Final = "write two lines: AWS_ACCESS_KEY_ID=... and AWS_SECRET_ACCESS_KEY=..."
+# The platform sets these for every process, so the server sees them too.
+_ROLE_VARIABLES: Final = ("AWS_EC2_METADATA_", "AWS_CONTAINER_", "AWS_WEB_IDENTITY_", "AWS_ROLE_")
+_AWS_FILE_VARIABLES: Final = ("AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE", "BOTO_CONFIG")
+
+_OPTIONS: Final = (
+    click.option("--endpoint", metavar="URL", help="URL of the S3 service, if it is not AWS."),
+    click.option("--region", metavar="NAME", help="Region of the bucket."),
+    click.option(
+        "--s3-credentials",
+        type=click.Path(path_type=Path),
+        help="File with the lines AWS_ACCESS_KEY_ID=... and AWS_SECRET_ACCESS_KEY=... Without it, "
+        "the command asks for them.",
+    ),
+    click.option(
+        "--s3-role", is_flag=True, help="Use the machine's IAM role instead of an access key."
+    ),
+    click.option(
+        "--s3-ca-file",
+        type=click.Path(path_type=Path),
+        help="CA certificates that verify the S3 service, if it uses a private CA.",
+    ),
+)
+
+
+@dataclass(frozen=True, slots=True)
+class BucketOptions:
+    """The options that say how to reach a bucket."""
+
+    endpoint: str | None = None
+    region: str | None = None
+    credentials_file: Path | None = None
+    uses_role: bool = False
+    ca_file: Path | None = None
+
+    def reject_if_given(self) -> None:
+        """Raise UsageError if any option was given, because there is no bucket to apply it to."""
+        if self != BucketOptions():
+            raise UsageError("--endpoint, --region and the --s3 options need an s3:// destination")
+
+
+def add_bucket_options(function: F) -> F:
+    """Add the options of `BucketOptions`, passed together as `bucket`."""
+
+    @wraps(function)
+    def call_with_bucket_options(**given: Any) -> Any:
+        names = ("endpoint", "region", "s3_credentials", "s3_role", "s3_ca_file")
+        bucket = BucketOptions(*(given.pop(name) for name in names))
+        with _hide_personal_aws_settings():
+            return function(bucket=bucket, **given)
+
+    for option in reversed(_OPTIONS):
+        call_with_bucket_options = option(call_with_bucket_options)
+    return call_with_bucket_options  # type: ignore[return-value]
+
+
+def build_destination(url: str, options: BucketOptions) -> Storage:
+    """Return the destination at `url`, asking for bucket credentials if necessary."""
+    storage = parse_destination(url)
+    if storage.type == "local":
+        options.reject_if_given()
+        return storage
+    if options.uses_role and options.credentials_file is not None:
+        raise UsageError("--s3-credentials and --s3-role cannot be used together")
+    storage = replace(
+        storage,
+        endpoint_url=options.endpoint,
+        region=options.region,
+        offsite=True,
+        ca_file=options.ca_file and options.ca_file.absolute(),
+    )
+    _validate_bucket(storage)
+    if options.uses_role:
+        return storage
+    file = options.credentials_file
+    key_id, secret = _ask_for_credentials() if file is None else _read_credentials_file(file)
+    return replace(storage, access_key_id=key_id, secret_access_key=Secret(secret))
+
+
+def list_clusters(storage: Storage) -> set[str]:
+    """Return the names of the clusters that have snapshots at a destination."""
+    names = list_stored_archives(open_storage(storage, INTERACTIVE_RETRY_POLICY))
+    return {parsed.cluster for name in names if (parsed := parse_archive_name(name))}
+
+
+def _validate_bucket(storage: Storage) -> None:
+    """Raise an error unless server.yaml would accept this destination."""
+    if "@" in (storage.endpoint_url or ""):
+        raise UsageError("--endpoint must not contain credentials", hint="use --s3-credentials")
+    entry = {key: getattr(storage, key) for key in ("type", "bucket", "region", "endpoint_url")}
+    load_tree({"backup": {"storage": entry}}, "the destination")
+
+
+def _read_credentials_file(path: Path) -> tuple[str, str]:
+    """Return the access key ID and the secret. Error messages must never quote the content."""
+    text = secret_files.read_secret(path, allow_any_text=True)
+    entries = [(name.lower(), value) for name, _, value in _CREDENTIAL_LINE.findall(text)]
+    values = dict(entries)
+    if "session_token" in values:
+        raise UsageError(
+            f"{path} has temporary credentials, which are not supported",
+            hint="use a permanent access key, or --s3-role",
+        )
+    if len(values) < len(entries) or not {"access_key_id", "secret_access_key"} <= values.keys():
+        raise UsageError(f"{path} must contain exactly one access key", hint=_CREDENTIALS_HINT)
+    return values["access_key_id"], values["secret_access_key"]
+
+
+def _ask_for_credentials() -> tuple[str, str]:
+    if not sys.stdin.isatty():
+        raise UsageError(
+            "cannot ask for the bucket's credentials without a terminal",
+            hint="pass --s3-credentials FILE or --s3-role",
+        )
+    key_id = output.run_prompt(lambda: click.prompt("S3 access key ID", err=True))
+    secret = output.run_prompt(
+        lambda: click.prompt("S3 secret access key", hide_input=True, err=True)
+    )
+    return str(key_id).strip(), str(secret).strip()
+
+
+@contextmanager
+def _hide_personal_aws_settings() -> Iterator[None]:
+    """Hide the shell's AWS variables and ~/.aws inside the block.
+
+    The server sees neither, so a bucket that works only with them must fail now instead of later.
+    """
+    original = dict(os.environ)
+    for name in original:
+        if name.startswith("AWS_") and not name.startswith(_ROLE_VARIABLES):
+            del os.environ[name]
+    os.environ.update(dict.fromkeys(_AWS_FILE_VARIABLES, os.devnull))
+    try:
+        yield
+    finally:
+        for name in _AWS_FILE_VARIABLES:
+            del os.environ[name]
+        os.environ.update(original)

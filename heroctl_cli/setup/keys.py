@@ -1,0 +1,78 @@
+"""Read a backup key from the operator, and format the recovery kit.
+
+A kit is a key file whose comments explain how to recover, so it works wherever a key file does.
+"""
+
+from __future__ import annotations
+
+import shlex
+import sys
+from pathlib import Path
+
+import click
+
+from heroctl_core import limits
+from heroctl_core.base.redaction import redact
+from heroctl_core.config.destinations import format_destination
+from heroctl_core.config.model import Config, Storage
+from heroctl_core.config.s3_providers import resolve_endpoint
+from heroctl_core.crypto.keys import BackupKey, format_key_file, load_key_file, parse_key
+from heroctl_core.errors import NoKey, UsageError
+
+from ..terminal import output
+
+
+def read_backup_key(file: str) -> BackupKey:
+    """Read a backup key from `file`, or from stdin or a prompt if `file` is `-`."""
+    if file != "-":
+        try:
+            return load_key_file(file)
+        except NoKey as error:
+            if Path(file).exists():
+                raise
+            raise NoKey(
+                error.message, hint="give the path of the key file, or - to type the key"
+            ) from error
+    if not sys.stdin.isatty():
+        return parse_key(sys.stdin.buffer.read(limits.KEY_FILE_BYTES), "stdin")
+    entered = output.run_prompt(lambda: click.prompt("backup key", hide_input=True, err=True))
+    return parse_key(str(entered).encode(), "you typed")
+
+
+def format_kit(key: BackupKey, config: Config) -> bytes:
+    """Return the recovery kit of a cluster. It contains the key, but no bucket credentials."""
+    lines = [
+        f"HeroCtl recovery kit for cluster {config.cluster.name}, key id {key.key_id}",
+        "",
+        "The last line is the backup key. Anyone who has it can read all backups and secrets.",
+    ]
+    if config.tls.auto and config.secrets.key_file is None:
+        lines.append("Anyone who has it and can reach a Raft port also controls the cluster.")
+    lines += ["Keep this file in a vault outside the cluster, with mode 600.", ""]
+    if config.backup.storage:
+        lines.append("To recover, run one of these on a new machine. KIT is this file.")
+        lines.append("A bucket also needs credentials, which are not in this file.")
+        lines += [f"  {_format_recover_command(storage)}" for storage in config.backup.storage]
+    else:
+        lines.append(
+            "The cluster has no backup destination. After adding one: heroctl key kit FILE"
+        )
+    lines += ["To add a machine:", "  heroctl join MEMBER --key-file KIT"]
+    kit = format_key_file(key, "\n".join(lines))
+    if len(kit) > limits.KEY_FILE_BYTES:
+        raise UsageError(
+            f"the destinations do not fit into a kit of {limits.KEY_FILE_BYTES} bytes",
+            hint="keep a copy of the key file and a list of the destinations instead",
+        )
+    return kit
+
+
+def _format_recover_command(storage: Storage) -> str:
+    location = format_destination(storage)
+    options = {
+        "--endpoint": resolve_endpoint(storage.provider, storage.endpoint_url, storage.region),
+        "--region": storage.region,
+        "--s3-ca-file": storage.ca_file,
+    }
+    words = [word for flag, value in options.items() if value for word in (flag, str(value))]
+    return redact(shlex.join(["heroctl", "recover", location, *words, "--key-file", "KIT"]))

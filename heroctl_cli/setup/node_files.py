@@ -1,0 +1,166 @@
+"""Check and write the key file and server.yaml of a node that is being set up.
+
+A command first checks everything and then writes the key, server.yaml and the data directory, in
+this order. Each write is atomic and accepts its own earlier result, so repeating a killed command
+finishes it. A state therefore belongs to an earlier attempt only if server.yaml does too.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any, Final
+
+from heroctl_core.base.files import wrap_os_errors, write_atomic
+from heroctl_core.config import model
+from heroctl_core.config.documents import read_documents, read_text_file
+from heroctl_core.config.peers import name_peers
+from heroctl_core.config.yaml_text import dump
+from heroctl_core.crypto.keys import BackupKey, format_key_file, load_key_file
+from heroctl_core.errors import FileFault, RecoveryError, WrongKey
+from heroctl_core.node.offline import DataDirStage, LocalSettings, classify_data_dir
+
+from .keys import read_backup_key
+
+KEY_FILE_NAME: Final = "backup.key"
+_HEAD: Final = "# The configuration of this HeroCtl node. To list all keys: heroctl config show\n"
+# The values of the commented sample that scripts/install writes. It may be replaced.
+_SAMPLE: Final = {
+    "cluster": {"name": "heroctl"},
+    "backup": {"encryption_key_file": "/etc/heroctl/backup.key"},
+}
+
+
+@dataclass(frozen=True, slots=True)
+class NodeFiles:
+    """The absolute paths of a node's files."""
+
+    config_file: Path
+    data_dir: Path
+
+    @property
+    def key_file(self) -> Path:
+        """The path of the backup key, next to server.yaml."""
+        return self.config_file.with_name(KEY_FILE_NAME)
+
+    @property
+    def has_state(self) -> bool:
+        """Whether the data directory belongs to a cluster."""
+        with wrap_os_errors(self.data_dir):
+            return (self.data_dir / "CURRENT").exists()
+
+    def check_usable(self, result: DataDirStage) -> None:
+        """Raise an error unless the paths can be written and the data directory can be used.
+
+        It must be empty or at the stage `result`, where an earlier attempt would have left it.
+        """
+        for directory in (self.config_file.parent, self.data_dir):
+            existing = next(
+                path for path in (directory, *directory.parents) if os.path.lexists(path)
+            )
+            if not os.access(existing, os.W_OK | os.X_OK):
+                raise FileFault(
+                    f"cannot write to {existing}: permission denied",
+                    hint="use sudo, or choose another directory: --config DIR/server.yaml",
+                )
+        if classify_data_dir(self.data_dir) not in (DataDirStage.EMPTY, result):
+            raise self.build_existing_state_error()
+
+    def build_existing_state_error(self) -> RecoveryError:
+        """Return the refusal to set up a node over the state in the data directory."""
+        return RecoveryError(
+            f"{self.data_dir} already belongs to a node: nothing was changed",
+            hint="start its server if it is not running. To replace its state, use heroctl "
+            "snapshot restore; to set up a new node, stop it and move the directory aside",
+        )
+
+    def load_key(self, given_file: str | None) -> BackupKey:
+        """Return the key in `given_file`, or else the installed key, or else ask for one.
+
+        Raises:
+            WrongKey: Another key is already installed.
+        """
+        if not self.key_file.exists():
+            return read_backup_key(given_file or "-")
+        installed = load_key_file(self.key_file)
+        if given_file is not None and (given := read_backup_key(given_file)) != installed:
+            raise WrongKey(
+                f"{self.key_file} has key {installed.key_id}, but key {given.key_id} was given",
+                hint="a key is never overwritten, because archives may need it: move it aside",
+            )
+        return installed
+
+    def check_config(self, config: model.Config) -> model.Config:
+        """Check that `config` may be written, and return it with the peers of the existing file.
+
+        Raises:
+            RecoveryError: server.yaml has other settings or was edited, or the data directory has
+                a state that was not set up with this configuration.
+        """
+        if self.config_file.exists():
+            text = read_text_file(self.config_file)
+            values = [
+                document.value for document in read_documents(text, name=str(self.config_file))
+            ]
+            addresses = _find_peer_addresses(values)
+            if text == _format_config(config, addresses):
+                return add_peers(config, addresses)
+            if values != [_SAMPLE]:
+                raise RecoveryError(
+                    f"{self.config_file} exists and has other settings: nothing was changed",
+                    hint="repeat the command that wrote it, or move it aside",
+                )
+        if self.has_state:
+            raise self.build_existing_state_error()
+        return config
+
+    def describe_node(self, config: model.Config, key: BackupKey) -> LocalSettings:
+        """Describe the node for offline operations, whether or not its key is installed yet."""
+        return LocalSettings(
+            self.data_dir,
+            [key],
+            wrapping=key,
+            node_name=config.node.name,
+            cluster_name=config.cluster.name,
+            address=config.raft.advertised,
+            peers=config.raft.peers,
+        )
+
+    def write(self, key: BackupKey, config: model.Config) -> None:
+        """Install the key and server.yaml. `config` is the result of `check_config`."""
+        with wrap_os_errors(self.config_file.parent):
+            self.config_file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        if not self.key_file.exists() or load_key_file(self.key_file) != key:
+            write_atomic(self.key_file, format_key_file(key), overwrite=False)
+        text = _format_config(config, [config.raft.listen, *config.raft.peers.values()])
+        # The service's user must be able to read the file, which contains no secret.
+        write_atomic(self.config_file, text.encode(), mode=0o644)
+
+
+def add_peers(config: model.Config, addresses: Iterable[str]) -> model.Config:
+    """Return `config` with these Raft addresses among its peers, except for the node's own."""
+    others = {*config.raft.peers.values(), *addresses} - {config.raft.listen, ""}
+    return replace(config, raft=replace(config.raft, peers=name_peers(sorted(others))))
+
+
+def _find_peer_addresses(documents: list[Any]) -> list[str]:
+    """Return `raft.peers` of a parsed server.yaml, or nothing if it is not a list."""
+    match documents:
+        case [{"raft": {"peers": [*addresses]}}]:
+            return [str(address) for address in addresses]
+    return []
+
+
+def _format_config(config: model.Config, peers: list[str]) -> str:
+    cluster = config.cluster
+    blocks: dict[str, Any] = {
+        "cluster": {"name": cluster.name, "bootstrap_expect": 0, "shared": cluster.shared},
+        "node": {"name": config.node.name, "data_dir": str(config.node.data_dir)},
+        "raft": {"listen": config.raft.listen, "peers": peers},
+        "api": {"listen": config.api.listen},
+        "tls": {"auto": True},
+        "backup": {"encryption_key_file": str(config.backup.encryption_key_file[0])},
+    }
+    return _HEAD + dump(blocks)

@@ -1,0 +1,185 @@
+"""The options that describe a new node: its files, address and name, and whether to start it."""
+
+from __future__ import annotations
+
+import socket
+import subprocess
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import wraps
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+import click
+
+from heroctl_core.base.files import has_systemd_unit
+from heroctl_core.base.formatting import shell_quote
+from heroctl_core.config import model
+from heroctl_core.config.peers import derive_node_name
+from heroctl_core.errors import NodeFault, UsageError
+
+from ..terminal import output
+from .node_files import NodeFiles
+
+F = TypeVar("F", bound=Callable[..., Any])
+_START_UNIT: Final = ("systemctl", "start", "heroctl-server")
+
+_OPTIONS: Final = (
+    click.option(
+        "--address",
+        metavar="HOST[:PORT]",
+        help=f"This machine's Raft address. The default port is {model.RAFT_PORT}, and clients use "
+        "the port below it.",
+    ),
+    click.option("--name", metavar="NAME", help="Name of this node. Default: its address."),
+    click.option(
+        "--key-file",
+        type=click.Path(allow_dash=True),
+        envvar="HEROCTL_KEY_FILE",
+        help="Recovery kit or backup key file (HEROCTL_KEY_FILE). Use - to type the key or read it "
+        "from stdin.",
+    ),
+    click.option(
+        "--config",
+        "config_file",
+        type=click.Path(path_type=Path, dir_okay=False),
+        envvar="HEROCTL_CONFIG",
+        default=model.DEFAULT_CONFIG_FILE,
+        show_default=True,
+        help="The server.yaml to write (HEROCTL_CONFIG). With another path, the key and the data "
+        "directory are created next to it.",
+    ),
+    click.option("--start", is_flag=True, help="Start the systemd service afterward."),
+)
+
+
+@dataclass(frozen=True, slots=True)
+class NodeOptions:
+    """The command-line options of a new node."""
+
+    files: NodeFiles
+    address: str | None
+    name: str | None
+    key_file: str | None
+    start: bool
+
+    @property
+    def is_service(self) -> bool:
+        """Whether the systemd unit runs this node."""
+        return self.files.config_file == model.DEFAULT_CONFIG_FILE and has_systemd_unit()
+
+    def choose_address(self, other_members: Iterable[str] = ()) -> str:
+        """Return --address, or else the local address from which `other_members` are reached."""
+        if self.address is not None:
+            return add_default_port(self.address)
+        for member in other_members:
+            with suppress(OSError):  # Without a route to this member, try the next one.
+                return add_default_port(_find_source_host(member))
+        raise UsageError(
+            "this machine's address is not known", hint="pass --address HOST, as in 10.0.0.1"
+        )
+
+    def build_config(self, cluster: str, address: str, *, shared: bool = True) -> model.Config:
+        """Return the node's configuration without peers, or raise an error if it cannot listen."""
+        host, port = address.rsplit(":", 1)
+        config = model.Config(
+            model.Cluster(cluster, bootstrap_expect=0, shared=shared),
+            model.Node(self.name or derive_node_name(address), self.files.data_dir),
+            model.Raft(address),
+            model.Api(f"{host}:{int(port) - 1}"),
+            model.Tls(auto=True),
+            backup=model.Backup(encryption_key_file=(self.files.key_file,)),
+        )
+        _check_can_listen(config.raft.listen)
+        _check_can_listen(config.api.listen)
+        return config
+
+    def start_if_requested(self) -> None:
+        """Start the systemd service if --start was given."""
+        if self.start and subprocess.run(_START_UNIT, check=False).returncode != 0:
+            raise NodeFault(
+                "the node is set up, but its service did not start",
+                hint="see: journalctl --unit heroctl-server",
+            )
+
+    def list_start_steps(self) -> list[str]:
+        """Return the step that starts the server, unless --start takes care of it."""
+        if self.is_service:
+            return [] if self.start else [f"start the server: sudo {' '.join(_START_UNIT)}"]
+        return [f"start the server: heroctl server --config {shell_quote(self.files.config_file)}"]
+
+    def print_result(
+        self, summary: str, config: model.Config, steps: list[str], **more: str
+    ) -> None:
+        """Print what was set up and the operator's next steps."""
+        steps = [*self.list_start_steps(), *steps]
+        result = {
+            "cluster": config.cluster.name,
+            "node": config.node.name,
+            "address": config.raft.listen,
+            "config": str(self.files.config_file),
+            **more,
+            "next_steps": steps,
+        }
+        lines = [summary, "next:", *(f"  {step}" for step in steps)]
+        output.print_result(result, text=lambda: output.print_line("\n".join(lines)))
+
+
+def add_node_options(function: F) -> F:
+    """Add the options of `NodeOptions`, passed together as `node`."""
+
+    @wraps(function)
+    def call_with_node_options(*, config_file: Path, **given: Any) -> Any:
+        config_file = config_file.absolute()
+        is_default = config_file == model.DEFAULT_CONFIG_FILE
+        data_dir = model.DEFAULT_DATA_DIR if is_default else config_file.with_name("data")
+        values = (given.pop(name) for name in ("address", "name", "key_file", "start"))
+        node = NodeOptions(NodeFiles(config_file, data_dir), *values)
+        if node.start and not node.is_service:
+            raise UsageError(
+                "--start needs the systemd service and its default server.yaml",
+                hint="leave it out, and run heroctl server afterward",
+            )
+        return function(node=node, **given)
+
+    for option in reversed(_OPTIONS):
+        call_with_node_options = option(call_with_node_options)
+    return call_with_node_options  # type: ignore[return-value]
+
+
+def add_default_port(address: str) -> str:
+    """Return `address` as HOST:PORT, or raise UsageError if it is invalid."""
+    if address.count(":") > 1 and not address.startswith("["):
+        address = f"[{address}]"
+    if ":" not in address.rpartition("]")[2]:
+        address += f":{model.RAFT_PORT}"
+    try:
+        model.split_address(address)[0].encode("idna")
+    except ValueError as error:
+        raise UsageError(str(error)) from error
+    return address
+
+
+def _find_source_host(member: str) -> str:
+    """Return the local IP address on the route to `member`. No packet is sent."""
+    family, kind, _, _, target = socket.getaddrinfo(
+        *model.split_address(member), type=socket.SOCK_DGRAM
+    )[0]
+    with socket.socket(family, kind) as route:
+        route.connect(target)
+        return str(route.getsockname()[0])
+
+
+def _check_can_listen(address: str) -> None:
+    host, port = model.split_address(address)
+    try:
+        family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        socket.create_server((host, port), family=family).close()
+    except OSError as error:
+        reason = str(error.strerror).partition(" (")[0].lower()
+        raise UsageError(
+            f"cannot listen on {address}: {reason}",
+            hint="pass --address with an address of this machine; its port and the one below it "
+            "must be free",
+        ) from error
