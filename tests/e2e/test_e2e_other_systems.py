@@ -98,6 +98,23 @@ def test_macos_runs_commands_under_a_lock(cluster: LocalCluster, tmp_path: Path)
     assert (tmp_path / "done").exists()
 
 
+def test_macos_reads_mounts_and_boot_id_from_its_tools(tmp_path: Path) -> None:
+    outputs = {
+        "mount": "/dev/disk3s1 on / (apfs, sealed, local)\nnas:/a on /Volumes/My Share (nfs)",
+        "sysctl": "9B1C5E1A-0000-4000-8000-5A2B7C3D4E5F",
+    }
+    for name, output in outputs.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\necho '{output}'\n")
+        (tmp_path / name).chmod(0o700)
+    program = """
+from heroctl_core.base import mounts, portable
+print(*map(mounts.detect_file_system, ("/Users/ann", "/Volumes/My Share/state")))
+print(portable.read_boot_id())
+"""
+    environment = build_environment("macos", tmp_path / "site") | {"PATH": str(tmp_path)}
+    assert run_python(tmp_path, environment, program).stdout == f"apfs nfs\n{outputs['sysctl']}\n"
+
+
 def test_windows_clients_and_remote_commands_work(cluster: LocalCluster, tmp_path: Path) -> None:
     cluster.make_token()
     token_file = tmp_path / "token"
@@ -122,6 +139,7 @@ def test_windows_clients_and_remote_commands_work(cluster: LocalCluster, tmp_pat
         ),
         *("secret list", "ingress list", "snapshot save a.tar.gz", "key generate new.key"),
         f"snapshot verify a.tar.gz --key-file {cluster.key_file}",
+        "snapshot restore a.tar.gz --online --dry-run",
     )
     result = run_python(tmp_path, environment, COMMANDS, *commands)
     assert result.stdout.splitlines()[-1].split() == ["0"] * len(commands), result.stderr
