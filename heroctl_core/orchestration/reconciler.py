@@ -150,7 +150,7 @@ class JobReconciler:
         job_state: JobState = "held" if is_held else "waiting"
         message = HELD_MESSAGE if is_held else obstacle or ""
         # This allocation is no order. It records that the job existed after the restore, which
-        # tells a later deletion apart from a job that the backup lacks.
+        # distinguishes a later deletion from a job that the backup lacks.
         marker = Allocation(seen.restored_revision) if seen.restored_revision else None
         status = describe_unplanned(job_state, message, job.revision, desired, seen)
         return _Decision(seen.allocation or marker, status)

@@ -33,7 +33,7 @@ class ReplicaReport:
 
     Attributes:
         order: The revision of the allocation setting that the agent follows, or 0 if it has none.
-        version: The digest that the agent is to run, or None if it was told to stop.
+        version: The digest that the agent is to run, or None if its order is to stop.
         is_ready: Whether that version is running and healthy.
         is_gone: Whether nothing of the job runs, and nothing will start without a new order.
         failures: The exits and failed starts of that version since its job revision was ordered.
