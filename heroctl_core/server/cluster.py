@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import base64
 import re
-from typing import Annotated, Final
+from typing import Annotated, Any, Final
 
 from .. import limits
 from ..alerts.message import serialize_active_alert
@@ -20,7 +20,7 @@ from .backups import LAG
 from .declaration import IGNORED, operation
 from .node_interface import ApiNode
 from .query import AFTER, CONSISTENCY, Consistency, Query, flag, integer, page_limit, read_query
-from .schemas import TIME, Json, Schema, any_of, choice, list_of
+from .schemas import TIME, Json, Schema, any_of, choice, list_of, map_of
 from .status import get_member_warnings
 from .wire import ApiCall
 
@@ -200,7 +200,7 @@ def yield_generation(node: ApiNode, *, to: str, confirm_cluster: str) -> Json:
 
 
 _SHARED_CONFIG: Final = Schema(
-    {"backup": Json, "alerts": [Json], "members": dict[str, str], "warnings": [str]},
+    {"backup": map_of(Any), "alerts": [map_of(Any)], "members": dict[str, str], "warnings": [str]},
     title="SharedConfig",
 )
 
