@@ -28,7 +28,7 @@ log = logging.getLogger("heroctl.agent")
 
 
 class JobState(NamedTuple):
-    """What the agent tells the cluster about a job: the report, and the version that it names."""
+    """What the cluster learns about a job: the report, and the version that it names."""
 
     report: ReplicaReport
     version: JobVersion | None

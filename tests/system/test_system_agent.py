@@ -83,7 +83,8 @@ def test_failure_on_the_second_machine_returns_the_first_to_its_container(site: 
     assert {item["Id"] for item in site.inspect("-web-").values()} == containers
 
 
-def test_missing_image_stops_nothing(site: Site) -> None:
+def test_agent_takes_a_new_token_and_a_missing_image_stops_nothing(site: Site) -> None:
+    site.agents["m1"].enroll(site.client)
     site.put("db", "1", "m1", volumes=VOLUMES)
     site.wait_for("db", "m1 1")
     mark = len(site.journal.read())

@@ -16,7 +16,13 @@ from heroctl_core.orchestration import replica, steps
 from heroctl_core.orchestration.agent import Agent
 from heroctl_core.orchestration.processes import ProcessDriver
 from heroctl_core.orchestration.report import MachineReport, ReplicaReport
-from heroctl_core.values.allocation import ALLOCATIONS_PREFIX, Allocation, JobVersion, SecretStamp
+from heroctl_core.values.allocation import (
+    ALLOCATIONS_PREFIX,
+    KEEP,
+    Allocation,
+    JobVersion,
+    SecretStamp,
+)
 from heroctl_core.values.job_spec import parse_job_spec
 from tests.harness.polling import wait
 from tests.harness.workloads import Journal
@@ -36,6 +42,7 @@ class Machine:
 
     def order(self, version: str | None, job: str = "web", **keys: Any) -> int:
         """Order a version, or a stop, and return the revision of the order."""
+        self.cp.members.confirm_upgrade()
         revision = self.cp.settings.put("last-order", version).revision
         allocation = Allocation(revision, {"m1": None})
         if version is not None:
@@ -68,7 +75,6 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Machine
     monkeypatch.setattr(steps, "FIRST_BACKOFF_S", 0.05)
     with ControlPlane.open(data_dir=tmp_path / "node") as cp:
         cp.nodes.put("m1", address="127.0.0.1")
-        cp.members.confirm_upgrade()
         machine = Machine(cp, tmp_path)
         yield machine
         machine.agent.close()
@@ -91,13 +97,16 @@ def test_update_overlaps_and_a_stop_removes_everything(machine: Machine) -> None
     assert [*machine.data_dir.glob("*/*")] == []
 
 
-def test_next_agent_adopts_and_never_reports_a_replica_as_unready(machine: Machine) -> None:
+def test_next_agent_adopts_and_never_reports_a_replica_as_unready(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
     before = machine.run("1")
     machine.agent.close()
     written = machine.cp.nodes.get("m1").status_revision
-    seen_ms = machine.cp.nodes.get("m1").seen_ms
+    heartbeats: list[str] = []  # One follows each report.
+    monkeypatch.setattr(machine.cp.nodes, "heartbeat", heartbeats.append)
     machine.agent = machine.start_agent()
-    wait(lambda: machine.cp.nodes.get("m1").seen_ms != seen_ms)
+    wait(lambda: heartbeats)
     assert machine.cp.nodes.get("m1").status_revision == written
     os.kill(machine.journal.find_pid("web"), signal.SIGKILL)
     after = machine.wait_for(lambda report: report.failures == 1 and report.is_ready)
@@ -141,14 +150,28 @@ def test_old_version_runs_until_the_cluster_knows_the_new_one(
     wait(lambda: machine.journal.list_running("web") == ["m1 2"])
 
 
-def test_missing_malformed_and_restored_allocations_are_not_orders(machine: Machine) -> None:
+def test_missing_malformed_restored_and_keeping_allocations_are_not_orders(
+    machine: Machine,
+) -> None:
     machine.run("1")
-    name = ALLOCATIONS_PREFIX + "web"
+    name, order_file = ALLOCATIONS_PREFIX + "web", machine.data_dir / "orders" / "web.json"
+    order = order_file.read_text()
     stale = Allocation(machine.cp.restored_revision(), {"m1": None}).to_json()
-    for number, value in enumerate([None, {"machines": {"m1": None}}, stale]):
+    keeping = Allocation(1, {"m1": KEEP}).to_json()
+    for number, value in enumerate([None, {"machines": {"m1": None}}, stale, keeping]):
         machine.cp.settings.delete(name) if value is None else machine.cp.settings.put(name, value)
         machine.run(str(number), job="later")  # Orders are taken in sequence.
+        assert order_file.read_text() == order
     assert machine.journal.read("web") == ["start web m1 1"]
+
+
+def test_allocation_from_before_the_upgrade_is_not_an_order(machine: Machine) -> None:
+    """Until then, anyone who could write settings could have written it."""
+    version = JobVersion(parse_job_spec("web", machine.journal.build_process_spec("1")), {})
+    allocation = Allocation(1, {"m1": version.digest}, {version.digest: version})
+    machine.cp.settings.put(ALLOCATIONS_PREFIX + "web", allocation.to_json())
+    machine.run("1", job="later")
+    assert machine.journal.read("web") == [] and "web" not in machine.read_reports()
 
 
 @pytest.mark.parametrize(

@@ -117,4 +117,7 @@ def test_ports_that_are_reserved_or_in_use_are_skipped() -> None:
         pool.take("127.0.0.1", {port})
     with socket.create_server(("127.0.0.1", port)), pytest.raises(DriverError, match="no port"):
         pool.take("127.0.0.1", ())
+    address = ("127.0.0.1", port)
+    with socket.create_server(address) as server, socket.create_connection(address):
+        server.accept()[0].close()  # This leaves the port in TIME_WAIT.
     assert pool.take("127.0.0.1", ()) == port
