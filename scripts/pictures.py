@@ -155,7 +155,8 @@ def _take_screenshots(link: str) -> None:
             page.route("**/console.css", _serve_css_with_font)
             page.goto(link.partition("/?")[0] + path)
             if name == "console-backups":
-                page.get_by_text("Data loss").wait_for()  # Wait for the computed backup lag.
+                page.get_by_text("Data loss").wait_for()  # Wait for the restore plan.
+                page.get_by_text("Any state from").wait_for()
             page.screenshot(path=DIRECTORY / f"{name}.png")
 
 

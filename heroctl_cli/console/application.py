@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import parse_qsl, unquote, urlsplit
@@ -20,11 +20,27 @@ from . import guards
 from .cluster import ClusterApi
 from .layout import Sidebar, build_sidebar, describe_local_state_age
 from .page import ConsolePage, PageRequest
-from .pages import access, audit, backups, ingress, job, jobs, locks, machines, overview, secrets
+from .pages import (
+    access,
+    audit,
+    backups,
+    ingress,
+    job,
+    jobs,
+    locks,
+    machines,
+    overview,
+    secrets,
+    settings,
+    task,
+    tokens,
+    undo,
+)
 from .rendering import render
 
 PageLoader = Callable[[ClusterApi, PageRequest], ConsolePage]
-FormHandler = Callable[[ClusterApi, PageRequest], None]
+# A form handler returns a page to show, or None to redirect to the form's own page.
+FormHandler = Callable[[Client, PageRequest], ConsolePage | None]
 
 # The key is the first path segment and whether a resource name follows it.
 _PAGES: Final[Mapping[tuple[str, bool], PageLoader]] = {
@@ -35,15 +51,24 @@ _PAGES: Final[Mapping[tuple[str, bool], PageLoader]] = {
     ("machines", False): machines.load_machines_page,
     ("ingress", False): ingress.load_ingress_page,
     ("locks", False): locks.load_locks_page,
+    ("locks", True): locks.load_lock_page,
+    ("tasks", True): task.load_task_page,
+    ("settings", False): settings.load_settings_page,
+    ("settings", True): settings.load_setting_page,
     ("secrets", False): secrets.load_secrets_page,
     ("secrets", True): secrets.load_secret_page,
     ("access", False): access.load_access_page,
+    ("tokens", False): tokens.load_tokens_page,
     ("audit", False): audit.load_audit_page,
+    ("audit", True): undo.load_undo_page,
 }
 _ACTIONS: Final[Mapping[tuple[str, bool], FormHandler]] = {
     ("overview", False): overview.acknowledge_alert,
     ("backups", False): backups.start_backup_or_test,
     ("jobs", True): job.revert_job,
+    ("locks", True): locks.break_lock,
+    ("tasks", True): task.control_task,
+    ("settings", True): settings.change_setting,
     ("secrets", True): secrets.revert_secret,
 }
 _ERROR_TITLES: Final = {"denied": "Permission denied", "not_found": "Not found"}
@@ -161,28 +186,30 @@ class ConsoleApplication:
     def _handle_form_submission(
         self, request: PageRequest, form_handler: FormHandler | None
     ) -> ConsoleResponse:
-        """Perform the action of a submitted form, then redirect to its page."""
+        """Perform the action of a submitted form, then redirect to its page or show the result."""
         if form_handler is None:
             return _build_error_response(405, "This page does not accept changes")
         try:
-            form_handler(ClusterApi(self._client), request)
+            result = form_handler(self._client, request)
         except HeroctlError as error:
-            error_page = _build_error_page(error)
             # Live reloading would remove the error before the user can read it.
-            return self._render_page(request, lambda *_: error_page, is_live=False)
-        return ConsoleResponse(303, headers={"Location": request.path})
+            result = replace(_build_error_page(error), is_live=False)
+        if result is None:
+            return ConsoleResponse(303, headers={"Location": request.path})
+        return self._render_page(request, None, result)
 
     def _render_page(
-        self, request: PageRequest, load_page: PageLoader | None, *, is_live: bool = True
+        self, request: PageRequest, load_page: PageLoader | None, result: ConsolePage | None = None
     ) -> ConsoleResponse:
+        """Load and render a page. A form's `result` is shown even if no node responds."""
         sidebar: Sidebar | None = None
         cluster: ClusterApi | None = None
         try:
             cluster = ClusterApi(self._client)
             sidebar = build_sidebar(cluster.status, request.now_ms)
-            page = _build_not_found_page() if load_page is None else load_page(cluster, request)
+            page = load_page(cluster, request) if load_page else result or _build_not_found_page()
         except HeroctlError as error:
-            page = _build_error_page(error)
+            page = result or _build_error_page(error)
         return _build_html_response(
             page.status,
             page.template,
@@ -191,8 +218,9 @@ class ConsoleApplication:
                 "page": page.model,
                 "watch": page.watch,
                 "frame": sidebar,
-                "is_live": is_live,
+                "is_live": page.is_live,
                 "copy_age": describe_local_state_age(cluster.age_s if cluster else None),
+                "notice": cluster.notice if cluster else "",
                 "path": request.path,
                 "token": self._session.compute_csrf_token(request.path),
                 "now_ms": request.now_ms,
@@ -218,7 +246,7 @@ def _build_error_page(error: HeroctlError) -> ConsolePage:
 
 def _build_error_response(status: int, title: str, hint: str = "") -> ConsoleResponse:
     page = {"title": title, "page": MessagePage(hint), "path": "/", "watch": ""}
-    values = {**page, "frame": None, "is_live": False}
+    values = {**page, "frame": None, "is_live": False, "notice": ""}
     return _build_html_response(status, "message.html", values)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
+from functools import cached_property
 from typing import Any
 
 from heroctl_core import Client, build_path
@@ -24,7 +25,8 @@ class ClusterApi:
     """
 
     def __init__(self, client: Client) -> None:
-        self._client = client
+        self.client = client
+        self.notice = ""  # A limitation of the node that the page must mention.
         self.status: Mapping[str, Any] = client.get("/v1/status").body
         has_quorum, age_s = self.status["has_quorum"], self.status["age_s"]
         self.age_s: float | None = None if has_quorum else _treat_unknown_age_as_infinite(age_s)
@@ -38,13 +40,13 @@ class ClusterApi:
         parameter.
         """
         if node_local:
-            return self._client.get(path, query).body
+            return self.client.get(path, query).body
         if self.age_s is None:
             try:
-                return self._client.get(path, query).body
+                return self.client.get(path, query).body
             except NotApplied:
                 self.age_s = 0.0
-        response = self._client.get(path, {**(query or {}), "consistency": "stale"})
+        response = self.client.get(path, {**(query or {}), "consistency": "stale"})
         self.age_s = max(self.age_s, response.age_s or 0.0)
         return response.body
 
@@ -69,13 +71,17 @@ class ClusterApi:
         """
         return "total" in (self.get_if_permitted(build_path(*parts), {"limit": 1}) or {})
 
-    def write(self, method: str, path: str, body: object, *, expect: int | None = None) -> Any:
-        """Send a write and return the response body. `expect` is the required revision, if any."""
-        return self._client.request(method, path, body=body, expect=expect).body
+    @cached_property
+    def restored_revision(self) -> int:
+        """The revision of the latest restore. It is 0 without a quorum and on older nodes."""
+        if self.age_s is not None:
+            return 0
+        revisions = self.get_if_permitted(build_path("revisions"), node_local=True)
+        return int(revisions["restored"]) if revisions else 0
 
     def preview_restore(self, backup: str) -> Any:
         """Return the dry-run result of restoring `backup`. The node reads the whole archive."""
         path, query = build_path("backup", "restore", backup), {"dry_run": True}
         return (
-            self._client.within(TRANSFER_TIMEOUT_S).request("POST", path, query=query, body={}).body
+            self.client.within(TRANSFER_TIMEOUT_S).request("POST", path, query=query, body={}).body
         )

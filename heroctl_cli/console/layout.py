@@ -20,8 +20,10 @@ _PAGES: Final[tuple[tuple[str, str, tuple[str, ...], bool], ...]] = (
     ("machines", "Machines", ("nodes",), False),
     ("ingress", "Ingress", ("ingress",), False),
     ("locks", "Locks and tasks", (), False),
-    ("secrets", "Secrets", ("secrets",), True),
+    ("settings", "Settings", (), True),
+    ("secrets", "Secrets", ("secrets",), False),
     ("access", "Access control", (), False),
+    ("tokens", "Tokens", (), False),
     ("audit", "Audit log", (), False),
 )
 

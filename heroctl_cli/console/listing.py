@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any, Final, Literal
 
 from heroctl_core import build_path
+from heroctl_core.errors import CommandRejected, UsageError
 
 from .cluster import ClusterApi
 from .formatting import build_query_string, format_number
@@ -31,10 +32,13 @@ class Cell:
 
 @dataclass(frozen=True, slots=True)
 class Column:
-    """A table column. `kind` is its CSS class; `less` hides the column on narrow screens."""
+    """A table column. `kind` is its CSS class; `less` hides the column on narrow screens.
+
+    The text of a `long` column may wrap anywhere.
+    """
 
     title: str
-    kind: Literal["", "nowrap", "less"] = "nowrap"
+    kind: Literal["", "nowrap", "less", "long"] = "nowrap"
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +58,7 @@ class ListPage:
         search: The search text, or None if the list cannot be searched.
         choices: The title of each filter, by the value of the `only` query parameter.
         only: The active filter.
+        has_labels: Whether each cell repeats its column's title on a phone.
     """
 
     title: str
@@ -67,6 +72,7 @@ class ListPage:
     choices: Mapping[str, str] | None = None
     only: str = ""
     pages: Pagination = Pagination()
+    has_labels: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,13 +127,14 @@ def fetch_list_page(
     """
     search, parameters = request.query.get("q", "").strip(), request.query
     is_selector = has_labels and not _SELECTOR_CHARACTERS.isdisjoint(search)
-    api_query = {"selector" if is_selector else "prefix": search or None, **(filters or {})}
+    api_query = {"selector" if is_selector else "contains": search or None, **(filters or {})}
     is_this_list = parameters.get("of", "") == list_id
     page_cursor = {
         key: parameters[key] for key in ("after", "before") if is_this_list and parameters.get(key)
     }
     # Fetch one extra row to learn whether there is another page.
-    response = cluster.get(build_path(*parts), {**api_query, **page_cursor, "limit": PER_PAGE + 1})
+    query = {**api_query, **page_cursor, "limit": PER_PAGE + 1}
+    response = _fetch_matches(cluster, build_path(*parts), query)
     items = tuple(
         response["items"][-PER_PAGE:] if "before" in page_cursor else response["items"][:PER_PAGE]
     )
@@ -162,6 +169,17 @@ def fetch_list_page(
         sees_all,
         bool(search or filters or page_cursor),
     )
+
+
+def _fetch_matches(cluster: ClusterApi, path: str, query: Mapping[str, object]) -> Any:
+    """Fetch a page of a list. A node of release 0.5.0 can search only by prefix."""
+    try:
+        return cluster.get(path, query)
+    except (CommandRejected, UsageError) as error:
+        if "unknown query parameter 'contains'" not in error.message:
+            raise
+    cluster.notice = "This node is too old to search within names, so only prefixes are matched."
+    return cluster.get(path, {**query, "contains": None, "prefix": query["contains"]})
 
 
 def fetch_authors(cluster: ClusterApi, items: tuple[Mapping[str, Any], ...]) -> Mapping[str, str]:

@@ -6,7 +6,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final, Literal
 
+from heroctl_core.errors import UsageError
+
 _POSITION_DIGITS: Final = 12  # A list position must have fewer digits than this.
+_NUMBER_DIGITS: Final = 15
 Tone = Literal["ok", "warn", "bad", "none"]
 
 
@@ -26,8 +29,8 @@ class StatusBadge:
 class ConsolePage:
     """A page to render: its title, its template and the model that the template calls `page`.
 
-    The browser reloads it every few seconds, and immediately when something under the prefix
-    `watch` changes (GET /v1/watch).
+    If `is_live` is set, the browser reloads it every few seconds, and immediately when something
+    under the prefix `watch` changes (GET /v1/watch).
     """
 
     title: str
@@ -35,6 +38,7 @@ class ConsolePage:
     model: object
     status: int = 200
     watch: str = ""
+    is_live: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,3 +56,14 @@ class PageRequest:
         """The position in the whole list at which this page starts, counted from 1."""
         text = self.query.get("from", "")
         return max(1, int(text)) if text.isdecimal() and len(text) < _POSITION_DIGITS else 1
+
+    def read_number(self, key: str) -> int:
+        """Return a numeric field of the form, or raise UsageError."""
+        return parse_number(f"the form field {key}", self.form.get(key, ""))
+
+
+def parse_number(description: str, text: str) -> int:
+    """Parse a version, revision or record number, or raise UsageError."""
+    if not text.isdecimal() or len(text) > _NUMBER_DIGITS:
+        raise UsageError(f"{description} must be a number")
+    return int(text)

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from difflib import SequenceMatcher
 from itertools import takewhile
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from heroctl_core import build_path
 
@@ -82,18 +83,36 @@ def fetch_permitted_writers(cluster: ClusterApi, kind: str, name: str) -> Permit
     )
 
 
-def revert_to_version(cluster: ClusterApi, request: PageRequest, kind: str) -> None:
+class VersionedService(Protocol):
+    """The client's service for jobs, secrets or settings."""
+
+    def revert(self, name: str, *, to: int, expect: int) -> object:
+        """Write an earlier version as a new version."""
+
+
+def revert_to_version(service: VersionedService, request: PageRequest) -> None:
     """Revert a resource to the version that the submitted form selects.
 
     The cluster rejects the write if the resource has changed since the page was loaded.
     """
-    body = {"version": int(request.form["to"])}
-    expect = int(request.form["seen"])
-    cluster.write("POST", build_path(f"{kind}-revert", request.name), body, expect=expect)
+    service.revert(request.name, to=request.read_number("to"), expect=request.read_number("seen"))
 
 
 def _build_field_diffs(changes: Mapping[str, Sequence[Any]]) -> tuple[FieldDiff, ...]:
-    return tuple(diff_field(path, *pair) for path, pair in changes.items())
+    return tuple(diff for path, pair in changes.items() for diff in _diff_lines(path, *pair))
+
+
+def _diff_lines(path: str, old: Any, new: Any) -> Iterator[FieldDiff]:
+    """Yield the changed lines of a multi-line text, or one difference for any other value."""
+    if not (isinstance(old, str) and isinstance(new, str) and "\n" in old + new):
+        yield diff_field(path, old, new)
+        return
+    before, after = old.split("\n"), new.split("\n")
+    for tag, start, end, new_start, new_end in SequenceMatcher(None, before, after).get_opcodes():
+        if tag != "equal":
+            blocks = before[start:end], after[new_start:new_end]
+            texts = ("\n".join(lines) if lines else None for lines in blocks)
+            yield FieldDiff(f"{path.removeprefix('spec.')}, line {new_start + 1}", "", *texts)
 
 
 def diff_field(path: str, old_value: Any, new_value: Any) -> FieldDiff:
@@ -103,6 +122,8 @@ def diff_field(path: str, old_value: Any, new_value: Any) -> FieldDiff:
         _format_field_value(old_value),
         _format_field_value(new_value),
     )
+    if old == new and type(old_value) is not type(new_value):  # For example, 1 became "1".
+        return FieldDiff(path, "", json.dumps(old_value), json.dumps(new_value))
     if old is None or new is None or old == new:
         return FieldDiff(path, "", old, new)
     matching = takewhile(lambda pair: pair[0] == pair[1], zip(old, new, strict=False))

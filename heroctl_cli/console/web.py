@@ -19,6 +19,7 @@ from typing import Any, Final, cast
 
 from heroctl_core import Client
 from heroctl_core.errors import Busy
+from heroctl_core.limits import MIB
 from heroctl_core.toolkit.file_limit import EXHAUSTED, accept_failures
 
 from .application import ConsoleApplication, ConsoleResponse
@@ -28,8 +29,8 @@ from .peer import find_peer_uid
 _LOOPBACK: Final = "127.0.0.1"
 _IDLE_TIMEOUT_S: Final = 60.0
 _ACCEPT_PAUSE_S: Final = 0.5
-_FORM_BYTES_MAX: Final = 65_536
-_CONTENT_LENGTH: Final = re.compile("[0-9]{1,5}")  # int() rejects numbers with too many digits.
+_FORM_BYTES_MAX: Final = 4 * MIB  # The largest setting fits, even if indented and URL-encoded.
+_CONTENT_LENGTH: Final = re.compile("[0-9]{1,7}")  # int() rejects numbers with too many digits.
 
 
 @contextmanager

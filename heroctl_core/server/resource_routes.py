@@ -29,6 +29,7 @@ _SYSTEM_FIELDS: Final = ("kind", "name", "meta")
 _SERVICE_GETTERS: Final = {name: attrgetter(".".join(kind.path)) for name, kind in KINDS.items()}
 _Version = Annotated[int | None, integer("the number of an earlier version", 10**12)]
 PAGE_QUERY: Final = {"prefix": PREFIX, "limit": page_limit(PAGE_ITEMS), "after": AFTER}
+_CONTAINS: Final = Query("only names that contain this text, in upper or lower case")
 BEFORE: Final = Query("return the last items before this name instead of the first items")
 
 
@@ -50,7 +51,10 @@ def declare_read_routes(
     path, list_id = build_collection_path(kind), f"list_{KINDS[kind].collection}"
 
     @operation(
-        f"GET {path}", id=list_id, query={**PAGE_QUERY, **filters}, returns=page_of(document)
+        f"GET {path}",
+        id=list_id,
+        query={**PAGE_QUERY, **filters, "contains": _CONTAINS},
+        returns=page_of(document),
     )
     def list_resources(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
         """List one page of the resources that the caller may see, ordered by name.
@@ -99,8 +103,10 @@ def read_page_limit(call: ApiCall) -> int:
 
 
 def _build_row_filter(call: ApiCall) -> Callable[[Fields], bool] | None:
-    """Return a predicate for the query's filters other than name and labels, or None."""
+    """Return a predicate for the query's filters other than prefix and labels, or None."""
     predicates: list[Callable[[Fields], bool]] = []
+    if text := call.query.get("contains", "").casefold():
+        predicates.append(lambda fields: text in fields["name"].casefold())
     if call.parse_flag("lacks_copies"):
         predicates.append(is_missing_replicas)
     if (since := call.query.get("changed_since")) is not None:

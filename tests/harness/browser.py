@@ -42,12 +42,18 @@ def launch_chromium() -> Iterator[Browser]:
 
 @contextmanager
 def open_page(
-    browser: Browser, *, width: int = 1600, scheme: Any = "light", cookies: Any = ()
+    browser: Browser,
+    *,
+    width: int = 1600,
+    scheme: Any = "light",
+    cookies: Any = (),
+    statuses: tuple[int, ...] = (),
 ) -> Iterator[Page]:
     """Open a page in a new browser context, optionally with existing cookies.
 
     Any error that the page reports, such as a failed script or a style that its content security
-    policy forbids, fails the test. A 503 response (no node is available) does not.
+    policy forbids, fails the test. A 503 response (no node is available) does not, and neither does
+    a response with one of the expected `statuses`.
     """
     context: BrowserContext = browser.new_context(
         viewport={"width": width, "height": 900}, color_scheme=scheme
@@ -63,7 +69,9 @@ def open_page(
     page.on("console", record_error)
     yield page
     context.close()
-    unexpected = [item for item in errors if " 503 " not in item]
+    unexpected = [
+        item for item in errors if not any(f" {code} " in item for code in (503, *statuses))
+    ]
     assert not unexpected, unexpected
 
 

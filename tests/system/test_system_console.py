@@ -87,6 +87,7 @@ def test_open_console_tracks_cluster_from_start_to_total_loss(
         page.goto(home + "/backups")
         page.get_by_role("button", name="Back up now").click()
         page.get_by_text("Today").first.wait_for()
+        page.get_by_text("Snapshots only from today").wait_for()
         page.goto(home + "/overview")
         clocks.set("nodes", DAYS_S)  # No backup has run since.
         page.get_by_role("heading", name="Not safe.").wait_for()

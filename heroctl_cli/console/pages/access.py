@@ -112,12 +112,16 @@ def map_policy_holders(
         names = {*token["policies"]}.union(
             *(policies_by_role.get(role, ()) for role in token["roles"])
         )
-        expires = token["expires"]
-        is_expired = expires and datetime.fromisoformat(expires).timestamp() * 1000 <= now_ms
-        holder = f"{token['name']} (expired)" if is_expired else token["name"]
+        holder = f"{token['name']} (expired)" if is_expired(token, now_ms) else token["name"]
         for name in names:
             by_policy[name] = (*by_policy.get(name, ()), holder)
     return by_policy
+
+
+def is_expired(token: Mapping[str, Any], now_ms: int) -> bool:
+    """Return whether a token's expiry time has passed."""
+    expires = token["expires"]
+    return bool(expires) and datetime.fromisoformat(expires).timestamp() * 1000 <= now_ms
 
 
 def describe_rule(rule: Mapping[str, Any]) -> str:

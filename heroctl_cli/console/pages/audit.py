@@ -12,14 +12,17 @@ from ..cluster import ClusterApi
 from ..formatting import build_detail_url, build_query_string, format_number
 from ..listing import PER_PAGE, Cell, Column, ListPage, Pagination
 from ..page import ConsolePage, PageRequest, StatusBadge
+from .undo import list_changed_objects
 
-_KINDS_WITH_PAGE = ("job", "secret")
+_KINDS_WITH_PAGE = ("job", "secret", "setting")
 _COLUMNS = (
     Column("Time"),
     Column("Actor", ""),
-    Column("Action", ""),
+    Column("Action", "long"),
     Column("Source", "less"),
     Column("Result"),
+    Column("Revision"),
+    Column("Undo"),
 )
 
 
@@ -58,6 +61,7 @@ def build_audit_list(
         "ana  or  job web",
         choices={"": "Everything", "rights": "Permissions, snapshots and restores"},
         only=only,
+        has_labels=True,
         pages=Pagination(
             f"{format_number(first)}–{format_number(last)}, newest first" if visible else "",
             next=build_page_link(last + 1) if len(records) > last else "",
@@ -67,7 +71,7 @@ def build_audit_list(
 
 
 def build_action_cell(record: Mapping[str, Any]) -> Cell:
-    """Return the cell that describes a record's action, with a link to its job or secret."""
+    """Return the cell that describes a record's action, with a link to its object."""
     actions = summarize_operations(record["what"])
     verb, kind, name = (*actions[0].split(" ", 2), "", "")[:3] if actions else ("", "", "")
     if len(actions) > 1 or verb != "put" or kind not in _KINDS_WITH_PAGE:
@@ -84,4 +88,8 @@ def build_record_cells(record: Mapping[str, Any]) -> tuple[Cell, ...]:
         build_action_cell(record),
         Cell(record["source"]),
         Cell(state=StatusBadge("ok" if is_applied else "warn", record["result"])),
+        Cell(str(record["revision"]) if is_applied else ""),
+        Cell("Show command", href=f"/audit/{record['number']}")
+        if list_changed_objects(record)
+        else Cell(),
     )

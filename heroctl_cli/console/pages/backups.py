@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final
 from urllib.parse import urlencode
 
-from heroctl_core import build_path
+from heroctl_core import Client, build_path
 from heroctl_core.errors import UsageError
 from heroctl_core.toolkit.text import format_count
 
@@ -17,11 +17,13 @@ from ..facts import SummaryTile, explain_schedule_hold
 from ..formatting import format_date, format_number, format_time
 from ..listing import Pagination
 from ..page import ConsolePage, PageRequest
+from ..restorable import RestorableTimes, RestorableTimesCache
 from ..restoring import RestorePanel, RestorePreviewCache, build_restore_panel
 
 _PER_PAGE: Final = 14
 _RECENT_TESTS: Final = 5
 _PREVIEWS: Final = RestorePreviewCache()
+_RESTORABLE_TIMES: Final = RestorableTimesCache()
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +45,8 @@ class BackupsPage:
     point_in_time_days: int
     year: recovery.RecoveryChart | None
     tests: tuple[recovery.RestoreTestRow, ...]
+    restorable: RestorableTimes | None = None
+    is_restorable_current: bool = False
 
 
 def load_backups_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
@@ -55,15 +59,20 @@ def load_backups_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     model = build_backups_page(
         cluster.status, backup_status, schedule, tests["items"] if tests else (), request, _PREVIEWS
     )
+    newest = next((snapshot["name"] for snapshot in backup_status["snapshots"]), "")
+    if "times" in request.query:
+        _RESTORABLE_TIMES.refresh(cluster.client, newest, request.now_ms)
+    times, is_current = _RESTORABLE_TIMES.get(cluster.client, newest, request.now_ms)
+    model = replace(model, restorable=times, is_restorable_current=is_current)
     return ConsolePage("Backups", "backups.html", model)
 
 
-def start_backup_or_test(cluster: ClusterApi, request: PageRequest) -> None:
+def start_backup_or_test(client: Client, request: PageRequest) -> None:
     """Start a backup or a restore test, as the submitted form requests."""
     action = request.form.get("do")
     if action not in ("runs", "tests"):
         raise UsageError("this page can only start a backup or a restore test")
-    cluster.write("POST", build_path("backup", action), {})
+    client.request("POST", build_path("backup", action), body={})
 
 
 def build_backups_page(

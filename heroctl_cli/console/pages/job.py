@@ -1,4 +1,4 @@
-"""The detail page of a job: its version history, status and spec."""
+"""The detail page of a job: its rollout, version history, status and spec."""
 
 from __future__ import annotations
 
@@ -10,12 +10,13 @@ from itertools import takewhile
 from typing import Any, Final
 from urllib.parse import urlencode
 
-from heroctl_core import build_path
+from heroctl_core import Client, build_path
 from heroctl_core.toolkit.text import quote_last_argument
 
 from ..cluster import ClusterApi
 from ..formatting import build_detail_url
 from ..page import ConsolePage, PageRequest, StatusBadge
+from ..rollouts import Rollout, fetch_rollout
 from ..versions import (
     PermittedWriters,
     VersionEntry,
@@ -28,7 +29,9 @@ from .jobs import build_replica_badge, split_image
 # The headings for keys of a status and of a spec. Any other key is shown as it is.
 _STATUS_HEADINGS: Final = {"running": "Running", "nodes": "Nodes"}
 _SPEC_HEADINGS: Final = {
+    "run_by": "Run by",
     "image": "Image",
+    "command": "Command",
     "replicas": "Replicas",
     "schedule": "Schedule",
     "ports": "Ports",
@@ -82,6 +85,7 @@ class JobPage:
     labels: tuple[FieldLine, ...]
     command: str
     writers: PermittedWriters | None
+    rollout: Rollout | None  # None if the job is only stored.
 
 
 def load_job_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
@@ -91,18 +95,20 @@ def load_job_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     return ConsolePage(
         request.name,
         "job.html",
-        build_job_page(history, allowed_writers),
+        build_job_page(history, allowed_writers, fetch_rollout(cluster, history[0])),
         watch=f"jobs/{request.name}",
     )
 
 
-def revert_job(cluster: ClusterApi, request: PageRequest) -> None:
+def revert_job(client: Client, request: PageRequest) -> None:
     """Revert the job to the version selected in the form."""
-    revert_to_version(cluster, request, "job")
+    revert_to_version(client.jobs, request)
 
 
 def build_job_page(
-    history: Sequence[Mapping[str, Any]], allowed_writers: PermittedWriters | None = None
+    history: Sequence[Mapping[str, Any]],
+    allowed_writers: PermittedWriters | None = None,
+    rollout: Rollout | None = None,
 ) -> JobPage:
     """Build the model of a job's page from its versions, which are newest first."""
     job = history[0]
@@ -123,6 +129,7 @@ def build_job_page(
         ),
         f"heroctl job get -o yaml {quote_last_argument(job['name'])}",
         allowed_writers,
+        rollout,
     )
 
 

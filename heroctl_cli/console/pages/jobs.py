@@ -1,24 +1,27 @@
 """The page that lists jobs.
 
-The columns rely on the conventional keys `replicas`, `image` and `schedule` in a spec and `running`
-in a status. A job that uses other keys has empty cells.
+For a job that is only stored, the columns rely on the conventional keys `replicas`, `image` and
+`schedule` in a spec and `running` in a status. Other keys leave the cells empty.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any
 
 from heroctl_core.toolkit.clock import rfc3339
+from heroctl_core.values.job_status import JobStatus
 
 from ..cluster import ClusterApi
 from ..formatting import build_detail_url, describe_cron, format_number
 from ..listing import Cell, Column, DocumentPage, ListPage, build_labels_cell, fetch_list_page
 from ..page import ConsolePage, PageRequest, StatusBadge
+from ..rollouts import build_state_badge, derive_job_status
 
 _COLUMNS = (
     Column("Job", ""),
-    Column("Reported running"),
+    Column("State"),
     Column("Declared schedule", ""),
     Column("Image", ""),
     Column("Labels", "less"),
@@ -42,17 +45,24 @@ def load_jobs_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     result = fetch_list_page(
         cluster, request, "jobs", has_labels=True, filters=filters_by_choice.get(only)
     )
-    model = build_job_list(result, cluster.status["rows"]["jobs"], request.query.get("q", ""), only)
+    model = build_job_list(cluster, result, request.query.get("q", ""), only)
     return ConsolePage("Jobs", "list.html", model, watch="jobs/")
 
 
-def build_job_list(result: DocumentPage, total: int, search: str, only: str = "") -> ListPage:
-    """Build the list of jobs, out of `total` jobs in the cluster."""
+def build_job_list(cluster: ClusterApi, result: DocumentPage, search: str, only: str) -> ListPage:
+    """Build the list of jobs."""
+    total = result.describe_total(cluster.status["rows"]["jobs"], "job", "jobs")
     return ListPage(
         "Jobs",
-        f"{result.describe_total(total, 'job', 'jobs')} HeroCtl stores jobs and does not run them.",
+        f"{total} HeroCtl runs a job only if its spec has run_by: heroctl.",
         _COLUMNS,
-        tuple((*build_job_cells(job), *result.build_modified_cells(job)) for job in result.items),
+        tuple(
+            (
+                *build_job_cells(job, derive_job_status(cluster, job)),
+                *result.build_modified_cells(job),
+            )
+            for job in result.items
+        ),
         result.describe_empty("job", "No jobs yet. Create them with heroctl apply -f DIRECTORY."),
         search,
         "Name or label",
@@ -63,16 +73,22 @@ def build_job_list(result: DocumentPage, total: int, search: str, only: str = ""
     )
 
 
-def build_job_cells(job: Mapping[str, Any]) -> tuple[Cell, ...]:
-    """Return the cells for a job's name, replicas, schedule, image and labels."""
+def build_job_cells(job: Mapping[str, Any], status: JobStatus | None) -> tuple[Cell, ...]:
+    """Return the cells for a job's name, state, schedule, image and labels."""
     image_name, version = split_image(job["spec"].get("image"))
     return (
         Cell(job["name"], href=build_detail_url("jobs", job["name"])),
-        Cell(state=build_replica_badge(job)),
+        Cell(state=build_state_badge(status)) if status else _build_stored_job_cell(job),
         Cell(muted_prefix=describe_schedule(job["spec"])),
         Cell(version, image_name),
         build_labels_cell(job),
     )
+
+
+def _build_stored_job_cell(job: Mapping[str, Any]) -> Cell:
+    if (badge := build_replica_badge(job)) is None:
+        return Cell(muted_prefix="only stored")
+    return Cell(state=replace(badge, label=f"only stored, {badge.label}"))
 
 
 def build_replica_badge(job: Mapping[str, Any]) -> StatusBadge | None:

@@ -1,4 +1,4 @@
-"""The page that lists locks with their holders and waiters, and scheduled tasks."""
+"""The page that lists locks and scheduled tasks, and the page that breaks a lock."""
 
 from __future__ import annotations
 
@@ -6,10 +6,11 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from heroctl_core import Client, build_path
 from heroctl_core.errors import CommandRejected
 
 from ..cluster import ClusterApi
-from ..formatting import describe_cron
+from ..formatting import build_detail_url, describe_cron
 from ..listing import Cell, Column, DocumentPage, ListPage, Pagination, fetch_list_page
 from ..page import ConsolePage, PageRequest, StatusBadge, Tone
 
@@ -41,6 +42,48 @@ class LocksPage:
 
     locks: ListPage
     tasks: ListPage
+
+
+@dataclass(frozen=True, slots=True)
+class LockPage:
+    """The model of a lock's detail page."""
+
+    name: str
+    holder: str
+    since: str
+    note: str
+    fence: int
+    waiting: str
+    is_broken: bool
+
+
+def load_lock_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
+    """Load the detail page of the lock named in the request."""
+    lock = cluster.get(build_path("locks", request.name))
+    meta, waiting = lock["meta"], "; ".join(lock["waiting"])
+    model = LockPage(
+        lock["name"],
+        lock["holder"],
+        meta["created_at"],
+        lock["note"],
+        meta["revision"],
+        waiting,
+        lock["is_broken"],
+    )
+    # A live refresh could replace the holder just before the user clicks.
+    return ConsolePage(request.name, "lock.html", model, is_live=False)
+
+
+def break_lock(client: Client, request: PageRequest) -> None:
+    """Break the lock, unless it has been acquired again since the page was loaded.
+
+    The cluster has no conditional break, so the check is a separate read.
+    """
+    lock = client.locks.get(request.name)
+    if lock.revision != request.read_number("seen"):
+        message = f"lock {lock.name} was not broken, because {lock.holder} has acquired it since"
+        raise CommandRejected("conflict", message)
+    client.locks.drop(lock.name)
 
 
 def load_locks_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
@@ -87,9 +130,9 @@ def _fetch_list_page_if_permitted(
 def build_lock_cells(lock: Mapping[str, Any]) -> tuple[Cell, ...]:
     """Return the table cells for a lock."""
     return (
-        Cell(lock["name"]),
+        Cell(lock["name"], href=build_detail_url("locks", lock["name"])),
         Cell(at=lock["meta"]["created_at"]),
-        Cell(lock["holder"]),
+        Cell(lock["holder"], "broken: " if lock["is_broken"] else ""),
         Cell("; ".join(lock["waiting"])),
     )
 
@@ -99,17 +142,20 @@ def build_task_cells(task: Mapping[str, Any], status: Mapping[str, Any]) -> tupl
     last = next(iter(task["runs"]), None)
     schedule = describe_cron(task["cron"], task["zone"])
     return (
-        Cell(task["name"]),
-        Cell(state=StatusBadge(_TONES.get(last["state"], "none"), last["state"]))
-        if last
-        else Cell(),
+        Cell(task["name"], href=build_detail_url("tasks", task["name"])),
+        build_run_state_cell(last) if last else Cell(),
         Cell(schedule),
         Cell(task["process"] or ""),
-        _build_next_run_cell(task, status),
+        build_next_run_cell(task, status),
     )
 
 
-def _build_next_run_cell(task: Mapping[str, Any], status: Mapping[str, Any]) -> Cell:
+def build_run_state_cell(run: Mapping[str, Any]) -> Cell:
+    """Return the cell that shows the state of a task's run."""
+    return Cell(state=StatusBadge(_TONES.get(run["state"], "none"), run["state"]))
+
+
+def build_next_run_cell(task: Mapping[str, Any], status: Mapping[str, Any]) -> Cell:
     """Return the cell that shows when the task runs next, or why it will not run."""
     if task["paused_by"]:
         return Cell(f"paused by {task['paused_by']}")

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
+from dataclasses import replace
 from typing import Any
+
+from heroctl_core import build_path
+from heroctl_core.values.allocation import DRAINS_PREFIX
 
 from ..cluster import ClusterApi
 from ..listing import Cell, Column, DocumentPage, ListPage, build_labels_cell, fetch_list_page
@@ -22,17 +26,25 @@ _COLUMNS = (
 def load_machines_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     """Load the requested page of machines."""
     result = fetch_list_page(cluster, request, "nodes", has_labels=True)
-    model = build_machine_list(result, cluster.status["rows"]["nodes"], request.query.get("q", ""))
+    drains = cluster.get_if_permitted(build_path("settings"), {"prefix": DRAINS_PREFIX}) or {}
+    drained = {item["name"].removeprefix(DRAINS_PREFIX) for item in drains.get("items", ())}
+    total = cluster.status["rows"]["nodes"]
+    model = build_machine_list(result, total, request.query.get("q", ""), drained)
+    if result.items and "total" not in drains:
+        note = "Drains are shown only if you may see their settings."
+        model = replace(model, summary=f"{model.summary} {note}")
     return ConsolePage("Machines", "list.html", model, watch="nodes/")
 
 
-def build_machine_list(result: DocumentPage, total: int, search: str) -> ListPage:
+def build_machine_list(
+    result: DocumentPage, total: int, search: str, drained: Container[str]
+) -> ListPage:
     """Build the list of machines, out of `total` machines in the cluster."""
     return ListPage(
         "Machines",
         result.describe_total(total, "machine", "machines"),
         _COLUMNS,
-        tuple(map(build_machine_cells, result.items)),
+        tuple(build_machine_cells(machine, drained) for machine in result.items),
         result.describe_empty(
             "machine", "No machines yet. Register one with heroctl node put -f FILE."
         ),
@@ -43,13 +55,14 @@ def build_machine_list(result: DocumentPage, total: int, search: str) -> ListPag
     )
 
 
-def build_machine_cells(machine: Mapping[str, Any]) -> tuple[Cell, ...]:
+def build_machine_cells(machine: Mapping[str, Any], drained: Container[str]) -> tuple[Cell, ...]:
     """Return the table cells for a machine. Its state is unknown until its first heartbeat."""
     meta, resources = machine["meta"], machine["resources"]
     state = meta.get("state")
+    label = (state or "unknown") + (", drained" if machine["name"] in drained else "")
     return (
         Cell(machine["name"]),
-        Cell(state=StatusBadge("ok" if state == "ready" else "warn", state or "unknown")),
+        Cell(state=StatusBadge("ok" if label == "ready" else "warn", label)),
         Cell(machine["address"]),
         build_labels_cell(machine),
         Cell(muted_prefix="" if state else "never", at=meta.get("seen_at")),

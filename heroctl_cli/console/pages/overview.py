@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from heroctl_core import build_path
+from heroctl_core import Client, build_path
 from heroctl_core.toolkit.clock import rfc3339
 
 from .. import charts, copies, facts, next_steps, recovery
@@ -124,10 +124,10 @@ def load_overview_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage
     return ConsolePage(model.verdict.state.label, "overview.html", model)
 
 
-def acknowledge_alert(cluster: ClusterApi, request: PageRequest) -> None:
+def acknowledge_alert(client: Client, request: PageRequest) -> None:
     """Acknowledge the alert named in the form on behalf of the user."""
     body = {"name": request.form.get("alert"), "subject": request.form.get("subject", "")}
-    cluster.write("POST", build_path("alerts", "acknowledge"), body)
+    client.request("POST", build_path("alerts", "acknowledge"), body=body)
 
 
 def build_overview_page(responses: OverviewResponses, now_ms: int) -> OverviewPage:

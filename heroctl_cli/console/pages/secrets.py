@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from heroctl_core import build_path
+from heroctl_core import Client, build_path
 
 from ..cluster import ClusterApi
 from ..formatting import build_detail_url
@@ -55,9 +55,9 @@ def load_secret_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     return ConsolePage(request.name, "secret.html", model, watch=f"secrets/{request.name}")
 
 
-def revert_secret(cluster: ClusterApi, request: PageRequest) -> None:
+def revert_secret(client: Client, request: PageRequest) -> None:
     """Revert the secret to the version selected in the form."""
-    revert_to_version(cluster, request, "secret")
+    revert_to_version(client.secrets, request)
 
 
 def build_secret_list(result: DocumentPage, total: int, search: str) -> ListPage:

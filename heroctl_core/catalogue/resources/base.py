@@ -160,7 +160,7 @@ class ReadOnlyResource(Service, Generic[V]):
             fields = unpack(row)
             if terms and not all(term.matches(fields["labels"]) for term in terms):
                 return None
-            if fits is not None and not fits(fields):
+            if fits is not None and not fits({**fields, "name": name}):
                 return None
             return self.build_value(name, fields)
 

@@ -69,7 +69,7 @@ def test_job_schedule_is_shown_as_declared_with_its_zone(
     served.node.jobs.put("dump", {"schedule": "15 2 * * *", "timezone": "Asia/Tokyo"})
     served.node.jobs.put("odd", {"schedule": "@daily"})
     text = browser.get("/jobs").text
-    assert "does not run them" in text and "Declared schedule" in text and "Runs" not in text
+    assert "odd only stored" in text and "Declared schedule" in text and "Runs" not in text
     assert "every day at 02:15 (Asia/Tokyo)" in text and "@daily (no time zone given)" in text
 
 

@@ -100,7 +100,7 @@ def test_every_response_has_security_headers(
         browser.get("/static/console.css"),
         browser.get("/jobs", Cookie=""),
         browser.get("/jobs", Host="console.example"),
-        browser.post("/jobs", {"to": "x" * 70_000}),
+        browser.post("/jobs", {}, **{"Content-Length": "5000000"}),
     ]
     assert [response.status for response in responses] == [200, 200, 403, 421, 413]
     for response in responses:

@@ -35,12 +35,19 @@ def catalogue(served: ServedNode) -> None:
 @pytest.mark.parametrize(
     ("path", "phrases"),
     [
-        ("/jobs", ["2 jobs.", "night every day at 02:30", "pay-api 2 of 3 pay/api: 7.2.0"]),
+        (
+            "/jobs",
+            [
+                "2 jobs.",
+                "night only stored every day at 02:30",
+                "only stored, 2 of 3 pay/api: 7.2.0",
+            ],
+        ),
         ("/jobs?q=team=payments", ["pay-api"]),
         ("/jobs?q=x", ["No job matches."]),
         (f"/jobs?after=a&from={'9' * 5000}", ["night"]),
-        ("/jobs?only=lacking", ["Too few replicas", "pay-api 2 of 3"]),
-        ("/jobs?only=today&q=n", ["Changed today", "night every day"]),
+        ("/jobs?only=lacking", ["Too few replicas", "pay-api only stored, 2 of 3"]),
+        ("/jobs?only=today&q=n", ["Changed today", "night only stored every day"]),
         ("/jobs?only=lacking&q=n", ["No job matches."]),
         (
             "/jobs/pay-api",
@@ -95,15 +102,15 @@ def test_long_list_is_paginated_in_both_directions(
     for at in range(60):
         served.node.jobs.put(f"web-{at:02}", {})
     first = browser.get("/jobs?q=web-")
-    assert "1–25 of 60, by name" in first.text
+    assert "1–25, by name" in first.text
     assert "Previous page" not in first.text
     assert 'href="?q=web-&amp;after=web-24&amp;from=26"' in first.html
     assert "Next page" not in browser.get("/jobs?q=web-&after=web-34&from=36").text
     last = browser.get("/jobs?q=web-&after=web-49&from=51")
-    assert "51–60 of 60, by name Previous page" in last.text
+    assert "51–60, by name Previous page" in last.text
     assert 'href="?q=web-&amp;before=web-50&amp;from=26"' in last.html
     back = browser.get("/jobs?q=web-&before=web-50&from=26")
-    assert "26–50 of 60, by name Previous page Next page" in back.text
+    assert "26–50, by name Previous page Next page" in back.text
     assert [name in back.text for name in ("web-24", "web-25", "web-49", "web-50")] == [0, 1, 1, 0]
     assert 'href="?q=web-"' in back.html
     assert "1–25 of 62, by name" in browser.get("/jobs").text

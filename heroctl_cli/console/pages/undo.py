@@ -1,0 +1,99 @@
+"""The detail page of an audit record, with the commands that undo its changes."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from itertools import pairwise
+from typing import Any, Final
+
+from heroctl_core import build_path, limits
+from heroctl_core.errors import CommandRejected
+from heroctl_core.toolkit.kinds import KINDS
+from heroctl_core.toolkit.text import quote_last_argument, shell_quote
+from heroctl_core.values.allocation import ALLOCATIONS_PREFIX, RUNNING_PREFIX
+
+from ..cluster import ClusterApi
+from ..page import ConsolePage, PageRequest, parse_number
+
+_RESTORABLE_KINDS: Final = ("job", "secret", "setting", "node", "ingress", "policy", "role")
+_SCHEDULING_PREFIXES: Final = (ALLOCATIONS_PREFIX, RUNNING_PREFIX)  # Change the job instead.
+
+
+@dataclass(frozen=True, slots=True)
+class UndoStep:
+    """The command that undoes the change to one object, and what it does."""
+
+    subject: str
+    explanation: str
+    command: str
+
+
+@dataclass(frozen=True, slots=True)
+class UndoPage:
+    """The model of an audit record's page."""
+
+    revision: int
+    at: str
+    actor: str
+    steps: tuple[UndoStep, ...]
+
+
+def list_changed_objects(record: Mapping[str, Any]) -> list[tuple[str, str]]:
+    """Return the kind and name of each object whose change in this record can be undone."""
+    operations = (operation.split(" ", 2) for operation in record["what"])
+    return [
+        (words[1], words[2])
+        for words in operations
+        if record["result"] == "applied"
+        and words[2:]
+        and words[0] in ("put", "delete", "revert")
+        and words[1] in _RESTORABLE_KINDS
+        and not (words[1] == "setting" and words[2].startswith(_SCHEDULING_PREFIXES))
+    ]
+
+
+def load_undo_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
+    """Load the audit record whose number the request names, and plan how to undo it."""
+    number = parse_number("the record number", request.name)
+    # `after` must be positive, so the first record is found by listing the whole log.
+    query = {"after": number - 1, "limit": 1} if number > 1 else {"limit": limits.AUDIT_ROWS}
+    records = cluster.get(build_path("audit"), query)["items"]
+    if not records or records[0]["number"] != number:
+        raise CommandRejected("not_found", f"the audit log has no record {number}")
+    record, steps = records[0], []
+    for kind, name in list_changed_objects(record):
+        path = build_path(f"{kind}-history", name)
+        history = cluster.get_if_permitted(path) if KINDS[kind].is_versioned else None
+        versions = [item["meta"] for item in history["items"]] if history else []
+        steps.append(plan_undo(kind, name, record["revision"], versions))
+    model = UndoPage(record["revision"], record["time"], record["actor"], tuple(steps))
+    # A large transaction needs many requests, so this page is not refreshed.
+    return ConsolePage(f"Undo revision {model.revision}", "undo.html", model, is_live=False)
+
+
+def plan_undo(
+    kind: str, name: str, revision: int, versions: Sequence[Mapping[str, Any]]
+) -> UndoStep:
+    """Choose how to undo the write at `revision`, given the retained versions, newest first."""
+    subject = f"{kind} {name}"
+    for version, previous in pairwise([*versions, None]):
+        if version is None or version["revision"] != revision:
+            continue
+        current = versions[0]["revision"]
+        target = f"--expect {current} {quote_last_argument(name)}"
+        warning = "" if current == revision else " This also discards the changes made since then."
+        if previous is not None:
+            number = str(previous["version"])
+            command = f"heroctl {kind} revert --to {shell_quote(number)} {target}"
+            return UndoStep(subject, f"Revert to version {number}.{warning}", command)
+        if version["version"] == 1:
+            explanation = f"This change created it, so delete it.{warning}"
+            return UndoStep(subject, explanation, f"heroctl {kind} delete {target}")
+    return UndoStep(
+        subject,
+        "Restore its previous state from continuous backup, which discards any later changes to "
+        "it. If this change created it, delete it instead.",
+        f"heroctl snapshot restore-object --before {shell_quote(str(revision))} "
+        + shell_quote(f"{kind}/{name}"),
+    )

@@ -1,0 +1,79 @@
+"""The progress of jobs that HeroCtl runs: their state, replicas and last errors."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+from heroctl_core import Job, build_path
+from heroctl_core.orchestration.report import MachineReport
+from heroctl_core.values.job_spec import is_run_by_heroctl
+from heroctl_core.values.job_status import JobStatus, derive_status
+
+from .cluster import ClusterApi
+from .listing import Cell, Column, ListPage
+from .page import StatusBadge, Tone
+
+_TONES: Final[Mapping[str, Tone]] = {"stable": "ok", "failed": "bad"}
+_COLUMNS: Final = (Column("Machine"), Column("Replica", "long"), Column("Last error", "long"))
+
+
+@dataclass(frozen=True, slots=True)
+class Rollout:
+    """The progress of one job."""
+
+    state: StatusBadge
+    version: str | None
+    message: str
+    is_held: bool
+    replicas: ListPage
+
+
+def derive_job_status(cluster: ClusterApi, job: Mapping[str, Any]) -> JobStatus | None:
+    """Return the present status of a job's document, or None if the job is only stored."""
+    if not is_run_by_heroctl(job["spec"]):
+        return None
+    meta = job["meta"]
+    row = Job(
+        *(job["name"], job["spec"], job["labels"], meta["version"], meta["revision"]),
+        created_ms=0,
+        modified_ms=0,
+        status=meta.get("status"),
+        status_revision=meta.get("status_revision"),
+    )
+    return derive_status(row, cluster.restored_revision)
+
+
+def build_state_badge(status: JobStatus) -> StatusBadge:
+    """Return a badge such as `rolling, 1 of 2 ready`."""
+    label = f"{status.state}, {status.running} of {status.desired} ready"
+    icon = "wait" if status.state == "rolling" else ""
+    return StatusBadge(_TONES.get(status.state, "warn"), label, icon)
+
+
+def fetch_rollout(cluster: ClusterApi, job: Mapping[str, Any]) -> Rollout | None:
+    """Return a job's progress with its agents' last errors, or None if it is only stored."""
+    if (status := derive_job_status(cluster, job)) is None:
+        return None
+    name = job["name"]
+    rows = tuple(
+        (Cell(machine), Cell(str(replica)), _fetch_last_error(cluster, machine, name))
+        for machine, replica in sorted(status.machines.items())
+    )
+    return Rollout(
+        build_state_badge(status),
+        status.version,
+        status.message,
+        status.state == "held",
+        ListPage("Replicas", "", _COLUMNS, rows, "No replica is reported.", has_labels=True),
+    )
+
+
+def _fetch_last_error(cluster: ClusterApi, machine: str, job: str) -> Cell:
+    node = cluster.get_if_permitted(build_path("nodes", machine))
+    report = MachineReport.from_json(node["meta"].get("status")) if node else None
+    if report is None or job not in report.jobs:
+        return Cell(muted_prefix="unknown")
+    error = report.jobs[job].error
+    return Cell(error) if error else Cell(muted_prefix="none")

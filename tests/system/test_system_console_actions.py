@@ -1,0 +1,171 @@
+"""The console's actions in a real browser. All tests share one browser and one in-memory node."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+import pytest
+from playwright.sync_api import Browser, Page, expect
+
+from heroctl_cli.console import web
+from heroctl_core import Client
+from tests.harness.browser import find_accessibility_problems, launch_chromium, open_page
+from tests.harness.console_rows import seed_failed_rollout, seed_failed_task, take_lock
+from tests.harness.memory_node import ServedNode, serve
+
+pytestmark = pytest.mark.system
+
+MARKUP = "\n</textarea><img src=x onerror=alert(1)> {{ 7 * 7 }} &amp; a\N{ZERO WIDTH JOINER}b\n"
+expect.set_options(timeout=30_000)
+
+
+@pytest.fixture(scope="module")
+def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedNode]:
+    with serve(tmp_path_factory.mktemp("node")) as node:
+        yield node
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Browser]:
+    with launch_chromium() as chromium:
+        yield chromium
+
+
+@contextmanager
+def _open_console(browser: Browser, address: str, token: str | None = None) -> Iterator[Page]:
+    """Log in to a new console in a window as narrow as a phone."""
+    with (
+        web.serve_console(lambda: Client(address, token=token, fail_fast=True)) as link,
+        open_page(browser, width=360, statuses=(400, 403, 409)) as page,
+    ):
+        page.goto(link)
+        page.wait_for_url("**/overview")
+        yield page
+
+
+@pytest.fixture(scope="module")
+def page(browser: Browser, served: ServedNode) -> Iterator[Page]:
+    with _open_console(browser, f"unix:{served.socket}") as console:
+        yield console
+
+
+def _visit(page: Page, path: str) -> None:
+    page.goto("/".join(page.url.split("/")[:3]) + path)
+
+
+def _click(page: Page, name: str, role: Any = "button") -> None:
+    with page.expect_navigation():
+        page.get_by_role(role, name=name, exact=True).first.click()
+
+
+def _check(page: Page, text: str) -> None:
+    """Check that the page shows `text` and is accessible."""
+    expect(page.locator("main")).to_contain_text(text)
+    assert find_accessibility_problems(page) == []
+
+
+def test_setting_is_found_edited_and_reverted(page: Page, served: ServedNode) -> None:
+    settings = served.node.settings
+    settings.put("shop/limits", {"orders": 120})
+    _visit(page, "/settings")
+    page.get_by_label("Name").fill("LIMIT")
+    _click(page, "Search")
+    _check(page, '{"orders": 120}')
+    _click(page, "shop/limits", "link")
+    _click(page, "Edit", "link")
+    page.get_by_label("Value").fill('{"orders": 150,}')
+    _click(page, "Save")
+    expect(page.get_by_role("alert")).to_contain_text("line 1, column 15: trailing comma")
+    expect(page.get_by_label("Value")).to_have_value('{"orders": 150,}')
+    page.get_by_label("Value").fill('{"orders": 150}')
+    _click(page, "Save")
+    assert settings.get("shop/limits").value == {"orders": 150}
+    _check(page, "value.orders 120 150")
+    _click(page, "Revert to version 1")
+    assert settings.get("shop/limits").value == {"orders": 120}
+    _visit(page, "/audit")
+    _click(page, "Show command", "link")
+    _check(page, "heroctl setting revert --to 2 --expect")
+
+
+def test_concurrent_edit_keeps_both_texts(page: Page, served: ServedNode) -> None:
+    settings = served.node.settings
+    settings.put("motd", "hello")
+    _visit(page, "/settings/motd?edit=1")
+    assert page.locator("script[src*=live]").count() == 0
+    page.get_by_label("Value").fill(MARKUP)
+    settings.put("motd", "<b>theirs</b>")
+    _click(page, "Save")
+    _check(page, "Their value <b>theirs</b>")
+    assert page.locator("textarea").input_value() == MARKUP
+    assert settings.get("motd").value == "<b>theirs</b>"
+    _click(page, "Save")
+    assert settings.get("motd").value == MARKUP
+    expect(page.locator("main")).to_contain_text("onerror=alert(1)> {{ 7 * 7 }} &amp;")
+    assert page.locator("main img").count() == 0
+
+
+def test_task_is_paused_resumed_and_run(page: Page, served: ServedNode) -> None:
+    seed_failed_task(served, "report", "<i>disk full</i>")
+    _visit(page, "/locks")
+    _click(page, "report", "link")
+    _check(page, "<i>disk full</i>")
+    _click(page, "Pause")
+    assert served.node.tasks.get("report").paused_by
+    _click(page, "Resume")
+    assert not served.node.tasks.get("report").paused_by
+    _click(page, "Run now")
+    assert served.node.tasks.get("report").runs[0].state == "requested"
+    expect(page.get_by_text("requested", exact=True)).to_be_visible()
+
+
+def test_lock_is_broken_only_for_the_holder_shown(page: Page, served: ServedNode) -> None:
+    locks = served.node.locks
+    take_lock(served.node, "deploy", "ana")
+    _visit(page, "/locks")
+    _click(page, "deploy", "link")
+    _check(page, "ana")
+    locks.drop("deploy", now=True)
+    take_lock(served.node, "deploy", "ben")
+    _click(page, "Break the lock")
+    expect(page.locator("main")).to_contain_text("not broken, because ben has acquired it")
+    assert not locks.get("deploy").is_broken
+    _click(page, "Back to the page", "link")
+    _click(page, "Break the lock")
+    expect(page.locator("main")).to_contain_text("This lock is broken.")
+    assert locks.get("deploy").is_broken
+
+
+def test_rollout_is_shown(page: Page, served: ServedNode) -> None:
+    seed_failed_rollout(served.node, "web", "<i>exit code 1</i>")
+    _visit(page, "/jobs/web")
+    _check(page, "<i>exit code 1</i>")
+
+
+def test_reader_is_denied_every_action(browser: Browser, served: ServedNode) -> None:
+    for value in ("a", "b"):
+        served.node.settings.put("locked", value)
+    seed_failed_task(served, "cleanup", "disk full")
+    take_lock(served.node, "migrate", "ana")
+    token = served.token({"resource": "*", "name": "*", "actions": ["list", "read"]})
+    revision = served.node.revision
+    with _open_console(browser, served.address, token) as page:
+        for path, button in (
+            ("/settings/locked", "Revert to version 1"),
+            ("/tasks/cleanup", "Run now"),
+            ("/tasks/cleanup", "Pause"),
+            ("/locks/migrate", "Break the lock"),
+        ):
+            _visit(page, path)
+            _click(page, button)
+            expect(page.get_by_role("heading", name="Permission denied")).to_be_visible()
+        _visit(page, "/settings/locked?edit=1")
+        page.get_by_label("Value").fill("mine")
+        _click(page, "Save")
+        expect(page.get_by_role("alert")).to_contain_text("may not write")
+        expect(page.get_by_label("Value")).to_have_value("mine")
+        _visit(page, "/tokens")
+        _check(page, "never")
+    assert served.node.revision == revision
