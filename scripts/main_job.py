@@ -2,7 +2,8 @@
 
 The demo has three scenarios. First, every node is killed and two of three disks are lost. Second, a
 snapshot is restored with all disks intact. Third, everything is destroyed during writes, and
-continuous backup recovers all but the last seconds.
+continuous backup recovers all but the last seconds. A web service that the cluster has deployed
+answers requests throughout, and is never restarted.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import IO
 
-from demo import last_writes, state
+from demo import last_writes, service, state
 from demo.screen import (
     DemoFailed,
     Stopwatch,
@@ -45,8 +46,8 @@ CONFIRMED = ("--yes", "--confirm-cluster", CLUSTER)  # Skip the confirmation pro
 class RecoveryDemo:
     """The steps of the demo, run on the nodes of `cluster`."""
 
-    def __init__(self, cluster: LocalCluster) -> None:
-        self.cluster = cluster
+    def __init__(self, cluster: LocalCluster, web: service.WebService) -> None:
+        self.cluster, self.web = cluster, web
         self.archive = cluster.directory / "backups" / "snap.tar.gz"
         self.watch = Stopwatch()
 
@@ -58,14 +59,17 @@ class RecoveryDemo:
             before = state.capture(client)
         say(f"the cluster contains {state.format_counts(before)}")
         self.save()
+        self.deploy_service()
         self.lose_two_disks()
         self.restore_on_survivor()
         self.compare(before)
         self.make_bad_changes(before)
         self.restore_with_disks_intact()
         self.compare(before)
+        self.adopt_service()
         self.back_up_continuously()
         self.lose_everything(before)
+        self.resume_service()
         print_heading("Timings")
         self.watch.print_table()
 
@@ -97,6 +101,17 @@ class RecoveryDemo:
         self.archive.parent.mkdir()
         with self.watch.time_step("snapshot save"):
             self.run_heroctl("snapshot", "save", self.archive)
+
+    def deploy_service(self) -> None:
+        """Run a web service on two agents, and send requests to it from now on."""
+        print_heading("Deploy a web service, which the snapshot does not have")
+        with self.watch.time_step("start two agents and deploy a web service"):
+            self.web.enroll_machines()
+            self.web.start_agents()
+            self.run_heroctl("job", "put", "-f", self.web.write_job_file())
+            self.run_heroctl("job", "wait", service.JOB, "--timeout", "120")
+        say("from now on, each replica gets ten requests a second and answers with its process id")
+        self.traffic = self.web.start_traffic()
 
     def lose_two_disks(self) -> None:
         """Kill every node and delete two of the three data directories."""
@@ -158,6 +173,7 @@ class RecoveryDemo:
         print_heading("Verify the restored state")
         self.run_heroctl("status")
         compare(self.cluster, before)
+        self.traffic.check()
 
     def start_nodes(self, *names: str) -> None:
         """Start the named nodes, and print the equivalent commands."""
@@ -184,6 +200,13 @@ class RecoveryDemo:
         run(
             HEROCTL, arguments, environment, stdin=stdin, shown=shown, last_line_only=last_line_only
         )
+
+    def adopt_service(self) -> None:
+        """Bring the running service back into the catalog, which the restores have set back."""
+        print_heading("Adopt the web service, which runs although the restored catalog lacks it")
+        self.web.enroll_machines()
+        self.web.wait_for_reports()
+        self.run_heroctl("job", "adopt", service.JOB, "--yes")
 
     def back_up_continuously(self) -> None:
         """Enable continuous backup, and wait for its first snapshot."""
@@ -236,7 +259,22 @@ class RecoveryDemo:
         written.report_loss(self.cluster)
         self.start_restored_cluster("site loss", first="node-1", others=("node-2", "node-3"))
         self.run_heroctl("cluster", "resume", "--others-destroyed")
-        compare(self.cluster, before, ignored_prefix=PREFIX)
+        compare(self.cluster, before, ignored_prefix=PREFIX, ignored_rows=service.ROWS)
+
+    def resume_service(self) -> None:
+        """Release the job, which is held because it came out of the backup."""
+        print_heading("Release the web service, which is held since the restore")
+        self.web.wait_for_reports()
+        self.run_heroctl("job", "status", service.JOB)
+        if not self.web.is_held():
+            raise DemoFailed(f"job {service.JOB} is not held after the restore")
+        self.run_heroctl("job", "resume", "--all")
+        if self.web.is_held():
+            raise DemoFailed(f"job {service.JOB} is still held")
+        self.traffic.stop()
+        self.traffic.check()
+        say("no request failed and no process was restarted during the three restores")
+        say("the scheduler takes over in two minutes, when the restored cluster grants locks again")
 
     def wait_for_interrupt(self) -> None:
         """Print commands to try, and wait for Ctrl-C."""
@@ -247,12 +285,15 @@ class RecoveryDemo:
         )
         print_command("heroctl status")
         print_command("heroctl job list")
+        print_command(f"heroctl job wait {service.JOB}  # until the scheduler has taken over")
+        for machine, port in self.traffic.ports.items():
+            print_command(f"curl http://127.0.0.1:{port}  # the process id on {machine}")
         print_command("heroctl secret get shop-db-password")
         print_command(f"heroctl snapshot inspect {shorten_path(self.archive)}")
         print_command("heroctl backup status")
         print_command(f"kill -KILL {get_pid(self.cluster.nodes['node-2'])}  # writes still succeed")
-        say("Press Ctrl-C here to stop the nodes.")
         try:
+            say("Press Ctrl-C here to stop the nodes, the agents and the web service.")
             signal.pause()
         except KeyboardInterrupt:
             say("stopping")
@@ -288,8 +329,11 @@ def run_demo(directory: Path, *, once: bool) -> None:
                 f"{shorten_path(directory)} has other files; choose an empty or new directory"
             )
         shutil.rmtree(directory, ignore_errors=True)
-        with LocalCluster(directory, name=CLUSTER, tls=True) as cluster:
-            demo = RecoveryDemo(cluster)
+        with (
+            LocalCluster(directory, name=CLUSTER, tls=True) as cluster,
+            service.WebService(cluster) as web,
+        ):
+            demo = RecoveryDemo(cluster, web)
             try:
                 demo.run()
             except HeroctlError as error:
@@ -300,7 +344,7 @@ def run_demo(directory: Path, *, once: bool) -> None:
 
 
 def main() -> int:
-    """Return 0 if all data was restored, 1 on failure, or 130 after Ctrl-C."""
+    """Return 0 if all checks passed, 1 on failure, or 130 after Ctrl-C."""
     parser = argparse.ArgumentParser(prog="scripts/run", description="Run the recovery demo.")
     parser.add_argument(
         "--once",

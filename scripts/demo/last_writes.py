@@ -18,6 +18,7 @@ from tests.harness.write_record import (
 from .screen import DemoFailed, say
 
 WRITING_INTERVALS = 1.7  # By then, some changes are uploaded and others are pending.
+WRITES_PER_INTERVAL = 100  # Each client writes at most this often.
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +57,8 @@ def write_until_killed(cluster: LocalCluster, every_s: int = EVERY_S) -> LastWri
     """Write to every node for a while, then kill all nodes at once."""
     writing_s = WRITING_INTERVALS * every_s
     say(f"clients write to every node for {writing_s:.0f} s")
-    writers = Writers([node.client for node in cluster.nodes.values()], pause_s=0.01)
+    clients = [node.client for node in cluster.nodes.values()]
+    writers = Writers(clients, pause_s=every_s / WRITES_PER_INTERVAL)
     writers.start()
     time.sleep(writing_s)
     lag = cluster.status(cluster.wait_leader())["exposure"]["text"]

@@ -35,7 +35,7 @@ def say(text: str) -> None:
 
 
 def print_command(text: str) -> None:
-    """Print a command as if it were print_command at a shell prompt."""
+    """Print a command as if it were typed at a shell prompt."""
     print(f"  {_colorize('$', '2')} {_colorize(text, '1')}", flush=True)
 
 
@@ -85,11 +85,12 @@ def run(
         env={**os.environ, **environment},
         input=stdin,
         stdin=subprocess.DEVNULL if stdin is None else None,
-        capture_output=True,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
         text=True,
         check=False,
     )
-    lines = (result.stdout + result.stderr).splitlines()
+    lines = result.stdout.splitlines()
     for line in lines[-1:] if last_line_only and not result.returncode else lines:
         print(f"    {line}", flush=True)
     if result.returncode:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import Any
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
@@ -64,16 +64,21 @@ def list_differences(before: CatalogState, after: CatalogState) -> list[str]:
 
 
 def compare(
-    cluster: LocalCluster, before: CatalogState, *, ignored_prefix: str | None = None
+    cluster: LocalCluster,
+    before: CatalogState,
+    *,
+    ignored_prefix: str | None = None,
+    ignored_rows: Collection[tuple[str, str]] = (),
 ) -> None:
     """Check that every node has the rows of `before`, or raise DemoFailed.
 
-    Jobs whose names start with `ignored_prefix` are not compared.
+    Jobs whose names start with `ignored_prefix` are not compared, nor are `ignored_rows`.
     """
     for node in cluster.nodes.values():
         with node.client() as client:
             client.get("/v1/jobs", {"limit": 1})  # A linearizable read makes the node catch up.
             after = capture(client, consistency="stale")
+        after = {key: row for key, row in after.items() if key not in ignored_rows}
         if ignored_prefix is not None:
             after = {
                 (kind, name): row
