@@ -53,13 +53,14 @@ def rfc3339(time_ms: int) -> str:
     A time outside the years 1000 to 9999 is clamped to that range.
     """
     time_ms = min(max(time_ms, _MIN_TIME_MS), MAX_TIME_MS)
-    return datetime.fromtimestamp(time_ms / 1000, tz=UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    iso_text = datetime.fromtimestamp(time_ms // 1000, UTC).isoformat()  # faster than strftime
+    return f"{iso_text[:19]}Z"
 
 
 def rfc3339_ms(time_ms: int) -> str:
     """Format a time as RFC 3339 with milliseconds, such as 2026-04-26T03:00:00.125Z."""
     time_ms = min(max(time_ms, _MIN_TIME_MS), MAX_TIME_MS)
-    iso_text = datetime.fromtimestamp(time_ms // 1000, UTC).isoformat()  # faster than strftime
+    iso_text = datetime.fromtimestamp(time_ms // 1000, UTC).isoformat()
     return f"{iso_text[:19]}.{time_ms % 1000:03d}Z"
 
 
