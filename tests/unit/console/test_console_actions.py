@@ -28,7 +28,8 @@ SETTING = "/settings/shop%2Flimits"
 )
 def test_saving_an_unedited_value_does_not_change_it(value: object) -> None:
     shown = SettingText.from_value(value)
-    form = {"value": shown.text.replace("\n", "\r\n"), "format": "json" if shown.is_json else ""}
+    submitted = re.sub("\r\n?|\n", "\r\n", shown.text)  # A browser normalizes line breaks.
+    form = {"value": submitted, "format": "json" if shown.is_json else ""}
     assert is_same_json(SettingText.from_form(form).parse(), value)
 
 
