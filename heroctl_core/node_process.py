@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 from . import limits
 from .base import portable
+from .base.redaction import redact
 from .errors import HeroctlError, NodeFault
 from .interpreter import freeze_gc, let_threads_alternate, suspend_gc
 from .node.workers.run_directory import NodeOutcome, NodeRequest, RunDirectory
@@ -30,6 +31,13 @@ _POLL_S: Final = 0.25
 _LOG_BYTES: Final = 10 * limits.MIB
 
 log = logging.getLogger("heroctl.workers")
+
+
+class _RedactingFormatter(logging.Formatter):
+    """A formatter that hides keys, tokens and URL credentials, as the log of a server does."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        return redact(super().format(record))
 
 
 def decide_exit(unused_s: float, since_signal_s: float | None) -> str | None:
@@ -111,9 +119,8 @@ def _main() -> None:
         signal.signal(number, lambda *_: signals_s.append(time.monotonic()))
     directory.clear_outcome()
     handler = RotatingFileHandler(directory.log_file, maxBytes=_LOG_BYTES, backupCount=1)
-    logging.basicConfig(
-        format="%(asctime)s %(levelname)s %(name)s: %(message)s", handlers=[handler]
-    )
+    handler.setFormatter(_RedactingFormatter("%(asctime)s %(levelname)s %(name)s: %(message)s"))
+    logging.basicConfig(handlers=[handler])
     log.setLevel(logging.INFO)
     try:
         _serve(directory, request, signals_s)

@@ -30,7 +30,9 @@ from tests.harness.worker_nodes import find_node_processes, list_started_nodes, 
 
 ROOT = Path(__file__).parents[2]
 EXTENSION = """
+import logging
 from heroctl_core import Extension
+logging.getLogger("tables").warning("using https://user:hush@example.org/")
 MARK = Extension("mark", lambda rows, payload, stamp: {"release": b"%s"}, 1)
 """
 
@@ -56,6 +58,7 @@ def test_node_is_shared_restarted_and_replaced_once(state: Path) -> None:
         old.extensions["mark"].call(b"")
         assert old.extensions["mark"].get("release") == b"old"
         (first,) = list_started_nodes(state)
+        assert "using https://(hidden)@" in (state / "workers/node.log").read_text()
 
         os.kill(first, signal.SIGKILL)
         wait(lambda: len(list_started_nodes(state)) == 2)  # No request is needed for that.
