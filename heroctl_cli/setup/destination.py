@@ -101,7 +101,6 @@ def build_destination(url: str, options: BucketOptions) -> Storage:
         storage,
         endpoint_url=options.endpoint,
         region=options.region,
-        offsite=True,
         ca_file=options.ca_file and options.ca_file.absolute(),
     )
     _validate_bucket(storage)

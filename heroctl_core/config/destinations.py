@@ -19,7 +19,8 @@ def parse_destination(text: str) -> Storage:
     if text and not is_url:
         return Storage("local", "local-1", path=Path(text).absolute())
     bucket, _, prefix = location.partition("/")
-    if scheme != "s3" or "@" in bucket:
+    # A secret key may contain a slash, so `bucket` may be the first part of the credentials.
+    if scheme != "s3" or redact(text) != text:
         raise UsageError(
             f"{redact(text)!r} is not a backup destination",
             hint="use s3://BUCKET/PREFIX/ without credentials, or the path of a directory",
@@ -30,7 +31,7 @@ def parse_destination(text: str) -> Storage:
         raise UsageError(f"{text}: {error}") from error
     directory = prefix.strip("/")
     prefix = prefix[:-1] if prefix.endswith("*") else directory and f"{directory}/"
-    return Storage("s3", "s3-1", bucket=bucket, prefix=prefix)
+    return Storage("s3", "s3-1", bucket=bucket, prefix=prefix, offsite=True)
 
 
 def format_destination(storage: Storage) -> str:

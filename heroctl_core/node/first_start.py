@@ -34,8 +34,10 @@ def check_first_start(
             although `cluster.bootstrap_expect` is 0.
     """
     joins = data_dir.read_marker("join") is not None or read_departure_record(data_dir) is not None
-    if data_dir.header is not None or alone or joins:
+    if data_dir.header is not None or joins:
         return ""
+    if alone:
+        return describe_old_backups(config, is_running=True)
     if config.expected_voters == 0:
         if bootstrap:
             raise UsageError(

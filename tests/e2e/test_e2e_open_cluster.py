@@ -21,6 +21,7 @@ from heroctl_core.raft.elections import Timing
 from heroctl_core.raft.interface import Mode
 from tests.harness.forked import run_command
 from tests.harness.polling import wait
+from tests.harness.s3_server import s3_server
 
 PAGE = Path(__file__).parents[2] / "docs/how-to/embedding.md"
 
@@ -153,7 +154,32 @@ def test_name_is_the_argument_else_the_directorys_else_the_address(
 def test_backup_takes_a_bucket(url: str, prefix: str) -> None:
     backup = resolve_config(None, "state", "key", backup=f"s3://bucket{url}")[0].backup
     assert [(s.type, s.bucket, s.prefix) for s in backup.storage] == [("s3", "bucket", prefix)]
-    assert backup.enabled and backup.continuous
+    assert backup.enabled and backup.continuous and backup.storage[0].offsite
+
+
+def test_standalone_node_backs_up_to_a_bucket_and_notices_a_lost_disk(
+    tmp_path: Path, key_file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with s3_server(tmp_path / "s3") as server:
+        environment = {
+            "AWS_ENDPOINT_URL_S3": server.endpoint_url,
+            "AWS_CA_BUNDLE": str(server.ca_file),
+            "AWS_ACCESS_KEY_ID": server.access_key_id,
+            "AWS_SECRET_ACCESS_KEY": server.secret_access_key,
+            "AWS_EC2_METADATA_DISABLED": "true",
+            "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS": "false",
+        }
+        for name, value in environment.items():
+            monkeypatch.setenv(name, value)
+        url = f"s3://{server.bucket}/prod/"
+        with ControlPlane.open(data_dir=tmp_path / "lost", key_file=key_file, backup=url) as node:
+            wait(lambda: node.backups.archives())
+            node.settings.put("last", 1)
+            wait(node.continuous_backup.flush)
+            assert "there are backups" not in str(node.status().warnings)
+        assert list((server.directory / "prod").rglob("*.piece"))
+        with ControlPlane.open(data_dir=tmp_path / "new", key_file=key_file, backup=url) as node:
+            assert "new, empty cluster, but there are backups" in str(node.status().warnings)
 
 
 @pytest.mark.parametrize(
@@ -169,6 +195,7 @@ def test_backup_takes_a_bucket(url: str, prefix: str) -> None:
         ({"name": "a b"}, "not a valid name"),
         ({"backup": "gs://bucket/"}, "not a backup destination"),
         ({"backup": "s3://id:hush@bucket/"}, "not a backup destination"),
+        ({"backup": "s3://id:hush/more@bucket/"}, "not a backup destination"),
         ({"backup": 1}, "backup"),
         ({"config": Config(), "data_dir": None, "key_file": None}, "cannot be combined"),
     ],
