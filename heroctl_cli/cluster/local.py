@@ -108,6 +108,7 @@ class LocalMachine:
             address=config.raft.advertised,
             peers=config.raft.peers,
             find_ends=lambda: find_stored_ends(config, self.load_keys()),
+            is_shared=config.cluster.shared,
         )
 
     def build_peer_probe(self, stopped: LocalSettings) -> Probe:

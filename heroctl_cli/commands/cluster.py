@@ -115,6 +115,8 @@ def _resume_cluster(addr: str | None, *, others_destroyed: bool) -> None:
     with connection.connect(addr) as client:
         body = {"others_destroyed": others_destroyed}
         status = client.request("POST", build_path("cluster", "resume"), body=body).body
+    for warning in status.get("skipped_checks", ()):
+        output.warn(warning)
     state = "PAUSED" if status["is_paused"] else status["fencing"]
     text = f"node {status['node']}, generation {status['generation']}: {state}"
     output.print_result(status, text=lambda: output.print_line(text))

@@ -8,6 +8,7 @@ CURRENT is changed, the old generation continues.
 
 from __future__ import annotations
 
+import logging
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
@@ -46,6 +47,8 @@ _ENGINE_TIMEOUT_S: Final = 30.0
 _SERVING_TIMEOUT_S: Final = 20.0
 _ADVANCE_ATTEMPTS: Final = 10
 _PENDING_PLANS_MAX: Final = 8
+
+log = logging.getLogger("heroctl.backup")
 
 
 @dataclass(frozen=True, slots=True)
@@ -298,7 +301,7 @@ class Lifecycle(Service):
             )
         return plan
 
-    def resume(self, *, others_destroyed: bool, actor: Actor = OPERATOR) -> None:
+    def resume(self, *, others_destroyed: bool, actor: Actor = OPERATOR) -> list[str]:
         """Resume service after a generation conflict, or else end the pause after a restore.
 
         Args:
@@ -306,25 +309,36 @@ class Lifecycle(Service):
                 permanently lost, which confirms this generation.
             actor: The caller.
 
+        Returns:
+            A warning for each destination that could not be checked for backups of a previous
+            generation. It does not block the call, because it may have been lost with the site.
+
         Raises:
             RecoveryError: A conflicting generation is still running, a previous generation has
                 stored a backup since the restore, or there is nothing to resume.
         """
         fencing = self._runtime.status().fencing
         is_contested = fencing == "contested"
+        warnings = []
         if others_destroyed and fencing != "serving" and not self._runtime.machine.is_rehearsal:
-            self._check_former_generations_are_silent()
+            warnings = self._check_previous_generations_stopped()
         if self._runtime.machine.is_paused and not (is_contested or others_destroyed):
             self._catalogue.backups.change(PAUSED, lambda _: None, actor)
         else:
             self._conflicts.resume(others_destroyed=others_destroyed)
+        for warning in warnings:
+            log.warning("%s", warning)
+        return warnings
 
-    def _check_former_generations_are_silent(self) -> None:
+    def _check_previous_generations_stopped(self) -> list[str]:
+        """Raise RecoveryError if one still stores backups, and warn of unchecked destinations."""
         from ..recovery.former_generations import check_no_backups_since_restore
 
-        if (header := self._data_dir.header) is not None and len(header.lineage) > 1:
-            stored = self._find_last_backed_up_revisions()
-            check_no_backups_since_restore(header, self._data_dir.generation_directory, stored)
+        if (header := self._data_dir.header) is None or len(header.lineage) < 2:
+            return []
+        stored = self._find_last_backed_up_revisions()
+        check_no_backups_since_restore(header, self._data_dir.generation_directory, stored)
+        return [f"the previous cluster may still be storing backups: {w}" for w in stored.warnings]
 
     def yield_to(self, name: str, *, confirm_cluster: str) -> str:
         """Give up this node's generation in favor of another node's.

@@ -21,7 +21,7 @@ from ..base.files import chown_to_match_owner
 from ..client.local_socket import get_login_name
 from ..crypto.keys import BackupKey, generate_key_file, load_key_file
 from ..crypto.recipients import Recipient
-from ..errors import Busy, NoKey, RecoveryError, UsageError
+from ..errors import Busy, ConfigError, Damaged, NoKey, RecoveryError, UsageError, WrongKey
 from ..raft.datadir.checks import check_no_foreign_files
 from ..raft.datadir.directory import DataDirectory
 from ..raft.datadir.identity import IDENTITY_FILE, read_identity
@@ -30,7 +30,8 @@ from ..recovery.execution import PreparedRestore
 from ..recovery.facts import RestoreOptions, StoredEnds
 from ..recovery.offline_target import FIRST_INDEX, DataDirTarget
 from ..recovery.restore import FindEnds, Probe, make_archive_source, prepare_restore
-from ..snapshot.archive import KeyWrapper, open_archive
+from ..recovery.shared_config import read_archived_shared_config
+from ..snapshot.archive import ArchiveReader, KeyWrapper, open_archive
 from ..snapshot.manifest import ManifestHeader
 from .keys import CLUSTER_KEY
 
@@ -52,6 +53,7 @@ class LocalSettings:
         address: The advertised Raft address.
         peers: The Raft address of each other node, by name.
         find_ends: Lists the newest stored state of each timeline at the destinations.
+        is_shared: Whether the node uses the shared configuration.
     """
 
     data_dir: Path
@@ -63,6 +65,7 @@ class LocalSettings:
     address: str | None = None
     peers: Mapping[str, str] = field(default_factory=dict)
     find_ends: FindEnds = field(default=StoredEnds, compare=False)
+    is_shared: bool = False
 
     @property
     def wrappers(self) -> list[KeyWrapper]:
@@ -238,6 +241,10 @@ def open_restore(
             open_archive(archive_path, local.keys, allow_unencrypted=not options.encrypted)
         )
         names = _resolve_node_and_cluster_names(local, data_dir, archive.manifest.header)
+        peers = list(local.peers.values())
+        is_empty = data_dir is None or data_dir.header is None
+        if local.is_shared and is_empty and not options.rehearsal:
+            peers += _list_archived_members(archive, local)
         yield prepare_restore(
             make_archive_source(archive, options.archive_name or str(archive_path), keys),
             _build_restore_target(local, data_dir, names, keys, stack),
@@ -245,10 +252,27 @@ def open_restore(
             replace(options, by=get_login_name()),
             clock or SystemClock(),
             probe,
-            tuple(local.peers.values()),
+            peers,
             thorough=thorough,
             find_ends=local.find_ends,
         )
+
+
+def _list_archived_members(archive: ArchiveReader, local: LocalSettings) -> list[str]:
+    """Return the other members' addresses, if the node can use the archive's shared configuration.
+
+    The node then takes over their backup destinations, so none of them may be running.
+    """
+    if archive.manifest.header.cluster_name != local.cluster_name:
+        return []
+    try:
+        shared = read_archived_shared_config(
+            archive, [local.wrapping] if local.wrapping else local.keys
+        )
+    except (WrongKey, NoKey, Damaged, ConfigError):
+        return []  # The node runs without it, and reports that in its status.
+    addresses = () if shared is None else shared.members.values()
+    return [address for address in addresses if address != local.address]
 
 
 @contextmanager

@@ -69,7 +69,9 @@ def probe_peers(
     proof_keys = {key.key_id: derive_proof_key(key) for key in keys}
     identity = ProbeIdentity(cluster_name, owner.node, proof_keys, credentials, derived)
     return [
-        ProbedPeer(address, "", "", has_quorum=False, problem=result.reason)
+        ProbedPeer(
+            address, "", "", has_quorum=False, problem=result.reason, is_silent=result.is_silent
+        )
         if isinstance(result, ProbeFailure)
         else ProbedPeer(
             address,

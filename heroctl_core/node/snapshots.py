@@ -261,4 +261,5 @@ def _describe_stopped_node(config: Config, *, alone: bool) -> LocalSettings:
         address=None if alone else config.raft.advertised,
         peers=config.raft.peers,
         find_ends=lambda: find_stored_ends(apply_stored_shared_config(config), keys),
+        is_shared=config.cluster.shared,
     )

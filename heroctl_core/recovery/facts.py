@@ -140,6 +140,7 @@ class ProbedPeer:
     lineage: Lineage = ()
     problem: str = ""
     members: tuple[str, ...] = ()  # The Raft addresses of its cluster's members.
+    is_silent: bool = False  # It accepted the connection and then timed out, as a frozen node does.
 
 
 @dataclass(frozen=True, slots=True, order=True)

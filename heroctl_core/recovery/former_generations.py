@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from datetime import datetime
 from pathlib import Path
 from typing import Final
@@ -14,8 +13,6 @@ from ..raft.datadir.identity import read_json, write_json
 from .facts import StoredEnds
 
 _SEEN_FILE: Final = "stored.json"
-
-log = logging.getLogger("heroctl.backup")
 
 
 def write_seen_revisions(generation_dir: Path, stored: StoredEnds) -> None:
@@ -31,10 +28,8 @@ def check_no_backups_since_restore(
     """Raise RecoveryError if an earlier generation has stored a backup since the restore.
 
     A backup that the restore already saw does not count, whatever its time, because the old
-    cluster's clock may have been ahead. A destination that cannot be listed only gives a warning.
+    cluster's clock may have been ahead.
     """
-    for warning in stored.warnings:
-        log.warning("%s", warning)
     path = generation_dir / _SEEN_FILE
     seen = read_json(path) if path.exists() else {}
     # The header's time is rounded down to a whole second.

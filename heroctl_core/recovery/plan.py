@@ -199,10 +199,13 @@ def make_plan(
     head = archive.header
     foreign = is_foreign(archive, target_facts)
     time_ms, time_warnings = _choose_restored_cluster_time(head, target_facts, options, now_ms)
+    # A forced bootstrap declares that the quorum is lost, and must work beside frozen nodes.
+    frozen = [peer for peer in peers if peer.is_silent and options.force_bootstrap]
     cluster_peers = [
         peer
         for peer in peers
-        if peer.problem or peer.cluster_id in (head.cluster_id, target_facts.cluster_id)
+        if peer not in frozen
+        and (peer.problem or peer.cluster_id in (head.cluster_id, target_facts.cluster_id))
     ]
     parent_lineage = head.lineage if foreign else _choose_parent_lineage(target_facts, archive)
     parent = EMPTY if foreign else _choose_old_members_to_fence(target_facts, parent_lineage)
@@ -228,6 +231,7 @@ def make_plan(
         warnings=(
             *warnings,
             *find_warnings(archive, target_facts),
+            *(f"{peer.address} is assumed to be down: {peer.problem}" for peer in frozen),
             *stored.warnings,
             *_warn_about_newer_backup(head, stored, options),
             *time_warnings,
@@ -243,9 +247,12 @@ def make_plan(
         ),
     )
     plan = _adapt_plan_to_online_restore(plan) if options.online else plan
-    if archive.has_managed_jobs and not plan.is_rehearsal:
-        return replace(plan, next_steps=(*plan.next_steps, *_HELD_JOB_STEPS))
-    return plan
+    return replace(plan, next_steps=(*plan.next_steps, *list_held_job_steps(plan)))
+
+
+def list_held_job_steps(plan: RestorePlan) -> tuple[str, ...]:
+    """Return the steps that release the jobs which the restore puts on hold."""
+    return _HELD_JOB_STEPS if plan.archive.has_managed_jobs and not plan.is_rehearsal else ()
 
 
 def _warn_about_newer_backup(

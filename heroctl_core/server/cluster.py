@@ -66,6 +66,7 @@ _STATUS: Final = {
     "exposure": any_of(LAG, None),
     "alerts": [_ALERT],
     "alert_channels warnings": [str],
+    "skipped_checks?": [str],  # Only in the response to POST /v1/cluster/resume.
 }
 STATUS: Final = Schema(_STATUS, title="Status")
 
@@ -183,8 +184,8 @@ def _require_operator(actor: Actor) -> None:
 )
 def resume_cluster(node: ApiNode, actor: Actor, *, others_destroyed: bool = False) -> Json:
     """End a split-brain conflict or a pause, or declare the other nodes destroyed."""
-    node.lifecycle.resume(others_destroyed=others_destroyed, actor=actor)
-    return node.status().to_json()
+    skipped = node.lifecycle.resume(others_destroyed=others_destroyed, actor=actor)
+    return node.status().to_json() | ({"skipped_checks": skipped} if skipped else {})
 
 
 @operation(

@@ -117,11 +117,12 @@ class LifecycleInterface(Protocol):
             NotApplied: The cluster did not apply the restore.
         """
 
-    def resume(self, *, others_destroyed: bool, actor: Actor = ...) -> None:
+    def resume(self, *, others_destroyed: bool, actor: Actor = ...) -> list[str]:
         """End a resolved split-brain conflict or, if there is none, the pause after a restore.
 
         `others_destroyed` declares that the members of the cluster from before the restore no
-        longer exist, so this node stops waiting for them to rejoin.
+        longer exist, so this node stops waiting for them to rejoin. The result has a warning for
+        each destination that could not be checked for their backups.
 
         Raises:
             RecoveryError: A rival generation is still running, or there is nothing to resume.

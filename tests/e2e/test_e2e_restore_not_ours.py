@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import socketserver
 import threading
 from collections.abc import Iterator
@@ -14,6 +15,7 @@ from test_e2e_shared_config import Site
 import heroctl_core
 from heroctl_core.errors import RecoveryError, UsageError, WrongKey
 from heroctl_core.raft.datadir.directory import DataDirectory
+from heroctl_core.raft.network import probe
 
 
 @pytest.fixture
@@ -83,3 +85,42 @@ def test_not_ours_overrides_an_unknown_key_but_never_a_quorum(tmp_path: Path) ->
             heroctl_core.restore(archive, new.file, confirm_cluster="prod", not_ours=theirs)
         report = heroctl_core.restore(archive, new.file, confirm_cluster="prod", not_ours=[theirs])
     assert report.plan.generation == 2
+
+
+def test_silent_address_needs_not_ours_or_a_forced_bootstrap(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A stalled node accepts connections, and serves again as soon as it continues."""
+    monkeypatch.setattr(probe, "_TIMEOUT_S", 0.1)
+    old, archive = Site(tmp_path / "old"), tmp_path / "old.tar.gz"
+    with old.open() as plane:
+        plane.snapshot.save(archive)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        address = f"127.0.0.1:{silent.getsockname()[1]}"
+        new = make_site_with_peer(tmp_path / "new", old.key_file, address)
+        with pytest.raises(RecoveryError, match=f"{address} .* silent"):
+            heroctl_core.restore(archive, new.file, confirm_cluster="prod")
+        assert not new.data_dir.exists()
+        heroctl_core.restore(archive, new.file, confirm_cluster="prod", not_ours=[address])
+        new = make_site_with_peer(tmp_path / "forced", old.key_file, address)
+        plan = heroctl_core.restore(
+            archive, new.file, confirm_cluster="prod", force_bootstrap=True
+        ).plan
+    assert any(f"{address} is assumed to be down" in warning for warning in plan.warnings)
+
+
+def test_directory_that_takes_the_shared_configuration_asks_its_members(tmp_path: Path) -> None:
+    """Like the node that `heroctl init` set up, this one has no peers in its server.yaml."""
+    old, archive = Site(tmp_path / "old"), tmp_path / "old.tar.gz"
+    new, unshared = Site(tmp_path / "new", old.key_file), Site(tmp_path / "copy", old.key_file)
+    unshared.write(cluster={"name": "prod"})
+    restore = ("snapshot", "restore", archive, "--yes", "--confirm-cluster", "prod")
+    with old.open() as plane:
+        plane.shared_config.share({})
+        plane.snapshot.save(archive)
+        with pytest.raises(RecoveryError, match="running with a quorum"):
+            heroctl_core.restore(archive, new.file, confirm_cluster="prod")
+        assert new.run(*restore) == 9
+        # These copies never use the cluster's destinations, so they may run beside it.
+        assert new.run(*restore, "--rehearsal") == unshared.run(*restore) == 0
+        assert Site(tmp_path / "key").run(*restore, "--key-file", old.key_file) == 0

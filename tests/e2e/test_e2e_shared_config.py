@@ -315,16 +315,33 @@ def test_others_cannot_be_declared_destroyed_while_they_store_backups(tmp_path: 
     with old.open() as survivor:
         survivor.shared_config.share(old.back_up_to("far", continuous={"every_s": 1}))
         archive = wait_for_backup(survivor, old.folder / "far")
-        restored_ms = heroctl_core.restore(archive, new.file, confirm_cluster="prod").plan.now_ms
-        with new.open() as plane:
-            wait(lambda: survivor._runtime.clock_ms() > restored_ms + 1000)
-            survivor.jobs.put("late", {})
-            survivor.continuous_backup.flush()
-            with pytest.raises(RecoveryError, match=r"generation 1 stored revision .* at far"):
-                plane.lifecycle.resume(others_destroyed=True)
-            assert plane.status().raft.fencing == "unconfirmed"
+    restored_ms = heroctl_core.restore(archive, new.file, confirm_cluster="prod").plan.now_ms
+    with old.open() as survivor, new.open() as plane:
+        wait(lambda: survivor._runtime.clock_ms() > restored_ms + 1000)
+        survivor.jobs.put("late", {})
+        wait(survivor.continuous_backup.flush)
+        with pytest.raises(RecoveryError, match=r"generation 1 stored revision .* at far"):
+            plane.lifecycle.resume(others_destroyed=True)
+        assert plane.status().raft.fencing == "unconfirmed"
     # The error's hint leads out of the situation.
     assert new.run("snapshot", "restore", "--latest", "--yes", "--confirm-cluster", "prod") == 0
     with new.open() as plane:
         plane.lifecycle.resume(others_destroyed=True)
         assert plane.jobs.get("late").name == "late"
+
+
+def test_resume_reports_a_destination_that_it_could_not_check(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    old = Site(tmp_path / "old")
+    new = Site(tmp_path / "new", old.key_file)
+    with old.open() as plane:
+        plane.shared_config.share(old.back_up_to("far"))
+        archive = wait_for_backup(plane, old.folder / "far")
+    heroctl_core.restore(archive, new.file, confirm_cluster="prod")
+    shutil.rmtree(old.folder / "far")
+    with new.open():
+        assert new.run("cluster", "resume", "--others-destroyed") == 0
+    assert (
+        "warning: the previous cluster may still be storing backups: far " in capfd.readouterr().err
+    )

@@ -21,9 +21,11 @@ from heroctl_core.backup.object_metadata import build_archive_record, build_meta
 from heroctl_core.backup.storage.factory import open_segment_storage, open_storage
 from heroctl_core.client.wire import new_request_id
 from heroctl_core.config import model
+from heroctl_core.crypto.keys import load_key_file
 from heroctl_core.errors import HeroctlError, NotApplied
 from heroctl_core.raft.members.membership import Configuration, MemberSpec, decode
-from heroctl_core.snapshot.archive import Outline, outline
+from heroctl_core.recovery.shared_config import read_archived_shared_config
+from heroctl_core.snapshot.archive import Outline, open_archive, outline
 from heroctl_core.snapshot.change_segment import SegmentHeader
 from tests.harness.checkouts import install_pure
 from tests.harness.s3_server import s3_server
@@ -374,3 +376,12 @@ def test_shared_configuration_waits_for_all_voters(previous: Path, tmp_path: Pat
         verify = ("snapshot", "verify", archive, "--key-file", cluster.key_file, "-o", "json")
         verified = run(sys.executable, "-P", "-m", "heroctl_cli", *verify, env=old)
     assert yaml.safe_load(verified)["sections"]["ext-heroctl-cluster"] == 1
+
+    # The previous release restores the row and keeps it, so that it opens after another upgrade.
+    offline = ("--data-dir", tmp_path / "restored", "--key-file", cluster.key_file)
+    restore = ("snapshot", "restore", archive, "--yes", "--confirm-cluster", cluster.name)
+    for command in (restore, ("snapshot", "save", tmp_path / "again.tar.gz")):
+        run(sys.executable, "-P", "-m", "heroctl_cli", *command, *offline, env=old)
+    keys = [load_key_file(cluster.key_file)]
+    with open_archive(tmp_path / "again.tar.gz", keys) as opened:
+        assert read_archived_shared_config(opened, keys).backup.retention_days == 9

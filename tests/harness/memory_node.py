@@ -96,7 +96,7 @@ class MemoryLifecycle:
         self.reports.append(MemoryReport(sha256(archive.read_bytes()).hexdigest(), options))
         return self.reports[-1]
 
-    def resume(self, *, others_destroyed: bool, actor: Actor = OPERATOR) -> None:
+    def resume(self, *, others_destroyed: bool, actor: Actor = OPERATOR) -> list[str]:
         """Refuse to resume, because an in-memory node never has a generation conflict."""
         raise RecoveryError("this node is not contested")
 

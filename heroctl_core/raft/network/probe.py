@@ -51,12 +51,13 @@ class ProbeFailure:
     """The reason why an address that accepted the connection could not be asked for its state."""
 
     reason: str
+    is_silent: bool = False
 
 
 def probe_addresses(
     addresses: Sequence[str], identity: ProbeIdentity
 ) -> list[tuple[str, Hello | ProbeFailure]]:
-    """Return the result for each address that responds within two seconds, in order.
+    """Return the result for each address that accepts a connection within two seconds, in order.
 
     Raises:
         WrongKey: A node of this cluster uses a key that is not available, so it may be serving.
@@ -73,8 +74,7 @@ def _probe_address(address: str, identity: ProbeIdentity) -> Hello | ProbeFailur
         if result and result.other_key and result.other_key.key_id in identity.proof_keys:
             result = _connect_and_handshake(address, identity, result.other_key.key_id)
     except TimeoutError:  # The kernel accepts connections even for a frozen process.
-        log.warning("%s accepts connections but is silent, so it is assumed to be down", address)
-        return None
+        return ProbeFailure(f"it was silent for {_TIMEOUT_S:g} s", is_silent=True)
     except (OSError, ValueError) as error:
         return ProbeFailure(f"the Raft handshake failed: {error}")
     if result is None or result.is_other_cluster:
