@@ -21,7 +21,7 @@ from heroctl_core.node.doctor import diagnose_backup_destinations
 from heroctl_core.recovery.shared_config import store_initial_shared_config
 
 from ..setup.destination import BucketOptions, add_bucket_options, build_destination, list_clusters
-from ..setup.keys import format_kit
+from ..setup.keys import KIT_FILE_NAME, format_kit
 from ..setup.node_options import NodeOptions, add_node_options
 from ..terminal import output
 
@@ -38,7 +38,7 @@ from ..terminal import output
 @click.option(
     "--kit",
     type=click.Path(path_type=Path, dir_okay=False),
-    help="Where to write the recovery kit. Default: recovery-kit.txt next to server.yaml.",
+    help=f"Where to write the recovery kit. Default: {KIT_FILE_NAME} next to server.yaml.",
 )
 @add_bucket_options
 @add_node_options
@@ -66,7 +66,7 @@ def create_cluster(
             config.backup, enabled=True, storage=storage, continuous=model.Continuous()
         )
         effective = replace(config, backup=backup)
-    kit = kit or files.config_file.with_name("recovery-kit.txt")
+    kit = kit or files.config_file.with_name(KIT_FILE_NAME)
     kit_content = format_kit(key, effective)
     _check_kit_path(kit, kit_content, node)
     _check_destinations(effective, key)

@@ -18,7 +18,7 @@ from heroctl_core.crypto.keys import generate_key_file, load_key_file
 from heroctl_core.errors import NoKey, UsageError
 
 from ..cluster import connection, local
-from ..setup.keys import format_kit, read_backup_key
+from ..setup.keys import KIT_FILE_NAME, format_kit, read_backup_key
 from ..terminal import output
 from .key_rotate import rotate_secrets_key
 
@@ -65,8 +65,10 @@ def _print_key_id(file: str) -> None:
 def _confirm_external_key_copy(addr: str | None, copy: str) -> None:
     """Record that an external copy of the backup key exists, sending only the key's id."""
     key = read_backup_key(copy)
-    node_key_files = [path for path in local.resolve_local_machine(None).key_files if path.exists()]
-    if copy != "-" and any(path.samefile(copy) for path in node_key_files):
+    key_files = local.resolve_local_machine(None).key_files
+    # `heroctl init` leaves the kit next to the key, where it is lost with the machine.
+    own_files = [*key_files, *(path.parent / KIT_FILE_NAME for path in key_files)]
+    if copy != "-" and any(path.exists() and path.samefile(copy) for path in own_files):
         raise UsageError(
             f"{copy} is the node's own key file",
             hint="give the path of the external copy, or type the key",

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import click
@@ -17,6 +17,7 @@ from heroctl_core.interpreter import suspend_gc
 from heroctl_core.node import offline
 from heroctl_core.node.probing import probe_peers
 from heroctl_core.recovery.facts import RestoreOptions, StoredEnds
+from heroctl_core.recovery.plan import list_held_job_steps
 from heroctl_core.recovery.plan_json import PlanJson, serialize_plan
 from heroctl_core.recovery.repository import BackupRepository, RecoveredState
 from heroctl_core.recovery.shared_config import read_archived_shared_config
@@ -30,6 +31,15 @@ from ..setup.destination import BucketOptions, add_bucket_options, build_destina
 from ..setup.node_files import add_peers
 from ..setup.node_options import NodeOptions, add_node_options
 from ..terminal import output, progress
+
+
+@dataclass(frozen=True, slots=True)
+class _Setup:
+    """The recovered node's configuration, and what the restore plan says about it."""
+
+    config: model.Config
+    steps: tuple[str, ...]
+    warnings: tuple[str, ...] = ()
 
 
 @click.command(
@@ -101,8 +111,8 @@ def recover_cluster(
     )
     with BackupRepository.open(source, keys=[key]).recover(request, TerminalReporter()) as state:
         state = replace(state, stored_ends=state.stored_ends or find_stored_ends(source, [key]))
-        config, warnings = _plan_config(node, source.cluster.name, state, key, rehearsal=rehearsal)
-        result = _restore(node, config, state, key, options, warnings, dry_run=dry_run, yes=yes)
+        setup = _plan_setup(node, source.cluster.name, state, key, rehearsal=rehearsal)
+        result = _restore(node, setup, state, key, options, dry_run=dry_run, yes=yes)
     restores.print_restore_result(result, report, dry_run=dry_run, yes=yes)
     if not dry_run:
         node.start_if_requested()
@@ -122,13 +132,14 @@ def _choose_cluster(storage: model.Storage, requested: str | None) -> str:
     return clusters[0]
 
 
-def _plan_config(
+def _plan_setup(
     node: NodeOptions, cluster: str, state: RecoveredState, key: BackupKey, *, rehearsal: bool
-) -> tuple[model.Config, tuple[str, ...]]:
-    """Return the new node's configuration, whose peers are the old members, and any warnings."""
+) -> _Setup:
+    """Return the setup of the new node, whose peers are the old members."""
     if rehearsal:
         address = node.choose_address([model.Raft().listen])
-        return node.files.check_config(node.build_config(cluster, address, shared=False)), ()
+        config = node.files.check_config(node.build_config(cluster, address, shared=False))
+        return _Setup(config, ("check the data: heroctl status",))
     shared, problem = None, "the backups have no shared configuration"
     with open_archive(state.path, [key]) as archive:
         try:
@@ -138,27 +149,28 @@ def _plan_config(
     old_addresses = [] if shared is None else list(shared.members.values())
     config = node.build_config(cluster, node.choose_address(old_addresses))
     config = node.files.check_config(add_peers(config, old_addresses))
+    steps = _list_next_steps(config, () if shared is None else shared.backup.storage)
     if shared is not None:
-        return config, ()
+        return _Setup(config, steps)
     warnings = [f"{problem}, so backups and alerts are off until you run heroctl config share FILE"]
     if not config.raft.peers:
         warnings.append("no old node was asked whether it is running: make sure that none is")
-    return config, tuple(warnings)
+    return _Setup(config, steps, tuple(warnings))
 
 
 @suspend_gc()
 def _restore(
     node: NodeOptions,
-    config: model.Config,
+    setup: _Setup,
     state: RecoveredState,
     key: BackupKey,
     options: RestoreOptions,
-    warnings: tuple[str, ...],
     *,
     dry_run: bool,
     yes: bool,
 ) -> PlanJson:
     """Write the node's files and restore `state` after confirmation, unless this is a dry run."""
+    config = setup.config
     local = replace(
         node.files.describe_node(config, key), find_ends=lambda: state.stored_ends or StoredEnds()
     )
@@ -173,10 +185,13 @@ def _restore(
         receipt = present.unfinished or present.receipt
         if not present.is_empty and receipt.get("archive") != state.name:
             raise node.files.build_existing_state_error()  # This does not repeat the last command.
+        steps = [*node.list_start_steps(), *setup.steps]
+        if options.paused and not options.rehearsal:
+            steps.append("after checking the restored state, end the pause: heroctl cluster resume")
         plan = replace(
             opened.plan,
-            warnings=(*opened.plan.warnings, *warnings),
-            next_steps=tuple(_list_next_steps(node, config, options)),
+            warnings=(*opened.plan.warnings, *setup.warnings),
+            next_steps=(*steps, *list_held_job_steps(opened.plan)),
         )
         restores.review_restore_plan(serialize_plan(plan), options, dry_run=dry_run, yes=yes)
         if dry_run:
@@ -185,14 +200,14 @@ def _restore(
         return replace(opened, plan=plan).execute(progress.report_step).to_json()
 
 
-def _list_next_steps(node: NodeOptions, config: model.Config, options: RestoreOptions) -> list[str]:
-    if options.rehearsal:
-        return [*node.list_start_steps(), "check the data: heroctl status"]
-    return [
-        *node.list_start_steps(),
+def _list_next_steps(config: model.Config, storage: tuple[model.Storage, ...]) -> tuple[str, ...]:
+    """Return the steps after the start. They name the destinations, which may differ from URL."""
+    where = f" to {', '.join(map(format_destination, storage))}" if storage else ""
+    resume = "heroctl cluster resume --others-destroyed"
+    return (
         f"on each other machine: heroctl join {shell_quote(config.raft.listen)} --key-file KIT",
-        "to resume backups once the old nodes are gone: heroctl cluster resume --others-destroyed",
-    ]
+        f"to resume backups{where} once the old nodes are gone: {resume}",
+    )
 
 
 command = recover_cluster

@@ -8,6 +8,7 @@ from __future__ import annotations
 import shlex
 import sys
 from pathlib import Path
+from typing import Final
 
 import click
 
@@ -20,6 +21,8 @@ from heroctl_core.crypto.keys import BackupKey, format_key_file, load_key_file, 
 from heroctl_core.errors import NoKey, UsageError
 
 from ..terminal import output
+
+KIT_FILE_NAME: Final = "recovery-kit.txt"
 
 
 def read_backup_key(file: str) -> BackupKey:
@@ -41,12 +44,13 @@ def read_backup_key(file: str) -> BackupKey:
 
 def format_kit(key: BackupKey, config: Config) -> bytes:
     """Return the recovery kit of a cluster. It contains the key, but no bucket credentials."""
+    controls_cluster = config.tls.auto and config.secrets.key_file is None
     lines = [
         f"HeroCtl recovery kit for cluster {config.cluster.name}, key id {key.key_id}",
         "",
         "The last line is the backup key. Anyone who has it can read all backups and secrets.",
     ]
-    if config.tls.auto and config.secrets.key_file is None:
+    if controls_cluster:
         lines.append("Anyone who has it and can reach a Raft port also controls the cluster.")
     lines += ["Keep this file in a vault outside the cluster, with mode 600.", ""]
     if config.backup.storage:
@@ -57,7 +61,8 @@ def format_kit(key: BackupKey, config: Config) -> bytes:
         lines.append(
             "The cluster has no backup destination. After adding one: heroctl key kit FILE"
         )
-    lines += ["To add a machine:", "  heroctl join MEMBER --key-file KIT"]
+    if controls_cluster:
+        lines += ["To add a machine:", "  heroctl join MEMBER --key-file KIT"]
     kit = format_key_file(key, "\n".join(lines))
     if len(kit) > limits.KEY_FILE_BYTES:
         raise UsageError(

@@ -15,6 +15,7 @@ import click
 
 from heroctl_core.base.files import has_systemd_unit
 from heroctl_core.base.formatting import shell_quote
+from heroctl_core.base.portable import require_posix
 from heroctl_core.config import model
 from heroctl_core.config.peers import derive_node_name
 from heroctl_core.errors import NodeFault, UsageError
@@ -131,6 +132,7 @@ def add_node_options(function: F) -> F:
 
     @wraps(function)
     def call_with_node_options(*, config_file: Path, **given: Any) -> Any:
+        require_posix("setting up a node")
         config_file = config_file.absolute()
         is_default = config_file == model.DEFAULT_CONFIG_FILE
         data_dir = model.DEFAULT_DATA_DIR if is_default else config_file.with_name("data")

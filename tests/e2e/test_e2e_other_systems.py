@@ -160,9 +160,13 @@ except heroctl_core.UsageError as error:
 """
     commands = ("server", "dev", "lock a -- true", "task serve a --every 1h -- true")
     environment = build_environment("windows", tmp_path / "site")
+    commands += tuple(
+        f"{name} --config n/server.yaml"
+        for name in ("recover backups", "init --cluster a --address 127.0.0.1:24977")
+    )
     commands += (f"status --addr unix:{tmp_path}/heroctl.sock",)
     result = run_python(tmp_path, environment, program + COMMANDS, *commands)
-    assert result.stdout == "running a node needs Linux or macOS\n2 2 2 2 3\n", result.stderr
+    assert result.stdout == "running a node needs Linux or macOS\n2 2 2 2 2 2 3\n", result.stderr
     assert result.stderr.lower().count("needs linux or macos") == len(commands)
     assert [path.name for path in tmp_path.iterdir()] == ["site"]
 

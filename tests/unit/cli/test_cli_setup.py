@@ -39,7 +39,7 @@ CONFIRM = ("--yes", "--confirm-cluster", "prod")
 
 @dataclass(frozen=True)
 class Origin:
-    """The first node of a cluster named prod, with the job `web` in its backups."""
+    """The first node of a cluster named prod, with two jobs in its backups."""
 
     machine: Machine
     backups: Path
@@ -85,6 +85,7 @@ def create_origin(directory: Path) -> Origin:
     with ControlPlane.open(origin.machine.config_file, socket=True) as plane:
         plane.serve()
         plane.jobs.put("web", {"replicas": 2})
+        plane.jobs.put("worker", {"run_by": "heroctl", "command": ["true"]})
         wait(lambda: list(origin.backups.glob("*.tar.gz")))
         assert run(["backup", "run", "--addr", f"unix:{origin.machine.socket}"]) == 0
     return origin
@@ -278,7 +279,7 @@ def test_killed_recover_is_finished_by_repeating_it(
     for _ in iter_killed_attempts(killed, machine, command):
         done = cli(*command)
         assert done.code == 0, done.err
-        assert json.loads(done.out)["counts"]["jobs"] == 1
+        assert json.loads(done.out)["counts"]["jobs"] == 2
         config = read_config(machine)
         assert list(config.raft.peers.values()) == [lost.machine.raft]
         assert config.backup.storage == read_config(lost.machine).backup.storage
@@ -296,6 +297,13 @@ def test_recovered_node_has_the_data_and_is_not_recovered_again(
         assert plane.jobs.get("web").spec == {"replicas": 2}
         assert plane.status().raft.fencing == "unconfirmed"
     assert cli(*lost.build_recover_command(machine)).code == 9
+
+
+def test_recover_lists_every_remaining_step(cli: Cli, machine: Machine, lost: Origin) -> None:
+    done = cli(*lost.build_recover_command(machine, "--dry-run", "--paused", "-o", "json"))
+    steps = "\n".join(json.loads(done.out)["next_steps"])
+    for step in (f"resume backups to {lost.backups} once", "end the pause", "job resume --all"):
+        assert step in steps
 
 
 def test_recover_with_another_key_exits_with_8(
@@ -359,6 +367,14 @@ def test_kit_can_be_written_again(
     assert (tmp_path / "kit").read_bytes() == lost.machine.kit_file.read_bytes()
     assert cli("key", "kit", tmp_path / "kit").code == 2
     assert cli("key", "kit", "-").code == 2
+
+
+def test_kit_on_the_node_is_not_an_external_copy(
+    cli: Cli, lost: Origin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("HEROCTL_CONFIG", str(lost.machine.config_file))
+    done = cli("key", "confirm", lost.machine.kit_file, "--addr", f"unix:{lost.machine.socket}")
+    assert done.code == 2 and "give the path of the external copy" in done.err
 
 
 @pytest.mark.parametrize("prefix", ["", "a/b/", "prod-", "/a/", "/"])
