@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import io
+import logging
 import os
 import sys
 from base64 import b64encode
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -38,6 +40,19 @@ def no_environment(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("HEROCTL_DATA_DIR", str(tmp_path / "no-node-here"))
 
 
+@contextmanager
+def restore_logging() -> Iterator[None]:
+    """Undo the log setup of a service such as `heroctl agent`, which would outlast the command."""
+    root, ours = logging.getLogger(), logging.getLogger("heroctl")
+    handlers, root_level, our_level = root.handlers.copy(), root.level, ours.level
+    try:
+        yield
+    finally:
+        root.handlers[:] = handlers
+        root.setLevel(root_level)
+        ours.setLevel(our_level)
+
+
 @pytest.fixture
 def cli(capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Cli:
     """Return a function that runs `heroctl ARGS...` with `stdin` as its non-terminal input."""
@@ -46,7 +61,8 @@ def cli(capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> C
         content = stdin.encode() if isinstance(stdin, str) else stdin
         monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(content), "utf-8"))
         capfd.readouterr()
-        code = run([str(word) for word in words])
+        with restore_logging():
+            code = run([str(word) for word in words])
         captured = capfd.readouterr()
         return Done(code, captured.out, captured.err)
 
