@@ -87,9 +87,9 @@ def claim_task(
     cron: str,
     runner: str,
     fence: int,
-    zone: Annotated[str | None, str] = None,
+    zone: str = "UTC",
     late_s: int | None = None,
-    on_lost: Annotated[str | None, choice("leave", "again")] = None,
+    on_lost: Annotated[str, choice("leave", "again")] = "leave",
     retries: int = 0,
     backoff_s: float = DEFAULT_BACKOFF_S,
 ) -> Json:

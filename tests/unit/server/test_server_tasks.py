@@ -110,3 +110,8 @@ def test_task_metrics_escape_the_task_name(served: ServedNode) -> None:
     text = raw(served, "GET", "/metrics")[2].decode()
     assert 'heroctl_task_last_success_timestamp_seconds{task="say \\"hi\\""} 0' in text
     assert 'heroctl_task_next_run_timestamp_seconds{task="say \\"hi\\""} ' in text
+
+
+def test_claim_needs_only_the_fields_that_the_schema_requires(served: ServedNode) -> None:
+    body = {field: CLAIM[field] for field in ("cron", "runner", "fence")}
+    assert served.client().request("POST", "/v1/task-claim/mail", body=body).body["run"] is None
