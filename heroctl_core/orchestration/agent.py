@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final, Self
 
 from ..base.files import lock_dir, wrap_os_errors
 from ..errors import Invalid, UsageError
-from ..values.allocation import ALLOCATIONS_PREFIX, RUNNING_PREFIX, Allocation
+from ..values.allocation import ALLOCATIONS_PREFIX, RUNNING_PREFIX, Allocation, parse_order
 from .containers import ContainerDriver
 from .drivers import Driver
 from .orders import Order, OrderStore
@@ -111,15 +111,15 @@ class Agent:
         """Return the allocation in a row that was just read, if it is an order for this machine."""
         if row is None:
             return None
+        upgraded, restored = self._client.upgraded_revision(), self._client.restored_revision()
         try:
-            allocation = Allocation.from_json(job, row.value)
+            allocation = parse_order(
+                job, row.value, row.revision, upgraded_revision=upgraded, restored_revision=restored
+            )
         except Invalid as error:
             log.warning("ignoring an allocation: %s", error)
             return None
-        # Before every member was upgraded, anyone who could write settings could write this row.
-        is_protected = 0 < self._client.upgraded_revision() < row.revision
-        is_order = is_protected and allocation.is_order(self._client.restored_revision())
-        return allocation if is_order and not allocation.keeps(self._machine) else None
+        return None if allocation is None or allocation.keeps(self._machine) else allocation
 
     def _take_order(self, job: str, _: Context) -> None:
         row = self._client.settings.get(ALLOCATIONS_PREFIX + job, default=None)

@@ -127,3 +127,20 @@ class Allocation:
                 if stable in known and all(item in [KEEP, *known] for item in machines.values()):
                     return cls(revision, machines, versions, target, stable, failure)
         raise Invalid(f"the allocation of job {job} is malformed")
+
+
+def parse_order(
+    job: str, value: object, revision: int, *, upgraded_revision: int, restored_revision: int
+) -> Allocation | None:
+    """Parse the setting with a job's allocation. Return None unless agents may act on it.
+
+    `revision` is that of the setting. Before `upgraded_revision`, anyone who could write settings
+    could have written it. Read `restored_revision` after the setting.
+
+    Raises:
+        Invalid: The allocation is malformed.
+    """
+    if not upgraded_revision or revision <= max(upgraded_revision, restored_revision):
+        return None
+    allocation = Allocation.from_json(job, value)
+    return allocation if allocation.is_order(restored_revision) else None

@@ -13,7 +13,13 @@ from ...base.codec import unpack
 from ...errors import Invalid
 from ...kinds import KINDS
 from ...state.backups import RESTORED, UPGRADED
-from ...values.allocation import ALLOCATIONS_PREFIX, DRAINS_PREFIX, RUNNING_PREFIX, Allocation
+from ...values.allocation import (
+    ALLOCATIONS_PREFIX,
+    DRAINS_PREFIX,
+    RUNNING_PREFIX,
+    Allocation,
+    parse_order,
+)
 from ...values.job_secrets import is_shared_with_job
 from ..milestones import find_milestone
 from ..reads import Fields
@@ -46,7 +52,7 @@ def may_read_for_job(actor: Actor, view: View, name: str, current: Fields, wante
         digests = {
             digest
             for machine, digest in allocation.machines.items()
-            if digest is not None and actor.may("run", "node", machine)
+            if digest and not allocation.keeps(machine) and actor.may("run", "node", machine)
         }
         if digests and allocation.stable is not None:
             digests.add(allocation.stable)  # A rollback may return to it at any time.
@@ -66,9 +72,14 @@ def _iter_orders_that_mention(view: View, text: str) -> Iterator[tuple[str, Allo
             continue
         job, fields = key.removeprefix(ALLOCATIONS_PREFIX), unpack(row)
         try:
-            allocation = Allocation.from_json(job, unpack(fields["value"]))
+            allocation = parse_order(
+                job,
+                unpack(fields["value"]),
+                fields["revision"],
+                upgraded_revision=upgraded,
+                restored_revision=restored,
+            )
         except (Invalid, ValueError):
             continue  # A malformed allocation places nothing.
-        is_protected = upgraded and fields["revision"] > max(upgraded, restored)
-        if is_protected and allocation.is_order(restored):
+        if allocation is not None:
             yield job, allocation

@@ -13,7 +13,7 @@ from heroctl_core.base.codec import pack
 from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.state.cluster_commands import PutBackupRecord
-from heroctl_core.values.allocation import Allocation, JobVersion, SecretStamp
+from heroctl_core.values.allocation import KEEP, Allocation, JobVersion, SecretStamp
 from heroctl_core.values.job_spec import parse_job_spec
 from tests.harness.replicator import InMemoryReplicator
 
@@ -91,6 +91,14 @@ def test_access_ends_when_the_job_is_stopped_or_the_secret_is_unshared(placed: C
     place(placed, "shop-web", "n1", version)
     placed.secrets.put("db", "first")
     assert not may_read(placed, "db") and not may_read(placed, "db", version=1)
+
+
+def test_machine_that_keeps_its_previous_order_gains_no_secret(placed: Catalogue) -> None:
+    version = make_version("db")
+    versions, digest = {version.digest: version}, version.digest
+    keeping = Allocation(1, {"n1": KEEP, "n2": digest}, versions, digest, digest)
+    placed.settings.put("heroctl/allocations/shop-web", keeping.to_json())
+    assert not may_read(placed, "db")
 
 
 def test_earlier_version_must_be_allocated_and_shared(placed: Catalogue) -> None:
