@@ -89,9 +89,11 @@ def list_assignments(seen: Observation) -> _Assignments:
     """Return the allocation's machines, without confirmed stops and with unlisted replicas."""
     assignments = dict(seen.allocation.machines) if seen.allocation else {}
     is_ordered = seen.allocation is not None and seen.allocation.is_order(seen.restored_revision)
+    # Reports are untrusted, so they keep a job on a machine only if its allocation may be lost.
+    may_keep = not is_ordered and bool(seen.restored_revision or seen.allocation_revision)
     for name, replica in seen.replicas.items():
         if name not in assignments and (replica.version or not replica.is_gone):
-            assignments[name] = KEEP if replica.version and not is_ordered else None
+            assignments[name] = KEEP if replica.version and may_keep else None
     return {
         name: digest
         for name, digest in assignments.items()
@@ -134,7 +136,8 @@ def plan_allocation(
     if (old.job_revision, old.target) == (job_revision, digest) and stable != digest:
         failure = old.failure or _find_failure(target, list_starting(old, seen), seen, overdue)
     goal = stable if failure and stable else digest
-    in_use = {goal, digest, *assignments.values()}
+    # A machine that is told to stop has no digest, but may still run the stable version.
+    in_use = {stable, digest, *assignments.values()}
     may_overlap = all(each.spec.may_overlap for key, each in versions.items() if key in in_use)
 
     _stop_unwanted(assignments, wanted, seen, may_overlap=may_overlap)

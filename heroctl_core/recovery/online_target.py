@@ -24,6 +24,7 @@ from ..base.codec import pack
 from ..base.files import wrap_os_errors
 from ..base.secret_files import read_secret
 from ..catalogue.access_control.authorization import LEADER, Actor
+from ..catalogue.milestones import read_milestone
 from ..catalogue.backup_records import Check
 from ..catalogue.catalogue import Catalogue
 from ..catalogue.writes import unwrap_outcome
@@ -45,7 +46,7 @@ from ..raft.interface import Replicator
 from ..raft.members.membership import Configuration, MemberSpec
 from ..snapshot.archive import rewrap
 from ..state.audit import Audit
-from ..state.backups import RESTORED
+from ..state.backups import RESTORED, UPGRADED
 from ..state.cluster_commands import CommitRestore, PutBackupRecord, StageEmptyRows, StageRows
 from ..state.commands import Command
 from ..state.extensions import SHARED_CONFIG
@@ -178,7 +179,10 @@ class RunningClusterTarget:
         head, view = plan.archive.header, None if over is None else over.view
         expected = None if view is None else collect_user_data_fingerprints(view.tables)
         self._replicator.machine.capture_view_on_restore(self._name)
-        is_upgraded = self._replicator.status().is_upgraded
+        # Once agents follow allocations, they must never see restored ones without the record.
+        is_upgraded = self._replicator.status().is_upgraded or bool(
+            read_milestone(self._reader, UPGRADED)
+        )
         try:
             revision = self._commit_restore(
                 plan.revision,

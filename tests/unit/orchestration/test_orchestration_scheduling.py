@@ -11,9 +11,11 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.base.codec import pack_canonical
+from heroctl_core.base.codec import pack_canonical, unpack
 from heroctl_core.orchestration.report import MachineReport, ReplicaReport
+from heroctl_core.state.backups import RESTORED
 from heroctl_core.state.commands import PutJob
+from heroctl_core.state.rows import BACKUPS
 from heroctl_core.values.allocation import ALLOCATIONS_PREFIX, DRAINS_PREFIX, Allocation, JobVersion
 from heroctl_core.values.job_spec import parse_job_spec
 from tests.harness.simulated_agents import VOLUMES, SimulatedFleet, open_fleet
@@ -145,6 +147,20 @@ def test_volume_job_moves_only_once_it_is_gone(fleet: SimulatedFleet, *, is_dele
     assert fleet.settle() == ["stop db v1 on b", "start db v1 on a"][is_deleted:]
 
 
+def test_job_that_drops_its_volume_moves_only_once_it_is_gone(fleet: SimulatedFleet) -> None:
+    deploy(fleet, "db", machines=["b"], volumes=VOLUMES)
+    fleet.disconnect("b")
+    assert deploy(fleet, "db", machines=["a"]) == []
+    fleet.agents["b"].is_connected = True
+    assert fleet.settle() == ["stop db v1 on b", "start db v1 on a"]
+
+
+def test_report_does_not_attract_a_new_job(fleet: SimulatedFleet) -> None:
+    claim = MachineReport(("container",), {"web": ReplicaReport(version="0" * 12, is_ready=True)})
+    fleet.cp.nodes.put_status("c", claim.to_json())
+    assert deploy(fleet, "web") == ["start web v1 on a"]
+
+
 def test_confirmation_of_an_earlier_stop_does_not_count(fleet: SimulatedFleet) -> None:
     deploy(fleet, "db", machines=["a"], volumes=VOLUMES)
     earlier = MachineReport(("container",), {"db": ReplicaReport(order=1, is_gone=True)})
@@ -168,6 +184,19 @@ def test_restore_starts_and_stops_nothing(fleet: SimulatedFleet) -> None:
     assert {fleet.read_status(job.name).state for job in fleet.cp.jobs.list()} == {"held"}
     fleet.cp.jobs.delete("moved")
     assert fleet.settle() == ["stop moved v1 on b"]
+
+
+def test_restore_is_recorded_by_its_commit_while_a_new_member_is_unknown(
+    fleet: SimulatedFleet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Between a commit and a separate record, agents would follow the backup's allocations."""
+    deploy(fleet, "web")
+    fleet.save()
+    unknown = replace(fleet.cp.status().raft, outdated_members=("learner",))
+    monkeypatch.setattr(fleet.cp._runtime, "status", lambda: unknown)
+    fleet.restore()
+    record = fleet.cp.view().get(BACKUPS, RESTORED)
+    assert record and unpack(record)["revision"] == fleet.cp.restored_revision()
 
 
 def test_allocation_planned_before_a_restore_stops_nothing(fleet: SimulatedFleet) -> None:
