@@ -5,22 +5,25 @@ from __future__ import annotations
 import json
 import logging
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from heroctl_core import Client, Damaged, HeroctlError, NotApplied
+from heroctl_core import Client, Damaged, HeroctlError, Invalid, NotApplied
 
 from ..base.files import wrap_os_errors, write_atomic
+from ..values.allocation import ALLOCATIONS_PREFIX, Allocation, parse_order
 from .addresses import resolve_host
 from .ingress_formats import FORMATS, Listeners, build_sites
-from .ingress_table import History, RoutingTable, merge_machines, merge_routes
+from .ingress_table import History, RoutingTable, merge_machines, merge_placements, merge_routes
 
 if TYPE_CHECKING:
     from heroctl_core import Controller
 
 _RELOAD_TIMEOUT_S: Final = 30
 _KEYS: Final = ("routes",)  # The file is always written whole.
+_WATCHED: Final = ("ingress/", "nodes/", f"settings/{ALLOCATIONS_PREFIX}")
 
 log = logging.getLogger("heroctl.ingress")
 
@@ -48,12 +51,12 @@ class IngressWriter:
         self._warnings: set[str] = set()
 
     def start(self) -> Controller:
-        """Call `update` in the background whenever a route or a node changes."""
+        """Call `update` in the background whenever a route, node or allocation changes."""
         return self._client.control(
             "ingress",
             lambda _key, _context: self.update(),
             keys=lambda: _KEYS,
-            watch=dict.fromkeys(("ingress/", "nodes/"), lambda _: _KEYS),
+            watch=dict.fromkeys(_WATCHED, lambda _: _KEYS),
         )
 
     def update(self) -> None:
@@ -83,12 +86,13 @@ class IngressWriter:
         """Merge the cluster's rows into the table, and return it with warnings about it."""
         history = self._read_history()
         rows, nodes = self._client.ingress.list(), self._client.nodes.list()
+        routes = merge_routes(self._table.routes, rows, history)
+        orders = self._read_orders({route.job for route in routes.values()}, history)
         if self._read_history() != history:
             # The next update would take lost rows for deleted ones.
             raise NotApplied("the cluster was restored while its routes were being read")
         # nginx rejects the whole file if it cannot resolve one name, so it gets only IP addresses.
         addresses = {node.name: resolve_host(node.address) for node in nodes if node.status}
-        routes = merge_routes(self._table.routes, rows, history)
         warnings = [
             f"the address of node {name} is not an IP address or a known host name"
             for name, address in addresses.items()
@@ -99,7 +103,25 @@ class IngressWriter:
             if route.seen_in != history
         ]
         machines = merge_machines(self._table.machines, nodes, addresses, history)
-        return RoutingTable(routes, machines), warnings
+        placements = merge_placements(self._table.placements, orders, history)
+        return RoutingTable(routes, machines, placements), warnings
+
+    def _read_orders(self, jobs: Iterable[str], history: History) -> dict[str, Allocation | None]:
+        """Return the allocation of each job, or None if it has none that agents act on."""
+        orders: dict[str, Allocation | None] = dict.fromkeys(sorted(jobs))
+        rows = self._client.settings.list(ALLOCATIONS_PREFIX)
+        upgraded, restored = self._client.upgraded_revision(), history.restored_revision
+        for row in rows:
+            if (job := row.name.removeprefix(ALLOCATIONS_PREFIX)) in orders:
+                with suppress(Invalid):  # The scheduler replaces a malformed allocation.
+                    orders[job] = parse_order(
+                        job,
+                        row.value,
+                        row.revision,
+                        upgraded_revision=upgraded,
+                        restored_revision=restored,
+                    )
+        return orders
 
     def _read_history(self) -> History:
         cluster_id = self._client.get("/v1/status").body["cluster_id"]

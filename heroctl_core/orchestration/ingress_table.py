@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 from heroctl_core import IngressRoute, Node
 
+from ..values.allocation import Allocation
 from .report import MachineReport
 
 
@@ -47,19 +48,25 @@ class MachineEntry:
 
 @dataclass(frozen=True, slots=True)
 class RoutingTable:
-    """Routes and machines by name. If two routes have the same host and path, the first wins."""
+    """Routes and machines by name. If two routes have the same host and path, the first wins.
+
+    `placements` lists the machines that may serve each job. Any machine may serve an unlisted job.
+    """
 
     routes: Mapping[str, RouteEntry] = field(default_factory=dict)
     machines: Mapping[str, MachineEntry] = field(default_factory=dict)
+    placements: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
 
     def find_upstreams(self, route: RouteEntry) -> list[tuple[str, int]]:
         """Return the addresses and ports that serve a route.
 
         Lost machines count only if there is no other, because a job outlives its silent agent.
         """
+        placement = self.placements.get(route.job, self.machines)
         upstreams = {
             (machine.address, host_port): machine.is_lost
-            for machine in self.machines.values()
+            for name, machine in self.machines.items()
+            if name in placement
             for job, port, host_port in machine.endpoints
             if (job, port) == (route.job, route.port)
         }
@@ -85,7 +92,8 @@ class RoutingTable:
             )
             for name, machine in document["machines"].items()
         }
-        return cls(routes, machines)
+        placements = {job: tuple(names) for job, names in document["placements"].items()}
+        return cls(routes, machines, placements)
 
 
 def merge_routes(
@@ -130,3 +138,26 @@ def merge_machines(
         if address is not None:
             machines[node.name] = MachineEntry(address, endpoints, node.state == "lost", history)
     return machines
+
+
+def merge_placements(
+    known: Mapping[str, tuple[str, ...]], orders: Mapping[str, Allocation | None], history: History
+) -> dict[str, tuple[str, ...]]:
+    """Return the machines that may serve each job in `orders`, whatever other agents report.
+
+    A job without an order keeps its known placement. If a restore has left neither, it is omitted.
+    """
+    placements = {}
+    for job, order in orders.items():
+        previous = known.get(job, None if history.restored_revision else ())
+        if order is not None:
+            # A report is enough to be listed without a version, so that grants no new traffic.
+            placements[job] = tuple(
+                name
+                for name in sorted(order.machines)
+                if order.find_version(name)
+                or (order.keeps(name) if previous is None else name in previous)
+            )
+        elif previous is not None:
+            placements[job] = previous
+    return placements

@@ -143,6 +143,7 @@ def proxy(
         backends = {name: stack.enter_context(run_backend(name)) for name in ("web", "api")}
         put_report(cp, "n1", LOOPBACK, **backends)
         rules = [{"resource": r, "name": "*", "actions": ["list"]} for r in ("ingress", "node")]
+        rules.append({"resource": "setting", "name": "heroctl/allocations/*", "actions": ["read"]})
         cp.acl.policies.put("proxy", rules)
         env = {"PATH": os.environ["PATH"], "HOME": str(directory)}
         env["HEROCTL_TOKEN"] = cp.acl.tokens.put("proxy", ["proxy"]).text or ""

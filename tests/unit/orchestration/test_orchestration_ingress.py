@@ -13,7 +13,8 @@ from heroctl_core.orchestration.ingress import IngressWriter
 from heroctl_core.orchestration.ingress_formats import Listeners, build_sites
 from heroctl_core.orchestration.ingress_table import RoutingTable
 from heroctl_core.state.commands import PutNodeState
-from tests.harness.ingress_rows import put_report, put_route
+from heroctl_core.values.allocation import KEEP
+from tests.harness.ingress_rows import VERSION, put_allocation, put_claim, put_report, put_route
 
 
 class Setup:
@@ -64,7 +65,7 @@ def test_restore_changes_no_route_or_address(setup: Setup) -> None:
         setup.restore()
         assert setup.update() == setup.update() == expected
 
-    put_report(cp, "n1", "127.0.0.1", web=3005)
+    put_claim(cp, "n1", "127.0.0.1", web=3005)
     put_route(cp, "shop", "web", "shop.test", "/v3")
     put_route(cp, "journal", "web", "blog.test")
     pool = ["127.0.0.3:3005", "[::1]:3003"]
@@ -90,6 +91,30 @@ def test_new_writer_ignores_restored_reports_and_follows_deletions(setup: Setup)
     assert setup.update() == {"shop.test": []}
     setup.cp.ingress.delete("shop")
     assert setup.update() == {}
+
+
+def test_report_attracts_no_traffic_of_a_job_that_is_placed_elsewhere(setup: Setup) -> None:
+    cp, expected = setup.cp, {"shop.test": ["127.0.0.1:3001"], "blog.test": []}
+    put_route(cp, "blog", "blog", "blog.test")
+    put_claim(cp, "n2", "127.0.0.2", web=3002, blog=3003)
+    assert setup.update() == expected
+    setup.restore()
+    put_claim(cp, "n2", "127.0.0.2", web=3002, blog=3003)
+    assert setup.update() == expected
+    for assignment in (KEEP, None):  # The scheduler lists every machine that reports the job.
+        put_allocation(cp, "web", {"n1": assignment, "n2": assignment})
+        assert setup.update() == expected
+    put_allocation(cp, "web", {"n2": VERSION.digest})
+    assert setup.update()["shop.test"] == ["127.0.0.2:3002"]
+
+
+def test_new_writer_trusts_reports_after_a_restore_until_the_job_is_placed(setup: Setup) -> None:
+    setup.restore()
+    for number in (2, 3):
+        put_claim(setup.cp, f"n{number}", f"127.0.0.{number}", web=3000)
+    assert setup.update() == {"shop.test": ["127.0.0.2:3000", "127.0.0.3:3000"]}
+    put_allocation(setup.cp, "web", {"n2": KEEP, "n3": None})
+    assert setup.update() == {"shop.test": ["127.0.0.2:3000"]}
 
 
 def test_lost_machine_is_used_only_if_no_other_serves_the_job(setup: Setup) -> None:
