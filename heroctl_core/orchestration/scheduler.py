@@ -31,15 +31,15 @@ class Scheduler:
         self._cp = cp
         self._closed = threading.Event()
         self._lock = threading.Lock()
-        self._controller: Controller | None = None
+        self._controllers: list[Controller] = []
         threading.Thread(target=self._start_when_needed, name="heroctl-jobs", daemon=True).start()
 
     def close(self) -> None:
         """Stop scheduling, and let another node take over. Idempotent."""
         with self._lock:
             self._closed.set()
-        if self._controller is not None:
-            self._controller.close()
+        for controller in self._controllers:
+            controller.close()
 
     def __enter__(self) -> Self:
         return self
@@ -50,11 +50,13 @@ class Scheduler:
     def _start_when_needed(self) -> None:
         if not self._wait_for_work():
             return
+        from .deletions import DeletionRecorder
         from .reconciler import JobReconciler
 
         with self._lock:
             if not self._closed.is_set():
-                self._controller = JobReconciler(self._cp).start()
+                self._controllers.append(DeletionRecorder(self._cp).start())
+                self._controllers.append(JobReconciler(self._cp).start())
 
     def _wait_for_work(self) -> bool:
         """Block until there is something to schedule. Return False if closed first."""

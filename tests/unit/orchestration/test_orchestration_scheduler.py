@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
 from heroctl_core import Client
@@ -57,6 +58,30 @@ def test_scheduler_stops_a_job_that_was_deleted_before_it_started(tmp_path: Path
         fleet.cp.jobs.delete("web")
         with Scheduler(fleet.cp):
             wait(lambda: fleet.cp.settings.get(ALLOCATIONS_PREFIX + "web").value["target"] is None)
+
+
+def test_job_deleted_after_a_restore_stops_once_a_scheduler_is_elected(tmp_path: Path) -> None:
+    with open_fleet(tmp_path) as fleet:
+        cp = fleet.cp
+        for job in ("deleted", "unmanaged"):
+            fleet.put(job, machines=["a"])
+        fleet.settle()
+        fleet.save()
+        fleet.put("newer", machines=["a"])
+        fleet.settle()
+        listings, list_managed = list[int](), cp.jobs.list_managed
+        cp.jobs.list_managed = lambda: (list_managed(), listings.append(1))[0]  # type: ignore[method-assign]
+        # After an offline restore, no lock is granted for two minutes.
+        with cp.lock("controller/scheduler"), Scheduler(cp):
+            wait(lambda: len(listings) >= 2)
+            restored = (fleet.restore(), cp.restored_revision())[1]
+            listings.clear()
+            wait(lambda: listings)
+            cp.jobs.delete("deleted")
+            cp.jobs.put("unmanaged", {})
+            rows = partial(cp.settings.list, ALLOCATIONS_PREFIX)
+            wait(lambda: sum(row.revision > restored for row in rows()) >= 2)
+        assert sorted(fleet.settle()) == ["stop deleted v1 on a", "stop unmanaged v1 on a"]
 
 
 def test_another_node_takes_over_scheduling(tmp_path: Path) -> None:

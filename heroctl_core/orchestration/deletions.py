@@ -1,0 +1,59 @@
+"""Record the deletion of a job after a restore, even while no scheduler is elected.
+
+The scheduler stops a missing job only if an allocation shows that it existed after the restore;
+otherwise the backup may simply lack it. After an offline restore, no scheduler can write that
+allocation for two minutes, because no lock is granted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from ..errors import Conflict
+from ..values.allocation import ALLOCATIONS_PREFIX, Allocation
+from ..values.job_spec import is_run_by_heroctl
+
+if TYPE_CHECKING:
+    from heroctl_core import Change, Context, Controller, ControlPlane
+
+
+class DeletionRecorder:
+    """A controller that runs on every node. It needs no lock, because it never writes an order."""
+
+    def __init__(self, cp: ControlPlane) -> None:
+        self._cp = cp
+        self._last_seen: dict[str, int] = {}  # a revision at which each job was run by HeroCtl
+
+    def start(self) -> Controller:
+        """Follow the jobs in the background."""
+        watch = {"jobs/": self._map_change}
+        return self._cp.control("deletions", self._record, keys=self._list_removed, watch=watch)
+
+    def _list_removed(self) -> Iterable[str]:
+        revision = self._cp.revision  # A later revision could be that of a restore.
+        managed = dict.fromkeys((job.name for job in self._cp.jobs.list_managed()), revision)
+        self._last_seen.update(managed)
+        return set(self._last_seen) - managed.keys()
+
+    def _map_change(self, change: Change) -> Iterable[str]:
+        if is_run_by_heroctl(change.value.spec):
+            self._last_seen[change.name] = change.revision
+            return [change.name] if change.action == "delete" else []
+        return [change.name] if change.name in self._last_seen else []
+
+    def _record(self, name: str, _: Context) -> None:
+        cp, revision = self._cp, self._last_seen.get(name, 0)
+        job, restored = cp.jobs.get(name, default=None), cp.restored_revision()
+        if job is not None and is_run_by_heroctl(job.spec):
+            return
+        if 0 < restored <= revision:
+            setting, upgraded = ALLOCATIONS_PREFIX + name, cp.members.confirm_upgrade()
+            row = cp.settings.get(setting, default=None)
+            if row is None or row.revision <= max(restored, upgraded):
+                expect = row.revision if row else 0
+                with suppress(Conflict):  # Another node or the scheduler was faster.
+                    cp.settings.put(setting, Allocation(restored).to_json(), expect=expect)
+        if self._last_seen.get(name) == revision:
+            del self._last_seen[name]
