@@ -9,9 +9,10 @@ import click
 
 from heroctl_core import build_path
 from heroctl_core.errors import HeroctlError, NotApplied, Unreachable, UsageError
+from heroctl_core.orchestration.inventory import read_job_status
 from heroctl_core.toolkit.text import quote_last_argument
 from heroctl_core.values.job_spec import is_run_by_heroctl
-from heroctl_core.values.job_status import JobStatus, derive_status
+from heroctl_core.values.job_status import JobStatus
 
 from ..cluster import connection
 from ..cluster.names import add_name_argument
@@ -38,7 +39,7 @@ def run_status_command(addr: str | None, name: str, sources: tuple[str, ...]) ->
     with connection.connect(addr) as client:
         job = client.jobs.get(name)
         if is_run_by_heroctl(job.spec):
-            _print_status(name, derive_status(job, client.restored_revision()))
+            _print_status(name, read_job_status(client, job))
         elif job.status is None:
             text = f"job {name} has no status; HeroCtl runs only jobs with run_by: heroctl"
             output.print_result(None, text=lambda: output.print_notice(text))
@@ -116,7 +117,7 @@ def _read_status_unless_stopped(client: Client, name: str) -> JobStatus:
     job = client.jobs.get(name)
     if not is_run_by_heroctl(job.spec):
         raise UsageError(f"job {name} is only stored", hint="add run_by: heroctl to its spec")
-    status = derive_status(job, client.restored_revision())
+    status = read_job_status(client, job)
     if status.state == "failed":
         hint = "fix the cause, then put the job again"
         raise HeroctlError(f"the rollout of job {name} failed: {status.message}", hint=hint)

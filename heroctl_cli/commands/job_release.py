@@ -49,7 +49,6 @@ def _put_again(client: Client, job: Job) -> None:
 def _resume_matching_jobs(client: Client) -> None:
     """Resume the held jobs for which that changes nothing, and list those that need a decision."""
     from heroctl_core.orchestration.inventory import Inventory
-    from heroctl_core.orchestration.machines import list_unreported
 
     jobs = [job for job in client.jobs.list() if is_run_by_heroctl(job.spec)]
     inventory = Inventory.read(client)
@@ -61,7 +60,7 @@ def _resume_matching_jobs(client: Client) -> None:
             _put_again(client, job)
             resumed.append(job.name)
     unknown = sorted(inventory.list_running_jobs() - {job.name for job in jobs})
-    if held and (unreported := list_unreported(inventory.machines)):
+    if held and (unreported := inventory.list_unreported()):
         output.warn(f"no report since the restore from {', '.join(unreported)}")
 
     def print_text() -> None:
@@ -86,7 +85,6 @@ def _resume_matching_jobs(client: Client) -> None:
 @connection.add_connection_options
 def adopt_job(addr: str | None, name: str, *, yes: bool) -> None:
     from heroctl_core.orchestration.inventory import Inventory
-    from heroctl_core.orchestration.machines import list_unreported
     from heroctl_core.toolkit.documents import dump_yaml
 
     with connection.connect(addr) as client:
@@ -95,7 +93,7 @@ def adopt_job(addr: str | None, name: str, *, yes: bool) -> None:
         spec = inventory.build_running_spec(name)
         output.print_notice(f"job {name} runs on {', '.join(inventory.find_digests(name))} as:")
         output.print_notice(dump_yaml(spec).rstrip())
-        if unreported := list_unreported(inventory.machines):
+        if unreported := inventory.list_unreported():
             output.warn(f"it may also run on {', '.join(unreported)}: no report since the restore")
         output.confirm("This spec comes from an agent. Store it as the job?", yes=yes)
         labels, revision = (job.labels, job.revision) if job else (None, 0)

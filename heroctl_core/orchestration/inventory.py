@@ -1,15 +1,17 @@
-"""Compare the catalog with what runs after a restore, for `job resume` and `job adopt`."""
+"""Compare the catalog with what runs, for `job status`, `job resume` and `job adopt`."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
-from ..errors import Conflict, Invalid, NotFound
-from ..values.allocation import RUNNING_PREFIX, JobVersion, SecretStamp
-from ..values.job_spec import parse_job_spec
-from .machines import Machine, collect_replicas
+from ..errors import Conflict, Denied, Invalid, NotFound
+from ..values.allocation import DRAINS_PREFIX, RUNNING_PREFIX, JobVersion, SecretStamp
+from ..values.job_spec import JobSpec, parse_job_spec
+from ..values.job_status import JobStatus, derive_status
+from .machines import Machine, collect_replicas, list_unreported
 
 if TYPE_CHECKING:
     from heroctl_core import Client, ControlPlane, Job
@@ -34,6 +36,10 @@ class Inventory:
         reports = [machine.report for machine in self.machines.values() if machine.report]
         return {name for report in reports for name, each in report.jobs.items() if each.version}
 
+    def list_unreported(self) -> list[str]:
+        """Return the machines that have not reported since the restore, and may run anything."""
+        return list_unreported(self.machines)
+
     def find_digests(self, job: str) -> dict[str, str]:
         """Return the version of `job` on each machine that runs it."""
         replicas = collect_replicas(job, self.machines)
@@ -44,21 +50,16 @@ class Inventory:
         running = self.find_digests(job.name)
         try:
             spec = parse_job_spec(job.name, job.spec)
-            stamps = {name: self._read_stamp(name) for name in spec.secret_names}
+            digest = _read_digest(self.cp, spec)
         except (Invalid, NotFound) as error:
             return error.message
-        if set(running.values()) - {JobVersion(spec, stamps).digest}:
+        if set(running.values()) - {digest}:
             return "another version runs, or it has a newer secret"
         if len(running) != spec.replicas or not set(spec.machines) <= set(running):
             return f"it runs on {', '.join(running)}" if running else "no machine reports it"
+        if drained := _select_drained(self.cp, spec, running):
+            return f"it runs on drained machines: {', '.join(drained)}"
         return None
-
-    def _read_stamp(self, name: str) -> SecretStamp:
-        """Read a secret's stamp from a listing, which needs no permission to read its value."""
-        for secret in self.cp.secrets.list(name, limit=1):
-            if secret.name == name:
-                return SecretStamp(secret.version, secret.modified_ms)
-        raise NotFound(f"secret {name} does not exist")
 
     def build_running_spec(self, job: str) -> dict[str, Any]:
         """Return the spec that describes what runs of `job`, and where.
@@ -85,3 +86,43 @@ class Inventory:
                     document["replicas"] = len(running)
                 return document
         raise Conflict(f"job {job} is not held: no agent offers a spec to adopt")
+
+
+def read_job_status(cp: Client | ControlPlane, job: Job) -> JobStatus:
+    """Return the status of a job with `run_by: heroctl`, which was just read.
+
+    The state is `waiting` until the scheduler has processed the last put. It also waits for a
+    changed secret and a drain, if the caller may list the secret and read the drain's setting.
+    """
+    status = derive_status(job, cp.restored_revision())
+    if status.state not in ("stable", "failed"):
+        return status
+    spec, change = parse_job_spec(job.name, job.spec), None
+    with suppress(Denied, NotFound):
+        if _read_digest(cp, spec) != status.version:
+            change = "a changed secret"
+    ready = [name for name, text in status.machines.items() if text == f"{status.version} ready"]
+    with suppress(Denied):
+        if status.state == "stable" and _select_drained(cp, spec, ready):
+            change = "a drain"
+    if change is None:
+        return status
+    return replace(status, state="waiting", message=f"the scheduler has not acted on {change} yet")
+
+
+def _read_digest(cp: Client | ControlPlane, spec: JobSpec) -> str:
+    """Return the version of `spec` with the current secrets, without reading their values."""
+    stamps = {}
+    for name in spec.secret_names:
+        secret = next(iter(cp.secrets.list(name, limit=1)), None)
+        if secret is None or secret.name != name:
+            raise NotFound(f"secret {name} does not exist")
+        stamps[name] = SecretStamp(secret.version, secret.modified_ms)
+    return JobVersion(spec, stamps).digest
+
+
+def _select_drained(cp: Client | ControlPlane, spec: JobSpec, machines: Iterable[str]) -> list[str]:
+    """Return those of a job's machines that it must leave because they are drained."""
+    if spec.machines:
+        return []
+    return [name for name in machines if cp.settings.get(DRAINS_PREFIX + name, default=None)]

@@ -59,6 +59,15 @@ def has_managed_jobs(view: View) -> bool:
     return any(_RUN_BY_HEROCTL in spec for spec in specs)
 
 
+def _check_managed_spec(name: str, encoded: bytes) -> None:
+    """Raise Invalid if an encoded spec has `run_by: heroctl` but cannot run."""
+    if _RUN_BY_HEROCTL in encoded:
+        from ...values.job_spec import is_run_by_heroctl, parse_job_spec
+
+        if is_run_by_heroctl(spec := unpack(encoded)):
+            parse_job_spec(name, spec)
+
+
 class Jobs(Versioned[Job], kind="job"):
     """Job definitions. A job that an ingress route uses cannot be deleted. Thread-safe."""
 
@@ -93,12 +102,11 @@ class Jobs(Versioned[Job], kind="job"):
         validate_expected_revision(expect)
         labels = validate_labels(f"job {name}", labels)
         encoded = encode_json_map(f"spec of job {name}", spec)
-        if _RUN_BY_HEROCTL in encoded:
-            from ...values.job_spec import is_run_by_heroctl, parse_job_spec
-
-            if is_run_by_heroctl(spec):
-                parse_job_spec(name, spec)
+        _check_managed_spec(name, encoded)
         return PutJob(name, encoded, labels, expect)
+
+    def _check_reverted_version(self, name: str, fields: Fields) -> None:
+        _check_managed_spec(name, fields["spec"])  # Release 0.5.0 stored any spec.
 
     @document_write
     def put(

@@ -108,9 +108,15 @@ class Versioned(Resource[V]):
         validate_expected_revision(expect)
         if to is not None and (type(to) is not int or to < 1):
             raise invalid_input(f"version is {quote(to)}, not a positive integer")
-        if expect is None and (row := self._reader.find(self.table, name, "stale")) is not None:
-            expect = row["revision"]
+        if (row := self._reader.find(self.table, name, "stale")) is not None:
+            expect = row["revision"] if expect is None else expect
+            earlier = [each for each in _list_versions(row)[1:] if to in (None, each["version"])]
+            if earlier and expect == row["revision"]:
+                self._check_reverted_version(name, earlier[0])
         return self.reversion(name, to, expect)
+
+    def _check_reverted_version(self, name: str, fields: Fields) -> None:
+        """Raise Invalid if a put would refuse the version that is about to be restored."""
 
     @document_write
     def revert(

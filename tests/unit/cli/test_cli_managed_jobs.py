@@ -9,6 +9,8 @@ from pathlib import Path
 import pytest
 
 from heroctl_core import Client, Invalid
+from heroctl_core.base.codec import pack_canonical
+from heroctl_core.state.commands import PutJob
 from tests.harness.simulated_agents import VOLUMES, SimulatedFleet, open_fleet
 from tests.unit.cli.conftest import Cli
 
@@ -34,6 +36,48 @@ def test_typo_is_refused_on_every_write_path(cli: Cli, fleet: SimulatedFleet) ->
                 cp.transaction([cp.jobs.put_command("web", spec)])
     assert fleet.cp.jobs.list() == []
     fleet.cp.jobs.put("a/b", {**spec, "run_by": "nomad", "note": {"run_by": "heroctl"}})
+
+
+def test_revert_checks_a_spec_that_an_older_release_accepted(
+    cli: Cli, fleet: SimulatedFleet
+) -> None:
+    typo = pack_canonical({"run_by": "heroctl", "imag": "v1"})
+    fleet.cp.submit(PutJob("web", typo, {}, None)).result()
+    fleet.put("web", "v2")
+    assert "did you mean image?" in cli("job", "revert", "web").err
+    fleet.put("web", "v3")
+    with pytest.raises(Invalid, match="did you mean image"):
+        fleet.cp.jobs.revert("web", to=1)
+    fleet.cp.jobs.revert("web")
+    assert fleet.cp.jobs.get("web").spec["image"] == "v2"
+
+
+def test_status_is_not_stable_before_the_scheduler_sees_a_secret_or_drain(
+    cli: Cli, fleet: SimulatedFleet
+) -> None:
+    def put_secret() -> None:
+        fleet.cp.secrets.put("key", "value", metadata={"jobs": "web"})
+
+    put_secret()
+    fleet.put("web", secrets={"KEY": "key"})
+    fleet.settle()
+    for change in (put_secret, lambda: cli("node", "drain", "a")):
+        change()
+        assert cli("job", "status", "web").out.startswith("job web: waiting")
+        fleet.settle()
+        assert cli("job", "wait", "web").code == 0
+
+
+def test_resume_all_moves_nothing_off_a_restored_drain(cli: Cli, fleet: SimulatedFleet) -> None:
+    fleet.put("web")
+    cli("node", "drain", "a")
+    fleet.save()
+    cli("node", "drain", "a", "--undo")
+    fleet.settle()
+    fleet.restore()
+    fleet.settle()
+    assert "still held, because it runs on drained machines: a" in cli("job", "resume", "--all").out
+    assert fleet.settle() == []
 
 
 def test_status_and_wait_follow_a_rollout(cli: Cli, fleet: SimulatedFleet) -> None:
