@@ -62,7 +62,7 @@ def python() -> Iterator[str]:
 def list_module_names() -> Iterator[str]:
     """List the names in the public modules, with their arguments."""
     subjects = [f"toolkit.{module.name}" for module in iter_modules(toolkit.__path__)]
-    for path in ("errors", "limits", "settings_source", *subjects):
+    for path in ("errors", "limits", "orchestration", "settings_source", *subjects):
         module = import_module(f"heroctl_core.{path}")
         own = [
             name
@@ -71,8 +71,10 @@ def list_module_names() -> Iterator[str]:
             and (name.isupper() or getattr(value, "__module__", None) == module.__name__)
         ]
         for name in getattr(module, "__all__", own):
-            public = Name(f"{module.__name__}.{name}", getattr(module, name))
-            yield f"python {public.path}{public.arguments}"
+            own_name = Name(f"{module.__name__}.{name}", getattr(module, name))
+            is_described = path == "orchestration"  # Its classes' members are public too.
+            for public in described(own_name.path, own_name.value) if is_described else [own_name]:
+                yield f"python {public.path}{public.arguments}"
 
 
 @dataclass(frozen=True, slots=True)

@@ -47,11 +47,9 @@ OFFLINE_CLI = (
     *("commands.init", "commands.join", "commands.recover", "setup.*"),
     *("commands.server", "commands.snapshot", "commands.tls", "commands.version", "terminal.logs"),
 )
-# The rest of the CLI imports only these, which docs/reference/stability.md declares public.
-PUBLIC_MODULES = ("heroctl_core", "errors", "limits", "toolkit", "toolkit.*")
-ORCHESTRATION_MODULES = ("orchestration", "orchestration.*", "values.allocation", "values.job_*")
-# The orchestrator is an ordinary client: it imports the public names, and these pure helpers.
-ORCHESTRATION_HELPERS = (*PUBLIC_MODULES, "base", "base.*", "values.allocation", "values.job_*")
+# The rest of the CLI and the orchestrator import only these, which docs/reference/stability.md
+# declares public.
+PUBLIC_MODULES = ("heroctl_core", "errors", "limits", "toolkit", "toolkit.*", "orchestration")
 
 # Each of these builds one object from parts in its package, which may refer back to it.
 OWNERS_OF_PARTS = (
@@ -203,16 +201,14 @@ def _check_layer_import(module: str, layer: str, target: str) -> Iterator[str]:
         yield f"imports {target}: {layer} must use the engine through raft.interface"
     elif layer == "heroctl_cli" and other != layer and not _may_cli_import(module, target):
         yield f"imports {target}: the CLI must use the public API and the client"
-    elif (
-        layer == "orchestration" and other != layer and not _matches(target, ORCHESTRATION_HELPERS)
-    ):
+    elif layer == "orchestration" and other != layer and not _matches(target, PUBLIC_MODULES):
         yield f"imports {target}: the orchestrator must use the public API"
 
 
 def _may_cli_import(module: str, target: str) -> bool:
     if _matches(module.removeprefix("heroctl_cli."), OFFLINE_CLI):
         return get_layer(target) not in ("state", "raft")
-    return _matches(target, PUBLIC_MODULES + ORCHESTRATION_MODULES)
+    return _matches(target, PUBLIC_MODULES)
 
 
 def _matches(name: str, patterns: tuple[str, ...]) -> bool:
@@ -351,6 +347,10 @@ KNOWN = {
         ("heroctl_cli.console.page", "from heroctl_core.catalogue.audit import x", "public API"),
         ("heroctl_cli.commands.server", "from heroctl_core.state.rules import x", "public API"),
         ("orchestration.plan", "from ..catalogue.resources import jobs", "public API"),
+        ("orchestration.plan", "from ..base.files import lock_dir", "public API"),
+        ("orchestration.plan", "from ..values.allocation import KEEP", "public API"),
+        ("heroctl_cli.commands.job", "from heroctl_core.orchestration.plan import x", "public API"),
+        ("heroctl_cli.commands.job", "from heroctl_core.values.job_spec import x", "public API"),
         ("client.wire", "import requests", "without an adapter"),
         (
             "heroctl_cli.main",

@@ -71,7 +71,7 @@ def command(
         hint = "heroctl agent --machine NAME; see: heroctl agent --help"
         raise UsageError("--machine is missing", hint=hint)
 
-    from heroctl_core.orchestration.agent import Agent
+    from heroctl_core.orchestration import Agent
 
     from ..terminal.logs import server_logging
 

@@ -26,7 +26,7 @@ def create_agent_token(
     addr: str | None, machine: str, address: str | None, *, replace: bool
 ) -> None:
     """Enroll a machine, refusing to revoke a token that may be in use unless asked to."""
-    from heroctl_core.orchestration.enrollment import AGENT_PREFIX, enroll_machine
+    from heroctl_core.orchestration import AGENT_PREFIX, enroll_machine
 
     name = AGENT_PREFIX + machine
     with connection.connect(addr) as client:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import click
 
-from heroctl_core import NotApplied, Unreachable, UsageError
+from heroctl_core import Invalid, NotApplied, Unreachable, UsageError
 
 from ..cluster import connection
 from ..terminal import output, signals
@@ -46,14 +46,14 @@ def write_ingress(
     https_port: int,
 ) -> None:
     """Write a proxy's configuration once, or until a signal arrives."""
-    from heroctl_core.orchestration.addresses import is_ip_address
-    from heroctl_core.orchestration.ingress import IngressWriter
-    from heroctl_core.orchestration.ingress_formats import Listeners
+    from heroctl_core.orchestration import IngressWriter, Listeners
 
     from ..terminal import logs
 
-    if bind is not None and not is_ip_address(bind):
-        raise UsageError(f"--bind {bind!r} is not an IP address")
+    try:
+        listeners = Listeners(bind, http_port, https_port)
+    except Invalid as error:
+        raise UsageError(f"--bind {error.message}") from None
     if http_port == https_port:
         raise UsageError("--http-port and --https-port must differ")
     try:
@@ -61,7 +61,7 @@ def write_ingress(
     except ValueError as error:
         raise UsageError(f"--reload is not a valid command line: {error}") from None
     with connection.connect(addr) if once else connection.build_service_client(addr) as client:
-        writer = IngressWriter(client, proxy, file, Listeners(bind, http_port, https_port), command)
+        writer = IngressWriter(client, proxy, file, listeners, command)
         if once:
             writer.update()  # Without a log handler, warnings go to stderr as plain lines.
             result = {"proxy": proxy, "file": str(file)}

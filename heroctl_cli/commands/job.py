@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from heroctl_core.values.job_status import JobStatus
+from heroctl_core.toolkit.jobs import JobStatus
 
 from ..resource import build_resource_group
 from .job_progress import run_status_command, wait_for_job

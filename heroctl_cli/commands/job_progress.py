@@ -9,10 +9,9 @@ import click
 
 from heroctl_core import build_path
 from heroctl_core.errors import HeroctlError, NotApplied, Unreachable, UsageError
-from heroctl_core.orchestration.inventory import read_job_status
+from heroctl_core.orchestration import read_job_status
+from heroctl_core.toolkit.jobs import JobStatus, is_run_by_heroctl
 from heroctl_core.toolkit.text import quote_last_argument
-from heroctl_core.values.job_spec import is_run_by_heroctl
-from heroctl_core.values.job_status import JobStatus
 
 from ..cluster import connection
 from ..cluster.names import add_name_argument

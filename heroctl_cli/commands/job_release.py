@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import click
 
 from heroctl_core.errors import Conflict, UsageError
-from heroctl_core.values.job_spec import is_run_by_heroctl
+from heroctl_core.toolkit.jobs import is_run_by_heroctl
 
 from ..cluster import connection
 from ..cluster.names import add_name_argument
@@ -48,10 +48,10 @@ def _put_again(client: Client, job: Job) -> None:
 
 def _resume_matching_jobs(client: Client) -> None:
     """Resume the held jobs for which that changes nothing, and list those that need a decision."""
-    from heroctl_core.orchestration.inventory import Inventory
+    from heroctl_core.orchestration import Inventory
 
     jobs = [job for job in client.jobs.list() if is_run_by_heroctl(job.spec)]
-    inventory = Inventory.read(client)
+    inventory = Inventory(client)
     resumed, held = [], {}
     for job in [job for job in jobs if job.revision <= inventory.restored_revision]:
         if difference := inventory.find_difference(job):
@@ -84,12 +84,12 @@ def _resume_matching_jobs(client: Client) -> None:
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @connection.add_connection_options
 def adopt_job(addr: str | None, name: str, *, yes: bool) -> None:
-    from heroctl_core.orchestration.inventory import Inventory
+    from heroctl_core.orchestration import Inventory
     from heroctl_core.toolkit.documents import dump_yaml
 
     with connection.connect(addr) as client:
         job = client.jobs.get(name, default=None)
-        inventory = Inventory.read(client)
+        inventory = Inventory(client)
         spec = inventory.build_running_spec(name)
         output.print_notice(f"job {name} runs on {', '.join(inventory.find_digests(name))} as:")
         output.print_notice(dump_yaml(spec).rstrip())

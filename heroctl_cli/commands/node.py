@@ -61,7 +61,7 @@ def _send_heartbeat(addr: str | None, name: str, body: dict[str, int]) -> None:
 @connection.add_connection_options
 def _drain_node(addr: str | None, name: str, *, undo: bool) -> None:
     # A drain is a row of its own, so that applying the node's document does not undo it.
-    from heroctl_core.values.allocation import DRAINS_PREFIX
+    from heroctl_core.toolkit.jobs import DRAINS_PREFIX
 
     with connection.connect(addr) as client:
         if undo:

@@ -26,7 +26,7 @@ from heroctl_core.interpreter import (
     suspend_gc,
 )
 from heroctl_core.limits import RESERVED_FILES
-from heroctl_core.orchestration.scheduler import Scheduler
+from heroctl_core.orchestration import Scheduler
 from heroctl_core.version import __version__
 
 from ..terminal import logs, output, signals

@@ -7,9 +7,8 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from heroctl_core import Job, build_path
-from heroctl_core.orchestration.report import MachineReport
-from heroctl_core.values.job_spec import is_run_by_heroctl
-from heroctl_core.values.job_status import JobStatus, derive_status
+from heroctl_core.orchestration import MachineReport
+from heroctl_core.toolkit.jobs import JobStatus, derive_status, is_run_by_heroctl
 
 from .cluster import ClusterApi
 from .listing import Cell, Column, ListPage

@@ -10,8 +10,8 @@ from typing import Any, Final
 
 from heroctl_core.errors import Invalid
 from heroctl_core.limits import KIB, MIB
+from heroctl_core.toolkit.jobs import parse_job_spec
 from heroctl_core.toolkit.text import redact
-from heroctl_core.values.job_spec import parse_job_spec
 
 from .conversion import Conversion, MalformedInput, require_list, require_mapping, require_text
 

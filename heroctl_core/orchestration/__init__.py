@@ -1,1 +1,48 @@
-"""The scheduler, agent and ingress writer, which run jobs using only the public API."""
+"""Run jobs with `run_by: heroctl`: the scheduler, the agent and the ingress writer.
+
+They use only the public API. The names below are public, and each is imported on first use.
+"""
+
+from __future__ import annotations
+
+from importlib import import_module
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from .agent import Agent
+    from .enrollment import AGENT_PREFIX, enroll_machine
+    from .ingress import IngressWriter
+    from .ingress_formats import Listeners
+    from .inventory import Inventory, read_job_status
+    from .report import MachineReport
+    from .scheduler import Scheduler
+
+_MODULE_BY_NAME: Final = {
+    "AGENT_PREFIX": "enrollment",
+    "Agent": "agent",
+    "IngressWriter": "ingress",
+    "Inventory": "inventory",
+    "Listeners": "ingress_formats",
+    "MachineReport": "report",
+    "Scheduler": "scheduler",
+    "enroll_machine": "enrollment",
+    "read_job_status": "inventory",
+}
+__all__ = [
+    "AGENT_PREFIX",
+    "Agent",
+    "IngressWriter",
+    "Inventory",
+    "Listeners",
+    "MachineReport",
+    "Scheduler",
+    "enroll_machine",
+    "read_job_status",
+]
+
+
+def __getattr__(name: str) -> object:
+    """Import the public object called `name`."""
+    if name not in _MODULE_BY_NAME:
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    return getattr(import_module(f".{_MODULE_BY_NAME[name]}", __name__), name)

@@ -16,16 +16,16 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Self
 
-from ..base.files import lock_dir, wrap_os_errors
 from ..errors import Invalid, UsageError
-from ..values.allocation import ALLOCATIONS_PREFIX, RUNNING_PREFIX, Allocation, parse_order
+from ..toolkit.files import lock_dir, wrap_os_errors
+from ..toolkit.jobs import ALLOCATIONS_PREFIX, RUNNING_PREFIX, Allocation, parse_order
 from .containers import ContainerDriver
 from .drivers import Driver
 from .orders import Order, OrderStore
 from .ports import PortPool
 from .processes import ProcessDriver
 from .report import MachineReport
-from .supervisor import JobState, Supervisor
+from .supervisor import LocalJob, Supervisor
 
 if TYPE_CHECKING:
     from .. import Client, Context, Setting
@@ -152,7 +152,7 @@ class Agent:
         self._supervisor.confirm_report(states)
         return HEARTBEAT_S
 
-    def _publish_running_versions(self, states: Mapping[str, JobState]) -> None:
+    def _publish_running_versions(self, states: Mapping[str, LocalJob]) -> None:
         """Publish the version of each job that has no order in the cluster, for `job adopt`.
 
         Only a restore takes an order away, so all jobs are examined only after one and at startup.

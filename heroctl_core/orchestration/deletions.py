@@ -12,8 +12,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from ..errors import Conflict
-from ..values.allocation import ALLOCATIONS_PREFIX, Allocation
-from ..values.job_spec import is_run_by_heroctl
+from ..toolkit.jobs import ALLOCATIONS_PREFIX, Allocation, is_run_by_heroctl
 
 if TYPE_CHECKING:
     from heroctl_core import Change, Context, Controller, ControlPlane
@@ -32,7 +31,8 @@ class DeletionRecorder:
         return self._cp.control("deletions", self._record, keys=self._list_removed, watch=watch)
 
     def _list_removed(self) -> Iterable[str]:
-        revision = self._cp.revision  # A later revision could be that of a restore.
+        # This is read first, because a later revision could be that of a restore.
+        revision = self._cp.view(consistency="stale").revision
         managed = dict.fromkeys((job.name for job in self._cp.jobs.list_managed()), revision)
         self._last_seen.update(managed)
         return set(self._last_seen) - managed.keys()

@@ -2,22 +2,19 @@
 
 from __future__ import annotations
 
-import re
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from heroctl_core import Invalid, NotFound, Rule
 
-from ..base.quoting import quote
-from ..base.text import NAME_RULE
-from ..values.allocation import ALLOCATIONS_PREFIX, RUNNING_PREFIX
+from ..toolkit.jobs import ALLOCATIONS_PREFIX, RUNNING_PREFIX
+from ..toolkit.values import check_name
 from .addresses import is_host
 
 if TYPE_CHECKING:
     from heroctl_core import Cluster
 
 AGENT_PREFIX: Final = "heroctl-agent-"  # With the machine's name, it names the policy and token.
-_MACHINE: Final = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,61}[A-Za-z0-9])?")
 
 
 def enroll_machine(cp: Cluster, machine: str, address: str | None = None) -> str:
@@ -26,12 +23,12 @@ def enroll_machine(cp: Cluster, machine: str, address: str | None = None) -> str
     A missing node is registered with `address`, by default its name. An existing node keeps its
     labels and resources, and also its address unless one is given.
     """
-    if not _MACHINE.fullmatch(machine):  # The name becomes part of the policy's patterns.
-        raise Invalid(f"the machine name {quote(machine)} must be {NAME_RULE}")
+    try:
+        check_name(machine)  # The name becomes part of the policy's patterns.
+    except ValueError as error:
+        raise Invalid(f"machine {error}") from None
     if address is not None and not is_host(address):
-        raise Invalid(
-            f"the address {quote(address)} must be an IP address or host name, without a port"
-        )
+        raise Invalid(f"the address {address!r} must be an IP address or host name, without a port")
     name = AGENT_PREFIX + machine
     rules = [
         Rule("node", machine, ("read", "run", "status")),

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Final
 
 from heroctl_core import Client, Damaged, HeroctlError, Invalid, NotApplied
 
-from ..base.files import wrap_os_errors, write_atomic
-from ..values.allocation import ALLOCATIONS_PREFIX, Allocation, parse_order
+from ..toolkit.files import wrap_os_errors, write_atomic
+from ..toolkit.jobs import ALLOCATIONS_PREFIX, Allocation, parse_order
 from .addresses import resolve_host
 from .ingress_formats import FORMATS, Listeners, build_sites
 from .ingress_table import History, RoutingTable, merge_machines, merge_placements, merge_routes

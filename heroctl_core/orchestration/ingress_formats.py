@@ -12,6 +12,8 @@ from dataclasses import dataclass
 from typing import Final
 from urllib.parse import unquote
 
+from ..errors import Invalid
+from .addresses import is_ip_address
 from .ingress_table import RoutingTable
 
 _HEADER: Final = "# Written by heroctl ingress write. Changes to this file are overwritten."
@@ -25,6 +27,10 @@ class Listeners:
     address: str | None = None
     http_port: int = 80
     https_port: int = 443
+
+    def __post_init__(self) -> None:
+        if self.address is not None and not is_ip_address(self.address):
+            raise Invalid(f"{self.address!r} is not an IP address")
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from heroctl_core import IngressRoute, Node
 
-from ..values.allocation import Allocation
+from ..toolkit.jobs import Allocation
 from .report import MachineReport
 
 

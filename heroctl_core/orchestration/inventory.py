@@ -2,47 +2,49 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from ..errors import Conflict, Denied, Invalid, NotFound
-from ..values.allocation import DRAINS_PREFIX, RUNNING_PREFIX, JobVersion, SecretStamp
-from ..values.job_spec import JobSpec, parse_job_spec
-from ..values.job_status import JobStatus, derive_status
+from ..toolkit.jobs import (
+    DRAINS_PREFIX,
+    RUNNING_PREFIX,
+    JobSpec,
+    JobStatus,
+    JobVersion,
+    SecretStamp,
+    derive_status,
+    parse_job_spec,
+)
 from .machines import Machine, collect_replicas, list_unreported
 
 if TYPE_CHECKING:
     from heroctl_core import Client, ControlPlane, Job
 
 
-@dataclass(frozen=True, slots=True)
 class Inventory:
-    """What the agents have reported since the last restore."""
+    """What the agents have reported since the last restore, at `restored_revision`."""
 
-    cp: Client | ControlPlane
-    restored_revision: int
-    machines: Mapping[str, Machine]
-
-    @classmethod
-    def read(cls, cp: Client | ControlPlane) -> Inventory:
+    def __init__(self, cp: Client | ControlPlane) -> None:
         """Read the reports of all machines. Read the job rows first."""
         nodes, restored = cp.nodes.list(), cp.restored_revision()
-        return cls(cp, restored, {node.name: Machine.from_node(node, restored) for node in nodes})
+        self._cp, self.restored_revision = cp, restored
+        self._machines = {node.name: Machine.from_node(node, restored) for node in nodes}
 
     def list_running_jobs(self) -> set[str]:
         """Return the names of all jobs that run on some machine."""
-        reports = [machine.report for machine in self.machines.values() if machine.report]
+        reports = [machine.report for machine in self._machines.values() if machine.report]
         return {name for report in reports for name, each in report.jobs.items() if each.version}
 
     def list_unreported(self) -> list[str]:
         """Return the machines that have not reported since the restore, and may run anything."""
-        return list_unreported(self.machines)
+        return list_unreported(self._machines)
 
     def find_digests(self, job: str) -> dict[str, str]:
         """Return the version of `job` on each machine that runs it."""
-        replicas = collect_replicas(job, self.machines)
+        replicas = collect_replicas(job, self._machines)
         return {name: each.version for name, each in sorted(replicas.items()) if each.version}
 
     def find_difference(self, job: Job) -> str | None:
@@ -50,14 +52,14 @@ class Inventory:
         running = self.find_digests(job.name)
         try:
             spec = parse_job_spec(job.name, job.spec)
-            digest = _read_digest(self.cp, spec)
+            digest = _read_digest(self._cp, spec)
         except (Invalid, NotFound) as error:
             return error.message
         if set(running.values()) - {digest}:
             return "another version runs, or it has a newer secret"
         if len(running) != spec.replicas or not set(spec.machines) <= set(running):
             return f"it runs on {', '.join(running)}" if running else "no machine reports it"
-        if drained := _select_drained(self.cp, spec, running):
+        if drained := _select_drained(self._cp, spec, running):
             return f"it runs on drained machines: {', '.join(drained)}"
         return None
 
@@ -75,9 +77,9 @@ class Inventory:
             versions = ", ".join(f"{digest} on {name}" for name, digest in running.items())
             hint = "put the spec that you want; the job is then rolled out to it"
             raise Conflict(f"several versions of job {job} run: {versions}", hint=hint)
-        replicas = collect_replicas(job, self.machines)
+        replicas = collect_replicas(job, self._machines)
         for machine in running:
-            row = self.cp.settings.get(f"{RUNNING_PREFIX}{machine}/{job}", default=None)
+            row = self._cp.settings.get(f"{RUNNING_PREFIX}{machine}/{job}", default=None)
             if version := replicas[machine].verify_version(job, row and row.value):
                 document = dict(version.spec.document)
                 if version.spec.machines and set(version.spec.machines) != set(running):

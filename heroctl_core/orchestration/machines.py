@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from ..values.job_spec import JobSpec
+from ..toolkit.jobs import JobSpec
 from .report import MachineReport, ReplicaReport
 
 if TYPE_CHECKING:

@@ -7,10 +7,10 @@ import threading
 from dataclasses import dataclass
 from pathlib import Path
 
-from ..base.files import write_atomic
-from ..base.formatting import shell_quote
 from ..errors import FileFault, Invalid
-from ..values.allocation import Allocation
+from ..toolkit.files import write_atomic
+from ..toolkit.jobs import Allocation
+from ..toolkit.text import shell_quote
 
 
 @dataclass(frozen=True, slots=True)

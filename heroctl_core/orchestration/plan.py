@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
-from ..values.allocation import KEEP, Allocation, JobVersion
+from ..toolkit.jobs import KEEP, Allocation, JobVersion
 from .machines import Machine, collect_replicas, list_unreported
 from .report import MAX_FAILURES, ReplicaReport
 

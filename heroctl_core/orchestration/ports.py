@@ -9,6 +9,7 @@ import threading
 from collections import deque
 from collections.abc import Collection
 
+from .addresses import resolve_host
 from .drivers import DriverError
 
 
@@ -32,11 +33,10 @@ class PortPool:
 
 
 def resolve_address(host: str) -> str:
-    """Return the IP address of a node's registered address, or raise DriverError."""
-    try:
-        return str(socket.getaddrinfo(host.strip("[]"), None, type=socket.SOCK_STREAM)[0][4][0])
-    except (OSError, UnicodeError):
-        raise DriverError(f"the node's address {host} is not a known host or IP address") from None
+    """Resolve a node's registered address as the ingress writer does, or raise DriverError."""
+    if (address := resolve_host(host)) is None:
+        raise DriverError(f"the node's address {host} is not a known host or IP address")
+    return address
 
 
 def _is_free(address: str, port: int) -> bool:

@@ -18,7 +18,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from ..base.files import write_atomic
+from ..toolkit.files import write_atomic
 from .drivers import LOG_LIMIT_BYTES, DriverError, Instance, InstanceConfig, decode_secret_variables
 
 if sys.platform != "win32":

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ..base.formatting import format_count
-from ..values.allocation import KEEP, Allocation
-from ..values.job_spec import JobSpec
-from ..values.job_status import JobState, JobStatus
+from ..toolkit.jobs import KEEP, Allocation, JobSpec, JobState, JobStatus
+from ..toolkit.text import format_count
 from .plan import Observation
 
 

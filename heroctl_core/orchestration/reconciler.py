@@ -11,9 +11,18 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Final
 
 from ..errors import Invalid, NotApplied, NotFound
-from ..values.allocation import ALLOCATIONS_PREFIX, DRAINS_PREFIX, Allocation, JobVersion
-from ..values.job_spec import is_run_by_heroctl, parse_job_spec
-from ..values.job_status import HELD_MESSAGE, JobState, JobStatus, derive_status
+from ..toolkit.jobs import (
+    ALLOCATIONS_PREFIX,
+    DRAINS_PREFIX,
+    HELD_MESSAGE,
+    Allocation,
+    JobState,
+    JobStatus,
+    JobVersion,
+    derive_status,
+    is_run_by_heroctl,
+    parse_job_spec,
+)
 from . import plan
 from .machines import place_replicas
 from .progress import describe_progress, describe_unplanned

@@ -8,7 +8,7 @@ import time
 from dataclasses import dataclass, field
 from typing import Final
 
-from ..values.allocation import JobVersion
+from ..toolkit.jobs import JobVersion
 from .drivers import Instance
 from .health import Health, record_check, run_check
 from .orders import Order

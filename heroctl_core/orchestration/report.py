@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from ..errors import Invalid
-from ..values.allocation import JobVersion
+from ..toolkit.jobs import JobVersion
 
 MAX_FAILURES: Final = 3  # exits or failed starts that stop a rollout
 _ERROR_CHARACTERS: Final = 200

@@ -10,7 +10,7 @@ import threading
 from typing import TYPE_CHECKING, Final, Self
 
 from ..errors import HeroctlError
-from ..values.allocation import ALLOCATIONS_PREFIX
+from ..toolkit.jobs import ALLOCATIONS_PREFIX
 
 if TYPE_CHECKING:
     from heroctl_core import Controller, ControlPlane

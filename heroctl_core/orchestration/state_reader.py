@@ -8,16 +8,17 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from ..errors import Invalid, NotFound
-from ..values.allocation import (
+from ..toolkit.jobs import (
     ALLOCATIONS_PREFIX,
     DRAINS_PREFIX,
     RUNNING_PREFIX,
     Allocation,
+    JobSpec,
     JobVersion,
     SecretStamp,
+    is_run_by_heroctl,
+    is_shared_with_job,
 )
-from ..values.job_secrets import is_shared_with_job
-from ..values.job_spec import JobSpec, is_run_by_heroctl
 from .machines import Machine
 from .plan import Observation
 from .report import find_changed_jobs

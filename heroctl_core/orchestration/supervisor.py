@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from ..errors import HeroctlError, NotApplied, Unreachable
-from ..values.allocation import JobVersion
+from ..toolkit.jobs import JobVersion
 from .drivers import Driver, DriverError, Instance, InstanceConfig
 from .orders import Order, OrderStore
 from .ports import PortPool, resolve_address
@@ -27,7 +27,7 @@ _WORKERS: Final = 8  # Each health check that times out occupies one.
 log = logging.getLogger("heroctl.agent")
 
 
-class JobState(NamedTuple):
+class LocalJob(NamedTuple):
     """What the cluster learns about a job: the report, and the version that it names."""
 
     report: ReplicaReport
@@ -52,8 +52,8 @@ class Supervisor:
         self._on_change = on_change
         self._replicas: dict[str, Replica] = {}
         self._steps: dict[str, tuple[Step, Future[None]]] = {}
-        self._states: dict[str, JobState] = {}
-        self._reported: Mapping[str, JobState] = {}
+        self._states: dict[str, LocalJob] = {}
+        self._reported: Mapping[str, LocalJob] = {}
         self._has_listed = False
         self.controller = client.control(
             "supervisor", self._supervise, keys=self.list_jobs, workers=_WORKERS
@@ -63,7 +63,7 @@ class Supervisor:
         """Return the jobs that have an order or an instance on this machine."""
         return self._orders.list_jobs() | {item.config.job for item in self._list_instances()}
 
-    def collect_states(self) -> dict[str, JobState] | None:
+    def collect_states(self) -> dict[str, LocalJob] | None:
         """Return the state of every job, or None until all of them have been checked once.
 
         A partial report would take healthy replicas out of the proxy.
@@ -72,7 +72,7 @@ class Supervisor:
         self._has_listed = self._has_listed or self.list_jobs() <= states.keys()
         return states if self._has_listed else None
 
-    def confirm_report(self, states: Mapping[str, JobState]) -> None:
+    def confirm_report(self, states: Mapping[str, LocalJob]) -> None:
         """Record that the cluster has these states, so that their drains can begin."""
         previous, self._reported = self._reported, states
         for job, state in states.items():
@@ -104,7 +104,7 @@ class Supervisor:
         retiring = select_retiring(order, replica.instances, replica.ready) if order else set()
         version = None if replica.digest is None else replica.get_version(replica.digest)
         report = replica.build_report(retiring, is_busy=not is_settled)
-        state = JobState(replace(report, error=engine_error or report.error), version)
+        state = LocalJob(replace(report, error=engine_error or report.error), version)
         if self._states.get(job) != state:
             self._states[job] = state
             self._on_change()

@@ -24,9 +24,9 @@ from ..base.codec import pack
 from ..base.files import wrap_os_errors
 from ..base.secret_files import read_secret
 from ..catalogue.access_control.authorization import LEADER, Actor
-from ..catalogue.milestones import read_milestone
 from ..catalogue.backup_records import Check
 from ..catalogue.catalogue import Catalogue
+from ..catalogue.milestones import read_milestone
 from ..catalogue.writes import unwrap_outcome
 from ..client.blocking.client import Client
 from ..config.model import NamedCluster

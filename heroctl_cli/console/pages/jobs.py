@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import Any
 
 from heroctl_core.toolkit.clock import rfc3339
-from heroctl_core.values.job_status import JobStatus
+from heroctl_core.toolkit.jobs import JobStatus
 
 from ..cluster import ClusterApi
 from ..formatting import build_detail_url, describe_cron, format_number

@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 from heroctl_core import build_path
-from heroctl_core.values.allocation import DRAINS_PREFIX
+from heroctl_core.toolkit.jobs import DRAINS_PREFIX
 
 from ..cluster import ClusterApi
 from ..listing import Cell, Column, DocumentPage, ListPage, build_labels_cell, fetch_list_page

@@ -9,8 +9,8 @@ from typing import Any, Final, Self
 
 from heroctl_core import Client, build_path
 from heroctl_core.errors import CommandRejected, HeroctlError, UsageError
+from heroctl_core.toolkit.jobs import ALLOCATIONS_PREFIX, DRAINS_PREFIX, RUNNING_PREFIX
 from heroctl_core.toolkit.values import TextParseError, load_json
-from heroctl_core.values.allocation import ALLOCATIONS_PREFIX, DRAINS_PREFIX, RUNNING_PREFIX
 
 from ...terminal.output import escape_control_characters
 from ..cluster import ClusterApi

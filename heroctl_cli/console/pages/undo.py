@@ -9,9 +9,9 @@ from typing import Any, Final
 
 from heroctl_core import build_path, limits
 from heroctl_core.errors import CommandRejected
+from heroctl_core.toolkit.jobs import ALLOCATIONS_PREFIX, RUNNING_PREFIX
 from heroctl_core.toolkit.kinds import KINDS
 from heroctl_core.toolkit.text import quote_last_argument, shell_quote
-from heroctl_core.values.allocation import ALLOCATIONS_PREFIX, RUNNING_PREFIX
 
 from ..cluster import ClusterApi
 from ..page import ConsolePage, PageRequest, parse_number
