@@ -64,11 +64,15 @@ class Observation:
 
 
 def find_restore_obstacle(
-    target: JobVersion, seen: Observation, running: Iterable[JobVersion]
+    target: JobVersion,
+    seen: Observation,
+    running: Iterable[JobVersion],
+    restored_secrets: Collection[str],
 ) -> str | None:
     """Return why a job cannot get its first order after a restore yet, or None if it can.
 
-    `running` are the versions that the agents have published.
+    `running` are the versions that the agents have published. `restored_secrets` are the secrets
+    of `target` that have not been put since the restore.
     """
     if seen.has_target or not seen.restored_revision:
         return None
@@ -79,7 +83,8 @@ def find_restore_obstacle(
     if unreported:
         return f"it may still run on {', '.join(unreported)}: no report since the restore"
     for version in running:
-        for name, stamp in target.secrets.items():
+        for name in restored_secrets:
+            stamp = target.secrets[name]
             if version.secrets.get(name, stamp).modified_ms > stamp.modified_ms:
                 return f"it runs with a newer secret {name} than the backup has: put it again"
     return None
@@ -110,7 +115,7 @@ def _has_stopped(machine: str, seen: Observation) -> bool:
 def plan_deletion(seen: Observation) -> Allocation | None:
     """Return the allocation of a job that is no longer to run, or None if it needs none."""
     if seen.allocation is None:
-        return None  # A restore may have removed the job, which is no reason to stop it.
+        return None  # A restore may have removed the job, which must not stop it.
     stopping = dict.fromkeys(name for name in list_assignments(seen) if name in seen.machines)
     if not stopping and not (seen.restored_revision and list_unreported(seen.machines)):
         return None
@@ -136,7 +141,7 @@ def plan_allocation(
     if (old.job_revision, old.target) == (job_revision, digest) and stable != digest:
         failure = old.failure or _find_failure(target, list_starting(old, seen), seen, overdue)
     goal = stable if failure and stable else digest
-    # A machine that is told to stop has no digest, but may still run the stable version.
+    # A machine that must stop has no digest, but may still run the stable version.
     in_use = {stable, digest, *assignments.values()}
     may_overlap = all(each.spec.may_overlap for key, each in versions.items() if key in in_use)
 

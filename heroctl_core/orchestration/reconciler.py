@@ -151,14 +151,15 @@ class JobReconciler:
             self._jobs[job.name].secrets, desired = spec.secret_names, spec.replicas
             if not is_held:
                 target = state.stamp_secrets(job.name, spec)
-                obstacle = plan.find_restore_obstacle(target, seen, state.iter_running(seen))
+                running, restored = state.iter_running(seen), state.list_restored_secrets(spec)
+                obstacle = plan.find_restore_obstacle(target, seen, running, restored)
                 if obstacle is None:
                     return self._plan_next_step(job, target, seen)
         except (Invalid, NotFound) as error:
             obstacle = error.message
         job_state: JobState = "held" if is_held else "waiting"
         message = HELD_MESSAGE if is_held else obstacle or ""
-        # This allocation is no order. It records that the job existed after the restore, which
+        # This allocation is not an order. It records that the job existed after the restore, which
         # distinguishes a later deletion from a job that the backup lacks.
         marker = Allocation(seen.restored_revision) if seen.restored_revision else None
         status = describe_unplanned(job_state, message, job.revision, desired, seen)

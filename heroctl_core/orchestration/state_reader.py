@@ -24,7 +24,7 @@ from .plan import Observation
 from .report import find_changed_jobs
 
 if TYPE_CHECKING:
-    from heroctl_core import ControlPlane, Job, Node, Setting, View
+    from heroctl_core import ControlPlane, Job, Node, Secret, Setting, View
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,14 +66,16 @@ class ClusterState:
         """
         stamps = {}
         for name in sorted(spec.secret_names):
-            row = self.view.get(self.cp.secrets.table, name)
-            if row is None:
-                raise NotFound(f"secret {name} does not exist")
-            secret = self.cp.secrets.decode_row(name, row)
+            secret = self._get_secret(name)
             if not is_shared_with_job(secret.metadata, job):
                 raise Invalid(f"secret {name} does not allow this job: add it to metadata.jobs")
             stamps[name] = SecretStamp(secret.version, secret.modified_ms)
         return JobVersion(spec, stamps)
+
+    def list_restored_secrets(self, spec: JobSpec) -> list[str]:
+        """Return the secrets of `spec` that have not been put since the last restore."""
+        names = sorted(spec.secret_names)
+        return [name for name in names if self._get_secret(name).revision <= self.restored_revision]
 
     def iter_running(self, seen: Observation) -> Iterator[JobVersion]:
         """Yield the versions of a job that the agents have published since a restore."""
@@ -81,6 +83,12 @@ class ClusterState:
             row = self._find_setting(f"{RUNNING_PREFIX}{machine}/{seen.job}")
             if version := replica.verify_version(seen.job, row and row.value):
                 yield version
+
+    def _get_secret(self, name: str) -> Secret:
+        row = self.view.get(self.cp.secrets.table, name)
+        if row is None:
+            raise NotFound(f"secret {name} does not exist")
+        return self.cp.secrets.decode_row(name, row)
 
     def _find_setting(self, name: str) -> Setting | None:
         row = self.view.get(self.cp.settings.table, name)

@@ -55,10 +55,10 @@ def test_revert_checks_a_spec_that_an_older_release_accepted(
 def test_status_is_not_stable_before_the_scheduler_sees_a_secret_or_drain(
     cli: Cli, fleet: SimulatedFleet
 ) -> None:
-    def put_secret() -> None:
-        fleet.cp.secrets.put("key", "value", metadata={"jobs": "web"})
+    def put_secret(value: str = "new") -> None:
+        fleet.cp.secrets.put("key", value, metadata={"jobs": "web"})
 
-    put_secret()
+    put_secret("old")
     fleet.put("web", secrets={"KEY": "key"})
     fleet.settle()
     for change in (put_secret, lambda: cli("node", "drain", "a")):

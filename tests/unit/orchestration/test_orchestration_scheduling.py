@@ -231,7 +231,10 @@ def test_volume_job_waits_for_every_machine_after_a_restore(fleet: SimulatedFlee
     assert fleet.settle() == ["stop db v1 on d", "start db v1 on a"]
 
 
-def test_job_with_a_newer_secret_waits_until_it_is_put_again(fleet: SimulatedFleet) -> None:
+@pytest.mark.parametrize("value", ["new", "old"])
+def test_job_with_a_newer_secret_waits_until_it_is_put_again(
+    fleet: SimulatedFleet, value: str
+) -> None:
     fleet.cp.secrets.put("key", "old", metadata={"jobs": "web"})
     deploy(fleet, "web", secrets={"KEY": "key"})
     fleet.save()
@@ -240,7 +243,7 @@ def test_job_with_a_newer_secret_waits_until_it_is_put_again(fleet: SimulatedFle
     fleet.restore()
     assert deploy(fleet, "web", secrets={"KEY": "key"}) == []
     assert "newer secret key" in fleet.read_status("web").message
-    fleet.cp.secrets.put("key", "new", metadata={"jobs": "web"})
+    fleet.cp.secrets.put("key", value, metadata={"jobs": "web"})
     assert fleet.settle() == ["stop web v1 on a", "start web v1 on a"]
 
 
