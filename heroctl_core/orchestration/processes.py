@@ -54,8 +54,6 @@ class ProcessDriver:
     def create(self, config: InstanceConfig, secrets: Mapping[str, bytes]) -> None:
         """Create the instance's directory, and store its environment there."""
         spec, directory = config.version.spec, self._directory / config.name
-        if spec.secret_files or spec.memory_mb is not None:
-            raise DriverError("secret_files and resources need a container; give the job an image")
         env = {"PATH": os.environ.get("PATH", os.defpath), "BIND_ADDRESS": config.address}
         for volume in spec.volumes:
             path = self._directory / "volumes" / config.get_volume_name(volume.name)

@@ -142,6 +142,8 @@ def _parse_spec(document: Mapping[str, Any]) -> JobSpec:
 def _check_combinations(spec: JobSpec) -> None:
     if not spec.image and not spec.command:
         raise ValueError("spec needs an image, or a command to run as a process")
+    if not spec.image and (spec.secret_files or spec.memory_mb is not None):
+        raise ValueError("spec.secret_files and spec.resources need a container; add an image")
     if "machines" in spec.document and "replicas" in spec.document:
         raise ValueError("spec has both machines and replicas; remove one")
     if "machines" in spec.document and not spec.machines:

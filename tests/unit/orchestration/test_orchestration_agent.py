@@ -179,7 +179,6 @@ def test_allocation_from_before_the_upgrade_is_not_an_order(machine: Machine) ->
     [
         ({"image": "app"}, "needs an agent with --driver podman"),
         ({"secrets": {"PASSWORD": "lines"}}, "secret lines has a line break"),
-        ({"secret_files": {"/key": "lines"}}, "need a container"),
     ],
 )
 def test_version_that_cannot_be_created_stops_nothing(

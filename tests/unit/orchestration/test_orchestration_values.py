@@ -45,6 +45,12 @@ def test_invalid_spec_is_refused_with_its_key(keys: dict[str, Any], message: str
     assert "hunter2" not in caught.value.message
 
 
+@pytest.mark.parametrize("keys", [{"secret_files": {"/key": "k"}}, {"resources": {"memory_mb": 9}}])
+def test_process_job_is_refused_what_only_a_container_has(keys: dict[str, Any]) -> None:
+    with pytest.raises(Invalid, match="need a container"):
+        parse_job_spec("web", {"run_by": "heroctl", "command": ["true"], **keys})
+
+
 def test_version_digest_is_stable_across_releases() -> None:
     """A different digest would restart every job on an upgrade."""
     assert JobVersion(parse_job_spec("web", SPEC), {}).digest == "394f064e42b1"
