@@ -44,7 +44,14 @@ class Agent:
     def __init__(
         self, client: Client, machine: str, directory: Path, drivers: Collection[str], ports: range
     ) -> None:
-        """Start the agent. `drivers` are among `podman`, `docker` and `process`.
+        """Start the agent in background threads. The cluster need not be reachable.
+
+        Args:
+            client: A client with the token from `enroll_machine`.
+            machine: The name of this machine in the node catalog.
+            directory: Where the agent keeps its orders and its jobs' secrets.
+            drivers: Some of `podman`, `docker` and `process`, with at most one engine.
+            ports: The ports on which jobs are published.
 
         Raises:
             Busy: Another agent uses `directory`.

@@ -22,6 +22,15 @@ def enroll_machine(cp: Cluster, machine: str, address: str | None = None) -> str
 
     A missing node is registered with `address`, by default its name. An existing node keeps its
     labels and resources, and also its address unless one is given.
+
+    Args:
+        cp: A control plane or client that may write nodes, policies and tokens.
+        machine: The name of the machine. Its policy and token are AGENT_PREFIX plus this name.
+        address: The IP address or host name at which proxies reach the machine's jobs.
+
+    Raises:
+        Invalid: The name or address is not valid.
+        NotApplied: A member runs release 0.5.0, or the cluster has no quorum.
     """
     try:
         check_name(machine)  # The name becomes part of the policy's patterns.

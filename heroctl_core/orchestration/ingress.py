@@ -29,7 +29,7 @@ log = logging.getLogger("heroctl.ingress")
 
 
 class IngressWriter:
-    """Writes `path` for a proxy in FORMATS, and runs the command `reload` after each change.
+    """A writer of the file `path` for `nginx` or `caddy`, which runs `reload` after each change.
 
     The routing table is kept in `path` + ".json", so that it outlives both this process and the
     cluster's state.

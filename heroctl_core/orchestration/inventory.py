@@ -95,6 +95,10 @@ def read_job_status(cp: Client | ControlPlane, job: Job) -> JobStatus:
 
     The state is `waiting` until the scheduler has processed the last put. It also waits for a
     changed secret and a drain, if the caller may list the secret and read the drain's setting.
+
+    Args:
+        cp: The control plane or client that returned the job.
+        job: The job.
     """
     status = derive_status(job, cp.restored_revision())
     if status.state not in ("stable", "failed"):
