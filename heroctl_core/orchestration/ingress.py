@@ -104,6 +104,12 @@ class IngressWriter:
         ]
         machines = merge_machines(self._table.machines, nodes, addresses, history)
         placements = merge_placements(self._table.placements, orders, history)
+        warnings += [
+            f"job {job} gets no traffic: it is not placed, or the token may not read the setting "
+            f"{ALLOCATIONS_PREFIX}{job}"
+            for job, order in orders.items()
+            if order is None and placements.get(job) == ()
+        ]
         return RoutingTable(routes, machines, placements), warnings
 
     def _read_orders(self, jobs: Iterable[str], history: History) -> dict[str, Allocation | None]:

@@ -93,11 +93,14 @@ def test_new_writer_ignores_restored_reports_and_follows_deletions(setup: Setup)
     assert setup.update() == {}
 
 
-def test_report_attracts_no_traffic_of_a_job_that_is_placed_elsewhere(setup: Setup) -> None:
+def test_report_attracts_no_traffic_of_a_job_that_is_placed_elsewhere(
+    setup: Setup, caplog: pytest.LogCaptureFixture
+) -> None:
     cp, expected = setup.cp, {"shop.test": ["127.0.0.1:3001"], "blog.test": []}
     put_route(cp, "blog", "blog", "blog.test")
     put_claim(cp, "n2", "127.0.0.2", web=3002, blog=3003)
     assert setup.update() == expected
+    assert "job blog gets no traffic" in caplog.text and "job web" not in caplog.text
     setup.restore()
     put_claim(cp, "n2", "127.0.0.2", web=3002, blog=3003)
     assert setup.update() == expected
