@@ -1,10 +1,13 @@
-"""How the HTTP API of three nodes compares with etcd's JSON gateway.
+"""How the HTTP API of three nodes compares with etcd's JSON gateway and gRPC API.
 
 Both clusters run at the same time, and each round measures one after the other with the same Python
 threads: plain HTTP on loopback, keep-alive connections to the leader, 256-byte values and fsync.
 HeroCtl requests carry a token. Clients and nodes share the cores, so only the ratios are
 meaningful. Each is the median of many short rounds, because the machine's speed can change within
 seconds.
+
+The first figures use `Client` and `AsyncClient`, against whichever of etcd's two APIs is faster in
+each round. The others use http.client on both sides.
 """
 
 from __future__ import annotations
@@ -20,11 +23,13 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from typing import Any, Final
 
-from benchmarks import etcd
+from benchmarks import etcd, etcd_grpc
 from benchmarks.cluster import Serving, serving
 from benchmarks.load import VALUE, Put, blocking, medians, prefixed
 from benchmarks.report import Line, percentile, show
+from benchmarks.shared_client import EtcdClients, HeroctlClients
 from heroctl_core import Client
+from heroctl_core.config.model import Limits
 
 ROUNDS: Final = 15
 CLIENTS: Final = {1: 100, 16: 20, 64: 8}  # Writes per client.
@@ -32,8 +37,35 @@ TRANSACTIONS: Final = 10
 ROWS: Final = 100  # Rows per transaction; etcd accepts at most 128.
 WATCHERS: Final = 1000
 CHANGES: Final = 10
+# The default of 5,000 writes per second for one token would be what is measured.
+LIMITS: Final = Limits(api_requests_per_s=1_000_000)
+_WORKLOADS: Final = {
+    "threads": "64 threads, one Client",
+    "tasks": "64 tasks, one AsyncClient",
+    "submit": "Client.submit",
+    "etcd_gateway_threads": "etcd: 64 threads, gateway",
+    "etcd_grpc_threads": "etcd: 64 threads, gRPC",
+    "etcd_grpc_tasks": "etcd: 64 tasks, gRPC",
+    "lone": "one Client on the socket",
+    "etcd_gateway_lone": "etcd: one client, gateway",
+    "etcd_grpc_lone": "etcd: one client, gRPC",
+}
 
 LINES: Final = (
+    *(
+        Line(f"{key}_p50_ms", f"{text}, p50", "ms")
+        if key.endswith("lone")
+        else Line(f"{key}_per_s", text, "writes/s")
+        for key, text in _WORKLOADS.items()
+    ),
+    Line("threads_ratio", "64 threads, one Client / etcd's faster API", "", at_least=3),
+    Line("tasks_ratio", "64 tasks, one AsyncClient / etcd's faster API", "", at_least=3),
+    Line("lone_ratio", "one Client on the socket, p50 / etcd's faster API", "", at_most=0.8),
+    *(
+        Line(f"{key}_{party}_cpu_us", f"{text}: CPU of {party}", "µs/write")
+        for key, text in _WORKLOADS.items()
+        for party in ("client", "leader", "followers")
+    ),
     *(
         line
         for clients in CLIENTS
@@ -60,16 +92,23 @@ def main(as_json: bool) -> int:
     """Print the figures of both sides; medians of ROUNDS rounds."""
     notes = []
     with ExitStack() as stack:
-        ours = _HeroctlWriters(stack.enter_context(serving(3)))
+        nodes = stack.enter_context(serving(3, limits=LIMITS))
+        ours = _HeroctlWriters(nodes)
+        our_clients, their_clients = HeroctlClients(nodes, ours.token, stack), None
         sides: dict[str, tuple[Callable[[], Put], Callable[[], Put]]] = {
             "": (ours.single, ours.transaction)
         }
         if etcd.program() is None:
             notes.append(etcd.MISSING)
         else:
-            theirs = _EtcdWriters(stack.enter_context(etcd.running(3)))
+            cluster = stack.enter_context(etcd.running(3))
+            theirs, their_clients = _EtcdWriters(cluster), EtcdClients(cluster, stack)
+            notes += [] if etcd_grpc.is_installed() else [etcd_grpc.MISSING]
             sides["etcd"] = (theirs.single, theirs.transaction)
-        rounds = [_measure_round(sides) for _ in range(ROUNDS)]
+        rounds = [
+            _measure_clients(our_clients, their_clients) | _measure_round(sides)
+            for _ in range(ROUNDS)
+        ]
         figures = medians(rounds) | _measure_fan_out(ours)
     if "etcd_rows_per_s" in figures:
         for key in (*(f"clients{clients}" for clients in CLIENTS), "rows"):
@@ -78,6 +117,24 @@ def main(as_json: bool) -> int:
             )
         figures["rows_gain"] = figures["rows_per_s"] / figures["etcd_clients1_per_s"]
     return show((__doc__ or "").partition("\n")[0], LINES, figures, as_json=as_json, notes=notes)
+
+
+def _measure_clients(ours: HeroctlClients, theirs: EtcdClients | None) -> dict[str, float]:
+    """Run one round with shared clients, and compare each with etcd's best comparable figure."""
+    figures = ours.measure()
+    if theirs is None:
+        return figures
+    found = theirs.measure()
+    threads = max(rate for key, rate in found.items() if key.endswith("threads_per_s"))
+    tasks = max(threads, found.get("grpc_tasks_per_s", 0))
+    lone_ms = min(p50_ms for key, p50_ms in found.items() if key.endswith("lone_p50_ms"))
+    return {
+        **figures,
+        **prefixed("etcd", found),
+        "threads_ratio": figures["threads_per_s"] / threads,
+        "tasks_ratio": figures["tasks_per_s"] / tasks,
+        "lone_ratio": figures["lone_p50_ms"] / lone_ms,
+    }
 
 
 def _measure_round(
@@ -103,7 +160,7 @@ class _HeroctlWriters:
         leader = nodes.leader()
         self.address = nodes.api(leader)
         with Client(f"unix:{nodes.socket(leader)}", fail_fast=True) as client:
-            token = client.request("POST", "/v1/acl/bootstrap", body={}).body["token"]
+            self.token = token = client.request("POST", "/v1/acl/bootstrap", body={}).body["token"]
         self.headers = {"Content-Type": "application/json", "Authorization": f"Bearer {token}"}
 
     def single(self) -> Put:

@@ -18,7 +18,7 @@ from typing import Any, Final, TypeVar
 
 from benchmarks.filled import CLUSTER, fill_directories
 from heroctl_core import Client
-from heroctl_core.config.model import Api, Backup, Cluster, Config, Log, Node, Raft, Tls
+from heroctl_core.config.model import Api, Backup, Cluster, Config, Limits, Log, Node, Raft, Tls
 from heroctl_core.config.values import to_json_tree
 from heroctl_core.config.yaml_text import dump
 from heroctl_core.control_plane import ControlPlane
@@ -101,6 +101,7 @@ class Serving:
         tls: bool,
         election_ms: int,
         backup: Backup | None = None,
+        limits: Limits | None = None,
     ) -> None:
         configs = _build_configs(directory, size, tls=tls, election_ms=election_ms, backup=backup)
         self._build_configs = {c.node.name: c for c in configs}
@@ -108,7 +109,7 @@ class Serving:
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
         self.names = list(self._build_configs)
         for name, config in self._build_configs.items():
-            quiet = replace(config, log=Log(level="error"))
+            quiet = replace(config, log=Log(level="error"), limits=limits or config.limits)
             (directory / f"{name}.yaml").write_text(dump(to_json_tree(quiet)))
 
     def start(self, *names: str) -> None:
@@ -127,6 +128,10 @@ class Serving:
         """Kill all nodes. A clean shutdown is unnecessary, because their data is discarded."""
         for name in list(self._processes):
             self.kill(name)
+
+    def process_ids(self) -> dict[str, int]:
+        """Return the process id of each running node."""
+        return {name: process.pid for name, process in self._processes.items()}
 
     def socket(self, name: str) -> Path:
         """Return the path of a node's unix socket."""
@@ -160,11 +165,18 @@ class Serving:
 
 @contextmanager
 def serving(
-    size: int, *, tls: bool = False, election_ms: int = 1000, backup: Backup | None = None
+    size: int,
+    *,
+    tls: bool = False,
+    election_ms: int = 1000,
+    backup: Backup | None = None,
+    limits: Limits | None = None,
 ) -> Iterator[Serving]:
     """Start a new local cluster and wait for its leader."""
     with tempfile.TemporaryDirectory(prefix="heroctl-bench-") as directory:
-        nodes = Serving(Path(directory), size, tls=tls, election_ms=election_ms, backup=backup)
+        nodes = Serving(
+            Path(directory), size, tls=tls, election_ms=election_ms, backup=backup, limits=limits
+        )
         try:
             nodes.start()
             nodes.leader()

@@ -18,6 +18,7 @@ HANDWRITTEN: Final = ("backend.py", "coordination.py", "groups.py", "locks.py")
 REPLACEMENTS: Final = {
     r"async (def|for|with) ": r"\1 ",
     r"\bawait ": "",
+    r"\bfrom asyncio import Future\b": "from concurrent.futures import Future",
     r"\bAwaitable\[(\w+)\]": r"\1",
     r"\b(Awaitable, |, Awaitable\b)": "",
     r"\bAsync(Client|Iterator|LocalCopy|Lock)\b": r"\1",

@@ -13,6 +13,7 @@ from ..base.codec import NotCanonical, canonicalize
 from ..base.formatting import describe_type
 from ..base.quoting import quote
 from ..errors import CommandRejected
+from ..kinds import KINDS
 from ..tasks.records import parse_task_run
 from ..values.permissions import Policy, Role, Token, parse_stored_rules
 from ..values.rows import (
@@ -25,13 +26,14 @@ from ..values.rows import (
 )
 from ..values.tasks import Task, TaskRun
 from ..values.value import T, V, build_dataclass, build_row_value
+from .wire import ClientRequest, build_call, build_path
 
 Document = Mapping[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """One operation of a client transaction. Its only use is to be passed to `transaction`.
+    """One operation of a client transaction. Pass it to `transaction` or `submit`.
 
     Attributes:
         action: "put", "delete" or "expect".
@@ -77,6 +79,18 @@ def serialize_part(part: object) -> dict[str, Any]:
         raise CommandRejected("invalid", message)
     document = {"action": part.action, "kind": part.kind, "name": part.name, **part.document}
     return document if part.expect is None else {**document, "expect": part.expect}
+
+
+def build_part_call(part: object, request_id: bytes | str | None) -> ClientRequest:
+    """Build the request that applies a Part on its own, or raise CommandRejected."""
+    if not isinstance(part, Part):
+        raise CommandRejected("invalid", f"{describe_type(part)} is not a command")
+    if part.action == "expect":
+        message = "a revision precondition is only valid as a part of a transaction"
+        raise CommandRejected("invalid", message)
+    method, body = ("DELETE", None) if part.action == "delete" else ("PUT", part.document)
+    path = build_path(*KINDS[part.kind].path, part.name)
+    return build_call(method, path, body=body, expect=part.expect, request_id=request_id)
 
 
 def to_plain_json(field: str, value: object) -> Any:

@@ -14,7 +14,12 @@ REPEATABLE_WRITES = (
     "POST /v1/check?", "PUT /v1/locks/", "DELETE /v1/locks/", "POST /v1/lock-renewals?",
     "POST /v1/lock-withdrawals?", "DELETE /v1/lock-leases/", "POST /v1/backup/runs?",
     "DELETE /v1/tasks/", "POST /v1/task-claim/", "POST /v1/task-end/", "POST /v1/extensions/",
-    "POST /v1/values?",
+    "POST /v1/values?", "POST /v1/batch?",
+)  # fmt: skip
+BATCHABLE_WRITES = (
+    "PUT /v1/jobs/", "DELETE /v1/jobs/", "PUT /v1/job-status/", "PUT /v1/settings/",
+    "DELETE /v1/settings/", "PUT /v1/ingress/", "DELETE /v1/ingress/", "PUT /v1/nodes/",
+    "DELETE /v1/nodes/", "PUT /v1/node-status/",
 )  # fmt: skip
 NODE_BOUND_REQUESTS = (
     "POST /v1/restore?", "GET /v1/status?", "POST /v1/cluster/resume?", "POST /v1/cluster/yield?",

@@ -25,6 +25,7 @@ _COOLDOWN_S: Final = 1.0
 _DISCONNECT_ERRORS: Final = (MalformedResponse, ConnectionError)
 _UNREACHABLE_HINT: Final = 'check that a node runs there, or set other addresses: HEROCTL_ADDR, Client("https://HOST:7100")'
 _CHECK_OUTCOME_HINT: Final = "check whether it took effect before you repeat it"
+_SUBMIT_LESS_HINT: Final = "submit fewer writes at a time"
 _PAUSE_MIN_S: Final = 0.05
 _PAUSE_MAX_S: Final = 1.0
 
@@ -137,6 +138,16 @@ class RetryState:
             self._attempt_timeout_s if can_move else self.remaining_s(now_s),
         )
 
+    def handle_failure(
+        self, node: NodeAddress, error: ConnectFailed | ResponseLost | HeroctlError, now_s: float
+    ) -> float:
+        """Handle any failure of an attempt, and return the delay until the next attempt."""
+        if isinstance(error, ConnectFailed):
+            return self.handle_connect_failure(node, error, now_s)
+        if isinstance(error, ResponseLost):
+            return self.handle_lost_response(node, error, now_s)
+        return self.handle_error_response(node, error, now_s)
+
     def handle_connect_failure(
         self, node: NodeAddress, error: ConnectFailed, now_s: float
     ) -> float:
@@ -232,6 +243,14 @@ class RetryState:
         if pause_s >= self.remaining_s(now_s):
             self._raise_final_error()
         return pause_s
+
+    def check_deadline(self, now_s: float) -> None:
+        """Raise the final error if the time ran out while the request waited for an attempt."""
+        if now_s < self.until_s:
+            return
+        if self._unreachable or self._last_rejection:
+            self._raise_final_error()
+        raise NotApplied("the request timed out before it was sent", hint=_SUBMIT_LESS_HINT)
 
     def _raise_final_error(self) -> NoReturn:
         failures = list(self._unreachable.values())

@@ -28,13 +28,16 @@ from ..errors import (
     UsageError,
 )
 from .intermediaries import describe_response, is_from_node, parse_retry_after
-from .request_rules import NODE_BOUND_REQUESTS, REPEATABLE_WRITES
+from .request_rules import BATCHABLE_WRITES, NODE_BOUND_REQUESTS, REPEATABLE_WRITES
 from .response_parser import MalformedResponse, ResponseHead
 
 _DEFAULT_PARAMETER: Final = ("consistency", "linearizable")
 _METHODS: Final = ("GET", "PUT", "POST", "DELETE")
 _PATH: Final = re.compile(r"/[\x21-\x7e]*")
+_UNRESERVED: Final = re.compile(r"[A-Za-z0-9_.~-]+")  # Matching is faster than quoting.
 _HEADER: Final = re.compile(r"[\x20-\x7e]*")
+_ENCODER: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"))
+_BATCHABLE_BYTES_MAX: Final = limits.BATCH_BYTES // 8  # A larger write would delay the others.
 _CHECK_ADDRESS: Final = "check the address and its path, and that no proxy asks for a sign-in there"
 _CHECK_UPSTREAM: Final = "check that the node behind the proxy is running, and the proxy's log"
 _RAISE_BODY_LIMIT: Final = "raise the proxy's limit (nginx: client_max_body_size), or bypass it"
@@ -54,6 +57,8 @@ class ClientRequest:
     request_id: bytes | None = None  # Set only for writes.
     may_repeat: bool = True  # Whether it may be retried after an unknown outcome.
     is_bound: bool = False  # Whether it must stay with the first node that received it.
+    is_batchable: bool = False  # Whether it may travel with other writes; see batches.py.
+    expect: int | None = None  # The revision in the If-Match header.
 
 
 class ResponseLost(Exception):
@@ -194,18 +199,29 @@ def build_call(
         )
     if body is not None:
         try:
-            data = json.dumps(body, ensure_ascii=False, separators=(",", ":")).encode()
+            data = _ENCODER.encode(body).encode()
         except (RecursionError, TypeError, ValueError) as error:
             raise UsageError(f"the body cannot be encoded as JSON: {error}") from error
     request = f"{method} {path}?"
+    target = with_query(path, query)
+    is_batchable = (
+        request.startswith(BATCHABLE_WRITES)
+        and not headers
+        and "?" not in target
+        and (data is None) == (method == "DELETE")
+        and len(target) + len(data or b"") <= _BATCHABLE_BYTES_MAX
+        and (expect is None or (type(expect) is int and 0 <= expect < 2**63))
+    )
     return ClientRequest(
         method,
-        with_query(path, query),
+        target,
         lines,
         data,
         sent_id,
         may_repeat=is_read or request.startswith(REPEATABLE_WRITES),
         is_bound=request.startswith(NODE_BOUND_REQUESTS),
+        is_batchable=is_batchable,
+        expect=expect,
     )
 
 
@@ -239,7 +255,7 @@ def build_path(*parts: str) -> str:
     if "" in parts:
         raise UsageError("the name is empty", hint="check for an unset shell variable")
     try:
-        return "/v1/" + "/".join(quote(part, safe="") for part in parts)
+        return "/v1/" + "/".join([p if _UNRESERVED.fullmatch(p) else quote(p, "") for p in parts])
     except UnicodeEncodeError as error:  # A command-line argument can contain arbitrary bytes.
         raise UsageError(f"the name {error.object!r} is not UTF-8") from error
 

@@ -24,22 +24,20 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Mapping
-from concurrent.futures import Future
 from inspect import Parameter, signature
 from operator import itemgetter
 from types import ModuleType, SimpleNamespace
 from typing import Any, Final, NamedTuple, get_args, get_type_hints
 
 from ..catalogue.access_control.authorization import Actor
-from ..state.commands import Command
 from . import documents
 from .node_interface import ApiNode
 from .query import Query, read_query
-from .route import Retry, Route, StreamRoute
+from .route import HandlerResult, Retry, Route, StreamRoute
 from .schemas import NAME, WRITTEN, Json, Schema, choice, closed
 from .wire import ApiCall, ApiReply
 
-Handler = Callable[..., Json | ApiReply | Command | Future[ApiReply]]
+Handler = Callable[..., Json | HandlerResult]
 IGNORED: Final = Schema()  # Released operations that accept any body must keep doing so.
 _CONTEXT: Final = ("node", "actor", "call", "request_id", "expect")
 
@@ -103,9 +101,7 @@ def operation(
         body_schema, read_body = _build_body_schema_and_reader(body, fields, types)
         may_be_stale = "consistency" in all_query
 
-        def handle_call(
-            node: ApiNode, actor: Actor, call: ApiCall
-        ) -> ApiReply | Command | Future[ApiReply]:
+        def handle_call(node: ApiNode, actor: Actor, call: ApiCall) -> HandlerResult:
             if guard is not None:
                 guard(actor)
             values: list[object] = [node, actor, call, call.request_id, call.expect]

@@ -155,6 +155,7 @@ def declare_delete_route(kind: str, *, is_nonblocking: bool) -> Route:
         id=f"delete_{kind}",
         retry=Retry.WITH_KEY,
         is_nonblocking=is_nonblocking,
+        is_batchable=is_nonblocking,
     )
     def delete_resource(
         node: ApiNode, actor: Actor, name: str, expect: int | None, request_id: bytes | None

@@ -68,7 +68,12 @@ def _declare_resource_routes(
         request = f"PUT {build_collection_path(kind)}/{{name:.+}}"
         body = Document(kind, f"{kind.title()}Document")
         put = PUT_ROUTES[kind] = operation(
-            request, returns=returns, retry=retry, body=body, is_nonblocking=is_nonblocking
+            request,
+            returns=returns,
+            retry=retry,
+            body=body,
+            is_nonblocking=is_nonblocking,
+            is_batchable=is_nonblocking,
         )(function)
         fields = {**get_fields(put.body), "kind": choice(kind), "name": NAME, "meta": META}
         document = DOCUMENTS[kind] = Schema(fields, title=kind.title())
@@ -99,6 +104,7 @@ def put_job(
     retry=Retry.WITH_KEY,
     body=Document("job status"),
     is_nonblocking=True,
+    is_batchable=True,
 )
 def put_job_status(node: ResourceServices, name: str, *, status: Json) -> Command:
     """Record the observed status of a job."""
@@ -237,6 +243,7 @@ def put_node(
     retry=Retry.WITH_KEY,
     body=Document("node status"),
     is_nonblocking=True,
+    is_batchable=True,
 )
 def put_node_status(node: ResourceServices, name: str, *, status: Json) -> Command:
     """Record the observed status of a node in the catalogue."""

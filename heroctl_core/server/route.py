@@ -16,9 +16,10 @@ from .node_interface import ApiNode
 from .query import Query
 from .schemas import JsonSchema, to_json_schema
 from .validation import SchemaValidator, compile_schema
-from .wire import ApiCall, ApiReply
+from .wire import ApiCall, ApiReply, WriteBatch
 
-RouteHandler = Callable[[ApiNode, Actor, ApiCall], ApiReply | Command | Future[ApiReply]]
+HandlerResult = ApiReply | Command | WriteBatch | Future[ApiReply]
+RouteHandler = Callable[[ApiNode, Actor, ApiCall], HandlerResult]
 
 
 class StreamRoute(Enum):
@@ -57,6 +58,8 @@ class Route:
         returns: The type of the response body.
         is_public: The route can be called without a token.
         is_nonblocking: The handler never blocks, so it can run on the event loop.
+        is_batchable: The route can be part of POST /v1/batch. Its handler must return a command
+            without blocking.
         is_scrape: The handler runs on a dedicated thread, so that it delays no other request.
         is_conditional: The route supports If-Match and If-None-Match.
         is_bound: A client must not fail over, because the request concerns the node that receives
@@ -74,6 +77,7 @@ class Route:
     returns: object
     is_public: bool = False
     is_nonblocking: bool = False
+    is_batchable: bool = False
     is_scrape: bool = False
     is_conditional: bool = False
     is_bound: bool = False
@@ -110,9 +114,7 @@ class Route:
         has_key = self.retry in (Retry.WITH_KEY, Retry.MANUAL)
         return (*conditions, "Idempotency-Key") if has_key else conditions
 
-    def run(
-        self, node: ApiNode, actor: Actor, call: ApiCall
-    ) -> ApiReply | Command | Future[ApiReply]:
+    def run(self, node: ApiNode, actor: Actor, call: ApiCall) -> HandlerResult:
         """Call the handler of this non-streaming route and return its result.
 
         The caller must already have validated the request body with `check_body`.

@@ -7,6 +7,7 @@ from typing import Final
 
 from . import (
     backups,
+    batches,
     cluster,
     extensions,
     locks,
@@ -38,6 +39,6 @@ def _encode_openapi_document() -> bytes:
 ROUTES: Final = (
     *collect_routes(resources, series, operations, restores, cluster, locks, backups, tasks),
     *collect_routes(extensions, monitoring),
-    *collect_routes(values),
+    *collect_routes(values, batches),
     get_openapi,
 )

@@ -115,6 +115,12 @@ class ApiReply(NamedTuple):
     headers: Mapping[str, str] = MappingProxyType({})
 
 
+class WriteBatch(NamedTuple):
+    """Independent writes that a route handler returns for the server to execute."""
+
+    writes: list[dict[str, Any]]
+
+
 def build_write_reply(written: Written | TokenWritten) -> ApiReply:
     """Return the reply to a write, with its revision as the ETag."""
     return ApiReply(written.to_json(), revision=written.revision)

@@ -10,7 +10,7 @@ import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
-from heroctl_core import AsyncClient, Client
+from heroctl_core import Applied, AsyncClient, Client
 
 ended = threading.Event()
 
@@ -36,6 +36,18 @@ def follow(cp: Client) -> int:
     return number
 
 
+def create_in_bursts(cp: Client) -> int:
+    """Create rows with `submit`, which would conflict if applied twice, and return their number."""
+    number = 0
+    while not ended.wait(0.1):
+        commands = [cp.jobs.put_command(f"burst-{number + n}", {}, expect=0) for n in range(8)]
+        for future in list(map(cp.submit, commands)):
+            assert isinstance(future.result(), Applied)
+        number += len(commands)
+    assert len(cp.jobs.list("burst-")) == number
+    return number
+
+
 async def write_async() -> int:
     """Write from ten tasks, each to its own row, and return the lowest write count."""
 
@@ -52,10 +64,11 @@ async def write_async() -> int:
         return min(await asyncio.gather(*(one(cp, f"task-{task}") for task in range(10))))
 
 
-with Client() as cp, ThreadPoolExecutor() as pool:
+with Client() as cp, ThreadPoolExecutor(4) as pool:
     works = [
         pool.submit(write, cp),
         pool.submit(follow, cp),
+        pool.submit(create_in_bursts, cp),
         pool.submit(asyncio.run, write_async()),
     ]
     print("begun", flush=True)

@@ -89,6 +89,11 @@ def send_request(url: str, body: str | None = None) -> tuple[int, str]:
     return wait(answered)
 
 
+def count_batches(cluster: LocalCluster) -> int:
+    """Return the number of batches of writes that the nodes have logged."""
+    return sum(node.log_file.read_text().count("/v1/batch") for node in cluster.nodes.values())
+
+
 def test_client_programs_see_no_error_during_rolling_restart(
     cluster: LocalCluster, tmp_path: Path
 ) -> None:
@@ -129,9 +134,11 @@ def test_client_programs_see_no_error_during_rolling_restart(
                 pool.submit(collect_statuses, f"{fastapi}/jobs/api", '{"replicas": 3}'),
             ]
             for name in cluster.nodes:
+                before = count_batches(cluster)
                 cluster.stop(name)
                 cluster.start(name)
                 cluster.wait_ready(name)
+                wait(lambda before=before: count_batches(cluster) > before)
             with Client() as cp:
                 cp.settings.put("shop/max-items", 20)
         finally:

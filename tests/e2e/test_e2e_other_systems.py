@@ -191,6 +191,9 @@ with ControlPlane.open(config) as node, Client(f"unix:{config.socket_path()}") a
                 cp.jobs.put("count", {"count": cp.jobs.get("count").spec["count"] + 1})
     for greenlet in [spawn(increment, cp) for cp in (client, client, node, node)]:
         greenlet.get()
+    puts = [spawn(client.settings.put, f"greenlet-{n}", n, expect=0) for n in range(20)]
+    futures = [client.submit(client.settings.put_command(f"sent-{n}", n)) for n in range(20)]
+    print(len({w.revision for w in [g.get() for g in puts] + [f.result() for f in futures]}))
     with client.jobs.follow() as jobs:
         count = jobs["count"].spec["count"]
         jobs.wait(client.jobs.delete("count").revision)
@@ -204,6 +207,7 @@ with ControlPlane.open(config) as node, Client(f"unix:{config.socket_path()}") a
         cluster.start(name)
     assert result.stdout.splitlines() == [
         "under gevent, a process can serve the socket or api.listen, but not both",
+        "40",
         "20 False",
     ]
     cluster.wait_ready()

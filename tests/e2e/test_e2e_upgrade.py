@@ -7,6 +7,7 @@ import sys
 import tarfile
 import threading
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -16,6 +17,7 @@ import pytest
 import yaml
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
+from heroctl_core import Applied
 from heroctl_core.backup.names import build_segment_name
 from heroctl_core.backup.object_metadata import build_archive_record, build_metadata
 from heroctl_core.backup.storage.factory import open_segment_storage, open_storage
@@ -284,6 +286,18 @@ def test_older_release_leaves_change_segments_alone(previous: Path, tmp_path: Pa
             assert [item.name for item in open_segment_storage(config).list()] == [segment]
 
 
+def check_concurrent_writes(cluster: LocalCluster, new: str, old: str) -> None:
+    """Check that a current node takes batches, and that an old one gets the writes one by one."""
+    for name in (new, old):
+        with cluster.nodes[name].client(timeout_s=30) as cp, ThreadPoolExecutor(12) as pool:
+            names = [f"{name}-{number}" for number in range(12)]
+            list(pool.map(lambda job, cp=cp: cp.jobs.put(job, {}, expect=0), names))
+            futures = [cp.submit(cp.jobs.delete_command(job)) for job in names]
+            assert [type(future.result()) for future in futures] == [Applied] * len(names)
+            [connections] = cp._calls._pools.values()
+            assert bool(connections.writes._singles_until_s) is (name == old)
+
+
 def test_previous_release_serves_alongside_current(previous: Path, tmp_path: Path) -> None:
     with run_cluster(tmp_path / "cluster", previous) as cluster:
         first, second, third = cluster.nodes
@@ -296,6 +310,8 @@ def test_previous_release_serves_alongside_current(previous: Path, tmp_path: Pat
             if read_schema(previous) < 8:
                 check_refused(cluster, first, third)
                 switch_release(cluster, writer, third, None)
+            else:
+                check_concurrent_writes(cluster, first, third)
             write_new(cluster, first)
         finally:
             writer.ending.set()

@@ -29,6 +29,7 @@ def example_body(route: Route, fence: int = 1) -> Any:
 def _build_example_bodies(fence: int) -> dict[str, Any]:
     now_ms = int(time.time() * 1000)
     job = {"action": "put", "kind": "job", "name": NAME, **_JOB}
+    write = {"method": "PUT", "path": "/v1/jobs/batched"}
     waiter = {"waiter": "0c" * 16, "lock": NAME, "holder": "other", "waited_ms": 5}
     steps = {"start": now_ms - 2000, "step_s": 0.5, "values": [1, 2.5]}
     samples = {"series": NAME, "labels": _LABELS, "samples": [[now_ms, 1.5]]}
@@ -49,6 +50,7 @@ def _build_example_bodies(fence: int) -> dict[str, Any]:
         "/v1/transaction": {"operations": [{**job, "name": "other", "expect": 0}]},
         "/v1/check": {"operations": [job, {"action": "put", "kind": "metrics", **samples}]},
         "/v1/values": {"secrets": [NAME], "setting_prefixes": ["shop/"]},
+        "/v1/batch": {"writes": [{**write, "key": "a key", "expect": 0, "body": _JOB}]},
         "/v1/read": {"operations": [{"action": "get", "kind": "job", "name": NAME}]},
         "/v1/cluster/transfer-leader": {"to": "node-1"},
         "/v1/cluster/join": {"address": "127.0.0.1:1"},

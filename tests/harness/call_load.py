@@ -2,7 +2,7 @@
 
 Each call has a request id and is retried through other nodes with the same id, as a careful client
 would do. Half of the clients wait for a response as long as the engine may take; the others try
-another node after one second.
+another node after one second. Some calls come in bursts, which `Client` combines into batches.
 """
 
 from __future__ import annotations
@@ -10,8 +10,10 @@ from __future__ import annotations
 import random
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
+from itertools import count
 from typing import Final
 
 from heroctl_core import Client, build_path
@@ -29,6 +31,8 @@ PACE_S: Final = 0.01  # The pause between the calls of one client.
 _SHORT_TIMEOUT_S: Final = 1.0
 _LONG_TIMEOUT_S: Final = 30.0
 _WRITE_ONCE_SHARE: Final = 0.2
+_BURST_SHARE: Final = 0.1
+_BURST_CALLS: Final = 8
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,32 +85,40 @@ class _LoadClient:
     rng: random.Random
     stopped: threading.Event
     _connections: dict[str, Client] = field(default_factory=dict)
-    _calls: int = 0
+    _calls: Iterator[int] = field(default_factory=lambda: count(1))
     _revision: int = 0
 
     def run(self) -> None:
         """Make calls until the load is stopped."""
-        while not self.stopped.wait(PACE_S * self.rng.uniform(0.5, 1.5)):
-            self._calls += 1
-            try:
-                if self.rng.random() < _WRITE_ONCE_SHARE:
-                    self._create_unique_key()
-                else:
-                    self._access_contended_key()
-            except Exception as error:  # noqa: BLE001 – a bug must fail the whole run
-                self.history.record_violation(f"client {self.number} failed: {error!r}")
-                return
+        with ThreadPoolExecutor(_BURST_CALLS) as pool:
+            while not self.stopped.wait(PACE_S * self.rng.uniform(0.5, 1.5)):
+                try:
+                    if self.rng.random() < _BURST_SHARE:
+                        self._make_burst(pool)
+                    elif self.rng.random() < _WRITE_ONCE_SHARE:
+                        self._create_unique_key(next(self._calls))
+                    else:
+                        self._access_contended_key(next(self._calls))
+                except Exception as error:  # noqa: BLE001 – a bug must fail the whole run
+                    self.history.record_violation(f"client {self.number} failed: {error!r}")
+                    return
         for connection in self._connections.values():
             connection.close()
 
-    def _create_unique_key(self) -> None:
+    def _make_burst(self, pool: ThreadPoolExecutor) -> None:
+        """Make concurrent calls. The contended ones come last, because the first are sent alone."""
+        calls = [self._create_unique_key] * (_BURST_CALLS - 2) + [self._access_contended_key] * 2
+        for future in [pool.submit(call, next(self._calls)) for call in calls]:
+            future.result()
+
+    def _create_unique_key(self, call: int) -> None:
         """Create a key that nothing else writes."""
-        key = f"kept-{self.number}-{self._calls}"
-        accepted = self._write_key(Kind.CREATE, key, self._calls, once=True)
+        key = f"kept-{self.number}-{call}"
+        accepted = self._write_key(Kind.CREATE, key, call, once=True)
         if accepted is False:
             self.history.refused_keys.add(key)
 
-    def _access_contended_key(self) -> None:
+    def _access_contended_key(self, call: int) -> None:
         """Read or write a key that other clients also use."""
         moment = int(time.monotonic() / ROTATE_S)
         key = f"shared-{moment}-{self.rng.randrange(KEYS)}"
@@ -114,7 +126,7 @@ class _LoadClient:
         if kind is Kind.READ:
             self._read_key(key)
         else:
-            value = None if kind is Kind.DELETE else self._calls * 1000 + self.number
+            value = None if kind is Kind.DELETE else call * 1000 + self.number
             self._write_key(kind, key, value, once=False)
 
     def _read_key(self, key: str) -> None:
@@ -205,7 +217,7 @@ class _LoadClient:
         """
         timeout_s = _SHORT_TIMEOUT_S if self.number % 2 else _LONG_TIMEOUT_S
         if node not in self._connections:
-            self._connections[node] = self.nodes.client(node, timeout_s)
+            self._connections.setdefault(node, self.nodes.client(node, timeout_s))
         began_s, revision = time.monotonic(), self._revision
         try:
             response = request(self._connections[node])
@@ -215,10 +227,11 @@ class _LoadClient:
             self._check_guarantee(
                 late_s < CALL_DEADLINE_S + SLACK_S, f"a call to {node} took {late_s:.1f} s"
             )
-        self._revision = response.revision or 0
+        seen = response.revision or 0
+        self._revision = max(self._revision, seen)
         self._check_guarantee(
-            self._revision >= revision,
-            f"client {self.number} saw revision {revision}, then {self._revision} on {node}",
+            seen >= revision,
+            f"client {self.number} saw revision {revision}, then {seen} on {node}",
         )
         return response
 

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from .. import local_socket
 from ..dialing import NodeAddress
@@ -91,3 +92,58 @@ class RequestSlots:
     def release(self) -> None:
         """Release a slot."""
         self._free.release()
+
+
+class Gate:
+    """A signal for which one task waits once. It stays open after `open`."""
+
+    __slots__ = ("_opened",)
+
+    def __init__(self) -> None:
+        self._opened: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+
+    def open(self) -> None:
+        """Let the waiting task continue."""
+        self._resolve(True)
+
+    async def wait(self, timeout_s: float) -> bool:
+        """Wait until the gate is open, and return False if the time ran out first."""
+        timer = self._opened.get_loop().call_later(timeout_s, self._resolve, False)
+        try:
+            return await self._opened
+        finally:
+            timer.cancel()
+
+    def _resolve(self, is_open: bool) -> None:
+        if not self._opened.done():
+            self._opened.set_result(is_open)
+
+
+class Workers:
+    """Runs functions in background tasks."""
+
+    def __init__(self) -> None:
+        self._tasks: set[asyncio.Task[None]] = set()  # The loop holds only weak references.
+
+    def start(
+        self, work: Callable[[], Coroutine[Any, Any, None]], on_abort: Callable[[], None]
+    ) -> None:
+        """Start `work`, and call `on_abort` if it fails or is canceled, even before it begins."""
+
+        def finish(task: asyncio.Task[None]) -> None:
+            self._tasks.discard(task)
+            if task.cancelled() or task.exception() is not None:
+                on_abort()
+            if not task.cancelled():
+                task.result()  # The loop logs an unexpected error.
+
+        loop = asyncio.get_running_loop()
+        # An eager task factory would run `work` before the caller has finished setting it up.
+        task = asyncio.Task(work(), loop=loop, name="heroctl-client")
+        self._tasks.add(task)
+        task.add_done_callback(finish)
+
+
+def start_future(future: asyncio.Future[Any]) -> bool:
+    """Return whether the work of a future may start, because it has not been canceled."""
+    return not future.cancelled()

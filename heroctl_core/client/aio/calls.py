@@ -12,6 +12,7 @@ from typing import Final, TypeVar
 
 from ...base.formatting import describe_error
 from ...errors import HeroctlError, RightsChanged, Unreachable
+from ..batches import AttemptResult, BatchMember
 from ..credentials import ClientCredentials
 from ..dialing import NodeAddress, is_permanent_failure
 from ..intermediaries import parse_media_type
@@ -31,6 +32,7 @@ from ..wire import (
     parse_response,
 )
 from .backend import RequestSlots, SocketStream, dial, get_connection_owner, sleep
+from .coalescing import WriteCoalescer
 
 T = TypeVar("T")
 
@@ -181,7 +183,8 @@ class EventStream:
 class ConnectionPool:
     """The idle connections to one node, and the limit on concurrent requests to it."""
 
-    def __init__(self) -> None:
+    def __init__(self, node: NodeAddress) -> None:
+        self.writes = WriteCoalescer(node)
         self.slots = RequestSlots(MAX_CONNECTIONS)
         self.idle: list[HttpConnection] = []
 
@@ -206,15 +209,28 @@ class ClientTransport:
 
     async def request(self, call: ClientRequest, timeout_s: float) -> Answer:
         """Send a request with retries and failover, and return its response or raise its error."""
-        return await self._run_with_retries(call, timeout_s, self._attempt_request)
+        attempt = self._attempt_coalesced if call.is_batchable else self._attempt_request
+        return await self._run_with_retries(call, self.create_retry_state(call, timeout_s), attempt)
+
+    async def resume_request(self, call: ClientRequest, tries: RetryState) -> Answer:
+        """Send a request on its own, continuing with an existing retry state."""
+        return await self._run_with_retries(call, tries, self._attempt_request)
+
+    async def attempt_batch(
+        self, writes: Sequence[BatchMember], node: NodeAddress
+    ) -> list[AttemptResult]:
+        """Make one attempt at the writes of a `Batch`, and return the result of each."""
+        return await self._get_pool(node).writes.attempt_batch(self._attempt_request, writes)
 
     async def open_event_stream(self, call: ClientRequest, timeout_s: float) -> EventStream:
         """Open an event stream on the first node that accepts it within `timeout_s`."""
-        return await self._run_with_retries(call, timeout_s, self._attempt_event_stream)
+        tries = self.create_retry_state(call, timeout_s)
+        return await self._run_with_retries(call, tries, self._attempt_event_stream)
 
     async def open_connection(self, timeout_s: float) -> HttpConnection:
         """Open a dedicated connection to a reachable node. The caller must close it."""
-        return await self._run_with_retries(_CONNECT_ONLY, timeout_s, self._connect)
+        tries = self.create_retry_state(_CONNECT_ONLY, timeout_s)
+        return await self._run_with_retries(_CONNECT_ONLY, tries, self._connect)
 
     def add_to_pool(self, connection: HttpConnection) -> None:
         """Add a connection to the pool for the next request."""
@@ -242,18 +258,15 @@ class ClientTransport:
     async def _run_with_retries(
         self,
         call: ClientRequest,
-        timeout_s: float,
+        tries: RetryState,
         attempt: Callable[[ClientRequest, NodeAddress, RetryState], Awaitable[T]],
     ) -> T:
-        tries = self.create_retry_state(call, timeout_s)
         while True:
             node, token = tries.next_node(monotonic()), self._credentials.token
             try:
                 return await attempt(call, node, tries)
-            except ConnectFailed as error:
-                pause_s = tries.handle_connect_failure(node, error, monotonic())
-            except ResponseLost as error:
-                pause_s = tries.handle_lost_response(node, error, monotonic())
+            except (ConnectFailed, ResponseLost) as error:
+                pause_s = tries.handle_failure(node, error, monotonic())
             except HeroctlError as error:
                 # Request ids are per caller, so retrying with another token could apply a write
                 # twice.
@@ -263,6 +276,11 @@ class ClientTransport:
                 pause_s = tries.handle_error_response(node, error, monotonic())
             if pause_s:
                 await sleep(pause_s)
+
+    async def _attempt_coalesced(
+        self, call: ClientRequest, node: NodeAddress, tries: RetryState
+    ) -> Answer:
+        return await self._get_pool(node).writes.attempt(self._attempt_request, call, tries)
 
     async def _attempt_request(
         self, call: ClientRequest, node: NodeAddress, tries: RetryState
@@ -342,5 +360,5 @@ class ClientTransport:
         if self._owner != (owner := get_connection_owner()):
             self._pools, self._owner = {}, owner
         if (pool := self._pools.get(node)) is None:
-            pool = self._pools.setdefault(node, ConnectionPool())
+            pool = self._pools.setdefault(node, ConnectionPool(node))
         return pool

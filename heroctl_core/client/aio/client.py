@@ -23,14 +23,19 @@ from .coordination import ClientCoordination
 from .endpoints import EndpointMixin
 
 if TYPE_CHECKING:
+    from asyncio import Future
+
     from ...locks.lock import FencedLock
+    from ...state.outcome import Outcome
     from ...values.rows import NodeStatus, Written
+    from ..documents import Part
     from .acl import Acl
     from .activity import Locks, Metrics, Tasks
     from .administration import Alerts, AuditLog, Members, Rotation
     from .backups import Backups, ContinuousBackup, RestoreTests, Snapshots
     from .extensions import Extensions
     from .kinds import Ingress, Jobs, Nodes, Secrets, Settings
+    from .pipeline import WritePipeline
     from .watching import Watch
 
 S = TypeVar("S")
@@ -133,6 +138,8 @@ class AsyncClient(EndpointMixin, ClientCoordination):
         self._background_calls = BlockingTransport(targets, credentials)
         self._timeout_s = FAIL_FAST_TIMEOUT_S if fail_fast else REQUEST_TIMEOUT_S
         self._streaming = set()
+        # The submitted writes, by the process or event loop that sends them.
+        self._pipelines: dict[object, WritePipeline] = {}
         # Each open watch, and the process that owns its connection.
         self._watches: WeakKeyDictionary[Watch, object] = WeakKeyDictionary()
 
@@ -199,6 +206,39 @@ class AsyncClient(EndpointMixin, ClientCoordination):
         response = await self.request("POST", "/v1/transaction", body=body, request_id=request_id)
         return Written(response.body["revision"])
 
+    def submit(self, command: Part, request_id: bytes | str | None = None) -> Future[Outcome]:
+        """Submit a write without waiting for its outcome, for pipelining.
+
+        The write is retried like any other, and its timeout starts now. Writes to the same row that
+        have the same timeout are sent in order, each after the previous one has completed. Other
+        writes may be applied in any order. `close` waits for the submitted writes.
+
+        Args:
+            command: The result of `put_command` or `delete_command`.
+            request_id: An idempotency key. Reuse it when you retry the write.
+
+        Returns:
+            A future for Applied, or for Rejected, whose `revision` is 0, after a conflict or for a
+            missing row. It can instead fail with Denied, Invalid, TooLarge, NotApplied,
+            OutcomeUnknown or Unreachable. Its callbacks must not block.
+
+        Raises:
+            Invalid: `command` is not a write.
+            Overloaded: Too many writes are waiting.
+        """
+        return self._get_pipeline().submit(command, request_id, self._timeout_s)
+
+    def _get_pipeline(self) -> WritePipeline:
+        owner = get_connection_owner()
+        if (pipeline := self._pipelines.get(owner)) is None:
+            from .pipeline import WritePipeline
+
+            for other, previous in self._pipelines.copy().items():
+                if other != owner and previous.is_idle:  # Do not keep finished event loops alive.
+                    self._pipelines.pop(other, None)
+            pipeline = self._pipelines.setdefault(owner, WritePipeline(self._calls))
+        return pipeline
+
     async def watch(self, prefix: str = "", *, since: str | None = None) -> Watch:
         """Open a watch on the changes under a prefix.
 
@@ -258,7 +298,12 @@ class AsyncClient(EndpointMixin, ClientCoordination):
         return int((await self.get("/v1/revisions")).body["upgraded"])
 
     async def close(self) -> None:
-        """Stop this client's watches, elections, tasks and locks, and disconnect. Idempotent."""
+        """Stop this client's watches, elections, tasks and locks, and disconnect. Idempotent.
+
+        It first waits for the writes that were passed to `submit`.
+        """
+        if self._pipelines and (pipeline := self._pipelines.get(get_connection_owner())):
+            await pipeline.drain()
         await self._end_coordination()
         for reference in self._watches.keyrefs():  # Other threads may be opening watches.
             watch = reference()

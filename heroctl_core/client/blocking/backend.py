@@ -8,18 +8,22 @@ from __future__ import annotations
 import socket
 import threading
 import time
+from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from .. import local_socket
 from ..dialing import NodeAddress
 from ..forks import get_fork_count
 
 if TYPE_CHECKING:
+    from concurrent.futures import Future
     from ssl import SSLContext
 
 _READ_BYTES: Final = 65536
+_WORKER_IDLE_S: Final = 1.0
 
 sleep = time.sleep
 
@@ -103,16 +107,110 @@ def _connect_tcp(host: str, port: int, until_s: float) -> socket.socket:
 
 
 class RequestSlots:
-    """A semaphore with a timeout, which limits the number of concurrent requests."""
+    """A semaphore with a timeout, which limits the number of concurrent requests.
+
+    Slots are granted in order. With `threading.Semaphore`, a thread that releases a slot can take
+    it again at once, so that a waiting thread may never get one.
+    """
 
     def __init__(self, count: int) -> None:
-        self._free = threading.Semaphore(count)
+        self._lock = threading.RLock()
+        self._free = count
+        self._waiting: deque[Gate] = deque()
 
     def acquire(self, timeout_s: float) -> None:
         """Wait for a free slot, or raise TimeoutError."""
-        if not self._free.acquire(timeout=timeout_s):
-            raise TimeoutError("timed out")
+        with self._lock:
+            if self._free:
+                self._free -= 1
+                return
+            self._waiting.append(turn := Gate())
+        try:
+            if not turn.wait(timeout_s):
+                raise TimeoutError("timed out")
+        except BaseException:
+            with self._lock:
+                if turn in self._waiting:
+                    self._waiting.remove(turn)
+                else:
+                    self.release()  # The slot was granted in the meantime.
+            raise
 
     def release(self) -> None:
         """Release a slot."""
-        self._free.release()
+        with self._lock:
+            if self._waiting:
+                self._waiting.popleft().open()
+            else:
+                self._free += 1
+
+
+class Gate:
+    """A signal for which one thread waits once. It stays open after `open`."""
+
+    __slots__ = ("_closed",)
+
+    def __init__(self) -> None:
+        self._closed = threading.Lock()  # An Event costs ten times as much.
+        self._closed.acquire()
+
+    def open(self) -> None:
+        """Let the waiting thread continue."""
+        try:
+            self._closed.release()
+        except RuntimeError:
+            pass  # It is already open.
+
+    def wait(self, timeout_s: float) -> bool:
+        """Wait until the gate is open, and return False if the time ran out first."""
+        return self._closed.acquire(timeout=timeout_s)
+
+
+class Workers:
+    """Runs each function at once on a daemon thread. A thread is reused, and ends when idle."""
+
+    def __init__(self) -> None:
+        self._lock = threading.RLock()
+        self._idle: list[Gate] = []
+        self._assigned: dict[Gate, Callable[[], None]] = {}
+
+    def start(self, work: Callable[[], None], on_abort: Callable[[], None]) -> None:
+        """Start `work`, and call `on_abort` if it fails.
+
+        Raises:
+            RuntimeError: No thread can be started.
+        """
+
+        def run_work() -> None:
+            try:
+                work()
+            except BaseException:
+                on_abort()
+                raise
+
+        with self._lock:
+            if self._idle:
+                gate = self._idle.pop()
+                self._assigned[gate] = run_work
+                gate.open()
+                return
+        threading.Thread(
+            target=self._run, args=(run_work,), name="heroctl-client", daemon=True
+        ).start()
+
+    def _run(self, work: Callable[[], None] | None) -> None:
+        while work is not None:
+            work()
+            gate = Gate()
+            with self._lock:
+                self._idle.append(gate)
+            gate.wait(_WORKER_IDLE_S)
+            with self._lock:
+                if gate in self._idle:
+                    self._idle.remove(gate)
+                work = self._assigned.pop(gate, None)
+
+
+def start_future(future: Future[Any]) -> bool:
+    """Return whether the work of a future may start. It cannot be canceled afterwards."""
+    return future.set_running_or_notify_cancel()

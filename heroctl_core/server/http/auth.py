@@ -139,10 +139,22 @@ class RequestAuthenticator:
         except CommandRejected:
             self._enforce_unauthenticated_rate_limit(request)
             raise
-        if not actor.operator and not self._token_limiter.try_acquire(actor.name, time.monotonic()):
+        self.count_request(request, actor)
+        return actor
+
+    def count_request(self, request: IncomingRequest, actor: Actor) -> None:
+        """Count a request, or one more write of a batch, against an admitted caller's rate limit.
+
+        Raises:
+            Overloaded: The caller has exceeded its rate limit.
+        """
+        if actor.operator:
+            return
+        if "authorization" not in request.headers:
+            self._enforce_unauthenticated_rate_limit(request)
+        elif not self._token_limiter.try_acquire(actor.name, time.monotonic()):
             max_per_s = self._limit.api_requests_per_s
             raise Overloaded(f"token {actor.name} exceeded {max_per_s} requests per second")
-        return actor
 
     def authenticate(self, request: IncomingRequest) -> Actor:
         """Identify the caller by peer credentials on the Unix socket, or by token over TCP."""

@@ -21,11 +21,13 @@ from ...errors import HeroctlError, NotApplied, UsageError
 from ...state.commands import Command
 from ...state.outcome import Outcome
 from .. import wire
+from ..batches import write_batch
 from ..monitoring import require_token_for_metrics
 from ..node_interface import ApiNode
-from ..route import Route, Router, StreamRoute
+from ..route import HandlerResult, Route, Router, StreamRoute
 from ..routes import ROUTES
 from .auth import RequestAuthenticator
+from .batches import BatchExecution, BatchServices, explain_uncertain_denial
 from .exchange import HttpExchange, NodeStateHeaders
 from .listeners import UnauthenticatedApiConnections
 from .pool import BoundedThreadPool, EventLoopInbox
@@ -64,9 +66,7 @@ log = logging.getLogger("heroctl.api.http")
 log.addFilter(TracebackRedactionFilter())
 _INLINE_BODY_BYTES_MAX: Final = 16 * limits.KIB  # Decoding this much JSON takes half a millisecond.
 
-StepResult = (
-    wire.ApiReply | Command | Future[wire.ApiReply] | None
-)  # None means that a callback or task continues the request.
+StepResult = HandlerResult | None  # None means that a callback or task continues the request.
 StreamHandler = Callable[[HttpExchange, wire.ApiCall], Awaitable[wire.ApiReply | None]]
 
 
@@ -89,6 +89,9 @@ class RequestDispatcher:
         self._inbox = EventLoopInbox(loop)
         self._max_body_bytes = limit.api_body_bytes
         self._authenticator = RequestAuthenticator(node, limit)
+        self._batch_services = BatchServices(
+            node, self._router, self._authenticator, self._inbox, _convert_error
+        )
         self._unauthenticated = unauthenticated
         self._node_headers = NodeStateHeaders(node)
         self._pool = BoundedThreadPool("api", limit.api_threads)
@@ -132,6 +135,8 @@ class RequestDispatcher:
             elif isinstance(result, Future):
                 send_reply = partial(self._run_request_step, exchange, result.result)
                 result.add_done_callback(lambda _: self._inbox.post_callback(send_reply))
+            elif isinstance(result, wire.WriteBatch):
+                self._execute_batch(exchange, result)
             elif result is not None:
                 self._propose_command(exchange, result)
         except HeroctlError as error:
@@ -142,12 +147,8 @@ class RequestDispatcher:
         except (ConnectionError, asyncio.CancelledError):
             # The client disconnected or the server is stopping.
             exchange.request.connection.abort()
-        except Exception:
-            log.exception("internal server error")
-            internal_error = HeroctlError(
-                "internal server error", hint="see the server's log for details"
-            )
-            self._send_error_or_disconnect(exchange, internal_error)
+        except Exception as error:  # noqa: BLE001 - it is logged and reported
+            self._send_error_or_disconnect(exchange, _convert_error(error))
 
     def _retry_after_catch_up(self, exchange: HttpExchange, denial: HeroctlError) -> None:
         """Retry a denied request after this node has caught up with the cluster.
@@ -160,8 +161,7 @@ class RequestDispatcher:
             try:
                 caught_up.result()
             except NotApplied as error:
-                message = f"{denial.message}, but this node may be out of date: {error.message}"
-                raise NotApplied(message, hint=error.hint) from error
+                raise explain_uncertain_denial(denial, error) from error
             return self._route_request(exchange, is_retry=True)
 
         exchange.may_be_behind = False
@@ -217,10 +217,11 @@ class RequestDispatcher:
             return None
         if not route.takes_body:
             return self._call_route_handler(exchange, route, names, None)
-        exchange.check_body_type_and_size(self._max_body_bytes)
+        max_body_bytes = limits.BATCH_BYTES if route is write_batch else self._max_body_bytes
+        exchange.check_body_type_and_size(max_body_bytes)
         request.send_100_continue()
         request.call_when_complete(
-            self._max_body_bytes,
+            max_body_bytes,
             lambda: self._run_request_step(
                 exchange, partial(self._handle_complete_body, exchange, route, names)
             ),
@@ -254,7 +255,8 @@ class RequestDispatcher:
             self._continue_request_in_task(exchange, self._scrape_pool.run(run_handler))
             return None
         # Health checks must be answered even when every thread is busy.
-        if route.is_public or (route.is_nonblocking and len(data or b"") <= _INLINE_BODY_BYTES_MAX):
+        is_small = route is write_batch or len(data or b"") <= _INLINE_BODY_BYTES_MAX
+        if route.is_public or (route.is_nonblocking and is_small):
             return run_handler()
         self._continue_request_in_task(exchange, self._pool.run(run_handler))
         return None
@@ -270,6 +272,12 @@ class RequestDispatcher:
         task.add_done_callback(self._tasks.discard)
         task.add_done_callback(lambda _: self._run_request_step(exchange, task.result))
 
+    def _execute_batch(self, exchange: HttpExchange, batch: wire.WriteBatch) -> None:
+        def send_reply(reply: wire.ApiReply) -> None:
+            self._run_request_step(exchange, lambda: reply)
+
+        BatchExecution(self._batch_services, exchange, batch.writes, send_reply).start()
+
     def _propose_command(self, exchange: HttpExchange, command: Command) -> None:
         """Propose a write and send the response when it completes, without blocking a thread."""
 
@@ -283,6 +291,14 @@ class RequestDispatcher:
         self._node.submit(command, exchange.actor, exchange.request_id).add_done_callback(
             post_outcome
         )
+
+
+def _convert_error(error: Exception) -> HeroctlError:
+    """Return the error to report for an exception, and log it if it is unexpected."""
+    if isinstance(error, HeroctlError):
+        return error
+    log.error("internal server error", exc_info=error)
+    return HeroctlError("internal server error", hint="see the server's log for details")
 
 
 def _build_write_reply(future: Future[Outcome], actor: Actor) -> wire.ApiReply:

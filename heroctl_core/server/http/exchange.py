@@ -20,6 +20,7 @@ from .auth import NO_ACTOR
 from .request import IncomingRequest, make_body_too_large_error
 
 _REFRESH_INTERVAL_S: Final = 0.25
+_OPERATOR_STATUSES: Final = (500, 507)
 
 
 class NodeStateHeaders:
@@ -87,10 +88,12 @@ class HttpExchange:
         route: The route's path template, set after routing.
         actor: The caller, set after authentication.
         may_be_behind: Whether permissions were checked against local state that may be out of date.
+        write_count: The number of writes if the request is a batch, and otherwise 0.
+        failed_count: The number of those writes that have failed.
     """
 
     __slots__ = (
-        *("_body", "_node_headers", "_started_s"),
+        *("_body", "_node_headers", "_started_s", "failed_count", "write_count"),
         *("actor", "id", "may_be_behind", "query", "request", "request_id", "route", "status"),
     )
 
@@ -102,6 +105,7 @@ class HttpExchange:
         self.may_be_behind = False
         self._body: bytes | None = None
         self.status = 200
+        self.write_count = self.failed_count = 0
         self.query: dict[str, str] = {}
         client_id = request.headers.get("x-request-id")
         self.id = (
@@ -200,13 +204,20 @@ class HttpExchange:
         headers["X-Request-Id"] = self.id
         return headers
 
+    def log_failed_write(self, error: HeroctlError) -> None:
+        """Count a failed write of a batch, and log it if it needs an operator's attention."""
+        self.failed_count += 1
+        if error.http_status in _OPERATOR_STATUSES:
+            _log.warning("%s", error, extra={"request_id": self.id, "caller": self.actor.name})
+
     def log_request(self, error: HeroctlError | None = None) -> None:
         """Log one line for the request, omitting names, query and body, which may be secret."""
-        needs_operator = error is not None and error.http_status in (500, 507)
+        needs_operator = error is not None and error.http_status in _OPERATOR_STATUSES
         is_probe = error is None and self.actor is NO_ACTOR  # Probes arrive every few seconds.
         level = logging.WARNING if needs_operator else logging.DEBUG if is_probe else logging.INFO
         if not _log.isEnabledFor(level):
             return
+        counts = {"writes": self.write_count, "failed": self.failed_count}
         _log.log(
             level,
             "%s" if needs_operator else "answered",
@@ -218,5 +229,6 @@ class HttpExchange:
                 "route": self.route,
                 "status": self.status,
                 "duration_ms": round((time.perf_counter() - self._started_s) * 1000, 1),
+                **(counts if self.write_count else {}),
             },
         )

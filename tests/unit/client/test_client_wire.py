@@ -23,6 +23,7 @@ HARMLESS = {  # Repeating these has no further effect.
     ("PUT", "/v1/node-heartbeat/{name:.+}"),
     ("POST", "/v1/check"),
     ("POST", "/v1/values"),
+    ("POST", "/v1/batch"),  # Each of its writes has a key.
     ("POST", "/v1/lock-renewals"),
     ("POST", "/v1/lock-withdrawals"),
     ("POST", "/v1/task-claim/{name:.+}"),

@@ -66,6 +66,7 @@ BODIES: dict[str, Any] = {
     "/v1/backup/key-copies": {"key_id": "x"},
     "/v1/alerts/acknowledge": {"name": "x"},
     "/v1/values": {"secrets": ["x"]},
+    "/v1/batch": {"writes": []},
     "/v1/transaction": {"operations": [{"action": "delete", "kind": "job", "name": "x"}]},
 }
 QUERIES = {"/v1/acl/can": "?token=x&action=read&resource=job&name=x"}

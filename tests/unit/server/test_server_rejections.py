@@ -187,6 +187,7 @@ def test_nonblocking_route_does_not_block_the_event_loop(
     documents["locks"] = {"lease": "0" * 32, "holder": "web", "ttl_s": 10}
     documents["lock-turns"] = {"session": "0" * 16, "lock": "x"}
     documents["lock-withdrawals"] = {"waiters": {"0" * 32: "x"}}
+    documents["batch"] = {"writes": [{"method": "PUT", "path": "/v1/jobs/x", "body": WEB}]}
     # These two routes send a renewal instead of a write, so make it stall like a write.
     propose = served.node.replicator.propose
     monkeypatch.setattr(served.node.replicator, "renew_leases", lambda _: propose(b"", b""))
@@ -199,7 +200,10 @@ def test_nonblocking_route_does_not_block_the_event_loop(
             assert not pending.done()
         assert raw(served, "GET", "/livez")[0] == 200
         served.node.replicator.close()
-        assert isinstance(pending.exception(10), OutcomeUnknown)
+        if route.path == "/v1/batch":
+            assert pending.result(10).body["items"][0]["reason"] == OutcomeUnknown.reason
+        else:
+            assert isinstance(pending.exception(10), OutcomeUnknown)
 
 
 def test_unknown_route_gets_a_problem_document(served: ServedNode) -> None:

@@ -63,8 +63,8 @@ def test_wrong_type_anywhere_in_a_body_is_refused(seeded: ServedNode, route: Rou
                 answer = client.request(route.method, example_path(route), body=body).body
             except CommandRejected as error:
                 reason, detail = error.reason, error.message
-            else:  # These two routes report each operation separately.
-                assert route.path in ("/v1/check", "/v1/read"), (path, wrong)
+            else:  # These routes report each operation separately.
+                assert route.path in ("/v1/check", "/v1/read", "/v1/batch"), (path, wrong)
                 [problem] = answer["refused" if "refused" in answer else "items"]
                 reason, detail = problem["reason"], problem["detail"]
             assert reason == "invalid" and SECRET not in detail, (path, wrong, detail)

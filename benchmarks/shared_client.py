@@ -1,0 +1,145 @@
+"""Workloads in which many threads or tasks share one client, for HeroCtl and etcd."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from typing import Final
+
+from benchmarks import etcd, etcd_grpc
+from benchmarks.bench_etcd import connect_gateway
+from benchmarks.cluster import Serving
+from benchmarks.load import VALUE, blocking, prefixed
+from heroctl_core import AsyncClient, Client
+
+WRITERS: Final = 64
+WRITES_EACH: Final = 30
+LONE_WRITES: Final = 200
+SUBMITTED: Final = 4000
+_ETCD_VALUE: Final = json.dumps(VALUE).encode()
+
+Figures = dict[str, float]
+
+
+class HeroctlClients:
+    """Clients of the leader: over TCP with a token, and on its unix socket."""
+
+    def __init__(self, nodes: Serving, token: str, stack: ExitStack) -> None:
+        leader = nodes.leader()
+        self._address, self._token = nodes.api(leader), token
+        self._shared = stack.enter_context(Client(self._address, token=token))
+        self._local = stack.enter_context(Client(f"unix:{nodes.socket(leader)}"))
+        self._leader, self._process_ids = leader, nodes.process_ids()
+
+    def measure(self) -> Figures:
+        """Run each workload once."""
+        shared, local = self._shared.jobs, self._local.jobs
+        workloads: dict[str, tuple[int, Callable[[], Figures]]] = {
+            "threads": _plan_threads(lambda: lambda name: shared.put(name, VALUE)),
+            "tasks": (WRITERS * WRITES_EACH, lambda: asyncio.run(self._run_tasks())),
+            "submit": (SUBMITTED, self._submit),
+            "lone": _plan_lone(lambda: lambda name: local.put(name, VALUE)),
+        }
+        return _run_workloads(workloads, self._process_ids, self._leader)
+
+    async def _run_tasks(self) -> Figures:
+        async with AsyncClient(self._address, token=self._token) as client:
+            return await _run_tasks(lambda name: client.jobs.put(name, VALUE))
+
+    def _submit(self) -> Figures:
+        client, started = self._shared, time.perf_counter()
+        commands = (client.jobs.put_command(f"job-{n % 1280}", VALUE) for n in range(SUBMITTED))
+        for future in list(map(client.submit, commands)):
+            future.result()
+        return {"per_s": SUBMITTED / (time.perf_counter() - started)}
+
+
+class EtcdClients:
+    """Clients of etcd's leader: a gateway connection for each thread, or one gRPC channel."""
+
+    def __init__(self, cluster: etcd.Etcd, stack: ExitStack) -> None:
+        self._cluster, self._put = cluster, None
+        if etcd_grpc.is_installed():
+            channel = stack.enter_context(etcd_grpc.open_channel(cluster.leader))
+            self._put = channel.unary_unary(etcd_grpc.PUT_METHOD)
+
+    def measure(self) -> Figures:
+        """Run each workload once."""
+        cluster, put = self._cluster, self._put
+        workloads = {
+            "gateway_threads": _plan_threads(lambda: connect_gateway(cluster.leader)),
+            "gateway_lone": _plan_lone(lambda: connect_gateway(cluster.leader)),
+        }
+        if put is not None:
+
+            def write(name: str) -> object:
+                return put(etcd_grpc.encode_put(name, _ETCD_VALUE))
+
+            workloads["grpc_threads"] = _plan_threads(lambda: write)
+            workloads["grpc_lone"] = _plan_lone(lambda: write)
+            workloads["grpc_tasks"] = WRITERS * WRITES_EACH, lambda: asyncio.run(self._run_tasks())
+        process_ids = {name: process.pid for name, process in cluster.processes.items()}
+        return _run_workloads(workloads, process_ids, cluster.leader_name())
+
+    async def _run_tasks(self) -> Figures:
+        async with etcd_grpc.open_channel(self._cluster.leader, is_async=True) as channel:
+            put = channel.unary_unary(etcd_grpc.PUT_METHOD)
+            return await _run_tasks(lambda name: put(etcd_grpc.encode_put(name, _ETCD_VALUE)))
+
+
+def _plan_threads(
+    connect: Callable[[], Callable[[str], object]],
+) -> tuple[int, Callable[[], Figures]]:
+    key = f"clients{WRITERS}_per_s"
+    return WRITERS * WRITES_EACH, lambda: {"per_s": blocking(connect, WRITERS, WRITES_EACH)[key]}
+
+
+def _plan_lone(connect: Callable[[], Callable[[str], object]]) -> tuple[int, Callable[[], Figures]]:
+    return LONE_WRITES, lambda: {"p50_ms": blocking(connect, 1, LONE_WRITES)["clients1_p50_ms"]}
+
+
+async def _run_tasks(put: Callable[[str], Awaitable[object]]) -> Figures:
+    async def write(number: int) -> None:
+        for i in range(WRITES_EACH):
+            await put(f"job-{20 * number + i % 20}")
+
+    await put("job-0")  # Connect first.
+    started = time.perf_counter()
+    await asyncio.gather(*map(write, range(WRITERS)))
+    return {"per_s": WRITERS * WRITES_EACH / (time.perf_counter() - started)}
+
+
+def _run_workloads(
+    workloads: Mapping[str, tuple[int, Callable[[], Figures]]],
+    process_ids: Mapping[str, int],
+    leader: str,
+) -> Figures:
+    """Return the figures of each workload, which is given with its number of writes."""
+    figures: Figures = {}
+    for name, (count, run) in workloads.items():
+        with _measure_cpu(process_ids, leader, count) as cpu:
+            figures |= prefixed(name, run())
+        figures |= prefixed(name, cpu)
+    return figures
+
+
+@contextmanager
+def _measure_cpu(process_ids: Mapping[str, int], leader: str, count: int) -> Iterator[Figures]:
+    """Yield figures that, after the block, hold the CPU microseconds per write of each party."""
+
+    def read_cpu_s() -> Figures:
+        nodes = {name: _read_process_cpu_s(pid) for name, pid in process_ids.items()}
+        leader_s = nodes.pop(leader)
+        return {"client": time.process_time(), "leader": leader_s, "followers": sum(nodes.values())}
+
+    before, figures = read_cpu_s(), dict[str, float]()
+    yield figures
+    figures |= {f"{key}_cpu_us": (s - before[key]) / count * 1e6 for key, s in read_cpu_s().items()}
+
+
+def _read_process_cpu_s(pid: int) -> float:
+    """Return the CPU time of a process. Unlike /proc/PID/stat, this is exact."""
+    return time.clock_gettime((~pid << 3) | 2)  # This is Linux's clock_getcpuclockid.

@@ -1,0 +1,200 @@
+"""Send the writes that are passed to `submit` in the background, one batch after another."""
+
+from __future__ import annotations
+
+import threading
+from asyncio import Future
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from time import monotonic
+from typing import Final
+
+from ... import limits
+from ...errors import CommandRejected, HeroctlError, OutcomeUnknown, Overloaded
+from ...state.outcome import Applied, Outcome, Rejected
+from ..batches import Batch
+from ..documents import Part, build_part_call
+from ..retry import RetryState
+from ..wire import Answer, ClientRequest
+from .backend import Gate, Workers, sleep, start_future
+from .calls import MAX_CONNECTIONS, ClientTransport
+
+# These depend on the stored rows, so `ControlPlane.submit` reports them as outcomes.
+_OUTCOME_REASONS: Final = ("conflict", "not_found", "request_expired")
+_WORKER_GRACE_S: Final = 1.0  # A worker ends each write in time, so this is only a safeguard.
+
+
+class _SubmittedWrite:
+    """A write whose result goes to `future`."""
+
+    __slots__ = ("call", "future", "tries")
+
+    def __init__(self, call: ClientRequest, tries: RetryState) -> None:
+        self.call, self.tries = call, tries
+        self.future: Future[Outcome] = Future()
+
+    def check_deadline(self) -> bool:
+        """Return whether there is time for another attempt, and otherwise fail the write."""
+        try:
+            self.tries.check_deadline(monotonic())
+        except HeroctlError as error:
+            self.complete(error)
+            return False
+        return True
+
+    def complete(self, result: Answer | HeroctlError) -> None:
+        """Complete the future, unless it is already done or canceled."""
+        if self.future.done():
+            return
+        if isinstance(result, Answer):
+            self.future.set_result(Applied(result.body["revision"]))
+        elif isinstance(result, CommandRejected) and result.reason in _OUTCOME_REASONS:
+            self.future.set_result(Rejected(result.reason, result.message, 0))
+        else:
+            self.future.set_exception(result)
+
+    def abandon(self) -> None:
+        """Fail the write if its worker has stopped without completing it."""
+        if not self.future.done():
+            message = "the write was interrupted"
+            self.complete(OutcomeUnknown(message, request_id=self.call.request_id))
+
+
+class _Lane:
+    """The writes that have the same timeout, so that none waits for a more patient one."""
+
+    def __init__(self, timeout_s: float) -> None:
+        self.timeout_s = timeout_s
+        self.queued: deque[_SubmittedWrite] = deque()
+        self.sending: list[_SubmittedWrite] = []
+        self.drain_gates: list[Gate] = []
+
+
+class WritePipeline:
+    """The submitted writes of one process or event loop. Thread-safe.
+
+    A batch has at most one write to each row, and is finished before the next one of its lane
+    starts. Writes to one row therefore keep their order, also when they are retried.
+    """
+
+    def __init__(self, transport: ClientTransport) -> None:
+        self._transport = transport
+        self._workers = Workers()
+        self._lock = threading.RLock()
+        self._lanes: dict[float, _Lane] = {}  # A lane exists while its worker runs.
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether every submitted write has completed."""
+        return not self._lanes
+
+    def submit(
+        self, part: Part, request_id: bytes | str | None, timeout_s: float
+    ) -> Future[Outcome]:
+        """Queue a write and return its future, or raise Overloaded if the queue is full."""
+        call = build_part_call(part, request_id)
+        write = _SubmittedWrite(call, self._transport.create_retry_state(call, timeout_s))
+        with self._lock:
+            if (lane := self._lanes.get(timeout_s)) is None:
+                lane = _Lane(timeout_s)
+                # The worker begins by waiting for the lock.
+                self._workers.start(partial(self._run_lane, lane), partial(self._abort_lane, lane))
+                self._lanes[timeout_s] = lane
+            if len(lane.queued) >= limits.PROPOSAL_QUEUE:
+                raise Overloaded(f"too many pending writes (the limit is {limits.PROPOSAL_QUEUE})")
+            lane.queued.append(write)
+        return write.future
+
+    async def drain(self) -> None:
+        """Wait until the queued writes have completed, which takes at most their timeout."""
+        with self._lock:
+            waits = [(lane, Gate()) for lane in self._lanes.values()]
+            for lane, drained in waits:
+                lane.drain_gates.append(drained)
+        for lane, drained in waits:
+            await drained.wait(lane.timeout_s + _WORKER_GRACE_S)
+
+    async def _run_lane(self, lane: _Lane) -> None:
+        while self._take_batch(lane):
+            await self._send_writes([w for w in lane.sending if start_future(w.future)])
+
+    def _take_batch(self, lane: _Lane) -> bool:
+        """Move the next writes to `lane.sending`. If there are none, remove the lane."""
+        with self._lock:
+            queue = lane.queued
+            if not queue:
+                self._remove_lane(lane)
+                return False
+            # Later writes have later deadlines. With a small, fixed tolerance, the queue would grow
+            # without end whenever a request takes longer than that.
+            first = queue.popleft()
+            batch = Batch(first, first.tries.remaining_s(monotonic()) / 2, limits.BATCH_WRITES)
+            rows = {first.call.target}
+            while queue and queue[0].call.target not in rows and batch.try_add(queue[0]):
+                rows.add(queue.popleft().call.target)
+            lane.sending = batch.writes
+            return True
+
+    def _remove_lane(self, lane: _Lane) -> None:
+        with self._lock:
+            if self._lanes.get(lane.timeout_s) is lane:
+                del self._lanes[lane.timeout_s]
+        for drained in lane.drain_gates:
+            drained.open()
+
+    def _abort_lane(self, lane: _Lane) -> None:
+        self._remove_lane(lane)
+        for write in lane.sending:
+            write.abandon()
+        for write in lane.queued:
+            write.future.cancel()
+
+    async def _send_writes(self, writes: list[_SubmittedWrite]) -> None:
+        """Complete the writes: together for as long as that works, and otherwise one by one."""
+        singles = [write for write in writes if not write.call.is_batchable]
+        pending = [write for write in writes if write.call.is_batchable]
+        while pending := [write for write in pending if write.check_deadline()]:
+            pending = await self._attempt_together(pending, singles.append)
+        for start in range(0, len(singles), MAX_CONNECTIONS):
+            first, *others = singles[start : start + MAX_CONNECTIONS]
+            gates = [Gate() for _ in others]
+            for write, done in zip(others, gates, strict=True):
+                self._workers.start(partial(self._send_alone, write, done), write.abandon)
+            await self._send_alone(first, Gate())
+            for write, done in zip(others, gates, strict=True):
+                await done.wait(write.tries.remaining_s(monotonic()) + _WORKER_GRACE_S)
+
+    async def _attempt_together(
+        self, writes: list[_SubmittedWrite], add_single: Callable[[_SubmittedWrite], None]
+    ) -> list[_SubmittedWrite]:
+        """Send one batch, wait until a retry is due, and return the writes that need one."""
+        now_s, pause_s = monotonic(), 0.0
+        nodes = [write.tries.next_node(now_s) for write in writes]
+        node = nodes[0]
+        sent = [write for write, target in zip(writes, nodes, strict=True) if target is node]
+        left = [write for write, target in zip(writes, nodes, strict=True) if target is not node]
+        results = await self._transport.attempt_batch(sent, node)
+        for write, result in zip(sent, results, strict=True):
+            if result is None:
+                add_single(write)
+            elif isinstance(result, Answer):
+                write.complete(result)
+            else:
+                try:
+                    pause_s = max(pause_s, write.tries.handle_failure(node, result, monotonic()))
+                    left.append(write)
+                except HeroctlError as error:
+                    write.complete(error)
+        if pause_s:
+            await sleep(pause_s)
+        return left
+
+    async def _send_alone(self, write: _SubmittedWrite, done: Gate) -> None:
+        try:
+            write.tries.check_deadline(monotonic())
+            write.complete(await self._transport.resume_request(write.call, write.tries))
+        except HeroctlError as error:
+            write.complete(error)
+        finally:
+            done.open()

@@ -1,0 +1,117 @@
+"""`POST /v1/batch`: each write is checked, counted, recorded and answered on its own."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from test_server_api import raw
+from test_server_lagging_node import READ, copy_state
+
+from heroctl_core import Invalid, TooLarge, limits
+from heroctl_core.config.model import Limits
+from heroctl_core.server.http import auth
+from tests.harness.memory_node import ServedNode, serve
+
+WRITE = READ | {"actions": ["write"]}
+
+
+def put(name: str, **fields: object) -> dict[str, Any]:
+    return {"method": "PUT", "path": f"/v1/jobs/{name}", "body": {"spec": {}}, **fields}
+
+
+def send(served: ServedNode, token: str | None, *writes: object) -> list[int]:
+    """Send a batch and return the status of each write."""
+    response = served.client(token).request("POST", "/v1/batch", body={"writes": writes})
+    return [item.get("status", 200) for item in response.body["items"]]
+
+
+def test_each_write_has_its_own_permission_check_and_audit_record(served: ServedNode) -> None:
+    token = served.token(WRITE | {"name": "web*"})
+    assert send(served, token, put("web-1"), put("other"), put("web-2")) == [200, 403, 200]
+    assert [job.name for job in served.node.jobs.list()] == ["web-1", "web-2"]
+    for name in ("web-1", "web-2"):
+        [record] = served.node.audit.list(contains=name)
+        assert (record.actor, record.revision) == ("test", served.node.jobs.get(name).revision)
+
+
+def test_key_is_shared_with_single_requests(served: ServedNode) -> None:
+    written = served.client().jobs.put("web", {}, expect=0, request_id="a key")
+    assert send(served, None, put("web", expect=0, key="a key"), put("web", expect=0)) == [200, 409]
+    assert served.node.jobs.get("web").revision == written.revision
+
+
+@pytest.mark.parametrize(
+    ("write", "status"),
+    [
+        ({}, 400),
+        (put("a?x=1"), 400),
+        (put("%ff"), 400),
+        (put("a", key=""), 400),
+        (put("a", unknown=1), 400),
+        (put("a", body=None), 422),
+        (put("a", body={"spec": {}, "name": "b"}), 422),
+        (put("a", expect=-1), 422),
+        (put("a", method="GET"), 400),
+        (put("a", path=""), 404),
+        (put("a", path="/v1/batch", method="POST"), 400),
+        (put("a", path="/v1/secrets/a", body={"value": "x"}), 400),
+        (put("a", path="/v1/job-status/a", body={"status": {}}, expect=1), 400),
+    ],
+)
+def test_bad_write_fails_alone(served: ServedNode, write: object, status: int) -> None:
+    assert send(served, None, put("before"), write, put("after")) == [200, status, 200]
+    assert [job.name for job in served.node.jobs.list()] == ["after", "before"]
+
+
+def test_refused_batch_applies_nothing(served: ServedNode) -> None:
+    for error, writes in (
+        (TooLarge, [put("a")] * limits.BATCH_WRITES),
+        (TooLarge, [put("a", body={"spec": {"v": "x" * limits.BATCH_BYTES}})]),
+        (Invalid, [put("a", expect="1")]),
+        (Invalid, [None]),
+    ):
+        with pytest.raises(error):
+            send(served, None, put("first"), *writes)
+    assert (send(served, None), served.node.jobs.list()) == ([], [])
+
+
+@pytest.mark.parametrize("has_token", [True, False])
+def test_each_write_counts_against_the_rate_limit(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, has_token: bool
+) -> None:
+    monkeypatch.setattr(auth, "time", SimpleNamespace(monotonic=lambda: 1.0))
+    with serve(tmp_path, limit=Limits(api_requests_per_s=3, api_strangers_per_s=2)) as served:
+        served.node.acl.put_policy("anonymous", [WRITE])
+        headers = {"Authorization": f"Bearer {served.token()}"} if has_token else {}
+        body = json.dumps({"writes": [put("web")] * 4}).encode()
+        reply = raw(served, "POST", "/v1/batch", body, Content_Type="application/json", **headers)
+        statuses = [item.get("status", 200) for item in json.loads(reply[2])["items"]]
+        assert statuses == [200, 200, 200 if has_token else 429, 429]
+        assert send(served, None, *[put("web")] * 4) == [200] * 4
+
+
+def test_lagging_node_catches_up_before_it_denies_a_write(served: ServedNode) -> None:
+    token = served.token(READ)
+    before = copy_state(served)
+    served.node.acl.put_policy("test", [WRITE])
+    served.node.replicator.fall_behind(before)
+    assert send(served, token, put("web"), put("other")) == [200, 403]
+    served.node.replicator.go_read_only()
+    assert send(served, token, put("web"), put("other")) == [503, 503]
+
+
+def test_defect_in_one_write_is_logged_without_its_content(
+    served: ServedNode, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    def fail(name: str, *_: object, **__: object) -> None:
+        raise ValueError(name)
+
+    monkeypatch.setattr(served.node.settings, "put_command", fail)
+    broken = put("", path="/v1/settings/hunter2", body={"value": 1})
+    assert send(served, None, put("a"), broken, put("b")) == [200, 500, 200]
+    assert "ValueError" in caplog.text
+    assert "hunter2" not in caplog.text
