@@ -29,7 +29,10 @@ from ..importing.kubernetes import convert_kubernetes
 from ..terminal import output
 from .apply import apply_loaded_documents
 
-_SOPS_VALUE: Final = re.compile(r"ENC\[AES256_GCM,data:")
+_ENCRYPTED_VALUES: Final = {
+    "SOPS": re.compile(r"ENC\[AES256_GCM,data:"),
+    "dotenvx": re.compile(r"""(?m)^\w+=["']?encrypted:B[A-Za-z0-9+/=]+["']?\s*(?:#|$)"""),
+}
 
 
 @click.command(
@@ -100,8 +103,9 @@ def _convert(
     if file_format in ALTERNATIVES:
         message = f"{name}: this is {file_format.value}, which cannot be imported"
         raise ConfigError(message, hint=ALTERNATIVES[file_format])
-    if _SOPS_VALUE.search(text):
-        raise ConfigError(f"{name}: its values are encrypted with SOPS: decrypt it first")
+    for tool, pattern in _ENCRYPTED_VALUES.items():
+        if pattern.search(text):
+            raise ConfigError(f"{name}: its values are encrypted with {tool}: decrypt it first")
     for option, value, applies_to in (
         ("--as", plural, FileFormat.ENV),
         ("--machine", machine, FileFormat.COMPOSE),

@@ -25,7 +25,14 @@ _SERVICE_KEYS: Final = (
     "mem_limit",
 )
 _VARIABLE: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
-_SECRET_VARIABLE: Final = re.compile(r"(?i)PASS|PWD|SECRET|TOKEN|KEY|CREDENTIAL|SALT|DSN")
+_SECRET_VARIABLE: Final = re.compile(
+    r"(?i)PASS|PWD|SECRET|TOKEN|KEY|CREDENTIAL|SALT|DSN|AUTH(?!OR)"
+)
+# This matches `Password=...`, an option such as `--requirepass`, and `user:password@host`.
+_CREDENTIAL: Final = re.compile(
+    r"(?i)(?:pass|password|pwd|secret|token|key)=|^--[\w.-]*(?:pass|password|secret|token)$"
+    r"|^[\w.-]+:[^/\s]+@"
+)
 _INTERPOLATION: Final = re.compile(r"\$[{A-Za-z_]")
 _PORT: Final = re.compile(r"(?:0\.0\.0\.0:)?(?:([0-9]{1,5}):)?([0-9]{1,5})(?:/tcp)?")
 _NAMED_VOLUME: Final = re.compile(r"([A-Za-z0-9][\w.-]+):(/[^:$]+?)/?(?::rw)?")
@@ -34,7 +41,7 @@ _UNIT_BYTES: Final = {"": 1, "k": KIB, "m": MIB, "g": KIB * MIB}
 
 
 class _UnsupportedService(Exception):
-    """A job could not run the same program on the same data as the service."""
+    """A job would not run the same program on the same data, or not at the same times."""
 
 
 def convert_compose(documents: Sequence[Any], conversion: Conversion, machine: str | None) -> None:
@@ -85,6 +92,8 @@ class _ServiceConverter:
             raise _UnsupportedService("it has no image, and HeroCtl does not build images")
         if self._service.get("entrypoint") is not None:
             raise _UnsupportedService("a job cannot replace the entrypoint of its image")
+        if self._service.get("profiles"):
+            raise _UnsupportedService("Compose starts it only for one of its profiles")
         command, subject = self._service.get("command"), f"{self._subject}: command"
         if isinstance(command, str):
             try:
@@ -94,7 +103,10 @@ class _ServiceConverter:
         words = [require_text(word, subject) for word in require_list(command, subject)]
         if any(map(_has_interpolation, [image, *words])):
             raise _UnsupportedService("its image or command uses a variable, which is not expanded")
-        self._spec["image"] = image
+        self._spec["image"] = image if "build" in self._service else _add_default_registry(image)
+        if any(map(_has_credential, words)):
+            warning = "its command may contain a password, which is stored unencrypted in the job"
+            self._conversion.warnings.append(f"{self._subject}: {warning}")
         if words:
             self._spec["command"] = [word.replace("$$", "$") for word in words]
 
@@ -116,7 +128,7 @@ class _ServiceConverter:
                 self._add_variable(name, value.replace("$$", "$"))
 
     def _add_variable(self, name: str, value: str) -> None:
-        if _SECRET_VARIABLE.search(name) or redact(value) != value:
+        if _SECRET_VARIABLE.search(name) or _has_credential(value):
             path = f"{self._name}/{name}"
             secret = self._conversion.add_secret(path, value.encode(), jobs=self._job)
             self._spec.setdefault("secrets", {})[name] = secret
@@ -194,6 +206,19 @@ class _ServiceConverter:
 
     def _omit(self, part: str, reason: str) -> None:
         self._conversion.omit(f"{self._subject}: {part}", reason)
+
+
+def _add_default_registry(image: str) -> str:
+    """Spell out the registry that Compose assumes, because Podman has no default."""
+    first, slash, _ = image.partition("/")
+    if not slash:
+        return f"docker.io/library/{image}"
+    has_registry = "." in first or ":" in first or first == "localhost"
+    return image if has_registry else f"docker.io/{image}"
+
+
+def _has_credential(text: str) -> bool:
+    return _CREDENTIAL.search(text) is not None or redact(text) != text
 
 
 def _has_interpolation(text: str) -> bool:

@@ -18,8 +18,10 @@ from heroctl_core.toolkit.values import describe_character, find_stray_character
 from ..values.environment import format_mapping_option
 from .conversion import Conversion, MalformedInput
 
-_REFERENCE: Final = re.compile(r"\$[{(]|^\$[A-Z_]+\b")
-_QUOTED_VALUE: Final = re.compile(r"[^=]*=\s*['\"]")
+_REFERENCE: Final = re.compile(r"\$[{(A-Za-z_]")
+_QUOTED_VALUE: Final = re.compile(r"[^=]*=\s*(['\"])")
+# In double quotes, python-dotenv decodes these escapes, but a shell and Node's dotenv do not.
+_DECODED_ESCAPE: Final = re.compile(r"(?<!\\)(?:\\\\)*\\[abftv]")
 
 
 def is_env_file(text: str) -> bool:
@@ -88,12 +90,19 @@ def _find_name_differences(kind: str, variable: str, name: str) -> Iterator[str]
 def _find_value_surprises(binding: Binding) -> Iterator[str]:
     """Yield the ways in which another .env reader, or the author, may understand a value."""
     value, source = binding.value or "", binding.original.string
-    if _REFERENCE.search(value):
+    quoted = _QUOTED_VALUE.match(source)
+    quote = quoted[1] if quoted else ""
+    # python-dotenv expands ${NAME} even in single quotes.
+    if "${" in value or (quote != "'" and _REFERENCE.search(value)):
         yield "contains a reference with $, which is stored as written and never expanded"
-    if _QUOTED_VALUE.match(source):
+    if quote == '"' and _DECODED_ESCAPE.search(source):
+        yield "has a backslash escape that is decoded: to keep the backslash, use single quotes"
+    if quote:
         return
     if value.startswith("`"):
         yield "begins with a backtick, which is stored as part of the value"
+    elif value.endswith("\\"):
+        yield "ends in a backslash, which is stored as part of the value and continues no line"
     elif "#" in value:
         yield "contains an unquoted #, which is stored as part of the value"
     elif stray := find_stray_character(value):

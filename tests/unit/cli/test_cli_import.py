@@ -84,6 +84,7 @@ services:
   built: {{build: .}}
   wrapped: {{image: a, entrypoint: b}}
   tagged: {{image: "a:${{TAG}}"}}
+  reset: {{image: a, profiles: [tools]}}
 """
 SECRET_HEAD = "apiVersion: v1\nkind: Secret\nmetadata: {name: a}\n"
 CRONTAB = "MAILTO=ops\n# nightly\n*/5 3 * * mon-fri /usr/bin/backup\n"
@@ -137,6 +138,7 @@ def test_written_file_is_private_complete_and_never_overwritten(
 
 def test_import_names_each_variable_that_would_change(cli: Any, served: ServedNode) -> None:
     text = "A=1\n\nA=2\nlower=1\nPYTHONPATH=x\nCOLOR=a#b\nTICK=`a`\n"
+    text += 'DIR="C:\\temp"\nLOGS=/a/$USER\nLONG=a\\\nQUIET=\'a$b\\t\'\nPEM="a\\nb\\\\t"\n'
     done = cli("import", "-", "--as", "settings", "--prefix", "s/", "--apply", stdin=text)
     assert read_settings(served)["s/A"] == "2"
     for warning in (
@@ -145,8 +147,12 @@ def test_import_names_each_variable_that_would_change(cli: Any, served: ServedNo
         "only with --setting PYTHONPATH=s/PYTHONPATH",
         "COLOR contains an unquoted #",
         "TICK begins with a backtick",
+        "DIR has a backslash",
+        "LOGS contains a reference",
+        "LONG ends in a backslash",
     ):
         assert warning in done.err
+    assert "warning: QUIET" not in done.err and "warning: PEM" not in done.err
 
 
 def test_kubernetes_values_keep_their_spelling(cli: Any, served: ServedNode) -> None:
@@ -186,7 +192,7 @@ def test_compose_service_becomes_a_job(cli: Any, served: ServedNode) -> None:
     assert job.name == "shop-web"
     assert job.spec == {
         "run_by": "heroctl",
-        "image": "shop/web:2",
+        "image": "docker.io/shop/web:2",
         "command": ["serve", "--motd", "costs $5"],
         "env": {"MODE": "on"},
         "secrets": {"DB": "shop/web/DB"},
@@ -201,9 +207,40 @@ def test_compose_service_becomes_a_job(cli: Any, served: ServedNode) -> None:
     for omitted in (
         *("x-common", "restart", "INHERITED", "environment HOST", "127.0.0.1:81:81", "53:53/udp"),
         *("limits.cpus", "add --machine", "service built", "service wrapped", "service tagged"),
+        "the whole service reset",
     ):
         assert omitted in done.err
     assert SECRET not in done.err
+
+
+@pytest.mark.parametrize(
+    ("service", "image"),
+    [
+        ("{image: 'postgres:17.2'}", "docker.io/library/postgres:17.2"),
+        ("{image: ghcr.io/a/b}", "ghcr.io/a/b"),
+        ("{image: 'registry:5000/a'}", "registry:5000/a"),
+        ("{image: localhost/a}", "localhost/a"),
+        ("{image: shop/web, build: .}", "shop/web"),
+    ],
+)
+def test_compose_image_names_its_registry(cli: Any, service: str, image: str) -> None:
+    done = cli("import", "-", "-o", "json", stdin=f"services: {{a: {service}}}")
+    assert json.loads(done.out)[0]["spec"]["image"] == image
+
+
+@pytest.mark.parametrize(
+    "entry",
+    ["DB=Server=db;Password={}", "DB=shop:{}@tcp(db)/shop", "URL=x://a?token={}", "DB_AUTH=a/{}"],
+)
+def test_compose_credentials_become_secrets(cli: Any, entry: str) -> None:
+    service = {"image": "a", "environment": [entry.format(SECRET), "AUTHOR=me"]}
+    done = cli("import", "-", stdin=json.dumps({"services": {"a": service}}))
+    assert "kind: secret" in done.out and "AUTHOR: me" in done.out and SECRET not in done.out
+
+
+def test_compose_command_with_a_password_is_pointed_out(cli: Any) -> None:
+    done = cli("import", "-", stdin="services: {a: {image: a, command: redis --requirepass x}}")
+    assert "service a: its command may contain a password" in done.err
 
 
 def test_compose_volume_stays_on_the_chosen_machine(cli: Any) -> None:
@@ -224,6 +261,7 @@ def test_compose_volume_stays_on_the_chosen_machine(cli: Any) -> None:
         ("A=1\nB\u200b=2\n", "U+200B"),
         ("A=1\nB=a\0b\n", "NUL"),
         ("A=1\nB=ENC[AES256_GCM,data:x]\n", "SOPS"),
+        ('DOTENV_PUBLIC_KEY=03\nB="encrypted:BDqD"\n', "dotenvx"),
         ("A=1\nB..C=2\n", '".."'),
         (SECRET_HEAD + f"data: {{a: YQ==, b: {SECRET}}}", "data.b is not valid base64"),
         (SECRET_HEAD + "stringData: {a: 1, a: 2}", "duplicate key"),
