@@ -6,12 +6,14 @@ values apply to the names under a prefix as they do to environment variables.
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from pydantic_settings import BaseSettings, EnvSettingsSource
 
 from .base.variables import check_prefix, derive_variable_name, encode_value
 from .client.blocking.client import Client
+from .client.values import fetch_value_documents
 from .errors import CommandRejected, UsageError
 
 __all__ = ["HeroctlSettingsSource"]
@@ -59,7 +61,7 @@ class HeroctlSettingsSource(EnvSettingsSource):
         Raises:
             Invalid: Two names fill the same field, or a secret is not UTF-8 text.
             Denied: The caller lacks permission.
-            NotApplied: The cluster has no leader or no quorum.
+            NotApplied: The cluster has no leader or no quorum, or the node is too old.
             Unreachable: No node responded.
         """
         values: dict[str, str] = {}
@@ -77,10 +79,10 @@ class HeroctlSettingsSource(EnvSettingsSource):
         self.env_vars = values
         return super().__call__()
 
-    def _fetch_documents(self) -> Any:
+    def _fetch_documents(self) -> Sequence[Mapping[str, Any]]:
         client = self._client or Client()
         try:
-            return client.request("POST", "/v1/values", body=self._selection).body["items"]
+            return fetch_value_documents(client, self._selection)
         finally:
             if self._client is None:
                 client.close()

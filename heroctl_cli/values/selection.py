@@ -6,8 +6,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from heroctl_core import Client
-from heroctl_core.errors import HeroctlError, NotApplied, NotFound
-from heroctl_core.toolkit.variables import SPELLING_KEY, encode_value
+from heroctl_core.toolkit.variables import SPELLING_KEY, encode_value, fetch_value_documents
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,16 +51,9 @@ def read_values(client: Client, selectors: Iterable[Selector]) -> list[StoredVal
     for selector in selectors:
         key = f"{selector.kind}_prefixes" if selector.is_prefix else f"{selector.kind}s"
         body.setdefault(key, []).append(selector.name)
-    try:
-        documents = client.request("POST", "/v1/values", body=body).body["items"]
-    except NotFound as error:
-        message = "the node is too old to read values from one revision"
-        raise NotApplied(message, hint="upgrade the nodes") from error
     values = []
-    for document in documents:
+    for document in fetch_value_documents(client, body):
         kind, name = document["kind"], document["name"]
-        if problem := document["meta"].get("problem"):
-            raise HeroctlError(f"{kind} {name}: {problem}")
         spelling = document.get("metadata", {}).get(SPELLING_KEY, "")
         data = encode_value(document)
         values.append(StoredValue(kind, name, data, document.get("value"), spelling))

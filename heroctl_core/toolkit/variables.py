@@ -8,6 +8,7 @@ from ..base.variables import (
     encode_value,
     is_protected_variable,
 )
+from ..client.values import fetch_value_documents
 
 __all__ = [
     "SPELLING_KEY",
@@ -15,5 +16,6 @@ __all__ = [
     "check_prefix",
     "derive_variable_name",
     "encode_value",
+    "fetch_value_documents",
     "is_protected_variable",
 ]

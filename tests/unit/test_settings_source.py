@@ -11,7 +11,7 @@ import pytest
 from pydantic import BaseModel, ValidationError
 from pydantic_settings import BaseSettings
 
-from heroctl_core import Invalid, UsageError
+from heroctl_core import Invalid, NotApplied, NotFound, UsageError
 from heroctl_core.settings_source import HeroctlSettingsSource
 from tests.harness.memory_node import ServedNode, serve
 
@@ -62,6 +62,17 @@ def test_settings_fill_nested_and_structured_fields(served: ServedNode) -> None:
     served.node.settings.put("shop/TAGS", [])
     with pytest.raises(Invalid, match="both fill tags"):
         source()
+
+
+def test_node_without_the_route_is_called_too_old(
+    served: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client = served.client()
+    request = client.request
+    monkeypatch.setattr(client, "request", lambda method, _, body: request(method, "/v1/absent"))
+    with pytest.raises(NotApplied, match="too old") as raised:
+        HeroctlSettingsSource(Service, "shop/", client=client)()
+    assert isinstance(raised.value.__cause__, NotFound)
 
 
 def test_secrets_need_hidden_input() -> None:
