@@ -9,18 +9,20 @@ from typing import Final, NoReturn
 
 import click
 
-from heroctl_core.errors import HeroctlError, UsageError
+from heroctl_core.errors import HeroctlError, TooLarge, UsageError
+from heroctl_core.limits import KIB
 from heroctl_core.toolkit import portable
 
 from ..cluster import connection
 from ..values.environment import add_mapping_options, assign_variables, parse_sources
-from ..values.selection import read_values
+from ..values.selection import StoredValue, read_values
 
 # These hold or lead to this process's credentials, which the command must not inherit.
 _CREDENTIAL_VARIABLES: Final = (
     *(b"HEROCTL_TOKEN", b"HEROCTL_TOKEN_FILE", b"HEROCTL_CONTEXT"),
     *(b"HEROCTL_CLIENT_CERT", b"HEROCTL_CLIENT_KEY"),
 )
+_LINUX_VARIABLE_BYTES: Final = 128 * KIB  # Each NAME=VALUE must be shorter than this.
 
 
 @click.command(
@@ -68,6 +70,7 @@ def command(
     def read_environment() -> dict[bytes, bytes]:
         with open_client() as client:
             assigned = assign_variables(sources, read_values(client, selectors))
+        _check_sizes(assigned)
         return inherited | {name.encode(): value.data for name, value in assigned.items()}
 
     environment = read_environment()
@@ -80,6 +83,17 @@ def command(
     monitor = ChangeMonitor(open_client)
     monitor.select(selectors)
     return RestartingCommand(arguments, environment).run(monitor, read_environment)
+
+
+def _check_sizes(assigned: Mapping[str, StoredValue]) -> None:
+    """Raise TooLarge for values that the kernel would refuse, before a restart stops anything."""
+    sizes = {name: len(name) + 1 + len(value.data) for name, value in assigned.items()}
+    hint = "write large values to a file with heroctl template"
+    for name, size in sizes.items():
+        if portable.IS_LINUX and size >= _LINUX_VARIABLE_BYTES:
+            raise TooLarge(f"{assigned[name]} is too large for the variable {name}", hint=hint)
+    if sum(sizes.values()) >= os.sysconf("SC_ARG_MAX"):
+        raise TooLarge("the selected values are too large for an environment", hint=hint)
 
 
 def _replace_process(arguments: Sequence[str], environment: Mapping[bytes, bytes]) -> NoReturn:

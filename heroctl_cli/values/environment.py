@@ -95,15 +95,21 @@ def _find_derived_name_errors(value: StoredValue, variable: str) -> Iterator[str
 
 def _check_sources_exist(sources: Sequence[VariableSource], values: Sequence[StoredValue]) -> None:
     """Raise NotFound for a missing name, or for a prefix with neither secrets nor settings."""
+    matched = {
+        source.selector
+        for source in sources
+        if any(source.selector.matches(value.kind, value.name) for value in values)
+    }
+    used_prefixes = {selector.name for selector in matched if selector.is_prefix}
     for source in sources:
         selector = source.selector
-        if selector.is_prefix and not any(v.name.startswith(selector.name) for v in values):
+        if selector.is_prefix and selector.name not in used_prefixes:
             raise CommandRejected(
                 "not_found",
                 f"no {selector.kind} has the prefix {selector.name}",
                 hint="check the prefix, and that the token may read these names",
             )
-        if not selector.is_prefix and not any(selector.matches(v.kind, v.name) for v in values):
+        if not selector.is_prefix and selector not in matched:
             # The user may have typed the secret's value in place of its name.
             is_name = selector.kind == "setting" or all(
                 map(is_plain_word, selector.name.split("/"))

@@ -32,7 +32,8 @@ class RestartingCommand:
     def __init__(self, command: Sequence[str], environment: Environment) -> None:
         self._command = command
         self._environment = environment
-        forwarded = (signal.Signals[name] for name in _FORWARDED_SIGNALS)
+        forwarded = [signal.Signals[name] for name in _FORWARDED_SIGNALS]
+        self._ignored = [s for s in forwarded if signal.getsignal(s) is signal.SIG_IGN]
         self._events = signals.create_signal_queue(signal.SIGCHLD, *forwarded)
         # On a terminal, the command stays in our process group so that it can read input.
         self._has_own_group = not sys.stdin.isatty()
@@ -52,20 +53,19 @@ class RestartingCommand:
 
     def _run_once(self, environment: Environment) -> int | None:
         """Run the command and return its exit status, or None if it was stopped for a restart."""
-        child = subprocess.Popen(
-            [sys.executable, "-I", "-S", launch.__file__, str(os.getpid()), *self._command],
-            env=environment,
-            process_group=0 if self._has_own_group else None,
-            close_fds=False,  # The command inherits what it would inherit without restarts.
-        )
-        kill_at_s, is_stopping = None, False
+        child = self._start(environment)
+        kill_at_s, is_stopping, latest = None, False, environment
         while (code := child.poll()) is None:
             number = signals.wait_for_signal(self._events, _POLL_INTERVAL_S)
             if number and number != signal.SIGCHLD:
                 received = signal.Signals(number)
                 is_stopping |= received.name in _STOP_SIGNALS
                 self._forward_signal(child, received)
-            if kill_at_s is None and not is_stopping and self._environment != environment:
+            if kill_at_s is None and self._environment != latest:
+                latest = self._environment
+                if is_stopping:
+                    output.warn("values changed, but a stopping command is not restarted")
+                    continue
                 output.print_notice("values changed: restarting the command")
                 kill_at_s = time.monotonic() + STOP_TIMEOUT_S
                 self._signal_all(child, signal.SIGTERM)
@@ -75,6 +75,23 @@ class RestartingCommand:
             return code
         self._wait_for_process_group(child, kill_at_s)
         return None
+
+    def _start(self, environment: Environment) -> subprocess.Popen[bytes]:
+        """Start the command with the files and ignored signals that it would have without restarts.
+
+        Otherwise, the SIGHUP of a closed terminal would end a command that runs under `nohup`.
+        """
+        handlers = {number: signal.signal(number, signal.SIG_IGN) for number in self._ignored}
+        try:
+            return subprocess.Popen(
+                [sys.executable, "-I", "-S", launch.__file__, str(os.getpid()), *self._command],
+                env=environment,
+                process_group=0 if self._has_own_group else None,
+                close_fds=False,
+            )
+        finally:
+            for number, handler in handlers.items():
+                signal.signal(number, handler)
 
     def _forward_signal(self, child: subprocess.Popen[bytes], number: signal.Signals) -> None:
         if not self._has_own_group and number.name in _TERMINAL_SIGNALS:

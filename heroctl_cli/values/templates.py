@@ -15,6 +15,7 @@ import jinja2
 from jinja2.sandbox import ImmutableSandboxedEnvironment
 
 from heroctl_core.errors import CommandRejected, ConfigError, HeroctlError
+from heroctl_core.toolkit.text import HIDDEN
 from heroctl_core.toolkit.variables import check_prefix
 
 from .selection import Selector, StoredValue
@@ -35,7 +36,7 @@ class ValueTemplate:
     """
 
     def __init__(self, text: str, file: str) -> None:
-        self._file = file
+        self._text, self._file = text, file
         self.selectors: set[Selector] = set()
         environment = ImmutableSandboxedEnvironment(
             undefined=jinja2.StrictUndefined,
@@ -50,9 +51,14 @@ class ValueTemplate:
     def render(self, read: Callable[[Collection[Selector]], Sequence[StoredValue]]) -> bytes:
         """Render with the values of a single `read`, repeating it until it has selected enough."""
         selected = set(self.selectors)
+        values: Sequence[StoredValue] = []
         while True:
             self.selectors = set()
-            values = read(selected) if selected else []
+            try:
+                values = read(selected) if selected else []
+            except HeroctlError as error:
+                self._hide_secrets(error, values)
+                raise
             try:
                 return self._render_once(selected, values)
             except _NotReadYet:
@@ -93,6 +99,7 @@ class ValueTemplate:
         lines = [frame.lineno for frame in frames if frame.filename == _TEMPLATE_FILE_NAME]
         location = f"{self._file}:{lines[-1]}" if lines else self._file
         if isinstance(error, HeroctlError):
+            self._hide_secrets(error, values)
             error.message = f"{location}: {error.message}"
             return error
         has_secrets = any(value.kind == "secret" for value in values)
@@ -100,6 +107,14 @@ class ValueTemplate:
             "the details are hidden, because they may quote a secret" if has_secrets else error
         )
         return ConfigError(f"{location}: {type(error).__name__}: {details}")
+
+    def _hide_secrets(self, error: HeroctlError, values: Sequence[StoredValue]) -> None:
+        """Remove secrets from an error, which quotes one if the template used it in a name."""
+        texts = [str(value.value) for value in values if value.kind == "secret"]
+        for text in sorted(texts, key=len, reverse=True):
+            if text not in self._text:
+                error.message = error.message.replace(text, HIDDEN)
+                error.hint = error.hint and error.hint.replace(text, HIDDEN)
 
 
 def _get_template_value(value: StoredValue) -> object:

@@ -105,6 +105,7 @@ def test_exec_becomes_the_command_with_default_signals(served: ServedNode, tmp_p
         ("shop/heroctl/addr", "--secrets=shop/", "protected variable HEROCTL_ADDR"),
         ("shop/a=b", "--secrets=shop/", "no valid variable name"),
         ("shop/nul", "--secrets=shop/", "contains a NUL byte"),
+        ("shop/large", "--secrets=shop/", "secret shop/large is too large for the variable LARGE"),
         ("shop/a", "--secrets=shop", "write shop/"),
         ("shop/a", "--secrets=shpo/", "no secret has the prefix shpo/"),
         ("shop/a", "--secret=A=shop/b", "secret shop/b for A does not exist"),
@@ -122,9 +123,40 @@ def test_exec_refuses_to_start(
 ) -> None:
     monkeypatch.setattr("heroctl_cli.commands.exec._replace_process", lambda *_: pytest.fail("ran"))
     served.node.settings.put("shop/db-url", "x")
-    served.node.secrets.put(name, SECRET + "\0" * name.endswith("nul"))
+    endings = {"shop/nul": "\0", "shop/large": "x" * 131_072}
+    served.node.secrets.put(name, SECRET + endings.get(name, ""))
     done = cli("exec", "--settings=shop/", option, "--", "true")
     assert done.code != 0 and message in done.err and SECRET not in done.err
+
+
+def test_mapped_value_does_not_hide_an_empty_prefix(
+    cli: Any, served: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("heroctl_cli.commands.exec._replace_process", lambda *_: pytest.fail("ran"))
+    served.node.settings.put("shop/a", 1)
+    done = cli("exec", "--secrets=shop/", "--setting=A=shop/a", "true")
+    assert "no secret has the prefix shop/" in done.err
+
+
+def test_restarting_command_inherits_ignored_signals_and_reports_a_skipped_restart(
+    served: ServedNode, tmp_path: Path
+) -> None:
+    served.node.settings.put("shop/a", "one")
+    script = (
+        "import os, signal\n"
+        "signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGQUIT})\n"
+        "print(signal.getsignal(signal.SIGHUP).name, flush=True)\n"
+        "while signal.sigwait({signal.SIGQUIT}): os.write(1, b'dumped threads')"
+    )
+    log = tmp_path / "log"
+    arguments = ("--settings", "shop/", "--restart-on-change", sys.executable, "-Sc", script)
+    with start(tmp_path, "exec", *arguments, program=["nohup", *HEROCTL]) as process:
+        wait_for_text(log, "SIG_")
+        assert "SIG_IGN" in log.read_text()
+        process.send_signal(signal.SIGQUIT)
+        wait_for_text(log, "dumped threads")
+        served.node.settings.put("shop/a", "two")
+        wait_for_text(log, "is not restarted")
 
 
 def test_command_restarts_on_change_and_receives_signals(
@@ -238,6 +270,9 @@ def test_template_renders_values_as_data(
         ("{% if %}", "t.j2:1: Expected an expression"),
         ("{{ secret.func.__globals__ }}", "SecurityError"),
         ("{{ {}[secret('key')] }}", "t.j2:1: UndefinedError"),
+        ("{{ setting('a/' ~ secret('key')) }}", "does not exist"),
+        ("{{ setting('/' ~ secret('key')) }}", 'begins with "/"'),
+        ("{{ settings(secret('key')) }}", "does not end in a separator"),
     ],
 )
 def test_template_error_keeps_the_file(
