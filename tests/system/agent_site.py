@@ -54,6 +54,15 @@ cgroups = "disabled"
 netns = "slirp4netns"
 volumes = ["{journal}:/journal"]
 """
+# The second entry makes the local registry stand in for the one that Compose assumes.
+REGISTRIES = """[[registry]]
+location = "{registry}"
+insecure = true
+[[registry]]
+prefix = "docker.io/library"
+location = "{registry}"
+insecure = true
+"""
 NGINX_CONFIG = """daemon off; pid {directory}/pid; error_log stderr; user root;
 events {{}}
 http {{ access_log off; {temp_paths} include {directory}/active.conf; }}
@@ -174,9 +183,7 @@ def run_site(directory: Path) -> Iterator[Site]:
         cluster.start()
         engine = stack.enter_context(containers(directory / "engine", settings))
         registry = stack.enter_context(_serve_registry(_build_image(engine, directory)))
-        (directory / "registries.conf").write_text(
-            f'[[registry]]\nlocation = "{registry}"\ninsecure = true\n'
-        )
+        (directory / "registries.conf").write_text(REGISTRIES.format(registry=registry))
         (directory / "bin").mkdir()
         (directory / "bin" / "docker").write_text(DOCKER.format(calls=directory / "docker-calls"))
         (directory / "bin" / "docker").chmod(0o755)

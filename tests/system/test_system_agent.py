@@ -131,6 +131,24 @@ def test_secrets_reach_only_their_container_and_are_deleted_with_it(
     assert Path(volume["Source"], "file").read_text() == "kept"
 
 
+def test_imported_compose_service_runs(site: Site, tmp_path: Path) -> None:
+    (tmp_path / "compose.yaml").write_text(
+        "services:\n"
+        "  blog:\n"
+        "    image: app:compose\n"
+        "    command: sh /app\n"
+        "    environment: {VERSION: 1, PORT_HTTP: 8080, DB_PASSWORD: ' a $$b #c'}\n"
+        "    ports: [8080]\n"
+        "    volumes: [data:/data]\n"
+    )
+    run_cli(site, "import", tmp_path / "compose.yaml", "--machine=m1", "--apply")
+    wait(lambda: site.journal.list_running("blog") == ["m1 1"], every_s=0.2)
+    (container,) = site.inspect("-blog-").values()
+    assert "DB_PASSWORD= a $b #c" in container["Config"]["Env"]
+    site.client.jobs.delete("blog")
+    wait(lambda: "blog" not in site.client.nodes.get("m1").status["jobs"], every_s=0.2)
+
+
 def test_restores_start_and_stop_nothing_and_crashes_restart_without_a_cluster(
     site: Site, tmp_path: Path
 ) -> None:
