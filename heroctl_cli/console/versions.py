@@ -17,6 +17,7 @@ from .page import PageRequest
 _SEPARATORS: Final = ":/,@ "  # The differing part of a value starts after one of these.
 _WRITERS_MAX: Final = 10
 _PREFIX_CHARACTERS_MAX: Final = 12  # At most this much of the common prefix is shown.
+_MAX_MATCHED_LINES: Final = 500  # Matching takes quadratic time, and each refresh repeats it.
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,11 +109,28 @@ def _diff_lines(path: str, old: Any, new: Any) -> Iterator[FieldDiff]:
         yield diff_field(path, old, new)
         return
     before, after = old.split("\n"), new.split("\n")
+    for index, blocks in _find_changed_blocks(before, after):
+        texts = ("\n".join(lines) if lines else None for lines in blocks)
+        yield FieldDiff(f"{path.removeprefix('spec.')}, line {index + 1}", "", *texts)
+
+
+def _find_changed_blocks(
+    before: list[str], after: list[str]
+) -> Iterator[tuple[int, tuple[list[str], list[str]]]]:
+    """Yield the index of each changed block in `after`, with its old and new lines."""
+    head = _count_equal_start(before, after)
+    tail = _count_equal_start(before[head:][::-1], after[head:][::-1])
+    before, after = before[head : len(before) - tail], after[head : len(after) - tail]
+    if max(len(before), len(after)) > _MAX_MATCHED_LINES:
+        yield head, (before, after)
+        return
     for tag, start, end, new_start, new_end in SequenceMatcher(None, before, after).get_opcodes():
         if tag != "equal":
-            blocks = before[start:end], after[new_start:new_end]
-            texts = ("\n".join(lines) if lines else None for lines in blocks)
-            yield FieldDiff(f"{path.removeprefix('spec.')}, line {new_start + 1}", "", *texts)
+            yield head + new_start, (before[start:end], after[new_start:new_end])
+
+
+def _count_equal_start(old: Sequence[str], new: Sequence[str]) -> int:
+    return sum(1 for _ in takewhile(lambda pair: pair[0] == pair[1], zip(old, new, strict=False)))
 
 
 def diff_field(path: str, old_value: Any, new_value: Any) -> FieldDiff:
@@ -126,8 +144,7 @@ def diff_field(path: str, old_value: Any, new_value: Any) -> FieldDiff:
         return FieldDiff(path, "", json.dumps(old_value), json.dumps(new_value))
     if old is None or new is None or old == new:
         return FieldDiff(path, "", old, new)
-    matching = takewhile(lambda pair: pair[0] == pair[1], zip(old, new, strict=False))
-    common = "".join(character for character, _ in matching)
+    common = old[: _count_equal_start(old, new)]
     start = max((common.rfind(separator) + 1 for separator in _SEPARATORS), default=0)
     prefix = common[:start]
     if len(prefix) > _PREFIX_CHARACTERS_MAX:

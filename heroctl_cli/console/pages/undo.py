@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from datetime import datetime
 from itertools import pairwise
 from typing import Any, Final
 
@@ -22,7 +23,7 @@ _SCHEDULING_PREFIXES: Final = (ALLOCATIONS_PREFIX, RUNNING_PREFIX)  # Change the
 
 @dataclass(frozen=True, slots=True)
 class UndoStep:
-    """The command that undoes the change to one object, and what it does."""
+    """The command that undoes the change to one object, if any, and what it does."""
 
     subject: str
     explanation: str
@@ -66,20 +67,23 @@ def load_undo_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
         path = build_path(f"{kind}-history", name)
         history = cluster.get_if_permitted(path) if KINDS[kind].is_versioned else None
         versions = [item["meta"] for item in history["items"]] if history else []
-        steps.append(plan_undo(kind, name, record["revision"], versions))
+        steps.append(plan_undo(kind, name, record, versions))
     model = UndoPage(record["revision"], record["time"], record["actor"], tuple(steps))
     # A large transaction needs many requests, so this page is not refreshed.
     return ConsolePage(f"Undo revision {model.revision}", "undo.html", model, is_live=False)
 
 
 def plan_undo(
-    kind: str, name: str, revision: int, versions: Sequence[Mapping[str, Any]]
+    kind: str, name: str, record: Mapping[str, Any], versions: Sequence[Mapping[str, Any]]
 ) -> UndoStep:
-    """Choose how to undo the write at `revision`, given the retained versions, newest first."""
-    subject = f"{kind} {name}"
+    """Choose how to undo an audit record's write, given the retained versions, newest first."""
+    subject, revision = f"{kind} {name}", record["revision"]
     for version, previous in pairwise([*versions, None]):
         if version is None or version["revision"] != revision:
             continue
+        # A write that changes nothing gives the current version its revision, but not its time.
+        if datetime.fromisoformat(version["modified_at"]) < datetime.fromisoformat(record["time"]):
+            return UndoStep(subject, "This write changed nothing, so there is nothing to undo.", "")
         current = versions[0]["revision"]
         target = f"--expect {current} {quote_last_argument(name)}"
         warning = "" if current == revision else " This also discards the changes made since then."

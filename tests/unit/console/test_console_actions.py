@@ -14,6 +14,7 @@ from heroctl_cli.console.restorable import RestorableTimesCache, summarize_timel
 from heroctl_cli.console.versions import FieldDiff, build_version_entries
 from heroctl_cli.main import run
 from heroctl_core.server.route import Route
+from heroctl_core.toolkit.clock import SystemClock
 from heroctl_core.toolkit.values import is_same_json
 from tests.harness.backup_history import seed_backups
 from tests.harness.console_browser import ConsoleBrowser
@@ -40,6 +41,16 @@ def test_diff_shows_changed_lines_and_changed_types() -> None:
         FieldDiff("text, line 2", "", "b", "B"),
         FieldDiff("text, line 4", "", None, "d"),
         FieldDiff("port", "", "1", '"1"'),
+    )
+
+
+def test_diff_of_a_long_text_is_one_block() -> None:
+    old = [f"host{number}" for number in range(2001)]
+    new = [line + "x" * (number % 2) for number, line in enumerate(old)]
+    changes = {"text": ["\n".join(old), "\n".join(new)]}
+    meta = {"version": 2, "revision": 2, "modified_at": "", "changes": changes}
+    assert build_version_entries([{"meta": meta}])[0].changes == (
+        FieldDiff("text, line 2", "", "\n".join(old[1:-1]), "\n".join(new[1:-1])),
     )
 
 
@@ -108,6 +119,17 @@ def test_undo_commands_reverse_their_changes(
     settings.put("heroctl/allocations/web", {})  # Only the scheduler may undo its decisions.
     assert find_command(0)[-1] == f"setting/{name}"
     assert [browser.get(f"/audit/{number}").status for number in ("99", "x")] == [404, 400]
+
+
+def test_write_without_a_change_has_no_undo_command(
+    served: ServedNode, browser: ConsoleBrowser, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    later_ms = SystemClock().time_ms() + 60_000
+    served.node.settings.put("a", 1)
+    monkeypatch.setattr(SystemClock, "time_ms", lambda _: later_ms)
+    served.node.settings.put("a", 1)
+    text = browser.get(re.findall(r'href="(/audit/\d+)"', browser.get("/audit").html)[0]).text
+    assert "nothing to undo" in text and "heroctl setting" not in text
 
 
 def test_jobs_show_their_rollout_and_machines_their_drain(
