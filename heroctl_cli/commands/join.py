@@ -50,7 +50,10 @@ def _fetch_member_addresses(member: str, config: Config, key: BackupKey) -> tupl
     cluster = config.cluster.name
     for peer in probe_peers([member], cluster, [key], config, SystemClock()):
         if peer.problem:
-            raise Unreachable(f"{member} did not prove that it has the key: {peer.problem}")
+            raise Unreachable(
+                f"{member} did not prove that it has the key: {peer.problem}",
+                hint="give a running member's Raft address, not its API address",
+            )
         if peer.name == config.node.name:
             raise UsageError(f"the node at {member} is named {peer.name} too", hint="change --name")
         return peer.members

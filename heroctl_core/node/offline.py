@@ -33,6 +33,7 @@ from ..recovery.restore import FindEnds, Probe, make_archive_source, prepare_res
 from ..recovery.shared_config import read_archived_shared_config
 from ..snapshot.archive import ArchiveReader, KeyWrapper, open_archive
 from ..snapshot.manifest import ManifestHeader
+from ..state.extensions import SHARED_CONFIG
 from .keys import CLUSTER_KEY
 
 
@@ -243,7 +244,8 @@ def open_restore(
         names = _resolve_node_and_cluster_names(local, data_dir, archive.manifest.header)
         peers = list(local.peers.values())
         is_empty = data_dir is None or data_dir.header is None
-        if local.is_shared and is_empty and not options.rehearsal:
+        takes_row = is_empty and not options.rehearsal and SHARED_CONFIG not in options.without
+        if local.is_shared and takes_row:
             peers += _list_archived_members(archive, local)
         yield prepare_restore(
             make_archive_source(archive, options.archive_name or str(archive_path), keys),

@@ -123,4 +123,7 @@ def test_directory_that_takes_the_shared_configuration_asks_its_members(tmp_path
         assert new.run(*restore) == 9
         # These copies never use the cluster's destinations, so they may run beside it.
         assert new.run(*restore, "--rehearsal") == unshared.run(*restore) == 0
+        bare = Site(tmp_path / "bare", old.key_file)
+        assert bare.run(*restore, "--without", "ext-heroctl-cluster") == 0
+        assert not (bare.data_dir / "shared.json").exists()
         assert Site(tmp_path / "key").run(*restore, "--key-file", old.key_file) == 0

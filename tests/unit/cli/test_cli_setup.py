@@ -415,6 +415,9 @@ class TestBesideRunningCluster:
         ):
             done = cli(*live.build_join_command(machine, *words))
             assert done.code == code and message in done.err, done.err
+        key = ("--key-file", live.machine.kit_file)
+        done = cli(*build_command(machine, "join", live.machine.api, *key))
+        assert done.code == 3 and "not its API address" in done.err
         assert read_files(machine.directory) == {}
 
     def test_killed_join_is_finished_by_repeating_it(
