@@ -17,7 +17,7 @@ from typing import Any, Final
 
 import click
 
-from heroctl_core import ServerSentEvent, build_path
+from heroctl_core import Client, ServerSentEvent, build_path
 from heroctl_core.errors import (
     CommandRejected,
     Compacted,
@@ -44,22 +44,28 @@ from .documents.single import (
     PutCommand,
     add_inline_value_options,
     build_inline_document,
+    describe_dropped_jobs,
     preserve_secret_metadata,
 )
 from .terminal import output
 
 # Maps a column heading to a dotted field path, or to a function that computes the cell.
 Columns = Mapping[str, str | Callable[[dict[str, Any]], object]]
+# Returns the columns of `list` that need more of the cluster's state than the listed resource.
+LiveColumns = Callable[[Client], Columns]
 RECONNECT_TIMEOUT_S: Final = 60.0  # A watch fails if no node responds for this long.
 _RECONNECT_DELAY_S: Final = 0.5
 _EXAMPLE_TIME_OFFSETS_S: Final = {"AN_HOUR_AGO": -3600, "IN_A_YEAR": 365 * 86_400}
 
 
-def build_resource_group(kind: str, summary: str, columns: Columns) -> click.Group:
+def build_resource_group(
+    kind: str, summary: str, columns: Columns, live_columns: LiveColumns = lambda _: {}
+) -> click.Group:
     """Build the command group for resources of `kind`.
 
     The group has list, get, put, edit, delete and watch, plus history and revert if the kind is
-    versioned. Its tables show the name, `columns` and the revision.
+    versioned. Its tables show the name, `columns` and the revision. In `list`, `live_columns`
+    replace the columns with the same headings.
     """
     columns = {**columns, "REVISION": "meta.revision"}
     builders = (
@@ -69,7 +75,8 @@ def build_resource_group(kind: str, summary: str, columns: Columns) -> click.Gro
         _build_delete_command,
         build_watch_command,
     )
-    commands = [_build_list_command(kind, columns), *(build(kind) for build in builders)]
+    commands = [_build_list_command(kind, columns, live_columns)]
+    commands += [build(kind) for build in builders]
     if KINDS[kind].is_versioned:
         commands += [_build_history_command(kind, columns), _build_revert_command(kind)]
     if kind == "setting":
@@ -87,7 +94,7 @@ def build_standard_group(kind: str) -> click.Group:
     )
 
 
-def _build_list_command(kind: str, columns: Columns) -> click.Command:
+def _build_list_command(kind: str, columns: Columns, live_columns: LiveColumns) -> click.Command:
     @click.command("list", help=f"List {reading.PLURALS[kind]}, sorted by name.")
     @click.option("--prefix", default="", help="List only names with this prefix.")
     @connection.add_connection_options
@@ -100,7 +107,8 @@ def _build_list_command(kind: str, columns: Columns) -> click.Command:
             empty_message = describe_empty_list(
                 kind, is_filtered=bool(prefix or selector or filters)
             )
-            _print_resource_pages(item_pages, {"NAME": "name", **columns}, empty_message)
+            all_columns = {"NAME": "name", **columns, **live_columns(client)}
+            _print_resource_pages(item_pages, all_columns, empty_message)
 
     if kind in reading.LABELED_KINDS:
         help_text = "Filter by labels, for example 'team=shop,tier!=db,env in (a, b),!old'."
@@ -215,7 +223,11 @@ def _build_put_command(kind: str) -> click.Command:
         with connection.connect(addr) as client:
             if inline_document and kind == "secret":
                 preserve_secret_metadata(client, inline_document)
+            is_single_secret = kind == "secret" and not inline_document and len(documents) == 1
+            warning = describe_dropped_jobs(client, documents[0]) if is_single_secret else None
             put_documents(client, documents, _print_written_resources, expect=expect)
+        if warning:
+            output.warn(warning)
 
     if kind in ("secret", "setting"):
         add_inline_value_options(run_put, kind)

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from functools import cache
 from typing import Any
 
-from heroctl_core.toolkit.jobs import JobStatus
+from heroctl_core import Client
+from heroctl_core.errors import NotApplied, NotFound
+from heroctl_core.toolkit.jobs import JobStatus, is_run_by_heroctl
 
-from ..resource import build_resource_group
+from ..cluster.job_status import derive_document_status
+from ..resource import Columns, build_resource_group
 from .job_progress import run_status_command, wait_for_job
 from .job_release import adopt_job, resume_jobs
 
@@ -15,7 +19,29 @@ def _summarize_status(item: dict[str, Any]) -> object:
     """Shorten a status that the scheduler wrote, and return any other status as it is."""
     stored = item["meta"].get("status")
     status = JobStatus.from_json(stored)
-    return stored if status is None else f"{status.state} {status.running}/{status.desired}"
+    return stored if status is None else _format_status(status)
+
+
+def _format_status(status: JobStatus) -> str:
+    return status.state + (f" {status.running}/{status.desired}" if status.is_counted else "")
+
+
+def _build_live_columns(client: Client) -> Columns:
+    """Return a status column that does not present the status in a backup as the current one."""
+
+    @cache
+    def read_restored_revision() -> int:
+        try:
+            return client.restored_revision()
+        except (NotApplied, NotFound):  # There is no quorum, or the node runs release 0.5.0.
+            return 0
+
+    def summarize(item: dict[str, Any]) -> object:
+        if not is_run_by_heroctl(item["spec"]):
+            return _summarize_status(item)
+        return _format_status(derive_document_status(item, read_restored_revision()))
+
+    return {"STATUS": summarize}
 
 
 command = build_resource_group(
@@ -27,6 +53,7 @@ command = build_resource_group(
         "LABELS": "labels",
         "STATUS": _summarize_status,
     },
+    _build_live_columns,
 )
 for subcommand in (run_status_command, wait_for_job, resume_jobs, adopt_job):
     command.add_command(subcommand)

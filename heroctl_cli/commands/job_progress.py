@@ -58,8 +58,7 @@ def _write_status(addr: str | None, name: str, sources: tuple[str, ...]) -> None
 
 def _summarize(name: str, status: JobStatus) -> str:
     summary = f"job {name}: {status.state}"
-    # Just after a restore, the scheduler has not counted the replicas that are still running.
-    if status.machines or status.state != "held":
+    if status.is_counted:
         summary += f", {status.running} of {status.desired} ready"
     if status.message:
         return output.escape_to_single_line(f"{summary}: {status.message}")

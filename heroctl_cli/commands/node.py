@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import time
+from functools import cache
+from typing import Any
 
 import click
 
-from heroctl_core import build_path
-from heroctl_core.errors import NotApplied, NotFound, OutcomeUnknown, Unreachable
+from heroctl_core import Client, build_path
+from heroctl_core.errors import Denied, NotApplied, NotFound, OutcomeUnknown, Unreachable
 
 from ..cluster import connection
 from ..cluster.names import add_name_argument
-from ..resource import build_resource_group
+from ..resource import Columns, build_resource_group
 from ..terminal import output
 
 
@@ -77,6 +79,26 @@ def _drain_node(addr: str | None, name: str, *, undo: bool) -> None:
     output.print_result(result, text=lambda: output.print_line(text))
 
 
+def _build_live_columns(client: Client) -> Columns:
+    """Return a state column that also shows the drains that the caller may list."""
+    from heroctl_core.toolkit.jobs import DRAINS_PREFIX
+
+    @cache
+    def read_drains() -> set[str]:
+        try:  # A stale read keeps the list working without a quorum.
+            return {row.name for row in client.settings.list(DRAINS_PREFIX, consistency="stale")}
+        except Denied:
+            return set()
+
+    def describe_state(item: dict[str, Any]) -> object:
+        state = item["meta"].get("state")
+        if DRAINS_PREFIX + item["name"] not in read_drains():
+            return state
+        return f"{state}, drained" if state else "drained"
+
+    return {"STATE": describe_state}
+
+
 command = build_resource_group(
     "node",
     "Manage the machines registered in the catalog. For the cluster's own members, see heroctl "
@@ -88,6 +110,7 @@ command = build_resource_group(
         "LABELS": "labels",
         "RESOURCES": "resources",
     },
+    _build_live_columns,
 )
 command.add_command(_run_heartbeat_command)
 command.add_command(_drain_node)

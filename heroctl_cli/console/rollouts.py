@@ -6,10 +6,11 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from heroctl_core import Job, build_path
+from heroctl_core import build_path
 from heroctl_core.orchestration import MachineReport
-from heroctl_core.toolkit.jobs import JobStatus, derive_status, is_run_by_heroctl
+from heroctl_core.toolkit.jobs import JobStatus, is_run_by_heroctl
 
+from ..cluster.job_status import derive_document_status
 from .cluster import ClusterApi
 from .listing import Cell, Column, ListPage
 from .page import StatusBadge, Tone
@@ -33,22 +34,14 @@ def derive_job_status(cluster: ClusterApi, job: Mapping[str, Any]) -> JobStatus 
     """Return the present status of a job's document, or None if the job is only stored."""
     if not is_run_by_heroctl(job["spec"]):
         return None
-    meta = job["meta"]
-    row = Job(
-        *(job["name"], job["spec"], job["labels"], meta["version"], meta["revision"]),
-        created_ms=0,
-        modified_ms=0,
-        status=meta.get("status"),
-        status_revision=meta.get("status_revision"),
-    )
-    return derive_status(row, cluster.restored_revision)
+    return derive_document_status(job, cluster.restored_revision)
 
 
 def build_state_badge(status: JobStatus) -> StatusBadge:
     """Return a badge such as `rolling, 1 of 2 ready`."""
-    label = f"{status.state}, {status.running} of {status.desired} ready"
+    count = f", {status.running} of {status.desired} ready" if status.is_counted else ""
     icon = "wait" if status.state == "rolling" else ""
-    return StatusBadge(_TONES.get(status.state, "warn"), label, icon)
+    return StatusBadge(_TONES.get(status.state, "warn"), status.state + count, icon)
 
 
 def fetch_rollout(cluster: ClusterApi, job: Mapping[str, Any]) -> Rollout | None:

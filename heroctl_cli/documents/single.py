@@ -190,14 +190,32 @@ def preserve_secret_metadata(client: Client, secret: ResourceDocument) -> None:
 
     If the caller may not read the metadata, the secret is written without any.
     """
-    query = {"prefix": secret.name, "limit": 1}
+    if metadata := _fetch_secret_metadata(client, secret.name):
+        secret.body["metadata"] = metadata
+
+
+def describe_dropped_jobs(client: Client, secret: ResourceDocument) -> str | None:
+    """Return a warning if writing the document would remove the secret's `metadata.jobs`."""
+    metadata = secret.body.get("metadata")
+    if isinstance(metadata, dict) and "jobs" in metadata:
+        return None
+    if not (jobs := _fetch_secret_metadata(client, secret.name).get("jobs")):
+        return None
+    return (
+        f"secret {secret.name} no longer has metadata.jobs (it was {jobs}), so no job gets the new "
+        "value; if they should, put it again with that metadata"
+    )
+
+
+def _fetch_secret_metadata(client: Client, name: str) -> dict[str, str]:
+    """Return a secret's metadata, which is empty if it is missing or may not be listed."""
+    query = {"prefix": name, "limit": 1}
     try:
         items = connection.read_with_stale_fallback(
             client, get_collection_path("secret"), query
         ).body["items"]
     except CommandRejected as error:
-        if error.reason != "denied":
+        if error.reason not in ("denied", "invalid"):  # The put reports an invalid name.
             raise
-        return
-    if items and items[0]["name"] == secret.name:
-        secret.body["metadata"] = items[0]["metadata"]
+        return {}
+    return items[0]["metadata"] if items and items[0]["name"] == name else {}

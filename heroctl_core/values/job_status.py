@@ -11,6 +11,10 @@ if TYPE_CHECKING:
 
 JobState = Literal["waiting", "rolling", "stable", "failed", "held"]
 HELD_MESSAGE: Final = "it came out of a backup, so nothing is started, replaced or stopped"
+_RESUMED_MESSAGE: Final = (
+    "the scheduler has not run since the restore; after an offline restore, it starts two minutes "
+    "after the cluster is confirmed"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,6 +39,11 @@ class JobStatus:
     version: str | None = None
     message: str = ""
     machines: Mapping[str, str] = field(default_factory=dict)
+
+    @property
+    def is_counted(self) -> bool:
+        """Whether `running` is known, which it is not until the scheduler runs after a restore."""
+        return bool(self.machines) or self.message not in (HELD_MESSAGE, _RESUMED_MESSAGE)
 
     def to_json(self) -> dict[str, Any]:
         """Return the status as a JSON object."""
@@ -78,5 +87,6 @@ def derive_status(job: Job, restored_revision: int) -> JobStatus:
     running = stored.running if stored else 0
     if job.revision <= restored_revision:
         return JobStatus("held", job.revision, desired, running, message=HELD_MESSAGE)
-    message = "the scheduler has not processed it yet"
+    is_from_backup = 0 < (job.status_revision or 0) <= restored_revision
+    message = _RESUMED_MESSAGE if is_from_backup else "the scheduler has not processed it yet"
     return JobStatus("waiting", job.revision, desired, running, message=message)

@@ -72,8 +72,8 @@ def find_usage_error(words: list[str]) -> str | None:
             assert found is not None
             command, context = found, click.Context(found, parent=context)
         if rest and not {"-h", "--help", "--version"} & {*rest}:
+            is_option = rest[0].startswith("-")  # `heroctl agent` runs by itself too.
             made = command.make_context("heroctl", rest, parent=context)
-            is_option = rest and rest[0].startswith("-")  # `heroctl agent` runs by itself too.
             if isinstance(made.command, click.Group) and not (
                 is_option and made.command.invoke_without_command
             ):

@@ -156,3 +156,36 @@ def test_drain_and_its_reverse(cli: Cli, fleet: SimulatedFleet) -> None:
     assert cli("node", "drain", "a", "--undo").out == "node a: accepts replicas\n"
     assert fleet.settle() == ["start web v1 on a"]
     assert "does not exist" in cli("node", "drain", "z").err
+
+
+def test_status_from_a_backup_is_not_shown_as_current(cli: Cli, fleet: SimulatedFleet) -> None:
+    fleet.put("web", replicas=2)
+    fleet.settle()
+    fleet.save()
+    fleet.restore()
+    assert cli("job", "list").out.splitlines()[1].split()[4:-1] == ["held"]
+    assert cli("job", "resume", "web").code == 0
+    assert cli("job", "list").out.splitlines()[1].split()[4:-1] == ["waiting"]
+    status = cli("job", "status", "web").out
+    assert status.startswith("job web: waiting: the scheduler has not run since the restore")
+    fleet.settle()
+    assert "stable 2/2" in cli("job", "list").out
+
+
+def test_node_list_shows_drains(cli: Cli, fleet: SimulatedFleet) -> None:
+    fleet.settle()
+    cli("node", "drain", "b")
+    rows = cli("node", "list").out.splitlines()[1:]
+    assert ["ready, drained" in row for row in rows] == [False, True, False]
+
+
+def test_secret_put_warns_when_it_drops_the_jobs(cli: Cli, fleet: SimulatedFleet) -> None:
+    def put(**fields: object) -> str:
+        document = json.dumps({"name": "key", "value": "hunter2", **fields})
+        done = cli("secret", "put", "-f", "-", stdin=document)
+        assert done.code == 0
+        return done.err
+
+    assert put(metadata={"jobs": "web"}) == put(metadata={"jobs": "web,db"}) == ""
+    assert "secret key no longer has metadata.jobs (it was web,db)" in put()
+    assert put() == ""

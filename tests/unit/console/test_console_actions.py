@@ -152,7 +152,8 @@ def test_job_from_a_backup_is_held(
 ) -> None:
     seed_failed_rollout(served.node, "web", "exit code 1")
     monkeypatch.setattr(served.node, "restored_revision", lambda: served.node.revision)
-    assert "web held, 0 of 2 ready" in browser.get("/jobs").text
+    text = browser.get("/jobs").text
+    assert "web held " in text and "of 2 ready" not in text  # No replica has been counted yet.
     assert "heroctl job resume --all" in browser.get("/jobs/web").text
 
 
