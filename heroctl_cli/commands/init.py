@@ -22,6 +22,7 @@ from heroctl_core.recovery.shared_config import store_initial_shared_config
 
 from ..setup.destination import BucketOptions, add_bucket_options, build_destination, list_clusters
 from ..setup.keys import KIT_FILE_NAME, format_kit
+from ..setup.node_files import check_writable
 from ..setup.node_options import NodeOptions, add_node_options
 from ..terminal import output
 
@@ -87,13 +88,16 @@ def create_cluster(
 
 
 def _check_kit_path(kit: Path, content: bytes, node: NodeOptions) -> None:
-    """Raise UsageError unless the kit can be written, or an earlier attempt has written it."""
-    files, path = node.files, kit.absolute()
-    is_taken = path in (files.config_file, files.key_file) or str(kit) == "-"
+    """Raise an error unless the kit can be written, or an earlier attempt has written it."""
+    files, path = node.files, kit.resolve()
+    own_paths = (files.config_file, files.key_file, files.data_dir)
+    is_taken = str(kit) == "-" or any(path.is_relative_to(own.resolve()) for own in own_paths)
     if is_taken or (kit.exists() and kit.read_bytes() != content):
         raise UsageError(f"cannot write the kit to {kit}: it is in use", hint="pass --kit FILE")
-    if path.parent != files.config_file.parent and not path.parent.is_dir():
+    if path.parent != files.config_file.parent.resolve() and not kit.parent.is_dir():
         raise UsageError(f"--kit {kit}: directory {kit.parent} does not exist")
+    if not kit.exists():
+        check_writable(path.parent, "--kit FILE")
 
 
 def _check_destinations(config: model.Config, key: BackupKey) -> None:

@@ -108,6 +108,11 @@ def build_destination(url: str, options: BucketOptions) -> Storage:
         return storage
     file = options.credentials_file
     key_id, secret = _ask_for_credentials() if file is None else _read_credentials_file(file)
+    if not all(text.isascii() and text.isprintable() for text in (key_id, secret)):
+        raise UsageError(
+            "the bucket's credentials contain typographic or invisible characters",
+            hint="copy them again as plain text",
+        )
     return replace(storage, access_key_id=key_id, secret_access_key=Secret(secret))
 
 

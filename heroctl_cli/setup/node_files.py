@@ -57,14 +57,7 @@ class NodeFiles:
         It must be empty or at the stage `result`, where an earlier attempt would have left it.
         """
         for directory in (self.config_file.parent, self.data_dir):
-            existing = next(
-                path for path in (directory, *directory.parents) if os.path.lexists(path)
-            )
-            if not os.access(existing, os.W_OK | os.X_OK):
-                raise FileFault(
-                    f"cannot write to {existing}: permission denied",
-                    hint="use sudo, or choose another directory: --config DIR/server.yaml",
-                )
+            check_writable(directory, "--config DIR/server.yaml")
         if classify_data_dir(self.data_dir) not in (DataDirStage.EMPTY, result):
             raise self.build_existing_state_error()
 
@@ -137,6 +130,18 @@ class NodeFiles:
         text = _format_config(config, [config.raft.listen, *config.raft.peers.values()])
         # The service's user must be able to read the file, which contains no secret.
         write_atomic(self.config_file, text.encode(), mode=0o644)
+
+
+def check_writable(directory: Path, option: str) -> None:
+    """Raise FileFault unless `directory` can be written or created. `option` selects another."""
+    existing = next(path for path in (directory, *directory.parents) if os.path.lexists(path))
+    hint = f"choose another directory: {option}"
+    if not existing.is_dir():
+        raise FileFault(f"cannot write to {existing}: not a directory", hint=hint)
+    if not os.access(existing, os.W_OK | os.X_OK):
+        raise FileFault(
+            f"cannot write to {existing}: permission denied", hint=f"use sudo, or {hint}"
+        )
 
 
 def add_peers(config: model.Config, addresses: Iterable[str]) -> model.Config:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ipaddress
 import socket
 import subprocess
 from collections.abc import Callable, Iterable
@@ -84,6 +85,8 @@ class NodeOptions:
     def build_config(self, cluster: str, address: str, *, shared: bool = True) -> model.Config:
         """Return the node's configuration without peers, or raise an error if it cannot listen."""
         host, port = address.rsplit(":", 1)
+        if int(port) == 1:
+            raise UsageError(f"cannot use {address}: the API needs the port below it")
         config = model.Config(
             model.Cluster(cluster, bootstrap_expect=0, shared=shared),
             model.Node(self.name or derive_node_name(address), self.files.data_dir),
@@ -134,6 +137,7 @@ def add_node_options(function: F) -> F:
     def call_with_node_options(*, config_file: Path, **given: Any) -> Any:
         require_posix("setting up a node")
         config_file = config_file.absolute()
+        _check_config_path(config_file)
         is_default = config_file == model.DEFAULT_CONFIG_FILE
         data_dir = model.DEFAULT_DATA_DIR if is_default else config_file.with_name("data")
         values = (given.pop(name) for name in ("address", "name", "key_file", "start"))
@@ -152,7 +156,8 @@ def add_node_options(function: F) -> F:
 
 def add_default_port(address: str) -> str:
     """Return `address` as HOST:PORT, or raise UsageError if it is invalid."""
-    if address.count(":") > 1 and not address.startswith("["):
+    with suppress(ValueError):  # Only a bare IPv6 address needs brackets.
+        ipaddress.IPv6Address(address)
         address = f"[{address}]"
     if ":" not in address.rpartition("]")[2]:
         address += f":{model.RAFT_PORT}"
@@ -161,6 +166,21 @@ def add_default_port(address: str) -> str:
     except ValueError as error:
         raise UsageError(str(error)) from error
     return address
+
+
+def _check_config_path(path: Path) -> None:
+    """Raise UsageError if `path` may be meant as a directory or collide with the node's files."""
+    if path.suffix not in (".yaml", ".yml"):
+        raise UsageError(
+            f"--config {path}: the name must end in .yaml or .yml",
+            hint="pass --config DIR/server.yaml",
+        )
+    # The file names its own directory, and is read with variables replaced.
+    if "${" in str(path.parent) or not str(path.parent).isprintable():
+        raise UsageError(
+            f"--config: the path {str(path.parent)!r} cannot be written in server.yaml",
+            hint="choose a directory without ${ or unprintable characters",
+        )
 
 
 def _find_source_host(member: str) -> str:

@@ -186,6 +186,15 @@ def test_init_tests_only_the_credentials_that_the_server_will_have(
     [
         (["--cluster", "no spaces"], 2, "is not a valid name"),
         (["--address", "127.0.0.1:port"], 2, "is not a valid address"),
+        (["--address", "https://127.0.0.1:2"], 2, "'https://127.0.0.1:2' is not a valid address"),
+        (["--address", "127.0.0.1:1"], 2, "the API needs the port below it"),
+        (["--config", "backup.key"], 2, "must end in .yaml"),
+        (["--config", "directory/"], 2, "must end in .yaml"),
+        (["--config", "key/server.yaml"], 1, "not a directory"),
+        (["--config", "${HOME}/server.yaml"], 2, "cannot be written in server.yaml"),
+        (["--config", "\udcff/server.yaml"], 2, "cannot be written in server.yaml"),
+        (["--kit", "node/data"], 2, "in use"),
+        (["--kit", "node/../node/server.yaml"], 2, "in use"),
         (["--backup", "ftp://host/path"], 2, "is not a backup destination"),
         (["--backup", "s3://id:hunter2@bucket/"], 2, "is not a backup destination"),
         (["--backup", "s3://bucket/", "--endpoint", "nowhere"], 2, "endpoint_url"),
@@ -212,6 +221,27 @@ def test_init_with_bad_input_writes_nothing(
     done = cli(*build_init_command(machine, *words))
     assert done.code == code and message in done.err and "hunter2" not in done.err, done.err
     assert read_files(tmp_path) == {tmp_path / "key": b"hunter2"}
+
+
+def test_init_checks_that_the_kit_can_be_written(
+    cli: Cli, machine: Machine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (vault := tmp_path / "vault").mkdir()
+    access = os.access  # Root can write to any directory, so its mode would have no effect.
+    monkeypatch.setattr(os, "access", lambda path, mode: path != vault and access(path, mode))
+    done = cli(*build_init_command(machine, "--kit", vault / "kit.txt"))
+    assert done.code == 1 and f"cannot write to {vault}: permission denied" in done.err
+    assert read_files(tmp_path) == {}
+
+
+@pytest.mark.parametrize("secret", ["hunter2\u200b", "\u201chunter2\u201d"])
+def test_credentials_with_pasted_characters_are_refused(
+    cli: Cli, machine: Machine, tmp_path: Path, secret: str
+) -> None:
+    file = write_credentials(tmp_path / "s3.env", "AKIAEXAMPLE", secret)
+    options = ("--s3-credentials", file, "--endpoint", f"https://{machine.api}")
+    done = cli(*build_init_command(machine, "--backup", "s3://bucket/", *options))
+    assert done.code == 2 and "invisible characters" in done.err and "hunter2" not in done.err
 
 
 def test_init_refuses_a_destination_with_backups_of_its_name(
