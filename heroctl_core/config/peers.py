@@ -22,9 +22,12 @@ def find_own_address(
     Raises:
         ValueError: An address is invalid or repeated, or not exactly one entry is this node.
     """
-    if repeated := [address for address in addresses if addresses.count(address) > 1]:
-        raise ValueError(f"{repeated[0]} is listed twice")
-    hosts = {address: split_address(address)[0].lower() for address in addresses}
+    endpoints = [_parse_entry(address) for address in addresses]
+    hosts = {}
+    for address, endpoint in zip(addresses, endpoints, strict=True):
+        if endpoints.count(endpoint) > 1:
+            raise ValueError(f"{address} is listed twice")
+        hosts[address] = endpoint[0]
     if (own := advertise or listen) in addresses:
         return own
     if advertise is not None:
@@ -40,6 +43,14 @@ def find_own_address(
             "list every node, or set advertise to this node's entry"
         )
     return matches[0]
+
+
+def _parse_entry(address: str) -> tuple[str, int]:
+    """Return the lowercase host and the port, or raise ValueError if no host has such a name."""
+    host, port = split_address(address)
+    if not host.isprintable() or " " in host or "" in host.removesuffix(".").split("."):
+        raise ValueError(f"{address!r} has an invalid host")
+    return host.lower(), port
 
 
 def _is_same_host(first: str, second: str) -> bool:

@@ -135,7 +135,7 @@ def _build_backup(keys: tuple[Path, ...], destination: str | Path | None) -> Bac
         return block
     from ..config.destinations import parse_destination
 
-    if not isinstance(destination, str):
+    if not (isinstance(destination, str) and "://" in destination):
         destination = str(parse_path_argument("backup", destination))
     storage = parse_destination(destination)
     return replace(block, enabled=True, storage=(storage,), continuous=Continuous())
@@ -175,14 +175,16 @@ def _build_member_config(data_dir: Path, member: MemberArguments, backup: Backup
 
 
 def _read_stored_node_name(data_dir: Path) -> str | None:
-    """Return the node name in a data directory, unless it is only the default.
+    """Return the node name in a cluster's data directory, unless it is only the default.
 
     A standalone node and a restore without a configuration store the default name. A member that
     kept it would return under another name after losing its disk, and leave a dead voter behind.
     """
     with wrap_os_errors(data_dir):
         identity = read_identity(data_dir)
-    return None if identity is None or identity.node_name == Node().name else identity.node_name
+    if identity is None or identity.cluster_id is None:
+        return None  # A start that failed may have derived its name from a wrong address.
+    return None if identity.node_name == Node().name else identity.node_name
 
 
 def wait_until_serving(runtime: Runtime, keyring: KeyringSource) -> None:

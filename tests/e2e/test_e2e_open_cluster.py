@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import shutil
+import socket
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -15,7 +16,7 @@ from heroctl_cli.cluster.local_cluster import find_free_ports
 from heroctl_core import ControlPlane, generate_key_file, restore
 from heroctl_core.config.load import load
 from heroctl_core.config.model import Config
-from heroctl_core.errors import ConfigError, RecoveryError, UsageError
+from heroctl_core.errors import Busy, ConfigError, RecoveryError, UsageError
 from heroctl_core.node.opening import MemberArguments, resolve_config
 from heroctl_core.raft.elections import Timing
 from heroctl_core.raft.interface import Mode
@@ -150,6 +151,18 @@ def test_name_is_the_argument_else_the_directorys_else_the_address(
     assert get_name(first, name="web") == get_name(first) == "web"
 
 
+def test_failed_start_on_the_address_of_a_peer_can_be_corrected(
+    tmp_path: Path, key_file: Path
+) -> None:
+    ports = find_free_ports(2)
+    other, own = peers = [f"127.0.0.1:{port}" for port in ports]
+    arguments = {"data_dir": tmp_path / "state", "key_file": key_file, "peers": peers, "wait_s": 0}
+    with socket.create_server(("127.0.0.1", ports[0])), pytest.raises(Busy):
+        ControlPlane.open(listen=other, **arguments)
+    with ControlPlane.open(listen=own, **arguments) as node:
+        assert node.config.node.name == f"127.0.0.1-{ports[1]}"
+
+
 @pytest.mark.parametrize(("url", "prefix"), [("", ""), ("/prod", "prod/"), ("/a/b/", "a/b/")])
 def test_backup_takes_a_bucket(url: str, prefix: str) -> None:
     backup = resolve_config(None, "state", "key", backup=f"s3://bucket{url}")[0].backup
@@ -192,6 +205,11 @@ def test_standalone_node_backs_up_to_a_bucket_and_notices_a_lost_disk(
         ({"listen": "0.0.0.0:1"}, "no peer can reach 0.0.0.0"),
         ({"peers": "127.0.0.1:1"}, "must be a list"),
         ({"peers": ["127.0.0.1:2", "127.0.0.1:3"]}, "exactly one entry must be this node"),
+        ({"peers": ["127.0.0.1:1", " 127.0.0.1:2"]}, "' 127.0.0.1:2' has an invalid host"),
+        ({"peers": ["127.0.0.1:1", "127.0..1:2"]}, "has an invalid host"),
+        ({"peers": ["127.0.0.1:1", "127.0.0.1:01"]}, "listed twice"),
+        ({"backup": "a\0b"}, "not a path"),
+        ({"backup": "~/backups"}, "not a path"),
         ({"name": "a b"}, "not a valid name"),
         ({"backup": "gs://bucket/"}, "not a backup destination"),
         ({"backup": "s3://id:hush@bucket/"}, "not a backup destination"),
