@@ -19,6 +19,7 @@ from heroctl_core import (
     Config,
     ConfigError,
     ControlPlane,
+    NoKey,
     UsageError,
     WrongKey,
     connect,
@@ -141,6 +142,12 @@ def test_invalid_call_creates_nothing(state: Path, arguments: dict[str, Any], me
     with pytest.raises((UsageError, ConfigError), match=message):
         connect(**{"data_dir": state, **arguments})
     assert os.listdir() == ["file"]
+
+
+def test_key_given_instead_of_its_path_is_not_stored(state: Path) -> None:
+    with pytest.raises(NoKey, match="no such file"):
+        connect(data_dir=state, key_file="K" * 43 + "=")
+    assert os.listdir() == []
 
 
 def test_directory_that_others_can_change_is_refused(state: Path) -> None:

@@ -17,6 +17,7 @@ from ...client import local_socket
 from ...client.blocking.client import Client
 from ...client.wire import parse_problem
 from ...config.model import Config
+from ...crypto.keys import load_key_file
 from ...errors import NodeFault, NotApplied, Unreachable, UsageError
 from ...raft.datadir.checks import check_no_foreign_files, create_data_directory
 from ..opening import MemberArguments, resolve_config
@@ -115,6 +116,8 @@ def connect(
             client = Client([f"unix:{socket_path}"])
             _wait_for_quorum(client, wait_s)
             return client
+        if key_file is not None:
+            load_key_file(key_file)  # The request is stored, so it must not hold the key itself.
         _create_run_directory(directory.path)
         supervisor = NodeSupervisor(directory, request)
         client = _SupervisingClient(f"unix:{socket_path}", supervisor)
