@@ -5,9 +5,9 @@ A kit is a key file whose comments explain how to recover, so it works wherever 
 
 from __future__ import annotations
 
+import os
 import shlex
 import sys
-from pathlib import Path
 from typing import Final
 
 import click
@@ -31,7 +31,7 @@ def read_backup_key(file: str) -> BackupKey:
         try:
             return load_key_file(file)
         except NoKey as error:
-            if Path(file).exists():
+            if os.path.lexists(file):
                 raise
             raise NoKey(
                 error.message, hint="give the path of the key file, or - to type the key"

@@ -36,6 +36,7 @@ KEY_ID_BYTES: Final = 8
 _ID_LABEL: Final = b"heroctl key id"
 _PRIVATE_LABEL: Final = "heroctl recipient v1"
 _HEX: Final = re.compile(r"[0-9a-fA-F]{64}")
+_KEY_LINE: Final = re.compile(rf"\S{{43}}=|{_HEX.pattern}")
 _COMMENT_LINE: Final = re.compile(r"^[ \t]*#.*", re.MULTILINE)
 _FORMAT_HINT: Final = (
     "the file must contain one line, such as the output of: openssl rand -base64 32"
@@ -207,13 +208,32 @@ def format_key_file(key: BackupKey, comment: str = "") -> bytes:
     return head.encode() + base64.b64encode(key._key) + b"\n"
 
 
+def _strip_comments(path: str, text: str) -> str:
+    """Return the line of a recovery kit that holds the key, or raise NoKey if it has other text."""
+    lines = {
+        number: line.strip()
+        for number, line in enumerate(text.splitlines(), 1)
+        if line.strip() and not _COMMENT_LINE.match(line)
+    }
+    hint = "the key must be on a line of its own, and every other line must start with #"
+    if not lines:
+        raise NoKey(f"key file {path} has only comments", hint=hint)
+    key_number = next((n for n, line in lines.items() if _KEY_LINE.fullmatch(line)), max(lines))
+    if others := lines.keys() - {key_number}:
+        raise NoKey(
+            f"key file {path}: line {min(others)} is neither a comment nor the key", hint=hint
+        )
+    return lines[key_number]
+
+
 def _decode_key(path: str, data: bytes) -> bytes:
     """Decode a base64 or hexadecimal key. Error messages must never quote the content."""
     try:
         text = parse_secret(data, path, allow_any_text=True)
     except FileFault as error:
         raise NoKey(f"key file {error.message}", hint=_FORMAT_HINT) from error
-    text = _COMMENT_LINE.sub("", text).strip()  # A recovery kit is a key file with comments.
+    if _COMMENT_LINE.search(text):  # A recovery kit is a key file with comments.
+        text = _strip_comments(path, text)
     if _HEX.fullmatch(text):  # Decoded as base64, these digits would have the wrong length.
         return bytes.fromhex(text)
     try:

@@ -389,6 +389,31 @@ def test_join_to_an_unreachable_address_writes_nothing(
     assert read_files(machine.directory) == {}
 
 
+@pytest.mark.parametrize(
+    ("old", "new", "message"),
+    [
+        ("# HeroCtl", "Production\n# HeroCtl", "line 1 is neither a comment nor the key"),
+        ("this.\n", "\nthis.\n", "line 2 is neither a comment nor the key"),
+        ("=\n", "=\n\nSent from my phone\n", "line 4 is neither a comment nor the key"),
+        ("\n", " ", "has only comments"),
+    ],
+)
+def test_edited_kit_is_refused_with_the_cause(
+    cli: Cli, machine: Machine, tmp_path: Path, old: str, new: str, message: str
+) -> None:
+    key = "K" * 42 + "A="
+    write_atomic(
+        kit := tmp_path / "kit", f"# HeroCtl, keep this.\n{key}\n".replace(old, new).encode()
+    )
+    done = cli(*build_init_command(machine, "--key-file", kit))
+    assert done.code == 8 and message in done.err and key not in done.err, done.err
+
+
+def test_kit_given_instead_of_its_path_exits_with_8(cli: Cli, machine: Machine) -> None:
+    done = cli(*build_init_command(machine, "--key-file", f"# {'comment ' * 40}\nhunter2\n"))
+    assert done.code == 8 and "give the path" in done.err and "hunter2" not in done.err, done.err
+
+
 def test_kit_can_be_written_again(
     cli: Cli, lost: Origin, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
