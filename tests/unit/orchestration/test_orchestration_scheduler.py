@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import threading
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
-from heroctl_core import Client
+from heroctl_core import Client, Job
 from heroctl_core.alerts.facts import AlertFacts
 from heroctl_core.alerts.rules import evaluate_rules
 from heroctl_core.orchestration.reconciler import JobReconciler
@@ -69,14 +70,21 @@ def test_job_deleted_after_a_restore_stops_once_a_scheduler_is_elected(tmp_path:
         fleet.save()
         fleet.put("newer", machines=["a"])
         fleet.settle()
-        listings, list_managed = list[int](), cp.jobs.list_managed
-        cp.jobs.list_managed = lambda: (list_managed(), listings.append(1))[0]  # type: ignore[method-assign]
+        listed_at, list_managed = list[int](), cp.jobs.list_managed
+
+        def record_listing() -> list[Job]:
+            revision, jobs = cp.revision, list_managed()
+            if threading.current_thread().name == "heroctl-controller-deletions":
+                listed_at.append(revision)
+            return jobs
+
+        cp.jobs.list_managed = record_listing  # type: ignore[method-assign]
         # After an offline restore, no lock is granted for two minutes.
         with cp.lock("controller/scheduler"), Scheduler(cp):
-            wait(lambda: len(listings) >= 2)
-            restored = (fleet.restore(), cp.restored_revision())[1]
-            listings.clear()
-            wait(lambda: listings)
+            wait(lambda: listed_at)
+            fleet.restore()
+            restored = cp.restored_revision()
+            wait(lambda: listed_at[-1] >= restored)
             cp.jobs.delete("deleted")
             cp.jobs.put("unmanaged", {})
             rows = partial(cp.settings.list, ALLOCATIONS_PREFIX)
