@@ -95,6 +95,7 @@ def _backup_records(view: object) -> dict[tuple[str, str], bytes]:
     """Return the cluster's own backup records, which are in no archive."""
     found = {("backups", key): row for key, row in view.items("backups")}  # type: ignore[attr-defined]
     assert ("backups", "paused") in found  # A slow run also records the node's settings.
+    del found["backups", "restored"]  # It must exist, but `rows` leaves it out.
     return found
 
 
