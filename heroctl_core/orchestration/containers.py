@@ -28,6 +28,7 @@ _MACHINE_LABEL: Final = "heroctl.machine"
 _CONFIG_LABEL: Final = "heroctl.instance"
 # In any other state, such as `paused` or `stopping`, the container still has a process.
 _STOPPED_STATES: Final = {"configured", "created", "initialized", "exited", "stopped", "dead"}
+_PARSE_ERRORS: Final = (AttributeError, KeyError, TypeError, ValueError)
 
 log = logging.getLogger("heroctl.agent")
 
@@ -122,8 +123,17 @@ class ContainerDriver:
         self._changed.clear()
 
     def _inspect(self, names: Collection[str]) -> dict[str, _Container]:
-        documents = json.loads(self._run("container", "inspect", *names)) if names else []
-        return {item.instance.config.name: item for item in map(_parse_container, documents)}
+        output = self._run("container", "inspect", *names) if names else "[]"
+        try:
+            documents = {item["Name"].removeprefix("/"): item for item in json.loads(output)}
+        except _PARSE_ERRORS:
+            raise DriverError(f"{self._engine} container inspect: unexpected output") from None
+        # Other containers can have the labels too, for example through a committed image.
+        return {
+            name: _parse_container(name, document)
+            for name, document in documents.items()
+            if name.startswith(f"heroctl-{self._machine}-")
+        }
 
     def _pull_if_missing(self, image: str, timeout_s: float) -> None:
         try:
@@ -206,15 +216,19 @@ class ContainerDriver:
             errors = [line for line in lines if line.startswith("Error")] or lines
             reason = errors[-1].removeprefix("Error: ") if errors else f"code {result.returncode}"
             raise DriverError(f"{action}: {reason}")
-        return result.stdout.decode()
+        return result.stdout.decode(errors="replace")
 
 
-def _parse_container(container: Mapping[str, Any]) -> _Container:
-    state = container["State"]
-    instance = Instance(
-        InstanceConfig.parse(container["Config"]["Labels"][_CONFIG_LABEL]),
-        is_running=state["Status"] not in _STOPPED_STATES,
-        started_s=datetime.fromisoformat(state["StartedAt"]).timestamp(),
-        exit_code=state["ExitCode"],
-    )
-    return _Container(instance, state["Pid"])
+def _parse_container(name: str, container: Mapping[str, Any]) -> _Container:
+    try:
+        state = container["State"]
+        instance = Instance(
+            InstanceConfig.parse(container["Config"]["Labels"][_CONFIG_LABEL]),
+            is_running=state["Status"] not in _STOPPED_STATES,
+            started_s=datetime.fromisoformat(state["StartedAt"]).timestamp(),
+            exit_code=state["ExitCode"],
+        )
+        return _Container(instance, state["Pid"])
+    except _PARSE_ERRORS:
+        # Ignoring it could start a job twice.
+        raise DriverError(f"cannot read the container {name}; remove or rename it") from None

@@ -5,11 +5,12 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Final, Protocol
 
-from ..errors import HeroctlError
+from ..errors import HeroctlError, Invalid
 from ..toolkit.jobs import JobVersion
 
 LOG_LIMIT_BYTES: Final = 10 * 1024 * 1024  # for the output of one instance
@@ -61,9 +62,12 @@ class InstanceConfig:
 
     @classmethod
     def parse(cls, text: str) -> InstanceConfig:
-        """Parse the result of `serialize`."""
-        machine, job, version, address, ports = json.loads(text)
-        return cls(machine, job, JobVersion.from_json(job, version), address, ports)
+        """Parse the result of `serialize`, or raise ValueError."""
+        match json.loads(text):
+            case [str(machine), str(job), version, str(address), dict(ports)]:
+                with suppress(Invalid):
+                    return cls(machine, job, JobVersion.from_json(job, version), address, ports)
+        raise ValueError("the configuration of an instance is malformed")
 
 
 @dataclass(frozen=True, slots=True)

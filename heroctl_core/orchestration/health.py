@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import http.client
 import socket
+import time
 from contextlib import closing
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
 CHECK_TIMEOUT_S: Final = 2.0
 FAILED_CHECKS: Final = 3  # in a row, after which a replica gets no more traffic
 _CLOSE_WAIT_S: Final = 0.1
+_BODY_BYTES: Final = 65_536
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,11 +46,29 @@ def run_check(address: str, port: int, path: str | None) -> str | None:
         return "the response is not HTTP"
 
 
+class _DeadlineSocket(socket.socket):
+    """A socket with one timeout for all reads, which a trickling response cannot extend."""
+
+    def __init__(self, connected: socket.socket, timeout_s: float) -> None:
+        super().__init__(fileno=connected.detach())
+        self.settimeout(timeout_s)
+        self._deadline_s = time.monotonic() + timeout_s
+
+    def recv_into(self, *args: Any, **kwargs: Any) -> int:
+        if (remaining_s := self._deadline_s - time.monotonic()) <= 0:
+            raise TimeoutError
+        self.settimeout(remaining_s)
+        return super().recv_into(*args, **kwargs)
+
+
 def _check_http(address: str, port: int, path: str) -> str | None:
     with closing(http.client.HTTPConnection(address, port, timeout=CHECK_TIMEOUT_S)) as connection:
+        connection.connect()
+        connection.sock = _DeadlineSocket(connection.sock, CHECK_TIMEOUT_S)
         connection.request("GET", path, headers={"Connection": "close"})
         with connection.getresponse() as response:
-            response.read1()  # Unread data would reset the connection, which servers log.
+            # Unread data would reset the connection, which servers log.
+            response.read1(_BODY_BYTES)
             is_healthy = http.client.OK <= response.status < http.client.BAD_REQUEST
             return None if is_healthy else f"GET {path} returned {response.status}"
 

@@ -18,6 +18,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
+from ..errors import FileFault
 from ..toolkit.files import write_atomic
 from .drivers import LOG_LIMIT_BYTES, DriverError, Instance, InstanceConfig, decode_secret_variables
 
@@ -38,7 +39,7 @@ class ProcessDriver:
         self._directory = directory
         # This also keeps a test of a file lock from colliding with a start.
         self._lock = threading.Lock()
-        configs = [InstanceConfig.parse(path.read_text()) for path in directory.glob("*/config")]
+        configs = map(_read_config, directory.glob("*/config"))
         self._configs = {config.name: config for config in configs}
         self._children: list[subprocess.Popen[bytes]] = []
 
@@ -70,6 +71,7 @@ class ProcessDriver:
     def start(self, config: InstanceConfig) -> None:
         """Start the command in a new session."""
         directory = self._directory / config.name
+        env = _read_environment(directory / "env")
         with self._lock, (directory / "lock").open("a") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             for name in ("pid", "exit"):
@@ -79,7 +81,7 @@ class ProcessDriver:
                 child = subprocess.Popen(
                     ["/bin/sh", "-c", _WRAPPER, directory, *config.version.spec.command],
                     cwd=directory / "work",
-                    env=json.loads((directory / "env").read_bytes()),
+                    env=env,
                     stdin=subprocess.DEVNULL,
                     stdout=output,
                     stderr=output,
@@ -102,7 +104,8 @@ class ProcessDriver:
         with self._lock:
             (directory / "config").unlink(missing_ok=True)
             del self._configs[config.name]
-        shutil.rmtree(directory)
+        if directory.exists():
+            shutil.rmtree(directory)
 
     def _signal_and_wait(self, config: InstanceConfig, number: int, timeout_s: float) -> bool:
         """Send one signal to the instance, and return whether it has exited within `timeout_s`."""
@@ -125,6 +128,8 @@ class ProcessDriver:
 
     def _inspect(self, config: InstanceConfig) -> Instance:
         directory = self._directory / config.name
+        if not directory.exists():  # An error here would stop the supervision of all jobs.
+            return Instance(config, False, 0.0)
         with (directory / "lock").open("a") as lock:
             started_s = os.fstat(lock.fileno()).st_mtime
             try:
@@ -134,6 +139,21 @@ class ProcessDriver:
             # A child that another thread is starting could otherwise hold the lock until its exec.
             fcntl.flock(lock, fcntl.LOCK_UN)
         return Instance(config, False, started_s, _read_number(directory / "exit"))
+
+
+def _read_config(path: Path) -> InstanceConfig:
+    try:
+        return InstanceConfig.parse(path.read_text())
+    except ValueError:
+        hint = "stop the process group in the file pid beside it, and delete that directory"
+        raise FileFault(f"{path} is damaged", hint=hint) from None
+
+
+def _read_environment(path: Path) -> dict[str, str]:
+    try:
+        return dict(json.loads(path.read_bytes()))
+    except (FileNotFoundError, TypeError, ValueError):
+        raise DriverError(f"the file {path.name} is missing or damaged in {path.parent}") from None
 
 
 def _read_number(path: Path) -> int | None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -191,6 +192,17 @@ def test_version_that_cannot_be_created_stops_nothing(
     report = machine.wait_for(lambda report: report.failures == 3)
     assert error in str(report.error) and "hunter2" not in str(report.error)
     assert report.endpoints and machine.journal.read() == ["start web m1 1"]
+
+
+def test_deleted_directory_of_one_job_affects_no_other(machine: Machine) -> None:
+    machine.order("crash")
+    machine.wait_for(lambda report: report.failures)
+    (directory,) = (machine.data_dir / "processes").iterdir()
+    shutil.rmtree(directory.rename(machine.data_dir / "deleted"))
+    machine.run("1", job="other")
+    machine.wait_for(lambda report: "is missing or damaged" in str(report.error))
+    machine.order(None)
+    machine.wait_for(lambda report: report.is_gone and report.error is None)
 
 
 def test_data_directory_belongs_to_one_agent_and_one_machine(machine: Machine) -> None:

@@ -1,16 +1,20 @@
-"""The process driver, health checks and the choice of ports."""
+"""The drivers, health checks and the choice of ports."""
 
 from __future__ import annotations
 
+import json
 import socket
 import threading
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from heroctl_cli.cluster.local_cluster import find_free_ports
+from heroctl_core import FileFault
+from heroctl_core.orchestration.containers import ContainerDriver
 from heroctl_core.orchestration.drivers import LOG_LIMIT_BYTES, DriverError, InstanceConfig
 from heroctl_core.orchestration.health import run_check
 from heroctl_core.orchestration.ports import PortPool
@@ -77,6 +81,48 @@ def test_log_of_a_process_keeps_only_its_end(driver: ProcessDriver, tmp_path: Pa
     assert len(logs) <= LOG_LIMIT_BYTES and logs.endswith(b"end\n")
 
 
+def test_damaged_files_of_a_process_are_named(driver: ProcessDriver, tmp_path: Path) -> None:
+    config = start_script(driver, "true")
+    wait(lambda: not driver.list_instances()[0].is_running)
+    for name in ("env", "config"):
+        (tmp_path / config.name / name).write_text("[1]")
+    with pytest.raises(DriverError, match="env is missing or damaged"):
+        driver.start(config)
+    with pytest.raises(FileFault, match="config is damaged"):
+        ProcessDriver(tmp_path)
+
+
+def list_containers(directory: Path, inspect_output: str) -> list[str]:
+    """Return the names that the driver lists if `container inspect` prints `inspect_output`."""
+    (directory / "engine.out").write_text(inspect_output)
+    (engine := directory / "engine").write_text('#!/bin/sh\ncat "$0.out"\n')
+    engine.chmod(0o755)
+    instances = ContainerDriver(str(engine), "m1", directory).list_instances()
+    return [instance.config.name for instance in instances]
+
+
+def test_containers_that_only_carry_the_labels_are_ignored(tmp_path: Path) -> None:
+    """A container that is made from a commit of a job's container inherits its labels."""
+    version = JobVersion(parse_job_spec("web", {"image": "web:1"}), {})
+    config = InstanceConfig("m1", "web", version, "127.0.0.1", {})
+    state = {"Status": "exited", "StartedAt": "2026-01-01T00:00:00Z", "ExitCode": 0, "Pid": 0}
+    labels = {"heroctl.instance": config.serialize()}
+    copy = {"Name": "copy", "State": state, "Config": {"Labels": labels}}
+    others = [copy, {**copy, "Config": {"Labels": {}}}]
+    assert list_containers(tmp_path, json.dumps(others)) == []
+    own = {**copy, "Name": f"/{config.name}"}  # Docker adds the slash.
+    assert list_containers(tmp_path, json.dumps([own, *others])) == [config.name]
+
+
+@pytest.mark.parametrize(
+    ("output", "message"),
+    [("junk", "unexpected output"), ('[{"Name": "heroctl-m1-web"}]', "container heroctl-m1-web")],
+)
+def test_unreadable_engine_output_is_an_error(tmp_path: Path, output: str, message: str) -> None:
+    with pytest.raises(DriverError, match=message):
+        list_containers(tmp_path, output)
+
+
 @pytest.mark.parametrize(
     ("path", "response", "problem"),
     [
@@ -84,6 +130,7 @@ def test_log_of_a_process_keeps_only_its_end(driver: ProcessDriver, tmp_path: Pa
         (None, b"", "connection closed"),
         ("/", b"HTTP/1.1 302 Found\r\n\r\n", None),
         ("/", b"HTTP/1.1 404 Not Found\r\n\r\n", "GET / returned 404"),
+        ("/", b"HTTP/1.1 200 OK\r\nContent-Length: " + b"9" * 30 + b"\r\n\r\nx", None),
         ("/", b"confidential\r\n", "the response is not HTTP"),
     ],
 )
@@ -101,6 +148,19 @@ def test_check_judges_the_response(
     with socket.create_server(("127.0.0.1", 0)) as server:
         threading.Thread(target=respond).start()
         assert run_check(*server.getsockname(), path) == problem
+
+
+def test_check_of_an_endless_response_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("heroctl_core.orchestration.health.CHECK_TIMEOUT_S", 0.1)
+
+    def respond() -> None:
+        with server.accept()[0] as connection, suppress(OSError):
+            while True:
+                connection.sendall(b"HTTP/1.1 100 Continue\r\n\r\n" * 100)
+
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        threading.Thread(target=respond, daemon=True).start()
+        assert run_check(*server.getsockname(), "/") == "no response within 0.1 s"
 
 
 def test_tcp_check_accepts_a_silent_server_until_it_is_gone() -> None:
