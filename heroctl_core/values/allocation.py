@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from ..errors import Invalid
-from .job_spec import RUNTIME_KEYS, JobSpec, parse_job_spec
+from .job_spec import RUNTIME_KEYS, JobSpec, is_job_name, parse_job_spec
 
 ALLOCATIONS_PREFIX: Final = "heroctl/allocations/"  # followed by JOB
 DRAINS_PREFIX: Final = "heroctl/drains/"  # followed by MACHINE
@@ -120,7 +120,7 @@ class Allocation:
                 "target": str() | None as target,
                 "stable": str() | None as stable,
                 "failure": str() | None as failure,
-            }:
+            } if is_job_name(job):
                 parsed = [JobVersion.from_json(job, version) for version in stored.values()]
                 versions = {version.digest: version for version in parsed}
                 known = [None, *versions]

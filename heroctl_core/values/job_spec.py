@@ -6,6 +6,7 @@ Error messages never quote the value of a variable or an argument, which may be 
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar
@@ -23,7 +24,12 @@ RUNTIME_KEYS: Final = (
 )
 KEYS: Final = ("run_by", "machines", "replicas", "health", "update", *RUNTIME_KEYS)
 MAX_REPLICAS: Final = 1000
+_NAME_PATTERN: Final = r"[A-Za-z0-9]([A-Za-z0-9._-]{0,61}[A-Za-z0-9])?"
 _MAX_DURATION_S: Final = 86_400
+# With these prefixes, Podman reads an image from the machine's files instead of a registry.
+_LOCAL_TRANSPORTS: Final = (
+    "containers-storage|dir|docker-archive|docker-daemon|oci|oci-archive|ostree|sif|tarball"
+)
 
 _T = TypeVar("_T")
 _Parser = Callable[[str, Any], _T]
@@ -96,6 +102,11 @@ def is_run_by_heroctl(spec: Mapping[str, Any]) -> bool:
     return spec.get("run_by") == "heroctl"
 
 
+def is_job_name(name: str) -> bool:
+    """Return whether a job with `run_by: heroctl` may have this name."""
+    return re.fullmatch(_NAME_PATTERN, name) is not None
+
+
 def parse_job_spec(name: str, document: object) -> JobSpec:
     """Check the spec of the job `name`, and fill in the defaults.
 
@@ -163,7 +174,7 @@ def _check_combinations(spec: JobSpec) -> None:
     }
     for what, values in unique_values.items():
         if len(set(values)) < len(values):
-            raise ValueError(f"spec has the {what} {max(values, key=values.count)} twice")
+            raise ValueError(f"spec has the {what} {Counter(values).most_common(1)[0][0]} twice")
 
 
 def _parse_keys(
@@ -223,8 +234,10 @@ def _map_of(parse_key: _Parser[str], parse_value: _Parser[_T]) -> _Parser[Mappin
     return parse
 
 
-_parse_name = _text_matching(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,61}[A-Za-z0-9])?", NAME_RULE)
-_parse_image = _text_matching(r"[A-Za-z0-9][A-Za-z0-9_.:/@-]*", "an image such as shop/web:2.15")
+_parse_name = _text_matching(_NAME_PATTERN, NAME_RULE)
+_parse_image = _text_matching(
+    rf"(?!({_LOCAL_TRANSPORTS}):)[A-Za-z0-9][A-Za-z0-9_.:/@-]*", "an image such as shop/web:2.15"
+)
 _parse_argument = _text_matching(r"[^\0]*", "text without a zero byte")
 _parse_line = _text_matching(r"[^\0\r\n]*", "a single line")
 _parse_variable = _text_matching(r"[A-Za-z_][A-Za-z0-9_]*", "a variable name such as DB_HOST")

@@ -68,7 +68,7 @@ class JobStatus:
                 "version": str() | None as version,
                 "message": str(message),
                 "machines": dict(machines),
-            }:
+            } if type(desired) is type(running) is int:  # The pattern also matches booleans.
                 return cls(state, revision, desired, running, version, message, machines)
         return None
 

@@ -8,8 +8,9 @@ import pytest
 
 from heroctl_core import Invalid
 from heroctl_core.orchestration.report import Endpoint, MachineReport, ReplicaReport
-from heroctl_core.values.allocation import JobVersion
+from heroctl_core.values.allocation import Allocation, JobVersion
 from heroctl_core.values.job_spec import parse_job_spec
+from heroctl_core.values.job_status import JobStatus
 
 SPEC = {"run_by": "heroctl", "image": "web:1", "ports": {"http": 80}}
 
@@ -29,6 +30,8 @@ SPEC = {"run_by": "heroctl", "image": "web:1", "ports": {"http": 80}}
         ({"machines": ["a"], "volumes": [{"name": "data", "path": "/data:z"}]}, "absolute path"),
         ({"secret_files": {"/run/../key": "key"}}, "absolute path"),
         ({"image": "--privileged"}, "spec.image must be"),
+        ({"image": "dir:/etc"}, "spec.image must be"),
+        ({"image": "oci-archive:other.tar"}, "spec.image must be"),
         ({"env": {"PORT": 80}}, "put it in quotes"),
         ({"env": {"KEY": "hunter2\n"}}, "spec.env.KEY must be a single line"),
         ({"env": {"KEY": ""}, "secrets": {"KEY": "key"}}, "variable KEY twice"),
@@ -54,6 +57,17 @@ def test_process_job_is_refused_what_only_a_container_has(keys: dict[str, Any]) 
 def test_version_digest_is_stable_across_releases() -> None:
     """A different digest would restart every job on an upgrade."""
     assert JobVersion(parse_job_spec("web", SPEC), {}).digest == "394f064e42b1"
+
+
+def test_allocation_needs_a_valid_job_name() -> None:
+    """An agent uses the name for a file."""
+    with pytest.raises(Invalid, match="malformed"):
+        Allocation.from_json("a/b", Allocation(1, {"m1": None}).to_json())
+
+
+def test_status_with_a_boolean_count_is_not_the_schedulers() -> None:
+    """A sample with the value True would make Prometheus reject all metrics."""
+    assert JobStatus.from_json(JobStatus("stable", 1, True, 1).to_json()) is None
 
 
 def test_report_drops_malformed_parts() -> None:
