@@ -54,6 +54,8 @@ def write_ingress(
         listeners = Listeners(bind, http_port, https_port)
     except Invalid as error:
         raise UsageError(f"--bind {error.message}") from None
+    if not file.name:
+        raise UsageError("FILE is empty", hint="name the file that the proxy includes")
     if http_port == https_port:
         raise UsageError("--http-port and --https-port must differ")
     try:

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 from heroctl_core import IngressRoute, Node
 
 from ..toolkit.jobs import Allocation
+from .addresses import is_ip_address
 from .report import MachineReport
 
 
@@ -35,6 +36,9 @@ class RouteEntry:
     tls: bool
     seen_in: History
 
+    def __post_init__(self) -> None:
+        _check_types((self.host, self.path, self.job, self.port), (str, str, str, int))
+
 
 @dataclass(frozen=True, slots=True)
 class MachineEntry:
@@ -44,6 +48,17 @@ class MachineEntry:
     endpoints: tuple[tuple[str, int, int], ...]
     is_lost: bool
     seen_in: History
+
+    def __post_init__(self) -> None:
+        if not is_ip_address(str(self.address)):
+            raise ValueError("a machine's address is not an IP address")
+        for endpoint in self.endpoints:
+            _check_types(endpoint, (str, int, int))
+
+
+def _check_types(values: tuple[object, ...], types: tuple[type, ...]) -> None:
+    if tuple(map(type, values)) != types:
+        raise TypeError("an entry of the routing table has a field of the wrong type")
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +93,7 @@ class RoutingTable:
 
     @classmethod
     def from_json(cls, document: Any) -> RoutingTable:
-        """Parse the result of `to_json`, or raise AttributeError, KeyError or TypeError."""
+        """Parse the result of `to_json`, or raise an error that depends on the damage."""
         routes = {
             name: RouteEntry(**{**route, "seen_in": History(*route["seen_in"])})
             for name, route in document["routes"].items()

@@ -27,3 +27,8 @@ def test_invalid_option_writes_nothing(
     done = cli("ingress", "write", "nginx", tmp_path / "routes", "--once", *option)
     assert (done.code, option[0] in done.err) == (2, True)
     assert not (tmp_path / "routes").exists()
+
+
+def test_empty_file_name_is_a_usage_error(cli: Any, served: ServedNode) -> None:
+    done = cli("ingress", "write", "nginx", "", "--once")
+    assert (done.code, "FILE is empty" in done.err) == (2, True)

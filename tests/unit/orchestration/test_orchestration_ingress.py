@@ -154,6 +154,17 @@ def test_reload_runs_after_a_change_and_until_it_succeeds(setup: Setup) -> None:
     assert runs.read_text() == "\n\n"
 
 
+@pytest.mark.parametrize(
+    ("good", "bad"), [('"shop.test"', "1"), ("127.0.0.1", "a; b"), (", 3001", "")]
+)
+def test_table_with_a_damaged_field_is_refused(setup: Setup, good: str, bad: str) -> None:
+    setup.update()
+    table = setup.directory / "routes.conf.json"
+    table.write_text(table.read_text().replace(good, bad))
+    with pytest.raises(Damaged, match="not a saved routing table"):
+        setup.open_writer()
+
+
 def test_damaged_table_is_refused(setup: Setup) -> None:
     (setup.directory / "routes.conf.json").write_text('{"routes": {"a": 1}}')
     with pytest.raises(Damaged, match="not a saved routing table"):
