@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from heroctl_core import Client
 
 _POLL_S: Final = 0.2
+_MAX_TIMEOUT_S: Final = 30 * 86_400
 
 
 @click.command(
@@ -81,7 +82,7 @@ def _print_status(name: str, status: JobStatus) -> None:
 @add_name_argument("job")
 @click.option(
     "--timeout",
-    type=click.IntRange(1),
+    type=click.IntRange(1, _MAX_TIMEOUT_S),
     default=600,
     show_default=True,
     metavar="SECONDS",

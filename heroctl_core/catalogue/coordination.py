@@ -347,6 +347,8 @@ class CoordinationMixin:
         from .values import check_new_name
 
         check_new_name("controller", name)
+        if not isinstance(elect, bool):
+            raise UsageError(f"elect of controller {name} must be True or False")
         spec = ControllerSpec(name, reconcile, keys, watch, resync_s, workers)
         if self._is_closing:
             raise UsageError(f"controller {name} cannot be started: this control plane is closed")

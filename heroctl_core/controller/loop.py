@@ -38,7 +38,7 @@ class ControllerSpec:
     workers: int
 
     def __post_init__(self) -> None:
-        if not isinstance(self.watch, Mapping):
+        if not isinstance(self.watch, Mapping) or not all(isinstance(p, str) for p in self.watch):
             raise UsageError(f"watch is {quote(self.watch)}, not a map of prefixes to functions")
         functions = {f"watch[{quote(prefix)}]": value for prefix, value in self.watch.items()}
         for label, value in {"reconcile": self.reconcile, "keys": self.keys, **functions}.items():

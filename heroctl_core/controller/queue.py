@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import heapq
 import math
+import sys
 import threading
 from itertools import count
 from time import monotonic
@@ -33,7 +34,7 @@ class WorkQueue:
 
     def add(self, key: str, after_s: float = 0.0) -> None:
         """Make `key` due in `after_s` seconds, unless it is already due earlier."""
-        due_s = monotonic() + after_s
+        due_s = monotonic() + min(after_s, sys.float_info.max)
         with self._changed:
             if due_s < self._due_s.get(key, math.inf):
                 self._due_s[key] = due_s

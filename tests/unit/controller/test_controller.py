@@ -49,6 +49,13 @@ def get_name(change: Change) -> list[str]:
     return [change.name]
 
 
+def test_queue_accepts_a_delay_beyond_the_range_of_floats() -> None:
+    queue = WorkQueue()
+    queue.add("a", 10**400)
+    queue.add("b")
+    assert queue.take() == "b"
+
+
 def test_queue_holds_a_key_once_and_gives_it_to_one_worker() -> None:
     queue = WorkQueue()
     queue.add("a", NEVER_S)
@@ -212,6 +219,7 @@ def test_report_writes_only_a_different_or_restored_status(tmp_path: Path, kind:
     [
         *({"name": ""}, {"reconcile": None}, {"keys": ["a"]}, {"watch": ["jobs/"]}),
         *({"watch": {"jobs/": None}}, {"resync_s": 0}, {"workers": 0}),
+        *({"watch": {1: list}}, {"elect": "no"}),
     ],
     ids=str,
 )
