@@ -8,12 +8,12 @@ from collections.abc import Iterator
 from dataclasses import replace
 from itertools import islice
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import click
 from click.core import ParameterSource
 
-from heroctl_core import build_path
+from heroctl_core import Client, build_path
 from heroctl_core.base.clock import SystemClock, rfc3339
 from heroctl_core.base.formatting import format_age
 from heroctl_core.base.json_text import HIDDEN
@@ -21,15 +21,17 @@ from heroctl_core.base.redaction import redact
 from heroctl_core.base.schedule import Schedule
 from heroctl_core.config.keys import build_json_schema
 from heroctl_core.config.load import LoadedConfig, load_with_origins
-from heroctl_core.config.model import DEFAULT_CONFIG_FILE
+from heroctl_core.config.model import DEFAULT_CONFIG_FILE, SHARED_BLOCKS
 from heroctl_core.config.shared import extract_shared_config, serialize_blocks
 from heroctl_core.config.values import flatten_config, to_json_tree, to_json_value
 from heroctl_core.crypto.keys import load_key_file
-from heroctl_core.errors import UsageError
+from heroctl_core.errors import ArchiveError, NotFound, Unreachable, UsageError
 from heroctl_core.node.keys import read_credentials
 
 from ..cluster import connection, local
 from ..terminal import output
+
+_SHARED_CONFIG_PATH: Final = build_path("cluster", "config")
 
 config_option = click.option(
     "--config",
@@ -92,8 +94,11 @@ def _show_config(context: click.Context, path: Path, *, origin: bool, shared: bo
     if shared:
         if origin:
             raise UsageError("--origin and --shared cannot be used together")
-        result = _request_shared_config(context, path, "GET")
-        output.print_result(result)
+        with _connect_to_local_node(context, path) as client:
+            result = _request_shared_config(client, "GET")
+        # The text form leaves out the members, so that `config share` accepts it.
+        blocks = {name: result[name] for name in SHARED_BLOCKS}
+        output.print_result(result, text=lambda: output.print_result(blocks))
         return
     loaded = _load_effective_config(path)
     if origin:
@@ -125,7 +130,7 @@ def _load_effective_config(path: Path) -> LoadedConfig:
 @click.command(
     "share",
     help="Replace the backup and alerts blocks of all nodes with those in FILE. Run it on a node "
-    "of the cluster.",
+    "of the cluster. FILE must name every setting that config show --shared prints.",
 )
 @click.argument("file", type=click.Path(path_type=Path))
 @config_option
@@ -136,24 +141,47 @@ def _share_config(context: click.Context, file: Path, path: Path) -> None:
     blocks = serialize_blocks(extract_shared_config(loaded.config, str(file)), with_secrets=True)
     for warning in loaded.warnings:
         output.warn(warning)
-    result = _request_shared_config(context, path, "PUT", blocks)
+    with _connect_to_local_node(context, path) as client:
+        if omitted := [key for key in _fetch_shared_keys(client) if key not in loaded.named_keys]:
+            raise UsageError(
+                f"{file} replaces the whole shared configuration, but omits {', '.join(omitted)}",
+                hint="start from the output of heroctl config show --shared; to remove a setting, "
+                "give its default, such as false, [] or null",
+            )
+        result = _request_shared_config(client, "PUT", blocks)
     members = ", ".join(result["members"]) or "this node"
     output.print_result(result, text=lambda: output.print_line(f"shared {file} with {members}"))
 
 
-def _request_shared_config(
-    context: click.Context, path: Path, method: str, body: dict[str, Any] | None = None
-) -> dict[str, Any]:
-    """Send a request over the local node's Unix socket, and print the node's warnings."""
-    if context.get_parameter_source("path") is ParameterSource.COMMANDLINE:
+def _connect_to_local_node(context: click.Context, path: Path) -> Client:
+    """Connect to the Unix socket of the local node, which alone serves the shared configuration."""
+    try:
+        if context.get_parameter_source("path") is not ParameterSource.COMMANDLINE:
+            return connection.connect_to_local_node()
         socket = load_with_origins(path).config.socket_path()
-        client = connection.connect_to_first_reachable([f"unix:{socket}"])
-    else:
-        client = connection.connect_to_local_node()
-    with client:
-        result: dict[str, Any] = client.request(
-            method, build_path("cluster", "config"), body=body
-        ).body
+        return connection.connect_to_first_reachable([f"unix:{socket}"])
+    except Unreachable as error:
+        error.hint = (
+            "this command works only on the machine of a running node; "
+            "select its server.yaml with --config FILE or HEROCTL_CONFIG"
+        )
+        raise
+
+
+def _fetch_shared_keys(client: Client) -> list[str]:
+    """Return the keys that the present shared configuration sets."""
+    try:
+        shared = client.request("GET", _SHARED_CONFIG_PATH).body
+    except (NotFound, ArchiveError):  # One that the node cannot decrypt is not in effect.
+        return []
+    return [f"backup.{key}" for key in shared["backup"]] + (["alerts"] if shared["alerts"] else [])
+
+
+def _request_shared_config(
+    client: Client, method: str, body: dict[str, Any] | None = None
+) -> dict[str, Any]:
+    """Read or replace the shared configuration, and print the node's warnings."""
+    result: dict[str, Any] = client.request(method, _SHARED_CONFIG_PATH, body=body).body
     for warning in result.pop("warnings"):
         output.warn(warning)
     return result

@@ -42,6 +42,8 @@ class LoadedConfig:
     # Maps a key such as raft.listen to file:line, preceded by any environment variables that it
     # uses. A key that is absent has its default.
     origins: Mapping[str, str]
+    # The blocks that the file names and their direct keys, including empty and null ones.
+    named_keys: frozenset[str] = frozenset()
 
 
 def load(path: str | os.PathLike[str]) -> model.Config:
@@ -109,7 +111,16 @@ def load_with_origins(path: str | os.PathLike[str], *, is_shared: bool = False) 
         *_warn_if_api_defaults_to_loopback(document, config),
         *_collect_config_warnings(config, is_shared=is_shared),
     ]
-    return LoadedConfig(config, tuple(warnings), origins)
+    return LoadedConfig(config, tuple(warnings), origins, _list_named_keys(document))
+
+
+def _list_named_keys(document: ParsedDocument) -> frozenset[str]:
+    assert isinstance(document.value, dict)
+    keys = set(document.value)
+    for block, content in document.value.items():
+        if isinstance(content, dict):
+            keys.update(f"{block}.{key}" for key in content)
+    return frozenset(keys)
 
 
 def _parse_single_document(text: str, name: str) -> ParsedDocument:

@@ -195,6 +195,36 @@ def test_file_that_cannot_be_shared_is_refused(
     assert message in capfd.readouterr().err
 
 
+def test_file_that_omits_a_shared_setting_is_refused(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    site, file = Site(tmp_path / "site"), tmp_path / "shared.yaml"
+    with site.open() as plane:
+        before = plane.shared_config.share(site.back_up_to("far") | {"alerts": [HOOK]})
+        file.write_text('backup: {schedule: "0 4 * * *"}')
+        assert site.run("config", "share", file) == 2
+        assert "omits backup.enabled, backup.storage, alerts" in capfd.readouterr().err
+        assert plane.shared_config.get() == before
+        file.write_text("backup: {enabled: false, storage: []}\nalerts: []")
+        assert site.run("config", "share", file) == 0
+        assert plane.shared_config.get() == SharedConfig(members=before.members)
+
+
+def test_shown_configuration_can_be_edited_and_shared(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    site, file = Site(tmp_path / "site"), tmp_path / "shared.yaml"
+    with site.open() as plane:
+        plane.shared_config.share(site.back_up_to("far", schedule="0 4 * * *"))
+        assert site.run("config", "show", "--shared") == 0
+        file.write_text(capfd.readouterr().out.replace("0 4 * * *", "0 5 * * *"))
+        assert site.run("config", "share", file) == 0
+        assert plane.config.backup.schedule == "0 5 * * *"
+        assert list_destinations(plane.config) == ["far"]
+    assert site.run("config", "share", file, "--config", site.file) == 3
+    assert "works only on the machine of a running node" in capfd.readouterr().err
+
+
 def test_restores_keep_the_present_configuration(tmp_path: Path) -> None:
     site, archive = Site(tmp_path / "site"), tmp_path / "old.tar.gz"
     with site.open() as plane:
@@ -272,6 +302,9 @@ def test_production_archive_in_staging_never_reaches_its_bucket(
             plane.lifecycle.resume(others_destroyed=True)
             assert plane.config == plane.local_config
             assert reason in find_warnings(plane)[0]
+            replacement = site.folder / "shared.yaml"
+            replacement.write_text("backup: {retention_days: 9}")
+            assert site.run("config", "share", replacement) == 0
     assert bucket.requests == []
 
 
