@@ -39,7 +39,13 @@ def read_backup_key(file: str) -> BackupKey:
     if not sys.stdin.isatty():
         return parse_key(sys.stdin.buffer.read(limits.KEY_FILE_BYTES), "stdin")
     entered = output.run_prompt(lambda: click.prompt("backup key", hide_input=True, err=True))
-    return parse_key(str(entered).encode(), "you typed")
+    try:
+        return parse_key(str(entered).encode(), "you typed")
+    except NoKey as error:
+        raise NoKey(
+            "the text that you entered is not a backup key",
+            hint="paste the last line of the recovery kit, or the content of the key file",
+        ) from error
 
 
 def format_kit(key: BackupKey, config: Config) -> bytes:

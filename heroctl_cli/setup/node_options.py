@@ -108,10 +108,14 @@ class NodeOptions:
             )
 
     def list_start_steps(self) -> list[str]:
-        """Return the step that starts the server, unless --start takes care of it."""
+        """Return the steps that start the server and direct later commands to it."""
         if self.is_service:
             return [] if self.start else [f"start the server: sudo {' '.join(_START_UNIT)}"]
-        return [f"start the server: heroctl server --config {shell_quote(self.files.config_file)}"]
+        file = shell_quote(self.files.config_file)
+        steps = [f"start the server: heroctl server --config {file}"]
+        if self.files.config_file != model.DEFAULT_CONFIG_FILE:
+            steps.append(f"select this node for other commands: export HEROCTL_CONFIG={file}")
+        return steps
 
     def print_result(
         self, summary: str, config: model.Config, steps: list[str], **more: str

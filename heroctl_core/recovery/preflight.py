@@ -223,7 +223,10 @@ def _build_hint_for_running_quorum(options: RestoreOptions, stop: str) -> str:
     if options.undo:
         return f"no option overrides a running quorum; stop the nodes first: {stop}"
     instead = " instead of --force-bootstrap" if options.force_bootstrap else ""
-    return f"use --online{instead} on one of these nodes, or stop them all first: {stop}"
+    return (
+        f"use heroctl snapshot restore --online{instead} on one of these nodes, "
+        f"or stop them all first: {stop}"
+    )
 
 
 def _refuse_undo_after_peers_joined(

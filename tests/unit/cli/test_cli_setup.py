@@ -18,12 +18,14 @@ import pytest
 
 from heroctl_cli.cluster.local import resolve_local_machine
 from heroctl_cli.main import run
+from heroctl_cli.setup.keys import read_backup_key
 from heroctl_core import ControlPlane, outline
 from heroctl_core.backup.names import build_archive_name
 from heroctl_core.base.files import write_atomic
 from heroctl_core.config.destinations import format_destination, parse_destination
 from heroctl_core.config.model import Config, Storage
 from heroctl_core.crypto.keys import generate_key_file, load_key_file
+from heroctl_core.errors import NoKey
 from heroctl_core.node.offline import DataDirStage, classify_data_dir
 from tests.harness.polling import wait
 from tests.harness.s3_server import S3Server, s3_server
@@ -414,6 +416,21 @@ def test_kit_given_instead_of_its_path_exits_with_8(cli: Cli, machine: Machine) 
     assert done.code == 8 and "give the path" in done.err and "hunter2" not in done.err, done.err
 
 
+def test_next_steps_select_a_node_with_its_own_config_file(cli: Cli, machine: Machine) -> None:
+    done = cli(*build_init_command(machine))
+    assert done.out.index(f"export HEROCTL_CONFIG={machine.config_file}") < done.out.index(
+        "confirm"
+    )
+
+
+def test_mistyped_key_is_not_called_a_file(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sys.stdin.isatty", lambda: True)
+    monkeypatch.setattr("click.prompt", lambda *_, **__: "nonsense")
+    with pytest.raises(NoKey, match="the text that you entered is not a backup key") as caught:
+        read_backup_key("-")
+    assert "last line of the recovery kit" in caught.value.hint
+
+
 def test_kit_can_be_written_again(
     cli: Cli, lost: Origin, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -451,6 +468,7 @@ class TestBesideRunningCluster:
     def test_recover_exits_with_9(self, cli: Cli, machine: Machine, live: Origin) -> None:
         done = cli(*live.build_recover_command(machine))
         assert done.code == 9 and "running with a quorum" in done.err
+        assert "use heroctl snapshot restore --online" in done.err
         assert read_files(machine.directory) == {}
 
     def test_rehearsal_has_no_peers_and_no_destinations(
