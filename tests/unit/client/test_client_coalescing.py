@@ -378,6 +378,18 @@ def test_submitted_write_that_times_out_in_the_queue_is_not_sent(driver: Driver)
     assert (type(get_result(future)), driver.relay.singles) == (NotApplied, [])
 
 
+@pytest.mark.parametrize("driver", [Client], indirect=True)
+def test_writes_submitted_at_different_times_share_a_batch(driver: Driver) -> None:
+    """Otherwise the queue would keep growing whenever the node responds slowly."""
+    cp = driver.client.within(60)
+    with cp, cp._get_pipeline()._lock:
+        for name in "abc":
+            cp.submit(cp.jobs.put_command(name, {}))
+        for position, write in enumerate(cp._get_pipeline()._lanes[60].queued):
+            write.tries.until_s += 10 * position
+    assert list(map(len, driver.relay.batches)) == [3]
+
+
 def test_released_connection_slot_goes_to_the_thread_that_waits() -> None:
     slots = RequestSlots(1)
     slots.acquire(0)
