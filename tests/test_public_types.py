@@ -259,6 +259,7 @@ def test_every_call_of_a_cluster_has_one_precise_result_type(
     assert len(shared_calls) > 100
     # The bound of a decorator's type variable says what it accepts, not what it returns.
     results = [re.sub(r"def \[.*\]", "", revealed) for revealed in types]
+    results = [re.sub(r"[\w.]+\.Applied \| [\w.]+\.Rejected", "Outcome", r) for r in results]
     imprecise = {
         call: result
         for call, result in zip(shared_calls, results, strict=True)
