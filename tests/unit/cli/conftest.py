@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import logging
 import os
+import signal
 import sys
 from base64 import b64encode
 from collections.abc import Callable, Iterator
@@ -41,8 +42,9 @@ def no_environment(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
 
 
 @contextmanager
-def restore_logging() -> Iterator[None]:
-    """Undo the log setup of a service such as `heroctl agent`, which would outlast the command."""
+def restore_process_settings() -> Iterator[None]:
+    """Undo the logging and signal setup of a service such as `heroctl agent` after it ends."""
+    signals = {n: signal.getsignal(n) for n in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)}
     root, ours = logging.getLogger(), logging.getLogger("heroctl")
     handlers, root_level, our_level = root.handlers.copy(), root.level, ours.level
     try:
@@ -51,6 +53,9 @@ def restore_logging() -> Iterator[None]:
         root.handlers[:] = handlers
         root.setLevel(root_level)
         ours.setLevel(our_level)
+        for number, handler in signals.items():
+            if signal.getsignal(number) is not handler:  # Only the main thread may set one.
+                signal.signal(number, handler)
 
 
 @pytest.fixture
@@ -61,7 +66,7 @@ def cli(capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> C
         content = stdin.encode() if isinstance(stdin, str) else stdin
         monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(content), "utf-8"))
         capfd.readouterr()
-        with restore_logging():
+        with restore_process_settings():
             code = run([str(word) for word in words])
         captured = capfd.readouterr()
         return Done(code, captured.out, captured.err)
