@@ -171,6 +171,13 @@ def validate_section_names(without: object) -> tuple[str, ...]:
     raise UsageError(f"without is {quote(without)}, not a list of section names")
 
 
+def validate_not_ours(addresses: object) -> tuple[str, ...]:
+    """Return the addresses that a restore need not ask, or raise UsageError."""
+    if not isinstance(addresses, list | tuple) or not all(isinstance(a, str) for a in addresses):
+        raise UsageError("not_ours must be a list of addresses, such as ['10.0.0.1:7101']")
+    return tuple(addresses)
+
+
 def parse_path_argument(name: str, value: object) -> Path:
     """Convert the argument `name` to a path, raising UsageError if it is likely a mistake.
 

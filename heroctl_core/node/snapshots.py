@@ -16,10 +16,14 @@ from ..backup.save import SnapshotSaver as Saving
 from ..base.file_objects import check_binary_file, copy_to_temporary_file
 from ..base.service import Service
 from ..catalogue.access_control.authorization import OPERATOR, Actor, check_permission
-from ..catalogue.values import parse_path_argument, validate_confirm_cluster, validate_section_names
+from ..catalogue.values import (
+    parse_path_argument,
+    validate_confirm_cluster,
+    validate_not_ours,
+    validate_section_names,
+)
 from ..config.model import Config
 from ..crypto.keys import load_key_file
-from ..errors import UsageError
 from .lifecycle import DryRunResult, Lifecycle
 from .opening import MemberArguments, resolve_config
 
@@ -125,7 +129,7 @@ class Snapshots(Service):
             paused=paused,
             by=actor.name,
             without=validate_section_names(without),
-            not_ours=_validate_addresses(not_ours),
+            not_ours=validate_not_ours(not_ours),
         )
         with _as_archive_path(source, self._spool_dir) as archive:
             if force_bootstrap:
@@ -211,7 +215,7 @@ def restore(
         in_service=True,
         rehearsal=rehearsal,
         without=validate_section_names(without),
-        not_ours=_validate_addresses(not_ours),
+        not_ours=validate_not_ours(not_ours),
     )
     cluster, keys, clock = resolved_config.cluster.name, local.load_all_keys(), SystemClock()
     with (
@@ -224,12 +228,6 @@ def restore(
         ) as opened,
     ):
         return opened.execute()
-
-
-def _validate_addresses(addresses: Sequence[str]) -> tuple[str, ...]:
-    if not isinstance(addresses, list | tuple) or not all(isinstance(a, str) for a in addresses):
-        raise UsageError("not_ours must be a list of addresses, such as ['10.0.0.1:7101']")
-    return tuple(addresses)
 
 
 def _as_archive_path(

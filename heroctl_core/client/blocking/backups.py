@@ -19,6 +19,7 @@ from ...catalogue.backup_records import Archive, Pruned, RestoreTest, RetentionH
 from ...catalogue.values import (
     parse_path_argument,
     validate_confirm_cluster,
+    validate_not_ours,
     validate_section_names,
 )
 from ...errors import NotAnArchive, UsageError
@@ -63,6 +64,7 @@ class Snapshots(RemoteService):
         paused: bool = False,
         without: Sequence[str] = (),
         force_bootstrap: bool = False,
+        not_ours: Sequence[str] = (),
     ) -> RemoteRestoreReport:
         """Upload an archive, and replace the state of the running cluster with it.
 
@@ -77,6 +79,8 @@ class Snapshots(RemoteService):
             "paused": paused,
             "without": ",".join(validate_section_names(without)) or None,
         }
+        if force_bootstrap:  # Only a forced bootstrap asks the other members.
+            query["not_ours"] = ",".join(validate_not_ours(not_ours)) or None
         route = "/v1/restore" if force_bootstrap else "/v1/snapshot"
         with (
             copy_to_temporary_file(source)
