@@ -7,6 +7,7 @@ import inspect
 import io
 import json
 import os
+import re
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
@@ -339,7 +340,7 @@ NODE_ONLY: Final = {
     "backups": "acknowledgements change change_archive put_run record records run_created_at "
     "unreadable",
     "continuous_backup": "locate",
-    "jobs": "revert_command status_command",
+    "jobs": "list_managed list_managed_statuses revert_command status_command",
     "locks": "drop_command",
     "metrics": "append_command delete_command expire",
     "members": "confirm_upgrade",
@@ -597,7 +598,9 @@ def test_reprs_identify_the_object_and_hide_secrets(planes: dict[str, Any]) -> N
 def test_every_service_names_its_node_or_client(planes: dict[str, Any]) -> None:
     client, member = planes["client"], planes["member"]
     for plane in (member, client, AsyncClient(member.config.api.listen)):
-        parts = [getattr(plane, name) for name in dir(plane) if name[0] != "_" and name != "config"]
+        parts = [
+            getattr(plane, name) for name in dir(plane) if not re.match("_|(local_)?config$", name)
+        ]
         services = [part for part in parts if type(part).__module__.startswith("heroctl_core")]
         assert plane.metrics in services
         for service in (*services, plane.acl.tokens):

@@ -28,7 +28,7 @@ OVERDUE = Alert("backup_overdue", "", Severity.CRITICAL, "no snapshot\nfor 49 ho
 
 @pytest.fixture
 def populated(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> ServedNode:
-    """Return a node with backups, restore tests, a task, certificates and an undelivered alert."""
+    """Return a node with backups, restore tests, a task, a job, certificates and an alert."""
     backups, node = served.node.backups, served.node
     for number, state in enumerate((CopyState.OK, CopyState.OK, CopyState.MISSING), 1):
         copies = {"near": Copy(CopyState.OK, number * 1000 + 5), "far": Copy(state, number * 1000)}
@@ -46,6 +46,7 @@ def populated(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> ServedNode
         backups.change(TEST_PREFIX + test.name, lambda _, test=test: test)
     task = TaskRecord("0 3 * * *", "UTC", settled_ms=0, noted_ms=0)
     node.submit(PutTask("mails", task.to_bytes())).result()
+    node.jobs.put("web", {"run_by": "heroctl", "image": "web:1", "replicas": 1})
     status: Callable[[], Status] = node.status
     monkeypatch.setattr(
         node,

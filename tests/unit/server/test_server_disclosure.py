@@ -47,6 +47,12 @@ def grant(served: ServedNode, *rules: str, name: str = "bot", **options: Any) ->
     return text, acl.authenticate(text)
 
 
+def list_subjects(alert: str) -> list[str]:
+    if alert in ABOUT_MEMBERS:
+        return ["node-1"]
+    return ["ledger", "shop"] if alert.startswith("job_") else ["payroll", "payroll-2", "shop"]
+
+
 @pytest.fixture
 def troubled(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> ServedNode:
     """Return a node with every alert and warning. Each private word contains "payroll"."""
@@ -55,9 +61,7 @@ def troubled(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> ServedNode:
             subject, AlertProblem(f"{subject} failed", f"{subject} error"), has_unit=True
         )
         for rule in RULES
-        for subject in (
-            ["node-1"] if rule.name in ABOUT_MEMBERS else ["payroll", "payroll-2", "shop"]
-        )
+        for subject in list_subjects(rule.name)
     )
     served.node.alerts._last_evaluation = Evaluation(1, alerts, "", None)
     status = served.node.status()
@@ -72,6 +76,16 @@ def troubled(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> ServedNode:
     )
     monkeypatch.setattr(served.node, "status", lambda: status)
     return served
+
+
+@pytest.mark.parametrize(("jobs", "is_visible"), [("*", True), ("shop", False)])
+def test_job_alerts_need_permission_on_the_job(
+    troubled: ServedNode, jobs: str, is_visible: bool
+) -> None:
+    token, _ = grant(troubled, f"read job {jobs}")
+    status = json.dumps(troubled.client(token).get("/v1/status").body)
+    assert "shop failed" in status
+    assert ("ledger" in status) is is_visible
 
 
 @pytest.mark.parametrize("path", ["/v1/status", "/v1/cluster/members"])

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from test_server_api import raw
 
-from heroctl_core.errors import CommandRejected, UsageError
+from heroctl_core.errors import CommandRejected, ConfigError, UsageError
 from heroctl_core.recovery.target import FILE_KEY_HEADER
 from heroctl_core.server import schemas
 from heroctl_core.server.route import Route
@@ -63,6 +63,11 @@ def test_wrong_type_anywhere_in_a_body_is_refused(seeded: ServedNode, route: Rou
                 answer = client.request(route.method, example_path(route), body=body).body
             except CommandRejected as error:
                 reason, detail = error.reason, error.message
+            except ConfigError as error:
+                # These are blocks of server.yaml, whose errors quote every value but a secret.
+                assert route.path == "/v1/cluster/config" and error.http_status < 500
+                assert str(path[0]) in error.message
+                continue
             else:  # These routes report each operation separately.
                 assert route.path in ("/v1/check", "/v1/read", "/v1/batch"), (path, wrong)
                 [problem] = answer["refused" if "refused" in answer else "items"]
