@@ -141,7 +141,10 @@ class ConsoleApplication:
         if url.path == "/changes":
             events = {"Content-Type": "text/event-stream", "X-Accel-Buffering": "no"}
             return ConsoleResponse(200, self._stream_change_events(query.get("prefix", "")), events)
-        form = dict(parse_qsl(body.decode(errors="replace"))) if method == "POST" else {}
+        try:
+            form = dict(parse_qsl(body.decode(), keep_blank_values=True, errors="strict"))
+        except UnicodeDecodeError:
+            return _build_error_response(400, "The form is not valid UTF-8")
         request = PageRequest(url.path, "/".join(names[1:]), query, form, SystemClock().time_ms())
         route = names[0], len(names) > 1
         if method != "POST":

@@ -53,7 +53,9 @@ class SettingText:
     @classmethod
     def from_form(cls, form: Mapping[str, str]) -> Self:
         """Read the editor's form. A browser submits every line break as CRLF."""
-        return cls(form.get("value", "").replace("\r\n", "\n"), form.get("format") == "json")
+        if "value" not in form or form.get("format", "") not in ("", "text", "json"):
+            raise UsageError("the form needs a value, in the format text or json")
+        return cls(form["value"].replace("\r\n", "\n"), form.get("format") == "json")
 
     def parse(self) -> Any:
         """Return the value, or raise UsageError with the position of a mistake."""

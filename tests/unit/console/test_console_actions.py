@@ -228,3 +228,17 @@ def test_destinations_are_listed_again_only_if_the_report_is_out_of_date(
     for newest, now_ms, count in (("a", 0, 2), ("a", 1000, 2), ("b", 1000, 3), ("b", 400_000, 4)):
         cache.refresh(client, newest, now_ms)
         assert len(calls) == count
+
+
+@pytest.mark.parametrize(
+    "fields", [{}, {"to": ""}, {"value": b"\xff"}, {"value": "a: 1", "format": "yaml"}]
+)
+def test_malformed_form_leaves_the_setting_unchanged(
+    served: ServedNode, browser: ConsoleBrowser, fields: dict[str, Any]
+) -> None:
+    seen = served.node.settings.put("shop/limits", "old").revision
+    form = {"token": browser.get(f"{SETTING}?edit=1").token, "seen": str(seen)}
+    assert browser.post(SETTING, form | fields).status == 400
+    assert served.node.settings.get("shop/limits").value == "old"
+    assert browser.post(SETTING, {**form, "value": ""}).status == 303
+    assert served.node.settings.get("shop/limits").value == ""
