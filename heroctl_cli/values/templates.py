@@ -22,6 +22,7 @@ from .selection import Selector, StoredValue
 
 _TEMPLATE_FILE_NAME: Final = "<template>"  # Jinja2 gives this name to a template's stack frames.
 _NO_DEFAULT: Final = object()
+_QUOTED_LENGTHS: Final = (40, None)  # A node's error quotes the start of a name, or all of it.
 
 
 class _NotReadYet(Exception):
@@ -38,8 +39,10 @@ class ValueTemplate:
     def __init__(self, text: str, file: str) -> None:
         self._text, self._file = text, file
         self.selectors: set[Selector] = set()
+        self._sensitive_texts: set[str] = set()
         environment = ImmutableSandboxedEnvironment(
             undefined=jinja2.StrictUndefined,
+            finalize=_check_printable,
             keep_trailing_newline=True,
             newline_sequence="\r\n" if "\r\n" in text else "\n",
         )
@@ -47,6 +50,10 @@ class ValueTemplate:
             self._template = environment.from_string(text)
         except jinja2.TemplateSyntaxError as error:
             raise ConfigError(f"{file}:{error.lineno}: {error.message}") from None
+        except RecursionError:
+            raise ConfigError(f"{file}: nested too deeply") from None
+        except (SyntaxError, ValueError) as error:  # Python refused the code that Jinja2 generated.
+            raise ConfigError(f"{file}: cannot be compiled: {error.args[0]}") from None
 
     def render(self, read: Callable[[Collection[Selector]], Sequence[StoredValue]]) -> bytes:
         """Render with the values of a single `read`, repeating it until it has selected enough."""
@@ -72,14 +79,21 @@ class ValueTemplate:
             matching = (value for value in values if selector.matches(value.kind, value.name))
             return {v.name.removeprefix(selector.name): _get_template_value(v) for v in matching}
 
+        def note_name(name: str) -> str:
+            # A name that was computed after reading a secret may contain any form of that secret.
+            if name not in self._text and any(value.kind == "secret" for value in values):
+                quoted = (repr(name[:length])[1:-1] for length in _QUOTED_LENGTHS)
+                self._sensitive_texts.update((name, *quoted))
+            return name
+
         def get_one(kind: str, name: str, default: object = _NO_DEFAULT) -> object:
-            value = select(Selector(kind, str(name))).get("", default)
+            value = select(Selector(kind, note_name(str(name)))).get("", default)
             if value is _NO_DEFAULT:
                 raise CommandRejected("not_found", f"{kind} {name} does not exist")
             return value
 
         def get_all(kind: str, prefix: str) -> dict[str, object]:
-            return select(Selector(kind, check_prefix(prefix), is_prefix=True))
+            return select(Selector(kind, check_prefix(note_name(str(prefix))), is_prefix=True))
 
         try:
             return self._template.render(
@@ -111,10 +125,17 @@ class ValueTemplate:
     def _hide_secrets(self, error: HeroctlError, values: Sequence[StoredValue]) -> None:
         """Remove secrets from an error, which quotes one if the template used it in a name."""
         texts = [str(value.value) for value in values if value.kind == "secret"]
-        for text in sorted(texts, key=len, reverse=True):
+        for text in sorted({*texts, *self._sensitive_texts}, key=len, reverse=True):
             if text not in self._text:
                 error.message = error.message.replace(text, HIDDEN)
                 error.hint = error.hint and error.hint.replace(text, HIDDEN)
+
+
+def _check_printable(value: object) -> object:
+    """Refuse to print a function, which is what `value.items` is even if `value` has that key."""
+    if callable(value) and not isinstance(value, jinja2.Undefined):
+        raise ConfigError("this prints a function: call it, or write ['KEY'] to read a key")
+    return value
 
 
 def _get_template_value(value: StoredValue) -> object:

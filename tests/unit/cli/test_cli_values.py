@@ -273,6 +273,13 @@ def test_template_renders_values_as_data(
         ("{{ setting('a/' ~ secret('key')) }}", "does not exist"),
         ("{{ setting('/' ~ secret('key')) }}", 'begins with "/"'),
         ("{{ settings(secret('key')) }}", "does not end in a separator"),
+        ("{{ setting(secret('key') | upper) }}", "setting (hidden) does not exist"),
+        ("{{ setting((secret('key') | upper) * 99) }}", "name '(hidden)' has 891 bytes"),
+        ("{{ setting((secret('key') | upper) * 20 ~ '\\n') }}", "name '(hidden)' has U+000A"),
+        ("{{ {'items': 3}.items }}", "t.j2:1: this prints a function"),
+        ("{{ dict(a=1, a=2) }}", "t.j2: cannot be compiled: keyword argument repeated"),
+        ("{{ 10 ** 5000 }}", "t.j2"),
+        pytest.param("{{" + "(" * 500, "t.j2: nested too deeply", id="deep"),
     ],
 )
 def test_template_error_keeps_the_file(
