@@ -20,6 +20,7 @@ from heroctl_core.toolkit.variables import check_prefix
 
 from ..cluster import connection
 from ..documents.reading import LoadedDocuments, ResourceDocument
+from ..documents.single import preserve_secret_metadata
 from ..importing.compose import convert_compose
 from ..importing.consul import convert_consul
 from ..importing.conversion import Conversion, MalformedInput
@@ -80,6 +81,10 @@ def command(
     count = format_count(len(documents), "document")
     if apply:
         loaded = [ResourceDocument(name, body["kind"], body["name"], body) for body in documents]
+        with connection.connect(addr) as client:
+            for document in loaded:
+                if document.kind == "secret":
+                    preserve_secret_metadata(client, document)
         apply_loaded_documents(addr, LoadedDocuments(loaded, files=1))
     elif path:
         write_atomic(path, "---\n".join(map(dump, documents)).encode(), overwrite=False)

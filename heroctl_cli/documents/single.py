@@ -16,6 +16,7 @@ import click
 from heroctl_core import Client, limits
 from heroctl_core.errors import CommandRejected, UsageError
 from heroctl_core.toolkit.files import check_is_path_not_secret, wrap_os_errors
+from heroctl_core.toolkit.jobs import is_shared_with_job
 from heroctl_core.toolkit.text import shell_quote
 from heroctl_core.toolkit.values import TextParseError, load_json, looks_like_json
 
@@ -188,10 +189,16 @@ def _read_secret_value(file: str) -> bytes:
 def preserve_secret_metadata(client: Client, secret: ResourceDocument) -> None:
     """Copy the existing secret's metadata into the document, so that it is preserved.
 
-    If the caller may not read the metadata, the secret is written without any.
+    The document's own metadata overrides it, except that a job in `jobs` is added to the list. If
+    the caller may not read the metadata, the secret is written with only the document's.
     """
-    if metadata := _fetch_secret_metadata(client, secret.name):
-        secret.body["metadata"] = metadata
+    existing = _fetch_secret_metadata(client, secret.name)
+    added = secret.body.get("metadata", {})
+    if existing.get("jobs") and (job := added.get("jobs")):
+        is_listed = is_shared_with_job(existing, job)
+        added = added | {"jobs": existing["jobs"] if is_listed else f"{existing['jobs']},{job}"}
+    if existing:
+        secret.body["metadata"] = existing | added
 
 
 def describe_dropped_jobs(client: Client, secret: ResourceDocument) -> str | None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import re
 import shlex
+from collections import Counter
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -109,11 +110,16 @@ class _ServiceConverter:
             self._conversion.warnings.append(f"{self._subject}: {warning}")
         if words:
             self._spec["command"] = [word.replace("$$", "$") for word in words]
+        elif command is not None:
+            self._omit("the empty command", "the job runs the default command of its image")
 
     def _convert_environment(self) -> None:
         entries, subject = self._service.get("environment"), f"{self._subject}: environment"
         if isinstance(entries, list):
-            parts = (require_text(entry, f"{subject} entry").partition("=") for entry in entries)
+            parts = [require_text(entry, f"{subject} entry").partition("=") for entry in entries]
+            for name, count in Counter(name for name, _, _ in parts).items():
+                if count > 1 and _VARIABLE.fullmatch(name):
+                    self._omit(f"a value of environment {name}", "a later entry sets it again")
             entries = {name: value if equals else None for name, equals, value in parts}
         for number, (name, value) in enumerate(require_mapping(entries, subject).items(), 1):
             if not _VARIABLE.fullmatch(name):

@@ -21,6 +21,8 @@ def convert_consul(documents: Sequence[Any], conversion: Conversion) -> None:
     for number, value in enumerate(entries, 1):
         # Consul's HTTP API returns the same fields with capital letters.
         entry = {k.lower(): v for k, v in require_mapping(value, f"entry {number}").items()}
+        if value and len(entry) != len(value):
+            raise MalformedInput(f"entry {number} has a field twice, in upper and lower case")
         key = require_text(entry.get("key"), f"the key of entry {number}")
         if not key or "value" not in entry:
             raise MalformedInput(f"entry {number} needs a key and a value")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -19,6 +20,7 @@ _DATA_FIELDS: Final = {
     "Secret": {"data": True, "stringData": False},
     "ConfigMap": {"binaryData": True, "data": False},
 }
+_KEY: Final = re.compile(r"[A-Za-z0-9_.-]+")
 
 
 def convert_kubernetes(objects: Sequence[Any], conversion: Conversion, kind: str = "") -> None:
@@ -49,8 +51,17 @@ def _convert_object(kind: str, item: dict[str, Any], conversion: Conversion) -> 
         raise MalformedInput(f"a {kind} has no metadata.name")
     values: dict[str, bytes] = {}
     for field, is_base64 in _DATA_FIELDS[kind].items():
-        for key, value in require_mapping(item.get(field), f"{subject}: {field}").items():
+        entries = require_mapping(item.get(field), f"{subject}: {field}")
+        for number, (key, value) in enumerate(entries.items(), 1):
+            if not _KEY.fullmatch(key):  # With a mistyped separator, the key includes the value.
+                raise MalformedInput(
+                    f"{subject}: key {number} of {field} is invalid; allowed: ASCII letters, "
+                    "digits, '_', '.' and '-', followed by a colon and a space"
+                )
             path = f"{subject}: {field}.{key}"
+            if value is None:
+                advice = "quote a value that begins with # or &"
+                conversion.warnings.append(f"{path} has no value and is stored empty: {advice}")
             if key in values:
                 conversion.omit(subject, f"the other value of {key}, which {field} overrides")
             values[key] = (

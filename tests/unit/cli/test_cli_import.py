@@ -265,6 +265,8 @@ def test_compose_volume_stays_on_the_chosen_machine(cli: Any) -> None:
         ("A=1\nB..C=2\n", '".."'),
         (SECRET_HEAD + f"data: {{a: YQ==, b: {SECRET}}}", "data.b is not valid base64"),
         (SECRET_HEAD + "stringData: {a: 1, a: 2}", "duplicate key"),
+        (SECRET_HEAD + f"stringData: {{a: b, password:{SECRET}}}", "key 2 of stringData"),
+        ('[{"key": "a", "value": "YQ==", "Value": "Yg=="}]', "entry 1 has a field twice"),
         (SECRET_HEAD + f"stringData:\n  a: !{SECRET} x", "tags are not supported"),
         (SECRET_HEAD + "stringData:\n  a: {{ .Values.a }}", "template"),
         (SECRET_HEAD + "stringData: &a {b: *a}", "nested too deeply"),
@@ -305,3 +307,28 @@ def test_other_commands_name_the_format(
 ) -> None:
     done = cli(*command, "-f", "-", stdin=text)
     assert done.code == 2 and message in done.err and SECRET not in done.err
+
+
+def test_importing_again_keeps_the_metadata_of_secrets(cli: Any, served: ServedNode) -> None:
+    secrets = served.node.secrets
+    secrets.put("web/PASS", "old", metadata={"jobs": "worker", "owner": "ops"})
+    assert cli("import", "-", "--prefix", "web/", "--apply", stdin="PASS=new").code == 0
+    assert secrets.get("web/PASS").metadata == {"jobs": "worker", "owner": "ops"}
+    compose = "services: {web: {image: a, environment: {PASS: newer}}}"
+    for _ in range(2):
+        assert cli("import", "-", "--apply", stdin=compose).code == 0
+        assert secrets.get("web/PASS").metadata == {"jobs": "worker,web", "owner": "ops"}
+
+
+@pytest.mark.parametrize(
+    ("text", "warning"),
+    [
+        (SECRET_HEAD + f"stringData:\n  a: #{SECRET}", "stringData.a has no value"),
+        (SECRET_HEAD + f"stringData:\n  a: &{SECRET}", "stringData.a has no value"),
+        ("services: {a: {image: a, environment: [A=1, A=2]}}", "A: a later entry sets it again"),
+        ("services: {a: {image: a, command: []}}", "the empty command"),
+    ],
+)
+def test_lost_value_is_reported(cli: Any, text: str, warning: str) -> None:
+    done = cli("import", "-", stdin=text)
+    assert done.code == 0 and warning in done.err and SECRET not in done.err
