@@ -186,19 +186,22 @@ def _read_secret_value(file: str) -> bytes:
     return value
 
 
-def preserve_secret_metadata(client: Client, secret: ResourceDocument) -> None:
+def preserve_secret_metadata(client: Client, secret: ResourceDocument) -> bool:
     """Copy the existing secret's metadata into the document, so that it is preserved.
 
     The document's own metadata overrides it, except that a job in `jobs` is added to the list. If
-    the caller may not read the metadata, the secret is written with only the document's.
+    the caller may not list secrets, leave the document as it is and return False.
     """
     existing = _fetch_secret_metadata(client, secret.name)
+    if existing is None:
+        return False
     added = secret.body.get("metadata", {})
     if existing.get("jobs") and (job := added.get("jobs")):
         is_listed = is_shared_with_job(existing, job)
         added = added | {"jobs": existing["jobs"] if is_listed else f"{existing['jobs']},{job}"}
     if existing:
         secret.body["metadata"] = existing | added
+    return True
 
 
 def describe_dropped_jobs(client: Client, secret: ResourceDocument) -> str | None:
@@ -206,7 +209,7 @@ def describe_dropped_jobs(client: Client, secret: ResourceDocument) -> str | Non
     metadata = secret.body.get("metadata")
     if isinstance(metadata, dict) and "jobs" in metadata:
         return None
-    if not (jobs := _fetch_secret_metadata(client, secret.name).get("jobs")):
+    if not (jobs := (_fetch_secret_metadata(client, secret.name) or {}).get("jobs")):
         return None
     return (
         f"secret {secret.name} no longer has metadata.jobs (it was {jobs}), so no job gets the new "
@@ -214,8 +217,8 @@ def describe_dropped_jobs(client: Client, secret: ResourceDocument) -> str | Non
     )
 
 
-def _fetch_secret_metadata(client: Client, name: str) -> dict[str, str]:
-    """Return a secret's metadata, which is empty if it is missing or may not be listed."""
+def _fetch_secret_metadata(client: Client, name: str) -> dict[str, str] | None:
+    """Return a secret's metadata (empty if it is missing), or None if listing is denied."""
     query = {"prefix": name, "limit": 1}
     try:
         items = connection.read_with_stale_fallback(
@@ -224,5 +227,5 @@ def _fetch_secret_metadata(client: Client, name: str) -> dict[str, str]:
     except CommandRejected as error:
         if error.reason not in ("denied", "invalid"):  # The put reports an invalid name.
             raise
-        return {}
+        return None if error.reason == "denied" else {}
     return items[0]["metadata"] if items and items[0]["name"] == name else {}

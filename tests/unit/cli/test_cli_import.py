@@ -332,3 +332,12 @@ def test_importing_again_keeps_the_metadata_of_secrets(cli: Any, served: ServedN
 def test_lost_value_is_reported(cli: Any, text: str, warning: str) -> None:
     done = cli("import", "-", stdin=text)
     assert done.code == 0 and warning in done.err and SECRET not in done.err
+
+
+def test_import_warns_if_it_cannot_keep_metadata(
+    cli: Any, served: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    token = served.token({"resource": "secret", "name": "*", "actions": ["write"]})
+    monkeypatch.setenv("HEROCTL_TOKEN", token)
+    done = cli("import", "-", "--apply", "--addr", served.address, stdin="A=1\nB=2")
+    assert done.code == 0 and done.err.count("may not list secrets") == 1
