@@ -74,7 +74,7 @@ def build_action_cell(record: Mapping[str, Any]) -> Cell:
     """Return the cell that describes a record's action, with a link to its object."""
     actions = summarize_operations(record["what"])
     verb, kind, name = (*actions[0].split(" ", 2), "", "")[:3] if actions else ("", "", "")
-    if len(actions) > 1 or verb != "put" or kind not in _KINDS_WITH_PAGE:
+    if len(actions) > 1 or verb not in ("put", "revert") or kind not in _KINDS_WITH_PAGE:
         return Cell(", ".join(actions))
     return Cell(f"{kind} {name}", f"{verb} ", build_detail_url(f"{kind}s", name))
 

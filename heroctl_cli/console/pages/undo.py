@@ -78,10 +78,18 @@ def plan_undo(
 ) -> UndoStep:
     """Choose how to undo an audit record's write, given the retained versions, newest first."""
     subject, revision = f"{kind} {name}", record["revision"]
+    before = shell_quote(str(revision))
+    restore = f"heroctl snapshot restore-object --before {before} {shell_quote(f'{kind}/{name}')}"
+    if f"delete {subject}" in record["what"]:
+        explanation = (
+            "This change deleted it. Restore it from continuous backup, which replaces anything "
+            "that was stored under this name since then."
+        )
+        return UndoStep(subject, explanation, restore)
     for version, previous in pairwise([*versions, None]):
-        if version is None or version["revision"] != revision:
-            continue
         # A write that changes nothing gives the current version its revision, but not its time.
+        if version is None or not _was_current_at(revision, version, previous):
+            continue
         if datetime.fromisoformat(version["modified_at"]) < datetime.fromisoformat(record["time"]):
             return UndoStep(subject, "This write changed nothing, so there is nothing to undo.", "")
         current = versions[0]["revision"]
@@ -98,6 +106,14 @@ def plan_undo(
         subject,
         "Restore its previous state from continuous backup, which discards any later changes to "
         "it. If this change created it, delete it instead.",
-        f"heroctl snapshot restore-object --before {shell_quote(str(revision))} "
-        + shell_quote(f"{kind}/{name}"),
+        restore,
     )
+
+
+def _was_current_at(
+    revision: int, version: Mapping[str, Any], previous: Mapping[str, Any] | None
+) -> bool:
+    """Return whether `version` is known to be the result of the object's write at `revision`."""
+    if previous is None:
+        return bool(version["revision"] == revision)
+    return bool(previous["revision"] < revision <= version["revision"])

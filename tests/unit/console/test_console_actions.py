@@ -132,6 +132,28 @@ def test_write_without_a_change_has_no_undo_command(
     assert "nothing to undo" in text and "heroctl setting" not in text
 
 
+def test_change_can_be_reverted_after_a_write_without_a_change(
+    served: ServedNode, browser: ConsoleBrowser
+) -> None:
+    for value in (1, 2, 2):
+        served.node.settings.put("a", value)
+    link = re.findall(r'href="(/audit/\d+)"', browser.get("/audit").html)[1]
+    assert f"revert --to 1 --expect {served.node.revision} a" in browser.get(link).text
+
+
+def test_audit_log_links_reverts_and_explains_deletions(
+    served: ServedNode, browser: ConsoleBrowser
+) -> None:
+    for value in (1, 2):
+        served.node.settings.put("a", value)
+    served.node.settings.revert("a", to=1)
+    served.node.settings.delete("a")
+    html = browser.get("/audit").html
+    assert html.count('href="/settings/a"') == 3
+    text = browser.get(re.findall(r'href="(/audit/\d+)"', html)[0]).text
+    assert "This change deleted it" in text and "delete it instead" not in text
+
+
 def test_jobs_show_their_rollout_and_machines_their_drain(
     served: ServedNode, browser: ConsoleBrowser
 ) -> None:
