@@ -45,6 +45,9 @@ def export_values(
     ]
     with connection.connect(addr) as client:
         values = read_values(client, (source.selector for source in sources))
+    if not values and not with_secrets:
+        hint = "check the prefix and the token's permissions; for secrets, add --with-secrets"
+        raise CommandRejected("not_found", f"no setting has the prefix {prefix}", hint=hint)
     assigned = assign_variables(sources, values)
     if output_format != "env":
         output.get_settings().set_output_format(output_format)

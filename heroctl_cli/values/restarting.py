@@ -26,6 +26,10 @@ _ENVIRONMENT_READ: Final = 0  # This shares the queue with signals, whose number
 _POLL_INTERVAL_S: Final = 1.0
 
 
+def _list_changed_variables(old: Environment, new: Environment) -> list[str]:
+    return sorted({os.fsdecode(name) for name, _ in old.items() ^ new.items()})
+
+
 class RestartingCommand:
     """A command that always runs with the latest environment."""
 
@@ -62,11 +66,12 @@ class RestartingCommand:
                 is_stopping |= received.name in _STOP_SIGNALS
                 self._forward_signal(child, received)
             if kill_at_s is None and self._environment != latest:
-                latest = self._environment
+                previous, latest = latest, self._environment
                 if is_stopping:
                     output.warn("values changed, but a stopping command is not restarted")
                     continue
-                output.print_notice("values changed: restarting the command")
+                names = ", ".join(_list_changed_variables(previous, latest))
+                output.print_notice(f"values changed ({names}): restarting the command")
                 kill_at_s = time.monotonic() + STOP_TIMEOUT_S
                 self._signal_all(child, signal.SIGTERM)
             elif kill_at_s is not None and time.monotonic() >= kill_at_s:

@@ -21,6 +21,8 @@ _PROTECTED: Final = re.compile(
     r"|RUBYLIB|CLASSPATH|JAVA_TOOL_OPTIONS|JDK_JAVA_OPTIONS|_JAVA_OPTIONS|GCONV_PATH"
     r"|PS4|PROMPT_COMMAND"
 )
+# These are common in .env files, and their values only turn a behavior on or off.
+_HARMLESS: Final = ("PYTHONUNBUFFERED", "PYTHONDONTWRITEBYTECODE")
 
 
 def check_prefix(prefix: str) -> str:
@@ -43,7 +45,7 @@ def derive_variable_name(relative_name: str, spelling: str = "") -> str:
 
 def is_protected_variable(variable: str) -> bool:
     """Return whether a variable may be set only by an explicit mapping."""
-    return _PROTECTED.fullmatch(variable) is not None
+    return variable not in _HARMLESS and _PROTECTED.fullmatch(variable) is not None
 
 
 def encode_value(document: Mapping[str, Any]) -> bytes:

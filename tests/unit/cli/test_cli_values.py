@@ -57,6 +57,7 @@ def wait_for_text(path: Path, text: str) -> None:
 
 def test_service_with_an_env_file_gets_the_same_variables(cli: Any, served: ServedNode) -> None:
     text = "DB_URL='a $b'\nhttp_proxy=p\nHTTP_PROXY=P\nspring.data-url=\"a\nb\"\nMixed=\n2FA=x\n"
+    text += "PYTHONUNBUFFERED=yes\nPYTHONDONTWRITEBYTECODE=yes\n"
     assert cli("import", "-", "--prefix", "shop/", "--apply", stdin=text).code == 0
     environment = read_child_environment("--secrets", "shop/", "--settings", "shop/", DB_URL="old")
     expected = dotenv_values(stream=io.StringIO(text))
@@ -102,6 +103,7 @@ def test_exec_becomes_the_command_with_default_signals(served: ServedNode, tmp_p
         ("shop/db_url", "--secrets=shop/", "secret shop/db_url and setting shop/db-url would both"),
         ("shop/path", "--secrets=shop/", "add --secret PATH=shop/path"),
         ("shop/ld.preload", "--secrets=shop/", "protected variable LD_PRELOAD"),
+        ("shop/pythonpath", "--secrets=shop/", "protected variable PYTHONPATH"),
         ("shop/heroctl/addr", "--secrets=shop/", "protected variable HEROCTL_ADDR"),
         ("shop/a=b", "--secrets=shop/", "no valid variable name"),
         ("shop/nul", "--secrets=shop/", "contains a NUL byte"),
@@ -185,6 +187,7 @@ def test_command_restarts_on_change_and_receives_signals(
         process.terminate()
         assert process.wait() == 7
     assert log.read_text().count("started") == 2
+    assert "values changed (A): restarting the command" in log.read_text()
 
 
 def test_restart_kills_a_wrapped_service_that_ignores_sigterm(
@@ -229,8 +232,10 @@ def test_export_refuses_a_value_that_a_shell_would_run(cli: Any, served: ServedN
 
 
 def test_export_includes_secrets_only_on_request(cli: Any, served: ServedNode) -> None:
-    served.node.settings.put("shop/port", 80)
     served.node.secrets.put("shop/key", SECRET)
+    done = cli("setting", "export", "shop/")
+    assert done.code == 6 and "add --with-secrets" in done.err
+    served.node.settings.put("shop/port", 80)
     assert cli("setting", "export", "shop/").out == "PORT='80'\n"
     assert cli("setting", "export", "shop/", "--with-secrets").out == f"KEY='{SECRET}'\nPORT='80'\n"
 
