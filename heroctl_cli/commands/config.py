@@ -129,8 +129,8 @@ def _load_effective_config(path: Path) -> LoadedConfig:
 
 @click.command(
     "share",
-    help="Replace the backup and alerts blocks of all nodes with those in FILE. Run it on a node "
-    "of the cluster. FILE must name every setting that config show --shared prints.",
+    help="Set the backup and alerts blocks of all nodes from FILE. Run it on a node of the "
+    "cluster. FILE must name every setting that config show --shared prints.",
 )
 @click.argument("file", type=click.Path(path_type=Path))
 @config_option

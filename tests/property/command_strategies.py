@@ -114,6 +114,7 @@ BODIES[34] = st.tuples(
 BODIES[46] = st.tuples(
     restores, st.sampled_from(["ext-notes", "jobs"]), st.lists(names, max_size=2)
 )
+BODIES[47] = st.tuples(names, st.binary(max_size=3), st.sampled_from([None, "", "0" * 64]))
 BODIES[50] = BODIES[18]
 BODIES[36] = st.tuples(restores)
 BODIES[35] = st.tuples(st.just("notes"), st.just(1), st.binary(max_size=3))

@@ -28,11 +28,16 @@ from heroctl_core.recovery.online_target import build_staging_commands
 from heroctl_core.server import documents, wire
 from heroctl_core.snapshot.archive import open_archive
 from heroctl_core.state import commands as c
-from heroctl_core.state.cluster_commands import CommitRestore, StageRows
+from heroctl_core.state.cluster_commands import (
+    AbortRestore,
+    CommitRestore,
+    PutSharedConfig,
+    StageRows,
+)
 from heroctl_core.state.command_kinds import KINDS, from_operation
 from heroctl_core.state.envelope import SCHEMA, decode
 from heroctl_core.state.invariants import find_violations
-from heroctl_core.state.machine import View
+from heroctl_core.state.machine import StateMachine, View
 from heroctl_core.state.names import find_name_error
 from heroctl_core.state.outcome import Applied, Outcome, Stamp
 from tests.harness.clock import ManualClock
@@ -41,6 +46,7 @@ from tests.harness.example_commands import (
     KEYRING,
     NOTES,
     NOW_MS,
+    apply_unchecked,
     example_machine,
     load_dump,
 )
@@ -124,12 +130,21 @@ def hostile_commands(draw: st.DrawFn) -> tuple[str, Callable[[], c.Command]]:
     return f"{KINDS[kind].__name__} at {path}", lambda: from_operation([kind, body])
 
 
+def create_machine_for(command: c.Command) -> StateMachine:
+    """Return the example state, without its running restore if that would reject `command`."""
+    machine = example_machine()
+    if isinstance(command, PutSharedConfig):
+        abort = apply_unchecked(machine, AbortRestore.kind, EXAMPLE_BODIES[AbortRestore.kind])
+        assert isinstance(abort, Applied)
+    return machine
+
+
 class RecordingNode(MemoryNode):
     """A node in memory that keeps what it proposes, and knows which voters have what."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, machine: StateMachine) -> None:
         super().__init__(directory, clock=ManualClock(NOW_MS), extensions=[NOTES])
-        self.replicator.machine = example_machine()
+        self.replicator.machine = machine
         self.proposed: list[bytes] = []
         self._propose = self.replicator.propose
         self.replicator.propose = self._record  # type: ignore[method-assign]
@@ -148,7 +163,7 @@ def check_replication(node: RecordingNode, command: c.Command, outcome: Outcome)
     assert decode(envelope).command == command
     entry = bytes([guard.REGULAR]) + pack([NOW_MS, [envelope]])
     assert len(entry) <= limits.ENTRY_BYTES
-    replica = example_machine()
+    replica = create_machine_for(command)
     assert replica.apply(envelope, Stamp(2, NOW_MS)) == outcome
     reloaded = load_dump(replica.dump())
     assert reloaded.fingerprints() == node.replicator.machine.fingerprints()
@@ -199,7 +214,7 @@ def restore_online(view: View, directory: Path) -> View:
 
 def check_refused_or_harmless(command: c.Command, directory: Path) -> Outcome | None:
     """Return the outcome of a harmless command, or None for one that was not proposed."""
-    node = RecordingNode(directory)
+    node = RecordingNode(directory, create_machine_for(command))
     try:
         outcome = node.submit(command).result()
     except (CommandRejected, NotApplied) as error:
