@@ -34,6 +34,9 @@ def identify_member(address: str) -> Greeting:
         greeting = inspect_address(address, _TIMEOUT_S)
     except (ssl.SSLError, ConnectionResetError) as error:
         raise UsageError(f"{address} does not use TLS 1.3", hint=hint) from error
+    except TimeoutError as error:
+        message = f"{address} did not respond within {_TIMEOUT_S:g} s"
+        raise Unreachable(message, hint=hint) from error
     except OSError as error:
         reason = (error.strerror or str(error)).lower()
         raise Unreachable(f"{address} is unreachable: {reason}", hint=hint) from error

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import shutil
 import threading
 from collections.abc import Iterator
@@ -254,3 +255,12 @@ def test_server_a_year_ahead_joins_and_another_key_exits_with_8(tmp_path: Path) 
         assert second.process is not None and second.process.wait(60) == 8
         assert "uses the secrets key" in servers.read_log_tail("node-2")
         servers.kill()
+
+
+def test_silent_address_is_reported_as_a_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("heroctl_core.node.probing._TIMEOUT_S", 0.05)
+    with (
+        socket.create_server(("127.0.0.1", 0)) as silent,
+        pytest.raises(Unreachable, match="did not respond within"),
+    ):
+        identify_member(f"127.0.0.1:{silent.getsockname()[1]}")
