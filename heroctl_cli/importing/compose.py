@@ -50,7 +50,10 @@ def convert_compose(documents: Sequence[Any], conversion: Conversion, machine: s
     if len(documents) != 1:
         raise MalformedInput("a Compose file must have exactly one document")
     (project,) = documents
-    conversion.omit_other_keys("top-level keys", project, ("services", "version"))
+    conversion.omit_other_keys("the file", project, ("services", "version", "volumes"))
+    for name, volume in require_mapping(project.get("volumes"), "volumes").items():
+        subject = f"volume {name}"
+        conversion.omit_other_keys(subject, require_mapping(volume, subject), ())
     services = require_mapping(project["services"], "services")
     for name, service in services.items():
         subject = f"service {name}"

@@ -59,7 +59,7 @@ class Conversion:
     ) -> None:
         """List the keys of `mapping` that the converter does not use."""
         if others := [path + key for key in mapping if key not in used]:
-            self.omit(subject, ", ".join(others))
+            self.omit(f"fields of {subject}", ", ".join(others))
 
 
 def require_mapping(value: object, subject: str) -> dict[str, Any]:

@@ -167,8 +167,21 @@ def test_kubernetes_values_keep_their_spelling(cli: Any, served: ServedNode) -> 
 def test_consul_export_becomes_text_settings(cli: Any, served: ServedNode) -> None:
     done = cli("import", "-", "--apply", stdin=CONSUL)
     assert read_settings(served) == {"app/port": "080", "app/empty": ""}
-    for omitted in ("app/: folders", "app/port: flags", "app/binary: a setting cannot hold"):
+    for omitted in (
+        "app/: folders",
+        "fields of app/port: flags",
+        "app/binary: a setting cannot hold",
+    ):
         assert f"not imported: {omitted}" in done.err
+
+
+@pytest.mark.parametrize("definition", ["", "{}", "{external: true}"])
+def test_compose_lists_only_volume_definitions_with_options(cli: Any, definition: str) -> None:
+    text = f"services:\n  db: {{image: a, volumes: ['data:/d']}}\nvolumes:\n  data: {definition}\n"
+    done = cli("import", "-", "--machine", "m", stdin=text)
+    assert done.code == 0
+    assert ("not imported: fields of volume data: external" in done.err) == ("true" in definition)
+    assert done.err.count("not imported") == ("true" in definition)
 
 
 def test_consul_export_from_powershell_keeps_its_values(cli: Any, served: ServedNode) -> None:
