@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import mmap
+import os
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Final, cast
 
 from ...errors import LogFault, NotAnArchive
 from . import records, segments
@@ -80,6 +82,25 @@ def _find_latest_contiguous_segments(
     return run, leftovers
 
 
+def _read_sparse_file(path: Path) -> bytes:
+    """Read a whole file into a buffer in which blocks of zeros occupy no memory.
+
+    A segment is preallocated, so it is often mostly zeros. The buffer is an anonymous mapping,
+    because malloc keeps a freed block of this size for the life of the process. The file itself is
+    not mapped, because a read error would then kill the process.
+    """
+    with path.open("rb") as file:
+        size_bytes = os.fstat(file.fileno()).st_size
+        if not size_bytes:
+            return b""
+        buffer = mmap.mmap(-1, size_bytes, access=mmap.ACCESS_COPY)
+        for start in range(0, size_bytes, len(_ZEROS)):
+            block = file.read(min(len(_ZEROS), size_bytes - start))
+            if block != _ZEROS:
+                buffer[start : start + len(block)] = block
+    return cast("bytes", buffer)  # The scanner only slices, searches and unpacks it.
+
+
 class _SegmentScanner:
     """Reads segments in order and verifies the chain of frame CRCs across them."""
 
@@ -95,7 +116,7 @@ class _SegmentScanner:
         self._segments: list[Segment] = []
 
     def read_segment(self, segment: Segment, *, is_last: bool) -> None:
-        data = segment.path.read_bytes()
+        data = _read_sparse_file(segment.path)
         log_id, number = segments.decode_preamble(segment.path, data)
         if number != segment.number or (self._segments and log_id != self._log_id):
             raise NotAnArchive(
@@ -192,6 +213,6 @@ def _length_without_trailing_zeros(data: bytes, start: int) -> int:
     This compares whole blocks, because `rstrip` would take 70 ms on an empty segment.
     """
     end = len(data)
-    while end - start >= len(_ZEROS) and data.endswith(_ZEROS, end - len(_ZEROS), end):
+    while end - start >= len(_ZEROS) and data[end - len(_ZEROS) : end] == _ZEROS:
         end -= len(_ZEROS)
     return len(data[start:end].rstrip(b"\0"))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import tracemalloc
 from pathlib import Path
 
 import pytest
@@ -195,3 +196,17 @@ def test_zeros_are_preallocated_in_batches(tmp_path: Path) -> None:
         again.sync()
     assert [size > 2000 for _, size in disk.written] == [False, True, False]
     again.close()
+
+
+def test_opening_a_log_does_not_allocate_its_preallocated_space(tmp_path: Path) -> None:
+    """The allocator would keep that memory. The entry's own zeros must still be read."""
+    log, data = RaftLog.create(tmp_path), b"a" + bytes(200_000)
+    log.append(data, 2, 1)
+    log.sync()
+    log.close()
+    tracemalloc.start()
+    try:
+        assert reopened(tmp_path).entries[-1] == (data, 2, 1)
+        assert tracemalloc.get_traced_memory()[1] < 2_000_000
+    finally:
+        tracemalloc.stop()
