@@ -6,61 +6,54 @@ has expired (Raft thesis, section 6.3). An id stamped ahead of the state's time 
 timestamp is old. If it is evicted to make room, it moves the horizon no further than the state's
 time, so that one proposer's wrong clock cannot expire the requests of all others.
 
-A Raft snapshot copies the table between two writes, and touching every id would block the engine
-for ten milliseconds. The outcomes are therefore kept in copy-on-write shards, like the rows of a
-table, and their order in chunks of which only the last one changes.
+An id and its revision take 24 bytes in one of many short, immutable byte strings, instead of 200
+bytes as objects in a dict. The order of the ids is kept in chunks, which are encoded while they are
+neither the oldest nor the newest. A Raft snapshot can therefore copy the table between two writes
+without touching every id, and the garbage collector has almost nothing to scan.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from itertools import islice
 from typing import Any, Final
 
 from .. import limits
-from ..base.codec import pack_list, unpack
+from ..base.codec import crc32, pack, pack_list, unpack
 from .outcome import Applied, Outcome, Rejected
 
 _DUMP_BYTES_MAX: Final = 64 * limits.MIB
 _ENTRIES_PER_PAUSE: Final = 500
-_SHARDS: Final = 64
+_BUCKETS: Final = 768
+_ID_BYTES: Final = 16
+_REVISION_BYTES: Final = 8
+_RECORD_BYTES: Final = _ID_BYTES + _REVISION_BYTES
 _CHUNK_ENTRIES: Final = 1024
 _EVICTIONS_PER_WRITE: Final = (
     64  # After an idle period, evicting everything at once would take 50 ms.
 )
 
-# An applied outcome is stored as its revision, because the garbage collector ignores integers.
-StoredOutcome = int | Rejected
-# Request ids and their timestamps. A full chunk uses tuples, which the garbage collector scans only
-# once. It scans lists every time, which took ten milliseconds for 100,000 ids.
-Chunk = tuple[Sequence[bytes], Sequence[int]]
+StoredOutcome = int | Rejected  # An applied outcome is stored as its revision.
 
 
 class RequestTable:
     """A bounded map from request ids to outcomes. Not thread-safe."""
 
     __slots__ = (
-        *(
-            "_chunks",
-            "_count",
-            "_evicted_count",
-            "_ids",
-            "_oldest_ms",
-            "_shards",
-            "_shared",
-            "_stamps",
-        ),
-        "horizon_ms",
+        *("_buckets", "_count", "_evicted_count", "_ids", "_oldest_ids", "_oldest_ms"),
+        *("_oldest_stamps", "_packed_chunks", "_rejections", "_stamps", "horizon_ms"),
     )
 
     def __init__(self) -> None:
-        self._shards: list[dict[bytes, StoredOutcome]] = [{} for _ in range(_SHARDS)]
-        self._shared = bytearray(_SHARDS)  # 1 if a copy of the table shares the shard
-        self._ids: list[bytes] = []
+        self._buckets: list[bytes] = [b""] * _BUCKETS
+        self._rejections: dict[bytes, Rejected] = {}
+        self._oldest_ids: list[bytes] = []  # the chunk that is being evicted
+        self._oldest_stamps: list[int] = []
+        self._packed_chunks: deque[bytes] = deque()  # the chunks in between, oldest first
+        self._ids: list[bytes] = []  # the chunk that is being filled
         self._stamps: list[int] = []
-        self._chunks: deque[Chunk] = deque([(self._ids, self._stamps)])  # oldest first
-        self._evicted_count = 0  # the number of entries already evicted from the first chunk
+        self._evicted_count = 0  # the number of entries already evicted from the oldest chunk
         self._count = 0
         self._oldest_ms = 0  # the timestamp of the oldest entry
         self.horizon_ms = -1
@@ -70,8 +63,20 @@ class RequestTable:
 
     def get_outcome(self, request_id: bytes) -> Outcome | None:
         """Return the remembered outcome of a request, or None."""
-        stored = self._shards[request_id[-1] % _SHARDS].get(request_id)
-        return Applied(stored) if type(stored) is int else stored  # type: ignore[return-value]
+        revision = self._find_revision(request_id)
+        return self._rejections.get(request_id) if revision is None else Applied(revision)
+
+    def _find_revision(self, request_id: bytes) -> int | None:
+        """Return the revision of an applied request, or None."""
+        if len(request_id) != _ID_BYTES:
+            return None
+        bucket = self._buckets[crc32(request_id) % _BUCKETS]
+        start = bucket.find(request_id)
+        while start > 0 and start % _RECORD_BYTES:  # The match is not at the start of a record.
+            start = bucket.find(request_id, start + 1)
+        if start < 0:
+            return None
+        return int.from_bytes(bucket[start + _ID_BYTES : start + _RECORD_BYTES])
 
     def is_expired(self, request_ms: int, now_ms: int) -> bool:
         """Check whether a request is so old that its outcome may have been evicted."""
@@ -91,58 +96,52 @@ class RequestTable:
     def _insert_outcome(
         self, request_id: bytes, stamp_ms: int, stored_outcome: StoredOutcome
     ) -> None:
-        # `_get_writable_shard` is partly inlined to save a call in each write.
-        shard_index = request_id[-1] % _SHARDS
-        shard = (
-            self._get_writable_shard(request_id)
-            if self._shared[shard_index]
-            else self._shards[shard_index]
-        )
-        shard[request_id] = stored_outcome
+        if isinstance(stored_outcome, int):
+            record = request_id + stored_outcome.to_bytes(_REVISION_BYTES)
+            self._buckets[crc32(request_id) % _BUCKETS] += record
+        else:
+            self._rejections[request_id] = stored_outcome
         self._ids.append(request_id)
         self._stamps.append(stamp_ms)
         if len(self._ids) == _CHUNK_ENTRIES:
-            self._chunks[-1] = tuple(self._ids), tuple(self._stamps)
+            self._packed_chunks.append(pack([self._ids, self._stamps]))
             self._ids, self._stamps = [], []
-            self._chunks.append((self._ids, self._stamps))
         if not self._count:
             self._oldest_ms = stamp_ms
         self._count += 1
 
     def _evict_oldest_outcome(self) -> None:
-        request_id = self._chunks[0][0][self._evicted_count]
-        del self._get_writable_shard(request_id)[request_id]
+        self._advance_oldest_chunk()
+        request_id = self._oldest_ids[self._evicted_count]
+        if self._rejections.pop(request_id, None) is None:
+            index = crc32(request_id) % _BUCKETS  # The oldest record is the first in its bucket.
+            self._buckets[index] = self._buckets[index][_RECORD_BYTES:]
         self._count -= 1
         self._evicted_count += 1
-        if self._evicted_count == _CHUNK_ENTRIES:
-            self._chunks.popleft()
-            self._evicted_count = 0
         if self._count:
-            self._oldest_ms = self._chunks[0][1][self._evicted_count]
+            self._advance_oldest_chunk()
+            self._oldest_ms = self._oldest_stamps[self._evicted_count]
 
-    def _get_writable_shard(self, request_id: bytes) -> dict[bytes, StoredOutcome]:
-        """Return the shard of a request id, copying it first if it is shared."""
-        shard_index = request_id[-1] % _SHARDS
-        if self._shared[shard_index]:
-            self._shards[shard_index] = self._shards[shard_index].copy()
-            self._shared[shard_index] = 0
-        return self._shards[shard_index]
+    def _advance_oldest_chunk(self) -> None:
+        """Move on to the next chunk if every entry of the oldest one has been evicted."""
+        if self._evicted_count < len(self._oldest_ids):
+            return
+        self._evicted_count = 0
+        if self._packed_chunks:
+            self._oldest_ids, self._oldest_stamps = unpack(self._packed_chunks.popleft())
+        else:
+            self._oldest_ids, self._oldest_stamps = self._ids, self._stamps
+            self._ids, self._stamps = [], []
 
     def copy(self) -> RequestTable:
         """Return a copy that another thread can read to write a Raft snapshot."""
         other = RequestTable()
-        other._shards = self._shards.copy()
-        self._shared = bytearray(b"\x01" * _SHARDS)
-        other._shared = self._shared.copy()
+        other._buckets, other._rejections = self._buckets.copy(), self._rejections.copy()
+        other._oldest_ids, other._oldest_stamps = self._oldest_ids, self._oldest_stamps
+        other._packed_chunks = self._packed_chunks.copy()
         other._ids, other._stamps = self._ids.copy(), self._stamps.copy()
-        other._chunks = self._chunks.copy()
-        other._chunks[-1] = other._ids, other._stamps
-        other._evicted_count, other._count, other._oldest_ms = (
-            self._evicted_count,
-            self._count,
-            self._oldest_ms,
-        )
-        other.horizon_ms = self.horizon_ms
+        other._evicted_count, other._count = self._evicted_count, self._count
+        other._oldest_ms, other.horizon_ms = self._oldest_ms, self.horizon_ms
         return other
 
     def to_bytes(self, pause: Callable[[], None] = lambda: None) -> bytes:
@@ -161,19 +160,28 @@ class RequestTable:
         try:
             table.horizon_ms, entries = unpack(data, max_bytes=_DUMP_BYTES_MAX)
             for request_id, stamp_ms, revision, *refusal in entries:
+                if type(request_id) is not bytes or len(request_id) != _ID_BYTES:
+                    raise TypeError(f"a request id must have {_ID_BYTES} bytes")
+                if not refusal and type(revision) is not int:
+                    raise TypeError("a revision must be an integer")
                 stored = Rejected(refusal[0], refusal[1], revision) if refusal else revision
                 table._insert_outcome(request_id, stamp_ms, stored)
-        except (TypeError, IndexError) as error:
+        except (TypeError, IndexError, OverflowError) as error:
             raise ValueError(f"cannot decode the table of request outcomes: {error}") from error
         return table
 
     def _iter_outcome_entries(self) -> Iterator[list[Any]]:
-        skipped = self._evicted_count
-        for ids, stamps in self._chunks:
-            for request_id, stamp_ms in islice(zip(ids, stamps, strict=True), skipped, None):
-                stored = self._shards[request_id[-1] % _SHARDS][request_id]
-                if isinstance(stored, int):
-                    yield [request_id, stamp_ms, stored]
-                else:
-                    yield [request_id, stamp_ms, stored.revision, stored.reason, stored.message]
-            skipped = 0
+        for request_id, stamp_ms in self._iter_ids_and_stamps():
+            rejected = self._rejections.get(request_id)
+            if rejected is None:
+                yield [request_id, stamp_ms, self._find_revision(request_id)]
+            else:
+                yield [request_id, stamp_ms, rejected.revision, rejected.reason, rejected.message]
+
+    def _iter_ids_and_stamps(self) -> Iterator[tuple[bytes, int]]:
+        oldest = zip(self._oldest_ids, self._oldest_stamps, strict=True)
+        yield from islice(oldest, self._evicted_count, None)
+        for chunk in self._packed_chunks:
+            ids, stamps = unpack(chunk)
+            yield from zip(ids, stamps, strict=True)
+        yield from zip(self._ids, self._stamps, strict=True)

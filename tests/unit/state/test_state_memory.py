@@ -1,0 +1,90 @@
+"""The structures that grow with writes use little memory and lose nothing."""
+
+from __future__ import annotations
+
+import random
+import tracemalloc
+from collections.abc import Iterator
+
+import pytest
+
+from heroctl_core import limits
+from heroctl_core.base.codec import pack
+from heroctl_core.state import requests
+from heroctl_core.state.events import Event, WatchHistory
+from heroctl_core.state.outcome import Applied, Outcome, Rejected
+from heroctl_core.state.requests import RequestTable
+
+NOW_MS = 1_800_000_000_000
+
+
+@pytest.fixture
+def traced() -> Iterator[None]:
+    tracemalloc.start()
+    yield
+    tracemalloc.stop()
+
+
+def make_event(revision: int) -> Event:
+    row = pack({"revision": revision, "spec": {"image": "shop/web:2", "note": "text " * 40}})
+    return (revision, "jobs", f"jöb-{revision % 2000}", row, revision % 7 == 0)
+
+
+@pytest.mark.usefixtures("traced")
+def test_watch_history_keeps_similar_events_compressed() -> None:
+    history, count = WatchHistory(), 20_000
+    for revision in range(1, count + 1):
+        history.extend([make_event(revision)])
+    assert tracemalloc.get_traced_memory()[0] < 120 * count
+
+
+def test_compressed_events_are_unchanged_and_shared_between_readers() -> None:
+    history, expected = WatchHistory(), [make_event(revision) for revision in range(1, 6001)]
+    for event in expected:
+        history.extend([event])
+    first = history.read_after(0, 10**6)
+    assert first == expected
+    assert first[0] is not expected[0]
+    assert history.read_after(0, 1)[0] is first[0]
+    for revision in range(6001, 8001):
+        history.extend([make_event(revision)])
+    assert history.read_after(0, 1)[0] is not first[0]  # Later writes released the decoded events.
+
+
+@pytest.mark.usefixtures("traced")
+def test_request_table_uses_few_bytes_per_request() -> None:
+    table, count = RequestTable(), 20_000
+    for number in range(count):
+        table.record(number.to_bytes(16), NOW_MS + number, NOW_MS + number, Applied(number))
+    assert tracemalloc.get_traced_memory()[0] < 80 * count
+
+
+@pytest.mark.parametrize("capacity", [5, 1024, 2500])
+def test_request_table_and_its_copy_keep_the_newest_outcomes_in_order(
+    monkeypatch: pytest.MonkeyPatch, capacity: int
+) -> None:
+    monkeypatch.setattr(limits, "REQUEST_IDS", capacity)
+    table, rng = RequestTable(), random.Random(capacity)
+    outcomes: dict[bytes, Outcome] = {}
+    entries: list[list[object]] = []
+    for number in range(6000):
+        if number == 4000:
+            copy = table.copy()
+        request_id, is_applied = rng.randbytes(16), rng.random() < 0.8
+        outcomes[request_id] = Applied(number) if is_applied else Rejected("invalid", "no", number)
+        entries.append([request_id, NOW_MS, number, *(() if is_applied else ("invalid", "no"))])
+        table.record(request_id, NOW_MS, NOW_MS, outcomes[request_id])
+    assert copy.to_bytes() == pack([NOW_MS, entries[4000 - capacity : 4000]])
+    assert table.to_bytes() == pack([NOW_MS, entries[-capacity:]])
+    expected = [None] * (6000 - capacity) + [*outcomes.values()][-capacity:]
+    for candidate in table, RequestTable.from_bytes(table.to_bytes()):
+        assert [candidate.get_outcome(request_id) for request_id in outcomes] == expected
+
+
+def test_request_id_does_not_match_across_two_records(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(requests, "_BUCKETS", 1)
+    table, overlapping = RequestTable(), b"a" * 8 + (1).to_bytes(8)
+    table.record(b"a" * 16, NOW_MS, NOW_MS, Applied(1))
+    assert table.get_outcome(overlapping) is None
+    table.record(overlapping, NOW_MS, NOW_MS, Applied(2))
+    assert table.get_outcome(overlapping) == Applied(2)
