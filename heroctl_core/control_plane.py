@@ -146,13 +146,14 @@ class ControlPlane(NodeCoordination):
         # Re-encrypting every secret is slow, so it must not share a thread with other periodic
         # tasks.
         self._reseal_task = PeriodicRunner(self.rotation.advance, every_s=INTERVAL_S / 5)
-        self.alerts = self._build_alerts(clock)
         self._hooks = ExtensionHooks(self._runtime, extensions)
         attach_services(catalogue, self)
         attach_services(self, self)
 
     def _start(self) -> None:
         self._runtime.start(self._keyring.get_stored_keyring)
+        # Alerts are loaded only now, so that the node contacts its peers in the meantime.
+        self.alerts = attach_service(self._build_alerts(SystemClock()), self)
         self._periodic_tasks.start()
         self._reseal_task.start()
         self.alerts.start()
@@ -586,7 +587,8 @@ class ControlPlane(NodeCoordination):
         self._runtime.close()
         self._periodic_tasks.close()
         self._reseal_task.close()
-        self.alerts.close()
+        if hasattr(self, "alerts"):  # The start may have failed before they were built.
+            self.alerts.close()
         self._data_dir.close()
 
     def __repr__(self) -> str:

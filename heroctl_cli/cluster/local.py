@@ -41,6 +41,16 @@ unencrypted_option = click.option(
     "--unencrypted", is_flag=True, help="Allow an unencrypted archive, which anyone can read."
 )
 
+config_option = click.option(
+    "--config",
+    "path",
+    type=click.Path(path_type=Path),
+    envvar="HEROCTL_CONFIG",
+    default=DEFAULT_CONFIG_FILE,
+    show_default=True,
+    help="Path to the node's server.yaml (HEROCTL_CONFIG).",
+)
+
 
 @dataclass(frozen=True, slots=True)
 class LocalMachine:

@@ -21,7 +21,7 @@ from heroctl_core.base.redaction import redact
 from heroctl_core.base.schedule import Schedule
 from heroctl_core.config.keys import build_json_schema
 from heroctl_core.config.load import LoadedConfig, load_with_origins
-from heroctl_core.config.model import DEFAULT_CONFIG_FILE, SHARED_BLOCKS
+from heroctl_core.config.model import SHARED_BLOCKS
 from heroctl_core.config.shared import extract_shared_config, serialize_blocks
 from heroctl_core.config.values import flatten_config, to_json_tree, to_json_value
 from heroctl_core.crypto.keys import load_key_file
@@ -29,19 +29,10 @@ from heroctl_core.errors import ArchiveError, NotFound, Unreachable, UsageError
 from heroctl_core.node.keys import read_credentials
 
 from ..cluster import connection, local
+from ..cluster.local import config_option
 from ..terminal import output
 
 _SHARED_CONFIG_PATH: Final = build_path("cluster", "config")
-
-config_option = click.option(
-    "--config",
-    "path",
-    type=click.Path(path_type=Path),
-    envvar="HEROCTL_CONFIG",
-    default=DEFAULT_CONFIG_FILE,
-    show_default=True,
-    help="Path to the node's server.yaml (HEROCTL_CONFIG).",
-)
 
 
 @click.command(

@@ -26,11 +26,10 @@ from heroctl_core.interpreter import (
     suspend_gc,
 )
 from heroctl_core.limits import RESERVED_FILES
-from heroctl_core.orchestration import Scheduler
 from heroctl_core.version import __version__
 
+from ..cluster.local import config_option
 from ..terminal import logs, output, signals
-from .config import config_option
 
 _NOTIFY_TIMEOUT_S: Final = 2.0  # An unresponsive service manager must not delay shutdown.
 _POLL_S: Final = 0.5  # The process exits within this time after the node has stopped itself.
@@ -63,6 +62,9 @@ def _run_node(
     """Run the node until a signal in `signal_queue` stops it."""
     with suspend_gc():
         plane = _open_node(path, settings, bootstrap=bootstrap)
+        # The scheduler is loaded while the node is already contacting its peers.
+        from heroctl_core.orchestration import Scheduler
+
         freeze_gc()
     with plane, Scheduler(plane):
         plane.serve()

@@ -14,7 +14,6 @@ from ..base.addresses import is_loopback
 from ..base.formatting import shell_quote
 from ..base.json_text import HIDDEN
 from ..base.json_text import Path as KeyPath
-from ..base.schedule import Schedule
 from ..base.secret_files import is_secret_file_exposed
 from ..base.text import check_name
 from ..errors import ConfigError
@@ -364,8 +363,11 @@ def _collect_config_warnings(config: model.Config, *, is_shared: bool) -> list[s
         )
     if backup.continuous and not backup.enabled:
         warnings.append("backup.continuous does nothing without backup.enabled: true")
-    schedule = Schedule(backup.schedule, backup.timezone)
-    gap_days = schedule.estimate_longest_gap_ms() / _DAY_MS if backup.enabled else 0
+    gap_days = 0.0
+    if backup.enabled:
+        from ..base.schedule import Schedule  # This import loads croniter.
+
+        gap_days = Schedule(backup.schedule, backup.timezone).estimate_longest_gap_ms() / _DAY_MS
     if backup.retention_days < 2 * gap_days:
         warnings.append(
             f"backup.retention_days is {backup.retention_days}, but snapshots are up to "

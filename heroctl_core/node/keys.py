@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from ..base.addresses import WILDCARD_HOSTS, is_host, split_address
 from ..base.clock import Clock
@@ -19,8 +20,10 @@ from ..raft.datadir.directory import DataDirectory
 from ..raft.datadir.stored_state import read_stored_state
 from ..raft.network.authentication import PROOF_LABEL, Certificate
 from ..raft.network.credentials import DerivedTls, TlsCredentials, TlsFiles, TlsSource
-from ..server.status import TlsStatus
 from ..state.secrets import KEYRING_KEY
+
+if TYPE_CHECKING:
+    from ..server.status import TlsStatus
 
 
 def derive_proof_key(key: BackupKey) -> bytes:
@@ -75,6 +78,8 @@ def read_credentials(
 
 def get_tls_status(credentials: TlsCredentials | None) -> TlsStatus | None:
     """Return the certificates' expiry times and warnings, or None without TLS."""
+    from ..server.status import TlsStatus  # This import loads the alert and backup status.
+
     if credentials is None:
         return None
     return TlsStatus(
