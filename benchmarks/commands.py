@@ -37,6 +37,7 @@ _SIZES: Final = {"1k": 1000, "10k": 10_000, "100k": 100_000}
 LINES: Final = (
     *(Line(f"apply_{k}_s", f"apply of {n:,} jobs, first time", "s") for k, n in _SIZES.items()),
     *(Line(f"again_{k}_s", f"apply of {n:,} jobs, unchanged", "s") for k, n in _SIZES.items()),
+    Line("again_100k_ratio", "apply of 100,000 jobs, unchanged / first time", "x", at_most=0.25),
     *(Line(f"first_{k}_s", f"first line of job list, {n:,} jobs", "s") for k, n in _SIZES.items()),
     *(Line(f"json_{k}_s", f"job list -o json, {n:,} jobs", "s") for k, n in _SIZES.items()),
     *(Line(f"json_{k}_mb", f"its memory, {n:,} jobs", "MB") for k, n in _SIZES.items()),
@@ -67,6 +68,7 @@ def figures() -> dict[str, float]:
                 _run(address, "backup", "run")
                 _add_old_copies(nodes.folder / nodes.leader() / "backups")
                 found["prune_s"], _ = _run(address, "snapshot", "prune", "--yes")
+    found["again_100k_ratio"] = found["again_100k_s"] / found["apply_100k_s"]
     return found
 
 

@@ -11,6 +11,7 @@ import click
 
 from heroctl_core import Client
 from heroctl_core.errors import HeroctlError, OutcomeUnknown, UsageError
+from heroctl_core.toolkit.interpreter import suspend_gc
 from heroctl_core.toolkit.text import format_count, shell_quote
 
 from ..cluster import connection
@@ -53,10 +54,12 @@ def apply_documents(
             f"{shell_quote(name)}"
         )
         raise UsageError("--prune needs the name of a set", hint=hint)
-    loaded_documents = reading.load_documents(
-        sources, progress=progress.track_progress("read", unit="documents")
-    )
-    apply_loaded_documents(addr, loaded_documents, set_name, dry_run=dry_run, yes=yes)
+    with suspend_gc():  # The documents live until the end, so scanning them would free nothing.
+        loaded_documents = reading.load_documents(
+            sources, progress=progress.track_progress("read", unit="documents")
+        )
+        apply_loaded_documents(addr, loaded_documents, set_name, dry_run=dry_run, yes=yes)
+        del loaded_documents  # Otherwise the first collection after this block scans them all.
 
 
 def apply_loaded_documents(

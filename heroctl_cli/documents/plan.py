@@ -83,10 +83,28 @@ def plan_step(document: ResourceDocument, current: Mapping[str, Any] | None) -> 
         return PlanStep("create", *key, 0, document)
     before, after = normalize_document(current), normalize_document(document.body)
     revision = current["meta"]["revision"]
-    if is_same_json(before, after) and "problem" not in current["meta"]:
+    is_same = (before == after and _has_same_types(before, after)) or is_same_json(before, after)
+    if is_same and "problem" not in current["meta"]:
         return PlanStep("unchanged", *key, revision, document)
     fields = diff_fields(before, after, hidden=("value",) if document.kind == "secret" else ())
     return PlanStep("change", *key, revision, document, fields)
+
+
+def _has_same_types(old: Any, new: Any) -> bool:
+    """Check that two equal mappings or lists are also the same JSON, without serializing them.
+
+    Python considers 1, 1.0 and True equal, and also 0.0 and -0.0.
+    """
+    for key, value in old.items() if type(old) is dict else enumerate(old):
+        kind = type(value)
+        if kind is str:
+            continue
+        other = new[key]
+        if kind is not type(other) or (kind is float and repr(value) != repr(other)):
+            return False
+        if (kind is dict or kind is list) and not _has_same_types(value, other):
+            return False
+    return True
 
 
 def sort_by_dependency(steps: list[PlanStep]) -> list[PlanStep]:

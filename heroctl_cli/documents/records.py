@@ -96,9 +96,10 @@ def read_managed_resource_list(
 def _count_required_record_parts(record: SetRecord, rows: Set[RowKey]) -> int:
     """Return how many secrets are needed to list the resources in `record` and `rows`."""
     all_rows = record.rows.keys() | rows
-    longest = _serialize_resource_revisions(dict.fromkeys(all_rows, _REVISION_MAX))
-    if record.count == 1 and len(longest.encode()) <= _SINGLE_PART_MAX_BYTES:
-        return 1
+    if record.count == 1:
+        longest = _serialize_resource_revisions(dict.fromkeys(all_rows, _REVISION_MAX))
+        if len(longest.encode()) <= _SINGLE_PART_MAX_BYTES:
+            return 1
     return -(-len(all_rows) // _ROWS_PER_PART)
 
 

@@ -79,7 +79,7 @@ def parse_values(
             `has_secrets` is set or the text contains a document of kind secret.
     """
     has_secrets = has_secrets or _SECRET_DOCUMENT.search(text) is not None
-    has_comments = _COMMENT_AS_VALUE.search(text) is not None
+    has_comments = "#" in text and _COMMENT_AS_VALUE.search(text) is not None
     documents = _parse_documents(text, name, with_places=has_comments, has_secrets=has_secrets)
     lines = LINE_BREAK.split(text) if has_comments else []
     raw_problems = [

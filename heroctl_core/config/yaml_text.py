@@ -27,11 +27,14 @@ from ..base.text import (
 from ..state.names import has_hidden_characters
 from .secret_paths import is_secret_path
 from .yaml_hints import LINE_BREAK, explain_syntax_error
+from .yaml_lines import try_parse_lines
 
 _INT: Final = re.compile(r"[-+]?(0|[1-9](_?[0-9]){0,99})")  # int() rejects very long numbers.
 _FLOAT: Final = re.compile(r"[-+]?([0-9]+\.[0-9]*|\.[0-9]+|[0-9]+)([eE][-+]?[0-9]+)?")
 # JSON and YAML 1.2 read these as numbers, YAML 1.1 as text. A commit id like 1234e56 stays text.
 _EXPONENT: Final = re.compile(r"-?[0-9](?:\.[0-9]+)?[eE][-+]?[0-9]{1,2}")
+# Matches a decimal integer, or ASCII text that is too long to be a boolean or null.
+_OBVIOUS_SCALAR: Final = re.compile(r"([1-9][0-9]{0,17})|[A-Za-z/][!-~]{5,}")
 _TAG: Final = "tag:yaml.org,2002:"
 _LONE_SURROGATE: Final = re.compile("[\ud800-\udfff]")  # UTF-8 cannot encode these.
 _FORBIDDEN_CHARACTER: Final = re.compile(
@@ -239,13 +242,15 @@ class _NeedsFullParse(Exception):
 def try_fast_parse(text: str) -> list[Value] | None:
     """Parse a YAML text without positions, or return None if it may have a problem.
 
-    This takes a third of the time of `parse_documents`, to which the caller falls back.
+    This takes at most a third of the time of `parse_documents`, to which the caller falls back.
     """
     if _FORBIDDEN_CHARACTER.search(text):
         return None
-    parser = _PARSER(text)
     values: list[Value] = []
     try:
+        if (documents := try_parse_lines(text, _parse_unquoted)) is not None:
+            return documents
+        parser = _PARSER(text)
         while not isinstance(event := parser.get_event(), yaml.StreamEndEvent):
             if isinstance(event, yaml.DocumentStartEvent):
                 value = _fast_parse_value(parser.get_event, parser.get_event(), 0)
@@ -269,9 +274,7 @@ def _fast_parse_value(next_event: Callable[[], Any], event: Any, depth: int) -> 
             return str(text)
         if event.start_mark.line != event.end_mark.line:
             raise _NeedsFullParse
-        return (
-            _parse_unquoted_cached if len(text) < _MAX_CACHED_LENGTH else _parse_unquoted_scalar
-        )(text)
+        return _parse_unquoted(text)
     depth += 1
     if kind is yaml.SequenceStartEvent:
         items: list[Value] = []
@@ -289,8 +292,16 @@ def _fast_parse_value(next_event: Callable[[], Any], event: Any, depth: int) -> 
     return result
 
 
-def _parse_unquoted_scalar(text: str) -> Value:
+def _parse_unquoted(text: str) -> Value:
     """Parse an unquoted scalar; raise _NeedsFullParse if it is ambiguous."""
+    if obvious := _OBVIOUS_SCALAR.fullmatch(text):
+        return int(text) if obvious[1] else text
+    is_short = len(text) < _MAX_CACHED_LENGTH
+    return (_parse_unquoted_cached if is_short else _parse_unquoted_scalar)(text)
+
+
+def _parse_unquoted_scalar(text: str) -> Value:
+    """Parse an unquoted scalar with YAML's rules; raise _NeedsFullParse if it is ambiguous."""
     value, problem = _parse_scalar(yaml.ScalarEvent(None, None, (True, False), text), ())
     if problem or (
         isinstance(value, int | float) and text not in _list_standard_scalar_spellings(value)

@@ -32,6 +32,8 @@ _META_FIELDS: Final = (
 _META_TIMES: Final = tuple(
     (f"{what}_ms", f"{what}_at") for what in ("created", "modified", "status", "state", "seen")
 )
+# The rows of a transaction share their timestamps.
+_format_row_time: Final = lru_cache(maxsize=256, typed=True)(rfc3339_ms)
 
 
 class JsonConvertible(Protocol):
@@ -54,7 +56,7 @@ def serialize_resource(resource: JsonConvertible) -> dict[str, Any]:
     }
     for key, json_key in _META_TIMES:
         if (time_ms := content.pop(key, None)) is not None:
-            meta[json_key] = rfc3339_ms(time_ms)
+            meta[json_key] = _format_row_time(time_ms)
     return {**content, "meta": meta} if meta else content
 
 
