@@ -83,7 +83,7 @@ def _parse_line(parse_unquoted: Callable[[str], Any], line: str) -> _Line | None
 
 
 def _build_document(lines: Iterable[_Line]) -> Any:
-    """Nest the lines of one document by their levels. Return None if there are no lines."""
+    """Nest the lines of one document by their levels. Return None for an empty document."""
     root: dict[str, Any] = {}
     parents: list[tuple[int, Any]] = []
     collection: Any = root
