@@ -14,7 +14,7 @@ from typing import Final
 
 from benchmarks.cluster import serving
 from benchmarks.report import Line, show
-from heroctl_core import Client, Context
+from heroctl_core import Client, Context, Job
 from heroctl_core.orchestration.report import MachineReport, ReplicaReport
 from heroctl_core.values.allocation import ALLOCATIONS_PREFIX, Allocation
 from heroctl_core.values.job_status import derive_status
@@ -91,8 +91,15 @@ def _deploy(client: Client, image: str) -> float:
         client.transaction(
             [client.jobs.put_command(job, spec) for job in JOBS[start : start + 250]]
         )
-    while any(derive_status(job, 0).state != "stable" for job in client.jobs.list()):
-        if time.monotonic() - started_s > TIMEOUT_S:
-            raise TimeoutError(f"the jobs are not stable after {TIMEOUT_S:g} s")
-        time.sleep(0.5)
+    while pending := [job for job in client.jobs.list() if not _is_stable(job)]:
+        # Listing all jobs takes CPU time from the scheduler, so poll only the one put last.
+        last = max((job.name for job in pending), key=JOBS.index)
+        while not _is_stable(client.jobs.get(last)):
+            if time.monotonic() - started_s > TIMEOUT_S:
+                raise TimeoutError(f"the jobs are not stable after {TIMEOUT_S:g} s")
+            time.sleep(0.5)
     return time.monotonic() - started_s
+
+
+def _is_stable(job: Job) -> bool:
+    return derive_status(job, 0).state == "stable"

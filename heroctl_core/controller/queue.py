@@ -55,6 +55,8 @@ class WorkQueue:
                 if self._is_current(due_s, key):
                     del self._due_s[key]
                     self._active.add(key)
+                    if self._heap:  # This worker may have been the only one timing the next key.
+                        self._changed.notify()
                     return key
         return None
 
@@ -81,4 +83,4 @@ class WorkQueue:
             # A busy key that keeps asking for a long delay leaves obsolete entries behind.
             self._heap = sorted(e for e in self._heap if self._is_current(e[0], e[2]))
         heapq.heappush(self._heap, (self._due_s[key], next(self._sequence), key))
-        self._changed.notify_all()
+        self._changed.notify()

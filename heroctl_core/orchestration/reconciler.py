@@ -31,7 +31,7 @@ from .state_reader import ClusterReader, ClusterState
 if TYPE_CHECKING:
     from heroctl_core import Change, Context, Controller, ControlPlane, Job, Node
 
-_WORKERS: Final = 8  # Concurrent writes share a log entry and its disk sync.
+_WORKERS: Final = 32  # Concurrent writes share a log entry and its disk sync.
 _UPGRADE_POLL_S: Final = 5.0
 
 

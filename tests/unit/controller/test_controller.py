@@ -75,6 +75,21 @@ def test_queue_holds_a_key_once_and_gives_it_to_one_worker() -> None:
     assert queue.take() is None
 
 
+def test_queue_wakes_another_worker_for_a_key_whose_wakeup_was_absorbed() -> None:
+    queue, taken = WorkQueue(), list[str | None]()
+    for _ in range(2):
+        threading.Thread(target=lambda: taken.append(queue.take()), daemon=True).start()
+    waiters = queue._changed._waiters  # type: ignore[attr-defined]
+    wait(lambda: len(waiters) == 2)
+    with queue._changed:
+        # A worker whose wait has just timed out absorbs a notification, as if none were waiting.
+        hidden = [waiters.pop(), waiters.pop()]
+        queue.add("a")
+        waiters.extend(hidden)
+        queue.add("b")
+    wait(lambda: set(taken) == {"a", "b"})
+
+
 def test_queue_forgets_superseded_delays() -> None:
     queue = WorkQueue()
     for _ in range(100):
