@@ -400,7 +400,9 @@ class Runtime:
         callers_first = self.node is not None and self.node.awaits_callers
         self._transport.poll(self._wait_s, callers_first=callers_first)
         self._calls.run_pending()
-        self._files.check_if_due(self.node.log if self.node else None, self._clock.monotonic_s())
+        # A forced bootstrap replaces the generation's files while the frozen node has them open.
+        active_log = self.node.log if self.node and not self._frozen else None
+        self._files.check_if_due(active_log, self._clock.monotonic_s())
         if self.node is not None:
             self._wait_s = self.node.run_iteration()
         else:

@@ -108,6 +108,29 @@ def test_kill_before_any_step_leaves_old_or_new_state(
         assert read_content(plane) == (["kept", "writable"], b"on")
 
 
+def test_file_check_during_the_switch_does_not_make_the_node_read_only(
+    tmp_path: Path, lonely: Service, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After the switch, the frozen node still has the old generation's log open."""
+    copy_folder(lonely.config.node.data_dir, tmp_path / "node")
+    node = replace(lonely.config.node, data_dir=tmp_path / "node")
+    execute = PreparedRestore.execute
+    with replace(lonely, config=replace(lonely.config, node=node)).open() as plane:
+
+        def execute_and_check_files(self: PreparedRestore) -> RestoreReport:
+            report = execute(self)
+            for _ in range(2):  # The second call returns after the first one's iteration.
+                plane._runtime.call(
+                    lambda: setattr(plane._runtime._files, "_next_check_s", 0)
+                ).result()
+            return report
+
+        monkeypatch.setattr(PreparedRestore, "execute", execute_and_check_files)
+        wait(lambda: plane.status().raft.mode is not Mode.STARTING)
+        plane.lifecycle.force_bootstrap(lonely.archive, RestoreOptions())
+        assert wait(lambda: plane.jobs.put("writable", {}))
+
+
 def read_content(plane: ControlPlane) -> tuple[list[str], bytes | None]:
     """Return the node's local jobs and extension row."""
     jobs = [job.name for job in plane.jobs.list(consistency="stale")]
