@@ -121,8 +121,8 @@ class RebuildDemo:
         """Join the other machines to the first one, and wait for three voters."""
         first, *others = site.machines
         for machine in others:
-            arguments = ("--key-file", self.kit, *self.list_address_option(machine))
-            run_heroctl(machine, "join", first.raft, *arguments)
+            address = self.list_address_option(machine)
+            run_heroctl(machine, "join", first.raft, "--key-file", self.kit, *address)
             site.start(machine.name)
         site.wait_for_all_voters()
 
@@ -201,7 +201,7 @@ class RebuildDemo:
 
 def run_heroctl(machine: Machine, *arguments: str | Path, last_line_only: bool = False) -> None:
     """Run a heroctl command on a machine, and print it with its output."""
-    program, *words = [*machine.command_prefix, HEROCTL, *arguments]
+    program, *words = map(str, [*machine.command_prefix, HEROCTL, *arguments])
     shown = f"[{machine.name}] heroctl {shlex.join(map(str, arguments))}"
     environment = {"HEROCTL_CONFIG": str(machine.config_file)}
     run(Path(program), words, environment, shown=shown, last_line_only=last_line_only)

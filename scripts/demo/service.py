@@ -6,15 +6,14 @@ import os
 import sys
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Final, Self
+from typing import Any, Final, Self
 
 from heroctl_cli.cluster.local_agents import LocalAgent
 from heroctl_cli.cluster.local_cluster import LocalCluster, find_free_ports
 from heroctl_core import Client
 from heroctl_core.config.yaml_text import dump
 from heroctl_core.orchestration.enrollment import AGENT_PREFIX
-from heroctl_core.orchestration.inventory import Inventory
-from heroctl_core.orchestration.machines import collect_replicas
+from heroctl_core.orchestration.machines import Machine, collect_replicas
 from heroctl_core.values.job_status import derive_status
 
 from .screen import print_command, shorten_path
@@ -64,7 +63,7 @@ class WebService:
 
     def write_job_file(self) -> Path:
         """Write the job's document, and return its path."""
-        spec = {
+        spec: dict[str, Any] = {
             "run_by": "heroctl",
             "replicas": len(MACHINES),
             "command": [sys.executable, "-IS", str(Path(__file__).with_name("web_server.py"))],
@@ -86,7 +85,9 @@ class WebService:
         with self._connect() as client:
 
             def read_ports() -> dict[str, int] | None:
-                replicas = collect_replicas(JOB, Inventory.read(client).machines)
+                nodes, restored = client.nodes.list(), client.restored_revision()
+                machines = {node.name: Machine.from_node(node, restored) for node in nodes}
+                replicas = collect_replicas(JOB, machines)
                 ports = {
                     machine: endpoint.host_port
                     for machine, replica in sorted(replicas.items())
