@@ -14,7 +14,6 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Self
 
 from .base.clock import Clock, SystemClock
-from .base.portable import require_posix
 from .base.service import attach_service, attach_services
 from .catalogue.access_control.authorization import OPERATOR, Actor
 from .errors import HeroctlError
@@ -221,6 +220,8 @@ class ControlPlane(NodeCoordination):
             NodeFault: The data directory cannot be used safely.
             Damaged: A file in the data directory is corrupt.
         """
+        from .base.portable import require_posix
+
         require_posix("running a node")
         alone = config is None and listen is None
         from .node.opening import (

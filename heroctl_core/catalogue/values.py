@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from pathlib import Path
 from types import NoneType, UnionType
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from .. import limits
 from ..base.codec import NotCanonical, canonicalize, pack, suggest_json_alternative, unpack
@@ -14,6 +13,9 @@ from ..base.quoting import as_text, quote
 from ..base.text import find_character_error
 from ..errors import CommandRejected, UsageError
 from ..state.names import find_name_error
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 # The types that JSON and YAML have besides strings.
 _DOCUMENT_TYPES: Final[tuple[type, ...]] = (bool, int, float, list, dict, NoneType)
@@ -184,6 +186,8 @@ def parse_path_argument(name: str, value: object) -> Path:
     An empty string would mean the working directory, and an unexpanded ~ would create a directory
     of that name.
     """
+    from pathlib import Path  # It would add a tenth to the time that importing the library takes.
+
     text = str(value) if isinstance(value, str | Path) else ""
     if not text or "\0" in text or Path(text).parts[:1] == ("~",):
         raise UsageError(

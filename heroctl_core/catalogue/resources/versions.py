@@ -160,7 +160,8 @@ class Versioned(Resource[V]):
     def _read_version(
         self, name: str, version: int | None, consistency: Consistency, actor: Actor
     ) -> Fields:
-        if fields := find_version(self._read_row(name, consistency, actor), version):
+        current = self._read_row(name, consistency, actor)
+        if fields := current if version is None else find_version(current, version):
             return fields
         missing = as_text(version)
         raise CommandRejected("not_found", f"{self.noun} {name} has no version {missing} any more")
