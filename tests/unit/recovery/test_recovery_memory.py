@@ -19,7 +19,8 @@ from heroctl_core.state.machine import StateMachine
 ROWS = 40_000
 ROW_BYTES = 1000  # Rows are incompressible, so the archive is as large as the state.
 MB = 1_000_000
-BUFFERS_MB = 20  # This is the fixed overhead of compressing and writing.
+# The fixed overhead by the number of states. With two, the old one is also saved and read back.
+BUFFERS_MB = {1: 20, 2: 45}
 # Free-threaded Python has larger objects, and its allocator gives memory back later.
 AS_OBJECTS = 1.5 if sysconfig.get_config_var("Py_GIL_DISABLED") else 1.3
 STAMP = {"created_ms": 1, "created_revision": 1, "modified_ms": 1, "revision": 1, "version": 1}
@@ -69,4 +70,6 @@ def test_archive_is_never_fully_in_memory(tmp_path: Path) -> None:
     idle_mb = peak_mb(make_archive(tmp_path / "tiny", 1), tmp_path / "idle")
     for states in (1, 2):
         extra_mb = peak_mb(large, tmp_path / "data") - idle_mb
-        assert states * state_mb * 0.8 < extra_mb < states * state_mb * AS_OBJECTS + BUFFERS_MB
+        assert (
+            states * state_mb * 0.8 < extra_mb < states * state_mb * AS_OBJECTS + BUFFERS_MB[states]
+        )
