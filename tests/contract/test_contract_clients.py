@@ -708,7 +708,14 @@ def test_member_is_removed_and_a_lost_quorum_is_replaced(kind: str, tmp_path: Pa
         cp.jobs.put("lost", {})
         removed.close()
         lost.close()
-        wait(lambda: not leader.status().has_quorum)
+
+        def has_lost_quorum_for_good() -> bool:
+            # A stalled node has no quorum either, but regains it from its unread messages.
+            status = leader.status()
+            is_connected = {member.name: member.connected for member in status.raft.members}
+            return not status.has_quorum and not is_connected[lost.config.node.name]
+
+        wait(has_lost_quorum_for_good)
         name = leader.status().cluster
         report = cp.snapshot.restore(file, confirm_cluster=name, force_bootstrap=True)
         assert report.receipt["generation"] == 2
