@@ -207,7 +207,10 @@ def test_dead_voter_with_unknown_schema_can_be_removed(three: ThreeNodes) -> Non
         plane.acl.put_token("alice")
     plane.members.remove(dead)
     assert len(plane.members.list()) == 2
-    wait(lambda: plane.acl.put_token("alice").text)
+    assert plane.acl.tokens.get("alice", default=None, consistency="stale") is None
+    # Only the put that creates a token returns its text, and its outcome may be unknown.
+    wait(lambda: plane.acl.put_token("alice"))
+    assert wait(lambda: plane.acl.tokens.get("alice")).name == "alice"
 
 
 def test_member_keeps_identity_after_address_change(three: ThreeNodes) -> None:
