@@ -122,7 +122,8 @@ if TYPE_CHECKING:
     from .recovery.facts import ArchiveFacts, Loss, RestoreOptions, RestoreRefusal
     from .recovery.plan import RestorePlan
     from .recovery.plan_json import PlanJson, RestoreReport, RestoreReportJson
-    from .recovery.repository import BackupRepository, RecoveredState, RecoveryRequest
+    from .recovery.repository import BackupRepository, RecoveredState
+    from .recovery.request import RecoveryRequest
     from .recovery.restore_tests import RestoreTests
     from .recovery.timeline_report import TimelineReport
     from .recovery.verification import VerificationReport
@@ -171,7 +172,8 @@ _MODULE_BY_NAME: Final = {
         ),
         "backup.continuous.flush": "ContinuousBackup",
         "backup.position": "ClusterPosition",
-        "recovery.repository": "BackupRepository RecoveredState RecoveryRequest",
+        "recovery.repository": "BackupRepository RecoveredState",
+        "recovery.request": "RecoveryRequest",
         "recovery.timeline_report": "TimelineReport",
         "recovery.verification": "VerificationReport",
         "backup.save": "Snapshot",

@@ -25,7 +25,7 @@ from ..terminal import output, progress
 
 if TYPE_CHECKING:
     from heroctl_core.backup.position import ClusterPosition
-    from heroctl_core.recovery.repository import RecoveryRequest
+    from heroctl_core.recovery.request import RecoveryRequest
 
 Connect = Callable[[], Client]
 

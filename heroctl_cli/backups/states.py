@@ -24,7 +24,7 @@ from . import archives, running, stored_names
 
 if TYPE_CHECKING:
     from heroctl_core.recovery.facts import StoredEnds
-    from heroctl_core.recovery.repository import RecoveryRequest
+    from heroctl_core.recovery.request import RecoveryRequest
 
 F = TypeVar("F", bound=Callable[..., Any])
 _SECOND_MS: Final = 1000
@@ -174,7 +174,7 @@ def build_recovery_request(
     the operator gave the SHA-256 digest of a stored snapshot.
     """
     from heroctl_core.client.documents import format_time_ms
-    from heroctl_core.recovery.repository import RecoveryRequest  # This import is slow.
+    from heroctl_core.recovery.request import RecoveryRequest  # This import is slow.
     from heroctl_core.recovery.target_time import is_relative_time, parse_target_time
 
     until_ms, now_ms = None, SystemClock().time_ms()

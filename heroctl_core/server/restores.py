@@ -184,7 +184,7 @@ def export_backed_up_state(
         the node.
     """
     from ..recovery.downloads import Reporter  # Imported late because they load the archive format.
-    from ..recovery.repository import RecoveryRequest
+    from ..recovery.request import RecoveryRequest
     from ..snapshot.archive import outline
 
     repository, reporter = node.repository, Reporter()

@@ -10,8 +10,8 @@ from unittest.mock import patch
 
 from heroctl_core.backup import timelines
 from heroctl_core.backup.timelines import Timeline, TimelinePoint, is_superseded
+from heroctl_core.recovery.recovery_run import RecoveryRun
 from heroctl_core.recovery.replay import Replay
-from heroctl_core.recovery.repository import _RecoveryRun
 
 
 def _supersede_any_cluster(old: Timeline, new: Timeline) -> bool:
@@ -46,7 +46,7 @@ BACKUPS_WITHOUT: Final[dict[str, tuple[object, str, Callable[..., object]]]] = {
     "backup-gap": (Replay, "check_target_reached", lambda _: None),
     "backup-former-versions": (Replay, "_list_noncurrent_segment_versions", lambda _: {}),
     "backup-stored-end": (
-        _RecoveryRun,
+        RecoveryRun,
         "_check_stored_changes_reach_target_time",
         lambda *_, **__: None,
     ),

@@ -25,7 +25,8 @@ from heroctl_core.errors import (
 )
 from heroctl_core.recovery.downloads import Reporter
 from heroctl_core.recovery.replay import load_snapshot_for_replay
-from heroctl_core.recovery.repository import BackupRepository, RecoveryRequest
+from heroctl_core.recovery.repository import BackupRepository
+from heroctl_core.recovery.request import RecoveryRequest
 from heroctl_core.snapshot.archive import outline
 from heroctl_core.snapshot.change_segment import SegmentHeader
 from heroctl_core.state.commands import PutNode
