@@ -40,7 +40,7 @@ COMMANDS: Final[dict[str, tuple[str, str]]] = {
     "import": ("import_file", "Import a .env, Kubernetes, Consul or Compose file."),
     "ingress": ("ingress", "Manage ingress routes, which map hosts and paths to jobs."),
     "init": ("init", "Set up this machine as the first node of a new cluster."),
-    "job": ("job", "Manage job definitions."),
+    "job": ("job", "Manage jobs and follow their rollouts."),
     "join": ("join", "Set up this machine as a new member of a cluster."),
     "key": ("key", "Manage backup keys and rotate the key that encrypts secrets."),
     "lock": ("lock", "Run a command under a distributed lock, or manage locks."),

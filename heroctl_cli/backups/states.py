@@ -39,7 +39,7 @@ before_option = click.option(
     "revision",
     type=click.IntRange(1),
     metavar="REVISION",
-    help="Use the state just before this revision, as heroctl audit shows it.",
+    help="Use the state just before this revision, as heroctl audit tail shows it.",
 )
 timeline_option = click.option(
     "--timeline",
@@ -47,7 +47,7 @@ timeline_option = click.option(
     help="Use this timeline if several conflict: its id, or the name of one of its snapshots.",
 )
 _OPTIONS: Final = (
-    click.option("--latest", is_flag=True, help="Use the latest stored state instead of FILE."),
+    click.option("--latest", is_flag=True, help="Use the latest stored state."),
     at_option,
     before_option,
     click.option(

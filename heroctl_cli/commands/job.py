@@ -46,7 +46,7 @@ def _build_live_columns(client: Client) -> Columns:
 
 command = build_resource_group(
     "job",
-    "Manage job definitions, which describe what should run.",
+    "Manage jobs and follow their rollouts. HeroCtl runs those with run_by: heroctl.",
     {
         "IMAGE": "spec.image",
         "REPLICAS": "spec.replicas",
