@@ -8,8 +8,6 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from ..backup.continuous.lag import LagSummary, compute_recovery_point
-from ..backup.recovery_point import RecoveryPoint, find_restore_conditions
 from ..base.clock import Clock
 from ..catalogue.backup_records import LOCAL_PREFIX, Archive
 from ..catalogue.backups import HOLD, KEY_PREFIX, ORIGIN, Backups
@@ -26,8 +24,10 @@ from .keys import NodeKeys
 
 if TYPE_CHECKING:
     from ..backup.continuous.flush import ContinuousBackup
+    from ..backup.continuous.lag import LagSummary
     from ..backup.continuous.service import ContinuousBackupService
     from ..backup.position import ClusterPosition
+    from ..backup.recovery_point import RecoveryPoint
     from ..backup.save import SnapshotSaver
     from ..backup.scheduler import Scheduler
     from ..backup.timeline_monitor import Advance
@@ -238,6 +238,9 @@ class NodeBackups:
         """
         if self._archives is None:
             return None
+        from ..backup.continuous.lag import compute_recovery_point
+        from ..backup.recovery_point import find_restore_conditions
+
         storages = self._config.backup.storage
         return compute_recovery_point(
             self.lag_summary,
@@ -253,6 +256,9 @@ class NodeBackups:
         """The continuous backup lag of all destinations, or None if no changes are uploaded."""
         if self._continuous is None:
             return None
+        from ..backup.continuous.lag import LagSummary
+        from ..backup.recovery_point import find_restore_conditions
+
         raft = self._replicator.status()
         return LagSummary(
             self._continuous.lags,

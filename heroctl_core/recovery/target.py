@@ -9,15 +9,17 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from ..catalogue.backup_records import Check
 from ..crypto.keys import BackupKey
-from ..snapshot.manifest import MadeOf
 from ..state.audit import Audit
 from ..state.machine import DumpState, View
-from .facts import TargetFacts
-from .plan import RestorePlan
+
+if TYPE_CHECKING:  # The API server imports this module, and must not load the restore planner.
+    from ..snapshot.manifest import MadeOf
+    from .facts import TargetFacts
+    from .plan import RestorePlan
 
 
 @dataclass(frozen=True, slots=True)

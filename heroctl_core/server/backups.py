@@ -11,7 +11,6 @@ from ..base.clock import rfc3339
 from ..catalogue.access_control.authorization import Actor
 from ..catalogue.backup_records import Archive, Pruned, RestoreTest, RetentionHold, Run, to_json
 from ..catalogue.backups import RUN_PREFIX, TEST_PREFIX
-from ..recovery.audit_report import build_test_report
 from .declaration import IGNORED, operation
 from .node_interface import ApiNode
 from .query import DESTINATION, flag
@@ -307,6 +306,8 @@ def start_restore_test(node: ApiNode, actor: Actor) -> Json:
 
 def serialize_restore_test(test: RestoreTest, cluster: str) -> dict[str, Any]:
     """Return a restore test in the JSON form that the API and the CLI use."""
+    from ..recovery.audit_report import build_test_report  # This import loads `html`.
+
     document: dict[str, Any] = {"name": test.name, **to_json(test)}
     for key in ("started", "ended", "scheduled"):
         time_ms = document.pop(f"{key}_ms")

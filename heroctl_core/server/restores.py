@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any, Final
 from ..base.files import wrap_os_errors
 from ..catalogue.access_control.authorization import Actor
 from ..errors import NotApplied, UsageError
-from ..recovery.facts import RestoreOptions
 from .backups import CHECK, EVIDENCE
 from .declaration import IGNORED, declare_streaming_route, operation
 from .node_interface import ApiNode
@@ -23,6 +22,7 @@ from .wire import ApiCall, ApiReply, summarize_snapshot
 
 if TYPE_CHECKING:
     from ..backup.save import Snapshot
+    from ..recovery.facts import RestoreOptions
 
 _TIME_MAX_MS: Final = 253_402_300_799_999  # The end of the year 9999.
 _CLUSTER_ID: Final = re.compile(r"[0-9a-f]{8,}")
@@ -144,6 +144,8 @@ def parse_restore_options(
     actor: Actor, call: ApiCall, file_key: bytes | None = None
 ) -> RestoreOptions:
     """Build the restore options from the request's query parameters."""
+    from ..recovery.facts import RestoreOptions  # This import loads the archive manifest.
+
     query = read_query(_ONLINE_QUERY | _FORCED_QUERY, call)
     query["encrypted"] = not query.pop("unencrypted")
     for name in ("without", "not_ours"):
