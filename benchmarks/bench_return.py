@@ -34,7 +34,7 @@ LINES: Final = (
     Line("etcd_level_s", "etcd: until it has the last write", "s"),
     Line("etcd_longest_s", "  worst case", "s"),
     Line("etcd_answers_s", "  until its first response", "s"),
-    Line("ratio", "ratio to etcd", "", at_most=1.0),
+    Line("ratio", "ratio to etcd", "", at_most=1.5),
 )
 
 

@@ -110,7 +110,7 @@ class Serving:
         self.names = list(self._build_configs)
         for name, config in self._build_configs.items():
             quiet = replace(config, log=Log(level="error"), limits=limits or config.limits)
-            (directory / f"{name}.yaml").write_text(dump(to_json_tree(quiet)))
+            (directory / f"{name}.yaml").write_text(_render_config(quiet))
 
     def start(self, *names: str) -> None:
         """Start the named nodes, or all."""
@@ -214,6 +214,20 @@ def _build_configs(
         )
         for i, name in enumerate(names)
     ]
+
+
+def _render_config(config: Config) -> str:
+    """Return a server.yaml that leaves out the defaults, as an operator's file does."""
+    tree, defaults = to_json_tree(config), to_json_tree(Config())
+    defaults["node"] = {}  # In a file, the default name is the host name.
+    changed = {
+        block: {
+            key: value for key, value in keys.items() if (key, value) not in defaults[block].items()
+        }
+        for block, keys in tree.items()
+        if keys != defaults[block]
+    }
+    return dump(changed)
 
 
 def _issue_certificate(directory: Path, name: str) -> Tls:
