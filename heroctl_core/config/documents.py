@@ -25,10 +25,10 @@ from .yaml_text import ParsedDocument, Value, format_problem, walk_scalars
 
 # Matches the whitespace, comments and markers between documents.
 _DOCUMENT_GAP: Final = re.compile(r"(?:\s|---(?=\s)|[#%][^\n]*)*")
-_DOCUMENT_MARKER: Final = re.compile(r"^---(?=\s)", re.MULTILINE)
+_DOCUMENT_MARKER: Final = re.compile(r"---(?<![^\n]---)(?=\s)")  # ^--- is ten times as slow.
 # Top-level keys whose values are always numbers.
 _NUMBER_KEYS: Final = frozenset({"samples", "values", "step_s"})
-_SECRET_DOCUMENT: Final = re.compile(r"kind\W*secret", re.IGNORECASE)
+_SECRET_DOCUMENT: Final = re.compile(r"kind\W*secret")
 _COMMENT_AS_VALUE: Final = re.compile(r":[ \t]+#[^\s#]")  # Matches `color: #fff`.
 
 
@@ -78,7 +78,7 @@ def parse_values(
         ConfigError: The text has errors; all of them are listed. The message quotes no value if
             `has_secrets` is set or the text contains a document of kind secret.
     """
-    has_secrets = has_secrets or _SECRET_DOCUMENT.search(text) is not None
+    has_secrets = has_secrets or _SECRET_DOCUMENT.search(text.lower()) is not None
     has_comments = "#" in text and _COMMENT_AS_VALUE.search(text) is not None
     documents = _parse_documents(text, name, with_places=has_comments, has_secrets=has_secrets)
     lines = LINE_BREAK.split(text) if has_comments else []

@@ -27,7 +27,6 @@ from ..base.text import (
 from ..state.names import has_hidden_characters
 from .secret_paths import is_secret_path
 from .yaml_hints import LINE_BREAK, explain_syntax_error
-from .yaml_lines import try_parse_lines
 
 _INT: Final = re.compile(r"[-+]?(0|[1-9](_?[0-9]){0,99})")  # int() rejects very long numbers.
 _FLOAT: Final = re.compile(r"[-+]?([0-9]+\.[0-9]*|\.[0-9]+|[0-9]+)([eE][-+]?[0-9]+)?")
@@ -246,58 +245,71 @@ def try_fast_parse(text: str) -> list[Value] | None:
     """
     if _FORBIDDEN_CHARACTER.search(text):
         return None
-    values: list[Value] = []
     try:
-        if (documents := try_parse_lines(text, _parse_unquoted)) is not None:
-            return documents
-        parser = _PARSER(text)
-        while not isinstance(event := parser.get_event(), yaml.StreamEndEvent):
-            if isinstance(event, yaml.DocumentStartEvent):
-                value = _fast_parse_value(parser.get_event, parser.get_event(), 0)
-                if value is not None:
-                    values.append(value)
+        documents = _build_plain_values(iter(_PARSER(text).get_event, None))
     except (_NeedsFullParse, yaml.MarkedYAMLError):
         return None
-    return values
+    return [document for document in documents if document is not None]
 
 
-def _fast_parse_value(next_event: Callable[[], Any], event: Any, depth: int) -> Value:
-    """Parse the value that starts at `event`; raise _NeedsFullParse for unusual syntax."""
-    if event.anchor is not None or event.tag is not None or depth > limits.NESTING:
-        raise _NeedsFullParse
-    kind = event.__class__
-    if kind is yaml.ScalarEvent:
-        text = event.value
-        if event.style:
-            if _LONE_SURROGATE.search(text):
+def _build_plain_values(events: Iterator[Any]) -> list[Value]:
+    """Return the value of each document; raise _NeedsFullParse for unusual syntax."""
+    words: dict[str, Value] = {}  # Keys and many values repeat, so each is parsed only once.
+    items: list[Value] = []  # The items of the open collection. A mapping's include its keys.
+    parents: list[list[Value]] = []
+    for event in events:
+        kind = event.__class__
+        if kind is yaml.ScalarEvent:
+            if event.anchor is not None or event.tag is not None:
                 raise _NeedsFullParse
-            return str(text)
-        if event.start_mark.line != event.end_mark.line:
+            if not event.style and event.value in words:
+                items.append(words[event.value])
+            elif event.style or event.value:
+                items.append(_build_plain_scalar(event, words))
+            elif parents:  # An omitted value may be a key that lacks its colon.
+                raise _NeedsFullParse
+        elif kind is yaml.MappingStartEvent or kind is yaml.SequenceStartEvent:
+            if event.anchor is not None or event.tag is not None or len(parents) >= limits.NESTING:
+                raise _NeedsFullParse
+            parents.append(items)
+            items = []
+        elif kind is yaml.MappingEndEvent or kind is yaml.SequenceEndEvent:
+            value = _build_plain_mapping(items) if kind is yaml.MappingEndEvent else items
+            items = parents.pop()
+            items.append(value)
+        elif kind is yaml.AliasEvent:
             raise _NeedsFullParse
-        return _parse_unquoted(text)
-    depth += 1
-    if kind is yaml.SequenceStartEvent:
-        items: list[Value] = []
-        while (event := next_event()).__class__ is not yaml.SequenceEndEvent:
-            items.append(_fast_parse_value(next_event, event, depth))
-        return items
-    result: dict[str, Value] = {}
-    while (event := next_event()).__class__ is not yaml.MappingEndEvent:
-        key = _fast_parse_value(next_event, event, depth)
-        if not isinstance(key, str) or key in result:
-            raise _NeedsFullParse
-        result[key] = _fast_parse_value(next_event, event := next_event(), depth)
-        if result[key] is None and not event.value:  # The key may lack its colon.
-            raise _NeedsFullParse
-    return result
+    return items
 
 
-def _parse_unquoted(text: str) -> Value:
-    """Parse an unquoted scalar; raise _NeedsFullParse if it is ambiguous."""
+def _build_plain_mapping(items: list[Value]) -> dict[str, Value]:
+    """Pair up alternating keys and values; raise _NeedsFullParse unless keys are distinct text."""
+    mapping: dict[str, Value] = {}
+    remaining = iter(items)
+    for key in remaining:
+        if type(key) is not str or key in mapping:
+            raise _NeedsFullParse
+        mapping[key] = next(remaining)
+    return mapping
+
+
+def _build_plain_scalar(event: Any, words: dict[str, Value]) -> Value:
+    """Parse a scalar, and add it to `words` if it is an unquoted single word."""
+    text: str = event.value
+    if event.style:
+        if _LONE_SURROGATE.search(text):
+            raise _NeedsFullParse
+        return text
+    if event.start_mark.line != event.end_mark.line:
+        raise _NeedsFullParse
     if obvious := _OBVIOUS_SCALAR.fullmatch(text):
-        return int(text) if obvious[1] else text
-    is_short = len(text) < _MAX_CACHED_LENGTH
-    return (_parse_unquoted_cached if is_short else _parse_unquoted_scalar)(text)
+        value: Value = int(text) if obvious[1] else text
+    else:
+        is_short = len(text) < _MAX_CACHED_LENGTH
+        value = (_parse_unquoted_cached if is_short else _parse_unquoted_scalar)(text)
+    if " " not in text:  # Elsewhere, the same text with a space may be two folded lines.
+        words[text] = value
+    return value
 
 
 def _parse_unquoted_scalar(text: str) -> Value:

@@ -35,10 +35,11 @@ Cli = Callable[..., Done]
 
 @pytest.fixture(autouse=True)
 def no_environment(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    """Keep the developer's HEROCTL_* variables out of the tests."""
+    """Keep the developer's HEROCTL_* variables and cache directory out of the tests."""
     for name in [name for name in os.environ if name.startswith("HEROCTL_")]:
         monkeypatch.delenv(name)
     monkeypatch.setenv("HEROCTL_DATA_DIR", str(tmp_path / "no-node-here"))
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / ".cache"))
 
 
 @contextmanager

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from random import Random
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -10,12 +12,35 @@ from heroctl_core.base.text import TextParseError
 from heroctl_core.config import yaml_text
 from heroctl_core.limits import NESTING
 
+DOCUMENT = """\
+# A comment.
+kind: job
+name: web  # Another comment.
+spec:
+  image: registry.example/web:1
+
+  ports:
+  - 80
+  - port: 443
+    hosts:
+      - a b
+      - '*.example'
+    tls: true
+  - env:
+      URL: "http://a/#b"
+    ratio: 0.5
+  args: []
+  limits: {cpu: 1, names: [a b, '80', 80]}
+labels: {}
+"""
 # These fragments can be misread as part of a value, a key or a line.
 WORDS = """\
 web a b 1 0 -1 1.5 3.10 1_000 0x1f 010 1e3 .5 .inf .nan NO yes true True null ~ 1:30 2026-01-01 = <<
 "web" 'web' "1" "\\ud83d" "\\x07" '' & &a *a ! !!str !x % @ ` | > ? - : , [ ] { } # -- --- ... é 😀
 """
-SPACES = "|| |  |\t|\n|\n  |\n- |\na: |\nb: |: |- | #|\xa0|\ufeff|\u201cx\u201d"
+SPACES = (
+    "|| |  |\t|\n|\n  |\n- |\na: |\nb: |: |- | #|\n---\n|\r|\x85|\u2028|\xa0|\ufeff|\u201cx\u201d"
+)
 FRAGMENTS = WORDS.split() + SPACES.split("|")
 
 
@@ -27,8 +52,37 @@ def check_fast_parse(text: str) -> bool:
     found = list(yaml_text.parse_documents(text))
     # repr() distinguishes 1, True and 1.0.
     assert repr([document.value for document in found]) == repr(plain)
-    assert not any(document.problems or document.number_spellings for document in found)
+    assert not any(d.problems or d.number_spellings or d.warnings for d in found)
     return True
+
+
+def mutate(text: str, random: Random) -> str:
+    """Insert a fragment, delete a few characters, or move a line."""
+    if random.random() < 0.3:
+        lines = text.split("\n")
+        line = lines.pop(random.randrange(len(lines)))
+        lines.insert(random.randrange(len(lines) + 1), " " * random.randrange(3) + line)
+        return "\n".join(lines)
+    start = random.randrange(len(text) + 1)
+    return text[:start] + random.choice(["", *FRAGMENTS]) + text[start + random.randrange(4) :]
+
+
+def test_mutated_documents_are_parsed_like_the_full_parser_or_declined() -> None:
+    random = Random(1)
+    texts = [mutate(mutate(DOCUMENT, random), random) for _ in range(3000)]
+    assert sum(map(check_fast_parse, texts)) > 300
+
+
+@pytest.mark.parametrize("depth", range(NESTING - 4, NESTING + 3))
+@pytest.mark.parametrize("prefix", ["", "- "])
+def test_nesting_limit_is_that_of_the_full_parser(depth: int, prefix: str) -> None:
+    levels = depth // 2 if prefix else depth
+    check_fast_parse("\n".join(f"{'  ' * level}{prefix}a:" for level in range(levels)) + " 1")
+
+
+def test_documents_do_not_share_empty_collections() -> None:
+    first, second = yaml_text.try_fast_parse("a: []\nb: {}\n---\na: []\nb: {}\n")
+    assert first["a"] is not second["a"] and first["b"] is not second["b"]
 
 
 @given(st.lists(st.sampled_from(FRAGMENTS)).map("".join))
@@ -53,6 +107,7 @@ def test_typical_documents_take_the_fast_path(text: str) -> None:
     [
         *("a: 1\na: 2", "a: NO", "a: 3.10", "a: &x 1", "1: a", "? [a]\n: b", "? a"),
         *('a: "\\ud83d"', "a: \u201cx\u201d", "a: 2026-01-01", "a: [", "a: \x07", "a: b: c"),
+        *("a: {b:c}", "a: [&x []]", "a: *x", "a: b:1 c:2\nd:\n  b:1\n  c:2"),
         "[" * (NESTING + 2) + "]" * (NESTING + 2),
     ],
 )
