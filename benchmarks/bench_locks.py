@@ -65,7 +65,7 @@ def main(as_json: bool) -> int:
         notes.append(etcd.MISSING)
     else:
         with etcd.running(3, tls=True) as cluster:
-            theirs = _contended(lambda: _gateway(cluster.leader))
+            theirs = _measure_contention(lambda: _gateway(cluster.leader))
             theirs["dead_s"] = _their_dead(cluster.leader)
         figures |= prefixed("etcd", theirs)
         for key in ("hand_over", "client_hand_over"):
@@ -79,7 +79,7 @@ def main(as_json: bool) -> int:
 def _ours(plane: ControlPlane) -> dict[str, Any]:
     keep_to_one_core()
     figures: dict[str, Any] = {"idle_percent": _cpu_percent(lambda: None)}
-    figures |= _contended(lambda: lambda name: plane.lock(name, wait_s=60))
+    figures |= _measure_contention(lambda: lambda name: plane.lock(name, wait_s=60))
     figures["dead_s"] = _our_dead(plane)
     leases = {os.urandom(16): f"held/{number}" for number in range(HELD)}
     take = plane.leases.take_command
@@ -103,7 +103,7 @@ def _cpu_percent(every_three_s: Callable[[], None]) -> float:
     return 100 * (time.process_time() - cpu_s) / (time.monotonic() - began_s)
 
 
-def _contended(connect: Callable[[], Take]) -> dict[str, float]:
+def _measure_contention(connect: Callable[[], Take]) -> dict[str, float]:
     """Measure uncontended locks per second, and the handoff time among many waiters."""
     figures = {}
     for clients, count in CLIENTS.items():

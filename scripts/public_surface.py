@@ -73,7 +73,9 @@ def list_module_names() -> Iterator[str]:
         for name in getattr(module, "__all__", own):
             own_name = Name(f"{module.__name__}.{name}", getattr(module, name))
             is_described = path == "orchestration"  # Its classes' members are public too.
-            for public in described(own_name.path, own_name.value) if is_described else [own_name]:
+            for public in (
+                describe_name(own_name.path, own_name.value) if is_described else [own_name]
+            ):
                 yield f"python {public.path}{public.arguments}"
 
 
@@ -107,10 +109,10 @@ def names() -> Iterator[Name]:
     for name in heroctl_core.__all__:
         value = getattr(heroctl_core, name)
         is_part = inspect.isclass(value) and value in kinds
-        yield from [Name(name, value)] if is_part else described(name, value)
+        yield from [Name(name, value)] if is_part else describe_name(name, value)
     for module, name in OLD_HOMES.items():
         home = import_module(f"heroctl_core.{module}")
-        yield from described(f"heroctl_core.{module}.{name}", getattr(home, name))
+        yield from describe_name(f"heroctl_core.{module}.{name}", getattr(home, name))
     yield from attributes("ControlPlane", opened)
     for name, part in parts.items():
         if name not in INSIDE:
@@ -152,7 +154,7 @@ def _has_public_members(value: object) -> bool:
     return is_ours and not isinstance(value, Enum | BaseException | Runtime)
 
 
-def described(path: str, value: Any) -> Iterator[Name]:
+def describe_name(path: str, value: Any) -> Iterator[Name]:
     """Yield a name and, for a class, its constructor and members."""
     yield Name(path, value)
     if not inspect.isclass(value) or issubclass(value, errors.HeroctlError):

@@ -205,7 +205,7 @@ def fields(of: Any) -> str:
     lines = source.splitlines()[written[0].lineno - 1 : written[-1].end_lineno]
     if of.__module__ == "heroctl_core.config.model":
         lines = [format_option(part) for part in written if "option(" in ast.unparse(part)]
-    return f"\n```python\n{exported(textwrap.dedent(chr(10).join(lines)), of)}\n```\n"
+    return f"\n```python\n{rewrite_annotation(textwrap.dedent(chr(10).join(lines)), of)}\n```\n"
 
 
 def format_option(part: Any) -> str:
@@ -234,7 +234,7 @@ def entry(name: Name) -> str:
     if "warn_renamed" in function.__code__.co_names:
         return ""
     taken = "" if function is not value else f"({', '.join(arguments(function))})"
-    returned = exported(function.__annotations__.get("return", "None"), function)
+    returned = rewrite_annotation(function.__annotations__.get("return", "None"), function)
     signature = f"{'async ' * inspect.iscoroutinefunction(function)}{last}{taken} -> {returned}"
     return f"- `{signature}` – {textwrap.indent(doc(function), '  ').lstrip()}"
 
@@ -250,11 +250,11 @@ def arguments(function: Any) -> Iterator[str]:
             has_star = True
             yield "*"
         stars = {"VAR_POSITIONAL": "*", "VAR_KEYWORD": "**"}.get(parameter.kind.name, "")
-        text = exported(f"{stars}{parameter.name}: {parameter.annotation}", function)
+        text = rewrite_annotation(f"{stars}{parameter.name}: {parameter.annotation}", function)
         yield text if is_required else f"{text} = {parameter.default!r}"
 
 
-def exported(annotation: str, used_by: Any) -> str:
+def rewrite_annotation(annotation: str, used_by: Any) -> str:
     """Rewrite an annotation to use the names that `heroctl_core` exports."""
     module = vars(sys.modules[used_by.__module__])
     for name, there in heroctl_core._ORIGINAL_NAMES.items():

@@ -239,7 +239,7 @@ class SegmentStore:
         Names must be requested in `order`, but may be skipped. The function raises
         StorageUnavailable and StorageDenied.
         """
-        with DaemonThreadPool(PARALLEL_READS, "heroctl-pieces") as pool:
+        with DaemonThreadPool(PARALLEL_READS, "heroctl-segments") as pool:
             prefetcher = _Prefetcher(pool, order, self._stored, self._download_segment)
 
             def read(name: str) -> ChangeSegment | None:
@@ -270,7 +270,7 @@ class SegmentStore:
         with wrap_os_errors(directory):
             if size > disk_usage(directory).free // 2:
                 raise FileFault(f"{directory}: not enough free space for {size} bytes of changes")
-            with DaemonThreadPool(PARALLEL_READS, "heroctl-pieces") as pool:
+            with DaemonThreadPool(PARALLEL_READS, "heroctl-segments") as pool:
                 prefetcher = _Prefetcher(pool, order, self._stored, self._download_segment)
                 for name in order:
                     with suppress(ObjectMissing, Damaged):

@@ -35,7 +35,7 @@ class PeriodicRunner:
         self._failures: dict[PeriodicTask, Exception] = {}  # the error of each task's last call
         self._stopped = threading.Event()
         self._thread = threading.Thread(
-            target=self._run_until_stopped, name="heroctl-duties", daemon=True
+            target=self._run_until_stopped, name="heroctl-periodic", daemon=True
         )
 
     def start(self) -> None:

@@ -176,12 +176,12 @@ def test_pending_copy_is_uploaded_after_node_and_destination_return(site: Site) 
     away.rename(site.far)
     site.cluster.start(run["node"])
 
-    def stored() -> bool:
+    def is_stored() -> bool:
         with site.client() as client:
             found = client.get(f"/v1/backup/runs/{run['name']}").body
         return _is_fully_stored(found)
 
-    site.cluster.wait(stored, "the copy is stored")
+    site.cluster.wait(is_stored, "the copy is stored")
     assert (site.far / run["archive"]).exists()
 
 
@@ -272,11 +272,11 @@ def test_reload_changes_schedule_and_warns_about_differing_nodes(site: Site) -> 
     )
     other = next(item for item in site.cluster.nodes if item != name)
 
-    def warned() -> bool:
+    def has_warned() -> bool:
         output = "\n".join(site.cluster.status(other)["warnings"])
         return f"the backup block in server.yaml of {name} differs" in output
 
-    site.cluster.wait(warned, "the other node warns")
+    site.cluster.wait(has_warned, "the other node warns")
 
 
 def test_stalled_upload_does_not_block_shutdown_and_resumes(tmp_path: Path) -> None:

@@ -53,11 +53,11 @@ def test_starting_node_never_denies_valid_token(
         with ApiServer(three.nodes[away], listen=address):
             for method, path in (("GET", "/v1/jobs/job-199"), ("PUT", "/v1/jobs/new")):
 
-                def answered(method: str = method, path: str = path) -> bool:
+                def has_responded(method: str = method, path: str = path) -> bool:
                     found.add(response := send_request(address, method, path, token))
                     return response[0] == 200
 
-                wait(answered)
+                wait(has_responded)
         assert {status for status, _ in found} <= {200, 503}, found
     finally:
         three.close()

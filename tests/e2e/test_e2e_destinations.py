@@ -80,11 +80,11 @@ def test_write_only_credentials_are_sufficient(site: Site) -> None:
     output = [line for line in doctor if " far " in line]
     assert len(output) == 1 and output[0].startswith("ok ") and "write-only" in output[0], output
 
-    def pruned() -> dict[str, object] | None:
+    def fetch_retention_result() -> dict[str, object] | None:
         found = json.loads(site.heroctl("backup", "status", "-o", "json").stdout)["retention"]
         return found.get("far")  # type: ignore[no-any-return]
 
-    assert site.cluster.wait(pruned, "retention had a look there")["warning"] is None
+    assert site.cluster.wait(fetch_retention_result, "retention has run")["warning"] is None
 
 
 def test_rewrapped_copies_still_count_as_backups(site: Site, tmp_path: Path) -> None:

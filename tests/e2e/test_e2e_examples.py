@@ -33,7 +33,7 @@ def send_request(method: str, url: str, body: str | None = None, **headers: str)
     headers["Content-Type"] = "application/json"
     request = Request(url, data, headers, method=method)
 
-    def answered() -> tuple[int, Any] | None:
+    def try_request() -> tuple[int, Any] | None:
         try:
             with urlopen(request, timeout=10) as response:
                 return response.status, json.load(response)
@@ -44,7 +44,7 @@ def send_request(method: str, url: str, body: str | None = None, **headers: str)
             pass
         return None
 
-    return wait(answered)
+    return wait(try_request)
 
 
 def wait_for_text(file: Path) -> str:

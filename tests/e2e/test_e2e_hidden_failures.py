@@ -63,9 +63,9 @@ def test_a_periodic_failure_is_logged_only_when_it_changes(
     def fail() -> None:
         raise errors.pop(0)
 
-    duties = PeriodicRunner(fail)
+    runner = PeriodicRunner(fail)
     while errors:
-        duties.run_all()
+        runner.run_all()
     assert len([record for record in caplog.records if "fail failed" in record.message]) == 2
 
 

@@ -23,7 +23,7 @@ def test_mistake_is_undone_and_lost_machine_is_rebuilt(tmp_path: Path) -> None:
         }
     }
 
-    def stored(revision: int) -> bool:
+    def is_stored(revision: int) -> bool:
         found = (parse_segment_name(path.name) for path in (near / "changes").glob("*"))
         return any(says.revision >= revision for says in found if says)
 
@@ -45,7 +45,7 @@ def test_mistake_is_undone_and_lost_machine_is_rebuilt(tmp_path: Path) -> None:
             client.request("PUT", "/v1/secrets/db", body={"value": "s3cret"})
             mistake = int(client.request("DELETE", "/v1/jobs/web").body["revision"])
             client.request("DELETE", "/v1/jobs/shop")
-        cluster.wait(lambda: stored(mistake + 1), "the changes are stored")
+        cluster.wait(lambda: is_stored(mistake + 1), "the changes are stored")
         moment = ("--before", mistake)
 
         assert "job web" in run("snapshot", "diff", *moment, "live")

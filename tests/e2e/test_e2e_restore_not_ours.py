@@ -19,7 +19,7 @@ from heroctl_core.raft.network import probe
 
 
 @pytest.fixture
-def stranger() -> Iterator[str]:
+def unrelated_address() -> Iterator[str]:
     """Run a server that closes every connection, and return its address."""
     with socketserver.TCPServer(("127.0.0.1", 0), socketserver.BaseRequestHandler) as server:
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
@@ -34,39 +34,41 @@ def make_site_with_peer(folder: Path, key_file: Path, address: str) -> Site:
 
 
 def test_restore_is_refused_until_the_address_is_declared_foreign(
-    tmp_path: Path, stranger: str, capfd: pytest.CaptureFixture[str]
+    tmp_path: Path, unrelated_address: str, capfd: pytest.CaptureFixture[str]
 ) -> None:
     old, archive = Site(tmp_path / "old"), tmp_path / "old.tar.gz"
     with old.open() as plane:
         plane.snapshot.save(archive)
-    new = make_site_with_peer(tmp_path / "new", old.key_file, stranger)
+    new = make_site_with_peer(tmp_path / "new", old.key_file, unrelated_address)
     restore = ("snapshot", "restore", archive, "--yes", "--confirm-cluster", "prod")
     assert new.run(*restore) == new.run(*restore, "--not-ours", "127.0.0.1:1") == 9
-    assert f"--not-ours {stranger}" in capfd.readouterr().err
+    assert f"--not-ours {unrelated_address}" in capfd.readouterr().err
     assert not new.data_dir.exists()
     assert new.run(*restore, "--not-ours", "no port") == 2
     for _ in range(2):  # The second restore leaves a state to return to.
-        assert new.run(*restore, "--not-ours", stranger) == 0
+        assert new.run(*restore, "--not-ours", unrelated_address) == 0
     undo = ("snapshot", "undo-restore", "--yes", "--confirm-cluster", "prod")
-    assert (new.run(*undo), new.run(*undo, "--not-ours", stranger)) == (9, 0)
+    assert (new.run(*undo), new.run(*undo, "--not-ours", unrelated_address)) == (9, 0)
 
 
-def test_forced_bootstrap_of_a_running_node_is_refused_too(tmp_path: Path, stranger: str) -> None:
+def test_forced_bootstrap_of_a_running_node_is_refused_too(
+    tmp_path: Path, unrelated_address: str
+) -> None:
     old, archive = Site(tmp_path / "old"), tmp_path / "old.tar.gz"
     with old.open() as plane:
         plane.snapshot.save(archive)
         cluster_id = plane.status().raft.cluster_id
-    site = make_site_with_peer(tmp_path / "survivor", old.key_file, stranger)
+    site = make_site_with_peer(tmp_path / "survivor", old.key_file, unrelated_address)
     with closing(DataDirectory.open(site.data_dir, node_name="n1", cluster_name="prod")) as data:
         members = {
             data.member_id: ("n1", site.blocks["raft"]["listen"]),
-            "b" * 32: ("n2", stranger),
+            "b" * 32: ("n2", unrelated_address),
         }
         data.bootstrap_cluster("prod", members)
     force = ("snapshot", "restore", archive, "--force-bootstrap", "--confirm-cluster", cluster_id)
     with heroctl_core.ControlPlane.open(site.file, wait_s=0):
         assert site.run(*force, "--dry-run") == 9
-        assert site.run(*force, "--dry-run", "--not-ours", stranger) == 0
+        assert site.run(*force, "--dry-run", "--not-ours", unrelated_address) == 0
 
 
 def test_not_ours_overrides_an_unknown_key_but_never_a_quorum(tmp_path: Path) -> None:

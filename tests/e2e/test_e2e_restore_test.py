@@ -147,11 +147,11 @@ def test_undefined_target_gives_cannot_test_verdict(clusters: tuple[LocalNode, L
     with production.client() as client:
         name = client.request("POST", "/v1/backup/tests", body={}).body["name"]
 
-        def ended() -> list[dict[str, Any]]:
+        def list_finished_tests() -> list[dict[str, Any]]:
             items = client.get("/v1/backup/tests").body["items"]
             return [item for item in items if item["name"] == name]
 
-        (found,) = wait(ended)
+        (found,) = wait(list_finished_tests)
     assert found["verdict"] == "cannot_test"
     assert "which is not defined in clusters; add it: " in found["error"]
 

@@ -71,14 +71,14 @@ def test_remaining_nodes_wipe_rows_of_interrupted_test(
     """The lost node may never return, and production's rows are on every node."""
     wipe, calls = Lifecycle.wipe, []
 
-    def killed(self: Lifecycle, actor: Any) -> None:
+    def simulate_kill(self: Lifecycle, actor: Any) -> None:
         calls.append(actor)
         if len(calls) == 2:
             raise NodeFault("killed before it was wiped")
         wipe(self, actor)
 
     with monkeypatch.context() as patch:
-        patch.setattr(Lifecycle, "wipe", killed)
+        patch.setattr(Lifecycle, "wipe", simulate_kill)
         patch.setattr(restore_test_host.DrillHost, "finish", lambda _: None)
         with pytest.raises(NodeFault, match="killed"):
             staging.nodes["n1"].drill_host.test(

@@ -17,24 +17,24 @@ from vector_parts import (
     SAVED,
     Members,
     archive,
-    edited,
+    edit_header,
+    encode_tar,
     frame,
-    gzipped,
     member,
     members_of,
     place,
     records,
     records_in,
-    signed,
-    tarred,
+    sign_members,
     with_manifest,
     with_section,
+    wrap_in_gzip,
 )
 
 from heroctl_core.crypto.recipients import Recipient
 
 
-def flipped(data: bytes, offset: int, bit: int = 0) -> bytes:
+def flip_bit(data: bytes, offset: int, bit: int = 0) -> bytes:
     """Return `data` with one bit flipped."""
     changed = bytearray(data)
     changed[offset] ^= 1 << bit
@@ -50,7 +50,7 @@ def gzip_with(flags: int, extra: bytes) -> bytes:
     return data[:3] + bytes([flags]) + data[4:10] + extra + data[10:]
 
 
-def deflated(content: bytes) -> bytes:
+def deflate_content(content: bytes) -> bytes:
     """Return deflate-compressed content behind HeroCtl's gzip header."""
     packer = zlib.compressobj(9, zlib.DEFLATED, -15)
     body = packer.compress(content) + packer.flush()
@@ -60,7 +60,7 @@ def deflated(content: bytes) -> bytes:
 
 def short_block() -> bytes:
     """Return an archive with two stored blocks, the first of which is not full."""
-    tar = tarred(members_of(archive()))
+    tar = encode_tar(members_of(archive()))
     blocks = [(0, tar[:512]), (1, tar[512:])]
     body = b"".join(
         bytes([last]) + len(part).to_bytes(2, "little") + (len(part) ^ 0xFFFF).to_bytes(2, "little")
@@ -80,26 +80,26 @@ def headers(change: Callable[[str, bytes], bytes]) -> bytes:
         change(name, member(name, data)[:512]) + member(name, data)[512:]
         for name, data in members_of(archive()).items()
     ]
-    return gzipped(b"".join(parts) + bytes(1024))
+    return wrap_in_gzip(b"".join(parts) + bytes(1024))
 
 
 def jobs_header(offset: int, value: bytes) -> bytes:
     """Return an archive with a modified jobs header and a valid checksum."""
-    return headers(lambda name, head: edited(head, offset, value) if "-jobs" in name else head)
+    return headers(lambda name, head: edit_header(head, offset, value) if "-jobs" in name else head)
 
 
-def reordered(order: Callable[[list[str]], list[str]]) -> bytes:
+def reorder_members(order: Callable[[list[str]], list[str]]) -> bytes:
     """Return an archive with its members reordered or omitted."""
     members = members_of(archive())
-    return gzipped(tarred({name: members[name] for name in order(list(members))}))
+    return wrap_in_gzip(encode_tar({name: members[name] for name in order(list(members))}))
 
 
-def inserted(*parts: bytes) -> bytes:
+def insert_members(*parts: bytes) -> bytes:
     """Return an archive with raw tar members inserted before SHA256SUMS."""
     members = members_of(archive())
     ends = {name: members.pop(name) for name in ("SHA256SUMS", "SEAL")}
-    before = tarred(members)[:-1024]
-    return gzipped(before + b"".join(parts) + tarred(ends))
+    before = encode_tar(members)[:-1024]
+    return wrap_in_gzip(before + b"".join(parts) + encode_tar(ends))
 
 
 def foreign_tar() -> bytes:
@@ -109,25 +109,25 @@ def foreign_tar() -> bytes:
         item = tarfile.TarInfo("etc/hostname")
         item.size = 5
         tar.addfile(item, io.BytesIO(b"node\n"))
-    return gzipped(out.getvalue())
+    return wrap_in_gzip(out.getvalue())
 
 
 def pax_header() -> bytes:
     """Return a PAX header, as tar writes it before a member."""
-    return edited(member("sections/09-pax", b"")[:512], 156, b"x")
+    return edit_header(member("sections/09-pax", b"")[:512], 156, b"x")
 
 
 def second_symlink() -> bytes:
     """Return a symbolic link with a valid member name."""
-    head = edited(member("sections/09-ext-link", b"")[:512], 156, b"2")
-    return edited(head, 157, b"/etc/passwd")
+    head = edit_header(member("sections/09-ext-link", b"")[:512], 156, b"2")
+    return edit_header(head, 157, b"/etc/passwd")
 
 
-def padded() -> bytes:
+def corrupt_padding() -> bytes:
     """Return an archive with non-zero tar padding."""
-    tar = bytearray(tarred(members_of(archive())))
+    tar = bytearray(encode_tar(members_of(archive())))
     tar[tar.index(b"keys.json") - 1] = 1
-    return gzipped(bytes(tar))
+    return wrap_in_gzip(bytes(tar))
 
 
 # manifest
@@ -135,7 +135,7 @@ def padded() -> bytes:
 
 def raw_manifest(text: bytes) -> bytes:
     """Return an archive with `text` as its manifest, and valid checksums and seal."""
-    return signed({**members_of(archive()), "manifest.json": text})
+    return sign_members({**members_of(archive()), "manifest.json": text})
 
 
 def set_field(*path: str | int, value: Any) -> Callable[[], bytes]:
@@ -149,7 +149,7 @@ def set_field(*path: str | int, value: Any) -> Callable[[], bytes]:
     return lambda: with_manifest(change)
 
 
-def replaced(old: bytes, new: bytes) -> bytes:
+def replace_in_manifest(old: bytes, new: bytes) -> bytes:
     """Return an archive with text replaced in its manifest."""
     return raw_manifest(members_of(archive())["manifest.json"].replace(old, new, 1))
 
@@ -157,11 +157,11 @@ def replaced(old: bytes, new: bytes) -> bytes:
 # sums, keys, seal
 
 
-def changed(name: str, make: Callable[[bytes], bytes], *, sign: bool = False) -> bytes:
+def change_member(name: str, make: Callable[[bytes], bytes], *, sign: bool = False) -> bytes:
     """Return an archive with one member changed. `sign` recomputes checksums and seal."""
     members = members_of(archive())
     members[name] = make(members[name])
-    return signed(members) if sign else gzipped(tarred(members))
+    return sign_members(members) if sign else wrap_in_gzip(encode_tar(members))
 
 
 def keys_with(field: str, value: str, *, slot: int = 0) -> bytes:
@@ -172,30 +172,30 @@ def keys_with(field: str, value: str, *, slot: int = 0) -> bytes:
         tree["keys"][slot][field] = value
         return json.dumps(tree).encode()
 
-    return changed("keys.json", change, sign=True)
+    return change_member("keys.json", change, sign=True)
 
 
 def share_of_nobody() -> bytes:
     """Return an archive whose recipient share yields the same secret for every key."""
     slot = {"algorithm": Recipient.algorithm, "key_id": KEY.key_id, "wrapped": "A" * 96}
-    return changed("keys.json", lambda _: json.dumps({"keys": [slot]}).encode(), sign=True)
+    return change_member("keys.json", lambda _: json.dumps({"keys": [slot]}).encode(), sign=True)
 
 
 # chunks
 
 
-def swapped() -> bytes:
+def swap_sections() -> bytes:
     """Return an archive with the jobs and secrets sections swapped."""
     members = members_of(archive())
     jobs, secrets = "sections/02-jobs", "sections/03-secrets"
     members[jobs], members[secrets] = members[secrets], members[jobs]
-    return signed(members)
+    return sign_members(members)
 
 
 def from_other_archive() -> bytes:
     """Return an archive with the jobs of another archive that has the same keys."""
     later = with_other_time()
-    return changed("sections/02-jobs", lambda _: later["sections/02-jobs"], sign=True)
+    return change_member("sections/02-jobs", lambda _: later["sections/02-jobs"], sign=True)
 
 
 def with_other_time() -> Members:
@@ -205,7 +205,7 @@ def with_other_time() -> Members:
 
 def exchanged_manifest() -> bytes:
     """Return an archive with another archive's manifest, and valid checksums and seal."""
-    return changed("manifest.json", lambda _: with_other_time()["manifest.json"], sign=True)
+    return change_member("manifest.json", lambda _: with_other_time()["manifest.json"], sign=True)
 
 
 # zstd and records

@@ -18,14 +18,14 @@ from vector_parts import (
     OTHER_KEY,
     Members,
     archive,
+    encode_tar,
     frame_of,
-    gzipped,
     member,
     members_of,
     rows_of,
-    signed,
-    tarred,
+    sign_members,
     with_section,
+    wrap_in_gzip,
 )
 
 from heroctl_core.crypto.keys import BackupKey
@@ -42,7 +42,7 @@ from heroctl_core.snapshot.archive import open_archive
 ROWS = rows_of()
 GOOD = archive(rows=ROWS)
 MEMBERS = members_of(GOOD)
-TAR = tarred(MEMBERS)
+TAR = encode_tar(MEMBERS)
 
 
 @contextmanager
@@ -77,11 +77,11 @@ def iter_bit_flips(data: bytes) -> Iterator[tuple[int, bytes]]:
 
 def recompute_checksums(members: Members) -> bytes:
     """Recompute the checksums but keep the old seal, as an attacker without a key could."""
-    return gzipped(tarred({**members_of(signed(members)), "SEAL": MEMBERS["SEAL"]}))
+    return wrap_in_gzip(encode_tar({**members_of(sign_members(members)), "SEAL": MEMBERS["SEAL"]}))
 
 
 def test_unmodified_archive_passes_after_repacking() -> None:
-    for data in (GOOD, gzipped(TAR), signed(MEMBERS), recompute_checksums(MEMBERS)):
+    for data in (GOOD, wrap_in_gzip(TAR), sign_members(MEMBERS), recompute_checksums(MEMBERS)):
         assert find_error_type(data) is None
 
 
@@ -110,12 +110,12 @@ def test_every_flipped_bit_inside_gzip_is_detected() -> None:
         allowed = {Damaged, Truncated} | ({NotAnArchive} if at < 512 else set())
         if 512 <= at < manifest_end:
             allowed |= {UnsupportedVersion}
-        assert find_error_type(gzipped(data)) in allowed, at
+        assert find_error_type(wrap_in_gzip(data)) in allowed, at
 
 
 def test_every_truncation_inside_gzip_is_detected() -> None:
     for cut in range(1, len(TAR), 256):
-        assert find_error_type(gzipped(TAR[:cut])) in {Damaged, Truncated, NotAnArchive}, cut
+        assert find_error_type(wrap_in_gzip(TAR[:cut])) in {Damaged, Truncated, NotAnArchive}, cut
 
 
 @pytest.mark.parametrize("name", [name for name in MEMBERS if name not in ("SHA256SUMS", "SEAL")])
@@ -132,7 +132,7 @@ def test_resealed_keys_json_opens_or_raises_archive_error() -> None:
     both = members_of(archive(OTHER_KEY, KEY.recipient, rows=ROWS))
     opened = 0
     for at, data in iter_bit_flips(both["keys.json"]):
-        found = find_error_type(signed({**both, "keys.json": data}))
+        found = find_error_type(sign_members({**both, "keys.json": data}))
         opened += found is None
         assert found in (None, Damaged, UnsupportedVersion, WrongKey), at
     assert 0 < opened < len(both["keys.json"]) / 2  # These are flips in the other key's entry.
@@ -153,13 +153,15 @@ def test_malformed_keys_json_raises_archive_error() -> None:
         trees += [{"keys": [{**slot, "algorithm": value}]} for slot in good["keys"]]
         for tree in trees:
             data = json.dumps(tree).encode()
-            assert find_error_type(signed({**MEMBERS, "keys.json": data})) is not None, data[:200]
+            assert find_error_type(sign_members({**MEMBERS, "keys.json": data})) is not None, data[
+                :200
+            ]
 
 
 @pytest.mark.parametrize("name", [name for name in MEMBERS if name.startswith("sections/")])
 def test_chunk_tag_detects_flipped_bit_despite_valid_seal(name: str) -> None:
     for at, data in iter_bit_flips(MEMBERS[name]):
-        assert find_error_type(signed({**MEMBERS, name: data})) is Damaged, at
+        assert find_error_type(sign_members({**MEMBERS, name: data})) is Damaged, at
 
 
 @pytest.mark.parametrize("section", ["keyring", "jobs", "digests"])
@@ -175,7 +177,7 @@ def test_members_of_two_archives_cannot_be_mixed() -> None:
     other = members_of(archive(file_key=bytes(32), rows=ROWS))
     for name in MEMBERS:
         if name not in ("SHA256SUMS", "SEAL") and other[name] != MEMBERS[name]:
-            assert find_error_type(signed({**MEMBERS, name: other[name]})) is Damaged, name
+            assert find_error_type(sign_members({**MEMBERS, name: other[name]})) is Damaged, name
             assert (
                 find_error_type(recompute_checksums({**MEMBERS, name: other[name]})) is Damaged
             ), name
@@ -187,30 +189,30 @@ def test_swapped_sections_are_detected() -> None:
         for two in paths:
             if one < two:
                 changed = {**MEMBERS, one: MEMBERS[two], two: MEMBERS[one]}
-                assert find_error_type(signed(changed)) is Damaged
+                assert find_error_type(sign_members(changed)) is Damaged
 
 
 def test_missing_or_duplicate_member_is_detected() -> None:
     for name in MEMBERS:
         fewer = {key: data for key, data in MEMBERS.items() if key != name}
-        assert find_error_type(gzipped(tarred(fewer))) in {Damaged, NotAnArchive}, name
+        assert find_error_type(wrap_in_gzip(encode_tar(fewer))) in {Damaged, NotAnArchive}, name
         parts = [member(key, data) * (2 if key == name else 1) for key, data in MEMBERS.items()]
-        assert find_error_type(gzipped(b"".join(parts) + bytes(1024))) is Damaged, name
+        assert find_error_type(wrap_in_gzip(b"".join(parts) + bytes(1024))) is Damaged, name
 
 
 @pytest.mark.parametrize("key", [(KEY,), ()], ids=["encrypted", "unencrypted"])
 def test_zeroed_checksums_are_refused_even_without_seal(key: tuple[BackupKey, ...]) -> None:
     members = members_of(archive(*key))
     zeroes = re.sub(rb"[0-9a-f]{64}", b"0" * 64, members["SHA256SUMS"])
-    changed = gzipped(tarred({**members, "SHA256SUMS": zeroes}))
-    assert find_error_type(gzipped(tarred(members)), unencrypted=not key) is None
+    changed = wrap_in_gzip(encode_tar({**members, "SHA256SUMS": zeroes}))
+    assert find_error_type(wrap_in_gzip(encode_tar(members)), unencrypted=not key) is None
     assert find_error_type(changed, unencrypted=not key) is Damaged
 
 
 def test_trailing_bytes_are_refused() -> None:
-    for extra in (b"\0", b"\n", bytes(512), bytes(10240), GOOD, gzipped(b"x")):
+    for extra in (b"\0", b"\n", bytes(512), bytes(10240), GOOD, wrap_in_gzip(b"x")):
         assert find_error_type(GOOD + extra) is Damaged
-        assert find_error_type(gzipped(TAR + extra)) is Damaged
+        assert find_error_type(wrap_in_gzip(TAR + extra)) is Damaged
 
 
 def test_archive_contains_no_plaintext_key_or_name() -> None:

@@ -12,7 +12,7 @@ from shutil import copytree
 from typing import Any
 
 import pytest
-from corruptions import flipped
+from corruptions import flip_bit
 from make import BAD, DAMAGED
 from vector_parts import (
     HEADER,
@@ -21,11 +21,11 @@ from vector_parts import (
     RELEASES,
     SAVED,
     archive,
-    gzipped,
+    encode_tar,
     members_of,
     place,
-    signed,
-    tarred,
+    sign_members,
+    wrap_in_gzip,
 )
 
 from heroctl_core.backup.save import unwrap_keyring
@@ -115,9 +115,9 @@ def check_refused(data_dir: Path, attempts: Iterable[tuple[object, bytes | Path]
 def with_member(name: str, content: bytes) -> Iterator[bytes]:
     """Yield the archive with a replaced member, then also with valid checksums and seal."""
     changed = {**MEMBERS, name: content}
-    yield gzipped(tarred(changed))
+    yield wrap_in_gzip(encode_tar(changed))
     if name not in ("SHA256SUMS", "SEAL"):
-        yield signed(changed)
+        yield sign_members(changed)
 
 
 @pytest.mark.parametrize("name", sorted(path.stem for path in RELEASES.glob("*.json")))
@@ -140,7 +140,9 @@ def test_snapshot_of_each_release_restores_completely(name: str, tmp_path: Path)
 
 
 def test_undamaged_and_repacked_archives_restore(data_dir: Path, tmp_path: Path) -> None:
-    for number, data in enumerate((GOOD, signed(MEMBERS), BULK, signed(members_of(BULK)))):
+    for number, data in enumerate(
+        (GOOD, sign_members(MEMBERS), BULK, sign_members(members_of(BULK)))
+    ):
         copy = tmp_path / str(number) / "data"
         copytree(data_dir, copy)
         assert restore(data, copy) is None
@@ -168,7 +170,7 @@ def test_truncated_archive_is_refused(data_dir: Path) -> None:
 def test_flipped_bit_in_any_member_is_refused(data_dir: Path) -> None:
     check_refused(
         data_dir,
-        ((n, data) for n, old in MEMBERS.items() for data in with_member(n, flipped(old, -9))),
+        ((n, data) for n, old in MEMBERS.items() for data in with_member(n, flip_bit(old, -9))),
     )
 
 
@@ -187,4 +189,4 @@ def test_repeated_swapped_or_missing_chunks_are_refused(data_dir: Path) -> None:
     orders = [(one, one, two, three), (one, two, two, three), (one, two, three, three)]
     orders += [(two, one, three), (one, three, two), (one, three), (two, three), (one, two), ()]
     spoiled = ({**members, path: b"".join(order)} for order in orders)
-    check_refused(data_dir, enumerate(map(signed, spoiled)))
+    check_refused(data_dir, enumerate(map(sign_members, spoiled)))

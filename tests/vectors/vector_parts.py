@@ -129,7 +129,7 @@ def members_of(data: bytes) -> Members:
         return {item.name: tar.extractfile(item).read() for item in tar}  # type: ignore[union-attr]
 
 
-def gzipped(tar: bytes) -> bytes:
+def wrap_in_gzip(tar: bytes) -> bytes:
     """Wrap a tar in the gzip layer."""
     out: list[bytes] = []
     writer = GzipWriter(out.append)
@@ -143,26 +143,26 @@ def member(name: str, content: bytes, *, time_s: int = TIME_MS // 1000) -> bytes
     return build_tar_header(name, len(content), time_s) + content + bytes(-len(content) % 512)
 
 
-def tarred(members: Members) -> bytes:
+def encode_tar(members: Members) -> bytes:
     """Encode a whole tar."""
     return b"".join(member(*item) for item in members.items()) + bytes(1024)
 
 
-def edited(header: bytes, offset: int, value: bytes) -> bytes:
+def edit_header(header: bytes, offset: int, value: bytes) -> bytes:
     """Return a tar header with `value` at `offset`, and a valid checksum."""
     changed = header[:offset] + value + header[offset + len(value) :]
     blank = changed[:148] + b" " * 8 + changed[156:]
     return blank[:148] + b"%06o\0 " % sum(blank) + blank[156:]
 
 
-def signed(members: Members, *, file_key: bytes = FILE_KEY) -> bytes:
+def sign_members(members: Members, *, file_key: bytes = FILE_KEY) -> bytes:
     """Return an archive of these members with valid checksums and, if encrypted, seal."""
     inner = {name: data for name, data in members.items() if name not in ("SHA256SUMS", "SEAL")}
     sums = format_checksums((name, sha256(data).digest()) for name, data in inner.items())
     inner["SHA256SUMS"] = sums
     if "keys.json" in inner:
         inner["SEAL"] = FileKeys.from_file_key(file_key).seal(sums)
-    return gzipped(tarred(inner))
+    return wrap_in_gzip(encode_tar(inner))
 
 
 def with_manifest(change: Callable[[dict[str, Any]], object], data: bytes | None = None) -> bytes:
@@ -173,7 +173,7 @@ def with_manifest(change: Callable[[dict[str, Any]], object], data: bytes | None
     members = members_of(archive() if data is None else data)
     tree = json.loads(members["manifest.json"])
     change(tree)
-    return signed({**members, "manifest.json": json.dumps(tree, indent=2).encode() + b"\n"})
+    return sign_members({**members, "manifest.json": json.dumps(tree, indent=2).encode() + b"\n"})
 
 
 def with_section(
@@ -195,8 +195,8 @@ def with_section(
     changed = {**members, "manifest.json": manifest}
     for path, old in frames.items():
         new = frame if path.endswith(f"-{name}") else old
-        changed[path] = sealed(new, path, manifest) if encrypted else new
-    return signed(changed)
+        changed[path] = encrypt_frame(new, path, manifest) if encrypted else new
+    return sign_members(changed)
 
 
 @cache
@@ -219,7 +219,7 @@ def frame_of(data: bytes, path: str) -> bytes:
     return AESGCM(FileKeys.from_file_key(FILE_KEY).data).decrypt(number, members[path], binding)
 
 
-def sealed(frame: bytes, path: str, manifest: bytes, *, file_key: bytes = FILE_KEY) -> bytes:
+def encrypt_frame(frame: bytes, path: str, manifest: bytes, *, file_key: bytes = FILE_KEY) -> bytes:
     """Encrypt a frame into the chunks of a section."""
     binding = sha256(manifest).digest()
     sealer = ChunkSealer(FileKeys.from_file_key(file_key).data, section_number(path), binding)

@@ -57,14 +57,14 @@ def test_sender_notifies_shared_alerts_and_others_only_local_ones() -> None:
     )
 
 
-@pytest.mark.parametrize(("age_ms", "is_told"), [(HAND_OVER_MS - 1, True), (HAND_OVER_MS, False)])
-def test_new_sender_repeats_only_recent_alerts(age_ms: int, is_told: bool) -> None:
+@pytest.mark.parametrize(("age_ms", "is_sent"), [(HAND_OVER_MS - 1, True), (HAND_OVER_MS, False)])
+def test_new_sender_repeats_only_recent_alerts(age_ms: int, is_sent: bool) -> None:
     channel = Channel()
     follower = make_notifier(channel)
     follower.notify(Evaluation(NOW_MS, (SHARED,), "n1", "n2"))
     follower.notify(Evaluation(NOW_MS + age_ms, (SHARED,), "n1", "n2"))
     follower.notify(Evaluation(NOW_MS + age_ms + 1, (SHARED,), "n1", "n1"))
-    assert channel.heard == (["begins backup_overdue"] if is_told else [])
+    assert channel.heard == (["begins backup_overdue"] if is_sent else [])
 
 
 def test_restart_repeats_nothing_and_still_notifies_the_end(tmp_path: Path) -> None:
@@ -163,26 +163,26 @@ def test_clock_set_back_does_not_extend_retry_after() -> None:
 
 
 @pytest.mark.parametrize(
-    ("own", "others", "is_told"),
+    ("own", "others", "is_sent"),
     [
-        ("teller", {"leader", "c"}, True),
-        ("leader", {"teller", "c"}, False),
+        ("notifier", {"leader", "c"}, True),
+        ("leader", {"notifier", "c"}, False),
         ("leader", {"c"}, True),
         ("c", {"leader"}, False),
     ],
 )
 def test_end_is_notified_by_the_original_sender_or_the_leader(
-    own: str, others: set[str], is_told: bool
+    own: str, others: set[str], is_sent: bool
 ) -> None:
     channel, known = Channel(), Channel()
     node = Notifier(known, "prod", own)
-    sender_name = "teller"
+    sender_name = "notifier"
     for now_ms in (NOW_MS, NOW_MS + HAND_OVER_MS):
         node.notify(Evaluation(now_ms, (SHARED,), own, sender_name, frozenset(others)))
     node.channel, sender_name = channel, "leader"
     for now_ms in (NOW_MS + HAND_OVER_MS + 1, NOW_MS + HAND_OVER_MS + 1 + QUIET_MS):
         node.notify(Evaluation(now_ms, (), own, sender_name, frozenset(others)))
-    assert channel.heard == (["ended backup_overdue"] if is_told else [])
+    assert channel.heard == (["ended backup_overdue"] if is_sent else [])
 
 
 class Cluster:

@@ -166,13 +166,15 @@ def test_newly_added_destination_is_not_late() -> None:
 
 
 @pytest.mark.parametrize("made_ms", [HOUR_MS, 20 * HOUR_MS])
-@pytest.mark.parametrize(("age_ms", "is_told"), [(HOUR_MS - 1, False), (HOUR_MS, True)])
-def test_failing_upload_alerts_after_an_hour(made_ms: int, age_ms: int, is_told: bool) -> None:
+@pytest.mark.parametrize(("age_ms", "is_firing"), [(HOUR_MS - 1, False), (HOUR_MS, True)])
+def test_failing_upload_alerts_after_an_hour(made_ms: int, age_ms: int, is_firing: bool) -> None:
     last = archive(made_ms, far=CopyState.PENDING)
     failing = replace(last.copies["far"], failing_ms=NOW_MS - age_ms)
     archives = (replace(last, copies={"far": failing}), archive(25 * HOUR_MS, far=CopyState.OK))
     backups = BackupFacts(max_age_ms=MAX_AGE_MS, destinations=("far",), archives=archives)
-    assert names(replace(CALM, backups=backups)) == ({("copy_failed", "far")} if is_told else set())
+    assert names(replace(CALM, backups=backups)) == (
+        {("copy_failed", "far")} if is_firing else set()
+    )
 
 
 def test_blocked_retention_is_a_separate_warning() -> None:

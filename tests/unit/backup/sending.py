@@ -26,7 +26,7 @@ from tests.harness.memory_storage import MemoryStorage
 EVERY_S = 10
 
 
-def compared(view: View) -> dict[str, int]:
+def read_fingerprints(view: View) -> dict[str, int]:
     """Return the fingerprints of the journaled tables, except the keyring."""
     kinds = set(view.kinds) - TABLES_NOT_JOURNALED - {"keyring"}
     return {kind: view.fingerprint(kind) for kind in kinds if view.count(kind)}
@@ -49,7 +49,7 @@ class Sending(BackedUp):
             name: SegmentSender(replicator, self.backups, store, self.spool, self.clock)
             for name, store in self.changes.items()
         }
-        self.cutter = SegmentWriter(
+        self.segment_writer = SegmentWriter(
             replicator,
             self.backups,
             self.node._keyring,
@@ -64,11 +64,11 @@ class Sending(BackedUp):
     def go(self, seconds: float = EVERY_S) -> None:
         """Advance the clock, then run every background task once."""
         self.clock.advance(seconds)
-        self.cutter.flush_if_due()
+        self.segment_writer.flush_if_due()
         for sender in self.senders.values():
             sender.send_due()
-        self.cutter.run_maintenance()
-        self.cutter.update_lag()
+        self.segment_writer.run_maintenance()
+        self.segment_writer.update_lag()
 
     def save(self) -> bool:
         """Run and upload the backup that is due, and return whether there was one."""
@@ -85,17 +85,17 @@ class Sending(BackedUp):
         """Return the revision ranges of a destination's segments."""
         return [(each.after, each.revision) for each in self.names(place)]
 
-    def pieces(self, place: str = "near") -> list[ChangeSegment]:
+    def read_segments(self, place: str = "near") -> list[ChangeSegment]:
         """Return a destination's decoded segments, in revision order."""
         store = self.changes[place]
         found = [decode_segment(store._objects[listed.name][0], [KEY]) for listed in store.list()]
         return sorted(found, key=lambda segment: segment.head.revision)
 
-    def exposure(self, place: str = "near") -> DestinationLag:
+    def get_lag(self, place: str = "near") -> DestinationLag:
         """Return the lag that the node reports for a destination."""
-        return next(each for each in self.cutter.lags if each.destination == place)
+        return next(each for each in self.segment_writer.lags if each.destination == place)
 
-    def restored(self, place: str, folder: Path) -> dict[str, int]:
+    def restore_fingerprints(self, place: str, folder: Path) -> dict[str, int]:
         """Return the fingerprints of the newest state that one destination can restore."""
         archives = self.stores[place]
         parsed_names = {listed.name: parse_archive_name(listed.name) for listed in archives.list()}
@@ -108,7 +108,9 @@ class Sending(BackedUp):
         )
         assert head is None or head.made_of is None or not head.made_of.behind_hole
         with open_archive(made if head else snapshot, [KEY]) as archive:
-            return compared(read_content(archive, [KEY]).view)  # This decrypts every secret.
+            return read_fingerprints(
+                read_content(archive, [KEY]).view
+            )  # This decrypts every secret.
 
 
 def put(node: Sending, *names: str) -> None:
@@ -116,7 +118,7 @@ def put(node: Sending, *names: str) -> None:
         node.node.jobs.put(name, {"image": name})
 
 
-def started(node: Sending) -> int:
+def store_first_backup(node: Sending) -> int:
     """Store and record a snapshot and a segment everywhere; return the newest revision."""
     put(node, "a")
     node.go()
@@ -129,6 +131,6 @@ def started(node: Sending) -> int:
     return int(near["revision"])
 
 
-def asked(node: Sending) -> bool:
+def is_snapshot_requested(node: Sending) -> bool:
     """Return whether continuous backup has requested a snapshot."""
     return node.backups.runs()[0].by == REQUESTED_BY

@@ -25,7 +25,7 @@ DAY_MS = 24 * HOUR_MS
 MIDNIGHT_MS = 1_797_379_200_000  # of 2026-12-16 in UTC
 
 
-def configured(folder: Path, block: str) -> Config:
+def load_backup_config(folder: Path, block: str) -> Config:
     """Load a server.yaml with the given `backup:` block."""
     path = folder / "server.yaml"
     path.write_text(f"node: {{name: n1, data_dir: {folder}/data}}\nbackup: {{{block}}}\n")
@@ -34,7 +34,7 @@ def configured(folder: Path, block: str) -> Config:
 
 def first_run(folder: Path, block: str, now_ms: int) -> int:
     """Return the scheduled time of a new cluster's first run."""
-    config, clock = configured(folder, f"enabled: true, {block}"), ManualClock(now_ms)
+    config, clock = load_backup_config(folder, f"enabled: true, {block}"), ManualClock(now_ms)
     node = MemoryNode(folder, clock=clock)
     with closing(
         DataDirectory.open(folder / "data", node_name="n1", cluster_name="heroctl")
@@ -70,7 +70,7 @@ def test_retention_follows_keep(tmp_path: Path) -> None:
     usb = tmp_path / "usb"
     usb.mkdir()
     block = f"keep: {{monthly: 3}}, storage: {{type: local, name: usb, path: {usb}}}"
-    config, shop = configured(tmp_path, block), Shop(tmp_path)
+    config, shop = load_backup_config(tmp_path, block), Shop(tmp_path)
     storage = open_storage(config.backup.storage[0])
     *_, last_of_october, old = shop.fill(storage, [0, 1, 2, 16, 46, 47])
     with closing(DataDirectory.open(tmp_path / "data", node_name="n1", cluster_name="c")) as data:

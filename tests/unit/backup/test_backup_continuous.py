@@ -7,7 +7,7 @@ from itertools import pairwise
 from pathlib import Path
 
 import pytest
-from sending import Sending, asked, compared, put, started
+from sending import Sending, is_snapshot_requested, put, read_fingerprints, store_first_backup
 
 from heroctl_core.backup.names import build_segment_name, parse_segment_name
 from heroctl_core.catalogue.access_control.authorization import LEADER
@@ -37,7 +37,7 @@ def test_change_reaches_every_destination_after_the_interval(node: Sending) -> N
     assert len(node.ranges()) == 1, "the interval is not over"
     node.go(7)
     node.go(100)
-    first, second = node.pieces()
+    first, second = node.read_segments()
     assert [key for step in first.steps for _, key, _ in step.changes] == ["a", "b"]
     assert [key for step in second.steps for _, key, _ in step.changes] == ["c"]
     assert second.head.after == first.head.revision
@@ -49,23 +49,23 @@ def test_lag_is_the_age_of_the_oldest_unsent_change(node: Sending) -> None:
     put(node, "a")
     made_ms = node.clock.time_ms()
     node.go()
-    assert node.exposure().sent_ms == 0, "no snapshot, so pieces are of no use"
+    assert node.get_lag().sent_ms == 0, "no snapshot, so segments are of no use"
     node.save()
     node.go()
-    assert node.exposure().waiting_since_ms is None
+    assert node.get_lag().waiting_since_ms is None
     node.clock.advance(1)
     put(node, "b")
     lost_ms = node.clock.time_ms()
     node.go(4)
-    assert node.exposure().waiting_since_ms == lost_ms > made_ms
-    assert node.exposure().seconds_at(node.clock.time_ms()) == 4
+    assert node.get_lag().waiting_since_ms == lost_ms > made_ms
+    assert node.get_lag().seconds_at(node.clock.time_ms()) == 4
     node.go(6)
-    assert node.exposure().waiting_since_ms is None
-    assert node.exposure().sent_revision == node.ranges()[-1][1]
+    assert node.get_lag().waiting_since_ms is None
+    assert node.get_lag().sent_revision == node.ranges()[-1][1]
 
 
 def test_new_leader_resumes_from_the_record_without_a_gap(node: Sending) -> None:
-    known = started(node)
+    known = store_first_backup(node)
     put(node, "c")
     node.go()
     put(node, "d")
@@ -74,15 +74,15 @@ def test_new_leader_resumes_from_the_record_without_a_gap(node: Sending) -> None
     node.begin()
     node.go()
     assert node.ranges()[-1][0] == known < last < node.ranges()[-1][1]
-    changed = [key for step in node.pieces()[-1].steps for _, key, _ in step.changes]
-    assert changed == ["c", "d"] and not asked(node)
+    changed = [key for step in node.read_segments()[-1].steps for _, key, _ in step.changes]
+    assert changed == ["c", "d"] and not is_snapshot_requested(node)
     put(node, "e")
     node.go()
     assert node.ranges()[-1][0] == node.ranges()[-2][1]
 
 
 def test_spooled_segments_are_sent_after_a_restart(node: Sending) -> None:
-    started(node)
+    store_first_backup(node)
     node.changes["far"].failures["put"] = StorageUnavailable("far: no answer")
     for name in "cde":
         put(node, name)
@@ -92,54 +92,54 @@ def test_spooled_segments_are_sent_after_a_restart(node: Sending) -> None:
     node.begin()
     node.go()
     assert node.ranges("far") == node.ranges("near")
-    assert not asked(node)
+    assert not is_snapshot_requested(node)
 
 
 def test_restart_without_changes_needs_no_snapshot(node: Sending) -> None:
-    started(node)
+    store_first_backup(node)
     node.node.backups.change("key/x", lambda _: {"seen": 1})
     node.node.replicator.machine.journal = None
     node.begin()
     node.go()
-    assert not asked(node)
+    assert not is_snapshot_requested(node)
     put(node, "c")
     node.go()
     assert node.ranges()[-1][0] == node.ranges()[-2][1]
 
 
 def test_gap_in_the_journal_triggers_one_snapshot(node: Sending) -> None:
-    started(node)
+    store_first_backup(node)
     node.node.replicator.machine.journal = None
     put(node, "lost")
     node.begin()
     node.go()
-    assert asked(node) and node.exposure().waiting_since_ms is not None
+    assert is_snapshot_requested(node) and node.get_lag().waiting_since_ms is not None
     node.save()
     put(node, "c")
     node.go()
-    assert node.exposure().waiting_since_ms is None
+    assert node.get_lag().waiting_since_ms is None
     assert node.newest.revision >= node.ranges()[-1][0]
     node.go(600)
     assert len(node.backups.runs()) == 2
 
 
 def test_online_restore_triggers_a_snapshot(node: Sending) -> None:
-    started(node)
+    store_first_backup(node)
     write = node.node.jobs._writer.write
     write(StageRows("r", "", []), LEADER)
     write(CommitRestore("r", 0, 0, {}, paused=False), LEADER)
     node.go()
-    assert asked(node)
+    assert is_snapshot_requested(node)
     epochs = {each.epoch for each in node.names()}
     node.save()
     put(node, "c")
     node.go()
     assert epochs == {1} and node.names()[-1].epoch == 2
-    assert node.exposure().waiting_since_ms is None
+    assert node.get_lag().waiting_since_ms is None
 
 
 def test_restore_of_identical_rows_also_triggers_a_snapshot(node: Sending, tmp_path: Path) -> None:
-    started(node)
+    store_first_backup(node)
     write, view = node.node.jobs._writer.write, node.node.replicator.machine.view()
     write(StageRows("r", "", []), LEADER)
     write(StageRows("r", "jobs", [[*row] for row in view.tables["jobs"].items()]), LEADER)
@@ -148,32 +148,36 @@ def test_restore_of_identical_rows_also_triggers_a_snapshot(node: Sending, tmp_p
     node.node.replicator.machine.journal = None
     node.begin()
     node.go()
-    assert asked(node)
+    assert is_snapshot_requested(node)
     node.save()
     put(node, "later")
     node.go()
-    assert node.restored("near", tmp_path) == compared(node.node.replicator.machine.view())
+    assert node.restore_fingerprints("near", tmp_path) == read_fingerprints(
+        node.node.replicator.machine.view()
+    )
 
 
 def test_undecryptable_former_keyring_triggers_a_snapshot(node: Sending, tmp_path: Path) -> None:
     keyring, old = node.node._keyring, BackupKey(bytes(range(1, 33)))
     keyring._keys = [old]
-    started(node)
+    store_first_backup(node)
     node.node.secrets.put("pw", b"x")
     keyring._keys = [KEY, old]
     node.node.rotation.begin()
     keyring._keys, keyring._last = [KEY], None
     node.begin()
     node.go()
-    assert asked(node)
+    assert is_snapshot_requested(node)
     node.save()
     put(node, "later")
     node.go()
-    assert node.restored("near", tmp_path) == compared(node.node.replicator.machine.view())
+    assert node.restore_fingerprints("near", tmp_path) == read_fingerprints(
+        node.node.replicator.machine.view()
+    )
 
 
 def test_nothing_is_sent_while_the_cluster_is_paused(node: Sending) -> None:
-    started(node)
+    store_first_backup(node)
     count = len(node.ranges())
     node.backups.change(PAUSED, lambda _: {"since_ms": 1})
     put(node, "c")
@@ -181,29 +185,29 @@ def test_nothing_is_sent_while_the_cluster_is_paused(node: Sending) -> None:
     assert len(node.ranges()) == count
     node.backups.change(PAUSED, lambda _: None)
     node.go()
-    assert len(node.ranges()) == count + 1 and not asked(node)
+    assert len(node.ranges()) == count + 1 and not is_snapshot_requested(node)
 
 
 def test_full_journal_is_flushed_before_the_interval(
     node: Sending, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    started(node)
+    store_first_backup(node)
     monkeypatch.setattr(journal, "FULL_BYTES", 10_000)
     monkeypatch.setattr(journal, "_STEP_BYTES", 1000)
     node.node.replicator.machine.journal = None
     node.begin()
     node.go()
     count = len(node.ranges())
-    node.cutter.wakeup.clear()
+    node.segment_writer.wakeup.clear()
     for number in range(100):
         put(node, f"x{number}")
-        if node.cutter.wakeup.is_set():
-            node.cutter.wakeup.clear()
+        if node.segment_writer.wakeup.is_set():
+            node.segment_writer.wakeup.clear()
             node.go(0)
     node.go()
     assert len(node.ranges()) >= count + 3
     assert all(a[1] == b[0] for a, b in pairwise(node.ranges()))
-    assert sum(len(segment.steps) for segment in node.pieces()) == 102
+    assert sum(len(segment.steps) for segment in node.read_segments()) == 102
 
 
 def test_reload_starts_and_stops_continuous_backup(tmp_path: Path) -> None:
@@ -235,7 +239,7 @@ def test_reload_starts_and_stops_continuous_backup(tmp_path: Path) -> None:
 
 
 def test_former_leader_deletes_fully_uploaded_segments(node: Sending) -> None:
-    started(node)
+    store_first_backup(node)
     put(node, "c")
     node.go()
     assert node.spool.segments

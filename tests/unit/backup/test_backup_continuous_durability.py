@@ -9,7 +9,7 @@ from tempfile import TemporaryDirectory
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from sending import Sending, compared
+from sending import Sending, read_fingerprints
 
 from heroctl_core.catalogue.access_control.authorization import LEADER
 from heroctl_core.errors import CommandRejected, StorageUnavailable
@@ -107,7 +107,7 @@ def test_each_destination_restores_all_writes(seed: int, events: list[str]) -> N
             node.go(3600)
             node.save()
         node.go(3600)
-        expected = compared(story.replicator.machine.view())
+        expected = read_fingerprints(story.replicator.machine.view())
         for place in node.stores:
-            assert node.exposure(place).waiting_since_ms is None
-            assert node.restored(place, folder) == expected
+            assert node.get_lag(place).waiting_since_ms is None
+            assert node.restore_fingerprints(place, folder) == expected

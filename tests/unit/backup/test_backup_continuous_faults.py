@@ -10,7 +10,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from sending import Sending, asked, compared, put, started
+from sending import Sending, is_snapshot_requested, put, read_fingerprints, store_first_backup
 
 from heroctl_core import limits
 from heroctl_core.backup.continuous import service, spool
@@ -36,7 +36,7 @@ def test_destination_catches_up_after_an_outage(node: Sending) -> None:
         put(node, name)
         node.go()
     assert len(node.ranges("near")) == 6 and len(node.ranges("far")) == 1
-    assert node.exposure("far").seconds_at(node.clock.time_ms()) == 50
+    assert node.get_lag("far").seconds_at(node.clock.time_ms()) == 50
     del node.changes["far"].failures["put"]
     node.go(60)
     assert node.ranges("far") == node.ranges("near")
@@ -46,24 +46,24 @@ def test_destination_catches_up_after_an_outage(node: Sending) -> None:
 def test_spool_overflow_triggers_a_snapshot_after_the_outage(
     node: Sending, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    started(node)
+    store_first_backup(node)
     monkeypatch.setattr(limits, "SPOOL_BYTES", 4000)
     node.changes["far"].failures["put"] = StorageUnavailable("far: no answer")
     for number in range(10):
         put(node, f"x{number}")
         node.go()
     assert sum(segment.size_bytes for segment in node.spool.segments) <= 4000
-    assert not asked(node)
+    assert not is_snapshot_requested(node)
     node.changes["far"].failures.clear()
     node.go(60)
-    assert asked(node)
+    assert is_snapshot_requested(node)
     node.save()
     node.go()
-    assert node.exposure("far").waiting_since_ms is None
+    assert node.get_lag("far").waiting_since_ms is None
 
 
 def test_vanished_segment_triggers_a_snapshot(node: Sending) -> None:
-    started(node)
+    store_first_backup(node)
     for name in "cde":
         put(node, name)
         node.go()
@@ -72,48 +72,48 @@ def test_vanished_segment_triggers_a_snapshot(node: Sending) -> None:
     node.changes["far"].failures["list"] = StorageDenied("far: it may only write")
     put(node, "f")
     node.go(3600)
-    assert asked(node)
+    assert is_snapshot_requested(node)
     node.save()
     put(node, "g")
     node.go(60)
-    assert node.restored("near", node.folder.parent) == compared(
+    assert node.restore_fingerprints("near", node.folder.parent) == read_fingerprints(
         node.node.replicator.machine.view()
     )
 
 
 def test_emptied_destination_is_detected_within_a_minute(node: Sending) -> None:
-    started(node)
+    store_first_backup(node)
     near = node.changes["near"]
     put(node, "c")
     node.go()
     node.changes["far"].failures["head"] = StorageDenied("far: it may only write")
     put(node, "d")
     node.go()
-    assert not asked(node)
+    assert not is_snapshot_requested(node)
     for listed in [*near.list()]:
         near.delete(listed.name)
     for name in "efghij":
         put(node, name)
         node.go()
-    assert asked(node) and node.senders["near"].problem is not None
+    assert is_snapshot_requested(node) and node.senders["near"].problem is not None
     assert node.senders["far"].problem is None
 
 
 def test_lost_segments_are_detected_in_an_idle_cluster(node: Sending) -> None:
-    started(node)
+    store_first_backup(node)
     near = node.changes["near"]
     for listed in [*near.list()]:
         near.delete(listed.name)
     node.go(3600)
-    assert asked(node) and node.senders["near"].problem is not None
+    assert is_snapshot_requested(node) and node.senders["near"].problem is not None
     node.save()
     node.go(3600)
     assert node.senders["near"].problem is None
-    assert node.exposure().waiting_since_ms is None
+    assert node.get_lag().waiting_since_ms is None
 
 
 def test_sending_stops_at_a_clones_segments_until_accepted(node: Sending) -> None:
-    started(node)
+    store_first_backup(node)
     parsed = node.names()[-1]
     theirs = SegmentHeader(parsed.cluster_id, ((1, parsed.restore_id),), 1, parsed.revision, 10**6)
     node.changes["near"].put_bytes(build_segment_name(theirs, "ab" * 32), b"of another cluster")
@@ -122,19 +122,19 @@ def test_sending_stops_at_a_clones_segments_until_accepted(node: Sending) -> Non
     put(node, "c")
     node.go()
     assert len(node.ranges("near")) == count < len(node.ranges("far")) + 1
-    problem = node.exposure("near").problem
+    problem = node.get_lag("near").problem
     assert problem is not None and "has changes up to revision 1000000," in problem
     node.node.planned.request_run(accept_older=True)
     node.save()
     node.go(60)
     assert len(node.ranges("near")) == count + 1
-    assert node.exposure("near").problem is None
+    assert node.get_lag("near").problem is None
 
 
 def test_spool_is_bounded_by_free_disk_space(
     node: Sending, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    started(node)
+    store_first_backup(node)
     for store in node.changes.values():
         store.failures["put"] = StorageUnavailable("no answer")
     for free_bytes in (10**9, 10_000, 0):
@@ -149,7 +149,7 @@ def test_spool_is_bounded_by_free_disk_space(
 
 
 def test_deleted_spool_is_recovered_with_a_snapshot(node: Sending) -> None:
-    started(node)
+    store_first_backup(node)
     for store in node.changes.values():
         store.failures["put"] = StorageUnavailable("no answer")
     put(node, "c")
@@ -159,11 +159,11 @@ def test_deleted_spool_is_recovered_with_a_snapshot(node: Sending) -> None:
         store.failures.clear()
     put(node, "d")
     node.go(60)
-    assert asked(node)
+    assert is_snapshot_requested(node)
     node.save()
     put(node, "e")
     node.go()
-    assert node.exposure().waiting_since_ms is None
+    assert node.get_lag().waiting_since_ms is None
 
 
 class WriteOnce(MemoryStorage):
@@ -183,7 +183,7 @@ class WriteOnce(MemoryStorage):
 def test_write_once_store_gets_all_segments_despite_lost_responses(node: Sending) -> None:
     near = node.changes["near"] = WriteOnce("near", node.clock)
     node.begin()
-    started(node)
+    store_first_backup(node)
     near.lost = 2
     for name in "cdefg":
         put(node, name)
@@ -202,7 +202,7 @@ def test_write_once_store_gets_all_segments_despite_lost_responses(node: Sending
 
 def test_nothing_more_is_sent_after_close(node: Sending, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(service, "_CLOSE_TIMEOUT_S", 0.1)
-    started(node)
+    store_first_backup(node)
     for store in node.changes.values():
         store.failures["put"] = StorageUnavailable("no answer")
     for name in "cdef":
@@ -219,7 +219,7 @@ def test_nothing_more_is_sent_after_close(node: Sending, monkeypatch: pytest.Mon
         put_bytes(name, data)
 
     monkeypatch.setattr(near, "put_bytes", silent)
-    running = service.ContinuousBackupService(node.cutter, [*node.senders.values()])
+    running = service.ContinuousBackupService(node.segment_writer, [*node.senders.values()])
     running.start()
     assert asked_for.wait(10)
     running.close()
@@ -230,10 +230,10 @@ def test_nothing_more_is_sent_after_close(node: Sending, monkeypatch: pytest.Mon
 
 
 def test_segment_is_sent_as_soon_as_quorum_returns(node: Sending) -> None:
-    started(node)
+    store_first_backup(node)
     put(node, "c")
     node.clock.advance(10)
-    assert node.cutter.flush_if_due()
+    assert node.segment_writer.flush_if_due()
     sender, before = node.senders["near"], len(node.ranges())
     node.node.replicator.go_read_only()
     assert sender.send_due() == 1.0
@@ -246,8 +246,8 @@ def test_timeout_is_logged_as_node_too_busy(
     node: Sending, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """A Future's TimeoutError has no text."""
-    monkeypatch.setattr(node.cutter, "flush_if_due", partial(Future[bool]().result, 0))
-    running = service.ContinuousBackupService(node.cutter, [*node.senders.values()])
+    monkeypatch.setattr(node.segment_writer, "flush_if_due", partial(Future[bool]().result, 0))
+    running = service.ContinuousBackupService(node.segment_writer, [*node.senders.values()])
     running.start()
     running.close()
     assert caplog.messages[0] == "continuous backup is delayed: this node is too busy"
@@ -256,7 +256,7 @@ def test_timeout_is_logged_as_node_too_busy(
 def test_stored_segments_are_checked_at_most_once_a_minute(
     node: Sending, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    started(node)
+    store_first_backup(node)
     near, checked = node.changes["near"], list[str]()
     monkeypatch.setattr(near, "head", checked.append)
     for number in range(18):
@@ -269,7 +269,7 @@ def test_snapshot_follows_a_long_chain_even_across_a_leader_change(
     node: Sending, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "SEGMENTS_PER_SNAPSHOT", 5)
-    started(node)
+    store_first_backup(node)
     for _ in range(2):
         snapshot = node.newest
         while len([end for _, end in node.ranges() if end > snapshot.revision]) < 5:
@@ -277,7 +277,7 @@ def test_snapshot_follows_a_long_chain_even_across_a_leader_change(
             node.begin()
             put(node, f"job-{node.node.revision}")
             node.go(60)
-        assert asked(node) and node.save()
+        assert is_snapshot_requested(node) and node.save()
         node.begin()
         node.go(60)
         assert not node.save()

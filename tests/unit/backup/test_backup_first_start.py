@@ -43,7 +43,7 @@ def store(tmp_path: Path, cluster: str, revision: int) -> str:
     return name
 
 
-def checked(config: Config, *, bootstrap: bool = True) -> str:
+def check_start(config: Config, *, bootstrap: bool = True) -> str:
     folder = DataDirectory.open(config.node.data_dir, node_name="node-1", cluster_name="prod")
     try:
         return check_first_start(config, folder, alone=False, bootstrap=bootstrap)
@@ -83,9 +83,9 @@ def test_bootstrap_command_warns_about_existing_backups(config: Config, tmp_path
 
 
 def test_snapshots_of_other_clusters_are_ignored(config: Config) -> None:
-    assert checked(config) == ""
+    assert check_start(config) == ""
     with pytest.raises(UsageError, match="is empty") as refused:
-        checked(config, bootstrap=False)
+        check_start(config, bootstrap=False)
     assert "backups" not in refused.value.message
 
 
@@ -94,7 +94,7 @@ def test_start_without_bootstrap_names_the_backups(config: Config, tmp_path: Pat
     with pytest.raises(
         UsageError, match="is empty, but there are backups of cluster prod"
     ) as caught:
-        checked(config, bootstrap=False)
+        check_start(config, bootstrap=False)
     assert "after a loss: heroctl snapshot restore FILE, or --latest" in str(caught.value.hint)
 
 
@@ -103,5 +103,5 @@ def test_unreachable_destination_does_not_block_the_first_start(
 ) -> None:
     (tmp_path / "far").rename(tmp_path / "unplugged")
     with caplog.at_level(logging.WARNING, "heroctl"):
-        assert checked(config) == ""
+        assert check_start(config) == ""
     assert "could not query far" in caplog.text and "backups of cluster prod" in caplog.text

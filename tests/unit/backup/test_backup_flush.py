@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from sending import Sending, put, started
+from sending import Sending, put, store_first_backup
 
 from heroctl_core.backup.continuous import flush
 from heroctl_core.backup.continuous.flush import ContinuousBackup
@@ -25,13 +25,13 @@ class Threads:
 
     @property
     def lags(self) -> Sequence[DestinationLag]:
-        return self.node.cutter.lags
+        return self.node.segment_writer.lags
 
     def wake(self) -> None:
         self.node.clock.advance(1)
         if self.reacts:
             self.node.go(0)
-        self.node.cutter.update_lag()
+        self.node.segment_writer.update_lag()
 
 
 @pytest.fixture
@@ -39,7 +39,7 @@ def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Sending:
     """A node with a change that is not due for another interval."""
     monkeypatch.setattr(flush, "_POLL_S", 0)
     node = Sending(tmp_path)
-    started(node)
+    store_first_backup(node)
     put(node, "sent")
     node.go()
     put(node, "pending")

@@ -6,7 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from sending import Sending, put, started
+from sending import Sending, put, store_first_backup
 
 from heroctl_core.backup.destination_doctor import Finding, Level, check_former_key
 from heroctl_core.backup.retention import DAY_MS
@@ -23,12 +23,12 @@ NEW_KEY = BackupKey(b"n" * 32)
 @pytest.fixture
 def node(tmp_path: Path) -> Sending:
     node = Sending(tmp_path)
-    started(node)
+    store_first_backup(node)
     return node
 
 
 def change_key(node: Sending) -> None:
-    node.node.snapshot._wrappers = node.cutter._wrappers = [NEW_KEY]
+    node.node.snapshot._wrappers = node.segment_writer._wrappers = [NEW_KEY]
     node.clock.advance(60)
 
 
@@ -74,7 +74,7 @@ def test_doctor_says_how_long_segments_need_the_former_key(node: Sending) -> Non
 def test_doctor_names_every_former_key(node: Sending) -> None:
     newest_key = BackupKey(b"3" * 32)
     for name, key in (("c", NEW_KEY), ("d", newest_key)):
-        node.node.snapshot._wrappers = node.cutter._wrappers = [key]
+        node.node.snapshot._wrappers = node.segment_writer._wrappers = [key]
         node.clock.advance(60)
         node.go(60)
         assert node.save()

@@ -17,7 +17,7 @@ from heroctl_core.state.backups import PAUSED
 BLOCK = Backup(enabled=True, schedule="0 */6 * * *", jitter_s=600)
 
 
-def planned(
+def build_planner(
     node: BackedUp, block: Backup = BLOCK, sent: Mapping[str, int] | None = None
 ) -> Planned:
     replicator, local = node.node.replicator, lambda: node.own
@@ -25,7 +25,7 @@ def planned(
 
 
 def test_timetable_has_the_next_five_times_with_jitter(node: BackedUp) -> None:
-    table = planned(node).timetable()
+    table = build_planner(node).timetable()
     assert table.words == "every 6 hours at minute 0 (UTC)"
     assert len(table.next_ms) == 5
     lates = [time_ms % (DAY_MS // 4) for time_ms in table.next_ms]
@@ -35,54 +35,56 @@ def test_timetable_has_the_next_five_times_with_jitter(node: BackedUp) -> None:
 def test_run_request_is_idempotent_exclusive_and_audited(node: BackedUp) -> None:
     node.planner.run_due()
     request_id = node.clock.time_ms().to_bytes(6) + bytes(10)
-    asked = planned(node).request_run(request_id=request_id, actor=replace(OPERATOR, name="alice"))
-    assert planned(node).request_run(request_id=request_id) == asked
+    asked = build_planner(node).request_run(
+        request_id=request_id, actor=replace(OPERATOR, name="alice")
+    )
+    assert build_planner(node).request_run(request_id=request_id) == asked
     with pytest.raises(Busy, match="is already requested"):
-        planned(node).request_run()
+        build_planner(node).request_run()
     node.planner.run_due()
-    done = planned(node).progress(asked.run.name)
+    done = build_planner(node).progress(asked.run.name)
     assert done.run.state == "done" and done.copies.keys() == {"local@memory", "near", "far"}
     log = node.node.replicator.machine.audit.iter_newest_first()
     assert "alice" in {record[3] for record in log if record[4:6] == ("local", 27)}
-    assert [p.run.by_hand for p in planned(node).runs()] == [True, False]
+    assert [p.run.by_hand for p in build_planner(node).runs()] == [True, False]
 
 
 def test_lagging_node_finds_a_run_requested_elsewhere(node: BackedUp) -> None:
-    run = planned(node).request_run().run
+    run = build_planner(node).request_run().run
     replicator = node.node.replicator
     replicator.fall_behind()
-    assert planned(node).progress(run.name).run == run
+    assert build_planner(node).progress(run.name).run == run
     replicator.fall_behind()
     with pytest.raises(Busy):
-        planned(node).request_run()
+        build_planner(node).request_run()
     replicator.fall_behind()
     replicator.go_read_only()
     with pytest.raises(ReadOnly):
-        planned(node).progress(run.name)
+        build_planner(node).progress(run.name)
 
 
 def test_disabled_denied_and_unknown_runs_are_errors(node: BackedUp) -> None:
     with pytest.raises(UsageError, match=r"backup\.enabled is false"):
-        planned(node, Backup()).request_run()
+        build_planner(node, Backup()).request_run()
     with pytest.raises(CommandRejected, match="may not write backup"):
-        planned(node).request_run(actor=Actor("ci"))
+        build_planner(node).request_run(actor=Actor("ci"))
     with pytest.raises(CommandRejected, match="is not known"):
-        planned(node).progress("1-1")
+        build_planner(node).progress("1-1")
 
 
 def test_paused_cluster_refuses_a_run_request(node: BackedUp) -> None:
     node.backups.change(PAUSED, lambda _: {})
     with pytest.raises(RecoveryError, match="the cluster is paused") as refused:
-        planned(node).request_run()
+        build_planner(node).request_run()
     assert "heroctl cluster resume" in str(refused.value.hint)
-    assert planned(node).runs() == []
+    assert build_planner(node).runs() == []
 
 
 def test_only_the_uploading_node_reports_sent_bytes(node: BackedUp) -> None:
     node.planner.run_due()
     node.store()
-    [here] = planned(node, sent=node.tally.sent).runs()
+    [here] = build_planner(node, sent=node.tally.sent).runs()
     shown = here.to_json()
     assert shown["copies"]["far"]["sent_bytes"] == shown["size_bytes"] > 0
-    [elsewhere] = planned(node).runs()
+    [elsewhere] = build_planner(node).runs()
     assert elsewhere.to_json()["copies"]["far"]["sent_bytes"] is None

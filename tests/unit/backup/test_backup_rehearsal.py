@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from sending import Sending, put, started
+from sending import Sending, put, store_first_backup
 from shop_backups import Shop, names_at
 
 from heroctl_core.state.backups import REHEARSAL
@@ -13,7 +13,7 @@ from tests.harness.memory_storage import MemoryStorage
 
 def test_rehearsal_stores_neither_snapshots_nor_segments(tmp_path: Path) -> None:
     node = Sending(tmp_path)
-    started(node)
+    store_first_backup(node)
     node.node.planned.request_run()
     assert node.planner.run_due() is not None, "this leaves an upload pending"
     storages = [*node.stores.values(), *node.changes.values()]

@@ -128,12 +128,12 @@ def test_key_rotate_reports_progress_and_finishes(
     monkeypatch.setattr(rotation, "_IN_FLIGHT_WRITE_MS", 0)
     for number in range(3):
         served.node.secrets.put(f"s{number}", "x")
-    duties = PeriodicRunner(served.node.rotation.advance, every_s=0.01)
-    duties.start()
+    runner = PeriodicRunner(served.node.rotation.advance, every_s=0.01)
+    runner.start()
     try:
         done = cli("key", "rotate")
     finally:
-        duties.close()
+        runner.close()
     assert (done.code, done.out) == (0, "3 secrets re-encrypted with a new key\n")
     assert "3 of 3 secrets still use the old key" in done.err
     assert served.node.secrets.get("s1").value == b"x"

@@ -19,20 +19,20 @@ PLAIN = RestoreOptions()
 LATER = ManualClock(T0 + 3_600_000)
 
 
-def nobody(_addresses: Sequence[str]) -> list[ProbedPeer]:
+def probe_no_peers(_addresses: Sequence[str]) -> list[ProbedPeer]:
     return []
 
 
 def restore(
     archive: Path, local: LocalSettings, options: RestoreOptions = PLAIN, **more: object
 ) -> RestoreReport:
-    more = {"probe": nobody, "clock": LATER, **more}
+    more = {"probe": probe_no_peers, "clock": LATER, **more}
     with offline.open_restore(archive, local, options, **more) as opened:  # type: ignore[arg-type]
         return opened.execute()
 
 
-def planned(archive: Path, local: LocalSettings, options: RestoreOptions = PLAIN) -> RestorePlan:
-    with offline.open_restore(archive, local, options, probe=nobody, clock=LATER) as opened:
+def build_plan(archive: Path, local: LocalSettings, options: RestoreOptions = PLAIN) -> RestorePlan:
+    with offline.open_restore(archive, local, options, probe=probe_no_peers, clock=LATER) as opened:
         return opened.plan
 
 

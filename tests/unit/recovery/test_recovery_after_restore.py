@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from restores import files_of, planned, restore
+from restores import build_plan, files_of, restore
 from stopped_nodes import CLUSTER, VOTERS, StoppedNode, job
 
 from heroctl_core.errors import RecoveryError
@@ -79,7 +79,7 @@ def test_learners_of_the_old_generation_are_not_fenced(node: StoppedNode, archiv
     log.sync()
     log.close()
     folder.close()
-    plan = planned(archive, node.local())
+    plan = build_plan(archive, node.local())
     assert "4" * 32 in plan.present.members.members
     assert plan.parent.members.keys() == plan.present.members.voters
     assert "on node-4, then: sudo systemctl start heroctl-server" in plan.next_steps

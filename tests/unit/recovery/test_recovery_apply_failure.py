@@ -7,7 +7,7 @@ from base64 import b64encode
 from pathlib import Path
 
 import pytest
-from restores import LATER, files_of, nobody, restore
+from restores import LATER, files_of, probe_no_peers, restore
 from stopped_nodes import KEY, T0, VOTERS, StoppedNode, job, rows
 
 from heroctl_cli.main import run
@@ -139,7 +139,7 @@ def test_undo_refuses_to_bring_back_part_of_a_state(node: StoppedNode, archive: 
     report = restore(archive, node.local())
     with (
         pytest.raises(RecoveryError, match="cannot be restored completely") as refusal,
-        offline.open_undo(node.local(), RestoreOptions(), probe=nobody, clock=LATER),
+        offline.open_undo(node.local(), RestoreOptions(), probe=probe_no_peers, clock=LATER),
     ):
         pass
     assert str(report.safety_copy) in str(refusal.value.hint)
@@ -162,7 +162,7 @@ def test_node_names_the_way_out_and_serves_after_it(
 
     local, rescue = offline.LocalSettings(data_dir, [KEY]), tmp_path / "rescue.tar.gz"
     offline.save(local, rescue)
-    with offline.open_restore(rescue, local, RestoreOptions(), probe=nobody) as prepared:
+    with offline.open_restore(rescue, local, RestoreOptions(), probe=probe_no_peers) as prepared:
         prepared.execute()
     with ControlPlane.open(data_dir=data_dir, key_file=key_file) as plane:
         assert plane.jobs.get("web").spec == {"image": "shop/web:1"}

@@ -25,7 +25,7 @@ def audit_of(path: Path) -> Audit:
         return read_stored_state(generation, folder.header, include_uncommitted=True).machine.audit
 
 
-def restored(archive: Path, path: Path) -> Audit:
+def restore_audit_log(archive: Path, path: Path) -> Audit:
     """Restore the archive into `path` and return the resulting audit log."""
     local = offline.LocalSettings(path, [KEY], node_name="node-1")
     with offline.open_restore(archive, local, RestoreOptions(), probe=lambda _: []) as opened:
@@ -44,7 +44,7 @@ def test_existing_audit_log_continues_and_records_the_restore(tmp_path: Path) ->
     archive = node.save(tmp_path / "snap.tar.gz")
     life_after_the_snapshot(node)
     before = audit_of(node.path)
-    after = restored(archive, node.path)
+    after = restore_audit_log(archive, node.path)
     newest, *older = after.iter_newest_first()
     assert [list(record) for record in before.iter_newest_first()] == older
     sha256 = hashlib.sha256(archive.read_bytes()).hexdigest()
@@ -58,7 +58,7 @@ def test_empty_directory_continues_from_the_archives_head(tmp_path: Path) -> Non
     node = StoppedNode(tmp_path / "data").begin().fill()
     archive = node.save(tmp_path / "snap.tar.gz")
     before = audit_of(node.path)
-    after = restored(archive, tmp_path / "new")
+    after = restore_audit_log(archive, tmp_path / "new")
     [record] = after.iter_newest_first()
     assert record[0] == after.number == before.number + 1
     assert after.find_chain_error(head_in(archive)) is None

@@ -40,10 +40,10 @@ def cluster() -> ChangingCluster:
     return changing
 
 
-def store_segments(cluster: ChangingCluster, pieces: int) -> list[str]:
+def store_segments(cluster: ChangingCluster, count: int) -> list[str]:
     """Store more segments and return their names."""
     names = []
-    for _ in range(pieces):
+    for _ in range(count):
         cluster.apply_random_changes(10)
         names.append(cluster.store_segment())
     return names

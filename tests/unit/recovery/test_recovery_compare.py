@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from restores import planned
+from restores import build_plan
 from stopped_nodes import KEY, OTHER_KEY, StoppedNode, job, life_after_the_snapshot
 
 from heroctl_core.backup.save import unwrap_keyring
@@ -16,7 +16,7 @@ from heroctl_core.state.commands import PutJobStatus, PutKeyring, PutSecret, Res
 
 def lost(node: StoppedNode, archive: Path) -> dict[str, dict[str, list[str]]]:
     """Return the names that the plan shows, by kind and outcome."""
-    shown = serialize_plan(planned(archive, node.local()))
+    shown = serialize_plan(build_plan(archive, node.local()))
     return {each["kind"]: each["names"] for each in shown["lost"]}
 
 
@@ -58,10 +58,10 @@ def test_rewriting_a_lost_object_changes_the_loss_digest(
     node: StoppedNode, archive: Path, name: str
 ) -> None:
     life_after_the_snapshot(node)
-    before = planned(archive, node.local()).losses
+    before = build_plan(archive, node.local()).losses
     node.write(PutJobStatus(name, pack_canonical({"running": 1})))
-    assert planned(archive, node.local()).losses == before
+    assert build_plan(archive, node.local()).losses == before
     node.write(job(name, 7))
-    after = planned(archive, node.local()).losses
+    after = build_plan(archive, node.local()).losses
     assert after != before
     assert [loss.dropped for loss in after] == [loss.dropped for loss in before]

@@ -10,7 +10,7 @@ from pathlib import Path
 from threading import Event
 
 import pytest
-from restores import LATER, PLAIN, nobody
+from restores import LATER, PLAIN, probe_no_peers
 from stopped_nodes import CLUSTER, StoppedNode, life_after_the_snapshot, rows
 
 from heroctl_core.catalogue.access_control.authorization import Actor
@@ -48,7 +48,9 @@ def test_second_offline_restore_finds_the_directory_in_use(
     node: StoppedNode, archive: Path, saved: Rows, key_file: Path
 ) -> None:
     before = rows(node.view())
-    with offline.open_restore(archive, node.local(), PLAIN, probe=nobody, clock=LATER) as first:
+    with offline.open_restore(
+        archive, node.local(), PLAIN, probe=probe_no_peers, clock=LATER
+    ) as first:
         words = ("snapshot", "restore", archive.with_name("later.tar.gz"), "--data-dir", node.path)
         yes = ("--key-file", key_file, "--yes", "--confirm-cluster", CLUSTER)
         command = [sys.executable, "-m", "heroctl_cli", *words, *yes]

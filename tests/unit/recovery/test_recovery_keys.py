@@ -28,7 +28,7 @@ def key_file(path: Path, key: BackupKey) -> Path:
     return path
 
 
-def restored(archive: Path, local: LocalSettings) -> None:
+def restore_archive(archive: Path, local: LocalSettings) -> None:
     with offline.open_restore(archive, local, RestoreOptions(), probe=lambda _: []) as opened:
         opened.execute()
 
@@ -41,7 +41,7 @@ def archive(tmp_path: Path) -> Path:
 
 def test_embedded_node_with_secrets_does_not_generate_a_key(tmp_path: Path, archive: Path) -> None:
     path = tmp_path / "node"
-    restored(archive, LocalSettings(path, [KEY], cluster_name="heroctl"))
+    restore_archive(archive, LocalSettings(path, [KEY], cluster_name="heroctl"))
     for _ in range(2):
         with pytest.raises(NoKey, match=f"need key {KEY.key_id}, and no key was given") as caught:
             ControlPlane.open(data_dir=path)
@@ -70,7 +70,9 @@ def test_node_without_secrets_generates_a_key(tmp_path: Path) -> None:
     node = StoppedNode(tmp_path / "source", voters=1).begin()
     node.write(job("web", 1))
     path = tmp_path / "node"
-    restored(node.save(tmp_path / "snap"), LocalSettings(path, [KEY], cluster_name="heroctl"))
+    restore_archive(
+        node.save(tmp_path / "snap"), LocalSettings(path, [KEY], cluster_name="heroctl")
+    )
     with ControlPlane.open(data_dir=path) as plane:
         plane.secrets.put("later", b"x")
     assert (path / "cluster.key").exists()
@@ -86,7 +88,7 @@ def test_node_with_a_generated_key_can_adopt_a_backup_key(tmp_path: Path) -> Non
     with ControlPlane.open(data_dir=path, key_file=key_file(tmp_path / "new.key", KEY)) as plane:
         assert plane.secrets.get("db-password").value == b"hunter2"
         plane.snapshot.save(saved)
-    restored(saved, LocalSettings(tmp_path / "new", [KEY], cluster_name="heroctl"))
+    restore_archive(saved, LocalSettings(tmp_path / "new", [KEY], cluster_name="heroctl"))
     assert opened_secret(StoppedNode(tmp_path / "new").view(), KEY) == b"hunter2"
 
 
@@ -96,7 +98,7 @@ def test_configured_key_wins_over_a_leftover_cluster_key(tmp_path: Path, archive
     generate_key_file(path / "cluster.key")
     own = key_file(tmp_path / "backup.key", KEY)
     config = Config(node=Node(data_dir=path), backup=Backup(encryption_key_file=(own,)))
-    restored(archive, LocalMachine(path, (own,), config).describe_stopped_node())
+    restore_archive(archive, LocalMachine(path, (own,), config).describe_stopped_node())
     assert opened_secret(StoppedNode(path).view(), KEY) == b"hunter2"
 
 
@@ -107,7 +109,7 @@ def test_archive_of_an_old_key_is_restored_for_the_current_key(
     old, new = key_file(tmp_path / "old.key", KEY), key_file(tmp_path / "new.key", OTHER_KEY)
     config = Config(node=Node(data_dir=path), backup=Backup(encryption_key_file=(new,)))
     for _ in range(2):
-        restored(archive, LocalMachine(path, (old,), config).describe_stopped_node())
+        restore_archive(archive, LocalMachine(path, (old,), config).describe_stopped_node())
         assert opened_secret(StoppedNode(path).view(), OTHER_KEY) == b"hunter2"
     assert len([*(path / "backups").glob("before-restore-*")]) == 1
 
@@ -126,5 +128,5 @@ def test_server_with_only_recipients_cannot_read_its_backups(tmp_path: Path) -> 
         plane.snapshot.save(saved)
     with pytest.raises(WrongKey, match=KEY.key_id):
         open_archive(saved, [OTHER_KEY])
-    restored(saved, LocalSettings(tmp_path / "new", [KEY], cluster_name="heroctl"))
+    restore_archive(saved, LocalSettings(tmp_path / "new", [KEY], cluster_name="heroctl"))
     assert opened_secret(StoppedNode(tmp_path / "new").view(), KEY) == b"hunter2"

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
-from restores import nobody
+from restores import probe_no_peers
 from stopped_nodes import CLUSTER, T0, StoppedNode, copy_node, life_after_the_snapshot, rows
 
 from heroctl_core.errors import RecoveryError
@@ -42,7 +42,9 @@ def restore(path: Path, step: Callable[[str], None] = lambda _: None) -> Restore
     node = StoppedNode(path / "data")
     clock = ManualClock(T0 + 10_000)
     archive = path / "snap.tar.gz"
-    with offline.open_restore(archive, node.local(), FORCED, probe=nobody, clock=clock) as opened:
+    with offline.open_restore(
+        archive, node.local(), FORCED, probe=probe_no_peers, clock=clock
+    ) as opened:
         return opened.execute(step)
 
 
@@ -129,7 +131,7 @@ def restored(prepared: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 def undo(path: Path, step: Callable[[str], None] = lambda _: None) -> RestoreReport:
     local, clock = StoppedNode(path / "data").local(), ManualClock(T0 + 20_000)
-    with offline.open_undo(local, RestoreOptions(), probe=nobody, clock=clock) as opened:
+    with offline.open_undo(local, RestoreOptions(), probe=probe_no_peers, clock=clock) as opened:
         return opened.execute(step)
 
 

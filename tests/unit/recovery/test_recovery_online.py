@@ -63,7 +63,7 @@ def plane(tmp_path: Path) -> Iterator[ControlPlane]:
         yield plane
 
 
-def confirmed(archive: Path, **more: bool) -> RestoreOptions:
+def build_confirmed_options(archive: Path, **more: bool) -> RestoreOptions:
     """Return options that confirm an archive of another cluster."""
     return RestoreOptions(
         confirm_cluster=outline(archive).manifest.header.cluster_id, by="root", **more
@@ -74,7 +74,9 @@ def test_online_restore_replaces_rows_and_keeps_cluster_identity(
     plane: ControlPlane, source: StoppedNode, archive: Path
 ) -> None:
     before, watch = plane.status(), plane.watch("jobs/")
-    report = plane.lifecycle.restore_online(archive, confirmed(archive, paused=True), ROOT)
+    report = plane.lifecycle.restore_online(
+        archive, build_confirmed_options(archive, paused=True), ROOT
+    )
     restored = plane.view()
     assert rows(restored) == {**rows(source.view()), **_backup_records(restored)}
     assert plane.secrets.get("db-password").value == b"hunter2"
@@ -101,7 +103,7 @@ def _backup_records(view: object) -> dict[tuple[str, str], bytes]:
 
 def test_excluded_section_ends_up_empty(plane: ControlPlane, archive: Path) -> None:
     plane.metrics.append("cpu", [(plane.status().raft.mode_since_ms, 1.0)])
-    options = replace(confirmed(archive), without=("metrics",))
+    options = replace(build_confirmed_options(archive), without=("metrics",))
     report = plane.lifecycle.restore_online(archive, options, ROOT).to_json()
     assert report["without"] == {"metrics": 0}
     assert plane.view().count("metrics") == 0
@@ -116,14 +118,16 @@ def test_restore_needs_permission_and_cluster_confirmation(
     with pytest.raises(RecoveryError, match="the archive is from another cluster"):
         plane.lifecycle.restore_online(archive, RestoreOptions(), ROOT)
     revision = plane.revision
-    plan = plane.lifecycle.restore_online(archive, confirmed(archive, dry_run=True), ROOT)
+    plan = plane.lifecycle.restore_online(
+        archive, build_confirmed_options(archive, dry_run=True), ROOT
+    )
     assert plan.to_json()["nodes"] == {"node-1": "switches to the restored state and keeps running"}
     assert plane.revision == revision
 
 
 def test_secret_sealed_before_the_restore_is_rejected(plane: ControlPlane, archive: Path) -> None:
     late = plane.secrets.put_command("late", b"value")
-    plane.lifecycle.restore_online(archive, confirmed(archive), ROOT)
+    plane.lifecycle.restore_online(archive, build_confirmed_options(archive), ROOT)
     outcome = plane.submit(late).result()
     assert isinstance(outcome, Rejected)
     assert (outcome.reason, plane.status().rows["secrets"]) == ("conflict", 1)
@@ -158,7 +162,9 @@ def test_late_writes_are_counted_and_in_the_safety_copy(
     ids, actions = set(), before_each(monkeypatch, step)
     for number in range(2):
         actions.append(partial(plane.jobs.put, "last", {"number": number}))
-        report = plane.lifecycle.restore_online(archive, confirmed(archive), ROOT).to_json()
+        report = plane.lifecycle.restore_online(
+            archive, build_confirmed_options(archive), ROOT
+        ).to_json()
         (jobs,) = (loss for loss in report["lost"] if loss["kind"] == "jobs")
         assert "last" in jobs["names"]["dropped"]
         with open_archive(Path(report["safety_copy"]), [KEY]) as copy:
@@ -176,12 +182,12 @@ def test_nothing_is_replaced_without_a_safety_copy(plane: ControlPlane, archive:
     backups.rename(backups.with_name("aside"))
     backups.write_text("in the way")
     with pytest.raises(FileFault) as caught:
-        plane.lifecycle.restore_online(archive, confirmed(archive), ROOT)
+        plane.lifecycle.restore_online(archive, build_confirmed_options(archive), ROOT)
     assert "nothing was changed" in str(caught.value.hint)
     assert [job.name for job in plane.jobs.list()] == ["mine"]
     backups.unlink()
     backups.with_name("aside").rename(backups)
-    plane.lifecycle.restore_online(archive, confirmed(archive), ROOT)
+    plane.lifecycle.restore_online(archive, build_confirmed_options(archive), ROOT)
     assert plane.status().rows["jobs"] == 2
 
 
@@ -194,14 +200,16 @@ def test_unsaveable_state_is_still_replaced(
         raise Damaged("secret mine: tag mismatch")
 
     monkeypatch.setattr(execution, "write_view", refuse)
-    report = plane.lifecycle.restore_online(archive, confirmed(archive), ROOT).to_json()
+    report = plane.lifecycle.restore_online(
+        archive, build_confirmed_options(archive), ROOT
+    ).to_json()
     assert report["safety_copy"] is None
     assert "tag mismatch" in report["no_safety_copy"]
     assert plane.status().rows["jobs"] == 2
 
 
 def test_restore_test_leaves_no_report_on_staging(plane: ControlPlane, archive: Path) -> None:
-    options = confirmed(archive)
+    options = build_confirmed_options(archive)
     report = plane.lifecycle.restore_online(archive, options, ROOT, keys=[KEY]).to_json()
     assert report["report"] is None
     assert not (plane.config.node.data_dir / "reports").exists()
@@ -211,7 +219,9 @@ def test_missing_replaced_state_is_noted_in_the_report(
     plane: ControlPlane, archive: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(StateMachine, "take_replaced_view", lambda *_: None)
-    report = plane.lifecycle.restore_online(archive, confirmed(archive), ROOT).to_json()
+    report = plane.lifecycle.restore_online(
+        archive, build_confirmed_options(archive), ROOT
+    ).to_json()
     assert report["safety_copy"]
     assert "which are not counted" in report["no_safety_copy"]
     assert "which are not counted" in report["evidence"]["facts"]["state before"]
@@ -226,7 +236,7 @@ def test_refused_restore_keeps_the_original_hint(
 
     monkeypatch.setattr(plane._runtime, "propose", refuse)
     with pytest.raises(NotApplied, match="anything was changed: this write needs") as refused:
-        plane.lifecycle.restore_online(archive, confirmed(archive), ROOT)
+        plane.lifecycle.restore_online(archive, build_confirmed_options(archive), ROOT)
     assert refused.value.hint == "upgrade node n2"
 
 
@@ -236,7 +246,7 @@ def test_writes_after_the_confirmed_plan_are_a_conflict(
     """Job status and metric samples do not count."""
 
     def confirm() -> dict[str, Any]:
-        options = confirmed(archive)
+        options = build_confirmed_options(archive)
         shown = plane.lifecycle.restore_online(archive, replace(options, dry_run=True), ROOT)
         plan = replace(options, plan=shown.to_json()["restore_id"])
         return plane.lifecycle.restore_online(archive, plan, ROOT).to_json()
@@ -262,8 +272,10 @@ def test_writes_after_the_confirmed_plan_are_a_conflict(
 def test_constant_writes_or_an_unknown_plan_need_a_new_confirmation(
     plane: ControlPlane, archive: Path, actions_before_switch: Acts
 ) -> None:
-    shown = plane.lifecycle.restore_online(archive, confirmed(archive, dry_run=True), ROOT)
-    plan = replace(confirmed(archive), plan=shown.to_json()["restore_id"])
+    shown = plane.lifecycle.restore_online(
+        archive, build_confirmed_options(archive, dry_run=True), ROOT
+    )
+    plan = replace(build_confirmed_options(archive), plan=shown.to_json()["restore_id"])
     actions_before_switch += [partial(plane.jobs.put_status, "mine", {"n": n}) for n in range(99)]
     with pytest.raises(CommandRejected, match="too many writes to compare"):
         plane.lifecycle.restore_online(archive, plan, ROOT)
@@ -275,20 +287,20 @@ def test_constant_writes_or_an_unknown_plan_need_a_new_confirmation(
 def test_second_concurrent_restore_is_refused(plane: ControlPlane, archive: Path) -> None:
     plane.submit(StageRows("other", "", [])).result()
     with pytest.raises(CommandRejected, match="another restore into this cluster") as caught:
-        plane.lifecycle.restore_online(archive, confirmed(archive), ROOT)
+        plane.lifecycle.restore_online(archive, build_confirmed_options(archive), ROOT)
     assert re.search(
         r"a node is sending it, .* arrived \d s ago.* after 60 s", str(caught.value.hint)
     )
     assert [job.name for job in plane.jobs.list()] == ["mine"]
     plane.submit(AbortRestore("other")).result()
-    plane.lifecycle.restore_online(archive, confirmed(archive), ROOT)
+    plane.lifecycle.restore_online(archive, build_confirmed_options(archive), ROOT)
     assert [job.name for job in plane.jobs.list()] == ["db", "web"]
 
 
 def test_node_can_restart_its_own_interrupted_restore(plane: ControlPlane, archive: Path) -> None:
     name = f"archive of before {plane.status().raft.member_id}"
     plane.submit(StageRows(name, "", [])).result()
-    plane.lifecycle.restore_online(archive, confirmed(archive), ROOT)
+    plane.lifecycle.restore_online(archive, build_confirmed_options(archive), ROOT)
     assert [job.name for job in plane.jobs.list()] == ["db", "web"]
 
 

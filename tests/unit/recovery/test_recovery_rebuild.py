@@ -42,14 +42,14 @@ class Site:
             self.cluster.apply_random_changes(5)
             self.names.append(self.cluster.store_segment())
         self.cluster.upload(self.near)
-        self.told: list[str] = []
+        self.warnings: list[str] = []
 
     def _open(self, name: str) -> BackupStorage:
         (self.folder / name).mkdir()
         return open_segment_storage(model.Storage("local", name, path=self.folder / name))
 
     def rebuild(self, target: RecoveryTarget | None = None) -> ManifestHeader | None:
-        segments = SegmentStore([self.near, self.far], self.told.append)
+        segments = SegmentStore([self.near, self.far], self.warnings.append)
         file = self.folder / "made"
         file.unlink(missing_ok=True)
         return rebuild_archive(
@@ -108,7 +108,7 @@ def test_foreign_or_misnamed_segment_is_not_applied(place: Site) -> None:
     place.near.put_bytes(build_segment_name(more, sha256(data).hexdigest()), data)
     head = place.rebuild()
     assert head is not None and head.revision == last
-    assert "does not contain the changes that its name describes" in place.told[-1]
+    assert "does not contain the changes that its name describes" in place.warnings[-1]
 
 
 def test_bad_snapshot_is_detected_before_replay(tmp_path: Path) -> None:
@@ -141,7 +141,7 @@ def test_newest_state_stops_at_a_gap_and_reports_it(place: Site) -> None:
     head = place.rebuild()
     assert head is not None
     assert head.made_of == MadeOf(place.saved.time_ms, 7, place.cluster.machine.revision)
-    assert place.names[7] in place.told[0]
+    assert place.names[7] in place.warnings[0]
 
 
 def test_target_after_a_gap_is_refused_with_the_nearest_state(place: Site) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
-from restores import LATER, PLAIN, files_of, nobody, planned, restore
+from restores import LATER, PLAIN, build_plan, files_of, probe_no_peers, restore
 from stopped_nodes import CLUSTER, KEY, OTHER_KEY, StoppedNode, rows
 
 from heroctl_core.backup import save
@@ -33,7 +33,7 @@ def test_plan_for_an_empty_directory_is_refused_once_it_is_filled(
     archive: Path, tmp_path: Path
 ) -> None:
     local = LocalSettings(tmp_path / "new", [KEY])
-    with offline.open_restore(archive, local, PLAIN, probe=nobody, clock=LATER) as opened:
+    with offline.open_restore(archive, local, PLAIN, probe=probe_no_peers, clock=LATER) as opened:
         restore(archive, local)
         before = files_of(local.data_dir)
         with pytest.raises(RecoveryError, match="was empty when the restore was planned"):
@@ -48,7 +48,7 @@ def test_invalid_directory_is_refused_during_planning(archive: Path, tmp_path: P
     loop.symlink_to(loop)
     for path in (file, loop):
         with pytest.raises((UsageError, FileFault), match=path.name):
-            planned(archive, LocalSettings(path, [KEY]))
+            build_plan(archive, LocalSettings(path, [KEY]))
 
 
 @pytest.mark.parametrize("name", ["CURRENT", "node.json", "lock", "generations/x", "spool/x"])

@@ -7,7 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from restores import planned, restore
+from restores import build_plan, restore
 from stopped_nodes import KEY, StoppedNode
 
 from heroctl_core import ControlPlane
@@ -61,7 +61,7 @@ def test_rehearsal_survives_resume_restart_and_online_restore(
 
 
 def test_real_cluster_cannot_become_a_rehearsal(node: StoppedNode, archive: Path) -> None:
-    (refusal,) = planned(archive, node.local(), RestoreOptions(rehearsal=True)).refusals
+    (refusal,) = build_plan(archive, node.local(), RestoreOptions(rehearsal=True)).refusals
     assert "needs an empty data directory" in refusal.message
     with pytest.raises(UsageError, match="--rehearsal cannot be combined"):
         RestoreOptions(rehearsal=True, online=True)
@@ -72,9 +72,9 @@ def test_real_cluster_cannot_become_a_rehearsal(node: StoppedNode, archive: Path
 def test_rehearsal_cannot_become_a_real_cluster(archive: Path, tmp_path: Path) -> None:
     local = LocalSettings(tmp_path / "rehearsal", [KEY])
     restore(archive, local, RestoreOptions(rehearsal=True))
-    (refusal,) = planned(archive, local).refusals
+    (refusal,) = build_plan(archive, local).refusals
     assert "belongs to a rehearsal" in refusal.message
-    assert not planned(archive, local, RestoreOptions(rehearsal=True)).refusals
+    assert not build_plan(archive, local, RestoreOptions(rehearsal=True)).refusals
     other = StoppedNode(local.data_dir).save(tmp_path / "other")
     assert restore(other, local, RestoreOptions(force_bootstrap=True)).plan.generation == 3
     assert StoppedNode(local.data_dir).view().get(BACKUPS, REHEARSAL) is not None

@@ -7,7 +7,7 @@ import os
 from pathlib import Path
 
 import pytest
-from restores import files_of, nobody, planned, restore
+from restores import build_plan, files_of, probe_no_peers, restore
 from stopped_nodes import (
     CLUSTER,
     KEY,
@@ -56,14 +56,14 @@ def test_backup_records_are_not_archived_or_counted_as_lost(
     node.write(PutBackupRecord("run/1", b"\x80"))
     assert node.view().count(BACKUPS) == 1
     archive = node.save(tmp_path / "snap.tar.gz")
-    assert planned(archive, node.local()).losses == ()
+    assert build_plan(archive, node.local()).losses == ()
     restore(archive, node.local())
     assert [name for name, _ in node.view().items(BACKUPS)] == ["restored"]
 
 
 def test_plan_counts_losses_and_revived_tokens(node: StoppedNode, archive: Path) -> None:
     life_after_the_snapshot(node)
-    plan = planned(archive, node.local())
+    plan = build_plan(archive, node.local())
     lost = {loss.kind: (loss.dropped, loss.changed, loss.returned) for loss in plan.losses}
     assert lost == {"jobs": (1, 1, 1), "acl": (0, 0, 1)}
     assert plan.revived_tokens == 1
@@ -74,10 +74,10 @@ def test_plan_counts_losses_and_revived_tokens(node: StoppedNode, archive: Path)
 
 def test_planning_changes_nothing(node: StoppedNode, archive: Path) -> None:
     before = files_of(node.path)
-    planned(archive, node.local())
+    build_plan(archive, node.local())
     assert files_of(node.path) == before
     nowhere = LocalSettings(node.path.parent / "nowhere", [KEY], node_name="node-9")
-    assert planned(archive, nowhere).present.is_empty
+    assert build_plan(archive, nowhere).present.is_empty
     assert not nowhere.data_dir.exists()
 
 
@@ -133,7 +133,7 @@ def test_old_safety_copies_are_pruned(node: StoppedNode, archive: Path) -> None:
 
 def test_uncommitted_entries_are_in_the_safety_copy(node: StoppedNode, archive: Path) -> None:
     node.write(job("late", 1), job("later", 1), committed=False)
-    plan = planned(archive, node.local())
+    plan = build_plan(archive, node.local())
     assert plan.present.doubtful == 2
     report = restore(archive, node.local())
     assert report.safety_copy is not None
@@ -198,7 +198,7 @@ def test_damaged_receipt_blocks_until_it_is_moved_away(node: StoppedNode, archiv
     data = bytearray(path.read_bytes())
     data[20] ^= 1
     path.write_bytes(data)
-    for act in (lambda: planned(archive, node.local()), lambda: open_as_node(node)):
+    for act in (lambda: build_plan(archive, node.local()), lambda: open_as_node(node)):
         with pytest.raises(Damaged, match=r"receipt\.json") as caught:
             act()
         assert f"move {path} aside" in str(caught.value.hint)
@@ -240,7 +240,7 @@ def test_expired_tokens_do_not_count_as_revived(node: StoppedNode, tmp_path: Pat
     node.write(token("short", expires_ms=T0 + 1000))
     archive = node.save(tmp_path / "snap.tar.gz")
     local = LocalSettings(tmp_path / "new", [KEY])
-    assert planned(archive, local).revived_tokens == 2
+    assert build_plan(archive, local).revived_tokens == 2
 
 
 def test_keyring_is_wrapped_by_the_nodes_own_key(
@@ -259,6 +259,8 @@ def test_keyring_is_wrapped_by_the_nodes_own_key(
 
 def test_steps_are_reported_in_order(node: StoppedNode, archive: Path) -> None:
     reported_steps: list[str] = []
-    with offline.open_restore(archive, node.local(), RestoreOptions(), probe=nobody) as opened:
+    with offline.open_restore(
+        archive, node.local(), RestoreOptions(), probe=probe_no_peers
+    ) as opened:
         opened.execute(reported_steps.append)
     assert tuple(reported_steps) == STEPS

@@ -39,11 +39,11 @@ def test_staging_cluster_pauses_before_the_restore(
     """Its own metric samples would be extra rows and fail a good backup."""
     restore, was_paused = Lifecycle.restore_online, []
 
-    def restored(self: Lifecycle, *args: Any, **more: Any) -> Any:
+    def restore_and_record(self: Lifecycle, *args: Any, **more: Any) -> Any:
         was_paused.append(plane.status().is_paused)
         return restore(self, *args, **more)
 
-    monkeypatch.setattr(Lifecycle, "restore_online", restored)
+    monkeypatch.setattr(Lifecycle, "restore_online", restore_and_record)
     with ControlPlane.open(config, bootstrap=True) as plane:
         wait(lambda: plane.status().is_ready)
         found = plane.drill_host.test(write_prepared_backup(tmp_path, build_small_state()), KEY)
@@ -57,7 +57,7 @@ def test_next_start_wipes_leftovers(
     """Otherwise production secrets would stay there until the next test."""
     wipe, calls = Lifecycle.wipe, []
 
-    def killed(self: Lifecycle, actor: Actor) -> None:
+    def simulate_kill(self: Lifecycle, actor: Actor) -> None:
         calls.append(actor)
         if len(calls) == 2:
             raise NodeFault("killed before it was wiped")
@@ -66,7 +66,7 @@ def test_next_start_wipes_leftovers(
     with ControlPlane.open(config, bootstrap=True) as plane:
         wait(lambda: plane.status().is_ready)
         with monkeypatch.context() as patch:
-            patch.setattr(Lifecycle, "wipe", killed)
+            patch.setattr(Lifecycle, "wipe", simulate_kill)
             patch.setattr(DrillHost, "finish", lambda _: None)
             with pytest.raises(NodeFault, match="killed"):
                 plane.drill_host.test(write_prepared_backup(tmp_path, build_small_state()), KEY)

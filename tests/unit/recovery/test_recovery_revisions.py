@@ -7,7 +7,7 @@ from hashlib import sha256
 from pathlib import Path
 
 import pytest
-from restores import LATER, planned
+from restores import LATER, build_plan
 from stopped_nodes import CLUSTER, KEY
 
 from heroctl_core import ControlPlane, generate_key_file
@@ -46,7 +46,7 @@ def store_later_generation(archive: Path, far: Storage, revision: int) -> Manife
 def plan_new_directory(archive: Path, *storages: Storage) -> RestorePlan:
     node = Node(data_dir=archive.with_name("new"))
     config = Config(cluster=Cluster(CLUSTER), node=node, backup=Backup(storage=storages))
-    return planned(
+    return build_plan(
         archive,
         LocalSettings(node.data_dir, [KEY], find_ends=lambda: find_stored_ends(config, [KEY])),
     )

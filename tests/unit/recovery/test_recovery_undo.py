@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from restores import LATER, nobody, restore
+from restores import LATER, probe_no_peers, restore
 from stopped_nodes import KEY, StoppedNode, life_after_the_snapshot, opened_secret, rows
 
 from heroctl_core.catalogue.access_control.authorization import OPERATOR
@@ -39,7 +39,9 @@ def undo(node: StoppedNode, *, stop_before: str = "") -> RestoreReport:
         if name == stop_before:
             raise KeyboardInterrupt
 
-    with offline.open_undo(node.local(), RestoreOptions(), probe=nobody, clock=LATER) as opened:
+    with offline.open_undo(
+        node.local(), RestoreOptions(), probe=probe_no_peers, clock=LATER
+    ) as opened:
         return opened.execute(step)
 
 

@@ -22,7 +22,7 @@ from heroctl_core.errors import (
     UsageError,
     WrongKey,
 )
-from heroctl_core.snapshot import change_segment as piece_module
+from heroctl_core.snapshot import change_segment as segment_module
 from heroctl_core.snapshot.change_segment import (
     ChangeSegment,
     RevisionChanges,
@@ -176,7 +176,7 @@ def test_newer_format_names_the_required_release() -> None:
 
 def test_unknown_row_kind_is_unsupported(monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patch:
-        patch.setattr(piece_module, "SEGMENT_KINDS", {"jobs", "ingress", "planets"})
+        patch.setattr(segment_module, "SEGMENT_KINDS", {"jobs", "ingress", "planets"})
         data = encode_test_segment(
             replace(SEGMENT, steps=(RevisionChanges(41, 1, (("planets", "mars", b""),)),))
         )
@@ -228,7 +228,7 @@ def test_invalid_changes_are_neither_written_nor_read(
     with pytest.raises(UsageError):
         encode_test_segment(bad)
     with monkeypatch.context() as patch:
-        patch.setattr(piece_module, "_validate_segment", lambda _: [])
+        patch.setattr(segment_module, "_validate_segment", lambda _: [])
         data = encode_test_segment(bad)
     with pytest.raises(ArchiveError):
         decode_segment(data, [KEY])
@@ -242,7 +242,7 @@ def test_malformed_encrypted_content_is_damage(
 ) -> None:
     """Anyone with the public key can encrypt arbitrary content."""
     with monkeypatch.context() as patch:
-        patch.setattr(piece_module, "_serialize_segment_content", lambda _: iter([content]))
+        patch.setattr(segment_module, "_serialize_segment_content", lambda _: iter([content]))
         data = encode_test_segment()
     with pytest.raises(Damaged, match="invalid change segment content"):
         decode_segment(data, [KEY])
