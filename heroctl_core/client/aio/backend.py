@@ -114,9 +114,24 @@ class Gate:
         finally:
             timer.cancel()
 
+    async def wait_for_worker(self, _timeout_s: float) -> bool:
+        """Wait until a worker opens the gate, and return True.
+
+        The waiting task cannot block a worker, and `Workers` reports one that was canceled. A timer
+        would therefore never fire, and is too expensive to set for each write.
+        """
+        return await self._opened
+
     def _resolve(self, is_open: bool) -> None:
         if not self._opened.done():
             self._opened.set_result(is_open)
+
+
+async def resume_in_turn(gates: list[Gate], _timeout_s: float) -> None:
+    """Open the gates, and wait until their tasks have resumed, which takes one iteration."""
+    for gate in gates:
+        gate.open()
+    await asyncio.sleep(0)
 
 
 class Workers:

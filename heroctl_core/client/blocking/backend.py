@@ -12,6 +12,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from itertools import pairwise
 from typing import TYPE_CHECKING, Any, Final
 
 from .. import local_socket
@@ -148,11 +149,12 @@ class RequestSlots:
 class Gate:
     """A signal for which one thread waits once. It stays open after `open`."""
 
-    __slots__ = ("_closed",)
+    __slots__ = ("_closed", "successor")
 
     def __init__(self) -> None:
         self._closed = threading.Lock()  # An Event costs ten times as much.
         self._closed.acquire()
+        self.successor: Gate | None = None  # The waiting thread opens it when it resumes.
 
     def open(self) -> None:
         """Let the waiting thread continue."""
@@ -163,7 +165,26 @@ class Gate:
 
     def wait(self, timeout_s: float) -> bool:
         """Wait until the gate is open, and return False if the time ran out first."""
-        return self._closed.acquire(timeout=timeout_s)
+        is_open = self._closed.acquire(timeout=timeout_s)
+        if self.successor is not None:
+            self.successor.open()
+        return is_open
+
+    # A signal handler that writes can hold a lock that the worker needs, so the wait has a limit.
+    wait_for_worker = wait
+
+
+def resume_in_turn(gates: list[Gate], timeout_s: float) -> None:
+    """Wake the threads at the gates one after another, and wait a limited time for the last.
+
+    Threads that are woken together go back to sleep on the GIL, which doubles the context switches.
+    The caller must open all gates afterward, because a thread that was interrupted wakes no other.
+    """
+    chain = [*gates, Gate()]
+    for gate, successor in pairwise(chain):
+        gate.successor = successor
+    chain[0].open()
+    chain[-1].wait(timeout_s)
 
 
 class Workers:

@@ -2,8 +2,12 @@
 """Combine the concurrent writes to one node into batches.
 
 A write is sent at once, by its caller, unless other writes have just been sent. It then joins a
-batch, which a worker sends when it is full or one of those requests ends. A batch is only one
+batch, which a worker sends when it is full or those requests have ended. A batch is only one
 attempt at each of its writes: retries and failover remain with each write's own `RetryState`.
+
+A request and a log entry each cost as much as many writes, so batches must stay large. A batch
+therefore ends only when its callers have resumed. Those that write again then fill the next batch,
+instead of each finding the node idle and sending a request of its own.
 """
 
 from __future__ import annotations
@@ -27,14 +31,16 @@ from ..batches import (
 from ..dialing import NodeAddress
 from ..retry import RetryState
 from ..wire import Answer, ClientRequest, ConnectFailed, ResponseLost
-from .backend import Gate, Workers
+from .backend import Gate, Workers, resume_in_turn
 
 SendAttempt = Callable[[ClientRequest, NodeAddress, RetryState], Answer]
 
 BUSY_WRITES: Final = 2  # With this many writes in progress, further ones join a batch.
 # A batch of this size does not wait, so that the client fills the next one while the node works.
 FULL_BATCH_WRITES: Final = 32
-MAX_WAIT_S: Final = 0.01  # A request that takes longer no longer holds back other writes.
+# A request that takes longer no longer holds back other writes. A busy node must respond sooner,
+# or the batches would shrink when it most needs large ones.
+MAX_WAIT_S: Final = 0.025
 DEADLINE_TOLERANCE_S: Final = 0.05  # An attempt may end this much before or after its deadline.
 SINGLES_PERIOD_S: Final = 10.0  # A node that refused a batch may have been upgraded after this.
 _WORKER_GRACE_S: Final = 1.0  # The worker ends each attempt in time, with a more precise error.
@@ -78,7 +84,7 @@ class WriteCoalescer:
         write = _WaitingWrite(call, tries)
         try:
             self._join_batch(send, write)
-            if not write.done.wait(tries.remaining_s(now_s) + _WORKER_GRACE_S):
+            if not write.done.wait_for_worker(tries.remaining_s(now_s) + _WORKER_GRACE_S):
                 raise ResponseLost("timed out")
         finally:
             write.is_withdrawn = True  # A canceled write is dropped, unless it has been sent.
@@ -109,8 +115,9 @@ class WriteCoalescer:
     def _end_request(self, request: object) -> None:
         with self._lock:
             self._requests.pop(request, None)
-            for departure in self._open_batches.values():
-                departure.open()
+            if self._open_batches and not self._is_busy(monotonic()):
+                for departure in self._open_batches.values():
+                    departure.open()
 
     def _join_batch(self, send: SendAttempt, write: _WaitingWrite) -> None:
         """Add a write to an open batch, or open one and start the worker that will send it."""
@@ -153,11 +160,15 @@ class WriteCoalescer:
         departure.wait(min(MAX_WAIT_S, remaining_s / 2))
         self._requests[batch] = monotonic(), len(batch.writes)
         writes = self._close_batch(batch)
-        results: list[AttemptResult] = [ResponseLost("the request was interrupted")] * len(writes)
+        interrupted = ResponseLost("the request was interrupted")
+        for write in writes:
+            write.result = interrupted
         try:
-            results = self.attempt_batch(send, writes)
-        finally:
-            for write, result in zip(writes, results, strict=True):
+            for write, result in zip(writes, self.attempt_batch(send, writes), strict=True):
                 write.result = result
+            self._requests[batch] = monotonic(), len(writes)  # A slow request counts as busy again.
+            resume_in_turn([write.done for write in writes], MAX_WAIT_S)
+        finally:
+            for write in writes:
                 write.done.open()
-            self._end_request(batch)  # The callers run first, and may join the waiting batch.
+            self._end_request(batch)

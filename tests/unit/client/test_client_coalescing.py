@@ -7,6 +7,7 @@ import os
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -175,6 +176,41 @@ def test_full_batch_does_not_wait_for_earlier_requests(driver: Driver) -> None:
     assert len({future.result(5).revision for future in futures}) == count
     assert list(map(len, driver.relay.batches)) == [count]
     assert not any(future.done() for future in held)
+
+
+def test_batch_waits_until_the_node_is_no_longer_busy(driver: Driver) -> None:
+    driver.hold()
+    count = coalescing.FULL_BATCH_WRITES
+    full = [driver.start(put(f"job-{n}")) for n in range(count + 1)]
+    wait(lambda: sum(future.done() for future in full) == count)
+    [pool] = driver.client._calls._pools.values()
+    wait(lambda: len(pool.writes._requests) == coalescing.BUSY_WRITES)
+    full.append(driver.start(put("late")))
+    wait(lambda: len(driver.list_waiting()) == 2)
+    driver.relay.release.set()
+    assert all(future.result(DEADLINE_S).revision for future in full)
+    assert list(map(len, driver.relay.batches)) == [count, 2]
+
+
+@pytest.mark.parametrize("driver", [AsyncClient], indirect=True)
+def test_callers_that_write_again_stay_in_one_batch(driver: Driver) -> None:
+    async def write_thrice(cp: AsyncClient, name: str) -> None:
+        for _ in range(3):
+            await cp.jobs.put(name, {})
+
+    driver.run_together(*(partial(write_thrice, name=name) for name in "abcdef"))
+    assert list(map(len, driver.relay.batches)) == [6, 6, 6]
+
+
+@pytest.mark.parametrize("driver", [Client], indirect=True)
+def test_thread_that_wakes_no_successor_does_not_strand_the_batch(
+    driver: Driver, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """This happens if a signal handler interrupts the thread."""
+    monkeypatch.setattr(blocking_coalescing, "resume_in_turn", lambda gates, _: gates[0].open())
+    results = driver.run_together(*(put(name, expect=0) for name in "abc"))
+    assert len({result.revision for result in results}) == 3
+    assert (len(driver.relay.batches), len(driver.relay.singles)) == (1, coalescing.BUSY_WRITES)
 
 
 def test_malformed_or_oversized_write_does_not_fail_its_neighbors(driver: Driver) -> None:
