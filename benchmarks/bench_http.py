@@ -37,7 +37,7 @@ TRANSACTIONS: Final = 10
 ROWS: Final = 100  # Rows per transaction; etcd accepts at most 128.
 WATCHERS: Final = 1000
 CHANGES: Final = 10
-# The default of 5,000 writes per second for one token would be what is measured.
+# A fast machine would reach the default rate limit of a token. etcd has no such limit.
 LIMITS: Final = Limits(api_requests_per_s=1_000_000)
 _WORKLOADS: Final = {
     "threads": "64 threads, one Client",

@@ -66,6 +66,7 @@ BATCH_BYTES: Final = 64 * KIB  # its body, which is decoded on the server's even
 VALUE_PREFIXES: Final = 100  # of each kind in one request to /v1/values
 API_CONNECTIONS: Final = 12_000  # more than WATCHERS, so that other clients can still connect
 API_REQUESTS_PER_S: Final = 5_000  # per token
+BATCHED_WRITES_PER_REQUEST: Final = 4  # for a token's rate limit; they cost about as much CPU
 API_UNAUTHENTICATED_PER_S: Final = 100  # requests without a valid token, per address
 FAIL_FAST_TIMEOUT_S: Final = 30.0  # one call of the command line or another fail-fast client
 TRANSFER_TIMEOUT_S: Final = 600.0  # a node is silent while it creates or restores a snapshot

@@ -22,6 +22,7 @@ class CatalogueParts(ResourceServices):
 
     def __init__(self, catalogue: Catalogue) -> None:
         self._catalogue = catalogue
+        self._command_writer = catalogue.writer  # For the API server; it is not public.
         for kind in KINDS.values():
             setattr(self, kind.path[0], getattr(catalogue, kind.path[0]))
         self.leases = catalogue.leases

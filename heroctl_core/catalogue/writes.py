@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+import threading
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from hashlib import sha256
-from typing import Any, Final
+from typing import Any, Final, NamedTuple, cast
 
 from .. import limits
 from ..base.clock import SystemClock
 from ..base.codec import unpack
 from ..base.request_ids import normalize_request_id
-from ..errors import CommandRejected, NotApplied, OutcomeUnknown
+from ..errors import CommandRejected, HeroctlError, NotApplied, OutcomeUnknown, Overloaded
 from ..raft.interface import WRITE_TIMEOUT_S, Replicator
 from ..state import envelope as envelopes
 from ..state.acl_commands import DeleteToken
@@ -68,6 +69,17 @@ def unwrap_outcome(outcome: Outcome) -> Written:
     return Written(outcome.revision)
 
 
+class PreparedWrite(NamedTuple):
+    """A command that has been validated, authorized and encoded for the log.
+
+    `scoped_id` is the request id that the cluster remembers, and `request_id` is the caller's.
+    """
+
+    envelope: bytes
+    scoped_id: bytes
+    request_id: bytes
+
+
 class CommandWriter:
     """Validates, authorizes and proposes commands on behalf of actors. Thread-safe."""
 
@@ -81,6 +93,8 @@ class CommandWriter:
         self._entropy = entropy
         self._random_pool: list[bytes] = []
         self._deadline_s = deadline_s
+        self._handover_lock = threading.Lock()
+        self._handover_count = 0  # The writes of `submit_together` that the engine has not seen.
 
     def new_request_id(self) -> bytes:
         """Return a new request id for one write and all its retries."""
@@ -109,20 +123,52 @@ class CommandWriter:
             CommandRejected: The command is malformed, or the actor lacks permission.
             Overloaded: Too many writes are waiting.
         """
-        envelope, scoped_id, _ = self._validate_and_encode_command(command, actor, request_id)
+        envelope, scoped_id, _ = self.prepare(command, actor, request_id)
         future = self._replicator.propose(envelope, scoped_id)
         if actor.operator or type(command) not in MAY_NAME_OTHERS:
             return future
         return redact_future(future, actor)
 
-    def _validate_and_encode_command(
-        self, command: Command, actor: Actor, request_id: bytes | str | None
-    ) -> tuple[bytes, bytes, bytes]:
-        """Validate, authorize and encode a command.
+    def submit_together(
+        self, writes: Sequence[PreparedWrite], on_done: Callable[[list[Future[Outcome]]], None]
+    ) -> None:
+        """Propose independent writes without waiting, so that they can share one log entry.
 
-        Returns:
-            The encoded log entry, the request id scoped to the actor, and the original request id.
+        `on_done` is called once, on any thread, with the completed future of each write. It must
+        not block, and must pass each outcome through `redact_outcome` before a caller sees it.
+
+        Raises:
+            Overloaded: Too many writes are waiting, so none of these was proposed.
         """
+        with self._handover_lock:
+            if self._handover_count >= limits.PROPOSAL_QUEUE:
+                raise Overloaded(f"too many pending writes (the limit is {limits.PROPOSAL_QUEUE})")
+            self._handover_count += len(writes)
+
+        def wait_for_outcomes(proposed: Future[list[Future[Outcome]]]) -> None:
+            with self._handover_lock:
+                self._handover_count -= len(writes)
+            if proposed.exception() is None:
+                _call_when_all_done(proposed.result(), on_done)
+            else:  # The engine has stopped, and its error is the result of each write.
+                on_done([cast("Future[Outcome]", proposed)] * len(writes))
+
+        # From any other thread, the first write would wake the engine and get an entry of its own.
+        proposed = self._replicator.call(lambda: list(map(self._propose_or_fail, writes)))
+        proposed.add_done_callback(wait_for_outcomes)
+
+    def _propose_or_fail(self, write: PreparedWrite) -> Future[Outcome]:
+        try:
+            return self._replicator.propose(write.envelope, write.scoped_id)
+        except HeroctlError as error:
+            failed: Future[Outcome] = Future()
+            failed.set_exception(error)
+            return failed
+
+    def prepare(
+        self, command: Command, actor: Actor, request_id: bytes | str | None
+    ) -> PreparedWrite:
+        """Validate, authorize and encode a command, or raise CommandRejected."""
         check_actor_type(actor)
         kind, body = _validate_command_fields(
             command, actor
@@ -151,7 +197,7 @@ class CommandWriter:
             scoped_id, stamp_ms, actor.name, actor.source, kind, body, is_upgraded=is_upgraded
         )
         check_command_size(envelope)
-        return envelope, scoped_id, request_id
+        return PreparedWrite(envelope, scoped_id, request_id)
 
     def write(
         self, command: Command, actor: Actor, request_id: bytes | str | None = None
@@ -160,9 +206,7 @@ class CommandWriter:
 
         This raises CommandRejected, or any error of `Replicator.propose`.
         """
-        envelope, scoped_id, request_id = self._validate_and_encode_command(
-            command, actor, request_id
-        )
+        envelope, scoped_id, request_id = self.prepare(command, actor, request_id)
         try:
             outcome = self._replicator.write(envelope, scoped_id, self._deadline_s + _GRACE_S)
         except TimeoutError as error:
@@ -196,6 +240,20 @@ class CommandWriter:
     def _read_acl_row(self, key: str) -> dict[str, Any] | None:
         row = self._replicator.machine.get("acl", key)
         return None if row is None else unpack(row)
+
+
+def _call_when_all_done(
+    futures: list[Future[Outcome]], on_done: Callable[[list[Future[Outcome]]], None]
+) -> None:
+    """Call `on_done` once every future has completed.
+
+    Writes usually complete in order, so only the last pending one needs a callback.
+    """
+    for future in reversed(futures):
+        if not future.done():
+            future.add_done_callback(lambda _: _call_when_all_done(futures, on_done))
+            return
+    on_done(futures)
 
 
 def parse_request_id(request_id: bytes | str) -> bytes:

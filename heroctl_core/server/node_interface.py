@@ -25,6 +25,7 @@ from ..catalogue.resources.jobs import Jobs
 from ..catalogue.rotation import Rotation
 from ..catalogue.tasks import Tasks
 from ..catalogue.watching.registry import Watches
+from ..catalogue.writes import CommandWriter
 from ..state.commands import Command
 from ..state.machine import View
 from ..state.outcome import Outcome
@@ -216,6 +217,8 @@ class ApiNode(Protocol):
     def shared_config(self) -> SharedConfigInterface: ...
     @property
     def spool_dir(self) -> Path: ...
+    @property
+    def _command_writer(self) -> CommandWriter: ...
 
     @property
     def revision(self) -> int:

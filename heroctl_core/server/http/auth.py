@@ -84,15 +84,13 @@ class RequestRateLimiter:
         # Maps each caller to its remaining requests and the time of that count.
         self._buckets: dict[str, tuple[float, float]] = {}
 
-    def try_acquire(self, caller: str, now_s: float) -> bool:
-        """Count one request for `caller` if it is within its limit, and return whether it is."""
+    def try_acquire(self, caller: str, now_s: float, requests: float = 1) -> bool:
+        """Count `requests` for `caller` if it is within its limit, and return whether it is."""
         remaining, updated_at_s = self._buckets.pop(caller, (float(self._per_s), now_s))
         remaining = min(float(self._per_s), remaining + (now_s - updated_at_s) * self._per_s)
-        allowed = remaining >= 1
-        self._buckets[caller] = (
-            remaining - allowed,
-            now_s,
-        )  # Reinserting makes this the newest entry.
+        allowed = remaining >= requests
+        # Reinserting makes this the newest entry.
+        self._buckets[caller] = remaining - requests * allowed, now_s
         if len(self._buckets) > _BUCKETS_MAX:
             del self._buckets[next(iter(self._buckets))]
         return allowed
@@ -142,8 +140,10 @@ class RequestAuthenticator:
         self.count_request(request, actor)
         return actor
 
-    def count_request(self, request: IncomingRequest, actor: Actor) -> None:
+    def count_request(self, request: IncomingRequest, actor: Actor, share: float = 1) -> None:
         """Count a request, or one more write of a batch, against an admitted caller's rate limit.
+
+        A token is charged `share` of a request. A caller without one is always charged in full.
 
         Raises:
             Overloaded: The caller has exceeded its rate limit.
@@ -152,7 +152,7 @@ class RequestAuthenticator:
             return
         if "authorization" not in request.headers:
             self._enforce_unauthenticated_rate_limit(request)
-        elif not self._token_limiter.try_acquire(actor.name, time.monotonic()):
+        elif not self._token_limiter.try_acquire(actor.name, time.monotonic(), share):
             max_per_s = self._limit.api_requests_per_s
             raise Overloaded(f"token {actor.name} exceeded {max_per_s} requests per second")
 

@@ -1,15 +1,17 @@
-"""Execute the writes of a request to POST /v1/batch, each as if it were a request of its own."""
+"""Execute the writes of a request to POST /v1/batch, each with its own checks and result."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from concurrent.futures import Future
 from functools import partial
 from types import MappingProxyType
 from typing import Final, NamedTuple, cast
 
+from ... import limits
 from ...catalogue.access_control.conflict_redaction import redact_outcome
-from ...errors import CommandRejected, HeroctlError, NotApplied, UsageError
+from ...catalogue.writes import PreparedWrite
+from ...errors import CommandRejected, HeroctlError, NotApplied, Overloaded, UsageError
 from ...state.commands import Command
 from ...state.outcome import Outcome, Rejected
 from .. import wire
@@ -21,6 +23,7 @@ from .exchange import HttpExchange
 from .pool import EventLoopInbox
 
 _FIELDS: Final = frozenset({"method", "path", "key", "expect", "body"})
+_REQUEST_SHARE: Final = 1 / limits.BATCHED_WRITES_PER_REQUEST
 _NO_QUERY: Final = MappingProxyType[str, str]({})
 
 
@@ -59,15 +62,9 @@ class BatchExecution:
 
     def start(self) -> None:
         """Propose the writes. `on_done` receives the reply when each of them has a result."""
-        exchange, count_request = self._exchange, self._services.authenticator.count_request
+        exchange = self._exchange
         exchange.write_count = len(self._writes)
-        for index, write in enumerate(self._writes):
-            try:
-                if index:  # The request itself has been counted for the first write.
-                    count_request(exchange.request, exchange.actor)
-                self._propose(index, *self._build_command(write))
-            except Exception as error:  # noqa: BLE001 - it is this write's result
-                self._fail(index, error)
+        self._propose(range(len(self._writes)), is_counted=False)
         exchange.may_be_behind = False
         if self._denials:
             self._services.node.acl.catch_up().add_done_callback(
@@ -75,8 +72,32 @@ class BatchExecution:
             )
         self._count_down()
 
-    def _build_command(self, write: Json) -> tuple[Command, bytes | None]:
-        """Validate a write as its own route would, and return its command and request id."""
+    def _propose(self, indexes: Iterable[int], *, is_counted: bool) -> None:
+        """Check the writes at `indexes`, and propose those that pass in one submission."""
+        exchange, services = self._exchange, self._services
+        count_request = services.authenticator.count_request
+        prepared: dict[int, PreparedWrite] = {}
+        for index in indexes:
+            try:
+                if index and not is_counted:  # The request itself was counted for the first write.
+                    count_request(exchange.request, exchange.actor, _REQUEST_SHARE)
+                prepared[index] = self._prepare(self._writes[index])
+            except Exception as error:  # noqa: BLE001 - it is this write's result
+                self._fail(index, error)
+
+        def post_outcomes(futures: list[Future[Outcome]]) -> None:
+            services.inbox.post_callback(partial(self._record_outcomes, prepared, futures))
+
+        if not prepared:
+            return
+        try:
+            services.node._command_writer.submit_together(list(prepared.values()), post_outcomes)
+        except Overloaded as error:
+            for index in prepared:
+                self._fail(index, error)
+
+    def _prepare(self, write: Json) -> PreparedWrite:
+        """Validate and authorize a write as its own route would."""
         method, path, expect = write.get("method"), write.get("path"), write.get("expect")
         if method is None or path is None or "?" in path or not _FIELDS.issuperset(write):
             raise UsageError(
@@ -91,26 +112,28 @@ class BatchExecution:
             raise UsageError("expect is not supported by this route")
         request_id = wire.parse_idempotency_key(write.get("key"))
         call = wire.ApiCall(names, _NO_QUERY, body, request_id, expect)
-        command = route.run(self._services.node, self._exchange.actor, call)
-        return cast("Command", command), request_id
-
-    def _propose(self, index: int, command: Command, request_id: bytes | None) -> None:
-        future = self._services.node.submit(command, self._exchange.actor, request_id)
-        record = partial(self._record_outcome, index, future)
-        future.add_done_callback(lambda _: self._services.inbox.post_callback(record))
+        node, actor = self._services.node, self._exchange.actor
+        command = cast("Command", route.run(node, actor, call))
+        return node._command_writer.prepare(command, actor, request_id)
 
     def _retry_denied(self, caught_up: Future[int]) -> None:
         """Check the denied writes again, because a new permission may have arrived by now."""
         exchange, behind = self._exchange, caught_up.exception()
-        for index, denial in self._denials.items():
-            if isinstance(behind, Exception):
+        if isinstance(behind, Exception):
+            for index, denial in self._denials.items():
                 self._fail(index, explain_uncertain_denial(denial, behind))
-                continue
-            try:
-                exchange.actor = self._services.authenticator.authenticate(exchange.request)
-                self._propose(index, *self._build_command(self._writes[index]))
-            except Exception as error:  # noqa: BLE001 - it is this write's result
+            return
+        try:
+            exchange.actor = self._services.authenticator.authenticate(exchange.request)
+        except Exception as error:  # noqa: BLE001 - it is the result of these writes
+            for index in self._denials:
                 self._fail(index, error)
+        else:
+            self._propose(self._denials, is_counted=True)
+
+    def _record_outcomes(self, indexes: Iterable[int], futures: list[Future[Outcome]]) -> None:
+        for index, future in zip(indexes, futures, strict=True):
+            self._record_outcome(index, future)
 
     def _record_outcome(self, index: int, future: Future[Outcome]) -> None:
         try:

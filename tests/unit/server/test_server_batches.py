@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from concurrent.futures import Future
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -11,8 +12,10 @@ import pytest
 from test_server_api import raw
 from test_server_lagging_node import READ, copy_state
 
-from heroctl_core import Invalid, TooLarge, limits
+from heroctl_core import Client, ControlPlane, Invalid, Overloaded, TooLarge, limits
+from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.config.model import Limits
+from heroctl_core.errors import NodeFault
 from heroctl_core.server.http import auth
 from tests.harness.memory_node import ServedNode, serve
 
@@ -87,11 +90,12 @@ def test_each_write_counts_against_the_rate_limit(
     with serve(tmp_path, limit=Limits(api_requests_per_s=3, api_strangers_per_s=2)) as served:
         served.node.acl.put_policy("anonymous", [WRITE])
         headers = {"Authorization": f"Bearer {served.token()}"} if has_token else {}
-        body = json.dumps({"writes": [put("web")] * 4}).encode()
+        body = json.dumps({"writes": [put("web")] * 10}).encode()
         reply = raw(served, "POST", "/v1/batch", body, Content_Type="application/json", **headers)
         statuses = [item.get("status", 200) for item in json.loads(reply[2])["items"]]
-        assert statuses == [200, 200, 200 if has_token else 429, 429]
-        assert send(served, None, *[put("web")] * 4) == [200] * 4
+        allowed = 1 + 2 * limits.BATCHED_WRITES_PER_REQUEST if has_token else 2
+        assert statuses == [200] * allowed + [429] * (10 - allowed)
+        assert send(served, None, *[put("web")] * 10) == [200] * 10
 
 
 def test_lagging_node_catches_up_before_it_denies_a_write(served: ServedNode) -> None:
@@ -102,6 +106,73 @@ def test_lagging_node_catches_up_before_it_denies_a_write(served: ServedNode) ->
     assert send(served, token, put("web"), put("other")) == [200, 403]
     served.node.replicator.go_read_only()
     assert send(served, token, put("web"), put("other")) == [503, 503]
+
+
+def test_write_that_the_engine_refuses_fails_alone(
+    served: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    propose = served.node.replicator.propose
+
+    def refuse_one(command: bytes, request_id: bytes) -> Any:
+        if b"refused" in command:
+            raise Overloaded("too many pending writes")
+        return propose(command, request_id)
+
+    monkeypatch.setattr(served.node.replicator, "propose", refuse_one)
+    assert send(served, None, put("a"), put("refused"), put("b")) == [200, 429, 200]
+
+
+def test_each_write_fails_if_the_engine_has_stopped(
+    served: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stopped: Future[object] = Future()
+    stopped.set_exception(error := NodeFault("this node is stopping"))
+    writer, reports = served.node._command_writer, []
+    write = writer.prepare(served.node.jobs.put_command("a", {}), OPERATOR, None)
+    with monkeypatch.context() as patch:
+        patch.setattr(served.node.replicator, "call", lambda _: stopped)
+        writer.submit_together([write] * 2, reports.extend)
+    assert [future.exception() for future in reports] == [error] * 2
+
+
+def test_writes_for_a_stalled_engine_are_limited(
+    served: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    writer, stalled = served.node._command_writer, Future[Any]()
+    write = writer.prepare(served.node.jobs.put_command("a", {}), OPERATOR, None)
+    with monkeypatch.context() as patch:
+        patch.setattr(served.node.replicator, "call", lambda _: stalled)
+        writer.submit_together([write] * limits.PROPOSAL_QUEUE, len)
+    assert send(served, None, put("b"), put("c")) == [429, 429]
+    stalled.set_result([])
+    assert send(served, None, put("b"), put("c")) == [200, 200]
+
+
+def test_writes_submitted_together_are_reported_once_after_all_complete(
+    served: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    writer, futures, reports = served.node._command_writer, [Future() for _ in range(3)], []
+    proposed = iter(futures)
+    monkeypatch.setattr(served.node.replicator, "propose", lambda *_: next(proposed))
+    writes = [writer.prepare(served.node.jobs.put_command(n, {}), OPERATOR, None) for n in "abc"]
+    writer.submit_together(writes, reports.append)
+    for position in (2, 0, 1):
+        assert reports == []
+        futures[position].set_result(position)
+    assert reports == [futures]
+
+
+def test_batch_becomes_one_log_entry(tmp_path: Path) -> None:
+    with (
+        ControlPlane.open(data_dir=tmp_path / "data", socket=True) as node,
+        Client(f"unix:{node.config.socket_path()}") as cp,
+    ):
+        cp.jobs.put("first", {})
+        writes = [put(f"job-{n}") for n in range(limits.BATCH_WRITES)]
+        cp.request("POST", "/v1/batch", body={"writes": writes})
+        entries = node._runtime.call(lambda: list(node._runtime.node.log.entries)).result()
+        counts = [bytes(entry[0]).count(b"job-") for entry in entries]
+        assert [count for count in counts if count] == [limits.BATCH_WRITES]
 
 
 def test_defect_in_one_write_is_logged_without_its_content(
