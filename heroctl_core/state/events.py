@@ -3,7 +3,8 @@
 One thread appends and any thread may read: data that a reader holds is replaced, never modified.
 Events are plain tuples of text and bytes, and a full chunk is a tuple of events, so they put no
 load on the garbage collector. Older chunks are compressed, because successive versions of a row are
-nearly identical and watchers rarely read them.
+nearly identical and watchers rarely read them. Their rows also lose the earlier versions that they
+contain, which are most of a row's size and are never shown to watchers.
 """
 
 from __future__ import annotations
@@ -14,7 +15,8 @@ from collections.abc import Sequence
 from typing import Final
 
 from .. import limits
-from ..base.codec import pack_frame, unpack
+from ..base.codec import pack, pack_frame, unpack
+from ..kinds import KINDS
 
 # (revision, kind, key, row, is_deleted). The row is the one written by the command that created
 # `revision`, or the one that it deleted.
@@ -32,6 +34,9 @@ _OPEN_END: Final = 2**63  # The last revision of the chunk that is still being f
 _UNCOMPRESSED_CHUNKS: Final = 3  # Watchers that keep up read only the newest chunks.
 _SAMPLE_BYTES: Final = 4 * limits.KIB
 _MIN_RATIO: Final = 3  # zlib is several times slower on data that shrinks less.
+_VERSIONED_TABLES: Final = frozenset(kind.table for kind in KINDS.values() if kind.is_versioned)
+HISTORY: Final = "history"  # The field of a versioned row that holds its earlier versions.
+_ENCODED_HISTORY: Final = pack(HISTORY)
 
 
 class _Chunk:
@@ -54,12 +59,14 @@ class _Chunk:
         return events
 
     def compress(self) -> None:
-        """Replace the events with their compressed form, unless that would delay writes."""
+        """Drop earlier row versions and compress the events, unless that would delay writes."""
         if self.size_bytes > 2 * _CHUNK_BYTES or self.count > 2 * _CHUNK_EVENTS:
             return
+        self.events = tuple([_drop_earlier_versions(event) for event in self.read()])
         data = pack_frame(self.events)
         sample = data[:_SAMPLE_BYTES]
-        if len(zlib.compress(sample, 1)) * _MIN_RATIO <= len(sample):
+        expected_bytes = len(zlib.compress(sample, 1)) * len(data) // len(sample)
+        if expected_bytes * _MIN_RATIO <= max(len(data), self.size_bytes):
             self.compressed = zlib.compress(data, 1)  # Set this first for concurrent readers.
             self.events = None
 
@@ -148,6 +155,15 @@ class WatchHistory:
             if chunk.compressed and chunk.events is not None:
                 chunk.events = None
                 break
+
+
+def _drop_earlier_versions(event: Event) -> Event:
+    revision, table, key, row, is_deleted = event
+    if table not in _VERSIONED_TABLES or _ENCODED_HISTORY not in row:
+        return event
+    fields = unpack(row)
+    fields.pop(HISTORY, None)
+    return revision, table, key, pack(fields), is_deleted
 
 
 def _get_event_revision(event: Event) -> int:

@@ -10,11 +10,11 @@ from typing import Any, Final
 
 from .. import limits
 from ..base.codec import pack, unpack
+from .events import HISTORY as HISTORY
 from .rows import RuleViolation, StateRows, check_name, quote_field
 
 Row = dict[str, Any]
 
-HISTORY: Final = "history"
 VERSION_STAMP: Final = ("modified_ms", "revision", "version")
 
 
