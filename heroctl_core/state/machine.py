@@ -169,9 +169,9 @@ class DumpState:
     requests: RequestTable
     audit: Audit
 
-    def serialize_requests(self, pause: Callable[[], None] = lambda: None) -> bytes:
+    def serialize_requests(self) -> bytes:
         """Serialize the recent request outcomes. This is too slow for the Raft thread."""
-        return self.requests.to_bytes(pause)
+        return self.requests.to_bytes()
 
 
 class StateMachine:

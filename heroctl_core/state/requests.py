@@ -7,15 +7,16 @@ timestamp is old. If it is evicted to make room, it moves the horizon no further
 time, so that one proposer's wrong clock cannot expire the requests of all others.
 
 An id and its revision take 24 bytes in one of many short, immutable byte strings, instead of 200
-bytes as objects in a dict. The order of the ids is kept in chunks, which are encoded while they are
-neither the oldest nor the newest. A Raft snapshot can therefore copy the table between two writes
-without touching every id, and the garbage collector has almost nothing to scan.
+bytes as objects in a dict. Each of these buckets is oldest first, so the order of all requests
+needs only their bucket numbers. It is kept in chunks, which are encoded while they are neither the
+oldest nor the newest. A Raft snapshot can therefore copy the table between two writes without
+touching every id, and the garbage collector has almost nothing to scan.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from itertools import islice
 from typing import Any, Final
 
@@ -24,7 +25,7 @@ from ..base.codec import crc32, pack, pack_list, unpack
 from .outcome import Applied, Outcome, Rejected
 
 _DUMP_BYTES_MAX: Final = 64 * limits.MIB
-_ENTRIES_PER_PAUSE: Final = 500
+_ENTRIES_PER_PART: Final = 500
 _BUCKETS: Final = 768
 _ID_BYTES: Final = 16
 _REVISION_BYTES: Final = 8
@@ -35,23 +36,25 @@ _EVICTIONS_PER_WRITE: Final = (
 )
 
 StoredOutcome = int | Rejected  # An applied outcome is stored as its revision.
+# The bucket number of an applied request, or the id of a rejected one.
+Location = int | bytes
 
 
 class RequestTable:
     """A bounded map from request ids to outcomes. Not thread-safe."""
 
     __slots__ = (
-        *("_buckets", "_count", "_evicted_count", "_ids", "_oldest_ids", "_oldest_ms"),
+        *("_buckets", "_count", "_evicted_count", "_locations", "_oldest_locations", "_oldest_ms"),
         *("_oldest_stamps", "_packed_chunks", "_rejections", "_stamps", "horizon_ms"),
     )
 
     def __init__(self) -> None:
         self._buckets: list[bytes] = [b""] * _BUCKETS
         self._rejections: dict[bytes, Rejected] = {}
-        self._oldest_ids: list[bytes] = []  # the chunk that is being evicted
+        self._oldest_locations: list[Location] = []  # the chunk that is being evicted
         self._oldest_stamps: list[int] = []
         self._packed_chunks: deque[bytes] = deque()  # the chunks in between, oldest first
-        self._ids: list[bytes] = []  # the chunk that is being filled
+        self._locations: list[Location] = []  # the chunk that is being filled
         self._stamps: list[int] = []
         self._evicted_count = 0  # the number of entries already evicted from the oldest chunk
         self._count = 0
@@ -97,25 +100,27 @@ class RequestTable:
         self, request_id: bytes, stamp_ms: int, stored_outcome: StoredOutcome
     ) -> None:
         if isinstance(stored_outcome, int):
-            record = request_id + stored_outcome.to_bytes(_REVISION_BYTES)
-            self._buckets[crc32(request_id) % _BUCKETS] += record
+            number = crc32(request_id) % _BUCKETS
+            self._buckets[number] += request_id + stored_outcome.to_bytes(_REVISION_BYTES)
+            self._locations.append(number)
         else:
             self._rejections[request_id] = stored_outcome
-        self._ids.append(request_id)
+            self._locations.append(request_id)
         self._stamps.append(stamp_ms)
-        if len(self._ids) == _CHUNK_ENTRIES:
-            self._packed_chunks.append(pack([self._ids, self._stamps]))
-            self._ids, self._stamps = [], []
+        if len(self._locations) == _CHUNK_ENTRIES:
+            self._packed_chunks.append(pack([self._locations, self._stamps]))
+            self._locations, self._stamps = [], []
         if not self._count:
             self._oldest_ms = stamp_ms
         self._count += 1
 
     def _evict_oldest_outcome(self) -> None:
         self._advance_oldest_chunk()
-        request_id = self._oldest_ids[self._evicted_count]
-        if self._rejections.pop(request_id, None) is None:
-            index = crc32(request_id) % _BUCKETS  # The oldest record is the first in its bucket.
-            self._buckets[index] = self._buckets[index][_RECORD_BYTES:]
+        location = self._oldest_locations[self._evicted_count]
+        if isinstance(location, int):
+            self._buckets[location] = self._buckets[location][_RECORD_BYTES:]
+        else:
+            self._rejections.pop(location, None)
         self._count -= 1
         self._evicted_count += 1
         if self._count:
@@ -124,34 +129,36 @@ class RequestTable:
 
     def _advance_oldest_chunk(self) -> None:
         """Move on to the next chunk if every entry of the oldest one has been evicted."""
-        if self._evicted_count < len(self._oldest_ids):
+        if self._evicted_count < len(self._oldest_locations):
             return
         self._evicted_count = 0
         if self._packed_chunks:
-            self._oldest_ids, self._oldest_stamps = unpack(self._packed_chunks.popleft())
+            self._oldest_locations, self._oldest_stamps = unpack(self._packed_chunks.popleft())
         else:
-            self._oldest_ids, self._oldest_stamps = self._ids, self._stamps
-            self._ids, self._stamps = [], []
+            self._oldest_locations, self._oldest_stamps = self._locations, self._stamps
+            self._locations, self._stamps = [], []
 
     def copy(self) -> RequestTable:
         """Return a copy that another thread can read to write a Raft snapshot."""
         other = RequestTable()
         other._buckets, other._rejections = self._buckets.copy(), self._rejections.copy()
-        other._oldest_ids, other._oldest_stamps = self._oldest_ids, self._oldest_stamps
+        other._oldest_locations, other._oldest_stamps = self._oldest_locations, self._oldest_stamps
         other._packed_chunks = self._packed_chunks.copy()
-        other._ids, other._stamps = self._ids.copy(), self._stamps.copy()
+        other._locations, other._stamps = self._locations.copy(), self._stamps.copy()
         other._evicted_count, other._count = self._evicted_count, self._count
         other._oldest_ms, other.horizon_ms = self._oldest_ms, self.horizon_ms
         return other
 
-    def to_bytes(self, pause: Callable[[], None] = lambda: None) -> bytes:
-        """Serialize the table, oldest entry first, calling `pause` between short steps."""
-        fragments = [*pack_list(2, [self.horizon_ms])]
-        for count, fragment in enumerate(pack_list(len(self), self._iter_outcome_entries())):
-            fragments.append(fragment)
-            if count % _ENTRIES_PER_PAUSE == 0:
-                pause()
-        return b"".join(fragments)
+    def to_bytes(self) -> bytes:
+        """Serialize the table, oldest entry first."""
+        return b"".join(self.iter_serialized_parts())
+
+    def iter_serialized_parts(self) -> Iterator[bytes]:
+        """Yield the result of `to_bytes` in parts, each of which takes little time and memory."""
+        yield from pack_list(2, [self.horizon_ms])
+        fragments = pack_list(len(self), self._iter_outcome_entries())
+        while part := b"".join(islice(fragments, _ENTRIES_PER_PART)):
+            yield part
 
     @classmethod
     def from_bytes(cls, data: bytes) -> RequestTable:
@@ -171,17 +178,21 @@ class RequestTable:
         return table
 
     def _iter_outcome_entries(self) -> Iterator[list[Any]]:
-        for request_id, stamp_ms in self._iter_ids_and_stamps():
-            rejected = self._rejections.get(request_id)
-            if rejected is None:
-                yield [request_id, stamp_ms, self._find_revision(request_id)]
+        offsets = [0] * _BUCKETS
+        for location, stamp_ms in self._iter_locations_and_stamps():
+            if isinstance(location, int):
+                start = offsets[location]
+                offsets[location] = end = start + _RECORD_BYTES
+                record = self._buckets[location][start:end]
+                yield [record[:_ID_BYTES], stamp_ms, int.from_bytes(record[_ID_BYTES:])]
             else:
-                yield [request_id, stamp_ms, rejected.revision, rejected.reason, rejected.message]
+                rejected = self._rejections[location]
+                yield [location, stamp_ms, rejected.revision, rejected.reason, rejected.message]
 
-    def _iter_ids_and_stamps(self) -> Iterator[tuple[bytes, int]]:
-        oldest = zip(self._oldest_ids, self._oldest_stamps, strict=True)
+    def _iter_locations_and_stamps(self) -> Iterator[tuple[Location, int]]:
+        oldest = zip(self._oldest_locations, self._oldest_stamps, strict=True)
         yield from islice(oldest, self._evicted_count, None)
         for chunk in self._packed_chunks:
-            ids, stamps = unpack(chunk)
-            yield from zip(ids, stamps, strict=True)
-        yield from zip(self._ids, self._stamps, strict=True)
+            locations, stamps = unpack(chunk)
+            yield from zip(locations, stamps, strict=True)
+        yield from zip(self._locations, self._stamps, strict=True)

@@ -58,18 +58,20 @@ class DumpHeader:
 
 
 def encode_dump(header: DumpHeader, state: DumpState, pause: Pause) -> Iterator[bytes]:
-    """Yield the snapshot file in chunks of about FRAME_BYTES, calling `pause` regularly."""
+    """Yield the snapshot file frame by frame, calling `pause` regularly within large frames."""
     yield MAGIC
     yield _encode_frame([_pack_header(header)])
-    for section, table in (
-        (_REQUESTS, state.serialize_requests(pause)),
-        (_AUDIT, state.audit.to_bytes()),
-    ):
-        for start in range(0, len(table), FRAME_BYTES):
-            yield _encode_frame([section, table[start : start + FRAME_BYTES]])
+    for part in state.requests.iter_serialized_parts():
+        yield from _encode_section_frames(_REQUESTS, part)
+    yield from _encode_section_frames(_AUDIT, state.audit.to_bytes())
     for kind in state.view.kinds:
         yield from _encode_row_frames(kind, state.view.items(kind), pause)
     yield _FRAME.pack(0, 0)
+
+
+def _encode_section_frames(section: int, data: bytes) -> Iterator[bytes]:
+    for start in range(0, len(data), FRAME_BYTES):
+        yield _encode_frame([section, data[start : start + FRAME_BYTES]])
 
 
 def _encode_row_frames(
@@ -129,27 +131,31 @@ class DumpReader:
 
     def read_request_table(self) -> bytes:
         """Read the request table, in the format of `DumpState.serialize_requests`."""
-        return self._read_section(_REQUESTS)
+        return b"".join(self._iter_section_chunks(_REQUESTS))
 
     def read_audit_log(self) -> bytes:
         """Read the audit log, which follows the request table and is empty in format 1."""
-        return self._read_section(_AUDIT)
+        return b"".join(self._iter_section_chunks(_AUDIT))
 
-    def _read_section(self, section: int) -> bytes:
-        chunks: list[bytes] = []
+    def skip_to_rows(self) -> None:
+        """Verify the frames of the request table and the audit log without keeping them."""
+        for section in (_REQUESTS, _AUDIT):
+            for _ in self._iter_section_chunks(section):
+                pass
+
+    def _iter_section_chunks(self, section: int) -> Iterator[bytes]:
         while self._lookahead is not None and self._lookahead[0] == section:
-            chunks.append(self._lookahead[1])
+            yield self._lookahead[1]
             self._lookahead = self._read_frame()
-        return b"".join(chunks)
 
     def iter_rows(self) -> Iterator[Row]:
-        """Yield every row. Call `read_audit_log` first."""
+        """Yield every row. Call `read_audit_log` or `skip_to_rows` first."""
         for kind, batch in self.iter_row_batches():
             for key, row in batch:
                 yield kind, key, row
 
     def iter_row_batches(self) -> Iterator[tuple[str, list[tuple[str, bytes]]]]:
-        """Yield the rows in batches of one kind. Call `read_audit_log` first."""
+        """Yield the rows in batches of one kind. Call `read_audit_log` or `skip_to_rows` first."""
         value = self._lookahead
         while value is not None:
             if value[0] != _ROWS or len(value) != 3 or not isinstance(value[2], list):

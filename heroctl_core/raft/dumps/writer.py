@@ -15,7 +15,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from ... import limits
 from ...base.files import AtomicFile, fsync_dir, wrap_os_errors
 from ...errors import Damaged, StateDefect
 from ...interpreter import yield_gil
@@ -24,7 +23,7 @@ from ...state.tables import FINGERPRINT_MASK, sum_row_digests
 from ..interface import Lineage
 from ..log.records import DumpRef
 from ..log.segments import CORRUPTION_HINT
-from .format import DumpHeader, DumpReader, Pause, encode_dump
+from .format import FRAME_BYTES, DumpHeader, DumpReader, Pause, encode_dump
 
 SUFFIX: Final = ".dump"
 _NAME: Final = re.compile(r"[0-9]+-[0-9a-z]{1,8}-[0-9]+-[0-9]+\.dump")
@@ -183,8 +182,7 @@ def _verify_written_dump(
 ) -> None:
     """Read the whole snapshot back and raise Damaged if it differs from what was written."""
     reader = _open_verified_reader(fd, path, ref, lineage, pause)
-    reader.read_request_table()
-    reader.read_audit_log()
+    reader.skip_to_rows()
     expected = reader.header.fingerprints
     actual = {kind: (0, 0 if rehash else expected[kind]) for kind in reader.header.counts}
     for kind, rows in reader.iter_row_batches():
@@ -209,7 +207,7 @@ def _check_rows_match_header(
 def _compute_file_sha256(fd: int, path: Path, pause: Pause) -> str:
     digest = hashlib.sha256()
     read = _DescriptorReader(fd, path)
-    while data := read(limits.MIB):
+    while data := read(FRAME_BYTES):
         digest.update(data)
         pause()
     return digest.hexdigest()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import tracemalloc
 from dataclasses import replace
 from pathlib import Path
 
@@ -106,6 +107,21 @@ def test_large_snapshot_is_read_in_small_frames(tmp_path: Path) -> None:
         assert sum(1 for _ in reader.iter_rows()) == 701
     assert sum(longest) > limits.MIB
     assert max(longest) < limits.MIB + limits.ROW_BYTES
+
+
+def test_request_table_is_written_and_verified_without_a_copy_in_memory(tmp_path: Path) -> None:
+    machine = StateMachine()
+    for number in range(limits.REQUEST_IDS):
+        machine._requests.record(number.to_bytes(16), T0, T0, Applied(number))
+    tracemalloc.start()
+    try:
+        ref = write_test_dump(tmp_path, machine)
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < (tmp_path / ref.name).stat().st_size / 2
+    loaded = load_dump(tmp_path, ref, LINEAGE, pause=no_pause).machine
+    assert loaded.dump().serialize_requests() == machine.dump().serialize_requests()
 
 
 def test_writer_pauses_at_least_every_500_rows(tmp_path: Path) -> None:

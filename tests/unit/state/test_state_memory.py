@@ -9,10 +9,13 @@ from collections.abc import Iterator
 import pytest
 
 from heroctl_core import limits
-from heroctl_core.base.codec import pack
+from heroctl_core.base.codec import pack, unpack
 from heroctl_core.state import requests
+from heroctl_core.state.commands import PutJob
+from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.events import Event, WatchHistory
-from heroctl_core.state.outcome import Applied, Outcome, Rejected
+from heroctl_core.state.machine import StateMachine
+from heroctl_core.state.outcome import Applied, Outcome, Rejected, Stamp
 from heroctl_core.state.requests import RequestTable
 
 NOW_MS = 1_800_000_000_000
@@ -51,12 +54,44 @@ def test_compressed_events_are_unchanged_and_shared_between_readers() -> None:
     assert history.read_after(0, 1)[0] is not first[0]  # Later writes released the decoded events.
 
 
+@pytest.mark.parametrize("table", ["jobs", "secrets", "ext-heroctl-settings"])
+@pytest.mark.usefixtures("traced")
+def test_watch_history_does_not_keep_the_earlier_versions_in_each_row(table: str) -> None:
+    history, count, rng = WatchHistory(), 10_000, random.Random(1)
+    for revision in range(1, count + 1):
+        row = pack({"history": [rng.randbytes(1000)], "value": rng.randbytes(100)})
+        history.extend([(revision, table, "key", row, False)])
+    assert tracemalloc.get_traced_memory()[0] < 300 * count
+    assert len(history.read_after(0, 10**6)) == count
+
+
+def test_old_events_keep_every_field_but_the_earlier_versions() -> None:
+    machine, rows = StateMachine(), []
+    for number in range(1, 3001):
+        put = PutJob("web", pack({"history": number}), {"history": "label"}, None)
+        envelope = Envelope(number.to_bytes(16), NOW_MS, "operator", "test", put)
+        machine.apply(encode(envelope), Stamp(number, NOW_MS))
+        rows.append(unpack(machine.get("jobs", "web") or b""))
+    events = machine.history.read_after(0, 10**6)
+    assert "history" not in unpack(events[20][3])
+    for event, row in zip(events, rows, strict=True):
+        assert unpack(event[3]) | {"history": None} == row | {"history": None}
+
+
+def test_old_events_of_an_extension_keep_a_field_named_history() -> None:
+    history, row = WatchHistory(), pack({"history": "of the application"})
+    expected = [(revision, "ext-notes", "key", row, False) for revision in range(1, 5001)]
+    for event in expected:
+        history.extend([event])
+    assert history.read_after(0, 10**6) == expected
+
+
 @pytest.mark.usefixtures("traced")
 def test_request_table_uses_few_bytes_per_request() -> None:
     table, count = RequestTable(), 20_000
     for number in range(count):
         table.record(number.to_bytes(16), NOW_MS + number, NOW_MS + number, Applied(number))
-    assert tracemalloc.get_traced_memory()[0] < 80 * count
+    assert tracemalloc.get_traced_memory()[0] < 48 * count
 
 
 @pytest.mark.parametrize("capacity", [5, 1024, 2500])
