@@ -51,8 +51,9 @@ class Compaction:
         return warnings
 
     def poll(self) -> None:
-        """Process finished snapshot writes and loads, and start a snapshot if one is due."""
+        """Unload applied entries, process finished snapshots, and start one if it is due."""
         node = self._node
+        node.log.unload_through(node.core.applied_index)
         written = self.dumps.poll_written_dump()
         if written is not None:
             self._dump_duration_s = node.clock.monotonic_s() - self._dump_started_s

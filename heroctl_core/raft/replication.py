@@ -15,6 +15,7 @@ from typing import Final
 
 from .. import limits
 from .guard import Entry
+from .log.unloading import get_data_size
 from .members.membership import Configuration
 from .pysyncobj_adapter import DurableLog, RaftCore
 
@@ -97,7 +98,9 @@ class Replication:
                 self.needs_snapshot.add(member_id)
                 return sent
             batch, size = _build_entry_batch(log.entries, next_index - first)
-            self._send_append_entries(member_id, log.entries[next_index - 1 - first], batch)
+            self._send_append_entries(
+                member_id, log.entries[next_index - 1 - first], log.load(batch)
+            )
             follower.in_flight.append((self.seq, size))
             follower.in_flight_bytes += size
             core.set_next_index(member_id, next_index + len(batch))
@@ -230,7 +233,7 @@ def _build_entry_batch(entries: list[Entry], start: int) -> tuple[list[Entry], i
     size = 0
     stop = start
     for stop in range(start, len(entries)):
-        size += len(entries[stop][0])
+        size += get_data_size(entries[stop][0])
         if size > limits.APPEND_BATCH_BYTES:
             break
     else:

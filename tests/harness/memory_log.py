@@ -48,6 +48,12 @@ class MemoryLog(LogState):
         self.entries.append((data, index, term))
         self._dirty = True
 
+    def unload_through(self, applied_index: int) -> None:
+        """Do nothing; there is no disk from which the data could be read back."""
+
+    def load(self, entries: list[Entry]) -> list[Entry]:
+        return entries
+
     def truncate_from(self, index: int) -> None:
         if index > self.last_index:
             return

@@ -11,7 +11,8 @@ from typing import Final
 
 from ...base import files
 from ...errors import NodeFault
-from ..log.entry_log import RaftLog, describe_lost_file
+from ..log.entry_log import RaftLog
+from ..log.segments import describe_lost_file
 from .directory import DataDirectory
 from .identity import IDENTITY_FILE
 

@@ -402,7 +402,7 @@ class GenerationActions:
         header = self.directory.header
         assert header is not None
         known = 0 if yielded else parse_header(peer.header).known_index
-        summary = summarize_abandoned_commands(node.log.entries, known)
+        summary = summarize_abandoned_commands(node.log.load(node.log.entries), known)
         number, restore_id = peer.lineage[-1]
         self.directory.write_marker(
             "left",

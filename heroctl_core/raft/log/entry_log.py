@@ -14,13 +14,14 @@ from typing import Final, NoReturn, Self
 
 from ... import limits
 from ...base import files
-from ...errors import FileLost, HeroctlError, LogFault, LogFull, NodeFault, UsageError
+from ...errors import HeroctlError, LogFault, LogFull, NodeFault, UsageError
 from . import records, segments
 from .disk import Disk
 from .records import DumpRef
 from .replay import Entry, LogState
 from .scan import LogScan, scan_log
-from .segments import Segment
+from .segments import Segment, describe_lost_file
+from .unloading import EntryUnloader, load_entries
 
 __all__ = ["DumpRef", "Entry", "RaftLog"]
 
@@ -29,11 +30,6 @@ ZEROS_AHEAD: Final = 128 * limits.KIB
 _NO_SPACE: Final = (errno.ENOSPC, errno.EDQUOT)
 _CHECK_EVERY_S: Final = 1.0
 _NEEDED_BYTES: Final = SEGMENT_BYTES + limits.MIB  # The log grows by whole segments.
-
-
-def describe_lost_file(path: Path) -> FileLost:
-    """Return the error for a needed file that is no longer at `path`."""
-    return FileLost(f"{path} was deleted, moved or replaced while the node was running")
 
 
 class RaftLog(LogState):
@@ -66,6 +62,7 @@ class RaftLog(LogState):
             scan.end
         )  # How far a write that ran out of space may have reached.
         self._pending: list[bytes] = []
+        self._unloader = EntryUnloader(self.entries)
         self._synced_checkpoint = scan.replay.build_checkpoint()
         self._failed: HeroctlError | None = None
 
@@ -161,6 +158,18 @@ class RaftLog(LogState):
         self._check_entry_follows_last(index, term)
         self.entries.append((data, index, term))
         self._pending += (records.encode_entry_head(index, term, len(data)), data)
+        self._unloader.record_append(index, data, len(self._pending) - 1)
+
+    def unload_through(self, applied_index: int) -> None:
+        """Free the data of durable entries up to `applied_index`; `load` reads it back.
+
+        Small entries, and those that were read when the log was opened, stay in memory.
+        """
+        self._unloader.unload_through(applied_index)
+
+    def load(self, entries: list[Entry]) -> list[Entry]:
+        """Return a slice of `self.entries` with the data that `unload_through` has freed."""
+        return load_entries(self._directory, entries)
 
     def truncate_from(self, index: int) -> None:
         """Delete the log entries from `index` onward. The change is durable after `sync`.
@@ -172,6 +181,7 @@ class RaftLog(LogState):
         if index > self.last_index:
             return
         self._truncate_entries(index)
+        self._unloader.forget_from(index)
         self._limit_last_index_of_segments(index - 1)
         self._pending.append(records.encode_truncate(index, self.entries[-1][2]))
 
@@ -202,6 +212,7 @@ class RaftLog(LogState):
         """
         self._append_record_and_sync(records.encode_install(dump))
         self._reset_to_dump(dump)
+        self._unloader.forget_from(0)
         self._limit_last_index_of_segments(0)
         self._synced_checkpoint = self._build_checkpoint(dump.index)
         self._delete_oldest_segment()
@@ -289,6 +300,7 @@ class RaftLog(LogState):
         self._sync_data()
         # Check after the sync, because a deleted file accepts writes without an error.
         self.check_open_segment_not_replaced()
+        self._unloader.record_sync(parts, self._segments[-1].number, self._end + records.HEAD_BYTES)
         self._end += len(data)
         self._frame_number, self._frame_crc = self._frame_number + 1, crc
 

@@ -34,7 +34,7 @@ _ENTRY: Final = struct.Struct(">BIQQ")
 MAGIC: Final = b"\xf1HCf"
 _HEAD: Final = struct.Struct(">4sIQI")
 _U32: Final = struct.Struct(">I")
-_HEAD_BYTES: Final = _HEAD.size + _U32.size
+HEAD_BYTES: Final = _HEAD.size + _U32.size
 
 
 @dataclass(frozen=True, slots=True)
@@ -223,7 +223,7 @@ def encode_frame(
 
 def _read_frame_head(data: bytes, offset: int, salt: int) -> tuple[int, int, int, int] | None:
     """Return (payload length, number, previous CRC, head CRC), or None if invalid."""
-    if offset + _HEAD_BYTES > len(data):
+    if offset + HEAD_BYTES > len(data):
         return None
     magic, length, number, previous = _HEAD.unpack_from(data, offset)
     (head_crc,) = _U32.unpack_from(data, offset + _HEAD.size)
@@ -238,7 +238,7 @@ def read_frame(data: bytes, offset: int, salt: int) -> LogFrame | None:
     if head is None:
         return None
     length, number, previous, head_crc = head
-    start = offset + _HEAD_BYTES
+    start = offset + HEAD_BYTES
     stop = start + length
     if stop + _U32.size > len(data):
         return None

@@ -112,7 +112,8 @@ class LogState:
     """The in-memory log: entries, term, vote, commit index and current Raft snapshot.
 
     `entries[0]` is the anchor, a placeholder without data for everything up to its index. `entries`
-    remains the same list object for the lifetime of the log.
+    remains the same list object for the lifetime of the log. The data of an applied entry may be a
+    reference to the disk, which `RaftLog.load` resolves.
     """
 
     def __init__(self, base: LogCheckpoint, entries: list[Entry]) -> None:

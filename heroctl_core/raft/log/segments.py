@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from ...base import codec
-from ...errors import Damaged, NotAnArchive, UnsupportedVersion
+from ...errors import Damaged, FileLost, NotAnArchive, UnsupportedVersion
 from . import records
 from .disk import Disk
 from .records import LogCheckpoint
@@ -44,6 +44,11 @@ class Segment:
     number: int
     path: Path
     last_index: int = 0
+
+
+def describe_lost_file(path: Path) -> FileLost:
+    """Return the error for a needed file that is no longer at `path`."""
+    return FileLost(f"{path} was deleted, moved or replaced while the node was running")
 
 
 def make_segment_name(number: int) -> str:

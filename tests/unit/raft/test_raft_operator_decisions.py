@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
@@ -15,6 +16,7 @@ from heroctl_core.raft.generations import markers, operator_decisions
 from heroctl_core.raft.generations.actions import GenerationActions
 from heroctl_core.raft.generations.neighbours import RaftSettings
 from heroctl_core.raft.interface import Generation
+from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.raft.members.membership import Configuration, MemberSpec
 from heroctl_core.raft.network.handshake import classify_peer
 from heroctl_core.raft.node import RaftNode
@@ -123,3 +125,17 @@ def test_suspended_node_does_not_count_as_in_a_quorum(
     assert node.leader_id is not None
     generations.refresh_peer_state(6.0)
     assert generations.collect_rule_inputs(6.0).since_quorum_s == 1.0
+
+
+def test_abandoned_commands_include_entries_that_are_only_on_disk(
+    generations: GenerationActions, tmp_path: Path
+) -> None:
+    bench = RaftBench()
+    with closing(RaftLog.create(tmp_path / "log")) as log:
+        bench.start("a", members("a"), log)
+        generations.host = Serving(bench.elect("a"))
+        for number in range(10):
+            bench.write("a", number)
+        bench.run(0.1)
+        meet_twin(generations, confirmed=True)
+        assert "10 commands: " in operator_decisions.yield_to_generation(generations, 0.0, "n9")

@@ -1,0 +1,118 @@
+"""Drop the data of applied log entries from memory, and read it back from the segment files.
+
+An applied entry is rarely needed again: mainly when a follower has fallen behind. Its data is
+replaced by a short reference to the bytes on disk. A reference starts with a byte that is not a
+kind of entry, so a follower would reject one that was sent by mistake.
+
+A reference is valid only in the process that made it. Its checksum is Python's `hash`, because
+`zlib.crc32` releases the GIL, and a busy process takes milliseconds to give it back. For the same
+reason, consecutive entries are read with one system call.
+"""
+
+from __future__ import annotations
+
+import os
+import struct
+from collections import deque
+from collections.abc import Iterator
+from itertools import accumulate, groupby
+from pathlib import Path
+from typing import Final
+
+from ...errors import NodeFault
+from . import segments
+from .replay import Entry
+
+MIN_UNLOADED_BYTES: Final = 256  # Unloading a smaller entry would save almost nothing.
+_REFERENCE_KIND: Final = 0xFF
+_REFERENCE: Final = struct.Struct(">BQQIq")  # kind, segment number, offset, size, checksum
+
+
+class EntryUnloader:
+    """Tracks where the entries that are still in memory were written. Not thread-safe."""
+
+    def __init__(self, entries: list[Entry]) -> None:
+        """Create an unloader that modifies `entries`, the log's own list."""
+        self._entries = entries
+        self._unsynced: list[tuple[int, int]] = []  # (index, position among the frame's parts)
+        self._synced: deque[tuple[int, int, int]] = deque()  # (index, segment number, offset)
+
+    def record_append(self, index: int, data: bytes, part_position: int) -> None:
+        """Record that an entry's data is the part at `part_position` of the next frame."""
+        if len(data) >= MIN_UNLOADED_BYTES:
+            self._unsynced.append((index, part_position))
+
+    def record_sync(self, parts: list[bytes], segment_number: int, offset: int) -> None:
+        """Record that the `parts` of a frame are durable in a segment, starting at `offset`."""
+        if self._unsynced:
+            offsets = list(accumulate(map(len, parts), initial=offset))
+            self._synced += [(index, segment_number, offsets[at]) for index, at in self._unsynced]
+            self._unsynced.clear()
+
+    def forget_from(self, index: int) -> None:
+        """Forget the locations of the entries from `index` onward, which were deleted."""
+        for locations in (self._unsynced, self._synced):
+            while locations and locations[-1][0] >= index:
+                locations.pop()
+
+    def unload_through(self, last_index: int) -> None:
+        """Replace the data of the durable entries up to `last_index` with references."""
+        while self._synced and self._synced[0][0] <= last_index:
+            index, number, offset = self._synced.popleft()
+            position = index - self._entries[0][1]
+            if position > 0:  # Otherwise the entry was compacted away.
+                data, _, term = self._entries[position]
+                reference = _REFERENCE.pack(_REFERENCE_KIND, number, offset, len(data), hash(data))
+                self._entries[position] = (reference, index, term)
+
+
+def get_data_size(data: bytes) -> int:
+    """Return the size in bytes of an entry's data, whether or not it is in memory."""
+    return _REFERENCE.unpack(data)[3] if data[0] == _REFERENCE_KIND else len(data)
+
+
+def load_entries(directory: Path, entries: list[Entry]) -> list[Entry]:
+    """Return consecutive `entries` with their data, reading it from `directory` if necessary.
+
+    Raises:
+        FileLost: A segment file is missing.
+        NodeFault: A segment file cannot be read.
+        Damaged: The data on disk has changed.
+    """
+    references = [_REFERENCE.unpack(data) for data, _, _ in entries if data[0] == _REFERENCE_KIND]
+    if not references:
+        return entries
+    loaded = _read_referenced_data(directory, references)
+    return [
+        (next(loaded) if data[0] == _REFERENCE_KIND else data, index, term)
+        for data, index, term in entries
+    ]
+
+
+def _read_referenced_data(directory: Path, references: list[tuple[int, ...]]) -> Iterator[bytes]:
+    for number, group in groupby(references, lambda reference: reference[1]):
+        path = directory / segments.make_segment_name(number)
+        locations = [reference[2:] for reference in group]
+        (start, _, _), (last_offset, last_size, _) = locations[0], locations[-1]
+        content = _read_range(path, start, last_offset + last_size - start)
+        for offset, size, checksum in locations:
+            data = content[offset - start : offset - start + size]
+            if hash(data) != checksum:
+                raise segments.make_damaged_error(path, offset, "an entry has changed on disk")
+            yield data
+
+
+def _read_range(path: Path, offset: int, size_bytes: int) -> bytes:
+    try:
+        fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+        try:
+            return os.pread(fd, size_bytes, offset)
+        finally:
+            os.close(fd)
+    except FileNotFoundError as error:
+        raise segments.describe_lost_file(path) from error
+    except OSError as error:
+        raise NodeFault(
+            f"{path} could not be read: {error.strerror or error}",
+            hint="check the kernel log and the limit on open files, then start the node",
+        ) from error

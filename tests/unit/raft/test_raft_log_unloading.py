@@ -1,0 +1,121 @@
+"""Applied log entries leave memory and are read back from disk unchanged."""
+
+from __future__ import annotations
+
+import random
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from heroctl_core.errors import Damaged, FileLost
+from heroctl_core.raft import replication
+from heroctl_core.raft.guard import AppendEntries, find_format_error
+from heroctl_core.raft.log.entry_log import DumpRef, Entry, RaftLog
+from heroctl_core.raft.log.replay import ANCHOR_DATA
+from heroctl_core.raft.log.unloading import MIN_UNLOADED_BYTES
+from tests.harness.raft_bench import RaftBench, members
+
+
+def count_bytes_in_memory(log: RaftLog) -> int:
+    return sum(len(data) for data, _, _ in log.entries)
+
+
+def make_dump(index: int, term: int) -> DumpRef:
+    return DumpRef(index, term, "0" * 64, f"1-a-{index}-{term}.dump")
+
+
+def create_unloaded_log(directory: Path) -> RaftLog:
+    """Return a closed log whose five entries of 1000 bytes are only on disk."""
+    with closing(RaftLog.create(directory, segment_bytes=65536)) as log:
+        for index in range(2, 7):
+            log.append(b"\0" + b"x" * 999, index, 1)
+        log.sync()
+        log.unload_through(6)
+    return log
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_entries_are_unchanged_after_any_sequence_of_operations(tmp_path: Path, seed: int) -> None:
+    rng, applied, term = random.Random(seed), 1, 1
+    expected: dict[int, Entry] = {}
+    with closing(RaftLog.create(tmp_path, segment_bytes=16384)) as log:
+        for _ in range(400):
+            step, index = rng.random(), log.last_index + 1
+            if step < 0.55:
+                expected[index] = b"\0" + rng.randbytes(rng.choice((5, 300, 3000))), index, term
+                log.append(*expected[index])
+            elif step < 0.7:
+                log.sync()
+            elif step < 0.78:
+                log.truncate_from(rng.randint(applied + 1, index))
+            elif step < 0.82:
+                log.set_term(term := term + 1, None)
+            elif step < 0.94:
+                log.unload_through(applied := rng.randint(applied, log.last_index))
+            elif step < 0.98:
+                keep_from = rng.randint(log.first_index, applied)
+                log.compact(make_dump(applied, log.term_at(applied)), keep_from)
+            else:
+                log.install(make_dump(applied := rng.randint(applied, index), term))
+            anchor, *entries = log.load(log.entries)
+            assert anchor[0] == ANCHOR_DATA
+            assert entries == [expected[i] for i in range(log.first_index + 1, log.last_index + 1)]
+
+
+def test_unapplied_entries_stay_in_memory(tmp_path: Path) -> None:
+    with closing(RaftLog.create(tmp_path)) as log:
+        entries = [(bytes(1000), index, 1) for index in range(2, 6)]
+        for entry in entries:
+            log.append(*entry)
+        log.sync()
+        log.unload_through(3)
+        assert log.entries[3:] == entries[2:]
+        assert count_bytes_in_memory(log) < 2100
+
+
+def test_lagging_follower_catches_up_from_entries_on_disk(tmp_path: Path) -> None:
+    bench = RaftBench()
+    with closing(RaftLog.create(tmp_path)) as log:
+        bench.start("a", members("abc"), log)
+        bench.start("b", members("abc"))
+        follower = bench.start("c", members("abc"))
+        leader = bench.elect("a")
+        for number in range(400):
+            bench.write("a", number)
+            if number % 40 == 39:
+                bench.run(0.03, cut="c")
+        assert (leader.machine.revision, follower.machine.revision) == (400, 0)
+        assert count_bytes_in_memory(log) < 2 * MIN_UNLOADED_BYTES
+        bench.run(0.5)
+        assert follower.machine.fingerprints() == leader.machine.fingerprints()
+        assert follower.log.entries == bench.nodes["b"].log.entries
+        assert follower.log.dump is None
+
+
+def test_batch_limit_counts_the_size_on_disk(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(replication.limits, "APPEND_BATCH_BYTES", 2500)
+    batch, _ = replication._build_entry_batch(create_unloaded_log(tmp_path).entries, 1)
+    assert len(batch) == 2
+
+
+def test_follower_would_reject_a_reference(tmp_path: Path) -> None:
+    message = AppendEntries(1, 1, 0, tuple(create_unloaded_log(tmp_path).entries[1:]), 1)
+    assert find_format_error(message) == "entry 2 is of an unknown kind"
+
+
+def test_entry_that_changed_on_disk_is_reported(tmp_path: Path) -> None:
+    log = create_unloaded_log(tmp_path)
+    (path,) = log.segment_paths
+    path.write_bytes(path.read_bytes().replace(b"xxx", b"xyx", 1))
+    with pytest.raises(Damaged, match="an entry has changed on disk"):
+        log.load(log.entries)
+
+
+def test_deleted_segment_is_reported(tmp_path: Path) -> None:
+    log = create_unloaded_log(tmp_path)
+    log.segment_paths[0].unlink()
+    with pytest.raises(FileLost):
+        log.load(log.entries)
