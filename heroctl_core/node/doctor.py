@@ -34,6 +34,7 @@ from ..catalogue.backup_records import LOCAL_PREFIX
 from ..catalogue.backups import KEY_PREFIX, Backups
 from ..config.model import Backup, Config, Storage
 from ..config.s3_providers import build_lifecycle_rule
+from ..config.shared import find_overriding_blocks
 from ..crypto.keys import load_key_file
 from ..crypto.recipients import Recipient
 from ..errors import HeroctlError, WrongKey
@@ -95,8 +96,11 @@ def _check_alert_channels_work(config: Config, failing: Mapping[str, str]) -> Fi
         return ok_finding(
             "alerts", f"failures are reported to {', '.join(c.name for c in config.alerts)}"
         )
+    place = "server.yaml"
+    if config.cluster.shared and "alerts" not in find_overriding_blocks(config):
+        place = "the output of heroctl config show --shared, run heroctl config share FILE"
     action = (
-        "add a channel to server.yaml and test it with heroctl alert test; for example "
+        f"add a channel to {place} and test it with heroctl alert test; for example "
         "alerts: [{type: slack, name: chat, url_file: /etc/heroctl/chat.url}]"
     )
     return Finding(Level.WARN, "alerts", "no alert channel reports backup failures", action)

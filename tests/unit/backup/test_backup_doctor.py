@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import BinaryIO
@@ -213,6 +214,24 @@ def test_backups_without_an_alert_channel_warn(tmp_path: Path) -> None:
     [channel] = load(written).alerts
     assert find_alert_findings(Backup(enabled=True), channel) == [("ok", "")]
     assert find_alert_findings(Backup()) == []
+
+
+@pytest.mark.parametrize(
+    ("text", "is_shared"),
+    [
+        ("cluster: {shared: true}", True),
+        ("cluster: {shared: true}\nalerts: []", False),  # This overrides the shared alerts.
+        ("cluster: {shared: false}", False),
+    ],
+)
+def test_alert_advice_names_the_configuration_in_effect(
+    tmp_path: Path, text: str, is_shared: bool
+) -> None:
+    (file := tmp_path / "server.yaml").write_text(text)
+    config = replace(load(file), node=Node(data_dir=tmp_path), backup=Backup(enabled=True))
+    [action] = [f.action for f in examine_backup_setup(config) if f.subject == "alerts"]
+    assert ("heroctl config share FILE" in action) == is_shared
+    assert ("server.yaml" in action) != is_shared
 
 
 def test_failing_alert_channel_is_reported(tmp_path: Path) -> None:
