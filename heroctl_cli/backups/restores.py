@@ -156,6 +156,9 @@ def confirm_restore(plan: PlanJson, *, yes: bool, confirm_cluster: str | None) -
     description = (
         f"the id of the archive's cluster ({expected})" if foreign else f"its name ({name})"
     )
+    effect = f"replaces the entire state of cluster {name}"
+    if plan.get("target_is_empty"):  # An older node does not send this key.
+        effect = f"restores cluster {name} into an empty data directory"
 
     def show_restore_plan() -> None:
         # If there is no prompt, the report follows immediately and has the same information.
@@ -163,7 +166,7 @@ def confirm_restore(plan: PlanJson, *, yes: bool, confirm_cluster: str | None) -
             print_plan(plan, err=True, brief=not is_verbose())
 
     entered = read_confirmation(
-        f"this replaces the entire state of cluster {name}: type {description} to restore",
+        f"this {effect}: type {description} to restore",
         expected,
         yes=yes,
         confirm_cluster=confirm_cluster,
@@ -344,12 +347,14 @@ def _describe_restore_effects(plan: PlanJson, *, brief: bool) -> list[str]:
         lines.append(f"{_SECTION_LABELS.get(loss['kind'], loss['kind'])}: {', '.join(phrases)}")
     if plan["without"]:
         lines.append(f"excluded: {format_row_counts(plan['without'])}")
-    if plan["revived_tokens"]:
-        lines.append(
-            "the restore reactivates "
-            f"{format_count(plan['revived_tokens'], 'revoked or unknown token')};"
-            " --revoke-tokens revokes all restored tokens"
-        )
+    if tokens := plan["revived_tokens"]:
+        effect = f"the restore reactivates {format_count(tokens, 'revoked or unknown token')}"
+        if plan.get("target_is_empty"):  # There is no record of which tokens were revoked.
+            effect = (
+                f"{format_count(tokens, 'token')} from the archive will be valid, even if revoked "
+                "after the backup"
+            )
+        lines.append(f"{effect}; --revoke-tokens revokes all restored tokens")
     if not undo and not brief:
         lines.append(f"never included in an archive: {', '.join(plan['not_in_archive'])}")
     return lines

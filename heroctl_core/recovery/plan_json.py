@@ -68,6 +68,7 @@ class PlanJson(TypedDict):
     restore_id: str
     revision: int
     archive_revision: int
+    target_is_empty: bool
     present_revision: int
     present_epoch: int
     epoch: int
@@ -129,6 +130,7 @@ def serialize_plan(plan: RestorePlan) -> PlanJson:
         "restore_id": plan.effective_receipt["restore_id"],
         "revision": plan.effective_receipt["revision"],
         "archive_revision": head.revision,
+        "target_is_empty": plan.present.is_empty,
         "present_revision": plan.present.revision,
         "present_epoch": plan.present.epoch,
         "epoch": plan.present.epoch if plan.is_finishing else plan.epoch,

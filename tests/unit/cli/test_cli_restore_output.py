@@ -215,3 +215,14 @@ def test_prompt_names_the_required_confirmation(
     asked = capsys.readouterr()
     assert f"({right}) to restore" in asked.out + asked.err
     assert "jobs: 2 lost because not in the archive" in asked.err and "sha256" not in asked.err
+
+
+@pytest.mark.parametrize("is_empty", [False, True])
+def test_prompt_mentions_replacing_only_if_the_target_has_a_state(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], is_empty: bool
+) -> None:
+    monkeypatch.setattr("sys.stdin", Terminal("prod\n"))
+    restores.confirm_restore({**PLAN, "target_is_empty": is_empty}, yes=False, confirm_cluster=None)
+    asked = capsys.readouterr().err
+    assert ("restores cluster prod into an empty data directory" in asked) == is_empty
+    assert ("replaces the entire state of cluster prod" in asked) != is_empty

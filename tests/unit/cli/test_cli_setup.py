@@ -86,6 +86,7 @@ def create_origin(directory: Path) -> Origin:
     assert run(build_init_command(origin.machine, "--backup", origin.backups)) == 0
     with ControlPlane.open(origin.machine.config_file, socket=True) as plane:
         plane.serve()
+        plane.acl.bootstrap()
         plane.jobs.put("web", {"replicas": 2})
         plane.jobs.put("worker", {"run_by": "heroctl", "command": ["true"]})
         wait(lambda: list(origin.backups.glob("*.tar.gz")))
@@ -329,6 +330,14 @@ def test_recovered_node_has_the_data_and_is_not_recovered_again(
         assert plane.jobs.get("web").spec == {"replicas": 2}
         assert plane.status().raft.fencing == "unconfirmed"
     assert cli(*lost.build_recover_command(machine)).code == 9
+
+
+def test_recover_does_not_claim_that_tokens_were_revoked(
+    cli: Cli, machine: Machine, lost: Origin
+) -> None:
+    done = cli(*lost.build_recover_command(machine))
+    assert "1 token from the archive will be valid, even if revoked after the backup" in done.out
+    assert "reactivates" not in done.out
 
 
 def test_recover_lists_every_remaining_step(cli: Cli, machine: Machine, lost: Origin) -> None:
