@@ -50,9 +50,10 @@ def check_first_start(
         backups = f", but {_describe_existing_backups(newest)}" if newest else ""
         raise UsageError(
             f"{data_dir.path} is empty{backups}",
-            hint="for a new cluster: heroctl cluster bootstrap, or start with --bootstrap, from "
-            "Python open(..., bootstrap=True); to join one: heroctl cluster join ADDR; after a "
-            "loss: heroctl snapshot restore FILE, or --latest",
+            hint="set up this machine with heroctl init, join or recover. With your own "
+            "configuration, for a new cluster: heroctl cluster bootstrap, or start with "
+            "--bootstrap, from Python open(..., bootstrap=True); to join one: heroctl cluster "
+            "join ADDR; after a loss: heroctl snapshot restore FILE, or --latest",
         )
     return describe_old_backups(config, is_running=True)
 

@@ -89,6 +89,12 @@ def test_snapshots_of_other_clusters_are_ignored(config: Config) -> None:
     assert "backups" not in refused.value.message
 
 
+def test_start_without_bootstrap_names_the_setup_commands(config: Config) -> None:
+    with pytest.raises(UsageError, match="is empty") as caught:
+        check_start(config, bootstrap=False)
+    assert "heroctl init, join or recover" in str(caught.value.hint)
+
+
 def test_start_without_bootstrap_names_the_backups(config: Config, tmp_path: Path) -> None:
     store(tmp_path, "prod", 1)
     with pytest.raises(
