@@ -140,6 +140,13 @@ def _share_config(context: click.Context, file: Path, path: Path) -> None:
                 "give its default, such as false, [] or null",
             )
         result = _request_shared_config(client, "PUT", blocks)
+    for storage in loaded.config.backup.storage:
+        # Unlike Path.is_dir, this does not raise if a parent directory is inaccessible.
+        if storage.path is not None and not os.path.isdir(storage.path):  # noqa: PTH112
+            output.warn(
+                f"{storage.name}: directory {storage.path} does not exist or is inaccessible; "
+                "mount its disk, or create the directory on every node"
+            )
     members = ", ".join(result["members"]) or "this node"
     output.print_result(result, text=lambda: output.print_line(f"shared {file} with {members}"))
 

@@ -210,6 +210,20 @@ def test_file_that_omits_a_shared_setting_is_refused(
         assert plane.shared_config.get() == SharedConfig(members=before.members)
 
 
+def test_sharing_a_missing_backup_directory_warns(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    site, file = Site(tmp_path / "site"), tmp_path / "shared.yaml"
+    file.write_text(yaml.safe_dump(site.back_up_to("far", enabled=False)))
+    warning = f"far: directory {site.folder / 'far'} does not exist"
+    with site.open():
+        assert site.run("config", "share", file) == 0
+        assert warning not in capfd.readouterr().err
+        (site.folder / "far").rmdir()
+        assert site.run("config", "share", file) == 0
+        assert warning in capfd.readouterr().err
+
+
 def test_shown_configuration_can_be_edited_and_shared(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
