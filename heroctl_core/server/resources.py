@@ -1,6 +1,6 @@
 """Operations on jobs, secrets, settings, access control, ingress routes and nodes.
 
-The catalogue checks the permissions.
+The catalog checks the permissions.
 """
 
 from __future__ import annotations
@@ -215,7 +215,7 @@ def put_ingress(
     tls: bool = True,
 ) -> Command:
     """Create or update an ingress route."""
-    # The catalogue refuses null here, which would otherwise select the default.
+    # The catalog refuses null here, which would otherwise select the default.
     path, tls = call.body.get("path", path), call.body.get("tls", tls)
     return node.ingress.put_command(
         name, host=host, path=path, job=job, port=port, tls=tls, expect=expect
@@ -232,7 +232,7 @@ def put_node(
     labels: _Labels = None,
     resources: Json | None = None,
 ) -> Command:
-    """Create or update a node in the catalogue."""
+    """Create or update a node in the catalog."""
     return node.nodes.put_command(
         name, address=address, labels=labels, resources=resources or {}, expect=expect
     )
@@ -246,7 +246,7 @@ def put_node(
     is_batchable=True,
 )
 def put_node_status(node: ResourceServices, name: str, *, status: Json) -> Command:
-    """Record the observed status of a node in the catalogue."""
+    """Record the observed status of a node in the catalog."""
     return node.nodes.status_command(name, status)
 
 
@@ -259,7 +259,7 @@ def put_node_status(node: ResourceServices, name: str, *, status: Json) -> Comma
 def send_heartbeat(
     node: ResourceServices, actor: Actor, name: str, *, ttl_s: int | None = None
 ) -> Json:
-    """Report that a node in the catalogue is alive."""
+    """Report that a node in the catalog is alive."""
     node.nodes.heartbeat(name, ttl_s=ttl_s, actor=actor)
     return {"state": "ready"}
 

@@ -28,6 +28,12 @@ def test_reference_is_up_to_date() -> None:
     assert done.returncode == 0, done.stderr
 
 
+@pytest.mark.parametrize("page", ["api.md", "python.md"])
+def test_reference_spells_catalog_like_the_manual(page: str) -> None:
+    text = (ROOT / "docs" / "reference" / page).read_text(encoding="utf-8")
+    assert re.findall(r" catalogue\b(?![./]\w)", text) == []
+
+
 def load(tmp_path: Path, text: str) -> LoadedConfig:
     path = tmp_path / "server.yaml"
     path.write_text(text, encoding="utf-8")

@@ -1,4 +1,4 @@
-"""The catalogue of machines that run jobs. These nodes are unrelated to Raft members.
+"""The catalog of machines that run jobs. These nodes are unrelated to Raft members.
 
 Each machine's agent sends heartbeats. The leader keeps their times in memory, and only changes of
 state are written to the log. catalogue/maintenance.py marks silent machines as lost.
@@ -36,7 +36,7 @@ _TIMEOUT_S: Final = 12.0  # The engine times out every request to the leader aft
 
 
 class Nodes(Resource[Node], kind="node"):
-    """The machines in the catalogue, and their heartbeats. Thread-safe.
+    """The machines in the catalog, and their heartbeats. Thread-safe.
 
     `get` and `list` ask the leader for the latest heartbeats, which can take another 12 s.
     """
@@ -168,7 +168,7 @@ class Nodes(Resource[Node], kind="node"):
 
         Args:
             name: The name of the machine.
-            ttl_s: Delete the machine from the catalogue once it has been lost for this many
+            ttl_s: Delete the machine from the catalog once it has been lost for this many
                 seconds.
             actor: The caller whose permissions are checked.
 

@@ -305,7 +305,7 @@ class Ingress(RemoteResource[IngressRoute]):
 
 
 class Nodes(RemoteResource[Node]):
-    """The machines in the catalogue, and their heartbeats."""
+    """The machines in the catalog, and their heartbeats."""
 
     noun, place, value = "node", "nodes", Node
 
@@ -405,7 +405,7 @@ class Nodes(RemoteResource[Node]):
 
         Args:
             name: The name of the machine.
-            ttl_s: Delete the machine from the catalogue once it has been lost for this many
+            ttl_s: Delete the machine from the catalog once it has been lost for this many
                 seconds.
 
         Raises:
