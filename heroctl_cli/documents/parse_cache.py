@@ -95,6 +95,8 @@ def _choose_cache_path(sources: Sequence[str]) -> Path | None:
 
 def _read_entries(path: Path) -> dict[bytes, bytes]:
     """Return the entries of a cache file, or none if it is damaged or others could change it."""
+    if not path.is_file():  # Opening a FIFO would block until another process writes to it.
+        return {}
     with path.open("rb") as file:
         status = os.fstat(file.fileno())
         if not IS_WINDOWS and (status.st_uid != os.geteuid() or status.st_mode & 0o022):

@@ -150,6 +150,19 @@ def test_untrustworthy_cache_is_replaced(
     ]
 
 
+@pytest.mark.parametrize("create", [os.mkfifo, os.mkdir])
+def test_special_file_in_place_of_the_cache_is_ignored(
+    cli: Any, write: Any, cache: Path, create: Callable[[Path], object]
+) -> None:
+    file = write("web.yaml", WEB)
+    cli("apply", "-f", file)
+    [cache_file] = cache.iterdir()
+    cache_file.unlink()
+    create(cache_file)
+    done = cli("apply", "-f", file)
+    assert (done.code, done.out, done.err) == (0, "unchanged: 1 job\n", "")
+
+
 def test_unwritable_cache_changes_no_output(cli: Any, write: Any) -> None:
     write(".cache", "This is not a directory.")
     done = cli("apply", "-f", write("web.yaml", WEB))
