@@ -82,23 +82,27 @@ def _find_latest_contiguous_segments(
     return run, leftovers
 
 
-def _read_sparse_file(path: Path) -> bytes:
-    """Read a whole file into a buffer in which blocks of zeros occupy no memory.
+def _read_sparse_file(path: Path) -> tuple[bytes, int]:
+    """Return a file's content, and its length without trailing zeros.
 
-    A segment is preallocated, so it is often mostly zeros. The buffer is an anonymous mapping,
-    because malloc keeps a freed block of this size for the life of the process. The file itself is
-    not mapped, because a read error would then kill the process.
+    A segment is preallocated, so it is often mostly zeros, and blocks of zeros occupy no memory in
+    the buffer. It is an anonymous mapping, because malloc keeps a freed block of this size for the
+    life of the process. The file itself is not mapped, because a read error would then kill the
+    process.
     """
     with path.open("rb") as file:
         size_bytes = os.fstat(file.fileno()).st_size
         if not size_bytes:
-            return b""
+            return b"", 0
         buffer = mmap.mmap(-1, size_bytes, access=mmap.ACCESS_COPY)
+        last_start, last_block = 0, b""
         for start in range(0, size_bytes, len(_ZEROS)):
             block = file.read(min(len(_ZEROS), size_bytes - start))
-            if block != _ZEROS:
+            if not _ZEROS.startswith(block):
                 buffer[start : start + len(block)] = block
-    return cast("bytes", buffer)  # The scanner only slices, searches and unpacks it.
+                last_start, last_block = start, block
+    data = cast("bytes", buffer)  # The scanner only slices, searches and unpacks it.
+    return data, last_start + len(last_block.rstrip(b"\0"))
 
 
 class _SegmentScanner:
@@ -116,7 +120,7 @@ class _SegmentScanner:
         self._segments: list[Segment] = []
 
     def read_segment(self, segment: Segment, *, is_last: bool) -> None:
-        data = _read_sparse_file(segment.path)
+        data, written_bytes = _read_sparse_file(segment.path)
         log_id, number = segments.decode_preamble(segment.path, data)
         if number != segment.number or (self._segments and log_id != self._log_id):
             raise NotAnArchive(
@@ -131,7 +135,7 @@ class _SegmentScanner:
         self._segments.append(segment)
         while self._read_frame(segment, data, self._replay_frame_records):
             pass
-        self._torn_bytes = self._measure_torn_tail(segment, data, is_last=is_last)
+        self._torn_bytes = self._measure_torn_tail(segment, data, written_bytes, is_last=is_last)
 
     def _read_frame(
         self, segment: Segment, data: bytes, read: Callable[[bytes, LogFrame], None]
@@ -171,14 +175,16 @@ class _SegmentScanner:
                 for segment in self._segments:
                     segment.last_index = min(segment.last_index, bound)
 
-    def _measure_torn_tail(self, segment: Segment, data: bytes, *, is_last: bool) -> int:
+    def _measure_torn_tail(
+        self, segment: Segment, data: bytes, written_bytes: int, *, is_last: bool
+    ) -> int:
         """Return the length of a torn write at the end of a segment.
 
         A frame is written only after the previous one is synced. Any sign of a later frame
         therefore means that the invalid frame was once durable, and Damaged is raised.
         """
-        torn_bytes = _length_without_trailing_zeros(data, self._end)
-        if not torn_bytes:
+        torn_bytes = written_bytes - self._end
+        if torn_bytes <= 0:  # The last frame may itself end in zeros.
             return 0
         later = records.find_later_frame(data, self._end, self._number + 1, self._salt)
         if not is_last or later is not None:
@@ -205,14 +211,3 @@ class _SegmentScanner:
             self._end,
             self._torn_bytes,
         )
-
-
-def _length_without_trailing_zeros(data: bytes, start: int) -> int:
-    """Return the length of `data[start:]` without its trailing zeros.
-
-    This compares whole blocks, because `rstrip` would take 70 ms on an empty segment.
-    """
-    end = len(data)
-    while end - start >= len(_ZEROS) and data[end - len(_ZEROS) : end] == _ZEROS:
-        end -= len(_ZEROS)
-    return len(data[start:end].rstrip(b"\0"))
