@@ -19,6 +19,7 @@ import pytest
 from heroctl_cli.cluster.local_cluster import LocalCluster, find_free_ports
 from heroctl_core import Client
 from heroctl_core.crypto.pki import CA_CERTIFICATE
+from tests.harness.forked import ForkedCluster
 from tests.harness.polling import wait
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -31,7 +32,7 @@ DEADLINE_S = 60.0
 @pytest.fixture
 def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[LocalCluster]:
     """Run three nodes with TLS, and set the environment as `heroctl dev` does."""
-    with LocalCluster(tmp_path / "cluster", tls=True) as nodes:
+    with ForkedCluster(tmp_path / "cluster", tls=True) as nodes:
         nodes.start()
         nodes.wait_for_all_voters()
         addresses = ",".join(f"https://{node.api}" for node in nodes.nodes.values())

@@ -7,8 +7,6 @@ import random
 import shutil
 import socket
 import ssl
-import subprocess
-import sys
 import threading
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
@@ -20,6 +18,8 @@ import pytest
 from heroctl_cli.cluster.local_cluster import LocalCluster
 from heroctl_core.crypto.pki import issue_certificate
 from heroctl_core.errors import HeroctlError
+from tests.harness.forked import ForkedCluster
+from tests.harness.forked import run_command as heroctl
 from tests.harness.fuzz import fuzz_raft_port
 
 NODES = ("node-1", "node-2", "node-3")
@@ -28,16 +28,10 @@ NODES = ("node-1", "node-2", "node-3")
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
     """Run three ready nodes with TLS."""
-    with LocalCluster(tmp_path / "cluster", name="prod", tls=True) as three:
+    with ForkedCluster(tmp_path / "cluster", name="prod", tls=True) as three:
         three.start()
         three.wait_ready()
         yield three
-
-
-def heroctl(*arguments: object) -> subprocess.CompletedProcess[str]:
-    """Run one command in its own process."""
-    command = [sys.executable, "-m", "heroctl_cli", *map(str, arguments)]
-    return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
 
 
 def renew(cluster: LocalCluster, folder: Path, name: str, ca: Path) -> None:

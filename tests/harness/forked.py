@@ -29,6 +29,7 @@ _FORK_SERVER.set_forkserver_preload(
         # The modules that a node imports when it starts.
         *("heroctl_core.alerts.alerts", "heroctl_core.node.hooks", "heroctl_core.node.opening"),
         "heroctl_core.server.http.api_server",
+        "heroctl_core.backup.storage.s3_client",
     ]
 )
 
