@@ -24,30 +24,30 @@ from tests.harness.checkouts import ROOT, run
 
 Log = list[tuple[bytes, int, int]]
 
+# The last -O option wins, and mypyc puts its own after CFLAGS.
+UNOPTIMIZING_CC = """sh -c 'exec cc "$@" -O0' cc"""
 
-@pytest.fixture(scope="module")
-def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Build and install the wheel, and return its directory."""
-    directory = tmp_path_factory.mktemp("wheel")
-    fresh = ("--refresh-package", "heroctl")  # Otherwise, uv reuses a build of older sources.
-    uv = Path(sys.executable).with_name("uv")
-    run(
-        uv,
-        "pip",
-        "install",
-        "--quiet",
-        "--no-deps",
-        "--target",
-        directory,
-        *fresh,
-        ROOT,
-        cwd=directory,
-    )
+
+@pytest.fixture(
+    scope="module", params=["unoptimized", pytest.param("optimized", marks=pytest.mark.slow)]
+)
+def wheel(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Build and unpack the wheel, and return its directory.
+
+    Both builds have the same C source. Users get the optimized one, which is slow to compile.
+    """
     header = Path(sysconfig.get_path("include"), "Python.h")
     if shutil.which("cc") is None or not header.is_file():
         pytest.skip("no C compiler here, or no header of Python: the wheel is plain Python")
     if sysconfig.get_config_var("Py_GIL_DISABLED"):
         pytest.skip("machine code would bring the global lock back: the wheel is plain Python")
+    directory = tmp_path_factory.mktemp("wheel")
+    variables = [f"CC={UNOPTIMIZING_CC}"] if request.param == "unoptimized" else []
+    uv = Path(sys.executable).with_name("uv")
+    options = ("--quiet", "--wheel", "--python", sys.executable, "--out-dir", directory)
+    run("env", *variables, uv, "build", *options, cwd=ROOT)
+    (built,) = directory.glob("*.whl")
+    shutil.unpack_archive(built, directory, "zip")
     assert any(directory.rglob("*.so")), "compiling failed: uv build --wheel -v says why"
     return directory
 
@@ -97,6 +97,8 @@ def test_compiled_machine_matches_interpreted(
     assert compiled(log) == replay_log(log)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("wheel", ["optimized"], indirect=True)
 def test_compiled_build_passes_state_tests(wheel: Path) -> None:
     tests = ["tests/unit/state", "tests/property/test_state_properties.py"]
     tests.append("tests/property/test_property_validation.py")
