@@ -22,6 +22,8 @@ from heroctl_core.crypto.pki import CA_CERTIFICATE
 from tests.harness.forked import ForkedCluster
 from tests.harness.polling import wait
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).resolve().parents[2]
 EXAMPLES = ROOT / "examples"
 PAGE = (ROOT / "docs/how-to/clients.md").read_text("utf-8")

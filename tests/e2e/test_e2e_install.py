@@ -18,6 +18,8 @@ from readme_renderer import markdown
 
 from tests.harness.checkouts import ROOT, make_checkout, run
 
+pytestmark = pytest.mark.slow
+
 BIN = Path(sys.executable).parent
 UV = BIN / "uv"
 # Private files that may be in a checkout.

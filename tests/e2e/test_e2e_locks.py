@@ -5,7 +5,11 @@ from __future__ import annotations
 import random
 from pathlib import Path
 
+import pytest
+
 from tests.harness import locks
+
+pytestmark = pytest.mark.slow
 
 
 def test_lock_stays_exclusive_when_holder_pauses_or_leader_dies(tmp_path: Path) -> None:

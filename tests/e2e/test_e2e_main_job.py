@@ -15,6 +15,8 @@ from typing import NamedTuple
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 MAIN_JOB = Path(__file__).resolve().parents[2] / "scripts" / "main_job.py"
 
 

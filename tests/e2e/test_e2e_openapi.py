@@ -25,6 +25,8 @@ from heroctl_core.server.routes import ROUTES
 from tests.harness.api_examples import LEASE, NAME, seed
 from tests.harness.forked import ForkedCluster
 
+pytestmark = pytest.mark.slow
+
 DOCUMENT: dict[str, Any] = json.loads(json.dumps(openapi.build_openapi_document(ROUTES)))
 SCHEMA = schemathesis.openapi.from_dict(DOCUMENT)
 ENDLESS = "/v1/watch"  # The watch has its own tests.

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.harness.rebuild import check_rebuild_demo
+
+pytestmark = pytest.mark.slow
 
 
 def test_cluster_is_rebuilt_from_bucket_and_kit() -> None:

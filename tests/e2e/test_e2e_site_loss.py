@@ -10,6 +10,8 @@ import pytest
 from tests.harness import site_loss
 from tests.harness.s3_server import s3_server
 
+pytestmark = pytest.mark.slow
+
 
 def test_site_loss_under_writes_stays_within_recovery_point(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

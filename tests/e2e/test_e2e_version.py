@@ -14,6 +14,8 @@ from packaging.version import Version
 from heroctl_core.version import RELEASE
 from tests.harness.checkouts import ROOT, commit, install_pure, make_checkout, run
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def checkout(tmp_path: Path) -> Path:

@@ -15,6 +15,8 @@ from tests.harness.simulate import FENCING, main, run_generations, run_seeds
 from tests.harness.simulated_generations import GenerationWorld
 from tests.harness.simulated_member import Member
 
+pytestmark = pytest.mark.slow
+
 # A seed always gives the same run, so the tests of this module share their runs.
 run_once = cache(run_generations)
 

@@ -13,6 +13,8 @@ import pytest
 
 from tests.harness.simulate import Run, main, run_seed, run_seeds
 
+pytestmark = pytest.mark.slow
+
 # A seed always gives the same run, so the tests of this module share their runs.
 run_once = cache(run_seed)
 

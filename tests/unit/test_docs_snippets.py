@@ -15,6 +15,8 @@ from heroctl_core import Extension
 from heroctl_core.config.load import load
 from heroctl_core.config.model import Config
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 PAGES = sorted([ROOT / "README.md", *(ROOT / "docs").rglob("*.md")])
 # A ```python run block may be followed directly by a ```text block with its output.

@@ -25,6 +25,8 @@ from tests.harness.clock import ManualClock
 if TYPE_CHECKING:
     from conftest import Killed, Names
 
+pytestmark = pytest.mark.slow
+
 FORCED = RestoreOptions(force_bootstrap=True)
 
 
