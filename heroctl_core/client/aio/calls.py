@@ -212,9 +212,19 @@ class ClientTransport:
         attempt = self._attempt_coalesced if call.is_batchable else self._attempt_request
         return await self._run_with_retries(call, self.create_retry_state(call, timeout_s), attempt)
 
-    async def resume_request(self, call: ClientRequest, tries: RetryState) -> Answer:
-        """Send a request on its own, continuing with an existing retry state."""
-        return await self._run_with_retries(call, tries, self._attempt_request)
+    async def resume_request(
+        self, call: ClientRequest, tries: RetryState, check: Callable[[], None]
+    ) -> Answer:
+        """Send a request on its own, continuing with an existing retry state.
+
+        `check` is called before each attempt, and raises to cancel the request.
+        """
+
+        async def attempt(call: ClientRequest, node: NodeAddress, tries: RetryState) -> Answer:
+            check()
+            return await self._attempt_request(call, node, tries)
+
+        return await self._run_with_retries(call, tries, attempt)
 
     async def attempt_batch(
         self, writes: Sequence[BatchMember], node: NodeAddress

@@ -25,6 +25,10 @@ _OUTCOME_REASONS: Final = ("conflict", "not_found", "request_expired")
 _WORKER_GRACE_S: Final = 1.0  # A worker ends each write in time, so this is only a safeguard.
 
 
+class _WriteCanceled(Exception):
+    """The future of a write was canceled before an attempt."""
+
+
 class _SubmittedWrite:
     """A write whose result goes to `future`."""
 
@@ -34,14 +38,17 @@ class _SubmittedWrite:
         self.call, self.tries = call, tries
         self.future: Future[Outcome] = Future()
 
-    def check_deadline(self) -> bool:
-        """Return whether there is time for another attempt, and otherwise fail the write."""
+    def is_still_wanted(self) -> bool:
+        """Return whether to make another attempt. Fail the write if its time has run out."""
         try:
             self.tries.check_deadline(monotonic())
         except HeroctlError as error:
             self.complete(error)
-            return False
-        return True
+        return not self.future.done()
+
+    def raise_if_canceled(self) -> None:
+        if self.future.cancelled():
+            raise _WriteCanceled
 
     def complete(self, result: Answer | HeroctlError) -> None:
         """Complete the future, unless it is already done or canceled."""
@@ -154,13 +161,16 @@ class WritePipeline:
         """Complete the writes: together for as long as that works, and otherwise one by one."""
         singles = [write for write in writes if not write.call.is_batchable]
         pending = [write for write in writes if write.call.is_batchable]
-        while pending := [write for write in pending if write.check_deadline()]:
+        while pending := [write for write in pending if write.is_still_wanted()]:
             pending = await self._attempt_together(pending, singles.append)
         for start in range(0, len(singles), MAX_CONNECTIONS):
             first, *others = singles[start : start + MAX_CONNECTIONS]
             gates = [Gate() for _ in others]
             for write, done in zip(others, gates, strict=True):
-                self._workers.start(partial(self._send_alone, write, done), write.abandon)
+                try:
+                    self._workers.start(partial(self._send_alone, write, done), write.abandon)
+                except RuntimeError:  # No thread can be started.
+                    await self._send_alone(write, done)
             await self._send_alone(first, Gate())
             for write, done in zip(others, gates, strict=True):
                 await done.wait(write.tries.remaining_s(monotonic()) + _WORKER_GRACE_S)
@@ -192,8 +202,11 @@ class WritePipeline:
 
     async def _send_alone(self, write: _SubmittedWrite, done: Gate) -> None:
         try:
-            write.tries.check_deadline(monotonic())
-            write.complete(await self._transport.resume_request(write.call, write.tries))
+            if write.is_still_wanted():
+                resume = self._transport.resume_request
+                write.complete(await resume(write.call, write.tries, write.raise_if_canceled))
+        except _WriteCanceled:
+            pass
         except HeroctlError as error:
             write.complete(error)
         finally:

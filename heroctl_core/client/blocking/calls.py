@@ -213,9 +213,19 @@ class ClientTransport:
         attempt = self._attempt_coalesced if call.is_batchable else self._attempt_request
         return self._run_with_retries(call, self.create_retry_state(call, timeout_s), attempt)
 
-    def resume_request(self, call: ClientRequest, tries: RetryState) -> Answer:
-        """Send a request on its own, continuing with an existing retry state."""
-        return self._run_with_retries(call, tries, self._attempt_request)
+    def resume_request(
+        self, call: ClientRequest, tries: RetryState, check: Callable[[], None]
+    ) -> Answer:
+        """Send a request on its own, continuing with an existing retry state.
+
+        `check` is called before each attempt, and raises to cancel the request.
+        """
+
+        def attempt(call: ClientRequest, node: NodeAddress, tries: RetryState) -> Answer:
+            check()
+            return self._attempt_request(call, node, tries)
+
+        return self._run_with_retries(call, tries, attempt)
 
     def attempt_batch(
         self, writes: Sequence[BatchMember], node: NodeAddress

@@ -323,6 +323,61 @@ def test_submit_works_after_its_worker_was_canceled(driver: Driver) -> None:
     assert [job.name for job in driver.node.jobs.list()] == ["c"]
 
 
+@pytest.mark.parametrize("driver", [AsyncClient], indirect=True)
+@pytest.mark.parametrize("fault", [404, 429])
+def test_canceled_submission_is_not_sent_after_its_batch_was_refused(
+    driver: Driver, fault: int
+) -> None:
+    async def submit(cp: AsyncClient) -> list[asyncio.Future[Any]]:
+        return [cp.submit(cp.jobs.put_command(name, {})) for name in ("canceled", "held-a", "b")]
+
+    async def cancel(_: AsyncClient) -> None:
+        futures[0].cancel()
+
+    driver.relay.batch_faults = [fault]
+    futures = driver.start(submit).result(DEADLINE_S)
+    wait(lambda: driver.relay.batches)
+    driver.start(cancel).result(DEADLINE_S)
+    driver.relay.release.set()
+    driver.start(lambda cp: cp.close()).result(DEADLINE_S)
+    assert [job.name for job in driver.node.jobs.list()] == ["b", "held-a"]
+
+
+@pytest.mark.parametrize("driver", [AsyncClient], indirect=True)
+def test_canceled_submission_is_not_retried_alone(
+    driver: Driver, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def submit(cp: AsyncClient) -> None:
+        future, propose = cp.submit(cp.jobs.put_command("a", {})), driver.node.replicator.propose
+
+        def cancel_and_refuse(*_: bytes) -> None:
+            future.get_loop().call_soon_threadsafe(future.cancel)
+            monkeypatch.setattr(driver.node.replicator, "propose", propose)
+            raise NotApplied("there is no leader")
+
+        monkeypatch.setattr(driver.node.replicator, "propose", cancel_and_refuse)
+        await cp.close()
+
+    driver.start(submit).result(DEADLINE_S)
+    assert (driver.relay.singles, driver.node.jobs.list()) == (["/v1/jobs/a"], [])
+
+
+@pytest.mark.parametrize("driver", [Client], indirect=True)
+def test_submitted_writes_are_sent_when_no_further_thread_can_start(
+    driver: Driver, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """This happens if an `atexit` function closes the client on Python 3.12."""
+
+    def refuse(*_: object) -> None:
+        raise RuntimeError("can't create new thread at interpreter shutdown")
+
+    cp = driver.client
+    with cp, (pipeline := cp._get_pipeline())._lock:
+        futures = [cp.submit(cp.secrets.put_command(name, "text")) for name in "abca"]
+        monkeypatch.setattr(pipeline._workers, "start", refuse)
+    assert [type(future.result(0)) for future in futures] == [Applied] * 4
+
+
 @pytest.mark.parametrize("driver", [Client], indirect=True)
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 def test_child_of_a_fork_does_not_join_the_batches_of_its_parent(driver: Driver) -> None:
