@@ -6,6 +6,7 @@
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <fcntl.h>
+#include <semaphore.h>
 #include <stdint.h>
 #include <stdlib.h>
 #include <sys/mman.h>
@@ -16,6 +17,7 @@
 #define SECOND 1000000000LL
 
 static int (*real_clock_gettime)(clockid_t, struct timespec *);
+static int (*real_sem_timedwait)(sem_t *, const struct timespec *);
 static const volatile int64_t *skew;
 
 __attribute__((constructor)) static void begin(void)
@@ -24,6 +26,7 @@ __attribute__((constructor)) static void begin(void)
 	int file = path ? open(path, O_RDONLY | O_CLOEXEC) : -1;
 
 	real_clock_gettime = dlsym(RTLD_NEXT, "clock_gettime");
+	real_sem_timedwait = dlsym(RTLD_NEXT, "sem_timedwait");
 	if (file < 0)
 		return;
 	void *mapped = mmap(NULL, sizeof *skew, PROT_READ, MAP_SHARED, file, 0);
@@ -65,4 +68,16 @@ int gettimeofday(struct timeval *restrict where, void *restrict zone)
 	where->tv_sec = now.tv_sec;
 	where->tv_usec = now.tv_nsec / 1000;
 	return 0;
+}
+
+/* A Python built without sem_clockwait, such as conda-forge's, derives lock deadlines from the wall
+ * clock. The kernel compares them with the real time, so the skew is taken out again.
+ */
+int sem_timedwait(sem_t *restrict semaphore, const struct timespec *restrict deadline)
+{
+	if (!real_sem_timedwait)
+		begin();
+	int64_t end = deadline->tv_sec * SECOND + deadline->tv_nsec - (skew ? *skew : 0);
+
+	return real_sem_timedwait(semaphore, &(struct timespec){end / SECOND, end % SECOND});
 }
