@@ -63,10 +63,10 @@ def test_only_silent_machines_are_lost_after_leader_change(
     with subprocess.Popen(command, env=env, stderr=subprocess.DEVNULL) as agent:
         try:
             assert run(through, "node", "heartbeat", "pauses") == "node pauses: ready\n"
-            cluster.wait(
-                lambda: read_machines(through)["beats"].get("state") == "ready", "it beats"
-            )
+            # The state is written before the leader receives the first heartbeat.
+            cluster.wait(lambda: "seen_at" in read_machines(through)["beats"], "it beats")
             before = read_machines(through)
+            assert before["beats"]["state"] == "ready"
             cluster.kill(leader)
             cluster.wait_leader()
             cluster.wait(lambda: read_machines(through)["pauses"]["state"] == "lost", "one is lost")

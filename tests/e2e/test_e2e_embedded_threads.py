@@ -79,7 +79,7 @@ def test_close_resolves_pending_writes(tmp_path: Path) -> None:
     with ThreadPoolExecutor(4) as pool:
         writers = [pool.submit(write, thread) for thread in range(4)]
         assert going.wait(DEADLINE_S)
-        assert isinstance(next(iter(futures.values())).result(DEADLINE_S), Applied)
+        assert isinstance(next(iter(futures.copy().values())).result(DEADLINE_S), Applied)
         plane.close()
         for writer in writers:
             writer.result(DEADLINE_S)

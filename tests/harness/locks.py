@@ -141,7 +141,9 @@ def run(
         for name in NAMES:
             workers.start(name)
         workers.wait_for_leader()
-        with Client(f"unix:{directory / 'n1' / 'heroctl.sock'}", fail_fast=True) as node:
+        socket = directory / "n1" / "heroctl.sock"
+        wait(socket.exists, _TIMEOUT_S)  # The other two nodes can elect a leader before n1 serves.
+        with Client(f"unix:{socket}") as node:
             node.request("PUT", _COUNTER, body={"value": 0}, expect=0)
         for kind in kinds:
             name = _inject_fault(workers, kind, rng)
