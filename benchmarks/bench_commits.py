@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks.cluster import run_on_leader
-from benchmarks.load import VALUE, Put, blocking, medians, pipelined, prefixed
+from benchmarks.load import Put, blocking, make_value, medians, pipelined, prefixed
 from benchmarks.report import Line, show
 from heroctl_core.client import local_socket
 from heroctl_core.control_plane import ControlPlane
@@ -48,7 +48,7 @@ def _measure_embedded(plane: ControlPlane) -> dict[str, float]:
     """Measure writes from within the leader's process."""
 
     def connect() -> Put:
-        return lambda name: plane.jobs.put(name, VALUE)
+        return lambda name: plane.jobs.put(name, make_value())
 
     blocking(connect, 1, 300)
     rounds = []
@@ -75,9 +75,9 @@ def measure_http(path: Path) -> dict[str, float]:
 def connect_http(path: Path) -> Put:
     """Return a write function with its own keep-alive connection to a node's socket."""
     connection = _OverSocket(path)
-    body = json.dumps({"spec": VALUE}).encode()
 
     def put(name: str) -> None:
+        body = json.dumps({"spec": make_value()}).encode()
         headers = {"Content-Type": "application/json"}
         connection.request("PUT", f"/v1/jobs/{name}", body, headers)
         response = connection.getresponse()

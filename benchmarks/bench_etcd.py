@@ -19,7 +19,7 @@ from typing import Final
 from benchmarks import bench_failover, etcd
 from benchmarks.bench_commits import measure_http
 from benchmarks.cluster import keep_to_one_core, run_on_leader
-from benchmarks.load import VALUE, Put, blocking, medians, pipelined, prefixed
+from benchmarks.load import VALUE, Put, blocking, make_value, medians, pipelined, prefixed
 from benchmarks.report import Line, show
 from heroctl_core.control_plane import ControlPlane
 
@@ -81,7 +81,7 @@ def _measure_heroctl(plane: ControlPlane) -> dict[str, float]:
     keep_to_one_core()
 
     def connect() -> Put:
-        return lambda name: plane.jobs.put(name, VALUE)
+        return lambda name: plane.jobs.put(name, make_value())
 
     rounds = _measure_rounds(connect, ours=True)
     rate = statistics.median(pipelined(plane, PIPELINED) for _ in range(ROUNDS))

@@ -60,7 +60,7 @@ def _measure_speed(plane: ControlPlane, *, prefix: str) -> dict[str, float]:
         return lambda name: plane.jobs.put(name, VALUE)
 
     blocking(connect, 16, 50, name=job_name)
-    rates = [pipelined(plane, PIPELINED, name=job_name) for _ in range(ROUNDS)]
+    rates = [pipelined(plane, PIPELINED, value=VALUE, name=job_name) for _ in range(ROUNDS)]
     tails = [blocking(connect, 16, 300, name=job_name) for _ in range(ROUNDS)]
     return {
         f"{prefix}_per_s": statistics.median(rates),

@@ -25,7 +25,7 @@ from typing import Any, Final
 
 from benchmarks import etcd, etcd_grpc
 from benchmarks.cluster import Serving, serving
-from benchmarks.load import VALUE, Put, blocking, medians, prefixed
+from benchmarks.load import VALUE, Put, blocking, make_value, medians, prefixed
 from benchmarks.report import Line, percentile, show
 from benchmarks.shared_client import EtcdClients, HeroctlClients
 from heroctl_core import Client
@@ -164,16 +164,19 @@ class _HeroctlWriters:
         self.headers = {"Content-Type": "application/json", "Authorization": f"Bearer {token}"}
 
     def single(self) -> Put:
-        body = json.dumps({"spec": VALUE}).encode()
         ask = self._connect()
-        return lambda name: ask("PUT", f"/v1/jobs/{name}", body)
+
+        def put(name: str) -> None:
+            ask("PUT", f"/v1/jobs/{name}", json.dumps({"spec": make_value()}).encode())
+
+        return put
 
     def transaction(self) -> Put:
         ask = self._connect()
 
         def put(name: str) -> None:
             jobs = [
-                {"action": "put", "kind": "job", "name": f"{name}-{i}", "spec": VALUE}
+                {"action": "put", "kind": "job", "name": f"{name}-{i}", "spec": make_value()}
                 for i in range(ROWS)
             ]
             ask("POST", "/v1/transaction", json.dumps({"operations": jobs}).encode())

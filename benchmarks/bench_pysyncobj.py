@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from benchmarks.cluster import TIMEOUT_S, free_addresses, run_on_leader
-from benchmarks.load import VALUE, WINDOW, Put, blocking, pipelined, prefixed
+from benchmarks.load import VALUE, WINDOW, Put, blocking, make_value, pipelined, prefixed
 from benchmarks.report import Line, show
 from heroctl_core.control_plane import ControlPlane
 
@@ -53,7 +53,9 @@ def _measure_writers(put: Put, count: int) -> dict[str, float]:
 
 
 def _measure_heroctl(plane: ControlPlane) -> dict[str, float]:
-    figures = _measure_writers(lambda name: plane.jobs.put(name, VALUE), WRITES_EACH["heroctl"])
+    figures = _measure_writers(
+        lambda name: plane.jobs.put(name, make_value()), WRITES_EACH["heroctl"]
+    )
     return figures | {"pipelined_per_s": pipelined(plane, PIPELINED)}
 
 

@@ -73,7 +73,7 @@ def _measure_round(plane: ControlPlane) -> dict[str, float]:
 def _measure_pipelined(plane: ControlPlane) -> tuple[float, float]:
     """Return commits per second, and CPU microseconds per commit."""
     cpu_s = time.process_time()
-    rate = pipelined(plane, PIPELINED)
+    rate = pipelined(plane, PIPELINED, value=VALUE)
     return rate, (time.process_time() - cpu_s) / PIPELINED * 1e6
 
 

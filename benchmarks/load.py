@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import statistics
 import time
 from collections import deque
@@ -15,6 +16,16 @@ from heroctl_core.control_plane import ControlPlane
 VALUE: Final = {"v": "x" * 250}
 WINDOW: Final = 2000
 Put = Callable[[str], object]
+_VALUE_NUMBERS: Final = itertools.count()
+
+
+def make_value() -> dict[str, str]:
+    """Return a new value as large as VALUE.
+
+    HeroCtl adds no version when a write repeats a row's value, which would flatter it in a
+    comparison. etcd and pysyncobj do the same work for a repeated value as for a new one.
+    """
+    return {"v": str(next(_VALUE_NUMBERS)).rjust(len(VALUE["v"]), "x")}
 
 
 def blocking(
@@ -53,17 +64,20 @@ def pipelined(
     plane: ControlPlane,
     count: int,
     *,
-    value: Mapping[str, Any] = VALUE,
+    value: Mapping[str, Any] | None = None,
     window: int = WINDOW,
     name: Callable[[int], str] = "job-{}".format,
 ) -> float:
-    """Return commits per second with `window` futures in flight, over 5,000 names."""
+    """Return commits per second with `window` futures in flight, over 5,000 names.
+
+    Without `value`, each write has a new one.
+    """
     waiting: deque[Future[Any]] = deque()
     started = time.perf_counter()
     for i in range(count):
         if len(waiting) >= window:
             waiting.popleft().result()
-        waiting.append(plane.submit(plane.jobs.put_command(name(i % 5000), value)))
+        waiting.append(plane.submit(plane.jobs.put_command(name(i % 5000), value or make_value())))
     while waiting:
         waiting.popleft().result()
     return count / (time.perf_counter() - started)

@@ -12,7 +12,7 @@ from typing import Final
 from benchmarks import etcd, etcd_grpc
 from benchmarks.bench_etcd import connect_gateway
 from benchmarks.cluster import Serving
-from benchmarks.load import VALUE, blocking, prefixed
+from benchmarks.load import VALUE, blocking, make_value, prefixed
 from heroctl_core import AsyncClient, Client
 
 WRITERS: Final = 64
@@ -38,20 +38,21 @@ class HeroctlClients:
         """Run each workload once."""
         shared, local = self._shared.jobs, self._local.jobs
         workloads: dict[str, tuple[int, Callable[[], Figures]]] = {
-            "threads": _plan_threads(lambda: lambda name: shared.put(name, VALUE)),
+            "threads": _plan_threads(lambda: lambda name: shared.put(name, make_value())),
             "tasks": (WRITERS * WRITES_EACH, lambda: asyncio.run(self._run_tasks())),
             "submit": (SUBMITTED, self._submit),
-            "lone": _plan_lone(lambda: lambda name: local.put(name, VALUE)),
+            "lone": _plan_lone(lambda: lambda name: local.put(name, make_value())),
         }
         return _run_workloads(workloads, self._process_ids, self._leader)
 
     async def _run_tasks(self) -> Figures:
         async with AsyncClient(self._address, token=self._token) as client:
-            return await _run_tasks(lambda name: client.jobs.put(name, VALUE))
+            return await _run_tasks(lambda name: client.jobs.put(name, make_value()))
 
     def _submit(self) -> Figures:
         client, started = self._shared, time.perf_counter()
-        commands = (client.jobs.put_command(f"job-{n % 1280}", VALUE) for n in range(SUBMITTED))
+        build = client.jobs.put_command
+        commands = (build(f"job-{n % 1280}", make_value()) for n in range(SUBMITTED))
         for future in list(map(client.submit, commands)):
             future.result()
         return {"per_s": SUBMITTED / (time.perf_counter() - started)}
