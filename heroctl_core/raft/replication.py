@@ -7,6 +7,7 @@ rejection, filtering of responses by term, and sequence numbers that match respo
 
 from __future__ import annotations
 
+import logging
 import math
 from collections import deque
 from collections.abc import Callable, Iterable
@@ -15,13 +16,15 @@ from typing import Final
 
 from .. import limits
 from .guard import Entry
-from .log.unloading import get_data_size
+from .log.unloading import ReadPostponed, get_data_size
 from .members.membership import Configuration
 from .pysyncobj_adapter import DurableLog, RaftCore
 
 WINDOW_MESSAGES: Final = 64
 WINDOW_BYTES: Final = 8 * limits.MIB
 CAUGHT_UP_ENTRIES: Final = 64
+
+_logger = logging.getLogger("heroctl.raft")
 
 
 @dataclass(slots=True)
@@ -36,6 +39,7 @@ class FollowerProgress:
     probing: bool = True
     in_flight: deque[tuple[int, int]] = field(default_factory=deque)  # (seq, bytes)
     in_flight_bytes: int = 0
+    is_read_postponed: bool = False  # The entries that it needs could not be read from disk.
 
     def has_window_space(self) -> bool:
         if self.probing:
@@ -98,9 +102,15 @@ class Replication:
                 self.needs_snapshot.add(member_id)
                 return sent
             batch, size = _build_entry_batch(log.entries, next_index - first)
-            self._send_append_entries(
-                member_id, log.entries[next_index - 1 - first], log.load(batch)
-            )
+            try:
+                batch = log.load(batch)
+            except ReadPostponed as error:  # The follower gets heartbeats until a read succeeds.
+                if not follower.is_read_postponed:
+                    _logger.warning("member %s cannot catch up for now: %s", member_id, error)
+                follower.is_read_postponed = True
+                return sent
+            follower.is_read_postponed = False
+            self._send_append_entries(member_id, log.entries[next_index - 1 - first], batch)
             follower.in_flight.append((self.seq, size))
             follower.in_flight_bytes += size
             core.set_next_index(member_id, next_index + len(batch))

@@ -19,6 +19,7 @@ from itertools import accumulate, groupby
 from pathlib import Path
 from typing import Final
 
+from ...base.file_limit import EXHAUSTED
 from ...errors import NodeFault
 from . import segments
 from .replay import Entry
@@ -26,6 +27,10 @@ from .replay import Entry
 MIN_UNLOADED_BYTES: Final = 256  # Unloading a smaller entry would save almost nothing.
 _REFERENCE_KIND: Final = 0xFF
 _REFERENCE: Final = struct.Struct(">BQQIq")  # kind, segment number, offset, size, checksum
+
+
+class ReadPostponed(OSError):
+    """The process is out of file descriptors or memory, so the read may succeed later."""
 
 
 class EntryUnloader:
@@ -76,6 +81,7 @@ def load_entries(directory: Path, entries: list[Entry]) -> list[Entry]:
 
     Raises:
         FileLost: A segment file is missing.
+        ReadPostponed: The process cannot open a file at the moment.
         NodeFault: A segment file cannot be read.
         Damaged: The data on disk has changed.
     """
@@ -112,7 +118,9 @@ def _read_range(path: Path, offset: int, size_bytes: int) -> bytes:
     except FileNotFoundError as error:
         raise segments.describe_lost_file(path) from error
     except OSError as error:
+        if error.errno in EXHAUSTED:
+            raise ReadPostponed(error.errno, error.strerror, str(path)) from error
         raise NodeFault(
             f"{path} could not be read: {error.strerror or error}",
-            hint="check the kernel log and the limit on open files, then start the node",
+            hint="check the kernel log, then start the node",
         ) from error

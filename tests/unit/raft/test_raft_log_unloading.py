@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import resource
 from contextlib import closing
 from pathlib import Path
 
@@ -91,6 +92,31 @@ def test_lagging_follower_catches_up_from_entries_on_disk(tmp_path: Path) -> Non
         assert follower.machine.fingerprints() == leader.machine.fingerprints()
         assert follower.log.entries == bench.nodes["b"].log.entries
         assert follower.log.dump is None
+
+
+def test_leader_without_file_descriptors_lets_a_lagging_follower_wait(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    bench = RaftBench()
+    with closing(RaftLog.create(tmp_path)) as log:
+        bench.start("a", members("abc"), log)
+        bench.start("b", members("abc"))
+        follower = bench.start("c", members("abc"))
+        leader = bench.elect("a")
+        for number in range(40):
+            bench.write("a", number)
+        bench.run(0.03, cut="c")
+        file_limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (0, file_limits[1]))
+        try:
+            bench.write("a", 40)
+            bench.run(3)
+        finally:
+            resource.setrlimit(resource.RLIMIT_NOFILE, file_limits)
+        assert (leader.leading, leader.machine.revision, follower.machine.revision) == (True, 41, 0)
+        assert caplog.text.count("Too many open files") == 1
+        bench.run(0.5)
+        assert follower.machine.fingerprints() == leader.machine.fingerprints()
 
 
 def test_batch_limit_counts_the_size_on_disk(
