@@ -23,6 +23,10 @@ from .calls import MAX_CONNECTIONS, ClientTransport
 # These depend on the stored rows, so `ControlPlane.submit` reports them as outcomes.
 _OUTCOME_REASONS: Final = ("conflict", "not_found", "request_expired")
 _WORKER_GRACE_S: Final = 1.0  # A worker ends each write in time, so this is only a safeguard.
+# No attempt starts in the last part of a write's timeout. It would probably time out, which leaves
+# the outcome unknown and makes a healthy node look unreachable.
+_MARGIN_SHARE: Final = 0.1
+_MARGIN_MAX_S: Final = 1.0
 
 
 class _WriteCanceled(Exception):
@@ -32,16 +36,17 @@ class _WriteCanceled(Exception):
 class _SubmittedWrite:
     """A write whose result goes to `future`."""
 
-    __slots__ = ("call", "future", "tries")
+    __slots__ = ("_margin_s", "call", "future", "tries")
 
-    def __init__(self, call: ClientRequest, tries: RetryState) -> None:
+    def __init__(self, call: ClientRequest, tries: RetryState, timeout_s: float) -> None:
         self.call, self.tries = call, tries
+        self._margin_s = min(timeout_s * _MARGIN_SHARE, _MARGIN_MAX_S)
         self.future: Future[Outcome] = Future()
 
     def is_still_wanted(self) -> bool:
         """Return whether to make another attempt. Fail the write if its time has run out."""
         try:
-            self.tries.check_deadline(monotonic())
+            self.tries.check_deadline(monotonic() + self._margin_s)
         except HeroctlError as error:
             self.complete(error)
         return not self.future.done()
@@ -101,7 +106,9 @@ class WritePipeline:
     ) -> Future[Outcome]:
         """Queue a write and return its future, or raise Overloaded if the queue is full."""
         call = build_part_call(part, request_id)
-        write = _SubmittedWrite(call, self._transport.create_retry_state(call, timeout_s))
+        write = _SubmittedWrite(
+            call, self._transport.create_retry_state(call, timeout_s), timeout_s
+        )
         with self._lock:
             if (lane := self._lanes.get(timeout_s)) is None:
                 lane = _Lane(timeout_s)

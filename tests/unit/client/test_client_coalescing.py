@@ -470,6 +470,17 @@ def test_submitted_write_that_times_out_in_the_queue_is_not_sent(driver: Driver)
 
 
 @pytest.mark.parametrize("driver", [Client], indirect=True)
+def test_submitted_write_is_not_sent_just_before_its_deadline(driver: Driver) -> None:
+    """Its response could not arrive in time, so its outcome would be unknown."""
+    cp = driver.client.within(60)
+    with cp, cp._get_pipeline()._lock:
+        future = cp.submit(cp.jobs.put_command("late", {}))
+        [write] = cp._get_pipeline()._lanes[60].queued
+        write.tries.until_s -= 59.1
+    assert (type(get_result(future)), driver.relay.singles) == (NotApplied, [])
+
+
+@pytest.mark.parametrize("driver", [Client], indirect=True)
 def test_writes_submitted_at_different_times_share_a_batch(driver: Driver) -> None:
     """Otherwise the queue would keep growing whenever the node responds slowly."""
     cp = driver.client.within(60)
