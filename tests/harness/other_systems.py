@@ -40,6 +40,7 @@ _POSIX_ONLY: Final = {
 }
 _F_FULLFSYNC: Final = 51
 _LOCAL_PEERCRED: Final = (0, 1)
+_LINUX_TCP_NOTSENT_LOWAT: Final = 25
 
 
 def build_environment(system: str, directory: Path) -> dict[str, str]:
@@ -79,6 +80,8 @@ def imitate_macos() -> None:
     _imitate("darwin", _LINUX_ONLY)
     vars(fcntl).update(F_FULLFSYNC=_F_FULLFSYNC, fcntl=control_file)
     vars(os).update(fchmod=set_file_mode)
+    # conda-forge's Python lacks this name, and the kernel would refuse the number that macOS uses.
+    vars(socket).update(TCP_NOTSENT_LOWAT=_LINUX_TCP_NOTSENT_LOWAT)
     vars(selectors).update(DefaultSelector=selectors.PollSelector)
     socket.socket.getsockopt = get_socket_option  # type: ignore[assignment, method-assign]
 
@@ -98,6 +101,7 @@ def imitate_windows() -> None:
     # These choose their Windows code when they are imported, which could not run here.
     for name in ("click", "click._termui_impl", "getpass", "http.server", "webbrowser"):
         import_module(name)
+    import_module("asyncio").new_event_loop().close()  # Python 3.14 chooses on first use instead.
     _imitate("win32", _LINUX_ONLY, _POSIX_ONLY)
     for name in ("rename", "replace", "unlink"):
         setattr(os, name, refuse_open_file(getattr(os, name)))
