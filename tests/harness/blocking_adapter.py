@@ -41,9 +41,16 @@ class BlockingAdapter:
         if isinstance(value, Coroutine):
             return self._wrap_value(self._loop.run_until_complete(value))
         if inspect.ismethod(value):
-            return lambda *args, **kwargs: self._wrap_value(value(*args, **kwargs))
+            return lambda *args, **kwargs: self._wrap_value(
+                value(*args, **{name: _unwrap(each) for name, each in kwargs.items()})
+            )
         return (
             BlockingAdapter(value, self._loop)
             if type(value).__module__.startswith(WRAPPED_MODULES)
             else value
         )
+
+
+def _unwrap(value: Any) -> Any:
+    """Return the object behind an adapter. From Python 3.12, a proxy satisfies no protocol."""
+    return value._inner if isinstance(value, BlockingAdapter) else value
