@@ -28,6 +28,7 @@ from ..console import web
 from ..terminal import output, signals
 
 _ENV_FILE_NAME = "env"  # A shell sources this file to connect to the nodes.
+_API_TIMEOUT_S = 10.0
 _BACKUP_DIR_NAME = "backups"  # The backup destination that all nodes share.
 _PORTS = (7100, 7101, 7200, 7201, 7300, 7301, 7400, 7401, 7500, 7501)
 _AGENT_PORTS = range(15_000, 20_000, 1000)  # The first port of each agent.
@@ -74,9 +75,12 @@ def run_dev_cluster(nodes: int, data_dir: Path, has_agents: bool) -> None:
         cluster.start(bootstrap=nodes == 1)
         cluster.wait_ready()
         cluster.make_token()
+        # A node with the default API address answers on its socket before it listens there.
+        connect = partial(_connect_to_cluster, cluster)
+        cluster.wait(connect, "the API is reachable", timeout_s=_API_TIMEOUT_S).close()
         with (
             _run_agents(cluster, count=nodes if has_agents else 0) as agents,
-            web.serve_console(partial(_connect_to_cluster, cluster)) as link,
+            web.serve_console(connect) as link,
         ):
             _print_connection_instructions(cluster, agents, link)
             _report_exits_until_signal(cluster, agents, signal_queue)

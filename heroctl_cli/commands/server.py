@@ -8,6 +8,7 @@ import signal
 import socket
 import time
 from collections.abc import Mapping
+from contextlib import ExitStack
 from pathlib import Path
 from queue import SimpleQueue
 from typing import Final
@@ -60,14 +61,15 @@ def _run_node(
     path: Path, settings: output.CliSettings, signal_queue: SimpleQueue[int], *, bootstrap: bool
 ) -> None:
     """Run the node until a signal in `signal_queue` stops it."""
-    with suspend_gc():
-        plane = _open_node(path, settings, bootstrap=bootstrap)
-        # The scheduler is loaded while the node is already contacting its peers.
-        from heroctl_core.orchestration import Scheduler
+    with ExitStack() as stack:
+        with suspend_gc():
+            plane = stack.enter_context(_open_node(path, settings, bootstrap=bootstrap))
+            plane.serve()  # The socket may already report that the node is ready.
+            # The scheduler is loaded while the node is already contacting its peers.
+            from heroctl_core.orchestration import Scheduler
 
-        freeze_gc()
-    with plane, Scheduler(plane):
-        plane.serve()
+            freeze_gc()
+        stack.enter_context(Scheduler(plane))
         config = plane.config
         _log.info(
             "heroctl %s: node %s of cluster %s, api %s, socket %s, raft %s, data %s",

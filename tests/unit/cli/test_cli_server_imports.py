@@ -33,6 +33,11 @@ def request_and_exit(_):
 
 server.notify_systemd = request_and_exit
 """
+EXIT_BEFORE_LISTENING = """
+from heroctl_core import ControlPlane
+
+ControlPlane.serve = list_modules_and_exit
+"""
 RUN_SERVER = """
 from heroctl_cli.main import run
 
@@ -49,13 +54,13 @@ NOT_NEEDED_BY_RAFT = (
 )
 
 
-def list_loaded_modules(directory: Path, exit_hook: str) -> set[str]:
+def list_loaded_modules(directory: Path, exit_hook: str, *, has_api: bool = True) -> set[str]:
     """Start a server, and return the modules that it has loaded when `exit_hook` ends it."""
     raft_port, api_port = find_free_ports(2)
     (directory / "server.yaml").write_text(
         f"node: {{name: a, data_dir: {directory / 'data'}}}\n"
         f"raft: {{listen: '127.0.0.1:{raft_port}'}}\n"
-        f"api: {{listen: '127.0.0.1:{api_port}'}}\n"
+        + (f"api: {{listen: '127.0.0.1:{api_port}'}}\n" if has_api else "")
     )
     command = [sys.executable, "-c", PRELUDE + exit_hook + RUN_SERVER]
     return set(subprocess.check_output(command, cwd=directory, text=True, timeout=60).split())
@@ -71,3 +76,10 @@ def test_server_responds_before_archives_and_restores_are_loaded(tmp_path: Path)
     loaded = list_loaded_modules(tmp_path, EXIT_AFTER_FIRST_RESPONSE)
     assert "heroctl_core.server.routes" in loaded
     assert not loaded.intersection(NOT_NEEDED_TO_RESPOND)
+
+
+def test_default_api_address_is_served_before_the_scheduler_is_loaded(tmp_path: Path) -> None:
+    """Otherwise the socket would report a ready node whose API still refuses connections."""
+    loaded = list_loaded_modules(tmp_path, EXIT_BEFORE_LISTENING, has_api=False)
+    assert "heroctl_core.server.routes" in loaded
+    assert "heroctl_core.orchestration" not in loaded
