@@ -13,6 +13,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ..base.json_text import load
+from ..base.quoting import quote
 from ..base.request_ids import KEY_RULE, request_id_from_key
 from ..base.text import TextParseError, decode
 from ..catalogue.reads import Consistency
@@ -57,7 +58,7 @@ class ApiCall(NamedTuple):
             return "linearizable"
         if requested == "stale":
             return "stale"
-        raise UsageError(f"consistency is {requested!r}; allowed: linearizable, stale")
+        raise UsageError(f"consistency is {quote(requested)}; allowed: linearizable, stale")
 
     @property
     def is_stale(self) -> bool:
@@ -87,7 +88,7 @@ class ApiCall(NamedTuple):
         """Return whether a boolean query parameter is 1. It may also be 0 or absent."""
         value = self.query.get(name, "0")
         if value not in ("0", "1"):
-            raise UsageError(f"{name} is {value!r}; allowed: 0 or 1")
+            raise UsageError(f"{name} is {quote(value)}; allowed: 0 or 1")
         return value == "1"
 
     def parse_integer(self, name: str, *, maximum: int) -> int | None:
@@ -96,7 +97,7 @@ class ApiCall(NamedTuple):
         if text is None:
             return None
         if not (text.isascii() and text.isdigit() and len(text) < 19 and 1 <= int(text) <= maximum):
-            raise UsageError(f"{name} is {text!r}; allowed: 1 to {maximum}")
+            raise UsageError(f"{name} is {quote(text)}; allowed: 1 to {maximum}")
         return int(text)
 
 
@@ -164,7 +165,7 @@ def parse_expected_revision(if_match: str | None, if_none_match: str | None) -> 
         return None
     match = _ETAG.fullmatch(if_match.strip())
     if not match:
-        raise UsageError(f'If-Match is {if_match!r}; allowed: a revision such as "17"')
+        raise UsageError(f'If-Match is {quote(if_match)}; allowed: a revision such as "17"')
     return int(match[1])
 
 

@@ -218,7 +218,7 @@ class ReadOnlyResource(Service, Generic[V]):
         try:
             actor.check("read", self.right, name)
             fields = self._reader.find(self.table, self.prefix + self._to_row_id(name), consistency)
-        except (AttributeError, TypeError, UnicodeEncodeError):
+        except (AttributeError, KeyError, TypeError, UnicodeEncodeError):
             # Reads are a hot path, so the arguments are validated only after a failure.
             check_actor_type(actor)
             check_name(self.noun, name)
