@@ -91,7 +91,8 @@ class NonBlockingLogHandler(logging.Handler):
         self._queue: list[bytes] = []
         self._unwritten_bytes = 0
         self._flush_timed_out = self._is_closed = False
-        threading.Thread(target=self._run_writer, name="heroctl-log", daemon=True).start()
+        self._writer = threading.Thread(target=self._run_writer, name="heroctl-log", daemon=True)
+        self._writer.start()
 
     def emit(self, record: logging.LogRecord) -> None:
         """Write or queue one record, or count it as dropped.
@@ -134,6 +135,9 @@ class NonBlockingLogHandler(logging.Handler):
         with self._changed:
             self._is_closed = True
             self._changed.notify_all()
+        if not self._flush_timed_out:
+            # The caller may close the descriptor next, and another file may then get its number.
+            self._writer.join(_FLUSH_TIMEOUT_S)
         super().close()
 
     def _encode_record(self, record: logging.LogRecord) -> bytes:

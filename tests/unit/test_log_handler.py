@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import os
 import re
+import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -69,6 +70,13 @@ def test_lines_that_cannot_be_written_are_counted() -> None:
         handler.flush()
         wait(lambda: handler.dropped_lines == 1, 30)
         handler.close()
+
+
+def test_no_thread_is_left_to_write_after_close(tmp_path: Path) -> None:
+    with (tmp_path / "log").open("wb") as file:
+        before = set(threading.enumerate())
+        attach_handler(file.fileno()).close()
+        assert "heroctl-log" not in {thread.name for thread in set(threading.enumerate()) - before}
 
 
 def test_a_repeating_warning_is_summarized(tmp_path: Path) -> None:
