@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import sys
 from collections.abc import Awaitable, Callable
 from concurrent.futures import wait
 from functools import cached_property, partial
@@ -263,7 +264,9 @@ def _get_running_loop(subject: str) -> asyncio.AbstractEventLoop:
 
 
 def _require_coroutine_function(work: Callable[..., object]) -> None:
-    if not asyncio.iscoroutinefunction(inspect.unwrap(work, stop=asyncio.iscoroutinefunction)):
+    # Before Python 3.12, only asyncio recognizes marked wrappers. Python 3.14 deprecates its check.
+    is_async = (inspect if sys.version_info >= (3, 12) else asyncio).iscoroutinefunction
+    if not is_async(inspect.unwrap(work, stop=is_async)):
         raise UsageError(f"cannot run the work: {work!r} is not a coroutine function")
 
 
