@@ -152,15 +152,18 @@ def test_check_judges_the_response(
 
 def test_check_of_an_endless_response_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("heroctl_core.orchestration.health.CHECK_TIMEOUT_S", 0.1)
+    finished = threading.Event()
 
     def respond() -> None:
         with server.accept()[0] as connection, suppress(OSError):
-            while True:
-                connection.sendall(b"HTTP/1.1 100 Continue\r\n\r\n" * 100)
+            connection.sendall(b"HTTP/1.1 200 ")
+            while not finished.wait(0.01):  # Each byte arrives well within the timeout.
+                connection.sendall(b"O")
 
     with socket.create_server(("127.0.0.1", 0)) as server:
         threading.Thread(target=respond, daemon=True).start()
         assert run_check(*server.getsockname(), "/") == "no response within 0.1 s"
+        finished.set()
 
 
 def test_tcp_check_accepts_a_silent_server_until_it_is_gone() -> None:
