@@ -170,7 +170,8 @@ def test_batch_becomes_one_log_entry(tmp_path: Path) -> None:
         cp.jobs.put("first", {})
         writes = [put(f"job-{n}") for n in range(limits.BATCH_WRITES)]
         cp.request("POST", "/v1/batch", body={"writes": writes})
-        entries = node._runtime.call(lambda: list(node._runtime.node.log.entries)).result()
+        log = node._runtime.node.log
+        entries = node._runtime.call(lambda: log.load(list(log.entries))).result()
         counts = [bytes(entry[0]).count(b"job-") for entry in entries]
         assert [count for count in counts if count] == [limits.BATCH_WRITES]
 
