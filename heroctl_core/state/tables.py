@@ -30,6 +30,7 @@ from .table_view import (
 FINGERPRINT_MASK: Final = (1 << 256) - 1  # Fingerprints are sums modulo 2^256.
 STAGED: Final = "staged-"  # the name prefix of tables that a restore has not yet committed
 _FILL_ROWS: Final = 500
+_HASH_STEP_BYTES: Final = 2047
 
 
 def row_digest(kind: str, key: str, row: bytes) -> int:
@@ -40,7 +41,19 @@ def row_digest(kind: str, key: str, row: bytes) -> int:
     """
     name = key.encode()
     head = _digest_prefix(kind)
-    return int.from_bytes(sha256(head + len(name).to_bytes(4) + name + row).digest())
+    return _hash_to_integer(head + len(name).to_bytes(4) + name + row)
+
+
+def _hash_to_integer(data: bytes) -> int:
+    """Return the SHA-256 hash of `data` without releasing the GIL.
+
+    hashlib releases it for longer input, which a row with its history usually is. In a busy
+    process, getting it back takes much longer than the hash.
+    """
+    digest = sha256(data[:_HASH_STEP_BYTES])
+    for start in range(_HASH_STEP_BYTES, len(data), _HASH_STEP_BYTES):
+        digest.update(data[start : start + _HASH_STEP_BYTES])
+    return int.from_bytes(digest.digest())
 
 
 def sum_row_digests(kind: str, rows: Iterable[tuple[str, bytes]]) -> int:
@@ -103,12 +116,12 @@ class Table:
         )
         old = part.get(key)
         head = self._digest_prefix + len(name).to_bytes(4) + name
-        change = int.from_bytes(sha256(head + row).digest())
+        change = _hash_to_integer(head + row)
         if old is None:
             self.count += 1
             self._orders[part_index] = SortedKeys()
         else:
-            change -= int.from_bytes(sha256(head + old).digest())
+            change -= _hash_to_integer(head + old)
             self.size_bytes -= len(old)
         self.size_bytes += len(row)
         # Write the row first, so that a lock-free reader who sees the new fingerprint also sees the

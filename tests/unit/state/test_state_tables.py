@@ -6,6 +6,7 @@ import gc
 import sys
 from collections.abc import Callable
 from contextlib import suppress
+from hashlib import sha256
 from random import Random
 from types import FrameType
 from typing import Any
@@ -266,3 +267,10 @@ def test_view_is_released_incrementally() -> None:
     assert turns[-1] == 0
     assert list(view.items()) == []
     assert len(list(other.items())) == table.count == 100
+
+
+@pytest.mark.parametrize("size", [0, 2036, 2037, 2038, 4084, 4085, 100_000])
+def test_row_digest_is_the_sha256_of_the_whole_row(size: int) -> None:
+    """Long rows are hashed in steps, which must not change any stored fingerprint."""
+    row = bytes(number % 251 for number in range(size))
+    assert row_digest("jobs", "a", row) == int.from_bytes(sha256(b"jobs\0\0\0\0\1a" + row).digest())
