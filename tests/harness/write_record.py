@@ -133,7 +133,8 @@ def find_wrong_jobs(writes: Iterable[Write], revision: int, jobs: Mapping[str, i
         elif write.revision <= revision:
             allowed[write.job] = {write.value}
     return [
-        f"{job} is {jobs.get(job)}, not {' or '.join(map(str, values))}"
+        f"{job} is {jobs.get(job)}, not "
+        + " or ".join(map(str, sorted(values, key=lambda value: value or 0)))
         for job, values in allowed.items()
         if jobs.get(job) not in values
     ]
