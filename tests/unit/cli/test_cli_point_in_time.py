@@ -189,7 +189,8 @@ def test_latest_at_one_destination_warns_if_another_has_more(
     production.put("later")
     production.plane.continuous_backup.flush()
     new = tmp_path / "new"
-    shutil.copytree(tmp_path / "data" / "backups", tmp_path / "old")
+    spool = shutil.ignore_patterns("unsent")  # The node deletes uploaded segments from it.
+    shutil.copytree(tmp_path / "data" / "backups", tmp_path / "old", ignore=spool)
     config = production.config.read_text().replace(str(tmp_path / "data"), str(new))
     old = f"{{type: local, name: old, path: {tmp_path / 'old'}}}"
     config = config.replace("storage: ", f"storage: [{old}, ").removesuffix("}") + "]}"
