@@ -75,7 +75,7 @@ class Invariants:
             raise Violation(f"{node.member_id[:4]} went back from index {seen} to {applied}")
         first = node.log.entries[0][1]
         for index in range(max(seen, first) + 1, applied + 1):
-            data, _, term = node.log.entries[index - first]
+            ((data, _, term),) = node.log.load([node.log.entries[index - first]])
             known = self.entries.setdefault(index, Committed(data, term, node.core.term))
             if known[:2] != (data, term):
                 raise Violation(f"index {index} was committed with another entry")
@@ -93,7 +93,7 @@ class Invariants:
         if (term, node.member_id) in self._elected:
             return
         self._elected.add((term, node.member_id))
-        entries, first = node.log.entries, node.log.entries[0][1]
+        entries, first = node.log.load(node.log.entries), node.log.entries[0][1]
         for index, (data, at, seen_term) in self.entries.items():
             if index <= first or seen_term >= term:
                 continue
