@@ -27,6 +27,7 @@ from heroctl_core import (
 from heroctl_core.client.blocking.calls import ClientTransport
 from heroctl_core.locks import session
 from heroctl_core.locks.acquisition import Acquisition, LocalWaiter, LockRequest
+from heroctl_core.raft import lock_queues
 from tests.harness.polling import wait
 
 WAIT_S = 20
@@ -50,11 +51,18 @@ def cp(request: pytest.FixtureRequest, node: ControlPlane, address: str) -> Iter
         yield node if request.param == "embedded" else client
 
 
+def turn_off_periodic_reports(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Also keep the leader from dropping slow waiters, because no report would bring them back."""
+    monkeypatch.setattr(session, "WAITER_REPORT_INTERVAL_S", 3600.0)
+    monkeypatch.setattr(lock_queues, "TURN_S", 3600.0)
+    monkeypatch.setattr(lock_queues, "_has_waiter_timed_out", lambda *_: False)
+
+
 def test_waiters_are_served_in_order_without_polling(
     cp: Plane, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """With periodic reports turned off, only the leader's notification can wake a waiter."""
-    monkeypatch.setattr(session, "WAITER_REPORT_INTERVAL_S", 3600.0)
+    turn_off_periodic_reports(monkeypatch)
     order = []
 
     def take(number: int) -> None:
@@ -110,17 +118,17 @@ def test_many_waiters_do_not_stop_renewals_or_other_waiters(
 def test_waiters_beyond_the_reported_ones_move_up_without_polling(
     node: ControlPlane, address: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(session, "WAITER_REPORT_INTERVAL_S", 3600.0)
+    turn_off_periodic_reports(monkeypatch)
     monkeypatch.setattr(session, "_REPORTED_WAITERS", 1)
-    with Client(address) as client, ThreadPoolExecutor(4) as pool:
+    calls = []
+    # The client closes first, so that a failure does not leave the pool's threads waiting.
+    with ThreadPoolExecutor(4) as pool, Client(address) as client:
         with node.lock("window"):
-            calls = [pool.submit(lambda: client.lock("window").release()) for _ in range(4)]
-            wait(lambda: len(client._lock_session._queue) == 4)
+            for _ in range(4):
+                calls.append(pool.submit(lambda: client.lock("window").release()))
+                wait(lambda: len(client._lock_session._queue) == len(calls))
             assert len(wait(lambda: node.locks.get("window").waiting)) == 1
-        try:
-            wait(lambda: all(call.done() for call in calls))
-        finally:
-            client.close()
+        wait(lambda: all(call.done() for call in calls))
         assert not any(call.exception() for call in calls)
 
 
