@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 from test_cli_server import heroctl
 
+from heroctl_core import Client
 from tests.harness.faulty_cluster import FaultyCluster
 
 CLUSTER = "faults"
@@ -35,7 +36,8 @@ def at(cluster: FaultyCluster) -> Callable[..., Any]:
 
 
 def write(cluster: FaultyCluster, name: str, job: str) -> None:
-    with cluster.nodes[name].client() as client:
+    """Store a job through one node, retrying if the partition causes an election."""
+    with Client([f"unix:{cluster.nodes[name].socket}"]) as client:
         client.request("PUT", f"/v1/jobs/{job}", body={"spec": {}})
 
 
