@@ -18,7 +18,7 @@ from typing import Final
 from heroctl_core import Client, build_path
 from heroctl_core.errors import HeroctlError
 
-EVERY_S: Final = 10  # The shortest interval that backup.continuous accepts.
+EVERY_S: Final = 10  # The interval of continuous backup.
 # A loaded machine writes, encrypts and uploads a change segment within this time.
 UPLOAD_S: Final = 5.0
 PREFIX: Final = "written-"  # The prefix of the job names.
