@@ -25,6 +25,7 @@ from .run import BackupCounters, Runner
 from .scheduling import (
     choose_next_run,
     find_uploads_without_source_file,
+    is_lost_with_member,
     iter_upcoming_times,
     latest_due_time_ms,
     plan_key_change_run,
@@ -93,7 +94,7 @@ class RunPlanner:
         return self._last_inputs == before and now_ms < self._next_ms
 
     def _abandon_lost_runs(self, status: RaftStatus) -> None:
-        """Abandon runs that were interrupted or whose snapshot is stranded on an unreachable node.
+        """Abandon runs that were interrupted or whose snapshot can no longer be uploaded.
 
         Only this thread on the leader executes runs, so a run that is recorded as running was
         started by a previous leader or before a restart.
@@ -103,18 +104,22 @@ class RunPlanner:
             name for name, s in status.silent_s(now_ms).items() if s >= UNREACHABLE_AFTER_S
         }
         reachable = {member.name for member in status.members} - unreachable
-        lost = {
-            archive.name
-            for archive in self._backups.archives()[:1]
-            if find_uploads_without_source_file(archive, reachable)
-        }
+        member_ids = {member.member_id for member in status.members}
+        newest = next(iter(self._backups.archives()), None)
         for run in self._backups.runs():
             if run.state is RunState.RUNNING:
                 error = f"node {run.node} did not finish the run"
-            elif run.state is RunState.DONE and run.archive in lost:
+            elif run.state is not RunState.DONE or newest is None or run.archive != newest.name:
+                continue
+            elif find_uploads_without_source_file(newest, reachable):
                 error = (
                     f"node {run.node} is unreachable, and not every destination has a copy of its "
                     "snapshot"
+                )
+            elif is_lost_with_member(run, newest, member_ids):
+                error = (
+                    f"node {run.node} was replaced or removed, and not every destination has a "
+                    "copy of its snapshot"
                 )
             else:
                 continue

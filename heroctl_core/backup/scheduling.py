@@ -156,6 +156,16 @@ def find_uploads_without_source_file(archive: Archive, nodes: Container[str]) ->
     return [name for name, copy in archive.copies.items() if copy.state is CopyState.PENDING]
 
 
+def is_lost_with_member(run: Run, archive: Archive, member_ids: Container[str]) -> bool:
+    """Check whether the member that saved a run's snapshot left before finishing the uploads.
+
+    A node that lost its disk returns under the same name, but with a new member id and without the
+    file. It may already have marked the copies as failed.
+    """
+    states = {copy.state for copy in archive.copies.values()}
+    return run.member not in member_ids and bool(states & {CopyState.PENDING, CopyState.FAILED})
+
+
 def is_full_verification_due(archives: Iterable[Archive], destination: str, now_ms: int) -> bool:
     """Check whether no copy at a destination has been downloaded and verified for a week.
 

@@ -63,13 +63,12 @@ def test_two_disks_lost_in_turn_leave_three_voters(
         nodes = [open_member(i) for i in range(3)]
         wait(have_only_each_other_as_voters)
         nodes[0].secrets.put("db", b"example")
-        # A snapshot that is lost with its disk before the upload is not taken again immediately.
-        wait(lambda: list((tmp_path / "backups").glob("*.tar.gz")))
         for i in (2, 1):
             nodes[i].close()
             shutil.rmtree(tmp_path / f"n{i}")
             nodes[i] = open_member(i)
             wait(have_only_each_other_as_voters)
+        wait(lambda: list((tmp_path / "backups").glob("*.tar.gz")))
         nodes[0].close()
         assert wait(lambda: nodes[1].secrets.get("db")).value == b"example"
         assert nodes[1].status().tls is not None

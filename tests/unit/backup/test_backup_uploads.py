@@ -266,3 +266,34 @@ def test_only_the_newest_archive_is_tried_during_an_outage(node: BackedUp) -> No
     node.clock.advance(60)
     node.store()
     assert {a.copies["near"].state for a in node.backups.archives()} == {CopyState.OK}
+
+
+def replace_member_of_run(node: BackedUp) -> None:
+    """Attribute the latest run to a former member that had this node's name."""
+    run = node.backups.runs()[0]
+    node.backups.put_run(replace(run, member="former"), run)
+    node.clock.advance(1)
+
+
+@pytest.mark.parametrize("has_tried_upload", [False, True])
+def test_backup_lost_with_its_disk_is_redone(node: BackedUp, has_tried_upload: bool) -> None:
+    node.planner.run_due()
+    (node.folder / node.newest.name).unlink()
+    if has_tried_upload:
+        node.store()
+        assert node.copies()["far"] == "failed"
+    replace_member_of_run(node)
+    again = node.planner.run_due()
+    assert again is not None and (again.state, again.attempt) == (RunState.DONE, 2)
+    assert "node memory was replaced" in str(node.backups.runs()[1].error)
+    node.store()
+    assert node.copies() == {"local@memory": "ok", "near": "ok", "far": "ok"}
+    assert node.planner.run_due() is None
+
+
+def test_uploaded_backup_of_a_replaced_member_is_not_redone(node: BackedUp) -> None:
+    node.planner.run_due()
+    node.store()
+    replace_member_of_run(node)
+    assert node.planner.run_due() is None
+    assert [run.state for run in node.backups.runs()] == [RunState.DONE]
