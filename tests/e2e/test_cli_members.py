@@ -6,7 +6,6 @@ import json
 import subprocess
 import sys
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -91,9 +90,9 @@ def test_transfer_leader_works_through_any_node(cluster: LocalCluster) -> None:
     assert run(any_node, "cluster", "transfer-leader", "nobody").returncode == 6
 
 
-def test_empty_node_joins_through_member_address(cluster: LocalCluster, tmp_path: Path) -> None:
+def test_empty_node_joins_through_member_address(cluster: LocalCluster) -> None:
     member = cluster.nodes["node-1"]
-    directory = tmp_path / "node-4"
+    directory = member.directory.with_name("node-4")  # The node outlives this test.
     directory.mkdir()
     api, raft = (f"127.0.0.1:{port}" for port in find_free_ports(2))
     config = member.read_config()
