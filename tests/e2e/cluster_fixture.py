@@ -17,7 +17,9 @@ from heroctl_core.state.extensions import Extension
 from tests.harness.polling import wait
 
 DEADLINE_S = 120.0
-ELECTION_MS = 300
+# This is the default. Beside other test workers, one fsync can take 0.4 s. With a shorter timeout,
+# the cluster would then fail the requests in progress because it seems to have lost its quorum.
+ELECTION_MS = 1000
 
 
 class ThreeNodes:

@@ -22,7 +22,7 @@ SILENCE_S = 5  # Heartbeats arrive every second, unless the machine is busy.
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
     """Run three nodes that mark a machine as lost after a few seconds."""
-    with ForkedCluster(tmp_path / "cluster", election_timeout_ms=300) as three:
+    with ForkedCluster(tmp_path / "cluster") as three:
         for node in three.nodes.values():
             config = node.read_config()
             config["limits"] = {"node_silence_s": SILENCE_S}
