@@ -43,7 +43,8 @@ def test_diverged_node_stops_and_recovers_from_its_log(
 
     assert isinstance(wait(fault), NodeFault)
     assert "jobs is" in str(plane.fault) and "differs from the majority's" in str(plane.fault)
-    assert any(record.levelname == "CRITICAL" for record in caplog.records)
+    # The node records the fault before it logs it.
+    assert wait(lambda: any(record.levelname == "CRITICAL" for record in caplog.records))
     assert [node.fault for name, node in three.nodes.items() if name != wrong] == [None, None]
     three.stop(wrong)
     three.start(wrong)
