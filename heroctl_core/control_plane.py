@@ -238,10 +238,8 @@ class ControlPlane(NodeCoordination):
             node._start()
             if alone:
                 wait_until_serving(node._runtime, node._keyring)
-            if socket or node_config.raft.peers:
-                node._serving.listen_on_socket(node_config)
-            if has_api_address:
-                node.serve()
+            has_socket = socket or bool(node_config.raft.peers)
+            node._serving.listen(node_config, on_socket=has_socket, on_network=has_api_address)
             if not alone:
                 wait_for_quorum(node._runtime, wait_s)
         except BaseException:
@@ -259,7 +257,7 @@ class ControlPlane(NodeCoordination):
             ConfigError: The address cannot be bound.
             Busy: Another process is using the address.
         """
-        self._serving.listen_on_network(self.config)
+        self._serving.listen(self.config, on_socket=False, on_network=True)
 
     @cached_property
     def snapshot(self) -> Snapshots:

@@ -25,40 +25,41 @@ class ApiListeners:
         self._node = node
         self._servers: dict[str, ApiServer] = {}
 
-    def listen_on_socket(self, config: Config) -> None:
-        """Start listening on the Unix socket.
+    def listen(self, config: Config, *, on_socket: bool, on_network: bool) -> None:
+        """Start serving on the Unix socket, on `api.listen` or on both, unless already serving.
+
+        Both are bound before either serves. A client that gets a response from one is therefore
+        never refused by the other.
 
         Raises:
-            Busy: Another node is listening on the socket.
+            Busy: Another process is using the socket or the address.
+            ConfigError: The address cannot be bound.
             FileFault: The socket cannot be created.
         """
+        is_wanted = {"socket": on_socket, "network": on_network}
+        new_servers = {
+            name: self._create_server(name, config)
+            for name in is_wanted
+            if is_wanted[name] and name not in self._servers
+        }
+        # Register them first: they must be closed even if one cannot listen.
+        self._servers |= new_servers
+        for server in new_servers.values():
+            server.bind()
+        for server in new_servers.values():
+            server.start()
+
+    def _create_server(self, name: str, config: Config) -> ApiServer:
         from ..server.http.api_server import ApiServer  # Import asyncio only when needed.
 
-        path = config.socket_path()
-        self._start_listener("socket", ApiServer(self._node, socket_path=path, limit=config.limits))
-
-    def listen_on_network(self, config: Config) -> None:
-        """Start listening on `api.listen`, unless already listening.
-
-        Raises:
-            ConfigError: The address cannot be bound.
-            Busy: Another process is using the address.
-        """
-        from ..server.http.api_server import ApiServer
-
-        if "network" not in self._servers:
-            server = ApiServer(
-                self._node,
-                listen=config.api.listen,
-                limit=config.limits,
-                metrics_require_token=config.api.metrics_require_token,
-            )
-            self._start_listener("network", server)
-
-    def _start_listener(self, name: str, server: ApiServer) -> None:
-        # Register it first: it must be closed even if it cannot listen.
-        self._servers[name] = server
-        server.start()
+        if name == "socket":
+            return ApiServer(self._node, socket_path=config.socket_path(), limit=config.limits)
+        return ApiServer(
+            self._node,
+            listen=config.api.listen,
+            limit=config.limits,
+            metrics_require_token=config.api.metrics_require_token,
+        )
 
     def apply_limits(self, limit: Limits) -> None:
         """Apply new limits to subsequent requests."""

@@ -63,6 +63,16 @@ class ApiServer:
         self._thread = threading.Thread(target=self._run_loop, name="api", daemon=True)
         self._connections: ApiConnectionManager | None = None
         self._listeners: list[asyncio.Server] = []
+        self._sockets: list[socket.socket] = []
+
+    def bind(self) -> None:
+        """Open the sockets, unless they are open. Connections wait in the backlog until `start`.
+
+        Raises:
+            ConfigError: The address cannot be bound.
+            Busy: Another process is already listening on the address.
+        """
+        self._sockets = self._sockets or self._open_sockets()
 
     def start(self) -> None:
         """Open the listeners and start serving requests.
@@ -72,13 +82,12 @@ class ApiServer:
             Busy: Another process is already listening on the address.
             UsageError: gevent has patched threading, and another event loop is running.
         """
-        sockets = self._open_sockets()
+        self.bind()
         self._thread.start()
         if error := self._loop_started.exception():
-            for listener in sockets:
-                listener.close()
+            self._close_sockets()
             raise error
-        asyncio.run_coroutine_threadsafe(self._start_listeners(sockets), self._loop).result()
+        asyncio.run_coroutine_threadsafe(self._start_listeners(), self._loop).result()
 
     def _run_loop(self) -> None:
         # Under gevent, all threads share one system thread, which can run only one event loop.
@@ -107,7 +116,8 @@ class ApiServer:
             asyncio.run_coroutine_threadsafe(self._shut_down(), self._loop).result()
             self._loop.call_soon_threadsafe(self._loop.stop)
             self._thread.join()
-            self._loop.close()
+        self._loop.close()
+        self._close_sockets()
         self._dispatcher.close()
         if self._socket_path is not None and self._inode is not None:
             local_socket.remove(self._socket_path, self._inode)
@@ -134,10 +144,14 @@ class ApiServer:
             raise
         return sockets
 
-    async def _start_listeners(self, sockets: list[socket.socket]) -> None:
+    def _close_sockets(self) -> None:
+        for listener in self._sockets:
+            listener.close()
+
+    async def _start_listeners(self) -> None:
         connections = ApiConnectionManager(self._dispatcher.handle_request, self._limit)
         self._connections = connections
-        for listener in sockets:
+        for listener in self._sockets:
             is_local = listener.family == socket.AF_UNIX
             tls = None if is_local else create_reloading_tls_context(lambda: self._node.api_tls)
             handshake_timeout_s = None if tls is None else _HANDSHAKE_TIMEOUT_S
