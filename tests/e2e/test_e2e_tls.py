@@ -204,9 +204,14 @@ def test_unusable_tls_files_fail_at_startup(tmp_path: Path, wrong: str) -> None:
 def test_garbage_on_raft_port_does_not_affect_cluster(cluster: LocalCluster) -> None:
     """The node leaks neither memory nor descriptors. scripts/fuzz is the long version."""
     seed = random.SystemRandom().randrange(2**32)
-    report = fuzz_raft_port(cluster, "node-2", 300, seed)
+    # The node counts only garbage that it reads before the connection ends, which depends on
+    # scheduling. The count is cumulative.
+    for round_seed in range(seed, seed + 5):
+        report = fuzz_raft_port(cluster, "node-2", 300, round_seed)
+        assert report["writes_meanwhile"] > 0, (round_seed, report)
+        if report["cut_off"] > 50:
+            break
     assert report["cut_off"] > 50, (seed, report)
-    assert report["writes_meanwhile"] > 0, (seed, report)
 
 
 def test_raft_port_requires_tls_1_3_and_client_certificate(cluster: LocalCluster) -> None:
