@@ -285,6 +285,9 @@ class Planned(Service):
         return self._list_runs()
 
     def _list_runs(self) -> list[RunProgress]:
+        # A snapshot is recorded before its run is done. Reading in the opposite order ensures that
+        # a run which finishes between the two reads is not reported as done without its copies.
+        runs = self._backups.runs()
         archives_by_name = {archive.name: archive for archive in self._backups.archives()}
         status = self._replicator.status()
         return [
@@ -297,7 +300,7 @@ class Planned(Service):
             )
             if (archive := archives_by_name.get(run.archive or ""))
             else RunProgress(run, stalled=_find_why_run_is_stalled(run, None, status))
-            for run in self._backups.runs()
+            for run in runs
         ]
 
     def progress(self, name: str, *, actor: Actor = OPERATOR) -> RunProgress:

@@ -88,3 +88,21 @@ def test_only_the_uploading_node_reports_sent_bytes(node: BackedUp) -> None:
     assert shown["copies"]["far"]["sent_bytes"] == shown["size_bytes"] > 0
     [elsewhere] = build_planner(node).runs()
     assert elsewhere.to_json()["copies"]["far"]["sent_bytes"] is None
+
+
+def test_run_that_finishes_during_a_read_is_never_done_without_copies(
+    node: BackedUp, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    planner, read_archives = build_planner(node), node.backups.archives
+    name = planner.request_run().run.name
+
+    def read_and_finish_run():
+        monkeypatch.setattr(node.backups, "archives", read_archives)
+        archives = read_archives()
+        assert node.planner.run_due() is not None
+        return archives
+
+    monkeypatch.setattr(node.backups, "archives", read_and_finish_run)
+    assert planner.progress(name).run.state == "requested"
+    done = planner.progress(name)
+    assert done.run.state == "done" and done.copies.keys() == {"local@memory", "near", "far"}
