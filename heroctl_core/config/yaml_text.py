@@ -181,7 +181,8 @@ def _build_string_event(text: str) -> yaml.ScalarEvent:
     style = "|" if "\n" in text.strip("\n") else '"' if find_stray_character(text) else None
     event = yaml.ScalarEvent(None, None, (True, False), text, style=style)
     can_be_unquoted = _resolve_scalar_type(event) == "str" and not _EXPONENT.fullmatch(text)
-    event.implicit = (can_be_unquoted, True)
+    # At the start of a document, these would be taken for JSON with a comment.
+    event.implicit = (can_be_unquoted and not text.startswith(("//", "/*")), True)
     return event
 
 

@@ -6,7 +6,7 @@ import json
 from pathlib import Path
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from heroctl_core.base.text import decode
@@ -85,6 +85,8 @@ def test_multiline_text_is_dumped_as_a_block() -> None:
 
 
 @given(st.dictionaries(st.text(), JSON | st.lists(st.text(" \n\t#:-a\u0085")), max_size=4))
+@example({"//": []})
+@example({"/*": []})
 def test_dumped_document_round_trips(value: dict[str, object]) -> None:
     read = list(parse_values(dump(value), name="f"))
     assert read == [value]
