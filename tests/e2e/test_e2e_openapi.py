@@ -56,7 +56,7 @@ REFERENCES = {
 NOT_SEEDED = {
     *("GET /v1/extensions/{name}", "POST /v1/extensions/{name}", "POST /v1/alerts/acknowledge"),
     *("GET /v1/backup/runs/{name}", "DELETE /v1/backup/archives/{name}"),
-    "POST /v1/backup/restore/{name}",
+    *("POST /v1/backup/restore/{name}", "GET /v1/backup/export"),
 }
 
 
