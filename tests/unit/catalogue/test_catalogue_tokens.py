@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import re
 from hashlib import sha256
 from typing import Any
@@ -36,10 +37,13 @@ def test_token_authenticates_with_its_current_policies(catalogue: Catalogue) -> 
 def test_token_secret_is_not_stored(catalogue: Catalogue, replicator: InMemoryReplicator) -> None:
     created = catalogue.acl.put_token("bot", [])
     assert created.text is not None
-    secret = created.text.rpartition("_")[2].encode()
+    encoded = created.text.split("_", 2)[2]  # The secret itself can contain underscores.
+    secret = base64.urlsafe_b64decode(encoded + "=")
+    assert format_token(created.accessor, secret) == created.text
     row = replicator.machine.get("acl", f"token/{created.accessor}")
     assert row is not None
     assert secret not in row
+    assert encoded.encode() not in row
 
 
 def test_rejection_names_the_token_instead_of_its_accessor(catalogue: Catalogue) -> None:
