@@ -11,9 +11,15 @@ import botocore.session
 import pytest
 from hypothesis import HealthCheck, settings
 
-# A busy machine is no defect of the code: no example may fail because it took long.
-settings.register_profile("patient", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+# A busy machine is no defect of the code: no example may fail because it took long. The seed is
+# fixed, so that a run judges the change under test. The "explore" profile looks for new faults.
+settings.register_profile(
+    "patient", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=True
+)
 settings.register_profile("few", settings.get_profile("patient"), max_examples=15)
+settings.register_profile(
+    "explore", settings.get_profile("patient"), derandomize=False, max_examples=2000
+)
 settings.load_profile("patient")
 
 # A shell lets what it starts in the background ignore Ctrl-C, and so would the programs that tests

@@ -242,7 +242,7 @@ def test_every_kind_has_an_example_that_applies(kind: int, directory: Path) -> N
     assert isinstance(check_refused_or_harmless(command, directory), Applied)
 
 
-@settings(derandomize=True, max_examples=3 * settings().max_examples)
+@settings(max_examples=3 * settings().max_examples)
 @given(case=hostile_commands())
 def test_command_is_refused_or_harmless(
     directory: Path, case: tuple[str, Callable[[], c.Command]]
