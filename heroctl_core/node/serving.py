@@ -5,6 +5,7 @@ Both `heroctl server` and a member embedded in another service use this module.
 
 from __future__ import annotations
 
+from contextlib import ExitStack
 from typing import TYPE_CHECKING
 
 from ..config.model import Config, Limits
@@ -29,7 +30,7 @@ class ApiListeners:
         """Start serving on the Unix socket, on `api.listen` or on both, unless already serving.
 
         Both are bound before either serves. A client that gets a response from one is therefore
-        never refused by the other.
+        never refused by the other. After an error, the call can be repeated.
 
         Raises:
             Busy: Another process is using the socket or the address.
@@ -42,12 +43,15 @@ class ApiListeners:
             for name in is_wanted
             if is_wanted[name] and name not in self._servers
         }
-        # Register them first: they must be closed even if one cannot listen.
+        with ExitStack() as rollback:
+            for server in new_servers.values():
+                rollback.callback(server.close)
+            for server in new_servers.values():
+                server.bind()
+            for server in new_servers.values():
+                server.start()
+            rollback.pop_all()
         self._servers |= new_servers
-        for server in new_servers.values():
-            server.bind()
-        for server in new_servers.values():
-            server.start()
 
     def _create_server(self, name: str, config: Config) -> ApiServer:
         from ..server.http.api_server import ApiServer  # Import asyncio only when needed.

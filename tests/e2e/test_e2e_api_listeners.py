@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -48,3 +49,14 @@ def test_busy_api_address_leaves_no_socket(tmp_path: Path) -> None:
         ControlPlane.open(config, socket=True, bootstrap=True)
     assert not config.socket_path().exists()
     ControlPlane.open(config, socket=True).close()
+
+
+def test_serve_can_be_repeated_after_a_busy_address(tmp_path: Path) -> None:
+    config, address = build_config(tmp_path)
+    with ControlPlane.open(replace(config, api=Api()), bootstrap=True) as node:
+        node.config = config  # Keep the test off the default port.
+        with socket.create_server(address), pytest.raises(Busy):
+            node.serve()
+        node.serve()
+        with socket.socket() as connection:
+            assert connection.connect_ex(address) == 0
