@@ -42,8 +42,9 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
         made = heroctl("acl", "token", "put", "-f", directory / "token.yaml", "-o", "json", **at)
         (directory / "weak").write_text(json.loads(made.stdout)[0]["token"])
         (directory / "weak").chmod(0o600)
-        archive = (directory / "snap").read_bytes()
-        (directory / "damaged").write_bytes(archive[:-5000] + b"x" + archive[-4999:])
+        archive = bytearray((directory / "snap").read_bytes())
+        archive[-5000] ^= 1
+        (directory / "damaged").write_bytes(archive)
         yield three
 
 

@@ -14,6 +14,7 @@ import pytest
 
 from heroctl_cli.cluster.local_cluster import find_free_ports
 from heroctl_core import ControlPlane, generate_key_file, restore
+from heroctl_core.backup import scheduling
 from heroctl_core.config.load import load
 from heroctl_core.config.model import Config
 from heroctl_core.errors import Busy, ConfigError, RecoveryError, UsageError
@@ -38,6 +39,8 @@ def test_two_disks_lost_in_turn_leave_three_voters(
     tmp_path: Path, key_file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Timing, "missing_s", 1.0)
+    # Each lost disk can hold the newest snapshot, and repeated attempts back off for minutes.
+    monkeypatch.setattr(scheduling, "retry_after_ms", lambda *_: 1000)
     (tmp_path / "backups").mkdir()
     peers = [f"127.0.0.1:{port}" for port in find_free_ports(3)]
     with ExitStack() as stack:

@@ -18,6 +18,7 @@ def test_mistake_is_undone_and_lost_machine_is_rebuilt(tmp_path: Path) -> None:
     blocks = {
         "backup": {
             "enabled": True,
+            "schedule": "0 0 29 2 *",  # No daily run starts in the middle of the test.
             "storage": {"type": "local", "name": "near", "path": str(near)},
             "continuous": {"every_s": 10},
         }

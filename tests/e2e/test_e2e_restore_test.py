@@ -41,6 +41,7 @@ def clusters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[LocalNo
         blocks: dict[str, dict[str, object]] = {
             "backup": {
                 "enabled": True,
+                "schedule": "0 0 29 2 *",  # No daily run starts in the middle of a test.
                 "storage": {"type": "local", "name": "far", "path": str(far)},
                 "test_restore": {"enabled": True, "target": "staging-cluster"},
             },

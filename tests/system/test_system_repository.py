@@ -53,8 +53,12 @@ class Backups:
         storage = to_json_tree(self.bucket.storage()) | {
             "secret_access_key": self.bucket.secret_access_key
         }
-        # The interval is long, so that only `backup flush` stores segments.
-        backup = {"enabled": True, "continuous": {"every_s": 600}, "storage": storage}
+        backup = {
+            "enabled": True,
+            "schedule": "0 0 29 2 *",  # No daily run starts in the middle of a test.
+            "continuous": {"every_s": 600},  # Only `backup flush` stores segments.
+            "storage": storage,
+        }
         cluster = ForkedCluster(directory, size=size, name=CLUSTER, blocks={"backup": backup})
         shutil.copy(self.key_file, cluster.key_file)
         return cluster

@@ -52,7 +52,7 @@ def production(tmp_path: Path) -> Iterator[Production]:
     (config := tmp_path / "server.yaml").write_text(
         f"cluster: {{name: prod}}\nnode: {{name: n1, data_dir: {tmp_path / 'data'}}}\n"
         f"raft: {{listen: '{raft}'}}\napi: {{listen: '{api}'}}\n"
-        f"backup: {{enabled: true, continuous: {{every_s: 600}}, "
+        f"backup: {{enabled: true, schedule: '0 0 29 2 *', continuous: {{every_s: 600}}, "
         f"encryption_key_file: {tmp_path / 'key'}, "
         f"storage: {{type: local, name: far, path: {far}}}}}"
     )

@@ -9,8 +9,18 @@ import pytest
 
 from heroctl_cli.console import web
 from heroctl_core import Client
+from heroctl_core.backup.retention import DAY_MS
+from heroctl_core.base.clock import SystemClock
 from tests.harness.console_browser import ConsoleBrowser
 from tests.harness.memory_node import ServedNode, serve
+
+
+@pytest.fixture(autouse=True)
+def _start_at_noon(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Shift the clock to noon UTC, because pages name days relative to today."""
+    real_time_ms = SystemClock.time_ms
+    offset_ms = DAY_MS // 2 - SystemClock().time_ms() % DAY_MS
+    monkeypatch.setattr(SystemClock, "time_ms", lambda self: real_time_ms(self) + offset_ms)
 
 
 @pytest.fixture
