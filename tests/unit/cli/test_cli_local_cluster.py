@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import LocalCluster, find_free_ports
+from heroctl_cli.cluster.local_cluster import _PORTS_PER_PROCESS, LocalCluster, find_free_ports
 from heroctl_core.errors import Busy, HeroctlError, NodeFault, NoLeader
 
 PRINT_PORTS = (
@@ -35,7 +35,8 @@ def test_ports_of_a_running_process_are_not_handed_out_again() -> None:
 
 def test_only_one_of_two_planned_clusters_gets_the_preferred_ports(tmp_path: Path) -> None:
     """The first cluster is not listening yet when the second one picks its ports."""
-    usual = find_free_ports(3)[1:]  # The first port may be the one that reserves the others.
+    # The first port of this process's range is already claimed, and the range wraps around.
+    usual = [port for port in find_free_ports(3) if port % _PORTS_PER_PROCESS][:2]
     first = LocalCluster(tmp_path / "first", size=1, ports=usual)
     plan = f"LocalCluster(Path('second'), size=1, ports={usual}).nodes['node-1'].api"
     program = f"from heroctl_cli.cluster.local_cluster import *; print({plan})"
