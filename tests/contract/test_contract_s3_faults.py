@@ -216,6 +216,26 @@ def test_non_s3_response_raises_storage_unavailable(
         READS[read](storage)
 
 
+@pytest.mark.parametrize("status", [301, 302, 307])
+@pytest.mark.parametrize("read", READS)
+def test_redirect_without_a_region_is_not_followed(
+    proxy: S3Faults, storage: S3Storage, status: int, read: str
+) -> None:
+    proxy.plan_fault("", Fault(status=status), times=9999)
+    with pytest.raises(StorageUnavailable, match=f"far: .* redirect .*{status}"):
+        READS[read](storage)
+    assert len(proxy.requests) == 2  # The second request asks for the bucket's region.
+
+
+def test_deeply_nested_error_raises_storage_unavailable(
+    proxy: S3Faults, storage: S3Storage
+) -> None:
+    body = f"<Error>{5000 * '<a>'}{5000 * '</a>'}</Error>"
+    proxy.plan_fault("GET", Fault(status=403, body=body))
+    with pytest.raises(StorageUnavailable, match="invalid S3 response"):
+        list(storage.list())
+
+
 def test_store_without_versioning_lists_no_versions(proxy: S3Faults, storage: S3Storage) -> None:
     """R2, for example, does not implement the call."""
     proxy.plan_fault("GET .*versions", Fault(status=501, code="NotImplemented"))

@@ -287,7 +287,7 @@ class S3Storage:
         """Convert a malformed response into StorageUnavailable for this destination alone."""
         try:
             yield
-        # An endless redirect causes the RecursionError.
+        # Deeply nested XML causes the RecursionError.
         except (KeyError, ValueError, RecursionError) as error:
             text = f"{self.name}: the server sent an invalid S3 response: {error!r:.200}"
             raise StorageUnavailable(text, hint="check endpoint_url and the proxy") from error

@@ -52,6 +52,7 @@ from .s3_errors import (
 
 CONNECT_S: Final = 10
 _CREDENTIAL_RELOAD_S: Final = 60
+_REDIRECT_STATUSES: Final = (301, 302, 307)
 _NO_CREDENTIALS: Final = (
     boto.NoCredentialsError,
     boto.PartialCredentialsError,
@@ -217,7 +218,23 @@ class S3Client:
                 f"{config.name}: {error}", hint="check this destination's settings in server.yaml"
             ) from error
         client.meta.events.register_last("request-created.s3", _mark_body_signed)
+        client.meta.events.register_first("needs-retry.s3.HeadBucket", self._reject_redirect_loop)
         return client
+
+    def _reject_redirect_loop(self, response: Any, **_: object) -> None:
+        """Raise StorageUnavailable if a HeadBucket request is redirected without a region.
+
+        botocore reacts to such a redirect with another HeadBucket request to find the region, and
+        would repeat that until it reached the recursion limit.
+        """
+        if response is None:
+            return
+        status, headers = response[0].status_code, response[0].headers
+        if status in _REDIRECT_STATUSES and "x-amz-bucket-region" not in headers:
+            raise StorageUnavailable(
+                f"{self._config.name}: the server sent a redirect ({status}) that names no region",
+                hint="check endpoint_url and the proxy",
+            )
 
     def _check_ca_file_is_loadable(self) -> None:
         """Raise StorageDenied for a bad `ca_file`, which boto3 would report as no response."""
