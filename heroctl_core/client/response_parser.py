@@ -48,6 +48,10 @@ class ResponseParser:
             return
         try:
             self._parser.feed_data(data)
+        except httptools.HttpParserCallbackError as error:
+            # No input makes a callback fail, so a signal handler raised this, for example on
+            # Ctrl-C. The caller would retry after a MalformedResponse and lose the signal.
+            raise (error.__context__ or error) from None
         except httptools.HttpParserError as error:
             raise MalformedResponse(f"the response is not valid HTTP: {error}") from error
 

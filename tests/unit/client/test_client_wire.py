@@ -118,3 +118,18 @@ def test_bad_gateway_is_a_lost_response() -> None:
     """The request may or may not have reached the node."""
     with pytest.raises(ResponseLost, match="502"):
         parse_response(ResponseHead(502, {}), b"<html>Bad Gateway", "/v1/jobs")
+
+
+@pytest.mark.parametrize("error", [KeyboardInterrupt, SystemExit])
+@pytest.mark.parametrize("callback", ["on_header", "on_headers_complete", "on_body"])
+def test_interrupt_during_parsing_reaches_the_caller(
+    monkeypatch: pytest.MonkeyPatch, callback: str, error: type[BaseException]
+) -> None:
+    """A signal handler can raise inside any callback. A retry would swallow Ctrl-C."""
+
+    def interrupt(*_: object) -> None:
+        raise error
+
+    monkeypatch.setattr(ResponseParser, callback, interrupt)
+    with pytest.raises(error):
+        ResponseParser().feed(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}")
