@@ -32,6 +32,7 @@ from .backup_records import (
     parse_run,
     to_json,
 )
+from .damage import Damage, parse_damage
 from .reads import StateReader
 from .writes import CommandWriter
 
@@ -49,6 +50,7 @@ ORIGIN: Final = "origin"  # The restore that started `epoch`: `forced`, or the `
 REPLACES: Final = "replaces"  # The abandoned timelines; see backup/timeline_monitor.py.
 CONFLICT: Final = "conflict"  # Exists while `restore --latest` would not select this cluster.
 PROBLEM_PREFIX: Final = "trouble/"  # Per destination: a problem with its change segments.
+DAMAGE_PREFIX: Final = "damage/"  # Per destination: see damage.py.
 KEY_PREFIX: Final = "key/"  # Per backup key id: an operator has confirmed having a copy of the key.
 ALERT_PREFIX: Final = "alert/"  # Acknowledgements of alerts.
 TEST_HOST_RECORD: Final = "drill"  # The member that is hosting a restore test for another cluster.
@@ -106,6 +108,11 @@ class Backups(Service):
         """Return when a restore test last passed, in Unix milliseconds, or 0 if none has."""
         tests = self.restore_tests()
         return next((test.ended_ms for test in tests if test.verdict is Verdict.PASSED), 0)
+
+    def damage(self) -> dict[str, Damage]:
+        """Return what is known to be damaged or lost, for each destination that has findings."""
+        records = self._load_backup_records(DAMAGE_PREFIX, parse_damage).items()
+        return {name.removeprefix(DAMAGE_PREFIX): damage for name, damage in records}
 
     def acknowledgements(self) -> list[Acknowledgement]:
         """Return the acknowledgements of all alerts, including resolved ones."""
@@ -244,6 +251,21 @@ class Backups(Service):
                     raise
             else:
                 return
+
+
+def change_damage(backups: Backups, destination: str, change: Callable[[Damage], Damage]) -> None:
+    """Update the findings at a destination and wait for a quorum, unless nothing changes.
+
+    `change` receives the current findings and returns the new ones. It may be called several times.
+    """
+
+    def change_record(stored: Mapping[str, Any] | None) -> Damage | None:
+        damage = change(Damage() if stored is None else parse_damage(stored))
+        return damage if damage.findings else None
+
+    known = backups.damage().get(destination, Damage())
+    if change(known) != known:
+        backups.change(DAMAGE_PREFIX + destination, change_record)
 
 
 def _get_created_revision(row: tuple[str, dict[str, Any]]) -> int:

@@ -1,0 +1,104 @@
+"""The replicated record of what is provably damaged or lost at a destination. No I/O.
+
+An object that could not be read is not damaged, so it never appears here. The progress of uploads
+is recorded elsewhere: in `Copy` for snapshots, and in `UploadedChanges` for change segments.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, replace
+from typing import Any, Final, Literal
+
+from ..values.value import build_dataclass
+
+# With the longest object names, this many findings and two merged ones fit in a backup record.
+FINDINGS_MAX: Final = 20
+
+Finder = Literal["verification", "restore test", "listing"]
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """An object, or a range of objects, that a destination cannot restore.
+
+    Attributes:
+        kind: Whether it concerns snapshots or change segments.
+        name: The object. If None, no object of this kind in the range can be relied on.
+        generation: The generation of the cluster that wrote the object.
+        after: The revision that precedes the range. For one snapshot, this is `revision - 1`.
+        revision: The last revision of the range.
+        found_ms: When it was first found, in Unix milliseconds.
+        found_by: What found it.
+        is_missing: Whether the object has disappeared. Otherwise its content is wrong.
+        lost_until: None while a repair may be possible. Otherwise no intact copy exists, and the
+            revisions above `after` and below this one are lost for good.
+    """
+
+    kind: Literal["snapshot", "segment"]
+    name: str | None
+    generation: int
+    after: int
+    revision: int
+    found_ms: int
+    found_by: Finder
+    is_missing: bool = False
+    lost_until: int | None = None
+
+    def includes(self, other: Finding) -> bool:
+        """Return whether this finding already says that `other` cannot be restored."""
+        if self.name is not None:
+            return self.name == other.name
+        is_same_kind = (self.kind, self.generation) == (other.kind, other.generation)
+        return is_same_kind and self.after <= other.after and other.revision <= self.revision
+
+
+@dataclass(frozen=True, slots=True)
+class Damage:
+    """The findings at one destination, in order of generation and revision."""
+
+    findings: tuple[Finding, ...] = ()
+
+    def add(self, found: Iterable[Finding]) -> Damage:
+        """Return the record with new findings. One that is already known stays as it is.
+
+        Beyond FINDINGS_MAX, the oldest findings are merged into ranges, so none is forgotten.
+        """
+        findings = list(self.findings)
+        for finding in found:
+            if not any(known.includes(finding) for known in self.findings):
+                findings.append(finding)
+        findings.sort(key=lambda finding: (finding.generation, finding.revision))
+        oldest, newest = findings[:-FINDINGS_MAX], findings[-FINDINGS_MAX:]
+        kinds = dict.fromkeys(finding.kind for finding in oldest)
+        merged = (_merge([old for old in oldest if old.kind == kind]) for kind in kinds)
+        return Damage((*merged, *newest))
+
+    def remove(self, is_over: Callable[[Finding], bool]) -> Damage:
+        """Return the record without the findings that were repaired, disproved or have expired."""
+        return Damage(tuple(finding for finding in self.findings if not is_over(finding)))
+
+    def mark_lost(self, lost: Finding, until: int) -> Damage:
+        """Return the record with `lost` marked as beyond repair. See `Finding.lost_until`."""
+        marked = replace(lost, lost_until=until)
+        return Damage(tuple(marked if finding == lost else finding for finding in self.findings))
+
+
+def _merge(findings: list[Finding]) -> Finding:
+    """Return one finding whose range includes all of `findings`, which are of one kind."""
+    if len(findings) == 1:
+        return findings[0]
+    lost_until = [finding.lost_until for finding in findings if finding.lost_until is not None]
+    return replace(
+        findings[-1],
+        name=None,
+        after=min(finding.after for finding in findings),
+        revision=max(finding.revision for finding in findings),
+        found_ms=max(finding.found_ms for finding in findings),
+        lost_until=max(lost_until) if len(lost_until) == len(findings) else None,
+    )
+
+
+def parse_damage(record: Mapping[str, Any]) -> Damage:
+    """Parse a stored damage record. Raise KeyError, TypeError or ValueError if it is malformed."""
+    return Damage(tuple(build_dataclass(Finding, finding) for finding in record["findings"]))
