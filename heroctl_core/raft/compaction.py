@@ -2,14 +2,16 @@
 
 Background threads write and decode snapshots (see `DumpStore` in raft/dumps/install.py). This
 module handles the results on the event loop. The log refers to a snapshot only after it is durable
-and verified.
+and verified. A snapshot also replaces a part of the log that was damaged on disk.
 """
 
 from __future__ import annotations
 
+import logging
 from typing import TYPE_CHECKING, Final
 
 from .. import limits
+from ..errors import LogFull
 from . import guard
 from .dumps.install import DumpStore, InstallableDump
 from .members.membership import ConfigurationLog
@@ -25,6 +27,8 @@ DUMP_AFTER_APPLYING_S: Final = 1  # A restart repeats this work while callers wa
 _APPLY_TO_DUMP_RATIO: Final = 5
 _RETRY_S: Final = 60.0  # A failed snapshot has filled the disk, which the log needs too.
 
+_logger = logging.getLogger("heroctl.raft")
+
 
 class Compaction:
     """Takes and installs the Raft snapshots of one node. Use only from the engine thread."""
@@ -38,7 +42,7 @@ class Compaction:
         self._dump_started_s = self._dump_duration_s = 0.0
         self.failed_installs = 0
         self._failed_install = (0, "")  # Applied index at the time, and the reason.
-        self._retry_at_s = 0.0
+        self._retry_at_s = self._repair_at_s = 0.0
 
     @property
     def warnings(self) -> list[str]:
@@ -46,6 +50,8 @@ class Compaction:
         warnings, (applied, reason) = [], self._failed_install
         if (problem := self.dumps.write_error) is not None:
             warnings.append(f"the log cannot be compacted: {problem}")
+        if (damage := self._node.log.damage) is not None:
+            warnings.append(f"the log is damaged, so do not stop this node yet: {damage}")
         if reason and applied == self._node.core.applied_index:
             warnings.append(f"the leader's Raft snapshot cannot be loaded: {reason}")
         return warnings
@@ -73,10 +79,29 @@ class Compaction:
             self._failed_install = (node.core.applied_index, loaded.reason)
             node.receiver.reset()
         is_due = self._is_raft_snapshot_due()
+        if node.log.damage is not None and not self.dumps.is_writing:
+            if node.log.is_repairable:
+                self._repair_log()
+            else:
+                is_due = True
         if self.dumps.write_error is not None:
             is_due = node.clock.monotonic_s() >= self._retry_at_s
         if is_due and not self.dumps.is_writing:
             self.begin_dump()
+
+    def _repair_log(self) -> None:
+        """Rewrite a damaged log from memory, which may hold the only intact copy of the state."""
+        log, now_s = self._node.log, self._node.clock.monotonic_s()
+        if now_s < self._repair_at_s:
+            return
+        damage = log.damage
+        try:
+            log.repair()
+        except LogFull as error:
+            self._repair_at_s = now_s + _RETRY_S
+            _logger.critical("%s; it cannot be repaired yet: %s", damage, error)
+        else:
+            _logger.error("%s; the log was rewritten from memory, but check the disk", damage)
 
     def _is_raft_snapshot_due(self) -> bool:
         """Check whether the log since the last snapshot is large or slow to apply."""

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from .. import limits
+from ..errors import Damaged
 from .guard import Entry
 from .log.unloading import ReadPostponed, get_data_size
 from .members.membership import Configuration
@@ -108,6 +109,8 @@ class Replication:
                 if not follower.is_read_postponed:
                     _logger.warning("member %s cannot catch up for now: %s", member_id, error)
                 follower.is_read_postponed = True
+                return sent
+            except Damaged:  # Compaction repairs the log, and the follower then gets a snapshot.
                 return sent
             follower.is_read_postponed = False
             self._send_append_entries(member_id, log.entries[next_index - 1 - first], batch)

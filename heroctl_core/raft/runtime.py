@@ -40,7 +40,7 @@ from .generations.actions import GenerationActions
 from .generations.neighbours import RaftSettings
 from .generations.opening import transfer_leadership_and_drain
 from .interface import AdminOperation, Member, NodeHeartbeats, RaftStatus, Renewal, Waiter
-from .log.entry_log import DiskSpaceMonitor
+from .log.disk_space import DiskSpaceMonitor
 from .network.authentication import find_exposed_key_reason
 from .network.credentials import PeerCredentials
 from .network.dispatch import TransportDispatcher

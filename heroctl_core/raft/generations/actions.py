@@ -13,10 +13,11 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, Protocol
 
-from ...errors import WrongKey
+from ...errors import Damaged, WrongKey
 from ...version import __version__
 from ..datadir.directory import DataDirectory
 from ..datadir.header import parse_header
+from ..log.unloading import ReadPostponed
 from ..members import compatibility
 from ..members.membership import CERTIFICATE_PREFIX, EMPTY, Candidate
 from ..members.reachability import Reachability
@@ -402,7 +403,10 @@ class GenerationActions:
         header = self.directory.header
         assert header is not None
         known = 0 if yielded else parse_header(peer.header).known_index
-        summary = summarize_abandoned_commands(node.log.load(node.log.entries), known)
+        try:
+            summary = summarize_abandoned_commands(node.log.load(node.log.entries), known)
+        except (Damaged, ReadPostponed) as error:
+            summary = f"its commands cannot be listed: {error}"
         number, restore_id = peer.lineage[-1]
         self.directory.write_marker(
             "left",

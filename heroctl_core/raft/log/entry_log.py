@@ -9,27 +9,25 @@ from __future__ import annotations
 
 import errno
 import os
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, NoReturn, Self
 
 from ... import limits
-from ...base import files
-from ...errors import HeroctlError, LogFault, LogFull, NodeFault, UsageError
+from ...errors import Damaged, HeroctlError, LogFault, LogFull, NodeFault, UsageError
 from . import records, segments
 from .disk import Disk
-from .records import DumpRef
+from .records import DumpRef, LogCheckpoint
 from .replay import Entry, LogState
 from .scan import LogScan, scan_log
 from .segments import Segment, describe_lost_file
-from .unloading import EntryUnloader, load_entries
+from .unloading import EntryUnloader, has_unloaded_entry, load_entries
 
 __all__ = ["DumpRef", "Entry", "RaftLog"]
 
 SEGMENT_BYTES: Final = 16 * limits.MIB
 ZEROS_AHEAD: Final = 128 * limits.KIB
 _NO_SPACE: Final = (errno.ENOSPC, errno.EDQUOT)
-_CHECK_EVERY_S: Final = 1.0
-_NEEDED_BYTES: Final = SEGMENT_BYTES + limits.MIB  # The log grows by whole segments.
 
 
 class RaftLog(LogState):
@@ -163,13 +161,70 @@ class RaftLog(LogState):
     def unload_through(self, applied_index: int) -> None:
         """Free the data of durable entries up to `applied_index`; `load` reads it back.
 
-        Small entries, and those that were read when the log was opened, stay in memory.
+        Small entries, and those that were read when the log was opened, stay in memory. So do all
+        entries while the log is damaged.
         """
-        self._unloader.unload_through(applied_index)
+        if self.damage is None:
+            self._unloader.unload_through(applied_index)
 
     def load(self, entries: list[Entry]) -> list[Entry]:
-        """Return a slice of `self.entries` with the data that `unload_through` has freed."""
-        return load_entries(self._directory, entries)
+        """Return a slice of `self.entries` with the data that `unload_through` has freed.
+
+        Raises:
+            Damaged: The data cannot be read back. Until `repair` succeeds, the disk is not read
+                again, because each attempt on a bad sector can take seconds.
+        """
+        if self.damage is not None and has_unloaded_entry(entries):
+            raise Damaged(self.damage)
+        try:
+            return load_entries(self._directory, entries)
+        except Damaged as error:
+            self.damage = error.message
+            raise
+
+    @property
+    def is_repairable(self) -> bool:
+        """Whether the Raft snapshot and the entries in memory together hold the whole log."""
+        if self.dump is None:
+            return False
+        return not has_unloaded_entry(self.entries[self.dump.index - self.first_index + 1 :])
+
+    def repair(self) -> None:
+        """Durably replace all segments with one that starts at the Raft snapshot.
+
+        The new segment skips a number. From the moment it has its name, opening the log therefore
+        ignores the old segments, as it does those whose deletion a power failure has undone.
+        """
+        if self._failed is not None:
+            self._raise_stored_error()
+        assert self.dump is not None and self.is_repairable
+        self.check_open_segment_not_replaced()
+        commit = max(self.dump.index, min(self.commit_index, self.last_index))
+        base = records.make_initial_checkpoint(0, 0, self.dump)
+        content = []
+        for data, index, term in self.entries[self.dump.index - self.first_index + 1 :]:
+            content += (records.encode_entry_head(index, term, len(data)), data)
+        content.append(records.encode_commit(commit))
+        old = self.segment_paths
+        try:
+            self._switch_to_new_segment(
+                self._segments[-1].number + 2,
+                records.HEAD_BYTES + sum(map(len, content)),
+                base._replace(term=self.term, vote=self.vote),
+                content,
+            )
+        except OSError as error:
+            self._raise_write_error(error)
+        for path in old:
+            with suppress(OSError):  # Opening the log deletes what remains.
+                self._disk.unlink(path)
+        del self._segments[:-1]
+        self._pending.clear()
+        self._unloader.forget_from(0)
+        self._drop_entries_before(self.dump.index, self.dump)
+        self.synced_index = self._segments[-1].last_index = self.last_index
+        self._synced_checkpoint = self._build_checkpoint(commit)
+        self.damage = None
 
     def truncate_from(self, index: int) -> None:
         """Delete the log entries from `index` onward. The change is durable after `sync`.
@@ -341,17 +396,23 @@ class RaftLog(LogState):
             self._disk.write(self._fd, bytes(self._partial_write_end - self._end), self._end)
             self._sync_data()
         number = self._segments[-1].number + 1
+        self._switch_to_new_segment(number, frame_bytes, self._synced_checkpoint)
+
+    def _switch_to_new_segment(
+        self, number: int, frame_bytes: int, base: LogCheckpoint, content: list[bytes] | None = None
+    ) -> None:
         size = max(self._segment_bytes, segments.CHECKPOINT_BYTES_MAX + frame_bytes)
         frame = (self._frame_number + 1, self._frame_crc)
         path, end, crc = segments.create_segment(
-            self._disk, self._directory, self._log_id, number, size, frame, self._synced_checkpoint
+            self._disk, self._directory, self._log_id, number, size, frame, base, content
         )
         fd = self._disk.open(path)
         self._disk.close(self._fd)
         self._fd, self._file_bytes, self._opened = fd, size, os.fstat(fd)
         self._end = self._zeroed = self._partial_write_end = end
-        self._segments.append(Segment(number, path, self._synced_checkpoint.last_index))
-        self._frame_number, self._frame_crc = frame[0], crc
+        self._segments.append(Segment(number, path, base.last_index))
+        self._frame_number += 1 if content is None else 2
+        self._frame_crc = crc
 
     def _raise_write_error(self, error: OSError) -> NoReturn:
         if error.errno not in _NO_SPACE:
@@ -405,29 +466,3 @@ def _repair_after_crash(disk: Disk, directory: Path, scan: LogScan, fd: int) -> 
     for path in scan.leftovers:
         disk.unlink(path)
     disk.sync_directory(directory)
-
-
-class DiskSpaceMonitor:
-    """Watches for free disk space after the log has filled the disk.
-
-    Times are monotonic seconds. This class is not thread-safe.
-    """
-
-    def __init__(self, path: Path) -> None:
-        self._path = path
-        self._next_check_s = 0.0
-        self.shortage: LogFull | None = None  # The log's error, until space is available again.
-
-    def record_disk_full(self, error: LogFull, now_s: float) -> None:
-        """Record that the log ran out of disk space."""
-        self.shortage = error
-        self._next_check_s = now_s + _CHECK_EVERY_S
-
-    def has_space_again(self, now_s: float) -> bool:
-        """Check, at most once a second, whether a full disk has enough space again."""
-        if self.shortage is None or now_s < self._next_check_s:
-            return False
-        self._next_check_s = now_s + _CHECK_EVERY_S
-        with files.wrap_os_errors(self._path):
-            disk = os.statvfs(self._path)
-        return disk.f_bavail * disk.f_frsize >= _NEEDED_BYTES

@@ -113,7 +113,7 @@ class LogState:
 
     `entries[0]` is the anchor, a placeholder without data for everything up to its index. `entries`
     remains the same list object for the lifetime of the log. The data of an applied entry may be a
-    reference to the disk, which `RaftLog.load` resolves.
+    reference to the disk, which `RaftLog.load` resolves. `damage` says why that has failed.
     """
 
     def __init__(self, base: LogCheckpoint, entries: list[Entry]) -> None:
@@ -124,6 +124,7 @@ class LogState:
         lowest = base.anchor_index if base.dump is None else base.dump.index
         self.commit_index: int = max(lowest, min(base.commit_index, entries[-1][1]))
         self.synced_index: int = entries[-1][1]
+        self.damage: str | None = None
 
     @property
     def first_index(self) -> int:

@@ -96,18 +96,21 @@ def create_segment(
     size_bytes: int,
     frame: tuple[int, int],
     base: LogCheckpoint,
+    content: list[bytes] | None = None,
 ) -> tuple[Path, int, int]:
-    """Durably create a segment. Return (path, next frame's offset, first frame's CRC).
+    """Durably create a segment. Return (path, next frame's offset, last frame's CRC).
 
-    `frame` is (number of the first frame, CRC of the previous frame). If an OSError reports a full
-    disk, no segment was created.
+    `frame` is (number of the first frame, CRC of the previous frame). The records in `content`
+    become a second frame. If an OSError reports a full disk, no segment was created.
     """
     path = directory / make_segment_name(number)
     new = directory / (path.name + ".new")
-    first, crc = records.encode_frame(
-        *frame, [records.encode_checkpoint(base)], derive_crc_salt(log_id)
-    )
+    salt = derive_crc_salt(log_id)
+    first, crc = records.encode_frame(*frame, [records.encode_checkpoint(base)], salt)
     data = encode_preamble(log_id, number, size_bytes) + first
+    if content is not None:
+        second, crc = records.encode_frame(frame[0] + 1, crc, content, salt)
+        data += second
     try:
         fd = disk.create(new, size_bytes)
         try:

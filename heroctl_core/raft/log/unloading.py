@@ -20,7 +20,6 @@ from pathlib import Path
 from typing import Final
 
 from ...base.file_limit import EXHAUSTED
-from ...errors import NodeFault
 from . import segments
 from .replay import Entry
 
@@ -71,6 +70,11 @@ class EntryUnloader:
                 self._entries[position] = (reference, index, term)
 
 
+def has_unloaded_entry(entries: list[Entry]) -> bool:
+    """Return whether the data of any of `entries` is only on disk."""
+    return any(data[0] == _REFERENCE_KIND for data, _, _ in entries)
+
+
 def get_data_size(data: bytes) -> int:
     """Return the size in bytes of an entry's data, whether or not it is in memory."""
     return _REFERENCE.unpack(data)[3] if data[0] == _REFERENCE_KIND else len(data)
@@ -82,8 +86,7 @@ def load_entries(directory: Path, entries: list[Entry]) -> list[Entry]:
     Raises:
         FileLost: A segment file is missing.
         ReadPostponed: The process cannot open a file at the moment.
-        NodeFault: A segment file cannot be read.
-        Damaged: The data on disk has changed.
+        Damaged: The data on disk has changed, or the disk cannot read it.
     """
     references = [_REFERENCE.unpack(data) for data, _, _ in entries if data[0] == _REFERENCE_KIND]
     if not references:
@@ -120,7 +123,4 @@ def _read_range(path: Path, offset: int, size_bytes: int) -> bytes:
     except OSError as error:
         if error.errno in EXHAUSTED:
             raise ReadPostponed(error.errno, error.strerror, str(path)) from error
-        raise NodeFault(
-            f"{path} could not be read: {error.strerror or error}",
-            hint="check the kernel log, then start the node",
-        ) from error
+        raise segments.make_damaged_error(path, offset, error.strerror or str(error)) from error

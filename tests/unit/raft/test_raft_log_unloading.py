@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import os
 import random
 import resource
 from contextlib import closing
@@ -15,6 +17,7 @@ from heroctl_core.raft.guard import AppendEntries, find_format_error
 from heroctl_core.raft.log.entry_log import DumpRef, Entry, RaftLog
 from heroctl_core.raft.log.replay import ANCHOR_DATA
 from heroctl_core.raft.log.unloading import MIN_UNLOADED_BYTES
+from tests.harness.crash_disk import CrashDisk, PowerCut
 from tests.harness.raft_bench import RaftBench, members
 
 
@@ -145,3 +148,84 @@ def test_deleted_segment_is_reported(tmp_path: Path) -> None:
     log.segment_paths[0].unlink()
     with pytest.raises(FileLost):
         log.load(log.entries)
+
+
+def damage_first_segment(log: RaftLog, marker: bytes) -> None:
+    with log.segment_paths[0].open("r+b") as file:
+        file.seek(file.read().index(marker))
+        file.write(b"?")
+
+
+def start_leader_with_lagging_follower(bench: RaftBench, log: RaftLog):
+    bench.start("a", members("abc"), log)
+    bench.start("b", members("abc"))
+    follower = bench.start("c", members("abc"))
+    leader = bench.elect("a")
+    for number in range(40):
+        bench.write("a", number)
+    bench.run(0.03, cut="c")
+    return leader, follower
+
+
+@pytest.mark.parametrize("fault", ["changed byte", "bad sector"])
+def test_leader_replaces_a_damaged_entry_with_a_raft_snapshot(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, fault: str
+) -> None:
+    def fail_to_read(*_):
+        raise OSError(errno.EIO, os.strerror(errno.EIO))
+
+    bench = RaftBench()
+    with closing(RaftLog.create(tmp_path)) as log:
+        leader, follower = start_leader_with_lagging_follower(bench, log)
+        damage_first_segment(log, b"job-20")
+        if fault == "bad sector":
+            monkeypatch.setattr(os, "pread", fail_to_read)
+        bench.write("a", 40)
+        bench.run(3)
+        monkeypatch.undo()
+        bench.write("a", 41)
+        bench.run(0.5)
+        assert (leader.leading, leader.warnings, follower.machine.revision) == (True, [], 42)
+        assert follower.machine.fingerprints() == leader.machine.fingerprints()
+        assert caplog.text.count("the log was rewritten from memory") == 1
+        expected = log.load(log.entries), log.term, log.vote, log.dump
+    with closing(RaftLog.open(tmp_path)) as log:
+        assert (log.entries, log.term, log.vote, log.dump) == expected
+
+
+def test_leader_keeps_serving_while_the_disk_is_too_full_for_a_repair(tmp_path: Path) -> None:
+    bench, disk = RaftBench(), CrashDisk()
+    with closing(RaftLog.create(tmp_path, segment_bytes=65536, disk=disk)) as log:
+        leader, follower = start_leader_with_lagging_follower(bench, log)
+        damage_first_segment(log, b"job-20")
+        disk.fail["create"] = OSError(errno.ENOSPC, "No space left on device")
+        bench.write("a", 40)
+        bench.run(3)
+        assert (leader.machine.revision, leader.leading) == (41, True)
+        assert "do not stop this node" in leader.warnings[0]
+        disk.fail.clear()
+        bench.run(61)
+        assert (leader.warnings, follower.machine.revision) == ([], 41)
+
+
+@pytest.mark.parametrize("operations", range(8))
+def test_power_cut_during_a_repair_loses_nothing(tmp_path: Path, operations: int) -> None:
+    disk, entries = CrashDisk(), [(b"\0" + b"x" * 3000, index, 2) for index in range(2, 12)]
+    log = RaftLog.create(tmp_path, segment_bytes=16384, disk=disk)
+    log.set_term(2, "b")
+    for entry in entries:
+        log.append(*entry)
+        log.sync()
+    log.unload_through(8)
+    log.compact(make_dump(7, 2), 1)
+    assert not log.is_repairable  # Entry 8 is neither in the snapshot nor in memory.
+    log.compact(make_dump(8, 2), 1)
+    disk.stop_at = len(disk.operations) + operations
+    with pytest.raises(PowerCut):
+        log.repair()
+        log.append(b"\0", 12, 2)
+        log.sync()
+    disk.power_cut(random.Random(operations))
+    with closing(RaftLog.open(tmp_path)) as log:
+        assert (log.entries[-3:], log.term, log.vote) == (entries[-3:], 2, "b")
+        assert log.dump == make_dump(8, 2)
