@@ -201,7 +201,7 @@ class RaftLog(LogState):
         self.check_open_segment_not_replaced()
         commit = max(self.dump.index, min(self.commit_index, self.last_index))
         base = records.make_initial_checkpoint(0, 0, self.dump)
-        content = []
+        content: list[bytes] = []
         for data, index, term in self.entries[self.dump.index - self.first_index + 1 :]:
             content += (records.encode_entry_head(index, term, len(data)), data)
         content.append(records.encode_commit(commit))
