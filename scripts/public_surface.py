@@ -183,11 +183,17 @@ def attributes(path: str, part: object) -> Iterator[Name]:
             yield Name(f"{path}.{name}", getattr(value, "__func__", value))
 
 
+def is_hidden_parameter(parameter: inspect.Parameter) -> bool:
+    """Return whether programs do not pass `parameter`, because it is implicit or private."""
+    is_private = parameter.kind is parameter.KEYWORD_ONLY and parameter.name.startswith("_")
+    return is_private or parameter.name in ("self", "cls")
+
+
 def arguments(function: Any) -> str:
     """Format a signature as `(name, spec, *, expect=)`, where `=` marks a default."""
     shown: list[str] = []
     for parameter in inspect.signature(function).parameters.values():
-        if parameter.name in ("self", "cls"):
+        if is_hidden_parameter(parameter):
             continue
         if parameter.kind is parameter.KEYWORD_ONLY and not any(s.startswith("*") for s in shown):
             shown.append("*")

@@ -13,7 +13,7 @@ from enum import EnumType
 from functools import cached_property
 from typing import Any, Final
 
-from public_surface import Name, names
+from public_surface import Name, is_hidden_parameter, names
 
 import heroctl_core
 from heroctl_core import errors
@@ -203,7 +203,7 @@ def fields(of: Any) -> str:
     if not written:  # It only inherits fields.
         return ""
     lines = source.splitlines()[written[0].lineno - 1 : written[-1].end_lineno]
-    if of.__module__ == "heroctl_core.config.model":
+    if "option(" in source:
         lines = [format_option(part) for part in written if "option(" in ast.unparse(part)]
     return f"\n```python\n{rewrite_annotation(textwrap.dedent(chr(10).join(lines)), of)}\n```\n"
 
@@ -244,7 +244,7 @@ def arguments(function: Any) -> Iterator[str]:
     has_star = False
     for parameter in inspect.signature(function).parameters.values():
         is_required = parameter.default is parameter.empty
-        if parameter.name in ("self", "cls") or (parameter.name in COMMON and not is_required):
+        if is_hidden_parameter(parameter) or (parameter.name in COMMON and not is_required):
             continue
         if parameter.kind is parameter.KEYWORD_ONLY and not has_star:
             has_star = True
