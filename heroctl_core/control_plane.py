@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from .backup.planned import Planned
     from .backup.save import SnapshotSaver as Saving
     from .backup.stored_archives import StoredBackups
-    from .base.periodic import PeriodicRunner, PeriodicTask
+    from .base.periodic import PeriodicRunner
     from .catalogue.watching.watch import Watch
     from .config.model import Config
     from .crypto.sealed import Keyring
@@ -59,7 +59,13 @@ class ControlPlane(NodeCoordination):
     """
 
     def __init__(
-        self, config: Config, *, alone: bool, bootstrap: bool, extensions: Sequence[Extension] = ()
+        self,
+        config: Config,
+        *,
+        alone: bool,
+        bootstrap: bool,
+        extensions: Sequence[Extension] = (),
+        _clock: Clock | None = None,
     ) -> None:
         """Build a node without starting it. Call `open` instead of this constructor.
 
@@ -80,6 +86,7 @@ class ControlPlane(NodeCoordination):
         from .node.keys import derive_proof_key, read_credentials, read_node_keys
         from .node.lifecycle import Lifecycle
         from .node.opening import build_raft_settings, validate_extensions
+        from .node.parts import NodeParts
         from .node.serving import ApiListeners
         from .raft.datadir.directory import DataDirectory
         from .raft.network.credentials import PeerCredentials
@@ -92,7 +99,7 @@ class ControlPlane(NodeCoordination):
         self._serving = ApiListeners(self)
         self._close_lock = threading.RLock()
         self._closing_thread: threading.Thread | None = None
-        clock = SystemClock()
+        clock = _clock or SystemClock()
         self._data_dir = DataDirectory.open(
             config.node.data_dir, node_name=config.node.name, cluster_name=config.cluster.name
         )
@@ -132,14 +139,17 @@ class ControlPlane(NodeCoordination):
         )
         self._node_backups = NodeBackups(
             config,
-            self._runtime,
-            self.backups,
-            lambda: self._snapshot_saver,
-            self._keyring,
-            self._keys,
-            self._data_dir,
-            clock,
-            self.lifecycle.advance_epoch,
+            replicator=self._runtime,
+            backups=self.backups,
+            snapshots=lambda: self._snapshot_saver,
+            keyring=self._keyring,
+            keys=self._keys,
+            data_dir=self._data_dir,
+            clock=clock,
+            advance=self.lifecycle.advance_epoch,
+        )
+        self._parts = NodeParts(
+            self._runtime, catalogue, self._node_backups, self._data_dir, self._credentials, clock
         )
         self._periodic_tasks = self._build_periodic_tasks()
         # Re-encrypting every secret is slow, so it must not share a thread with other periodic
@@ -152,7 +162,7 @@ class ControlPlane(NodeCoordination):
     def _start(self) -> None:
         self._runtime.start(self._keyring.get_stored_keyring)
         # Alerts are loaded only now, so that the node contacts its peers in the meantime.
-        self.alerts = attach_service(self._build_alerts(SystemClock()), self)
+        self.alerts = attach_service(self._build_alerts(), self)
         self._periodic_tasks.start()
         self._reseal_task.start()
         self.alerts.start()
@@ -177,6 +187,7 @@ class ControlPlane(NodeCoordination):
         bootstrap: bool = False,
         extensions: Sequence[Extension] = (),
         wait_s: float = 30.0,
+        _clock: Clock | None = None,
     ) -> Self:
         """Start a node from a configuration, or an embedded node in `data_dir`.
 
@@ -233,7 +244,9 @@ class ControlPlane(NodeCoordination):
 
         member = MemberArguments(listen, peers, name, advertise)
         node_config, has_api_address = resolve_config(config, data_dir, key_file, member, backup)
-        node = cls(node_config, alone=alone, bootstrap=bootstrap, extensions=extensions)
+        node = cls(
+            node_config, alone=alone, bootstrap=bootstrap, extensions=extensions, _clock=_clock
+        )
         try:
             node._start()
             if alone:
@@ -366,22 +379,9 @@ class ControlPlane(NodeCoordination):
     @cached_property
     def doctor(self) -> Doctor:
         """The service that diagnoses this node's backup setup."""
-        from .backup.rehearsal import refuse_in_rehearsal
         from .node.doctor import Doctor
 
-        key_ids = [wrapper.key_id for wrapper in self._keys.wrappers]
-        doctor = Doctor(
-            lambda: self.config,
-            self.backups,
-            key_ids,
-            SystemClock(),
-            lambda: self.planned.timetable().next_ms[0],
-            lambda: {n: d.problem for n, d in self.alerts.deliveries.items() if d.problem},
-            lambda: self._runtime.status().cluster_id,
-            lambda: [member.name for member in self._runtime.status().members],
-            lambda: refuse_in_rehearsal(self._runtime),
-        )
-        return attach_service(doctor, self)
+        return attach_service(Doctor(self, clock=self._parts.clock), self)
 
     # -- Watches, restore tests and status
 
@@ -443,51 +443,14 @@ class ControlPlane(NodeCoordination):
         Returns:
             The Raft, backup, TLS and alert status.
         """
-        from .base.file_limit import accept_failures
-        from .base.files import runs_in_systemd_unit
-        from .base.log_handler import count_dropped_lines, list_drop_warnings
-        from .kinds import EXTRA_SECTIONS
-        from .node.keys import get_tls_status
-        from .server.status import Status
-        from .state.rows import KINDS, LOCKS
+        from .node.status import gather_status
 
-        machine = self._runtime.machine
-        tables = {kind: kind for kind in KINDS}
-        tables |= {kind.collection: table for table, kind in EXTRA_SECTIONS.items() if kind.example}
-        tables[LOCKS] = LOCKS
-        tables |= {service.table: service.table for service in self.extensions.values()}
-        return Status(
-            cluster=self.config.cluster.name,
-            node=self.config.node.name,
-            raft=self._runtime.status(),
-            revision=machine.revision,
-            epoch=machine.epoch,
-            rows={kind: machine.count(table) for kind, table in tables.items()},
-            tls=get_tls_status(self._credentials),
-            exposed=self.acl.warnings(),
-            is_paused=machine.is_paused,
-            is_rehearsal=machine.is_rehearsal,
-            backup=(
-                *self._node_backups.find_config_warnings(),
-                *(self._shared_replica.list_warnings() if self.config.cluster.shared else ()),
-            ),
-            backup_failures=self._node_backups.failures,
-            backup_seconds=self._node_backups.phase_durations_s,
-            destinations=tuple(storage.name for storage in self.config.backup.storage),
-            outlook=self._node_backups.lag_summary,
-            recovery_point=self._node_backups.recovery_point,
-            tested_ms=self._node_backups.tested_ms,
-            has_unit=runs_in_systemd_unit(),
-            alerts=self.alerts.current,
-            channels=self.alerts.deliveries,
-            dropped_log_lines=count_dropped_lines(),
-            process_warnings=(
-                *list_drop_warnings(),
-                *accept_failures.list_warnings(),
-                *self._periodic_tasks.list_warnings(),
-                *self._reseal_task.list_warnings(),
-                *self.alerts.list_warnings(),
-            ),
+        return gather_status(
+            self._parts,
+            self.config,
+            self.alerts,
+            runners=(self._periodic_tasks, self._reseal_task),
+            shared_config=self._shared_replica if self.config.cluster.shared else None,
         )
 
     @property
@@ -538,7 +501,7 @@ class ControlPlane(NodeCoordination):
         self.__dict__.pop("stored", None)  # The next access rebuilds it with the new destinations.
         if have_channels_changed:
             self.alerts.close()
-            self.alerts = self._build_alerts(SystemClock())
+            self.alerts = self._build_alerts()
             self.alerts.start()
         self._periodic_tasks.close()
         try:
@@ -605,51 +568,20 @@ class ControlPlane(NodeCoordination):
         self.close()
 
     def _build_periodic_tasks(self) -> PeriodicRunner:
-        """Build the periodic tasks, with an interval short enough to detect a lost node in time."""
-        from .base.periodic import INTERVAL_S, PeriodicRunner, skip_while_paused
-        from .catalogue.maintenance import CatalogueMaintenance
-        from .node.self_metrics import NodeMetricsRecorder
+        from .node.periodic_tasks import build_periodic_tasks
 
-        silence_s = self.config.limits.node_silence_s
-        maintenance = CatalogueMaintenance(self._runtime, self._catalogue, silence_s)
-        expiry = (maintenance.expire_metrics, maintenance.expire_tokens)
-        leader_tasks = (maintenance.update_nodes, *expiry, self._node_backups.begin_restore_test)
-        pausable_tasks = skip_while_paused(lambda: self._runtime.machine.is_paused, *leader_tasks)
-        name, backup_lag = self.config.node.name, self._node_backups.get_lag_s
-        self_metrics = NodeMetricsRecorder(
-            name, self._data_dir.path, self._runtime, self.metrics, backup_lag
-        )
-        tasks: list[PeriodicTask] = [maintenance.record_metrics, self_metrics.record]
-        tasks += [self._catalogue.restores.abort_abandoned_restore, *pausable_tasks]
-        tasks += [
-            self._node_backups.refresh_cache,
-            self._node_backups.publish_config_digest,
-            self._clean_up_interrupted_restore_test,
-            self._close_watches_on_fault,
-        ]
-        if self._credentials is not None:
-            tasks.append(self._credentials.refresh)
-        return PeriodicRunner(*tasks, every_s=min(INTERVAL_S, silence_s / 4))
+        own_tasks = (self._clean_up_interrupted_restore_test, self._close_watches_on_fault)
+        return build_periodic_tasks(self._parts, self.config, own_tasks)
 
     def _close_watches_on_fault(self) -> None:
         """Close all watches if the node has stopped itself, so that watchers do not hang."""
         if self.fault is not None:
             self.watches.close(self.fault)
 
-    def _build_alerts(self, clock: Clock) -> Alerts:
+    def _build_alerts(self) -> Alerts:
         from .node.alerts import open_alerts
 
-        return open_alerts(
-            lambda: self.config,
-            self._runtime,
-            self.backups,
-            self.tasks,
-            self.jobs,
-            self._node_backups,
-            self._data_dir,
-            self._credentials,
-            clock,
-        )
+        return open_alerts(self._parts, lambda: self.config)
 
     def _get_or_create_keyring(self) -> Keyring:
         return self._keyring.get_or_create()

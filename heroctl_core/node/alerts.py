@@ -10,39 +10,23 @@ from ..alerts.acknowledgements import Acknowledgements
 from ..alerts.alerts import Alerts
 from ..alerts.message import NotificationChannel
 from ..alerts.observer import Observer
-from ..base.clock import Clock
 from ..base.formatting import shell_quote
 from ..base.secret_files import read_secret
 from ..base.text import from_base64
-from ..catalogue.backups import Backups
-from ..catalogue.resources.jobs import Jobs
-from ..catalogue.tasks import Tasks
 from ..config.model import AlertChannel, Config, Secret
 from ..errors import ChannelError, FileFault
-from ..raft.datadir.directory import DataDirectory
-from ..raft.interface import Replicator
-from ..raft.network.credentials import TlsCredentials
-from .backups import NodeBackups
+from .parts import NodeParts
 
 _KEY_PREFIX: Final = "whsec_"  # Other senders of signed webhooks issue their keys with this prefix.
 
 
-def open_alerts(
-    config: Callable[[], Config],
-    replicator: Replicator,
-    records: Backups,
-    tasks: Tasks,
-    jobs: Jobs,
-    node_backups: NodeBackups,
-    data_dir: DataDirectory,
-    credentials: TlsCredentials | None,
-    clock: Clock,
-) -> Alerts:
+def open_alerts(node: NodeParts, config: Callable[[], Config]) -> Alerts:
     """Build the alert service without starting it.
 
     The channels come from the current configuration. Other settings are read from `config` each
     time they are needed.
     """
+    data_dir, credentials, clock = node.data_dir, node.credentials, node.clock
 
     def get_created_ms() -> int | None:
         return None if data_dir.header is None else data_dir.header.created_ms
@@ -56,21 +40,21 @@ def open_alerts(
     observer = Observer(
         current.node.name,
         data_dir.path,
-        replicator,
+        node.runtime,
         get_created_ms,
         get_certificate_expiry_ms,
         lambda: config().backup,
-        records,
-        lambda: node_backups.uncopied_key,
+        node.catalogue.backups,
+        lambda: node.backups.uncopied_key,
         lambda: clock.monotonic_s() - started_s,
-        node_backups.get_lag_s,
-        tasks,
-        jobs.list_managed_statuses,
+        node.backups.get_lag_s,
+        node.catalogue.tasks,
+        node.catalogue.jobs.list_managed_statuses,
     )
     return Alerts(
-        replicator,
+        node.runtime,
         observer.gather_facts,
-        Acknowledgements(records, current.node.name),
+        Acknowledgements(node.catalogue.backups, current.node.name),
         [open_channel(entry) for entry in current.alerts],
         data_dir.path / "alerts",
         clock,

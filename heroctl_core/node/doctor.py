@@ -7,7 +7,9 @@ whether an operator has confirmed a copy of its key.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Any, Protocol
 
 from ..backup.destination_doctor import (
     Finding,
@@ -22,6 +24,7 @@ from ..backup.destination_doctor import (
     ok_finding,
 )
 from ..backup.names import ArchiveName
+from ..backup.rehearsal import refuse_in_rehearsal
 from ..backup.shared_directory import check_visibility
 from ..backup.storage.factory import open_segment_storage, open_storage
 from ..backup.storage.s3_errors import S3RetryPolicy
@@ -38,6 +41,12 @@ from ..config.shared import find_overriding_blocks
 from ..crypto.keys import load_key_file
 from ..crypto.recipients import Recipient
 from ..errors import HeroctlError, WrongKey
+
+if TYPE_CHECKING:
+    from ..alerts.alerts import Alerts
+    from ..backup.planned import Planned
+    from ..raft.interface import Replicator
+    from .keys import NodeKeys
 
 # There are no retries, because an operator is waiting.
 INTERACTIVE_RETRY_POLICY = S3RetryPolicy(idle_timeout_s=10.0, waits_s=())
@@ -160,6 +169,47 @@ def diagnose_backup_destinations(
         ]
 
 
+class DoctorNode(Protocol):
+    """What `Doctor` needs from a running node."""
+
+    @property
+    def config(self) -> Config: ...
+    @property
+    def backups(self) -> Backups: ...
+    @property
+    def planned(self) -> Planned: ...
+    @property
+    def alerts(self) -> Alerts: ...
+    @property
+    def _runtime(self) -> Replicator: ...
+    @property
+    def _keys(self) -> NodeKeys: ...
+
+
+@dataclass(frozen=True, slots=True)
+class _NodeFacts:
+    """What only a running node knows. `examine_backup_setup` describes the fields."""
+
+    config: Config
+    next_ms: int
+    failing: Mapping[str, str]
+    cluster_id: str | None
+    members: Sequence[str]
+
+
+def _observe_node(node: DoctorNode) -> _NodeFacts:
+    """Gather the facts for an examination, or raise if the node must not store probe objects."""
+    refuse_in_rehearsal(node._runtime)
+    raft, deliveries = node._runtime.status(), node.alerts.deliveries
+    return _NodeFacts(
+        config=node.config,
+        next_ms=node.planned.timetable().next_ms[0],
+        failing={name: state.problem for name, state in deliveries.items() if state.problem},
+        cluster_id=raft.cluster_id,
+        members=[member.name for member in raft.members],
+    )
+
+
 class Doctor(Service):
     """Backup health checks for a running node, and the record of backup key copies.
 
@@ -168,38 +218,37 @@ class Doctor(Service):
 
     def __init__(
         self,
-        config: Callable[[], Config],
-        backups: Backups,
-        key_ids: Sequence[str],
-        clock: Clock,
-        next_ms: Callable[[], int],
+        config: DoctorNode | Callable[[], Config],
+        backups: Backups | None = None,
+        key_ids: Sequence[str] = (),
+        clock: Clock | None = None,
+        next_ms: Callable[[], int] = int,
         failing: Callable[[], Mapping[str, str]] = dict,
         cluster_id: Callable[[], str | None] = lambda: None,
         members: Callable[[], Sequence[str]] = tuple,
         check_may_write: Callable[[], None] = lambda: None,
     ) -> None:
-        """Create the doctor of a running node.
+        """Create the doctor of a running node with `Doctor(node, clock=clock)`.
 
-        Args:
-            config: Returns the latest configuration.
-            backups: The cluster's backup records.
-            key_ids: The ids of the keys that can decrypt a new backup.
-            clock: The node's clock.
-            next_ms: Returns the start time of the next scheduled backup.
-            failing: Returns the latest delivery error of each failing alert channel, by name.
-            cluster_id: Returns the id of the node's cluster.
-            members: Returns the names of the cluster's members.
-            check_may_write: Raises if this cluster must not store probe objects.
+        The other arguments are deprecated. They apply only if the first argument is a function
+        that returns the configuration, and then supply what would be read from the node.
         """
-        self._check_may_write = check_may_write
-        self._members = members
-        self._config = config
-        self._backups = backups
-        self._key_ids = key_ids
-        self._clock = clock
-        self._next_ms = next_ms
-        self._failing = failing
-        self._cluster_id = cluster_id
+        self._clock = clock or SystemClock()
+        if not callable(node := config):
+            self._backups = node.backups
+            self._key_ids: Sequence[str] = [wrapper.key_id for wrapper in node._keys.wrappers]
+            self._observe: Callable[[], _NodeFacts] = partial(_observe_node, node)
+            return
+        if backups is None:
+            raise TypeError("Doctor() needs a node, or a function together with backups")
+        warn_renamed("Doctor(config, backups, ...)", "ControlPlane.doctor")
+        get_config = node
+
+        def observe() -> _NodeFacts:
+            check_may_write()
+            return _NodeFacts(get_config(), next_ms(), failing(), cluster_id(), members())
+
+        self._backups, self._key_ids, self._observe = backups, key_ids, observe
 
     def examine(self, *, actor: Actor) -> list[Finding]:
         """Check the keys, schedule, alert channels, disk space and destinations.
@@ -217,23 +266,19 @@ class Doctor(Service):
             Denied: The caller lacks permission.
         """
         check_permission(actor, "write", "backup", "*")
-        self._check_may_write()
+        node = self._observe()
         records = self._backups.records(KEY_PREFIX).items()
         copied = {
             name.removeprefix(KEY_PREFIX): str(record["copied_at"]) for name, record in records
         }
-        next_ms, failing = self._next_ms(), self._failing()
-        used, cluster_id = self._key_ids, self._cluster_id()
-        config = self._config()
+        config = node.config
         findings = examine_backup_setup(
-            config, self._clock, copied, used, next_ms, failing, cluster_id
+            config, self._clock, copied, self._key_ids, node.next_ms, node.failing, node.cluster_id
         )
         for destination in config.backup.storage:
             if destination.type == "local":
                 storage = open_storage(destination)
-                findings += check_visibility(
-                    self._backups, storage, config.node.name, self._members()
-                )
+                findings += check_visibility(self._backups, storage, config.node.name, node.members)
         return findings
 
     def look(self, *, actor: Actor) -> list[Finding]:

@@ -128,7 +128,8 @@ class MemoryNode(CatalogueParts):
     ) -> None:
         self.spool_dir = spool_dir
         self.api_tls: ssl.SSLContext | None = None
-        self.replicator = InMemoryReplicator(clock)
+        self._keys = NodeKeys([KEY], KEY)
+        self.replicator = self._runtime = InMemoryReplicator(clock)
         clock = clock or SystemClock()
         self.replicator.machine.register(extensions)
         catalogue = Catalogue(self.replicator, self._get_keyring, extensions=extensions)
@@ -147,17 +148,11 @@ class MemoryNode(CatalogueParts):
         self.lifecycle = MemoryLifecycle(self.replicator)
         block = Backup(enabled=True)  # Nothing executes the scheduled runs.
         own = MemoryStorage(LOCAL_PREFIX + CLUSTER, clock)
-        config = Config(node=Node(data_dir=spool_dir.parent), backup=block)
+        self.config = config = Config(node=Node(data_dir=spool_dir.parent), backup=block)
         self.planned = Planned(
             self.replicator, self.backups, block, node=CLUSTER, local=lambda: own
         )
-        self.doctor = Doctor(
-            lambda: config,
-            self.backups,
-            [KEY.key_id],
-            clock,
-            lambda: self.planned.timetable().next_ms[0],
-        )
+        self.doctor = Doctor(self, clock=clock)
         self.alerts = Alerts(
             self.replicator,
             lambda _: None,
@@ -171,7 +166,7 @@ class MemoryNode(CatalogueParts):
         replica = SharedConfigReplica(
             self.replicator,
             catalogue,
-            NodeKeys([KEY], KEY),
+            self._keys,
             spool_dir,
             lambda: config,
             lambda: None,

@@ -1,0 +1,24 @@
+"""The parts of a running node that its status, alerts and periodic tasks are built from."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from ..base.clock import Clock
+from ..catalogue.catalogue import Catalogue
+from ..raft.datadir.directory import DataDirectory
+from ..raft.network.credentials import TlsCredentials
+from ..raft.runtime import Runtime
+from .backups import NodeBackups
+
+
+@dataclass(frozen=True, slots=True)
+class NodeParts:
+    """The objects that last as long as the node, across reloads and generations."""
+
+    runtime: Runtime
+    catalogue: Catalogue
+    backups: NodeBackups
+    data_dir: DataDirectory
+    credentials: TlsCredentials | None
+    clock: Clock

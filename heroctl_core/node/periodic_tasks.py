@@ -1,0 +1,44 @@
+"""Choose the tasks that a node runs periodically."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from ..base.periodic import INTERVAL_S, PeriodicRunner, PeriodicTask, skip_while_paused
+from ..catalogue.maintenance import CatalogueMaintenance
+from ..config.model import Config
+from .parts import NodeParts
+from .self_metrics import NodeMetricsRecorder
+
+
+def build_periodic_tasks(
+    node: NodeParts, config: Config, more_tasks: Sequence[PeriodicTask]
+) -> PeriodicRunner:
+    """Build the periodic tasks, with an interval short enough to detect a lost node in time."""
+    silence_s = config.limits.node_silence_s
+    maintenance = CatalogueMaintenance(node.runtime, node.catalogue, silence_s)
+    self_metrics = NodeMetricsRecorder(
+        config.node.name,
+        node.data_dir.path,
+        node.runtime,
+        node.catalogue.metrics,
+        node.backups.get_lag_s,
+    )
+    tasks: list[PeriodicTask] = [
+        maintenance.record_metrics,
+        self_metrics.record,
+        node.catalogue.restores.abort_abandoned_restore,
+        *skip_while_paused(
+            lambda: node.runtime.machine.is_paused,
+            maintenance.update_nodes,
+            maintenance.expire_metrics,
+            maintenance.expire_tokens,
+            node.backups.begin_restore_test,
+        ),
+        node.backups.refresh_cache,
+        node.backups.publish_config_digest,
+        *more_tasks,
+    ]
+    if node.credentials is not None:
+        tasks.append(node.credentials.refresh)
+    return PeriodicRunner(*tasks, every_s=min(INTERVAL_S, silence_s / 4))

@@ -1,0 +1,69 @@
+"""Gather the status of a running node from its parts, without waiting for the Raft engine."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from ..base.file_limit import accept_failures
+from ..base.files import runs_in_systemd_unit
+from ..base.log_handler import count_dropped_lines, list_drop_warnings
+from ..kinds import EXTRA_SECTIONS
+from ..server.status import Status
+from ..state.rows import KINDS, LOCKS
+from .keys import get_tls_status
+
+if TYPE_CHECKING:
+    from ..alerts.alerts import Alerts
+    from ..base.periodic import PeriodicRunner
+    from ..config.model import Config
+    from .parts import NodeParts
+    from .shared_config import SharedConfigReplica
+
+
+def gather_status(
+    node: NodeParts,
+    config: Config,
+    alerts: Alerts,
+    *,
+    runners: Sequence[PeriodicRunner],
+    shared_config: SharedConfigReplica | None,
+) -> Status:
+    """Return the node's latest knowledge of itself and the cluster."""
+    machine = node.runtime.machine
+    tables = {kind: kind for kind in KINDS}
+    tables |= {kind.collection: table for table, kind in EXTRA_SECTIONS.items() if kind.example}
+    tables[LOCKS] = LOCKS
+    tables |= {service.table: service.table for service in node.catalogue.extensions.values()}
+    return Status(
+        cluster=config.cluster.name,
+        node=config.node.name,
+        raft=node.runtime.status(),
+        revision=machine.revision,
+        epoch=machine.epoch,
+        rows={kind: machine.count(table) for kind, table in tables.items()},
+        tls=get_tls_status(node.credentials),
+        exposed=node.catalogue.acl.warnings(),
+        is_paused=machine.is_paused,
+        is_rehearsal=machine.is_rehearsal,
+        backup=(
+            *node.backups.find_config_warnings(),
+            *(() if shared_config is None else shared_config.list_warnings()),
+        ),
+        backup_failures=node.backups.failures,
+        backup_seconds=node.backups.phase_durations_s,
+        destinations=tuple(storage.name for storage in config.backup.storage),
+        outlook=node.backups.lag_summary,
+        recovery_point=node.backups.recovery_point,
+        tested_ms=node.backups.tested_ms,
+        has_unit=runs_in_systemd_unit(),
+        alerts=alerts.current,
+        channels=alerts.deliveries,
+        dropped_log_lines=count_dropped_lines(),
+        process_warnings=(
+            *list_drop_warnings(),
+            *accept_failures.list_warnings(),
+            *(warning for runner in runners for warning in runner.list_warnings()),
+            *alerts.list_warnings(),
+        ),
+    )
