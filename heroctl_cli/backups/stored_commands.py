@@ -322,6 +322,11 @@ def _print_backup_status(report: Mapping[str, Any]) -> None:
         output.print_line()
     if report.get("exposure"):  # Older nodes do not send this field.
         _print_backup_lag(report["exposure"])
+    elif report.get("recovery_point"):
+        output.print_line(report["recovery_point"]["text"])
+    for destination, findings in report.get("damage", {}).items():
+        for finding in findings:
+            output.print_line(f"DAMAGE at {destination}: {finding['text']}")
     run = report["last_run"]
     if run is not None:
         detail = f": {run['error']}" if run["error"] else ""

@@ -86,7 +86,7 @@ def summarize_health(
             StatusBadge("warn", "Not safe yet"),
             (*describe_data_loss(status), *_make_sentence_unless_empty(steps_left)),
         )
-    if status["recovery_point"]["seconds"] is None:
+    if status["recovery_point"]["seconds"] is None or status["recovery_point"].get("lowered"):
         return HealthSummary(StatusBadge("bad", "Not safe"), describe_data_loss(status))
     safe = (*describe_data_loss(status), *_describe_restore_duration(recovery_s))
     if warnings := filter_alerts(status, "warning"):
@@ -138,14 +138,17 @@ def describe_data_loss(status: Status) -> Sentence:
     prefix = SentencePart(f"If {scenario} now, you would lose ")
     if point["seconds"] is None:
         where = "offsite" if point["offsite"] else "elsewhere"
+        usable = "usable " if point.get("lowered") else ""
         return (
             prefix,
             SentencePart("everything", is_bold=True),
-            SentencePart(f": there is no backup {where}."),
+            SentencePart(f": there is no {usable}backup {where}."),
         )
     end = f", provided that {point['condition']}." if point.get("condition") else "."
     if not point["seconds"]:
         return prefix, SentencePart("nothing", is_bold=True), SentencePart(end)
+    if point.get("lowered"):
+        end = f", because newer backups are unusable{end}"
     bound = "at most " if point["at_most"] else ""
     lost = SentencePart(format_age(point["seconds"], round_up=point["at_most"]), is_bold=True)
     return prefix, SentencePart(f"{bound}the last "), lost, SentencePart(f" of changes{end}")

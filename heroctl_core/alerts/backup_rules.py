@@ -157,6 +157,20 @@ def find_segment_problems(facts: AlertFacts) -> ProblemsBySubject:
     return {name: AlertProblem(f"{name}: {text}") for name, text in troubles.items()}
 
 
+def find_damaged_backups(facts: AlertFacts) -> ProblemsBySubject:
+    """Report destinations with damaged or lost objects, until a repair or a newer snapshot."""
+    problems = {}
+    for name, findings in (facts.backups.damage if facts.backups else {}).items():
+        if findings:
+            more = f", and {len(findings) - 1} more" if len(findings) > 1 else ""
+            problems[name] = AlertProblem(
+                f"backups at {name} cannot be restored",
+                findings[-1].describe() + more,
+                min(finding.found_ms for finding in findings),
+            )
+    return problems
+
+
 def check_timeline_conflict(facts: AlertFacts) -> ProblemsBySubject:
     """Report that a destination holds backups of a competing cluster history (timeline)."""
     conflict = facts.backups.conflict if facts.backups else None

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from ..catalogue.backup_records import Archive, RestoreTest, Run
+from ..catalogue.damage import Finding
 from ..values.tasks import Task
 
 if TYPE_CHECKING:
@@ -42,6 +43,7 @@ class BackupFacts:
         archives: The recorded snapshots.
         lag_s: The continuous backup lag of each destination.
         segment_problems: The problem with the change segments at each destination.
+        damage: The findings at each destination that no repair or newer snapshot has answered.
         conflict: The reason why `restore --latest` would not select this cluster.
         retention_warnings: The reason why each destination keeps old snapshots.
     """
@@ -56,6 +58,7 @@ class BackupFacts:
     archives: tuple[Archive, ...] = ()
     lag_s: Mapping[str, float] = field(default_factory=dict)
     segment_problems: Mapping[str, str] = field(default_factory=dict)
+    damage: Mapping[str, Sequence[Finding]] = field(default_factory=dict)
     conflict: str | None = None
     retention_warnings: Mapping[str, str] = field(default_factory=dict)
 

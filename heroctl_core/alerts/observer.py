@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from ..backup.restore_test_history import filter_readable_destinations, find_failures
+from ..backup.safety import read_evidence
 from ..base.clock import is_future_dated
 from ..base.files import runs_in_systemd_unit, wrap_os_errors
 from ..base.isolation import Isolation
@@ -135,7 +136,8 @@ class Observer:
         if not config.enabled:
             return BackupFacts(max_age_ms=max_age_ms, are_off=True, archives=archives)
         destinations = tuple(storage.name for storage in config.storage)
-        members = self.replicator.status().members
+        status = self.replicator.status()
+        members, evidence = status.members, read_evidence(records, status.lineage[-1].number)
         locations = list_active_locations(destinations, (member.name for member in members))
         pruned = {name: last for name, last in records.pruned().items() if name in locations}
         return BackupFacts(
@@ -154,6 +156,7 @@ class Observer:
                 if config.continuous
                 and (record := records.record(PROBLEM_PREFIX + name)) is not None
             },
+            damage={name: evidence.list_open_findings(name) for name in destinations},
             conflict=(records.record(CONFLICT) or {}).get("text"),
             retention_warnings={
                 n: last.warning for n, last in pruned.items() if last.warning is not None

@@ -141,6 +141,13 @@ RULES: Final = (
         ("heroctl backup run --accept-older",),
     ),
     AlertRule(
+        "backup_damaged",
+        _CRITICAL,
+        backups.find_damaged_backups,
+        "take a new snapshot, then find out what else is damaged, and why",
+        ("heroctl backup run", "heroctl backup verify --dest {}"),
+    ),
+    AlertRule(
         "timeline_conflict",
         _CRITICAL,
         backups.check_timeline_conflict,

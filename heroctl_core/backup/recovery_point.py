@@ -5,6 +5,7 @@ The command line and the console show the same value. This module performs no I/
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from types import MappingProxyType
@@ -32,12 +33,14 @@ class RecoveryPoint:
             of the nodes.
         at_most: Whether this is an upper bound, because only the leader knows the exact value.
         condition: An assumption that the value depends on and that cannot be verified.
+        is_lowered: Whether newer backups were stored, but have been found unusable.
     """
 
     seconds: int | None
     is_offsite: bool
     at_most: bool = False
     condition: str | None = None
+    is_lowered: bool = False
 
     @property
     def text(self) -> str:
@@ -45,11 +48,13 @@ class RecoveryPoint:
         scenario = "the site were lost" if self.is_offsite else "every node were lost"
         note = "" if self.is_offsite or self.seconds is None else " (no destination is offsite)"
         condition = f", provided that {self.condition}" if self.condition else ""
-        return f"if {scenario} now, you would lose {self._describe_data_loss()}{condition}{note}"
+        loss = self._describe_data_loss()
+        cause = ", because newer backups are unusable" if self.is_lowered and self.seconds else ""
+        return f"if {scenario} now, you would lose {loss}{cause}{condition}{note}"
 
     def _describe_data_loss(self) -> str:
         if self.seconds is None:
-            return "everything: no destination has a backup"
+            return f"everything: no destination has a {'usable ' if self.is_lowered else ''}backup"
         if not self.seconds:
             return "nothing"
         rounded = format_age(self.seconds, round_up=self.at_most)
@@ -59,7 +64,12 @@ class RecoveryPoint:
     def to_json(self) -> dict[str, Any]:
         """Serialize the recovery point for the API."""
         fields = {"seconds": self.seconds, "offsite": self.is_offsite, "at_most": self.at_most}
-        return {**fields, "condition": self.condition, "text": self.text}
+        return {
+            **fields,
+            "condition": self.condition,
+            "lowered": self.is_lowered,
+            "text": self.text,
+        }
 
 
 def find_restore_conditions(
@@ -95,7 +105,7 @@ def compute_snapshot_recovery_point(
     if not stored:
         return RecoveryPoint(None, bool(offsite))
     newest_ms, _, name = max(stored)
-    lost_s = max(0, now_ms - newest_ms) // 1000
+    lost_s = math.ceil(max(0, now_ms - newest_ms) / 1000)
     return RecoveryPoint(lost_s, bool(offsite), condition=conditions.get(name))
 
 

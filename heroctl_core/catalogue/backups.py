@@ -80,15 +80,25 @@ class Backups(Service):
 
         Archives that a wrong clock dated in the future come last, because their age is unknown.
         """
+        return self._sort_archives(self._load_backup_records(ARCHIVE_PREFIX, parse_archive))
+
+    def _sort_archives(self, archives: Mapping[str, Archive]) -> list[Archive]:
         now_ms = self._reader.clock_ms()
 
         def sort_key_newest_first(archive: Archive) -> tuple[bool, int]:
             return is_future_dated(archive.created_ms, now_ms), -archive.created_ms
 
-        return sorted(
-            self._load_backup_records(ARCHIVE_PREFIX, parse_archive).values(),
-            key=sort_key_newest_first,
-        )
+        return sorted(archives.values(), key=sort_key_newest_first)
+
+    def _recall_history(self) -> tuple[list[Archive], list[RestoreTest]] | None:
+        """Return the archives and restore tests as any thread last read them, or None.
+
+        Reading them requires the engine, but a status request must not wait if the engine hangs.
+        """
+        archives, tests = self._cache.get(ARCHIVE_PREFIX), self._cache.get(TEST_PREFIX)
+        if archives is None or tests is None:
+            return None
+        return self._sort_archives(archives[1]), [*reversed(tests[1].values())]
 
     def pruned(self) -> dict[str, Pruned]:
         """Return the result of the latest retention pass, by destination."""
@@ -253,6 +263,12 @@ class Backups(Service):
                 return
 
 
+def read_damage(backups: Backups, destination: str) -> Damage:
+    """Return the findings at a destination. Unlike `Backups.damage`, this never blocks."""
+    record = backups.record(DAMAGE_PREFIX + destination)
+    return Damage() if record is None else parse_damage(record)
+
+
 def change_damage(backups: Backups, destination: str, change: Callable[[Damage], Damage]) -> None:
     """Update the findings at a destination and wait for a quorum, unless nothing changes.
 
@@ -263,7 +279,7 @@ def change_damage(backups: Backups, destination: str, change: Callable[[Damage],
         damage = change(Damage() if stored is None else parse_damage(stored))
         return damage if damage.findings else None
 
-    known = backups.damage().get(destination, Damage())
+    known = read_damage(backups, destination)
     if change(known) != known:
         backups.change(DAMAGE_PREFIX + destination, change_record)
 

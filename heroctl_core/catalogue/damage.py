@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final, Literal
 
+from ..base.clock import rfc3339
 from ..values.value import build_dataclass
 
 # With the longest object names, this many findings and two merged ones fit in a backup record.
@@ -33,6 +34,7 @@ class Finding:
         is_missing: Whether the object has disappeared. Otherwise its content is wrong.
         lost_until: None while a repair may be possible. Otherwise no intact copy exists, and the
             revisions above `after` and below this one are lost for good.
+        lost_ms: The times between which no state can be restored, if they are known.
     """
 
     kind: Literal["snapshot", "segment"]
@@ -44,6 +46,23 @@ class Finding:
     found_by: Finder
     is_missing: bool = False
     lost_until: int | None = None
+    lost_ms: tuple[int, int] | None = None
+
+    def describe(self) -> str:
+        """Describe the finding in one sentence for an operator."""
+        state = "missing" if self.is_missing else "damaged"
+        if self.kind == "snapshot" and self.name is not None:
+            text = f"the snapshot of revision {self.revision} is {state}"
+        else:
+            noun = "snapshots" if self.kind == "snapshot" else "changes"
+            text = f"the {noun} from revision {self.after + 1} to {self.revision} are {state}"
+        if self.lost_until is None:
+            return text
+        if self.lost_until <= self.after + 1:
+            return f"{text}, but no revision is lost"
+        lost = f"revisions {self.after + 1} to {self.lost_until - 1}"
+        times = "" if self.lost_ms is None else f" ({' to '.join(map(rfc3339, self.lost_ms))})"
+        return f"{text}; {lost}{times} are lost for good"
 
     def includes(self, other: Finding) -> bool:
         """Return whether this finding already says that `other` cannot be restored."""
@@ -78,11 +97,6 @@ class Damage:
         """Return the record without the findings that were repaired, disproved or have expired."""
         return Damage(tuple(finding for finding in self.findings if not is_over(finding)))
 
-    def mark_lost(self, lost: Finding, until: int) -> Damage:
-        """Return the record with `lost` marked as beyond repair. See `Finding.lost_until`."""
-        marked = replace(lost, lost_until=until)
-        return Damage(tuple(marked if finding == lost else finding for finding in self.findings))
-
 
 def _merge(findings: list[Finding]) -> Finding:
     """Return one finding whose range includes all of `findings`, which are of one kind."""
@@ -94,6 +108,7 @@ def _merge(findings: list[Finding]) -> Finding:
         name=None,
         after=min(finding.after for finding in findings),
         revision=max(finding.revision for finding in findings),
+        lost_ms=None,
         found_ms=max(finding.found_ms for finding in findings),
         lost_until=max(lost_until) if len(lost_until) == len(findings) else None,
     )
@@ -101,4 +116,10 @@ def _merge(findings: list[Finding]) -> Finding:
 
 def parse_damage(record: Mapping[str, Any]) -> Damage:
     """Parse a stored damage record. Raise KeyError, TypeError or ValueError if it is malformed."""
-    return Damage(tuple(build_dataclass(Finding, finding) for finding in record["findings"]))
+    return Damage(tuple(map(parse_finding, record["findings"])))
+
+
+def parse_finding(record: Mapping[str, Any]) -> Finding:
+    """Parse one finding. Raise KeyError, TypeError or ValueError if it is malformed."""
+    lost_ms = record.get("lost_ms")
+    return build_dataclass(Finding, {**record, "lost_ms": lost_ms and tuple(lost_ms)})

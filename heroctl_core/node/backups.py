@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from ..base.clock import Clock
-from ..catalogue.backup_records import LOCAL_PREFIX, Archive
-from ..catalogue.backups import HOLD, KEY_PREFIX, ORIGIN, Backups
+from ..catalogue.backup_records import LOCAL_PREFIX
+from ..catalogue.backups import HOLD, KEY_PREFIX, ORIGIN, Backups, read_damage
 from ..catalogue.rotation import KeyringSource
 from ..config.model import Backup, Config
 from ..config.retention_policy import RetentionPolicy
@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from ..backup.continuous.service import ContinuousBackupService
     from ..backup.position import ClusterPosition
     from ..backup.recovery_point import RecoveryPoint
+    from ..backup.safety import Safety
     from ..backup.save import SnapshotSaver
     from ..backup.scheduler import Scheduler
     from ..backup.timeline_monitor import Advance
@@ -74,7 +75,6 @@ class NodeBackups:
         self._continuous: ContinuousBackupService | None = None
         self._restore_tests: RestoreTests | None = None
         self._lock = threading.Lock()  # Guards the lazy creation of `_restore_tests`.
-        self._archives: Sequence[Archive] | None = None  # Cached by `refresh_cache`.
         self.tested_ms: int | None = None  # Cached by `refresh_cache` for the node status.
         self._config = config
         self._config_check = self._create_backup_config_comparison()
@@ -228,7 +228,8 @@ class NodeBackups:
         Reading the records requires the engine, but a status request must return immediately even
         if the engine hangs.
         """
-        self._archives, self.tested_ms = self._backups.archives(), self._backups.tested_ms()
+        self._backups.archives()
+        self.tested_ms = self._backups.tested_ms()
 
     @property
     def recovery_point(self) -> RecoveryPoint | None:
@@ -236,38 +237,31 @@ class NodeBackups:
 
         It is available with or without continuous backup.
         """
-        if self._archives is None:
-            return None
-        from ..backup.continuous.lag import compute_recovery_point
-        from ..backup.recovery_point import find_restore_conditions
-
-        storages = self._config.backup.storage
-        return compute_recovery_point(
-            self.lag_summary,
-            self._archives,
-            [storage.name for storage in storages],
-            [storage.name for storage in storages if storage.offsite],
-            self._replicator.clock_ms(),
-            find_restore_conditions(storages, self._archives),
-        )
+        return None if self.tested_ms is None else self._derive_safety().recovery_point
 
     @property
     def lag_summary(self) -> LagSummary | None:
         """The continuous backup lag of all destinations, or None if no changes are uploaded."""
-        if self._continuous is None:
-            return None
-        from ..backup.continuous.lag import LagSummary
-        from ..backup.recovery_point import find_restore_conditions
+        return None if self._continuous is None else self._derive_safety().lag
 
-        raft = self._replicator.status()
-        return LagSummary(
-            self._continuous.lags,
-            frozenset(storage.name for storage in self._config.backup.storage if storage.offsite),
-            self._replicator.time_ms(),
-            leads=raft.role == "leader",
-            has_leader=raft.leader_id is not None,
-            conditions=find_restore_conditions(self._config.backup.storage, self._archives or ()),
-        )
+    def _derive_safety(self) -> Safety:
+        """Combine the uploads with the cached evidence and the current damage. Never blocks."""
+        from ..backup.continuous.lag import LagSummary
+        from ..backup.safety import Evidence, derive_safety
+
+        raft, storages, uploads = self._replicator.status(), self._config.backup.storage, None
+        if (continuous := self._continuous) is not None:
+            uploads = LagSummary(
+                continuous.lags,
+                frozenset(storage.name for storage in storages if storage.offsite),
+                self._replicator.time_ms(),
+                leads=raft.role == "leader",
+                has_leader=raft.leader_id is not None,
+            )
+        archives, tests = self._backups._recall_history() or ([], [])
+        damage = {entry.name: read_damage(self._backups, entry.name) for entry in storages}
+        evidence = Evidence(raft.lineage[-1].number if raft.lineage else 0, archives, damage, tests)
+        return derive_safety(evidence, storages, uploads, self._replicator.clock_ms())
 
     def close(self) -> None:
         """Stop scheduled backups, continuous backup and restore tests, and wait for them."""

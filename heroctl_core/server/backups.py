@@ -51,6 +51,20 @@ _ARCHIVE: Final = {
     "generation revision size_bytes": int,
     "copies": dict[str, str],
 }
+RECOVERY_POINT: Final = {
+    "seconds": int | None,
+    "offsite at_most lowered": bool,
+    "condition": str | None,
+    "text": str,
+}
+_DAMAGE: Final = {
+    "kind found_by text": str,
+    "name": str | None,
+    "generation after revision found_ms": int,
+    "is_missing": bool,
+    "lost_until": int | None,
+    "lost_ms": any_of([int], None),
+}
 _LATEST: Final = {"started_at": TIME, "archive error": str | None}
 _STATUS: Final = {
     "holds": bool,
@@ -63,6 +77,8 @@ _STATUS: Final = {
     "snapshots": [{**_ARCHIVE, "unread lacks": [str], "errors": dict[str, str]}],
     "keys": [{"key_id": str, "copied_at by": str | None}],
     "exposure": any_of(LAG, None),
+    "recovery_point": any_of(RECOVERY_POINT, None),
+    "damage": map_of([_DAMAGE]),
 }
 _POSITION: Final = {
     "cluster_id timeline": str,
@@ -155,12 +171,19 @@ def get_backup_status(node: ApiNode, actor: Actor) -> Json:
     """Return the backup status.
 
     It includes the copies of each snapshot, compliance with the 3-2-1 rule, the last retention
-    result and the lag of continuous backup.
+    result, the lag of continuous backup, the recovery point and the known damage.
     """
     body, schedule = node.stored.overview(actor=actor).to_json(), node.planned.timetable()
     body["next_run"] = schedule.to_json()["next_at"][0] if schedule.enabled else None
     body["keys"] = [*node.doctor.keys()]
-    lag = node.status().outlook
+    status, damage = node.status(), node.backups.damage()
+    lag, point = status.outlook, status.recovery_point
+    body["recovery_point"] = None if point is None else point.to_json()
+    body["damage"] = {
+        name: [{**to_json(found), "text": found.describe()} for found in damage[name].findings]
+        for name in body["destinations"]
+        if name in damage
+    }
     return body | {"exposure": None if lag is None else lag.to_json()}
 
 

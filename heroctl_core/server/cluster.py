@@ -16,7 +16,7 @@ from ..catalogue.access_control.authorization import Actor
 from ..catalogue.members import serialize_members
 from ..errors import CommandRejected, UsageError
 from ..raft.interface import Mode
-from .backups import LAG
+from .backups import LAG, RECOVERY_POINT
 from .declaration import IGNORED, operation
 from .node_interface import ApiNode
 from .query import AFTER, CONSISTENCY, Consistency, Query, flag, integer, page_limit, read_query
@@ -42,12 +42,6 @@ _ALERT: Final = {
     "since": TIME | None,
     "acknowledged": any_of({"by": str, "at": TIME}, None),
 }
-_RECOVERY_POINT: Final = {
-    "seconds": int | None,
-    "offsite at_most": bool,
-    "condition": str | None,
-    "text": str,
-}
 _STATUS: Final = {
     "cluster cluster_id node caller member_id version role fencing": str,
     "mode": Mode,
@@ -61,7 +55,7 @@ _STATUS: Final = {
     "members": [_MEMBER],
     "rows": dict[str, int],
     "tls": any_of({"certificate_expires authority_expires": TIME}, None),
-    "recovery_point?": _RECOVERY_POINT,
+    "recovery_point?": RECOVERY_POINT,
     "restore_tested_at?": TIME | None,
     "exposure": any_of(LAG, None),
     "alerts": [_ALERT],

@@ -192,6 +192,9 @@ FAMILIES: Final[dict[str, MetricFamily]] = {
         "Age of the oldest change not yet at the destination; absent without continuous backup.",
         ("dest",),
     ),
+    "heroctl_recovery_point_seconds": MetricFamily(
+        "gauge", "Age of the oldest change that a site loss would cost; infinite without a backup."
+    ),
     "heroctl_restore_test_last_success_timestamp_seconds": MetricFamily(
         "gauge", "Time at which a restore test last passed."
     ),
@@ -284,6 +287,7 @@ def render_exposition(
             (name,): round(seconds, 3)
             for name, seconds in (status.outlook.seconds if status.outlook else {}).items()
         },
+        "heroctl_recovery_point_seconds": _collect_recovery_point(status),
         "heroctl_alerts": Counter((alert.name, str(alert.severity)) for alert in status.alerts),
         "heroctl_alert_failures_total": {
             (name,): delivery.failures for name, delivery in status.channels.items()
@@ -334,6 +338,12 @@ def _get_own_clock_offset_s(raft: RaftStatus) -> float:
     return round(sum(member.clock_ahead_s or 0.0 for member in own), 3)
 
 
+def _collect_recovery_point(status: Status) -> Samples:
+    if (point := status.recovery_point) is None:
+        return {}
+    return {(): float("inf") if point.seconds is None else point.seconds}
+
+
 def _collect_certificate_expiry(status: Status) -> Samples:
     if status.tls is None:
         return {}
@@ -361,7 +371,8 @@ def _render_metric_family(name: str, value: MetricValue) -> Iterator[str]:
             label_text = ",".join(
                 f'{label}="{_escape_label_value(text)}"' for label, text in label_pairs
             )
-            yield f"{name}{{{label_text}}} {number}" if label_text else f"{name} {number}"
+            sample = "+Inf" if number == float("inf") else number
+            yield f"{name}{{{label_text}}} {sample}" if label_text else f"{name} {sample}"
     else:
         yield f"{name} {value}"
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any, Final
 
+from ..backup.safety import read_evidence
 from ..base.clock import SystemClock
 from ..catalogue.access_control.acl import ANONYMOUS
 from ..catalogue.access_control.authorization import OPERATOR, Actor
@@ -90,7 +91,11 @@ def _render_metrics(node: ApiNode, actor: Actor) -> ApiReply:
         {
             "process": metrics.collect_process_metrics,
             "backups": lambda: metrics.collect_backup_metrics(
-                filter_copies(node.backups.archives(), locations), node_status.destinations, now_ms
+                filter_copies(
+                    read_evidence(node.backups, node_status.generation).judge_archives(), locations
+                ),
+                node_status.destinations,
+                now_ms,
             ),
             "restore_tests": lambda: metrics.collect_restore_test_metrics(
                 node.backups.restore_tests(), now_ms

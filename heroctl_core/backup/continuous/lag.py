@@ -30,6 +30,8 @@ class DestinationLag:
             snapshot of this generation, in which case every change counts as missing.
         sent_ms: The time of that revision, or 0.
         problem: The reason why uploads fail, as far as the leader knows.
+        uploaded: The range of changes that was uploaded to it, if that is known.
+        is_lowered: Whether `sent_revision` is less than was uploaded, because of damage.
     """
 
     destination: str
@@ -37,6 +39,8 @@ class DestinationLag:
     sent_revision: int
     sent_ms: int
     problem: str | None = None
+    uploaded: UploadedChanges | None = None
+    is_lowered: bool = False
 
     def seconds_at(self, now_ms: int) -> float:
         """Return the age of the oldest change that the destination is missing, or 0."""
@@ -102,6 +106,8 @@ class LagSummary:
         """A one-line summary of the recovery point."""
         best = self.best
         if best is None or not best.sent_revision:
+            if best is not None and best.is_lowered:
+                return "no destination can restore the changes, because its backups are unusable"
             return "no destination has the changes yet"
         if not self.has_leader:
             return f"changes are stored up to {rfc3339(best.sent_ms)}, at {best.destination}"
@@ -136,11 +142,12 @@ def compute_recovery_point(
     """Return the recovery point from continuous backup, or else from the newest snapshot.
 
     If there are offsite destinations, only they count. `conditions` is the result of
-    `find_restore_conditions`.
+    `find_restore_conditions`. To take evidence of damage into account, call `derive_safety`.
     """
     best = None if summary is None else summary.best
     if summary is None or best is None or not best.sent_revision:
         return compute_snapshot_recovery_point(archives, destinations, offsite, now_ms, conditions)
     seconds = math.ceil(best.seconds_at(summary.now_ms))
     condition = conditions.get(best.destination)
-    return RecoveryPoint(seconds, best.destination in offsite, not summary.leads, condition)
+    at_most = best.is_lowered or not summary.leads
+    return RecoveryPoint(seconds, best.destination in offsite, at_most, condition, best.is_lowered)

@@ -329,6 +329,7 @@ class SegmentWriter:
         inputs = self._replicator.machine.revision, sent, problems
         if inputs == self._lag_inputs or not lineage:
             return
+        self._backups.restore_tests()  # The status weighs `lags` against the tests last read.
         archives, generation = self._backups.archives(), lineage[-1].number
         restorable = {
             sender.name: find_restorable_state(
@@ -351,7 +352,13 @@ class SegmentWriter:
             ]
 
         self.lags = tuple(
-            DestinationLag(sender.name, since_ms, *restorable[sender.name], sender.problem)
+            DestinationLag(
+                sender.name,
+                since_ms,
+                *restorable[sender.name],
+                sender.problem,
+                sent.get(sender.name),
+            )
             for sender, since_ms in zip(
                 self._senders, self._call_with_journal(find_oldest_missing_times), strict=True
             )

@@ -19,8 +19,14 @@ from heroctl_core.catalogue.backup_records import (
     RestoreTest,
     Verdict,
 )
-from heroctl_core.catalogue.backups import PROBLEM_PREFIX, RETENTION_PREFIX, TEST_PREFIX
+from heroctl_core.catalogue.backups import (
+    PROBLEM_PREFIX,
+    RETENTION_PREFIX,
+    TEST_PREFIX,
+    change_damage,
+)
 from heroctl_core.catalogue.catalogue import Catalogue
+from heroctl_core.catalogue.damage import Finding
 from heroctl_core.config.model import Backup, Continuous, Storage
 from heroctl_core.config.model import RestoreTest as Monthly
 from heroctl_core.crypto.sealed import Keyring
@@ -244,6 +250,14 @@ def test_segment_problems_alert_only_with_continuous_backup(watched: Watched) ->
     assert "changes_wrong" not in watched.names_after(0)
     watched.plan = replace(PLAN, continuous=Continuous())
     assert "changes_wrong" in watched.names_after(0)
+
+
+def test_recorded_damage_alerts_until_it_is_cleared(watched: Watched) -> None:
+    finding = Finding("segment", None, 1, 5, 9, 1, "verification")
+    change_damage(watched.backups, "far", lambda damage: damage.add([finding]))
+    assert "backup_damaged" in watched.names_after(0)
+    change_damage(watched.backups, "far", lambda damage: damage.remove(lambda _: True))
+    assert "backup_damaged" not in watched.names_after(0)
 
 
 @pytest.mark.parametrize("is_scheduled", [False, True])
