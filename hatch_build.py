@@ -34,8 +34,8 @@ COMPILED: Final = (
     *(
         f"heroctl_core/state/{name}.py"
         for name in (
-            *("audit", "command_kinds", "envelope", "events", "machine", "names", "outcome"),
-            *("points", "requests", "rows", "tables", "validation", "versions"),
+            *("audit", "command_kinds", "compatibility", "envelope", "events", "machine", "names"),
+            *("outcome", "points", "requests", "rows", "tables", "validation", "versions"),
         )
     ),
 )

@@ -8,7 +8,7 @@ from typing import Any
 from .commands import Command, Deletion, command
 
 
-@command(5)
+@command(5, since_schema=3)
 class PutPolicy(Command):
     """Write a policy. Each rule has a resource, a name, actions and an effect."""
 
@@ -17,12 +17,12 @@ class PutPolicy(Command):
     expect: int | None = None
 
 
-@command(6)
+@command(6, since_schema=3)
 class DeletePolicy(Deletion):
     """Delete a policy that no token or role uses."""
 
 
-@command(7)
+@command(7, since_schema=3, added_fields={"roles": 4})
 class PutToken(Command):
     """Write a token. `secret_hash` is the SHA-256 hash of its secret."""
 
@@ -35,7 +35,7 @@ class PutToken(Command):
     roles: list[str] = field(default_factory=list)
 
 
-@command(8)
+@command(8, since_schema=3)
 class DeleteToken(Command):
     """Delete a token, which revokes it."""
 
@@ -43,7 +43,7 @@ class DeleteToken(Command):
     expect: int | None = None
 
 
-@command(23)
+@command(23, since_schema=4)
 class PutRole(Command):
     """Write a role, which is a named list of policies."""
 
@@ -52,12 +52,12 @@ class PutRole(Command):
     expect: int | None = None
 
 
-@command(24)
+@command(24, since_schema=4)
 class DeleteRole(Deletion):
     """Delete a role that no token uses."""
 
 
-@command(25)
+@command(25, since_schema=4)
 class Bootstrap(Command):
     """Create the first administrator token. With `revoke`, also delete all other tokens."""
 

@@ -7,21 +7,21 @@ from typing import Any
 from .commands import Command, Deletion, command
 
 
-@command(27)
+@command(27, since_schema=4)
 class SaveSnapshot(Command):
     """Record in the audit log that a snapshot is saved from `node`. No row changes."""
 
     node: str
 
 
-@command(28)
+@command(28, since_schema=4)
 class RemoveMember(Command):
     """Record in the audit log that the removal of a member was requested. No row changes."""
 
     name: str
 
 
-@command(29)
+@command(29, since_schema=4)
 class TransferLeader(Command):
     """Record in the audit log that a leadership transfer was requested. No row changes.
 
@@ -31,7 +31,7 @@ class TransferLeader(Command):
     name: str
 
 
-@command(26)
+@command(26, since_schema=5)
 class PutBackupRecord(Command):
     """Write the record of a backup run, archive or restore test.
 
@@ -43,12 +43,12 @@ class PutBackupRecord(Command):
     expect: int | None = None
 
 
-@command(32)
+@command(32, since_schema=5)
 class DeleteBackupRecord(Deletion):
     """Delete a backup record."""
 
 
-@command(47)
+@command(47, since_schema=9)
 class PutSharedConfig(Command):
     """Write the sealed row of the shared configuration. See state/shared_config.py.
 
@@ -63,7 +63,7 @@ class PutSharedConfig(Command):
     was: str | None = None
 
 
-@command(33)
+@command(33, since_schema=5)
 class StageRows(Command):
     """Stage rows of an archive, given as [[key, row], ...], for an online restore.
 
@@ -75,7 +75,7 @@ class StageRows(Command):
     rows: list[list[Any]]
 
 
-@command(46)
+@command(46, since_schema=9)
 class StageEmptyRows(Command):
     """Stage extension rows with an empty value for an online restore.
 
@@ -88,7 +88,7 @@ class StageEmptyRows(Command):
     keys: list[str]
 
 
-@command(34)
+@command(34, since_schema=5, added_fields={"seen": 6, "versions": 7, "is_recorded": 9})
 class CommitRestore(Command):
     """Replace the current rows with the staged rows of an online restore.
 
@@ -114,7 +114,7 @@ class CommitRestore(Command):
     is_recorded: bool = False
 
 
-@command(36)
+@command(36, since_schema=5)
 class AbortRestore(Command):
     """Abort an online restore and discard its staged rows."""
 

@@ -7,7 +7,7 @@ The body of a command is the list of its fields in order, so new fields must be 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar, dataclass_transform
 
@@ -28,6 +28,8 @@ class Command:
     if TYPE_CHECKING:
         __match_args__: ClassVar[tuple[str, ...]]
         kind: ClassVar[int]
+        since_schema: ClassVar[int]
+        added_fields: ClassVar[Mapping[str, int]]
         name: str
 
 
@@ -36,18 +38,29 @@ ROW_COMMANDS: Final[dict[type[Command], Kind]] = {}  # `command` fills this in.
 
 
 @dataclass_transform(frozen_default=True)
-def command(kind: int, row_kind: str | None = None) -> Callable[[type[C]], type[C]]:
+def command(
+    kind: int,
+    row_kind: str | None = None,
+    *,
+    since_schema: int,
+    added_fields: Mapping[str, int] | None = None,
+) -> Callable[[type[C]], type[C]]:
     """Return a decorator that turns a class into a frozen command dataclass.
 
     `kind` is the number that identifies the command in the Raft log. It must never be reused. For a
     command that simply writes, deletes or reverts one resource, `row_kind` is the resource type,
     such as "job". The type determines the required permission and the default way to apply the
     command.
+
+    `since_schema` is the schema that introduced the command. `added_fields` gives the schema of
+    each field that was appended later, in order. state/compatibility.py derives the rest.
     """
 
     def decorate(cls: type[C]) -> type[C]:
         command_class = dataclass(frozen=True, slots=True)(cls)
         command_class.kind = kind
+        command_class.since_schema = since_schema
+        command_class.added_fields = added_fields or {}
         if row_kind is not None:
             ROW_COMMANDS[command_class] = KINDS[row_kind]
         return command_class
@@ -72,7 +85,7 @@ class Reversion(Command):
     expect: int | None = None
 
 
-@command(1, "job")
+@command(1, "job", since_schema=3)
 class PutJob(Command):
     """Write a job; `spec` is canonical msgpack."""
 
@@ -82,17 +95,17 @@ class PutJob(Command):
     expect: int | None = None
 
 
-@command(2, "job")
+@command(2, "job", since_schema=3)
 class DeleteJob(Deletion):
     """Delete a job that no ingress route refers to."""
 
 
-@command(21, "job")
+@command(21, "job", since_schema=4)
 class RevertJob(Reversion):
     """Revert a job to an earlier version."""
 
 
-@command(18)
+@command(18, since_schema=4)
 class PutJobStatus(Command):
     """Write a job's status, given as canonical msgpack, without changing its spec or revision."""
 
@@ -100,7 +113,7 @@ class PutJobStatus(Command):
     status: bytes
 
 
-@command(3, "secret")
+@command(3, "secret", since_schema=3)
 class PutSecret(Command):
     """Write a secret; `sealed` is its encrypted value."""
 
@@ -110,17 +123,17 @@ class PutSecret(Command):
     expect: int | None = None
 
 
-@command(4, "secret")
+@command(4, "secret", since_schema=3)
 class DeleteSecret(Deletion):
     """Delete a secret."""
 
 
-@command(22, "secret")
+@command(22, "secret", since_schema=4)
 class RevertSecret(Reversion):
     """Revert a secret to an earlier version."""
 
 
-@command(20)
+@command(20, since_schema=4)
 class ResealSecret(Command):
     """Replace the ciphertexts of a secret and its earlier versions, keeping their values."""
 
@@ -129,7 +142,7 @@ class ResealSecret(Command):
     expect: int | None = None
 
 
-@command(40, "setting")
+@command(40, "setting", since_schema=8)
 class PutSetting(Command):
     """Write a setting; `value` is canonical msgpack."""
 
@@ -138,17 +151,17 @@ class PutSetting(Command):
     expect: int | None = None
 
 
-@command(41, "setting")
+@command(41, "setting", since_schema=8)
 class DeleteSetting(Deletion):
     """Delete a setting."""
 
 
-@command(42, "setting")
+@command(42, "setting", since_schema=8)
 class RevertSetting(Reversion):
     """Revert a setting to an earlier version."""
 
 
-@command(43, "task")
+@command(43, "task", since_schema=8)
 class PutTask(Command):
     """Write the record of a scheduled task at a user's request."""
 
@@ -157,7 +170,7 @@ class PutTask(Command):
     expect: int | None = None
 
 
-@command(44)
+@command(44, since_schema=8)
 class NoteTask(Command):
     """Write a scheduled task's current run and result for the process that runs the task.
 
@@ -170,12 +183,12 @@ class NoteTask(Command):
     fence: int | None = None
 
 
-@command(45, "task")
+@command(45, "task", since_schema=8)
 class DeleteTask(Deletion):
     """Delete a scheduled task."""
 
 
-@command(15)
+@command(15, since_schema=3)
 class PutKeyring(Command):
     """Write the keyring (the data keys that encrypt secrets), itself in encrypted form."""
 
@@ -183,7 +196,7 @@ class PutKeyring(Command):
     expect: int | None = None
 
 
-@command(19)
+@command(19, since_schema=4)
 class CloseKeyring(Command):
     """Write the encrypted keyring, and from then on accept only one data key.
 
@@ -195,7 +208,7 @@ class CloseKeyring(Command):
     expect: int | None = None
 
 
-@command(9, "ingress")
+@command(9, "ingress", since_schema=3)
 class PutIngress(Command):
     """Write an ingress route; `spec` has host, path, job, port and tls."""
 
@@ -204,12 +217,12 @@ class PutIngress(Command):
     expect: int | None = None
 
 
-@command(10, "ingress")
+@command(10, "ingress", since_schema=3)
 class DeleteIngress(Deletion):
     """Delete an ingress route."""
 
 
-@command(11, "node")
+@command(11, "node", since_schema=3)
 class PutNode(Command):
     """Write a catalog node."""
 
@@ -220,12 +233,12 @@ class PutNode(Command):
     expect: int | None = None
 
 
-@command(12, "node")
+@command(12, "node", since_schema=3)
 class DeleteNode(Deletion):
     """Delete a catalog node."""
 
 
-@command(30)
+@command(30, since_schema=4)
 class PutNodeState(Command):
     """Change the state of a catalog node from `was` to "ready" or "lost".
 
@@ -238,7 +251,7 @@ class PutNodeState(Command):
     ttl_s: int | None = None
 
 
-@command(50)
+@command(50, since_schema=9)
 class PutNodeStatus(Command):
     """Write a catalog node's status, given as canonical msgpack, without changing its revision."""
 
@@ -246,7 +259,7 @@ class PutNodeStatus(Command):
     status: bytes
 
 
-@command(31)
+@command(31, since_schema=4)
 class ExpireNode(Command):
     """Delete a catalog node if it has been lost since `lost_ms`."""
 
@@ -254,21 +267,21 @@ class ExpireNode(Command):
     lost_ms: int
 
 
-@command(13)
+@command(13, since_schema=3)
 class AppendMetrics(Command):
     """Append metric samples, given as a list of [series, labels, [[time_ms, value], ...]]."""
 
     samples: list[list[Any]]
 
 
-@command(14)
+@command(14, since_schema=3)
 class ExpireMetrics(Command):
     """Delete the metric blocks that end at or before `before_ms`."""
 
     before_ms: int
 
 
-@command(16)
+@command(16, since_schema=3)
 class DeleteMetrics(Command):
     """Delete every metric series that has this name and these labels."""
 
@@ -276,7 +289,7 @@ class DeleteMetrics(Command):
     labels: dict[str, str]
 
 
-@command(35)
+@command(35, since_schema=4)
 class CallExtension(Command):
     """Pass a payload to an extension. `version` is the extension's version on the caller."""
 
@@ -285,7 +298,7 @@ class CallExtension(Command):
     payload: bytes
 
 
-@command(17)
+@command(17, since_schema=3)
 class Transaction(Command):
     """Apply several writes and expectations atomically, given as [[kind, body], ...]."""
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from .commands import Command, command
 
 
-@command(37)
+@command(37, since_schema=8)
 class TakeLock(Command):
     """Acquire a free lock. The resulting revision is the fencing token.
 
@@ -23,14 +23,14 @@ class TakeLock(Command):
     note: str = ""
 
 
-@command(38)
+@command(38, since_schema=8)
 class DropLocks(Command):
     """Release the locks held by the given leases, listed as [[name, lease], ...]."""
 
     locks: list[list[str | bytes]]
 
 
-@command(39)
+@command(39, since_schema=8)
 class BreakLock(Command):
     """Revoke a lock: it can no longer be renewed, and becomes free after its TTL.
 

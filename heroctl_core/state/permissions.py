@@ -16,7 +16,7 @@ from contextlib import contextmanager
 from typing import Any, Final
 
 from ..kinds import KINDS
-from .envelope import UNKNOWN_IN_VERSION, VERSION
+from .compatibility import UNKNOWN_IN_VERSION, VERSION
 from .rows import RuleViolation, StateRows, decode_row, quote_field, require_text
 
 POLICY_PREFIX: Final = "policy/"

@@ -15,7 +15,7 @@ from .. import kinds, limits
 from ..base.codec import pack, unpack
 from ..base.quoting import quote
 from ..errors import StateDefect
-from .envelope import VERSION
+from .compatibility import VERSION
 from .events import TABLES_WITHOUT_EVENTS, Event
 from .extensions import BUILTIN_SECTIONS, SHARED_CONFIG, Extension
 from .names import find_name_error, has_hidden_characters

@@ -34,7 +34,7 @@ from . import lock_commands as lock_kinds
 from .audit import apply_audit_only
 from .command_kinds import FIELD_COUNTS
 from .commands import EXPECT
-from .envelope import get_expectation_tables, is_command_kind_in_version
+from .compatibility import is_command_kind_in_version, is_expectation_table_in_version
 from .extensions import (
     PREFIX,
     CallStamp,
@@ -315,11 +315,10 @@ def _check_expected_revision(
     rows: StateRows, body: list[Any], written_rows: set[RowAddress]
 ) -> None:
     """Reject the transaction unless a row is at the given revision, or absent if that is 0."""
-    allowed_tables = get_expectation_tables(rows.command_version)
     if (
         len(body) != 3
         or type(body[0]) is not str
-        or body[0] not in allowed_tables
+        or not is_expectation_table_in_version(body[0], rows.command_version)
         or body[2] is None
     ):
         raise RuleViolation("invalid", "an expectation must be a table, a name and a revision")

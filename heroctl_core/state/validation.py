@@ -20,7 +20,7 @@ from ..base.formatting import describe_type
 from ..errors import CommandRejected
 from . import commands as c
 from .command_kinds import KINDS
-from .envelope import EXPECTATION_TABLES
+from .compatibility import EXPECTATION_TABLES
 from .extensions import is_extension_name
 from .names import find_name_error
 

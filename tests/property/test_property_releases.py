@@ -14,7 +14,6 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from heroctl_core.base.codec import pack, unpack
-from heroctl_core.state.envelope import V2_KINDS
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Stamp
 
@@ -119,7 +118,7 @@ def metric_histories(draw: st.DrawFn) -> History:
 
 
 # The commands that both releases know, without extension calls, which need registration.
-ALIKE = commands(tuple(kind for kind in V2_KINDS if kind != 35), newest=2)
+ALIKE = commands(tuple(kind for kind in range(1, 37) if kind != 35), newest=2)
 
 
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture])

@@ -12,7 +12,7 @@ from ...state import commands as c
 from ...state import lock_commands as locks
 from ...state.command_kinds import from_operation
 from ...state.commands import Command
-from ...state.envelope import EXPECTATION_TABLES
+from ...state.compatibility import EXPECTATION_TABLES
 from ...state.rows import LOCKS
 from .authorization import Actor, check_actor_type
 

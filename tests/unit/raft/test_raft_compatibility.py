@@ -11,7 +11,7 @@ from heroctl_core.errors import NotApplied, OutcomeUnknown
 from heroctl_core.raft.admin_requests import FORWARDED_WRITE, encode_rejection
 from heroctl_core.raft.members.compatibility import find_compatibility_error
 from heroctl_core.recovery.online_target import build_staging_commands
-from heroctl_core.state import command_kinds, envelope
+from heroctl_core.state import command_kinds, compatibility, envelope
 from heroctl_core.state.acl_commands import PutPolicy, PutToken
 from heroctl_core.state.cluster_commands import CommitRestore
 from heroctl_core.state.command_kinds import to_operation
@@ -38,7 +38,7 @@ ABC = members("abc", learners="d")
 @pytest.fixture
 def newer(monkeypatch: pytest.MonkeyPatch) -> None:
     """Pretend that the command in NEW requires the next schema."""
-    monkeypatch.setitem(envelope._SCHEMA_BY_KIND, NEW[1], NEWER)
+    monkeypatch.setitem(compatibility.SCHEMA_BY_KIND, NEW[1], NEWER)
     monkeypatch.setattr(envelope, "_KNOWN_TO_ALL", envelope._KNOWN_TO_ALL - {NEW[1]})
 
 
@@ -50,9 +50,10 @@ def test_kind_and_version_are_at_fixed_offsets() -> None:
 
 def test_newest_command_has_the_newest_schema() -> None:
     """Adding a kind must raise the schema, and nothing else may."""
-    assert max(envelope._SCHEMA_BY_KIND.values(), default=envelope.OLDEST_SCHEMA) == envelope.SCHEMA
-    longer = set(envelope._LEGACY_BODIES)  # These older kinds have a newer body.
-    assert set(envelope._SCHEMA_BY_KIND) == set(command_kinds.KINDS) - set(range(1, 18)) | longer
+    assert max(compatibility.SCHEMA_BY_KIND.values()) == envelope.SCHEMA
+    longer = set(compatibility.LEGACY_BODIES)  # These older kinds have a newer body.
+    newer = {kind for kind, schema in compatibility.SCHEMA_BY_KIND.items() if schema > OLDER}
+    assert newer == set(command_kinds.KINDS) - set(range(1, 18)) | longer
 
 
 @pytest.mark.parametrize(

@@ -5,20 +5,21 @@ from __future__ import annotations
 import pytest
 
 from heroctl_core.kinds import KINDS
-from heroctl_core.state import commands, envelope, permissions, rules
+from heroctl_core.state import commands, compatibility, permissions, rules
 
 
 def test_version_3_knows_exactly_the_kinds_that_it_was_released_with() -> None:
     """A new kind needs a new command version, or nodes of two releases would diverge."""
-    assert permissions.RESOURCES - envelope.UNKNOWN_IN_VERSION.get(3, frozenset()) == {
+    assert permissions.RESOURCES - compatibility.UNKNOWN_IN_VERSION.get(3, frozenset()) == {
         *("*", "acl", "backup", "extension", "ingress", "job", "lock", "metrics", "node"),
         *("operator", "secret", "setting", "snapshot", "task"),
     }
-    assert envelope.get_expectation_tables(3) == {
+    tables = compatibility.EXPECTATION_TABLES
+    assert {t for t in tables if compatibility.is_expectation_table_in_version(t, 3)} == {
         *("ext-heroctl-settings", "ingress", "jobs", "locks", "nodes", "secrets")
     }
     numbers = {command.kind for command in rules._TRANSACTION_RULES}
-    known = {number for number in numbers if envelope.is_command_kind_in_version(number, 3)}
+    known = {number for number in numbers if compatibility.is_command_kind_in_version(number, 3)}
     assert known == {1, 2, 3, 4, 9, 10, 11, 12, 40, 41}
 
 
