@@ -108,7 +108,8 @@ def remove_member(addr: str | None, member: str, *, revoke: bool, yes: bool) -> 
 @click.option(
     "--others-destroyed",
     is_flag=True,
-    help="Declare that the nodes of the generation before the restore are permanently gone.",
+    help="Declare that the machines from before the restore are permanently gone. Refused if the "
+    "destinations show that the cluster still runs or was also recovered elsewhere.",
 )
 @connection.add_connection_options
 def _resume_cluster(addr: str | None, *, others_destroyed: bool) -> None:

@@ -52,7 +52,38 @@ class GenerationConflicts:
                 runtime.generations, clock.monotonic_s(), others_destroyed=others_destroyed
             )
         )
-        deadline_s = time.monotonic() + _DECISION_TIMEOUT_S
+        self.wait_until_resumed()
+
+    def is_confirmed(self) -> bool:
+        """Return whether this node's generation needs no confirmation."""
+        return self._on_engine(lambda: self._runtime.generations.confirmed)
+
+    def confirm(self, restore_id: str, *, overrides_conflict: bool) -> None:
+        """Confirm the generation `restore_id`, or raise RecoveryError and change nothing.
+
+        `overrides_conflict` also ends a conflict with nodes that no longer respond.
+        """
+        from ..raft.generations import operator_decisions
+
+        generations = self._runtime.generations
+
+        def confirm_on_engine() -> None:
+            header = generations.directory.header
+            is_contested = generations.contested is not None or generations.was_contested
+            is_replaced = header is None or header.restore_id != restore_id
+            if is_replaced or (is_contested and not overrides_conflict):
+                raise RecoveryError("this node met another cluster", hint="run heroctl status")
+            if is_contested or not generations.confirmed:
+                operator_decisions.resume_generation(
+                    generations, self._clock.monotonic_s(), others_destroyed=True
+                )
+
+        self._probe_conflicting_nodes()
+        self._on_engine(confirm_on_engine)
+
+    def wait_until_resumed(self) -> None:
+        """Wait until the node has probed its peers again. Raise RecoveryError on a conflict."""
+        runtime, deadline_s = self._runtime, time.monotonic() + _DECISION_TIMEOUT_S
         while not self._on_engine(lambda: runtime.generations.is_startup_check_complete):
             if time.monotonic() > deadline_s:
                 raise RecoveryError(

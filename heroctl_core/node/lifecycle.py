@@ -28,6 +28,7 @@ from ..errors import Busy, CommandRejected, NodeFault, OutcomeUnknown, RecoveryE
 from ..raft.generations.messages import HAS_QUORUM_HINT
 from ..raft.interface import Mode
 from ..state.backups import PAUSED
+from .confirmation import Confirmer
 from .generation_conflicts import GenerationConflicts
 from .keys import NodeKeys
 
@@ -101,6 +102,7 @@ class Lifecycle(Service):
         self._conflicts = GenerationConflicts(
             runtime, self._call_on_engine, config.cluster.name, clock
         )
+        self._confirmer = Confirmer(runtime, folder, self._conflicts, reloaded, keys.backup)
         self._restore_lock = Lock()
         self._pending_plans: dict[str, RestorePlan] = {}  # Plans by restore id, newest last.
 
@@ -306,7 +308,8 @@ class Lifecycle(Service):
 
         Args:
             others_destroyed: Declare that the other members of the previous generation are
-                permanently lost, which confirms this generation.
+                permanently lost, which confirms this generation. This takes a few seconds, in which
+                the destinations are checked for another recovery.
             actor: The caller.
 
         Returns:
@@ -315,30 +318,19 @@ class Lifecycle(Service):
 
         Raises:
             RecoveryError: A conflicting generation is still running, a previous generation has
-                stored a backup since the restore, or there is nothing to resume.
+                stored a backup since the restore, the cluster was also recovered elsewhere, or
+                there is nothing to resume.
         """
-        fencing = self._runtime.status().fencing
-        is_contested = fencing == "contested"
-        warnings = []
-        if others_destroyed and fencing != "serving" and not self._runtime.machine.is_rehearsal:
-            warnings = self._check_previous_generations_stopped()
-        if self._runtime.machine.is_paused and not (is_contested or others_destroyed):
+        if others_destroyed:
+            warnings = self._confirmer.confirm()
+            for warning in warnings:
+                log.warning("%s", warning)
+            return warnings
+        if self._runtime.machine.is_paused and self._runtime.status().fencing != "contested":
             self._catalogue.backups.change(PAUSED, lambda _: None, actor)
         else:
-            self._conflicts.resume(others_destroyed=others_destroyed)
-        for warning in warnings:
-            log.warning("%s", warning)
-        return warnings
-
-    def _check_previous_generations_stopped(self) -> list[str]:
-        """Raise RecoveryError if one still stores backups, and warn of unchecked destinations."""
-        from ..recovery.former_generations import check_no_backups_since_restore
-
-        if (header := self._data_dir.header) is None or len(header.lineage) < 2:
-            return []
-        stored = self._find_last_backed_up_revisions()
-        check_no_backups_since_restore(header, self._data_dir.generation_directory, stored)
-        return [f"the previous cluster may still be storing backups: {w}" for w in stored.warnings]
+            self._conflicts.resume(others_destroyed=False)
+        return []
 
     def yield_to(self, name: str, *, confirm_cluster: str) -> str:
         """Give up this node's generation in favor of another node's.

@@ -367,7 +367,7 @@ def test_others_cannot_be_declared_destroyed_while_they_store_backups(tmp_path: 
         wait(lambda: survivor._runtime.clock_ms() > restored_ms + 1000)
         survivor.jobs.put("late", {})
         wait(survivor.continuous_backup.flush)
-        with pytest.raises(RecoveryError, match=r"generation 1 stored revision .* at far"):
+        with pytest.raises(RecoveryError, match=r"not destroyed: .*-g1-.* stored .* at far"):
             plane.lifecycle.resume(others_destroyed=True)
         assert plane.status().raft.fencing == "unconfirmed"
     # The error's hint leads out of the situation.

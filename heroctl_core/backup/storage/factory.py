@@ -14,6 +14,7 @@ from .s3 import DEFAULT_RETRY_POLICY, S3Storage
 from .s3_errors import S3RetryPolicy
 
 CHANGES: Final = "changes/"
+CLAIMS: Final = "claims/"
 
 
 def open_storage(
@@ -31,6 +32,11 @@ def open_segment_storage(
     It is a subdirectory of the snapshot storage, so snapshot listings do not include it.
     """
     return _create_storage_adapter(config, CHANGES, retry_policy)
+
+
+def open_claim_storage(config: StorageConfig) -> BackupStorage:
+    """Return the subdirectory of a destination in which recoveries claim their timelines."""
+    return _create_storage_adapter(config, CLAIMS, DEFAULT_RETRY_POLICY)
 
 
 def _create_storage_adapter(

@@ -76,13 +76,15 @@ class GenerationActions:
         self.neighbours = PeerTracker()
         self.reachability = Reachability(settings, address)
         self.contested: str | None = None
+        # What the automatic confirmation waits for. Any thread may set this.
+        self.confirmation_note: str | None = None
         self._split_brain_warning: str | None = None
         self._is_new = False  # This node bootstrapped the cluster.
         self._removed: Mapping[str, int] = {}
 
     def start_peer_check(self, now_s: float) -> None:
         """Start querying all known addresses, which must precede voting in a generation."""
-        self.contested = None
+        self.contested = self.confirmation_note = None
         self.was_contested = self.directory.read_marker("contested") is not None
         self._queried_s = now_s
         self._quorum_s = -math.inf
@@ -266,7 +268,7 @@ class GenerationActions:
         elif header is not None and not self.confirmed:
             own.append(
                 messages.describe_unconfirmed_generation(
-                    header, self.directory.get_departed_parent_voters()
+                    header, self.directory.get_departed_parent_voters(), self.confirmation_note
                 )
             )
         if left := markers.read_departure_record(self.directory):

@@ -61,16 +61,18 @@ def describe_earlier_conflict(silent_addresses: Iterable[str]) -> str:
     )
 
 
-def describe_unconfirmed_generation(header: Header, departed_voters: frozenset[str]) -> str:
+def describe_unconfirmed_generation(
+    header: Header, departed_voters: frozenset[str], note: str | None = None
+) -> str:
     """Return a warning that names the voters that have not yet joined a restored cluster.
 
     `departed_voters` are the voters of the cluster before the restore that have already left it.
+    `note` describes an automatic confirmation, which does not depend on them.
     """
+    if note is not None:
+        return f"UNCONFIRMED: backups are on hold. {note}"
     if not header.parent_voters:
-        return (
-            "UNCONFIRMED: backups are on hold. The voters of the generation before the restore "
-            f"are unknown. If the other nodes of the previous cluster are {_DESTROYED}"
-        )
+        return f"UNCONFIRMED: backups are on hold. If the old machines are {_DESTROYED}"
     before = header.lineage[:-1]
     # A restore over an unconfirmed generation must still fence that generation's parent.
     generation = (

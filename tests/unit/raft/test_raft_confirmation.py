@@ -89,9 +89,8 @@ def test_confirmation_without_other_known_voters(
     folder = make(header)
     assert markers.is_confirmed(folder) is confirmed
     if not confirmed:
-        assert (
-            "voters of the generation before the restore are unknown"
-            in describe_unconfirmed_generation(header, folder.get_departed_parent_voters())
+        assert "If the old machines are permanently destroyed" in describe_unconfirmed_generation(
+            header, folder.get_departed_parent_voters()
         )
 
 

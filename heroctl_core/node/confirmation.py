@@ -1,0 +1,149 @@
+"""Confirm a restored timeline, on an operator's request or as the restore has recorded."""
+
+from __future__ import annotations
+
+import logging
+import random
+import threading
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Final
+
+from ..config.model import Config
+from ..crypto.keys import BackupKey
+from ..errors import HeroctlError, Interrupted, RecoveryError
+from ..raft.datadir.checks import RECEIPT_FILE, read_receipt
+from ..raft.datadir.identity import write_json
+from .generation_conflicts import GenerationConflicts
+
+if TYPE_CHECKING:
+    from ..raft.datadir.directory import DataDirectory
+    from ..raft.runtime import Runtime
+
+# In this time, a slow listing shows a rival's claim, and a running cluster stores its changes.
+CLAIM_WAIT_S: Final = 3.0
+_POLL_S: Final = 0.2
+_RETRY_S: Final = (2.0, 60.0)  # The first delay, which doubles with each refusal, and the maximum.
+_CLOSE_TIMEOUT_S: Final = 2.0  # An unresponsive destination must not delay shutdown.
+_CHECKING: Final = "This node confirms itself in a few seconds if it finds no other recovery"
+
+log: Final = logging.getLogger("heroctl.backup")
+
+
+class Confirmer:
+    """The confirmation of one running node's restored timeline. Thread-safe."""
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        data_dir: DataDirectory,
+        conflicts: GenerationConflicts,
+        get_config: Callable[[], Config],
+        keys: Sequence[BackupKey],
+    ) -> None:
+        self._runtime = runtime
+        self._data_dir = data_dir
+        self._conflicts = conflicts
+        self._get_config = get_config
+        self._keys = keys
+        self._lock = threading.Lock()  # Attempts run one at a time.
+        self._closing = threading.Event()
+        self._thread = threading.Thread(target=self._run, name="heroctl-confirm", daemon=True)
+
+    def start(self) -> None:
+        """Start confirming in the background if the restore declared the old machines destroyed."""
+        if self._is_intended():
+            self._thread.start()
+
+    def close(self) -> None:
+        """Stop confirming, and withdraw a claim that is still waiting."""
+        self._closing.set()
+        if self._thread.is_alive():
+            self._thread.join(_CLOSE_TIMEOUT_S)
+
+    def confirm(self) -> list[str]:
+        """Confirm for an operator, and return a warning for each unchecked destination.
+
+        Raises:
+            RecoveryError: Another cluster or recovery exists, or there is nothing to confirm.
+        """
+        with self._lock:
+            is_confirmed = self._conflicts.is_confirmed()
+            if is_confirmed and self._is_intended():
+                return []  # The node was faster than the operator.
+            if is_confirmed or self._runtime.machine.is_rehearsal:
+                self._conflicts.resume(others_destroyed=True)
+                return []
+            problems = self._claim_and_confirm(is_attended=True)
+        return [f"the previous cluster may still be storing backups: {text}" for text in problems]
+
+    def _is_intended(self) -> bool:
+        header = self._data_dir.header
+        if header is None or len(header.lineage) == 1:
+            return False
+        receipt = read_receipt(self._data_dir.path)
+        is_current = receipt.get("restore_id") == header.restore_id
+        return is_current and bool(receipt.get("others_destroyed"))
+
+    def _run(self) -> None:
+        wait_s, retry_s, note = 0.0, _RETRY_S[0], _CHECKING
+        while not self._closing.wait(wait_s):
+            try:
+                if not self._confirm_if_ready(note):
+                    return
+                wait_s = _POLL_S
+            except Interrupted:
+                return
+            except HeroctlError as error:
+                previous = note
+                note = "; ".join(filter(None, [f"Not confirmed: {error.message}", error.hint]))
+                self._runtime.generations.confirmation_note = note
+                if note != previous:
+                    log.warning("%s", note)
+                # Two recoveries that have both withdrawn must not retry in step.
+                wait_s = retry_s * random.uniform(0.5, 1.5)
+                retry_s = min(2 * retry_s, _RETRY_S[1])
+
+    def _confirm_if_ready(self, note: str) -> bool:
+        """Confirm once the old members have been probed. Return whether to call this again."""
+        generations = self._runtime.generations
+        with self._lock:
+            if not self._is_intended() or self._conflicts.is_confirmed():
+                return False
+            if generations.contested is not None or generations.was_contested:
+                # The declaration has proved wrong, so only a new one may confirm.
+                receipt = read_receipt(self._data_dir.path) | {"others_destroyed": False}
+                write_json(self._data_dir.path / RECEIPT_FILE, receipt)
+                generations.confirmation_note = None
+                return False
+            generations.confirmation_note = note
+            if self._runtime.status().fencing == "unconfirmed":
+                for problem in self._claim_and_confirm(is_attended=False):
+                    log.warning("confirmed, although %s", problem)
+        return True
+
+    def _claim_and_confirm(self, *, is_attended: bool) -> list[str]:
+        from ..recovery import confirmation  # This import loads the archive and storage code.
+
+        header, backup = self._data_dir.header, self._get_config().backup
+        assert header is not None, "a node without a generation counts as confirmed"
+        own = confirmation.read_restored_timeline(header, self._data_dir.generation_directory)
+        destinations = [confirmation.open_claim_destination(entry) for entry in backup.storage]
+        attempt = confirmation.ConfirmationAttempt(
+            own, destinations, self._keys, is_attended=is_attended
+        )
+        problems = attempt.check()
+        is_claiming = backup.enabled and bool(destinations)  # Otherwise it never writes to them.
+        try:
+            if is_claiming:
+                attempt.publish()
+                if self._closing.wait(CLAIM_WAIT_S):
+                    raise Interrupted("this node is closing")
+                problems = attempt.check()
+            self._conflicts.confirm(header.restore_id, overrides_conflict=is_attended)
+        except (RecoveryError, Interrupted):
+            if is_claiming:
+                attempt.withdraw()
+            raise
+        if is_attended:
+            self._conflicts.wait_until_resumed()
+        return problems

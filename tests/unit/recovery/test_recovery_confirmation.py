@@ -1,0 +1,173 @@
+"""Tests for the decision whether a restored timeline may be confirmed, and for its claims."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from itertools import combinations, product
+from pathlib import Path
+
+import pytest
+
+from heroctl_core.backup.names import build_archive_name
+from heroctl_core.base.clock import rfc3339
+from heroctl_core.config.model import Storage
+from heroctl_core.errors import RecoveryError
+from heroctl_core.raft.datadir.header import Header
+from heroctl_core.raft.interface import Generation
+from heroctl_core.raft.members.membership import EMPTY
+from heroctl_core.recovery.confirmation import (
+    ConfirmationAttempt,
+    open_claim_destination,
+    read_restored_timeline,
+)
+from heroctl_core.recovery.confirmation_rules import (
+    Claim,
+    DestinationListing,
+    RestoredTimeline,
+    find_objection,
+    has_destination_quorum,
+)
+from heroctl_core.recovery.facts import StoredEnds, TimelineEnd
+from heroctl_core.recovery.former_generations import write_seen_revisions
+
+RESTORED_MS = 1_800_000_000_000
+CLUSTER_ID = "c" * 32
+OWN = RestoredTimeline("prod", CLUSTER_ID, ((1, "a"), (3, "b")), RESTORED_MS, {})
+RIVAL = replace(OWN, lineage=((1, "a"), (3, "r")))
+LATE = TimelineEnd(1, 50, RESTORED_MS + 5000, OWN.ancestry[0], "far")
+
+
+def build_end(generation: int, restore_id: str) -> TimelineEnd:
+    return TimelineEnd(generation, 40, 0, f"{'c' * 12}-g{generation}-{restore_id}", "far")
+
+
+def build_claim(end: TimelineEnd) -> Claim:
+    return Claim(end.timeline, end.generation, "claims/x", "far")
+
+
+def object_to(*found: TimelineEnd | Claim, own: RestoredTimeline = OWN) -> str:
+    ends = tuple(entry for entry in found if isinstance(entry, TimelineEnd))
+    claims = tuple(entry for entry in found if isinstance(entry, Claim))
+    objection = find_objection(
+        own, [DestinationListing("far", True, ends, claims)], is_attended=True
+    )
+    return "" if objection is None else f"{objection.message}; {objection.hint}"
+
+
+def open_attempt(
+    own: RestoredTimeline, *paths: Path, is_attended: bool = False
+) -> ConfirmationAttempt:
+    destinations = [open_claim_destination(Storage("local", p.name, path=p)) for p in paths]
+    return ConfirmationAttempt(own, destinations, [], is_attended=is_attended)
+
+
+def test_only_later_backups_of_an_earlier_generation_refuse() -> None:
+    harmless = (replace(LATE, time_ms=RESTORED_MS - 1), build_end(3, "b"))
+    assert not object_to(*harmless)
+    assert "-g1-a stored revision 50 at far" in object_to(*harmless, LATE)
+
+
+def test_backup_that_the_restore_saw_does_not_refuse_despite_a_fast_clock(tmp_path: Path) -> None:
+    lineage = (Generation(1, "a"), Generation(3, "b"))
+    header = Header(CLUSTER_ID, "prod", lineage, EMPTY, "restore", rfc3339(RESTORED_MS))
+    write_seen_revisions(tmp_path, StoredEnds((LATE,)))
+    own = read_restored_timeline(header, tmp_path)
+    assert not object_to(LATE, own=own)
+    assert "stored revision 51" in object_to(replace(LATE, revision=51), own=own)
+
+
+@pytest.mark.parametrize("generation", [3, 4])
+def test_backups_of_another_recovery_refuse_without_a_claim_at_any_time(generation: int) -> None:
+    assert "recovered twice" in object_to(build_end(generation, "r"))
+
+
+def test_claim_refuses_until_its_recovery_is_known_to_be_decided() -> None:
+    earlier, winner = build_end(2, "e"), build_end(2, "w")
+    assert "delete claims/x at far" in object_to(build_claim(earlier), build_end(1, "a"))
+    assert "has claimed" in object_to(build_claim(earlier), earlier)  # The restore did not see it.
+    for stored in (earlier, winner):
+        after_second_disaster = replace(OWN, seen={stored.timeline: stored.revision})
+        assert not object_to(build_claim(earlier), stored, own=after_second_disaster)
+    repeated_in_place = replace(OWN, lineage=((1, "a"), (2, "e"), (3, "b")))
+    assert not object_to(build_claim(earlier), own=repeated_in_place)
+    assert not object_to(
+        build_claim(earlier), winner, own=replace(OWN, lineage=((2, "w"), (3, "b")))
+    )
+
+
+@pytest.mark.parametrize(
+    "offsite", [kinds for n in (1, 2, 3, 4) for kinds in product((0, 1), repeat=n)]
+)
+def test_any_two_destination_quorums_overlap(offsite: tuple[int, ...]) -> None:
+    def is_quorum(checked: tuple[int, ...]) -> bool:
+        return has_destination_quorum(
+            [
+                DestinationListing(str(i), bool(is_offsite), problem=None if checked[i] else "down")
+                for i, is_offsite in enumerate(offsite)
+            ]
+        )
+
+    quorums = list(filter(is_quorum, product((0, 1), repeat=len(offsite))))
+    assert all(any(map(min, one, other)) for one, other in product(quorums, quorums))
+    assert is_quorum(offsite) == any(offsite)  # The loss of the site does not prevent it.
+
+
+@pytest.mark.parametrize("first_steps", list(combinations(range(8), 4)))
+def test_two_recoveries_never_both_confirm(tmp_path: Path, first_steps: tuple[int, ...]) -> None:
+    confirmed = []
+
+    def run_attempt(own: RestoredTimeline) -> Iterator[object]:
+        attempt = open_attempt(own, tmp_path)
+        try:
+            yield attempt.check()
+            yield attempt.publish()
+            yield attempt.check()
+            confirmed.append(own)
+        except RecoveryError:
+            yield None
+            attempt.withdraw()
+
+    first, second = run_attempt(OWN), run_attempt(RIVAL)
+    for step in range(8):
+        next(first if step in first_steps else second, None)
+    assert len(confirmed) <= 1
+    for own in (OWN, RIVAL):  # After both have withdrawn, the first retry succeeds.
+        list(run_attempt(own))
+    assert len({own.lineage for own in confirmed}) == 1
+
+
+def test_claim_left_by_a_crash_refuses_only_other_recoveries_of_that_cluster(
+    tmp_path: Path,
+) -> None:
+    open_attempt(OWN, tmp_path).publish()
+    others = replace(RIVAL, cluster_name="prod-2"), replace(RIVAL, cluster_id="d" * 32)
+    for own in (OWN, *others):
+        assert open_attempt(own, tmp_path).check() == []
+    with pytest.raises(RecoveryError, match="has claimed") as refusal:
+        open_attempt(RIVAL, tmp_path).check()
+    (tmp_path / str(refusal.value.hint).split()[-3]).unlink()
+    assert open_attempt(RIVAL, tmp_path).check() == []
+
+
+def test_unreadable_snapshot_of_the_same_generation_refuses(tmp_path: Path) -> None:
+    (tmp_path / build_archive_name("prod", "d" * 32, 3, 9, 0, "0" * 8)).touch()
+    assert open_attempt(OWN, tmp_path).check() == []
+    (tmp_path / build_archive_name("prod", CLUSTER_ID, 3, 9, 0, "0" * 8)).touch()
+    with pytest.raises(RecoveryError, match="recovered twice"):
+        open_attempt(OWN, tmp_path).check()
+
+
+def test_only_an_operator_confirms_without_a_destination(tmp_path: Path) -> None:
+    with pytest.raises(RecoveryError, match="cannot be ruled out: lost was not"):
+        open_attempt(OWN, tmp_path / "lost").check()
+    assert len(open_attempt(OWN, tmp_path / "lost", is_attended=True).check()) == 1
+
+
+def test_destination_that_did_not_take_the_claim_is_unchecked(tmp_path: Path) -> None:
+    attempt = open_attempt(OWN, tmp_path)
+    (tmp_path / "claims").touch()
+    attempt.publish()
+    (tmp_path / "claims").unlink()
+    with pytest.raises(RecoveryError, match="cannot be ruled out"):
+        attempt.check()
