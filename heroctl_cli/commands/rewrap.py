@@ -6,6 +6,7 @@ backups with a public key may not have the key that decrypts them.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -23,6 +24,7 @@ from ..terminal import output, progress
 
 if TYPE_CHECKING:
     from heroctl_core.backup.catalog import Location
+    from heroctl_core.backup.names import ArchiveName
     from heroctl_core.backup.storage.base import BackupStorage
 
 
@@ -112,6 +114,16 @@ def _rekey_archives_at_destinations(
     return renamed
 
 
+def _identify_owner(machine: local.LocalMachine) -> Callable[[ArchiveName], bool]:
+    """Return a test for this cluster's snapshots. Without a node, only the name is known."""
+    from heroctl_core.backup.ownership import Owner
+    from heroctl_core.node.offline import read_cluster_id
+
+    if (cluster_id := read_cluster_id(machine.data_dir)) is None:
+        return lambda snapshot: snapshot.cluster == machine.cluster_name
+    return Owner(machine.cluster_name, cluster_id).owns
+
+
 def _warn_if_changes_need_old_key(
     location: Location, machine: local.LocalMachine, keep_days: int
 ) -> None:
@@ -124,7 +136,7 @@ def _warn_if_changes_need_old_key(
         uses = find_former_key_uses(
             location.snapshots,
             location.segments,
-            lambda a: a.cluster == machine.cluster_name,
+            _identify_owner(machine),
             key_ids,
         )
     except StorageError as error:
@@ -157,11 +169,14 @@ def _rekey_archives_in_storage(
 
     renamed: dict[str, str] = {}
     parsed_objects = [(listed, parse_archive_name(listed.name)) for listed in storage.list()]
-    archives = [
-        listed
-        for listed, parsed in parsed_objects
-        if parsed and parsed.cluster == machine.cluster_name
-    ]
+    named = [(o, a) for o, a in parsed_objects if a and a.cluster == machine.cluster_name]
+    is_ours = _identify_owner(machine)
+    archives = [listed for listed, parsed in named if is_ours(parsed)]
+    if skipped := len(named) - len(archives):
+        output.warn(
+            f"{storage.name}: skipped {format_count(skipped, 'snapshot')} of another cluster "
+            f"called {machine.cluster_name}; keep the old key if you need to restore that cluster"
+        )
     total = sum(2 * listed.size_bytes for listed in archives)
     with progress.track_progress(f"rewrap at {storage.name}", total) as bar:
         for listed in archives:

@@ -34,7 +34,8 @@ from ..snapshot.manifest import ManifestHeader
 from ..snapshot.reader import peek_manifest
 from .destination_contents import read_archive_record
 from .names import ArchiveName, SegmentName, build_archive_name, parse_archive_name
-from .segments import SegmentStore, Warn, get_segment_timeline
+from .ownership import SegmentOwnership
+from .segments import Segments, SegmentStore, Warn, get_segment_timeline
 from .storage.base import PARALLEL_READS, BackupStorage
 from .storage.factory import open_segment_storage, open_storage
 from .storage.sources import local_backup_destination
@@ -130,6 +131,7 @@ class Catalog:
         )
         self.errors: dict[str, StorageError] = {}
         self.other_clusters: set[str] = set()
+        self._other_ids: set[str] = set()
         self._keys = keys
         self._manifests = {} if manifests is None else manifests
         self._outages: dict[BackupStorage, StorageUnavailable] = {}
@@ -152,6 +154,7 @@ class Catalog:
                     )
                 elif parsed is not None:
                     self.other_clusters.add(parsed.cluster)
+                    self._other_ids.add(parsed.cluster_id)
         _run_in_parallel(
             [partial(self._read_manifest, snapshot) for snapshot in snapshots.values()]
         )
@@ -166,6 +169,22 @@ class Catalog:
             for snapshot in snapshots
             if snapshot.header is not None
         ]
+
+    @cached_property
+    def ownership(self) -> SegmentOwnership:
+        """The rule that tells this cluster's segments from those of a copy with the same id."""
+        timelines = frozenset(point.timeline_id for point in self.snapshot_points)
+        return SegmentOwnership(frozenset(self._other_ids), timelines)
+
+    def list_own_segments(self, store: SegmentStore) -> Segments:
+        """List all of this cluster's change segments in `store`."""
+        cluster_ids = sorted({snapshot.parsed.cluster_id for snapshot in self.snapshots.values()})
+        return {
+            name: segment
+            for cluster_id in cluster_ids
+            for name, segment in store.list_after(cluster_id, 0).items()
+            if self.ownership.owns(segment)
+        }
 
     @cached_property
     def points(self) -> list[TimelinePoint]:
@@ -204,7 +223,8 @@ class Catalog:
         revisions = _find_segment_listing_start_revisions(cluster_id, timelines.values())
         tails: dict[str, list[tuple[str, SegmentName]]] = defaultdict(list)
         for name, segment in self.segments.list_after_snapshots(cluster_id, revisions).items():
-            tails[get_segment_timeline(segment)].append((name, segment))
+            if self.ownership.owns(segment):
+                tails[get_segment_timeline(segment)].append((name, segment))
         for key, tail in tails.items():
             tail.sort(key=lambda item: item[1].revision, reverse=True)
             for name, segment in tail[:_TAIL_ATTEMPTS]:

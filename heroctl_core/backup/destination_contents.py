@@ -29,6 +29,7 @@ from ..errors import ArchiveError, ObjectMissing
 from ..snapshot.archive import open_archive, outline
 from .names import ArchiveName, parse_archive_name, strip_version
 from .object_metadata import build_archive_record, read_metadata
+from .ownership import Owner
 from .storage.base import BackupStorage, ListedObject, ObjectHead
 from .storage.sources import fetch
 
@@ -130,10 +131,18 @@ def compare_with_listing(
     )
 
 
+def forget_foreign_snapshots(backups: Backups, owner: Owner) -> None:
+    """Delete the records that 0.6.0 made for the snapshots of another cluster with the same id."""
+    for archive in backups.archives():
+        parsed = parse_archive_name(archive.name)
+        if parsed is not None and parsed.cluster != owner.cluster:
+            backups.change_archive(archive.name, lambda _: None)
+
+
 def reconcile(
     backups: Backups,
     storage: BackupStorage,
-    cluster_id: str,
+    owner: Owner,
     now_ms: int,
     ignored: Collection[str] = (),
 ) -> Difference:
@@ -142,12 +151,13 @@ def reconcile(
     Returns the differences found. If more unrecorded snapshots are stored than the records can
     hold, only the newest are recorded.
     """
+    forget_foreign_snapshots(backups, owner)
     # Read the records first, so that a concurrent upload is not reported as missing.
     archives = backups.archives()
     stored = {
         name: parsed.created_ms
         for name in list_stored_archives(storage)
-        if (parsed := parse_archive_name(name)) and parsed.cluster_id == cluster_id[:12]
+        if (parsed := parse_archive_name(name)) and owner.owns(parsed)
     }
     difference = compare_with_listing(archives, storage.name, stored)
     renamed = _find_snapshots_renamed_by_key_change(difference.missing, stored)
@@ -167,7 +177,7 @@ def reconcile(
     unknown = [name for name in orphans if name not in known][:free_slots]
     for name in (*(name for name in orphans if name in known), *reversed(unknown)):
         orphan = read_archive_record(storage, name)
-        if orphan is not None and orphan.cluster_id == cluster_id:
+        if orphan is not None and orphan.cluster_id == owner.cluster_id:
             _record_found_copy(backups, orphan, storage.name, Copy(CopyState.UNVERIFIED, now_ms))
     return difference
 

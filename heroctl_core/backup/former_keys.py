@@ -58,17 +58,22 @@ def find_former_key_uses(
     Raises:
         StorageError: The destination denied a request or did not respond.
     """
-    parsed = (parse_archive_name(listed.name) for listed in snapshots.list())
-    own_snapshots = sorted((a for a in parsed if a and is_ours(a)), key=lambda a: a.created_ms)
+    parsed = [a for listed in snapshots.list() if (a := parse_archive_name(listed.name))]
+    own_snapshots = sorted(filter(is_ours, parsed), key=lambda a: a.created_ms)
     if not own_snapshots:
         return []
     cluster_id = own_snapshots[-1].cluster_id
     own_snapshots = sorted(
         (a for a in own_snapshots if a.cluster_id == cluster_id), key=lambda a: a.revision
     )
+    # If a copy shares the id, only the segments that continue an own snapshot count.
+    is_shared = any(a.cluster_id == cluster_id and not is_ours(a) for a in parsed)
+    generations = {a.generation for a in own_snapshots} if is_shared else None
+    first_revision = own_snapshots[0].revision if is_shared else 0
 
     def find_former_key_ids_after_revision(revision: int) -> tuple[str, ...]:
-        used = _read_key_ids_of_next_segment(segments, cluster_id, revision)
+        start = max(revision, first_revision)
+        used = _read_key_ids_of_next_segment(segments, cluster_id, start, generations)
         return () if key_ids[0] in used else tuple(key for key in used if key not in key_ids)
 
     def find_first_snapshot_after_key_change(former: tuple[str, ...], start: int) -> int:
@@ -90,12 +95,14 @@ def find_former_key_uses(
 
 
 def _read_key_ids_of_next_segment(
-    segments: BackupStorage, cluster_id: str, revision: int
+    segments: BackupStorage, cluster_id: str, revision: int, generations: set[int] | None
 ) -> tuple[str, ...]:
     """Return the keys of the first readable segment above `revision`, or () if there is none."""
     for listed in islice(segments.list(segment_listing_marker(cluster_id, revision)), _ATTEMPTS):
         name = parse_segment_name(listed.name)
         if name is not None and name.cluster_id == cluster_id:
+            if generations is not None and name.generation not in generations:
+                continue
             try:
                 return read_key_ids(segments.read_start(listed.name, limits.ARCHIVE_JSON_BYTES))
             except (ArchiveError, ObjectMissing):

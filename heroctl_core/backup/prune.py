@@ -40,6 +40,7 @@ from .destination_contents import (
     remove_copy_from_record,
 )
 from .names import VERSION_SEPARATOR, segment_listing_marker
+from .ownership import Owner
 from .restore_test_history import filter_readable_destinations
 from .retention import (
     DAY_MS,
@@ -104,6 +105,7 @@ class Retention:
         storage: BackupStorage,
         policy: RetentionPolicy,
         *,
+        cluster: str,
         node: str,
         keys: Sequence[BackupKey] = (),
         changes: BackupStorage | None = None,
@@ -123,6 +125,7 @@ class Retention:
         self._backups = backups
         self.storage = storage
         self._policy = policy
+        self._cluster = cluster
         self._local_name = LOCAL_PREFIX + node
         self._keys = keys
         self._changes = changes
@@ -197,7 +200,7 @@ class Retention:
             [*(listed.name for listed in self.storage.list()), *lost],
             self._policy,
             self._read_conservative_time_ms(),
-            cluster_id=self._cluster_id,
+            owner=self.owner,
             verified=self._find_verified_archives(),
             last_run=self._read_last_run(),
             tests=self._backups.restore_tests(),
@@ -247,18 +250,21 @@ class Retention:
     def plan_versions(self) -> RetentionPlan:
         """Plan the deletion of former object versions, which old keys can still decrypt."""
         versions = {listed.name for listed in self.storage.list_versions()}
-        present = {listed.name for listed in self.storage.list()}
-        plan = self.plan(versions)
+        present = {listed.name for listed in self.storage.list() if self.owner.owns(listed.name)}
+        timelines = self._check_timelines(self.name)
+        plan = self._make_retention_plan(timelines, versions)
         return self._add_segment_deletions_to_plan(
-            plan_versions(plan, versions, present), are_former=True
+            plan_versions(plan, versions, present), timelines, are_former=True
         )
 
     def plan_all(self, *, manual: bool = False) -> RetentionPlan:
         """Return the retention plan for both snapshots and change segments."""
-        return self._add_segment_deletions_to_plan(self.plan(manual=manual))
+        timelines = self._check_timelines(self.name)
+        plan = self._make_retention_plan(timelines, manual=manual)
+        return self._add_segment_deletions_to_plan(plan, timelines)
 
     def _add_segment_deletions_to_plan(
-        self, plan: RetentionPlan, *, are_former: bool = False
+        self, plan: RetentionPlan, timelines: TimelineCheck, *, are_former: bool = False
     ) -> RetentionPlan:
         is_continuous = self._policy.changes_days > 0
         if self._changes is None or (plan.base is None and not is_continuous):
@@ -266,7 +272,7 @@ class Retention:
         if plan.base is None:
             return replace(plan, segments=SegmentPrunePlan((), plan.no_base_reason or ""))
         since_ms = self._read_conservative_time_ms() - self._policy.changes_days * DAY_MS
-        first = segment_listing_marker(self._cluster_id)
+        first = segment_listing_marker(self.owner.cluster_id)
         listed = self._changes.list_versions() if are_former else self._changes.list(first)
         hold = None if plan.ends_hold else self._read_retention_hold()
         if hold is not None and not is_keeping_pre_restore_segments(
@@ -275,7 +281,7 @@ class Retention:
             hold = None
         try:
             segment_plan = plan_segment_deletion(
-                listed, plan.base, since_ms, self._cluster_id, hold
+                listed, plan.base, since_ms, self.owner.cluster_id, hold, timelines.ownership
             )
         except StorageDenied:
             if is_continuous:
@@ -355,7 +361,7 @@ class Retention:
             self._forget_expired_missing_copies(timelines)
             plan = self._make_retention_plan(timelines)
             if self._policy.changes_days:
-                plan = self._add_segment_deletions_to_plan(plan)
+                plan = self._add_segment_deletions_to_plan(plan, timelines)
         except StorageDenied as error:
             if self._is_write_only:  # The bucket's lifecycle rules delete instead.
                 return Pruned(now_ms, 0)
@@ -378,7 +384,7 @@ class Retention:
         """
         abandoned = (timelines or self._check_timelines(self.name)).abandoned
         now_ms = self._replicator.clock_ms()
-        reconcile(self._backups, self.storage, self._cluster_id, now_ms, ignored=abandoned)
+        reconcile(self._backups, self.storage, self.owner, now_ms, ignored=abandoned)
         for archive in self._backups.archives():
             if archive.name in abandoned and self.name in archive.copies:
                 self._remove_copy_from_backup_record(archive.name, LEADER)
@@ -400,7 +406,8 @@ class Retention:
                 self._remove_copy_from_backup_record(name, actor)
             return None
         archive = identify_archive(self.storage, name, head)
-        if archive is None or archive.cluster_id != self._cluster_id:
+        owner = self.owner
+        if archive is None or archive.cluster_id != owner.cluster_id or not owner.owns(name):
             return "its metadata does not show that it belongs to this cluster"
         if (head.locked_until_ms or 0) > now_ms:
             return f"locked until {rfc3339(head.locked_until_ms or 0)}"
@@ -465,8 +472,9 @@ class Retention:
         return next(iter(self._backups.runs()), None)
 
     @property
-    def _cluster_id(self) -> str:
-        return self._replicator.status().cluster_id
+    def owner(self) -> Owner:
+        """The cluster whose objects this service may delete."""
+        return Owner(self._cluster, self._replicator.status().cluster_id)
 
 
 def _describe_backups_kept_after_restore(plan: RetentionPlan) -> str | None:

@@ -8,7 +8,7 @@ bucket, or the newest name is not the newest state.
 from __future__ import annotations
 
 from collections.abc import Collection, Container, Iterable, Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from typing import Any, Final
 
@@ -19,6 +19,7 @@ from ..catalogue.backup_records import RestoreTest, RetentionHold, Run
 from ..config.model import Keep
 from ..config.retention_policy import RetentionPolicy
 from .names import ArchiveName, parse_archive_name, strip_version
+from .ownership import Owner, SegmentOwnership
 from .restore_test_history import RestoreTestFailure, find_failures
 from .segment_retention import SegmentPrunePlan
 
@@ -98,12 +99,14 @@ class TimelineCheck:
         outage: Why a conflict cannot be ruled out, or None if the check was complete.
         abandoned: The snapshots of timelines that the cluster does not descend from.
         damaged: The objects that have the name of a snapshot but not its manifest.
+        ownership: Which change segments belong to this cluster.
     """
 
     has_conflict: bool = False
     outage: str | None = None
     abandoned: frozenset[str] = frozenset()
     damaged: frozenset[str] = frozenset()
+    ownership: SegmentOwnership = field(default_factory=SegmentOwnership)
 
 
 _SINGLE_TIMELINE: Final = TimelineCheck()
@@ -128,7 +131,7 @@ def plan_retention(
     policy: RetentionPolicy,
     now_ms: int,
     *,
-    cluster_id: str,
+    owner: Owner,
     verified: Collection[str],
     last_run: Run | None,
     tests: Iterable[RestoreTest] = (),
@@ -158,7 +161,7 @@ def plan_retention(
         parsed = parse_archive_name(name)
         if parsed is None:
             others.append(RetentionDecision(name, False, "not a HeroCtl snapshot"))
-        elif parsed.cluster_id != cluster_id[:12]:
+        elif not owner.owns(parsed):
             others.append(RetentionDecision(name, False, "belongs to another cluster"))
         else:
             own.append(_OwnSnapshot(name, parsed, name in verified))

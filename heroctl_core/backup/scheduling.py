@@ -30,6 +30,7 @@ from ..catalogue.backup_records import (
     Verdict,
 )
 from .names import parse_archive_name
+from .ownership import Owner
 
 # The first retry delay, which doubles with each failure, and the maximum.
 RETRY_MS: Final = (60_000, 3_600_000)
@@ -224,7 +225,7 @@ def find_non_ancestor_snapshot(
         for other in others
         if new is not None
         and (parsed := parse_archive_name(other)) is not None
-        and parsed.cluster_id == new.cluster_id
+        and Owner(new.cluster, new.cluster_id).owns(parsed)
         and history.accepted_ms <= parsed.created_ms < new.created_ms
     }
     if new is None or not earlier:

@@ -18,10 +18,12 @@ from typing import Any, Final
 from ..base.clock import rfc3339
 from ..catalogue.backup_records import RetentionHold
 from .names import parse_archive_name, parse_segment_name, segment_listing_marker, strip_version
+from .ownership import SegmentOwnership
 from .storage.base import BackupStorage, ListedObject
 
 DELETE_THREADS: Final = 8
 DELETE_BUDGET_S: Final = 10.0
+_SOLE_OWNER: Final = SegmentOwnership()
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,12 +49,13 @@ def plan_segment_deletion(
     since_ms: int,
     cluster_id: str,
     hold: RetentionHold | None = None,
+    ownership: SegmentOwnership = _SOLE_OWNER,
 ) -> SegmentPrunePlan:
     """Plan the deletion of the segments, or segment versions, that the snapshot `base` covers.
 
     `listed` is in name order and is consumed only as far as needed. Segments stored after
     `since_ms` are always kept, because a cluster that was rolled back uploads old revisions. So are
-    the segments that `hold` covers.
+    the segments that `hold` covers, and those of another cluster with the same id.
     """
     parsed_base = parse_archive_name(base)
     assert parsed_base is not None, base
@@ -66,6 +69,7 @@ def plan_segment_deletion(
         if entry.name > first
         and entry.modified_ms <= since_ms
         and (parsed := parse_segment_name(strip_version(entry.name))) is not None
+        and ownership.owns(parsed)
         and parsed.generation <= parsed_base.generation
         and not (hold and hold.covers(parsed.generation, parsed.revision))
     )

@@ -181,14 +181,13 @@ class StoredBackups(Service):
                 for retention in chosen
             }
         )
-        cluster_id = self._replicator.status().cluster_id[:12]
         listings, warnings = split_results_and_errors(results)
         snapshots = merge_listings(self._backups.archives(), listings)
         return SnapshotListing(
             [
                 snapshot
                 for snapshot in snapshots
-                if snapshot.parsed.cluster_id == cluster_id
+                if any(retention.owner.owns(snapshot.parsed) for retention in chosen)
                 and (place is None or place in snapshot.copies)
             ],
             warnings,

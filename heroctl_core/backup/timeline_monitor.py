@@ -18,6 +18,7 @@ from ..catalogue.backup_records import Run, RunState
 from ..catalogue.backups import CONFLICT, ORIGIN, REPLACES, Backups
 from ..errors import StorageDenied
 from ..raft.interface import Replicator
+from .destination_contents import forget_foreign_snapshots
 from .scheduler import is_active_leader
 from .timeline_survey import TimelineSurveyor
 from .timelines import Timeline, read_replaced_timelines
@@ -139,6 +140,7 @@ class TimelineMonitor:
             is_due = newest != self._checked_snapshot or now_s >= self._next_check_s
             if is_due or self._is_check_requested:
                 self._is_check_requested = False
+                forget_foreign_snapshots(self._backups, self._surveyor.read_owner())
                 self._check_for_timeline_conflict()
                 self._checked_snapshot, self._next_check_s = newest, now_s + CHECK_EVERY_S
 

@@ -12,6 +12,7 @@ from ..crypto.keys import BackupKey
 from ..errors import Damaged, HeroctlError, StorageDenied, StorageUnavailable
 from ..raft.interface import Replicator
 from .catalog import Catalog, Location, ManifestCache
+from .ownership import Owner, SegmentOwnership
 from .retention import TimelineCheck
 from .stored_archives import call_in_parallel
 from .timelines import (
@@ -39,11 +40,13 @@ class TimelineSurvey:
         timelines: The timelines that were found. Some may have change segments only.
         damaged: The names of snapshots whose manifest does not match the name.
         errors: The requests that failed or timed out.
+        other_ids: The cluster ids in the snapshots of clusters with other names.
     """
 
     timelines: Sequence[Timeline]
     damaged: frozenset[str]
     errors: Sequence[HeroctlError]
+    other_ids: frozenset[str] = frozenset()
 
     @property
     def outages(self) -> list[HeroctlError]:
@@ -100,6 +103,10 @@ class TimelineSurveyor:
         self._keys = keys
         self._manifests: ManifestCache = {}
 
+    def read_owner(self) -> Owner:
+        """Return the name and the current id of the running cluster."""
+        return Owner(self._cluster, self._replicator.status().cluster_id)
+
     def read_ancestor_timeline_ids(self) -> tuple[str, ...]:
         """Return the ids of the histories (timelines) that led to this cluster, oldest first.
 
@@ -119,11 +126,13 @@ class TimelineSurveyor:
             if only in (None, location.name)
         }
         points, damaged, errors = list[TimelinePoint](), set[str](), list[HeroctlError]()
+        other_ids = frozenset[str]()
         for result in call_in_parallel(calls, _LIST_TIMEOUT_S).values():
             if isinstance(result, HeroctlError):
                 errors.append(result)
                 continue
-            listed, damaged_names, failures = result
+            listed, damaged_names, failures, ids = result
+            other_ids |= ids
             points += (point for point in listed if point.revision < _REVISION_MAX)
             damaged.update(damaged_names)
             errors += failures
@@ -131,7 +140,9 @@ class TimelineSurveyor:
         if not errors and only is None:
             for name in set(self._manifests) - names:
                 self._manifests.pop(name, None)
-        return TimelineSurvey(group_timelines(points), frozenset(damaged - names), errors)
+        return TimelineSurvey(
+            group_timelines(points), frozenset(damaged - names), errors, other_ids
+        )
 
     def check_before_deleting(self, location_name: str) -> TimelineCheck:
         """Check for competing cluster histories before retention deletes at a location.
@@ -145,17 +156,19 @@ class TimelineSurveyor:
         own = survey.find_timeline(ancestry[-1]) if ancestry else None
         conflict = None if own is None else survey.describe_conflict(own)
         others = (timeline for timeline in survey.timelines if timeline.id not in ancestry)
+        own_ids = {*ancestry[-1:], *(t.id for t in survey.timelines if t.snapshots)}
         return TimelineCheck(
             has_conflict=bool(conflict and conflict["holds_retention"]),
             outage=next((error.message for error in survey.outages), None),
             abandoned=frozenset(str(point.snapshot) for t in others for point in t.snapshots),
             damaged=survey.damaged,
+            ownership=SegmentOwnership(survey.other_ids, frozenset(own_ids)),
         )
 
     def _list_stored_states_at_location(
         self, location: Location, with_own_segments: bool
-    ) -> tuple[Sequence[TimelinePoint], list[str], list[HeroctlError]]:
-        """Return the stored states, damaged snapshot names and errors of one backup location."""
+    ) -> tuple[Sequence[TimelinePoint], list[str], list[HeroctlError], frozenset[str]]:
+        """Return the stored states, damaged snapshots, errors and other ids of one location."""
         catalog = Catalog([location], self._cluster, self._keys, manifests=self._manifests)
         points, own_ids = catalog.snapshot_points, self.read_ancestor_timeline_ids()[-1:]
         # Segments cannot reveal a conflict if the snapshots know of no other timeline.
@@ -168,4 +181,5 @@ class TimelineSurveyor:
         failures = StorageUnavailable if points else StorageUnavailable | StorageDenied
         errors: list[HeroctlError] = [*catalog.errors.values(), *catalog.segments.errors]
         errors += (error for _, error in unread if isinstance(error, failures))
-        return points, [name for name, error in unread if isinstance(error, Damaged)], errors
+        damaged = [name for name, error in unread if isinstance(error, Damaged)]
+        return points, damaged, errors, catalog.ownership.other_ids

@@ -49,6 +49,7 @@ def open_retention(
         backups,
         storage,
         policy,
+        cluster=config.cluster.name,
         node=node,
         keys=keys,
         changes=changes,

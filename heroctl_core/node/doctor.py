@@ -24,6 +24,7 @@ from ..backup.destination_doctor import (
     ok_finding,
 )
 from ..backup.names import ArchiveName
+from ..backup.ownership import Owner
 from ..backup.rehearsal import refuse_in_rehearsal
 from ..backup.shared_directory import check_visibility
 from ..backup.storage.factory import open_segment_storage, open_storage
@@ -134,7 +135,7 @@ def diagnose_backup_destinations(
     def is_from_this_cluster(archive: ArchiveName) -> bool:
         if cluster_id is None:
             return archive.cluster == config.cluster.name
-        return archive.cluster_id == cluster_id[:12]
+        return Owner(config.cluster.name, cluster_id).owns(archive)
 
     def diagnose_destination(destination: Storage) -> list[Finding]:
         rule = build_lifecycle_rule(destination.prefix, config.backup.retention_days)

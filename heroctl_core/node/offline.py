@@ -367,6 +367,12 @@ class DataDirStage(Enum):
     IN_USE = auto()
 
 
+def read_cluster_id(data_dir: Path) -> str | None:
+    """Return the id of the directory's cluster, or None if it has none. Its node may be running."""
+    identity = read_identity(data_dir)
+    return None if identity is None else identity.cluster_id
+
+
 def classify_data_dir(path: Path) -> DataDirStage:
     """Return IN_USE if a node runs or has run on this directory's state, and else its origin.
 

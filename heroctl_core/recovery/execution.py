@@ -121,7 +121,8 @@ class PreparedRestore:
         cluster, the new log continues from the last audit record that the archive refers to.
         """
         plan, audit = self.plan, self.stored.audit
-        continues_log = audit.number and not plan.is_foreign
+        keeps_id = plan.cluster_id == plan.present.cluster_id
+        continues_log = audit.number and (not plan.is_foreign or keeps_id)
         audit = audit.copy() if continues_log else Audit(self.content.audit_head)
         actor, details = plan.options.by, [f"archive {plan.archive.sha256}"]
         audit.add(plan.now_ms, actor, actor, RESTORE, details, Applied(plan.revision))

@@ -8,6 +8,7 @@ from ..catalogue.backups import HOLD, ORIGIN
 from ..state.backups import REHEARSAL
 from ..state.machine import View
 from ..state.rows import BACKUPS
+from .copies import is_copy
 from .plan import RestorePlan
 
 
@@ -20,11 +21,15 @@ def build_initial_backup_records(plan: RestorePlan, replaced: View | None) -> di
     if plan.options.online or plan.options.undo:  # Both keep the records that the state has.
         return {}
     records: dict[str, object] = {}
-    if plan.options.force_bootstrap:
-        records[ORIGIN] = {"epoch": plan.epoch, "forced": True}
+    origin: dict[str, object] = {"forced": True} if plan.options.force_bootstrap else {}
+    if is_copy(plan.archive.header, plan.present):
+        # This replaces the timelines of an earlier copy to which 0.6.0 gave the source's id.
+        origin["source"] = plan.archive.header.cluster_id
+    if origin:
+        records[ORIGIN] = {"epoch": plan.epoch, **origin}
     if plan.is_rehearsal:
         records[REHEARSAL] = {"since_ms": plan.now_ms}
-    if replaced is None or plan.is_foreign:
+    if replaced is None or plan.cluster_id != plan.present.cluster_id:
         policy = plan.archive.header.retention
         records[HOLD] = to_json(RetentionHold(plan.generation, plan.revision, plan.now_ms, policy))
     elif (row := replaced.get(BACKUPS, HOLD)) is not None:

@@ -31,6 +31,7 @@ from ..state.extensions import SHARED_CONFIG
 from ..state.machine import DumpState, View
 from ..state.shared_config import SHARED_CONFIG_KEY
 from .content import replace_shared_config
+from .copies import is_copy
 from .facts import TargetFacts
 from .former_generations import write_seen_revisions
 from .plan import RestorePlan
@@ -220,14 +221,15 @@ class DataDirTarget:
     def _choose_shared_row(self, plan: RestorePlan, restored: View) -> bytes | None:
         """Return the shared configuration of the new generation.
 
-        Only an empty directory takes the archive's, so a copy of production that is restored into
-        staging never uses production's destinations.
+        Only an empty directory of the same name takes the archive's, so a copy of production never
+        uses production's destinations or alert channels.
         """
         cluster_id, row = plan.present.cluster_id, self._shared_row
         if plan.is_rehearsal:
             return None
         if cluster_id is None:
-            return restored.get(SHARED_CONFIG, SHARED_CONFIG_KEY)
+            is_renamed = is_copy(plan.archive.header, plan.present)
+            return None if is_renamed else restored.get(SHARED_CONFIG, SHARED_CONFIG_KEY)
         if row is None:  # The state may be unreadable, or the row not yet published.
             try:
                 copy = read_copy(self._data_dir.path)
@@ -235,7 +237,7 @@ class DataDirTarget:
                 log.warning("the shared configuration cannot be kept: %s", error)
                 return None
             row = None if copy is None else copy.row
-        if row is None or not plan.is_foreign:
+        if row is None or plan.cluster_id == cluster_id:
             return row
         present = StoredRow(row, (cluster_id, plan.cluster_name))
         return rebind_row(present, plan.cluster_id, self._keys)

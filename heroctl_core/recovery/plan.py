@@ -22,6 +22,7 @@ from ..raft.members.membership import EMPTY, Configuration
 from ..raft.network.handshake import Lineage, extends_lineage
 from ..snapshot.manifest import ManifestHeader
 from ..state.extensions import is_extension
+from .copies import choose_cluster_id, is_copy
 from .facts import (
     METRICS,
     ArchiveFacts,
@@ -125,7 +126,7 @@ class RestorePlan:
 
     @property
     def is_foreign(self) -> bool:
-        """Whether the archive and the data directory belong to different clusters."""
+        """Whether the archive and the data directory belong to unrelated clusters."""
         return is_foreign(self.archive, self.present)
 
     @property
@@ -197,7 +198,8 @@ def make_plan(
 ) -> RestorePlan:
     """Build the restore plan from the given facts. It is executable if it has no refusals."""
     head = archive.header
-    foreign = is_foreign(archive, target_facts)
+    cluster_id = choose_cluster_id(head, target_facts)
+    foreign = target_facts.cluster_id not in (None, cluster_id)  # The old peers cannot rejoin.
     time_ms, time_warnings = _choose_restored_cluster_time(head, target_facts, options, now_ms)
     # A forced bootstrap declares that the quorum is lost, and must work beside frozen nodes.
     frozen = [peer for peer in peers if peer.is_silent and options.force_bootstrap]
@@ -205,7 +207,10 @@ def make_plan(
         peer
         for peer in peers
         if peer not in frozen
-        and (peer.problem or peer.cluster_id in (head.cluster_id, target_facts.cluster_id))
+        and (
+            peer.problem
+            or peer.cluster_id in (head.cluster_id, target_facts.cluster_id, cluster_id)
+        )
     ]
     parent_lineage = head.lineage if foreign else _choose_parent_lineage(target_facts, archive)
     parent = EMPTY if foreign else _choose_old_members_to_fence(target_facts, parent_lineage)
@@ -219,7 +224,7 @@ def make_plan(
             *parent_lineage,
             (_choose_generation_number(archive, target_facts, cluster_peers, stored), restore_id),
         ),
-        cluster_id=head.cluster_id,
+        cluster_id=cluster_id,
         cluster_name=target_facts.cluster_name or head.cluster_name,
         parent=parent,
         revision=_choose_start_revision(archive, target_facts, stored, options, now_ms),
@@ -381,7 +386,8 @@ def _choose_parent_lineage(target_facts: TargetFacts, archive: ArchiveFacts) -> 
     This is the archive's lineage if it extends that of the data directory. Otherwise it is the data
     directory's lineage, so that the old peers recognize the new generation as their successor.
     """
-    if not target_facts.lineage or extends_lineage(archive.lineage, target_facts.lineage):
+    is_later = extends_lineage(archive.lineage, target_facts.lineage)
+    if not target_facts.lineage or (is_later and not is_copy(archive.header, target_facts)):
         return archive.lineage
     return target_facts.lineage
 

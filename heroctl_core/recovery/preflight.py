@@ -8,6 +8,7 @@ from typing import Final
 from ..base.formatting import format_count, shell_quote
 from ..raft.network.handshake import extends_lineage
 from ..state.extensions import PREFIX, is_application_table
+from .copies import derive_copy_id, is_copy
 from .facts import ArchiveFacts, ProbedPeer, RestoreOptions, RestoreRefusal, TargetFacts
 
 # These are keyed by RestoreOptions.has_unit.
@@ -39,8 +40,9 @@ def get_start_stop_instructions(
 
 
 def is_foreign(archive: ArchiveFacts, target_facts: TargetFacts) -> bool:
-    """Return whether the data directory and the archive belong to different clusters."""
-    return target_facts.cluster_id not in (None, archive.header.cluster_id)
+    """Return whether the data directory and the archive belong to unrelated clusters."""
+    copy_id = derive_copy_id(archive.header, target_facts)
+    return target_facts.cluster_id not in (None, archive.header.cluster_id, copy_id)
 
 
 def is_valid_confirmation(given: str, name: str, cluster_id: str, *, foreign: bool) -> bool:
@@ -276,7 +278,7 @@ def find_warnings(archive: ArchiveFacts, target_facts: TargetFacts) -> list[str]
         )
     if not archive.encrypted:
         warnings.append("the archive is not encrypted: its origin cannot be verified")
-    if target_facts.cluster_name not in ("", archive.header.cluster_name):
+    if is_copy(archive.header, target_facts):
         warnings.append(
             f"the archive was saved in cluster {archive.header.cluster_name}; this cluster keeps "
             f"the name {target_facts.cluster_name}"

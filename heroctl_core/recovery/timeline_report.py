@@ -11,7 +11,6 @@ from typing import Any, Literal
 from ..backup.catalog import Catalog
 from ..backup.coverage import Gap, Span, measure_coverage
 from ..backup.object_metadata import KEY_IDS
-from ..backup.segments import Segments
 from ..backup.timelines import StateQuery, TimelineConflict, select_timeline
 from ..base.cancellation import iter_cancellable
 from ..base.clock import rfc3339
@@ -101,9 +100,7 @@ class TimelineReport:
 
 def describe_timelines(catalog: Catalog, keys: Sequence[BackupKey]) -> TimelineReport:
     """Build the timeline report for the destinations of a catalog."""
-    segments: Segments = {}
-    for cluster_id in {snapshot.parsed.cluster_id for snapshot in catalog.snapshots.values()}:
-        segments |= catalog.segments.list_after(cluster_id, 0)
+    segments = catalog.list_own_segments(catalog.segments)
     spans, gaps = measure_coverage(catalog.snapshot_points, segments)
     ranges: dict[str, list[RestorableRange]] = {gap.timeline: [] for gap in gaps}
     errors: list[HeroctlError] = [*catalog.errors.values(), *catalog.segments.errors]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, Final, Literal
@@ -91,10 +91,9 @@ def verify_destinations(
     catalog: Catalog, keys: Sequence[BackupKey], reporter: Reporter, spool_dir: Path | None
 ) -> VerificationReport:
     """Verify the locations of a catalog. One that fails does not stop the others."""
-    cluster_ids = sorted({snapshot.parsed.cluster_id for snapshot in catalog.snapshots.values()})
     return VerificationReport(
         tuple(
-            _Verifier(location, keys, reporter, spool_dir).run(catalog, cluster_ids)
+            _Verifier(location, keys, reporter, spool_dir).run(catalog)
             for location in catalog.locations
         )
     )
@@ -114,16 +113,16 @@ class _Verifier:
         self._segments: Segments = {}
         self._problems: list[BackupProblem] = []
 
-    def run(self, catalog: Catalog, cluster_ids: Collection[str]) -> VerifiedDestination:
-        location = self._location
+    def run(self, catalog: Catalog) -> VerifiedDestination:
+        location, snapshots = self._location, catalog.snapshots
         try:
             if (error := catalog.errors.get(location.name)) is not None:
                 raise error
-            for name, snapshot in sorted(catalog.snapshots.items()):
+            for name, snapshot in sorted(snapshots.items()):
                 if location.snapshots in snapshot.storages:
                     self._verify_snapshot(name)
             if location.segments is not None:
-                self._verify_segments(location.segments, cluster_ids)
+                self._verify_segments(location.segments, catalog)
         except StorageError as error:
             self._problems.append(BackupProblem("unreadable", None, error.message))
         spans, gaps = measure_coverage(self._points, self._segments)
@@ -131,7 +130,7 @@ class _Verifier:
         if all(problem.kind == "damaged" for problem in self._problems):
             self._problems += (BackupProblem("gap", gap.timeline, gap.describe()) for gap in gaps)
             # A node's own directory is empty if it has never been the leader.
-            if not self._points and (location.segments is not None or not cluster_ids):
+            if not self._points and (location.segments is not None or not snapshots):
                 self._problems.append(BackupProblem("gap", None, "there is no intact snapshot"))
         ends = ((span.segments[-1][1] if span.segments else span.snapshots[-1]) for span in spans)
         revision = max((end.revision for end in ends), default=None)
@@ -152,10 +151,9 @@ class _Verifier:
             except (ArchiveError, StorageError) as error:
                 self._record_problem(name, error)
 
-    def _verify_segments(self, storage: BackupStorage, cluster_ids: Collection[str]) -> None:
-        store, listed = SegmentStore([storage]), Segments()
-        for cluster_id in cluster_ids:
-            listed |= store.list_after(cluster_id, 0)
+    def _verify_segments(self, storage: BackupStorage, catalog: Catalog) -> None:
+        store = SegmentStore([storage])
+        listed = catalog.list_own_segments(store)
         if store.errors:
             raise store.errors[0]
 

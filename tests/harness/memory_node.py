@@ -189,6 +189,7 @@ class MemoryNode(CatalogueParts):
             self.backups,
             self.far,
             RetentionPolicy(30, keep_at_least=3),
+            cluster=CLUSTER,
             node=CLUSTER,
             changes=self.changes,
         )

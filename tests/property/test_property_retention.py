@@ -8,6 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from heroctl_core.backup.names import build_archive_name, parse_archive_name
+from heroctl_core.backup.ownership import Owner
 from heroctl_core.backup.retention import DAY_MS, plan_retention
 from heroctl_core.base.clock import CLOCK_SKEW_MS
 from heroctl_core.catalogue.backup_records import Run, RunState
@@ -24,7 +25,7 @@ def make_archive_name(age: int, revision: int, cluster: int) -> str:
     cluster_id = THEIRS if cluster % 5 == 0 else OURS
     created_ms = START_MS - age * HALF_DAY_MS
     return build_archive_name(
-        f"c{cluster % 3}", cluster_id, 1, revision, created_ms, f"{revision:064x}"
+        "c0" if cluster == 9 else "c1", cluster_id, 1, revision, created_ms, f"{revision:064x}"
     )
 
 
@@ -47,7 +48,7 @@ def situations(draw: st.DrawFn) -> tuple[set[str], dict[str, Any]]:
             draw(st.builds(Keep, period, period, period, period)),
         ),
         "now_ms": START_MS + draw(st.integers(-5, 100)) * HALF_DAY_MS,
-        "cluster_id": OURS,
+        "owner": Owner("c1", OURS),
         "verified": verified,
         "last_run": draw(st.sampled_from([None, run])),
     }
@@ -61,7 +62,11 @@ def test_protected_archives_are_never_deleted(situation: tuple[set[str], dict[st
     gone = set(plan_retention(names, **known).deletes)
     limit_ms = known["now_ms"] + CLOCK_SKEW_MS
     facts = {name: found for name in names if (found := parse_archive_name(name))}
-    ours = {name for name, found in facts.items() if found.cluster_id == OURS[:12]}
+    ours = {
+        name
+        for name, found in facts.items()
+        if (found.cluster, found.cluster_id) == ("c1", OURS[:12])
+    }
     past = {name for name in ours if facts[name].created_ms <= limit_ms}
     good = past & known["verified"]
     assert gone <= past
@@ -88,7 +93,9 @@ def test_nothing_is_deleted_automatically_after_clock_went_back(
     run = Run(behind_ms, behind_ms, "n1", "m1", state=RunState.DONE, archive=newest)
     names, policy = history | {newest}, RetentionPolicy(retention_days, 1)
     for now_ms in (behind_ms, START_MS):
-        plan = plan_retention(names, policy, now_ms, cluster_id=OURS, verified=names, last_run=run)
+        plan = plan_retention(
+            names, policy, now_ms, owner=Owner("c1", OURS), verified=names, last_run=run
+        )
         assert plan.doubt or not plan.deletes
 
 

@@ -13,6 +13,7 @@ from heroctl_core.backup.names import (
     parse_archive_name,
     parse_segment_name,
 )
+from heroctl_core.backup.ownership import Owner
 from heroctl_core.backup.retention import DAY_MS, plan_retention
 from heroctl_core.backup.segment_retention import plan_segment_deletion
 from heroctl_core.backup.storage.base import ListedObject
@@ -64,7 +65,7 @@ def test_recovery_window_stays_restorable(
         verified.add(name)
         run = Run(now_ms, now_ms, "n1", "m1", state=RunState.DONE, archive=name)
         plan = plan_retention(
-            snapshots, policy, now_ms, cluster_id=OURS, verified=verified, last_run=run
+            snapshots, policy, now_ms, owner=Owner("shop", OURS), verified=verified, last_run=run
         )
         since_ms = now_ms - policy.changes_days * DAY_MS
         if not plan.doubt:  # Otherwise, an operator must confirm.

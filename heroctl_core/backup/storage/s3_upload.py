@@ -33,6 +33,7 @@ from ...errors import (
 )
 from ..names import parse_archive_name
 from ..object_metadata import DIGEST
+from ..ownership import Owner
 from .base import ProgressCallback
 from .s3_client import ProgressBody, S3Client
 
@@ -238,12 +239,9 @@ class Upload:
                 return stored
 
     def _is_multipart_upload_abandoned(self, upload: Mapping[str, Any]) -> bool:
-        own_name, other = (
-            parse_archive_name(self._name),
-            parse_archive_name(upload["Key"].removeprefix(self._prefix)),
-        )
-        same_cluster = own_name and other and own_name.cluster_id == other.cluster_id
-        return bool(same_cluster) and datetime.now(UTC) - upload["Initiated"] > _ABANDONED_AFTER
+        own, other = parse_archive_name(self._name), upload["Key"].removeprefix(self._prefix)
+        is_own = own is not None and Owner(own.cluster, own.cluster_id).owns(other)
+        return is_own and datetime.now(UTC) - upload["Initiated"] > _ABANDONED_AFTER
 
     def _call_s3_with_object_key(self, operation: str, **parameters: object) -> dict[str, Any]:
         return self._client.call(operation, Key=self._prefix + self._name, **parameters)

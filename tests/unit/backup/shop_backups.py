@@ -89,6 +89,7 @@ class Shop:
         policy = RetentionPolicy(days, keep_at_least=3, changes_days=changes_days)
         return Retention(
             *(self.replicator, self.backups, storage, policy),
+            cluster="shop",
             node=node,
             keys=keys,
             changes=changes,

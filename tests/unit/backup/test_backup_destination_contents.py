@@ -19,6 +19,7 @@ from heroctl_core.backup.destination_contents import (
     remove_copy_from_record,
 )
 from heroctl_core.backup.object_metadata import build_archive_record
+from heroctl_core.backup.ownership import Owner
 from heroctl_core.backup.storage.base import ObjectHead, ProgressCallback, no_progress
 from heroctl_core.catalogue.backup_records import CopyState
 from heroctl_core.errors import FileFault
@@ -46,13 +47,13 @@ def test_deleted_copy_is_missing_until_it_is_back(shop: Shop, far: MemoryStorage
     names = shop.fill(far, range(3))
     waiting = shop.remember(outline_of(9), local=CopyState.OK, far=CopyState.PENDING)
     far.delete(names[1])
-    assert reconcile(shop.backups, far, OURS, NOW_MS).missing == (names[1],)
+    assert reconcile(shop.backups, far, Owner("shop", OURS), NOW_MS).missing == (names[1],)
     assert copies(shop)[names[1]] is CopyState.MISSING
     assert copies(shop)[waiting.name] is CopyState.PENDING
     shop.put(far, outline_of(1))
-    reconcile(shop.backups, far, OURS, NOW_MS)
+    reconcile(shop.backups, far, Owner("shop", OURS), NOW_MS)
     assert copies(shop)[names[1]] is CopyState.UNVERIFIED
-    found = reconcile(shop.backups, far, OURS, NOW_MS)
+    found = reconcile(shop.backups, far, Owner("shop", OURS), NOW_MS)
     assert (found.missing, found.orphans) == ((), ())
 
 
@@ -68,7 +69,7 @@ def test_records_are_rebuilt_from_a_destination(shop: Shop, far: MemoryStorage) 
     """Records are in no snapshot, so a restore loses them."""
     ours = {shop.put(far, outline_of(day)) for day in range(5)}
     shop.put(far, outline_of(1, THEIRS))
-    reconcile(shop.backups, far, OURS, NOW_MS)
+    reconcile(shop.backups, far, Owner("shop", OURS), NOW_MS)
     assert copies(shop) == dict.fromkeys(ours, CopyState.UNVERIFIED)
     found = shop.backups.archives()[0]
     assert found.sha256 == build_archive_record(outline_of(0)).sha256
@@ -76,7 +77,7 @@ def test_records_are_rebuilt_from_a_destination(shop: Shop, far: MemoryStorage) 
 
 def test_discovered_records_are_bounded(shop: Shop, far: MemoryStorage) -> None:
     names = [shop.put(far, outline_of(day)) for day in range(limits.BACKUP_RECORDS)]
-    reconcile(shop.backups, far, OURS, NOW_MS)
+    reconcile(shop.backups, far, Owner("shop", OURS), NOW_MS)
     known = [archive.name for archive in shop.backups.archives()]
     assert known == names[: limits.BACKUP_RECORDS // 2]
 
@@ -84,7 +85,7 @@ def test_discovered_records_are_bounded(shop: Shop, far: MemoryStorage) -> None:
 def test_truncated_object_is_not_recorded(shop: Shop, far: MemoryStorage) -> None:
     name = shop.put(far, outline_of(0))
     far.damage(name, b"half")
-    reconcile(shop.backups, far, OURS, NOW_MS)
+    reconcile(shop.backups, far, Owner("shop", OURS), NOW_MS)
     assert shop.backups.archives() == []
 
 
@@ -102,7 +103,7 @@ def test_huge_object_without_metadata_is_not_downloaded(shop: Shop, tmp_path: Pa
     far, name = Vast("far"), build_archive_record(outline_of(0)).name
     (tmp_path / "vast").write_bytes(b"x")
     far.put(name, tmp_path / "vast", {})
-    reconcile(shop.backups, far, OURS, NOW_MS)
+    reconcile(shop.backups, far, Owner("shop", OURS), NOW_MS)
     assert shop.backups.archives() == []
 
 
@@ -118,7 +119,7 @@ def test_object_with_unrecordable_metadata_is_ignored(
     else:
         other = replace(other, **lie)
     shop.put(far, other)
-    reconcile(shop.backups, far, OURS, NOW_MS)
+    reconcile(shop.backups, far, Owner("shop", OURS), NOW_MS)
     assert copies(shop) == {ours: CopyState.UNVERIFIED}
 
 
@@ -129,7 +130,7 @@ def test_rewrapped_archive_inherits_the_record(shop: Shop, far: MemoryStorage) -
     made = replace(old, run=run.name, accepts_older=True)
     shop.backups.change_archive(old.name, lambda _: made)
     new = shop.put(far, replace(outline_of(1), sha256="ab" * 32))
-    reconcile(shop.backups, far, OURS, NOW_MS)
+    reconcile(shop.backups, far, Owner("shop", OURS), NOW_MS)
     assert copies(shop) == {new: CopyState.OK}
     assert shop.backups.runs()[0].archive == new
     assert {(a.run, a.accepts_older) for a in shop.backups.archives()} == {(run.name, True)}
@@ -151,7 +152,12 @@ def test_copy_without_metadata_is_identified_by_content(shop: Shop, far: MemoryS
     path = Path(__file__).parents[2] / "vectors" / "good-encrypted.tar.gz"
     archive = build_archive_record(outline(path))
     far.put(archive.name, path, {"mtime": "1797390000"})
-    reconcile(shop.backups, far, archive.cluster_id, NOW_MS)
+    reconcile(
+        shop.backups,
+        far,
+        Owner(outline(path).manifest.header.cluster_name, archive.cluster_id),
+        NOW_MS,
+    )
     [found] = shop.backups.archives()
     assert replace(found, copies={}) == archive
 
@@ -164,6 +170,11 @@ def test_local_full_disk_is_not_blamed_on_the_destination(shop: Shop, far: Memor
     resource.setrlimit(resource.RLIMIT_FSIZE, (100, before[1]))
     try:
         with pytest.raises(FileFault, match=f"^{gettempdir()}: file too large"):
-            reconcile(shop.backups, far, archive.cluster_id, NOW_MS)
+            reconcile(
+                shop.backups,
+                far,
+                Owner(outline(path).manifest.header.cluster_name, archive.cluster_id),
+                NOW_MS,
+            )
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, before)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from heroctl_core.backup.names import build_archive_name
+from heroctl_core.backup.ownership import Owner
 from heroctl_core.backup.retention import DAY_MS, RetentionPlan, plan_retention, plan_versions
 from heroctl_core.catalogue.backup_records import RestoreTest, Run, RunState, Verdict
 from heroctl_core.config.model import Keep
@@ -39,7 +40,12 @@ def plan(
     names: list[str], policy: RetentionPolicy = MONTH, now_ms: int = NOW_MS, **known: object
 ) -> RetentionPlan:
     """Plan retention with every copy verified and the first name from the last run."""
-    facts = {"cluster_id": OURS, "verified": set(names), "last_run": run(names[0]), **known}
+    facts = {
+        "owner": Owner("shop", OURS),
+        "verified": set(names),
+        "last_run": run(names[0]),
+        **known,
+    }
     return plan_retention(names, policy, now_ms, **facts)  # type: ignore[arg-type]
 
 
@@ -110,12 +116,12 @@ def test_noncurrent_versions_follow_the_same_policy() -> None:
     assert blocked.blocked and not blocked.deletes
 
 
-def test_newest_backup_is_not_chosen_by_name() -> None:
+def test_snapshot_with_the_same_id_and_another_name_does_not_count() -> None:
     renamed = build_archive_name("a-new-name", OURS, 1, 10_000, NOW_MS, "0" * 64)
     old = [archive(age) for age in (40, 50, 60)]
-    found = plan([renamed, *old], RetentionPolicy(30, 1))
-    assert found.deletes == tuple(reversed(old))
-    assert reason(found, renamed) == "the newest verified backup"
+    found = plan([*old, renamed], RetentionPolicy(30, 1))
+    assert found.deletes == tuple(reversed(old[1:]))
+    assert reason(found, renamed) == "belongs to another cluster"
 
 
 def test_node_of_the_last_run_does_not_matter() -> None:

@@ -147,7 +147,9 @@ def test_old_version_is_deleted_only_after_verifying_the_new_one(tmp_path: Path,
     """Any writer could forge the new name, and the old version may be the only backup left."""
     shop, storage = Shop(tmp_path), Versioned("far")
     shop.fill(storage, range(2))
-    header = replace(HEADER, cluster_id=OURS, created_ms=NOW_MS - 1000, revision=9_999)
+    header = replace(
+        HEADER, cluster_name="shop", cluster_id=OURS, created_ms=NOW_MS - 1000, revision=9_999
+    )
     old = store_old_archive(storage, tmp_path, header)
     new = rewrap_object(storage, old, [OLD], [NEW])
     assert new is not None

@@ -94,6 +94,7 @@ class Leader(BackedUp):
         return Retention(
             *(self.node.replicator, self.backups, storage or self.stores["far"]),
             RetentionPolicy(1, **{"keep_at_least": 1, **policy}),
+            cluster=CLUSTER,
             node="memory",
             check_timelines=self.surveyor.check_before_deleting,
         )

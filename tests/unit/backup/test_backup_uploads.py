@@ -43,7 +43,12 @@ def test_deliberately_deleted_copy_is_not_uploaded_again(node: BackedUp) -> None
     node.store()
     far = node.stores["far"]
     retention = Retention(
-        node.node.replicator, node.backups, far, RetentionPolicy(30, 1), node="memory"
+        node.node.replicator,
+        node.backups,
+        far,
+        RetentionPolicy(30, 1),
+        cluster="memory",
+        node="memory",
     )
     retention.prune_due()
     assert retention.delete([node.newest.name]).names == (node.newest.name,)

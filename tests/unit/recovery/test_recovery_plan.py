@@ -317,3 +317,27 @@ def test_revoke_tokens_revives_none() -> None:
     assert make_plan(ARCHIVE, PRESENT, (), RestoreOptions(), **more).revived_tokens == 3  # type: ignore[arg-type]
     revoked = RestoreOptions(revoke_tokens=True)
     assert make_plan(ARCHIVE, PRESENT, (), revoked, **more).revived_tokens == 0  # type: ignore[arg-type]
+
+
+EMPTY_STAGING = replace(NEW_DISK, cluster_name="staging")
+
+
+def test_restore_under_another_name_gets_an_id_of_its_own() -> None:
+    staging, qa = plan(present=EMPTY_STAGING), plan(present=replace(NEW_DISK, cluster_name="qa"))
+    assert len({staging.cluster_id, qa.cluster_id, HEAD.cluster_id}) == 3
+    assert staging.refusals == () and len(staging.cluster_id) == 32
+
+
+@pytest.mark.parametrize("is_seeded", [True, False])
+def test_existing_copy_keeps_its_id_and_its_members(*, is_seeded: bool) -> None:
+    own_id = plan(present=EMPTY_STAGING).cluster_id if is_seeded else FAR
+    restore_plan = plan(present=replace(PRESENT, cluster_name="staging", cluster_id=own_id))
+    assert (restore_plan.cluster_id, restore_plan.parent) == (own_id, VOTERS)
+    assert bool(restore_plan.refusals) is not is_seeded  # An unrelated archive needs its id.
+
+
+def test_copy_with_the_id_of_its_source_gets_its_own_at_the_next_restore() -> None:
+    restore_plan = plan(present=replace(PRESENT, cluster_name="staging"))
+    assert restore_plan.cluster_id == plan(present=EMPTY_STAGING).cluster_id
+    assert restore_plan.parent == EMPTY and restore_plan.refusals == ()
+    assert "moved away" in restore_plan.nodes["node-2"]

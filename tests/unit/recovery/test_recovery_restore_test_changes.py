@@ -10,6 +10,7 @@ import pytest
 
 from heroctl_core.backup.destination_contents import reconcile
 from heroctl_core.backup.object_metadata import build_archive_record, build_metadata
+from heroctl_core.backup.ownership import Owner
 from heroctl_core.catalogue.backup_records import Copy, CopyState, RestoreTest, Verdict
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.crypto.sealed import Keyring
@@ -82,7 +83,7 @@ def test_snapshot_of_another_timeline_is_not_tested(tmp_path: Path, *, has_own: 
     copy.time_ms += WEEK_MS
     copy.apply_random_changes(5)
     foreign = far.store_snapshot(copy)
-    reconcile(backups, far.snapshots, status.cluster_id, clock.time_ms())
+    reconcile(backups, far.snapshots, Owner(cluster.name, status.cluster_id), clock.time_ms())
     assert backups.archives()[0].name == foreign
     (tmp_path / "node").mkdir()
     target = InProcessTarget(tmp_path / "node")
@@ -100,7 +101,7 @@ def test_highest_revision_is_tested_although_the_clock_went_back(tmp_path: Path)
     for cluster.clock_offset_ms in (WEEK_MS, 0):
         cluster.apply_random_changes(5)
         newest = far.store_snapshot(cluster)
-    reconcile(backups, far.snapshots, status.cluster_id, clock.time_ms())
+    reconcile(backups, far.snapshots, Owner(cluster.name, status.cluster_id), clock.time_ms())
     drills = RestoreTestRunner(replicator, backups, [far.snapshots], None, tmp_path, clock, "n1")
     assert drills.run(clock.time_ms()).archive == newest
 

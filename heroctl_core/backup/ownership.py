@@ -1,0 +1,45 @@
+"""Decide which stored objects belong to a cluster. This module does no I/O.
+
+The id alone does not identify a cluster, because releases up to 0.6.0 kept it in a restore under
+another name. A snapshot's name has both the cluster's name and its id. A change segment's name has
+only the id, so where the id is shared, a segment belongs to the owner of its timeline's snapshots.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from .names import ArchiveName, SegmentName, parse_archive_name
+from .timelines import format_timeline_id
+
+
+@dataclass(frozen=True, slots=True)
+class Owner:
+    """A cluster as the owner of snapshots."""
+
+    cluster: str
+    cluster_id: str
+
+    def owns(self, snapshot: ArchiveName | str) -> bool:
+        """Return whether a snapshot, given by its object name, belongs to this cluster."""
+        parsed = parse_archive_name(snapshot) if isinstance(snapshot, str) else snapshot
+        own = self.cluster, self.cluster_id[:12]
+        return parsed is not None and (parsed.cluster, parsed.cluster_id) == own
+
+
+@dataclass(frozen=True, slots=True)
+class SegmentOwnership:
+    """What the stored snapshots show about the owner of change segments.
+
+    Attributes:
+        other_ids: The cluster ids in the snapshots of clusters with other names.
+        own_timelines: The timelines that are known to belong to this cluster.
+    """
+
+    other_ids: frozenset[str] = frozenset()
+    own_timelines: frozenset[str] = frozenset()
+
+    def owns(self, segment: SegmentName) -> bool:
+        """Return whether a segment with this cluster's id belongs to this cluster."""
+        timeline = format_timeline_id(segment.cluster_id, segment.generation, segment.restore_id)
+        return segment.cluster_id not in self.other_ids or timeline in self.own_timelines
