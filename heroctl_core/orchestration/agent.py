@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final, Self
 from ..errors import Invalid, UsageError
 from ..toolkit.files import lock_dir, wrap_os_errors
 from ..toolkit.jobs import ALLOCATIONS_PREFIX, RUNNING_PREFIX, Allocation, parse_order
+from ..toolkit.pinned_code import pin_code
 from .containers import ContainerDriver
 from .drivers import Driver
 from .orders import Order, OrderStore
@@ -62,6 +63,7 @@ class Agent:
         self._published: set[str] | None = None  # the jobs that have a setting in RUNNING_PREFIX
         self._is_started = threading.Event()
         _check_drivers(drivers)
+        pin_code()
         directory = directory.absolute()
         with ExitStack() as stack, wrap_os_errors(directory):
             directory.mkdir(mode=0o700, parents=True, exist_ok=True)

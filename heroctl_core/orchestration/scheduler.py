@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from heroctl_core import Controller, ControlPlane
 
 _POLL_S: Final = 0.2
+_RETRY_S: Final = 5.0
 
 log = logging.getLogger("heroctl.scheduler")
 
@@ -48,15 +49,23 @@ class Scheduler:
         self.close()
 
     def _start_when_needed(self) -> None:
-        if not self._wait_for_work():
-            return
+        while not self._closed.is_set():
+            try:
+                if self._wait_for_work():
+                    self._start_controllers()
+                return
+            except (ImportError, OSError) as error:  # For example, no descriptor was free.
+                log.warning("cannot load the scheduler, and will try again: %s", error)
+                self._closed.wait(_RETRY_S)
+
+    def _start_controllers(self) -> None:
         from .deletions import DeletionRecorder
         from .reconciler import JobReconciler
 
         with self._lock:
-            if not self._closed.is_set():
-                self._controllers.append(DeletionRecorder(self._cp).start())
-                self._controllers.append(JobReconciler(self._cp).start())
+            for kind in (DeletionRecorder, JobReconciler)[len(self._controllers) :]:
+                if not self._closed.is_set():
+                    self._controllers.append(kind(self._cp).start())
 
     def _wait_for_work(self) -> bool:
         """Block until there is something to schedule. Return False if closed first."""

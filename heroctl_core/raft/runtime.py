@@ -18,6 +18,7 @@ from typing import Final, TypeVar, cast
 
 from ..base import files
 from ..base.clock import Clock
+from ..base.pinned_code import pin_code
 from ..errors import (
     ConfigError,
     FileLost,
@@ -119,6 +120,7 @@ class Runtime:
         self._check = check
         self._transport.accept_connections()
         self._thread.start()
+        pin_code()
 
     # -- Replicator interface
 

@@ -39,9 +39,12 @@ def read_inspection_result(sock: ssl.SSLSocket) -> Greeting | None:
     """Return what the inspected node claims, or None if its certificate is not derived.
 
     Raises:
-        ValueError: The claims are malformed.
+        ValueError: The claims are malformed, or the code that reads them cannot be loaded.
     """
-    from ...crypto.derived_ca import parse_derived_certificate  # The X.509 code is slow to import.
+    try:
+        from ...crypto.derived_ca import parse_derived_certificate  # X.509 is slow to import.
+    except ImportError as error:  # This runs on the engine thread, which must not stop.
+        raise ValueError(f"its certificate cannot be inspected: {error}") from error
 
     claims = parse_derived_certificate(sock.getpeercert(binary_form=True) or b"")
     if claims is None:

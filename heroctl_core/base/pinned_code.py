@@ -1,0 +1,85 @@
+"""Keep a running process on the release that it started with.
+
+Most modules are imported on first use, which may be weeks after the start. By then the package may
+have been upgraded or removed, or the process may be out of file descriptors. The source of the
+remaining modules is therefore kept in memory, and used if a file has changed or cannot be read.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import cache
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from importlib.util import spec_from_file_location
+from pathlib import Path
+from types import CodeType, ModuleType
+
+
+def _identify_file(path: str) -> tuple[int, int, int]:
+    status = Path(path).stat()
+    return status.st_ino, status.st_size, status.st_mtime_ns
+
+
+class _PinnedLoader(SourceFileLoader):
+    """The loader of one module, which remembers the module's source until it has run."""
+
+    def __init__(self, name: str, path: str) -> None:
+        super().__init__(name, path)
+        self._identity = _identify_file(path)
+        self.source: bytes | None = self.get_data(path)
+
+    def get_code(self, fullname: str) -> CodeType | None:
+        if self.source is None:
+            return super().get_code(fullname)
+        # The usual way is faster, because it finds cached bytecode. The file is compared afterward,
+        # so that a change in the meantime is noticed too.
+        with suppress(OSError, SyntaxError, ImportError, EOFError):
+            code = super().get_code(fullname)
+            if _identify_file(self.path) == self._identity:
+                return code
+        return compile(self.source, self.path, "exec", dont_inherit=True)
+
+    def exec_module(self, module: ModuleType) -> None:
+        super().exec_module(module)
+        self.source = None
+
+
+class _PinnedFinder:
+    """Finds the pinned modules without listing a directory."""
+
+    def __init__(self, loaders: dict[str, _PinnedLoader]) -> None:
+        self._loaders = loaders
+
+    def find_spec(self, fullname: str, path: object, target: object = None) -> ModuleSpec | None:
+        if (loader := self._loaders.get(fullname)) is None:
+            return None
+        return spec_from_file_location(fullname, loader.path, loader=loader)
+
+
+def _list_source_modules(package: Path) -> Iterator[tuple[str, str]]:
+    """Yield the name and path of each module, except those that also exist in compiled form."""
+    for directory, subdirectories, files in os.walk(package):
+        subdirectories[:] = [name for name in subdirectories if name != "__pycache__"]
+        parents = Path(directory).relative_to(package.parent).parts
+        compiled = {name.partition(".")[0] for name in files if name.endswith((".so", ".pyd"))}
+        for stem, suffix in map(os.path.splitext, files):
+            if suffix == ".py" and stem not in compiled:
+                parts = parents if stem == "__init__" else (*parents, stem)
+                yield ".".join(parts), f"{directory}{os.sep}{stem}.py"
+
+
+@cache
+def pin_code() -> None:
+    """Make later imports of `heroctl_core` independent of its files. Repeated calls do nothing."""
+    loaders = {}
+    for name, path in _list_source_modules(Path(__file__).parents[1]):
+        if name not in sys.modules:
+            with suppress(OSError):  # An import that needs this file reports the error.
+                loaders[name] = _PinnedLoader(name, path)
+    # The import hooks of other tools keep their precedence.
+    finders = sys.meta_path
+    position = finders.index(PathFinder) if PathFinder in finders else 0
+    finders.insert(position, _PinnedFinder(loaders))
