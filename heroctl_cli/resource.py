@@ -13,11 +13,12 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import reduce
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from heroctl_core import Client, ServerSentEvent, build_path
+from heroctl_core import Client, ServerSentEvent
+from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import (
     CommandRejected,
     Compacted,
@@ -49,8 +50,11 @@ from .documents.single import (
 )
 from .terminal import output
 
+if TYPE_CHECKING:
+    from heroctl_core.responses.resources import DocumentJson
+
 # Maps a column heading to a dotted field path, or to a function that computes the cell.
-Columns = Mapping[str, str | Callable[[dict[str, Any]], object]]
+Columns = Mapping[str, str | Callable[[Any], object]]
 # Returns the columns of `list` that need more of the cluster's state than the listed resource.
 LiveColumns = Callable[[Client], Columns]
 RECONNECT_TIMEOUT_S: Final = 60.0  # A watch fails if no node responds for this long.
@@ -101,8 +105,9 @@ def _build_list_command(kind: str, columns: Columns, live_columns: LiveColumns) 
     def run_list(addr: str | None, prefix: str, selector: str = "", **options: str) -> None:
         filters = {key: value for key, value in options.items() if value}
         with connection.connect(addr) as client:
+            documents = connection.allow_stale_reads(client).select_kind(kind)
             item_pages = fetch_pages(
-                client, kind, prefix=prefix, query={**_build_selector_query(selector), **filters}
+                documents, prefix=prefix, query={**_build_selector_query(selector), **filters}
             )
             empty_message = describe_empty_list(
                 kind, is_filtered=bool(prefix or selector or filters)
@@ -133,7 +138,7 @@ def _build_list_command(kind: str, columns: Columns, live_columns: LiveColumns) 
 def _print_resource_pages(
     pages: Iterable[list[dict[str, Any]]], columns: Columns, empty_message: str = ""
 ) -> None:
-    def get_cell_value(item: Any, column: str | Callable[[dict[str, Any]], object]) -> object:
+    def get_cell_value(item: Any, column: str | Callable[[Any], object]) -> object:
         return column(item) if callable(column) else reduce(dict.get, column.split("."), item)
 
     def build_resource_table_row(item: Any) -> list[object]:
@@ -176,8 +181,7 @@ def _build_get_command(kind: str) -> click.Command:
         addr: str | None, name: str, version: int | None = None, *, only_value: bool = False
     ) -> None:
         with connection.connect(addr) as client:
-            path = reading.get_resource_path(kind, name)
-            document = connection.read_with_stale_fallback(client, path, {"version": version}).body
+            document = connection.allow_stale_reads(client).select_kind(kind).get(name, version)
         output.warn_if_incomplete(document)
         if only_value:
             value = encode_value(document)
@@ -258,10 +262,8 @@ def _build_delete_command(kind: str) -> click.Command:
             _warn_if_last_token(addr, name)
         output.confirm(f"delete {kind} {name}?", yes=yes)
         with connection.connect(addr) as client:
-            response = client.request(
-                "DELETE", reading.get_resource_path(kind, name), expect=expect
-            )
-        result = {"kind": kind, "name": name, **response.body}
+            response = TypedApi(client).select_kind(kind).delete(name, expect)
+        result = {"kind": kind, "name": name, **response}
         output.print_result(result, text=lambda: output.print_line(f"{kind} {name}: deleted"))
 
     return run_delete
@@ -270,7 +272,7 @@ def _build_delete_command(kind: str) -> click.Command:
 def _warn_if_last_token(addr: str | None, name: str) -> None:
     """Warn if `name` is the only token that the caller can see."""
     with connection.connect(addr) as client, suppress(CommandRejected):
-        page = client.get(reading.get_collection_path("token"), {"limit": 2}).body
+        page = TypedApi(client).tokens.list({"limit": 2})
         if [token["name"] for token in page["items"]] == [name]:
             output.warn(
                 f"{name} is the only token: without it no client can connect over TCP until you "
@@ -288,7 +290,7 @@ def _build_edit_command(kind: str) -> click.Command:
         from .documents.editor import EditorDraft
 
         with connection.connect(addr) as client:
-            current = client.get(reading.get_resource_path(kind, name)).body
+            current = TypedApi(client).select_kind(kind).get(name)
             revision = current["meta"]["revision"]
             with EditorDraft(current) as draft:
                 document = draft.run_editor()
@@ -317,9 +319,9 @@ def _build_history_command(kind: str, columns: Columns) -> click.Command:
     @connection.add_connection_options
     def run_history(addr: str | None, name: str) -> None:
         with connection.connect(addr) as client:
-            items = connection.read_with_stale_fallback(
-                client, build_path(f"{kind}-history", name)
-            ).body["items"]
+            items = (
+                connection.allow_stale_reads(client).select_kind(kind).get_history(name)["items"]
+            )
         version_columns = {
             "VERSION": "meta.version",
             "WRITTEN": "meta.modified_at",
@@ -332,7 +334,7 @@ def _build_history_command(kind: str, columns: Columns) -> click.Command:
     return run_history
 
 
-def _get_changed_fields(item: dict[str, Any]) -> list[str]:
+def _get_changed_fields(item: DocumentJson[str]) -> list[str]:
     """Return the fields that a version changed. Older nodes do not report them."""
     return list(item["meta"].get("changes", ()))
 
@@ -350,8 +352,7 @@ def _build_revert_command(kind: str) -> click.Command:
     @connection.add_connection_options
     def run_revert(addr: str | None, name: str, expect: int | None, version: int | None) -> None:
         with connection.connect(addr) as client:
-            path, body = build_path(f"{kind}-revert", name), {"version": version}
-            response = client.request("POST", path, body=body, expect=expect).body
+            response = TypedApi(client).select_kind(kind).revert(name, version, expect)
         result = {"kind": kind, "name": name, **response}
         output.print_result(
             result,

@@ -109,7 +109,7 @@ def _main() -> None:
             else _handle_restore_test(request, keys)
         )
     except HeroctlError as error:
-        result = build_problem_document(error)
+        result = dict(build_problem_document(error))
     json.dump(result, sys.stdout)
 
 

@@ -18,7 +18,18 @@ ROOT = Path(__file__).resolve().parents[1]
 # From the bottom up: a module may import from its own package and from those listed before it.
 # Modules directly in heroctl_core/ belong to the base layer, except for those in TOP.
 LAYERS = (
-    *("base", "state", "values", "crypto", "config", "snapshot", "raft", "locks", "tasks"),
+    *(
+        "base",
+        "responses",
+        "state",
+        "values",
+        "crypto",
+        "config",
+        "snapshot",
+        "raft",
+        "locks",
+        "tasks",
+    ),
     *("cache", "controller", "catalogue", "backup", "alerts", "client", "recovery", "server"),
     *("node", "top", "toolkit", "orchestration", "testing"),
     "heroctl_cli",
@@ -50,6 +61,8 @@ OFFLINE_CLI = (
 # The rest of the CLI and the orchestrator import only these, which docs/reference/stability.md
 # declares public.
 PUBLIC_MODULES = ("heroctl_core", "errors", "limits", "toolkit", "toolkit.*", "orchestration")
+# The CLI also shares these private modules with the core, because both are released together.
+SHARED_WITH_CLI = ("responses.*", "client.typed_api", "released_messages")
 
 # Each of these builds one object from parts in its package, which may refer back to it.
 OWNERS_OF_PARTS = (
@@ -208,7 +221,7 @@ def _check_layer_import(module: str, layer: str, target: str) -> Iterator[str]:
 def _may_cli_import(module: str, target: str) -> bool:
     if _matches(module.removeprefix("heroctl_cli."), OFFLINE_CLI):
         return get_layer(target) not in ("state", "raft")
-    return _matches(target, PUBLIC_MODULES)
+    return _matches(target, (*PUBLIC_MODULES, *SHARED_WITH_CLI))
 
 
 def _matches(name: str, patterns: tuple[str, ...]) -> bool:

@@ -19,6 +19,7 @@ import click
 from click.core import ParameterSource
 
 from heroctl_core import Answer, Client
+from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import ConfigError, NotApplied, Unreachable, UsageError
 from heroctl_core.limits import CLI_OVERLOAD_RETRIES, FAIL_FAST_TIMEOUT_S
 from heroctl_core.toolkit import discovery
@@ -248,18 +249,29 @@ def _find_explicit_flags(*names: str) -> list[str]:
     ]
 
 
-def read_with_stale_fallback(
-    client: Client, path: str, query: Mapping[str, object] | None = None
-) -> Answer:
-    """Perform a linearizable read, or a stale read with a warning if there is no quorum."""
-    try:
-        return client.get(path, query)
-    except NotApplied as error:
-        response = client.get(path, {**(query or {}), "consistency": "stale"})
-        age = "" if response.age_s is None else f", {response.age_s:.1f} s old"
-        # The reason comes last, because it may end in a command that the user will copy.
-        warn(
-            f"showing possibly stale data from one node, revision {response.revision}{age}: "
-            f"{error.message}"
-        )
-        return response
+def allow_stale_reads(client: Client) -> TypedApi:
+    """Return calls whose reads are linearizable, or stale with a warning if there is no quorum.
+
+    After one stale read the others are stale too, so that the warning is printed only once.
+    """
+    is_stale = False
+
+    def read(path: str, query: Mapping[str, object] | None) -> Answer:
+        nonlocal is_stale
+        stale_query = {**(query or {}), "consistency": "stale"}
+        if is_stale:
+            return client.get(path, stale_query)
+        try:
+            return client.get(path, query)
+        except NotApplied as error:
+            response = client.get(path, stale_query)
+            is_stale = response.age_s is not None
+            age = f", {response.age_s:.1f} s old" if is_stale else ""
+            # The reason comes last, because it may end in a command that the user will copy.
+            warn(
+                f"showing possibly stale data from one node, revision {response.revision}{age}: "
+                f"{error.message}"
+            )
+            return response
+
+    return TypedApi(client, read)

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING
 
 from heroctl_core import Job
 from heroctl_core.toolkit.jobs import JobStatus, derive_status
 
+if TYPE_CHECKING:
+    from heroctl_core.responses.resources import JobJson
 
-def derive_document_status(job: Mapping[str, Any], restored_revision: int) -> JobStatus:
+
+def derive_document_status(job: JobJson, restored_revision: int) -> JobStatus:
     """Return the job's present status, which after a put or a restore is not the stored one."""
     meta = job["meta"]
     row = Job(

@@ -23,6 +23,7 @@ from typing import Any, Final, Self, TypeVar
 from heroctl_core import Client
 from heroctl_core.base import portable
 from heroctl_core.base.files import write_atomic
+from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.config.documents import read_documents, read_text_file
 from heroctl_core.config.yaml_text import dump
 from heroctl_core.crypto.keys import generate_key_file
@@ -292,7 +293,7 @@ class LocalCluster:
         """Create the operator token if it does not exist yet, and return its path."""
         if not self.token_file.exists():
             with next(iter(self.nodes.values())).client() as client:
-                token = client.request("POST", "/v1/acl/bootstrap", body={}).body["token"]
+                token = TypedApi(client).bootstrap_acl()["token"]
             write_atomic(self.token_file, token.encode() + b"\n")
         return self.token_file
 

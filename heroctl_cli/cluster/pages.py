@@ -4,34 +4,26 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from itertools import chain
-from typing import Any
+from typing import TypeVar
 
-from heroctl_core import Client
+from heroctl_core.client.typed_api import Documents
 
-from ..documents.reading import get_collection_path
-from .connection import read_with_stale_fallback
+T = TypeVar("T")
 
 
 def fetch_pages(
-    client: Client, kind: str, *, prefix: str = "", query: Mapping[str, str] | None = None
-) -> Iterator[list[dict[str, Any]]]:
-    """Yield pages of the resources of `kind` that match the query, sorted by name.
-
-    Without a quorum, the remaining pages are stale reads, and the warning is printed only once.
-    """
+    documents: Documents[T], *, prefix: str = "", query: Mapping[str, str] | None = None
+) -> Iterator[list[T]]:
+    """Yield pages of the documents that match the query, sorted by name."""
     parameters = {"prefix": prefix or None, **(query or {})}
     while True:
-        response = read_with_stale_fallback(client, get_collection_path(kind), parameters)
-        yield response.body["items"]
-        parameters["after"] = response.body["next"]
-        if parameters["after"] is None:
+        page = documents.list(parameters)
+        yield page["items"]
+        if page["next"] is None:
             return
-        if response.age_s is not None:
-            parameters["consistency"] = "stale"
+        parameters["after"] = page["next"]
 
 
-def fetch_all_items(
-    client: Client, kind: str, *, prefix: str = "", query: Mapping[str, str] | None = None
-) -> list[dict[str, Any]]:
-    """Return all resources of `kind` that match the query, as a single list."""
-    return list(chain.from_iterable(fetch_pages(client, kind, prefix=prefix, query=query)))
+def fetch_all_items(documents: Documents[T]) -> list[T]:
+    """Return all documents of one kind, as a single list."""
+    return list(chain.from_iterable(fetch_pages(documents)))

@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from heroctl_core import Client, build_path, parse_problem
+from heroctl_core import Client, parse_problem
+from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import CommandRejected, HeroctlError
-
-from ..documents.reading import get_resource_path
 
 RowKey = tuple[str, str]  # A resource's kind and name.
 ProgressCallback = Callable[[int], None]  # Called with the number of newly completed resources.
@@ -68,20 +67,21 @@ def _read_resource_batch(client: Client, batch: Sequence[RowKey], rows: BatchRea
     The response has a size limit, so it may cover only the start of the batch.
     """
     operations = [{"action": "get", "kind": kind, "name": name} for kind, name in batch]
-    response = client.request("POST", build_path("read"), body={"operations": operations}).body
+    response = TypedApi(client).read(operations)
     for item in response["items"]:
         rows.documents[item["kind"], item["name"]] = item
     for problem in response["refused"]:
         rows.denied[batch[problem["operation"] - 1]] = parse_problem(problem)
-    return len(batch) if response["next"] is None else int(response["next"]) - 1
+    return len(batch) if response["next"] is None else response["next"] - 1
 
 
 def _read_resources_individually(
     client: Client, batch: Sequence[RowKey], rows: BatchReadResult
 ) -> int:
+    api = TypedApi(client)
     for row in batch:
         try:
-            rows.documents[row] = client.get(get_resource_path(*row)).body
+            rows.documents[row] = api.select_kind(row[0]).get(row[1])
         except CommandRejected as error:
             if error.reason != "not_found":
                 rows.denied[row] = error

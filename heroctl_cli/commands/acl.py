@@ -6,7 +6,7 @@ from typing import Final
 
 import click
 
-from heroctl_core import build_path
+from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import REJECT_REASONS, UsageError
 
 from ..cluster import connection
@@ -43,7 +43,7 @@ _token_group = build_resource_group(
 @connection.add_connection_options
 def _bootstrap_acl(addr: str | None) -> None:
     with connection.connect(addr) as client:
-        print_bootstrap_token(client.request("POST", build_path("acl", "bootstrap"), body={}).body)
+        print_bootstrap_token(TypedApi(client).bootstrap_acl())
 
 
 def _complete_action(_: click.Context, __: click.Parameter, prefix: str) -> list[str]:
@@ -64,20 +64,20 @@ def _complete_action(_: click.Context, __: click.Parameter, prefix: str) -> list
 def _check_permission(
     context: click.Context, addr: str | None, token: str, action: str, resource: str
 ) -> None:
-    query = {"token": token, **_build_permission_query(action, resource)}
+    kind, name = _split_resource(resource)
     with connection.connect(addr) as client:
-        decision = connection.read_with_stale_fallback(client, build_path("acl", "can"), query).body
+        decision = connection.allow_stale_reads(client).can(token, action, kind, name)
     verdict = "yes" if decision["allowed"] else "no"
     output.print_result(decision, text=lambda: output.print_line(f"{verdict}: {decision['why']}"))
     if not decision["allowed"]:
         context.exit(_DENIED_EXIT_CODE)
 
 
-def _build_permission_query(action: str, resource: str) -> dict[str, str]:
+def _split_resource(resource: str) -> tuple[str, str]:
     kind, slash, name = resource.partition("/")
     if not slash:
         raise UsageError(f"{resource!r} is not in the form KIND/NAME, for example job/web")
-    return {"action": action, "resource": kind, "name": name}
+    return kind, name
 
 
 @click.command("who", help="List the tokens that are allowed to perform an action.")
@@ -86,10 +86,8 @@ def _build_permission_query(action: str, resource: str) -> dict[str, str]:
 @connection.add_connection_options
 def _list_authorized_tokens(addr: str | None, action: str, resource: str) -> None:
     with connection.connect(addr) as client:
-        query = _build_permission_query(action, resource)
-        items = connection.read_with_stale_fallback(client, build_path("acl", "who"), query).body[
-            "items"
-        ]
+        api = connection.allow_stale_reads(client)
+        items = api.who_can(action, *_split_resource(resource))["items"]
     rows = [[item["token"], item["why"]] for item in items]
     empty_message = (
         "no token has this permission; root on a node's machine always has all permissions"

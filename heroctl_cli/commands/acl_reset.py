@@ -5,18 +5,21 @@ from __future__ import annotations
 import os
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 import click
 
-from heroctl_core import build_path
 from heroctl_core.base.files import chown_to_match_owner
 from heroctl_core.client.local_socket import get_login_name
+from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.config.model import Api
 from heroctl_core.errors import NotApplied, Unreachable
 
 from ..cluster import connection, local
 from ..terminal import output
+
+if TYPE_CHECKING:
+    from heroctl_core.responses.resources import TokenWrittenJson
 
 _STARTUP_TIMEOUT_S: Final = 10.0  # Enough time for an election and for running peers to connect.
 
@@ -41,10 +44,10 @@ def reset_tokens(addr: str | None, data_dir: Path | None, *, yes: bool) -> None:
         print_bootstrap_token(_reset_tokens_offline(machine))
     else:
         with client:
-            print_bootstrap_token(client.request("POST", build_path("acl", "reset"), body={}).body)
+            print_bootstrap_token(TypedApi(client).reset_acl())
 
 
-def _reset_tokens_offline(machine: local.LocalMachine) -> dict[str, Any]:
+def _reset_tokens_offline(machine: local.LocalMachine) -> TokenWrittenJson:
     """Reset the tokens of a stopped node and return the new bootstrap token.
 
     This also works for an embedded node without a configuration file. The node runs for this one
@@ -74,7 +77,7 @@ def _reset_tokens_offline(machine: local.LocalMachine) -> dict[str, Any]:
             chown_to_match_owner(directory, directory)
 
 
-def print_bootstrap_token(response: dict[str, Any]) -> None:
+def print_bootstrap_token(response: TokenWrittenJson) -> None:
     def print_token_text() -> None:
         click.echo(response["token"])
         output.print_notice("save the token now: it will not be shown again")

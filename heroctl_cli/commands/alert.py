@@ -2,22 +2,26 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING
 
 import click
 
 from heroctl_core import build_path
+from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import ChannelError, ConfigError
 
 from ..cluster import connection
 from ..terminal import output
+
+if TYPE_CHECKING:
+    from heroctl_core.responses.cluster import ActiveAlertJson
 
 
 @click.command("test", help="Send a test message to each of a node's alert channels.")
 @connection.add_connection_options
 def _test_alert_channels(addr: str | None) -> None:
     with connection.connect(addr) as client:
-        channels = client.request("POST", build_path("alerts", "test"), body={}).body["channels"]
+        channels = TypedApi(client).test_alerts()["channels"]
     if not channels:
         raise ConfigError(
             "no alert channel is configured", hint="add one to the alerts section of server.yaml"
@@ -41,13 +45,12 @@ def _list_alerts(addr: str | None) -> None:
         output.print_notice("this node reports no active alerts")
 
 
-def print_alerts(alerts: list[dict[str, Any]]) -> None:
+def print_alerts(alerts: list[ActiveAlertJson]) -> None:
     """Print each alert on several lines, because a table would truncate its text."""
     for alert in alerts:
         output.print_line(f"{alert['severity']}: {alert['text']} ({alert['name']})")
         output.print_line(f"  what to do: {alert['action']}")
-        acknowledgment = alert.get("acknowledged")  # Older nodes do not send this field.
-        if acknowledgment:
+        if acknowledgment := alert.get("acknowledged"):
             output.print_line(f"  acknowledged by {acknowledgment['by']} at {acknowledgment['at']}")
 
 
@@ -61,8 +64,7 @@ def print_alerts(alerts: list[dict[str, Any]]) -> None:
 @connection.add_connection_options
 def _acknowledge_alert(addr: str | None, name: str, subject: str) -> None:
     with connection.connect(addr) as client:
-        path, body = build_path("alerts", "acknowledge"), {"name": name, "subject": subject}
-        alert = client.request("POST", path, body=body).body
+        alert = TypedApi(client).acknowledge_alerts(name, subject)
     output.print_result(alert, text=lambda: print_alerts([alert]))
 
 

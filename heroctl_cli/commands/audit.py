@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import time
 from collections import Counter
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 import click
 
-from heroctl_core import build_path, limits
+from heroctl_core import limits
 from heroctl_core.toolkit.text import format_count
 
 from ..cluster import connection
@@ -16,9 +16,12 @@ from ..documents import reading
 from ..terminal import output
 from .audit_verify import verify_audit_log
 
+if TYPE_CHECKING:
+    from heroctl_core.responses.cluster import AuditRecordJson
+
 _POLL_INTERVAL_S: Final = 1.0
 _MAX_OPERATIONS_SHOWN: Final = 3  # A record with more operations than this shows only their counts.
-_COLUMNS: Final = ("time", "revision", "actor", "source", "what", "result")
+_COLUMNS: Final = ("TIME", "REVISION", "ACTOR", "SOURCE", "WHAT", "RESULT")
 
 
 @click.command("tail", help="Show the most recent audit records, oldest first.")
@@ -43,16 +46,13 @@ def _tail_audit_log(
     filters = {"rights": rights} | ({"contains": contains} if contains else {})
     query: dict[str, object] = {"limit": count, **filters}
     with connection.connect(addr) as client:
-        records = connection.read_with_stale_fallback(client, build_path("audit"), query).body[
-            "items"
-        ]
+        records = connection.allow_stale_reads(client).list_audit(query)["items"]
         if not follow:
             rows = list(map(_format_audit_record_cells, records))
-            headings = [name.upper() for name in _COLUMNS]
             output.print_result(
                 records,
                 text=lambda: output.print_table(
-                    headings, rows, empty_message="no audit records found"
+                    _COLUMNS, rows, empty_message="no audit records found"
                 ),
             )
             return
@@ -61,24 +61,19 @@ def _tail_audit_log(
                 output.print_stream_item(record, text=_format_audit_record_line)
                 query = {"limit": limits.AUDIT_ROWS, **filters, "after": record["number"]}
             time.sleep(_POLL_INTERVAL_S)
-            records = connection.read_with_stale_fallback(client, build_path("audit"), query).body[
-                "items"
-            ]
+            records = connection.allow_stale_reads(client).list_audit(query)["items"]
 
 
-def _format_audit_record_line(record: dict[str, Any]) -> str:
+def _format_audit_record_line(record: AuditRecordJson) -> str:
     return "  ".join(_format_audit_record_cells(record))
 
 
-def _format_audit_record_cells(record: dict[str, Any]) -> list[str]:
+def _format_audit_record_cells(record: AuditRecordJson) -> list[str]:
     """Format an audit record as table cells. A rejected request has no revision."""
     revision = record["revision"] if record["result"] == "applied" else None
-    fields = {
-        **record,
-        "revision": revision,
-        "what": ", ".join(summarize_operations(record["what"])),
-    }
-    return [output.format_cell(fields[name]) for name in _COLUMNS]
+    what = ", ".join(summarize_operations(record["what"]))
+    cells = (record["time"], revision, record["actor"], record["source"], what, record["result"])
+    return [*map(output.format_cell, cells)]
 
 
 def summarize_operations(operations: list[str]) -> list[str]:

@@ -7,7 +7,6 @@ from pathlib import Path
 
 import click
 
-from heroctl_core import build_path
 from heroctl_core.errors import UsageError
 
 from ..backups import archives, stored_names
@@ -35,7 +34,7 @@ def verify_audit_log(
         else b""
     )
     with connection.connect(addr) as client:
-        response = connection.read_with_stale_fallback(client, build_path("audit", "chain")).body
+        response = connection.allow_stale_reads(client).get_audit_chain()
     newest = verify_chain(base64.b64decode(response["chain"]), head)
     result = {"verified": True, "newest": newest, "archive": file}
     output.print_result(

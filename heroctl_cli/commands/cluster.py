@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from heroctl_core import build_path
+from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import RecoveryError
 from heroctl_core.toolkit.text import format_age
 
@@ -17,20 +18,21 @@ from ..cluster.names import add_name_argument
 from ..terminal import output
 from .cluster_setup import bootstrap_cluster, join_cluster
 
+if TYPE_CHECKING:
+    from heroctl_core.responses.cluster import MemberJson, TimeSyncJson
+
 
 @click.command("members", help="List the members as seen by the leader.")
 @connection.add_connection_options
 def list_members(addr: str | None) -> None:
     with connection.connect(addr) as client:
-        response = connection.read_with_stale_fallback(
-            client, build_path("cluster", "members")
-        ).body
-    for warning in response.get("warnings", ()):  # Older nodes do not send this field.
+        response = connection.allow_stale_reads(client).list_cluster_members()
+    for warning in response.get("warnings", ()):
         output.warn(warning)
     output.print_result(response["items"], text=lambda: _print_members(response["items"]))
 
 
-def _print_members(items: Sequence[dict[str, Any]]) -> None:
+def _print_members(items: Sequence[MemberJson]) -> None:
     output.print_table(
         ["MEMBER", "ADDRESS", "ROLE", "CONNECTED", "LAST CONTACT", "MATCH", "LAG", "VERSION", "ID"],
         [
@@ -59,8 +61,7 @@ def _print_members(items: Sequence[dict[str, Any]]) -> None:
 @connection.add_connection_options
 def transfer_leader(addr: str | None, node: str | None) -> None:
     with connection.connect(addr) as client:
-        path = build_path("cluster", "transfer-leader")
-        leader = client.request("POST", path, body={"to": node}).body
+        leader = TypedApi(client).transfer_leader(node)
     output.print_result(leader, text=lambda: output.print_line(f"leader: {leader['name']}"))
 
 
@@ -74,7 +75,7 @@ def transfer_leader(addr: str | None, node: str | None) -> None:
 def sync_time(addr: str | None, *, yes: bool) -> None:
     output.confirm("the state time cannot be moved back: are the nodes' clocks correct?", yes=yes)
     with connection.connect(addr) as client:
-        result = client.request("POST", build_path("cluster", "sync-time"), body={}).body
+        result: TimeSyncJson = {"moved_s": client.members.sync_time()}
     moved = format_age(int(result["moved_s"]))
     output.print_result(
         result, text=lambda: output.print_line(f"state time moved forward by {moved}")
@@ -93,9 +94,9 @@ def sync_time(addr: str | None, *, yes: bool) -> None:
 @connection.add_connection_options
 def remove_member(addr: str | None, member: str, *, revoke: bool, yes: bool) -> None:
     output.confirm(f"remove member {member}?", yes=yes)
-    path = build_path("cluster", "members", member)
     with connection.connect(addr) as client:
-        result = client.request("DELETE", path, query={"revoke": revoke or None}).body
+        client.members.remove(member, revoke=revoke)
+    result = {"removed": member}
     output.print_result(result, text=lambda: output.print_line(f"member {member}: removed"))
 
 
@@ -146,8 +147,7 @@ def _abandon_restore_and_join(
             f"cluster's name ({cluster}) to yield"
         )
         entered = read_confirmation(question, cluster, yes=yes, confirm_cluster=confirm_cluster)
-        body = {"to": node, "confirm_cluster": entered}
-        result = client.request("POST", build_path("cluster", "yield"), body=body).body
+        result = TypedApi(client).yield_generation(node, entered)
     output.print_result(result, text=lambda: output.print_line(result["done"]))
 
 

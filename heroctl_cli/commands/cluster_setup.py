@@ -6,7 +6,7 @@ from pathlib import Path
 
 import click
 
-from heroctl_core import build_path
+from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import Unreachable
 
 from ..cluster import connection, local
@@ -24,7 +24,7 @@ def join_cluster(address: str) -> None:
     """Join the cluster of the member at `address`. A stopped node joins when it starts."""
     try:
         with connection.connect_to_local_node() as client:
-            client.request("POST", build_path("cluster", "join"), body={"address": address})
+            TypedApi(client).join_cluster(address)
         text = f"joining the cluster at {address}"
     except Unreachable:
         from heroctl_core.node import offline

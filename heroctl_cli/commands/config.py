@@ -8,17 +8,18 @@ from collections.abc import Iterator
 from dataclasses import replace
 from itertools import islice
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any
 
 import click
 from click.core import ParameterSource
 
-from heroctl_core import Client, build_path
+from heroctl_core import Client
 from heroctl_core.base.clock import SystemClock, rfc3339
 from heroctl_core.base.formatting import format_age
 from heroctl_core.base.json_text import HIDDEN
 from heroctl_core.base.redaction import redact
 from heroctl_core.base.schedule import Schedule
+from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.config.keys import build_json_schema
 from heroctl_core.config.load import LoadedConfig, load_with_origins
 from heroctl_core.config.model import SHARED_BLOCKS
@@ -32,7 +33,8 @@ from ..cluster import connection, local
 from ..cluster.local import config_option
 from ..terminal import output
 
-_SHARED_CONFIG_PATH: Final = build_path("cluster", "config")
+if TYPE_CHECKING:
+    from heroctl_core.responses.cluster import SharedBlocksJson, SharedConfigJson
 
 
 @click.command(
@@ -86,7 +88,7 @@ def _show_config(context: click.Context, path: Path, *, origin: bool, shared: bo
         if origin:
             raise UsageError("--origin and --shared cannot be used together")
         with _connect_to_local_node(context, path) as client:
-            result = _request_shared_config(client, "GET")
+            result = _print_and_remove_warnings(TypedApi(client).get_shared_config())
         # The text form leaves out the members, so that `config share` accepts it.
         blocks = {name: result[name] for name in SHARED_BLOCKS}
         output.print_result(result, text=lambda: output.print_result(blocks))
@@ -139,7 +141,7 @@ def _share_config(context: click.Context, file: Path, path: Path) -> None:
                 hint="start from the output of heroctl config show --shared; to remove a setting, "
                 "give its default, such as false, [] or null",
             )
-        result = _request_shared_config(client, "PUT", blocks)
+        result = _print_and_remove_warnings(TypedApi(client).put_shared_config(blocks))
     for storage in loaded.config.backup.storage:
         # Unlike Path.is_dir, this does not raise if a parent directory is inaccessible.
         if storage.path is not None and not os.path.isdir(storage.path):  # noqa: PTH112
@@ -169,20 +171,16 @@ def _connect_to_local_node(context: click.Context, path: Path) -> Client:
 def _fetch_shared_keys(client: Client) -> list[str]:
     """Return the keys that the present shared configuration sets."""
     try:
-        shared = client.request("GET", _SHARED_CONFIG_PATH).body
+        shared = TypedApi(client).get_shared_config()
     except (NotFound, ArchiveError):  # One that the node cannot decrypt is not in effect.
         return []
     return [f"backup.{key}" for key in shared["backup"]] + (["alerts"] if shared["alerts"] else [])
 
 
-def _request_shared_config(
-    client: Client, method: str, body: dict[str, Any] | None = None
-) -> dict[str, Any]:
-    """Read or replace the shared configuration, and print the node's warnings."""
-    result: dict[str, Any] = client.request(method, _SHARED_CONFIG_PATH, body=body).body
-    for warning in result.pop("warnings"):
+def _print_and_remove_warnings(shared: SharedConfigJson) -> SharedBlocksJson:
+    for warning in shared["warnings"]:
         output.warn(warning)
-    return result
+    return {"backup": shared["backup"], "alerts": shared["alerts"], "members": shared["members"]}
 
 
 def _describe_config_path(context: click.Context, path: Path) -> tuple[str, Any, str]:

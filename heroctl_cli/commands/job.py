@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import cache
-from typing import Any
+from typing import TYPE_CHECKING
 
 from heroctl_core import Client
 from heroctl_core.errors import NotApplied, NotFound
@@ -14,8 +14,11 @@ from ..resource import Columns, build_resource_group
 from .job_progress import run_status_command, wait_for_job
 from .job_release import adopt_job, resume_jobs
 
+if TYPE_CHECKING:
+    from heroctl_core.responses.resources import JobJson
 
-def _summarize_status(item: dict[str, Any]) -> object:
+
+def _summarize_status(item: JobJson) -> object:
     """Shorten a status that the scheduler wrote, and return any other status as it is."""
     stored = item["meta"].get("status")
     status = JobStatus.from_json(stored)
@@ -36,7 +39,7 @@ def _build_live_columns(client: Client) -> Columns:
         except (NotApplied, NotFound):  # There is no quorum, or the node runs release 0.5.0.
             return 0
 
-    def summarize(item: dict[str, Any]) -> object:
+    def summarize(item: JobJson) -> object:
         if not is_run_by_heroctl(item["spec"]):
             return _summarize_status(item)
         return _format_status(derive_document_status(item, read_restored_revision()))

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from heroctl_core import build_path
 from heroctl_core.errors import HeroctlError, NotApplied, Unreachable, UsageError
 from heroctl_core.orchestration import read_job_status
 from heroctl_core.toolkit.jobs import JobStatus, is_run_by_heroctl
@@ -50,10 +49,8 @@ def run_status_command(addr: str | None, name: str, sources: tuple[str, ...]) ->
 def _write_status(addr: str | None, name: str, sources: tuple[str, ...]) -> None:
     status = reading.load_mapping(sources)
     with connection.connect(addr) as client:
-        response = client.request(
-            "PUT", build_path("job-status", name), body={"status": status}
-        ).body
-    result = {"kind": "job", "name": name, **response}
+        written = client.jobs.put_status(name, status)
+    result = {"kind": "job", "name": name, **written.to_json()}
     output.print_result(result, text=lambda: output.print_line(f"job {name}: status written"))
 
 

@@ -3,20 +3,22 @@
 from __future__ import annotations
 
 import time
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 import click
 
-from heroctl_core import build_path
 from heroctl_core.toolkit.text import format_count
 
 from ..cluster import connection
 from ..terminal import output
 
+if TYPE_CHECKING:
+    from heroctl_core.responses.cluster import KeyRotationJson
+
 _POLL_S: Final = 0.5
 
 
-def _describe_key_rotation_progress(progress: dict[str, Any]) -> str:
+def _describe_key_rotation_progress(progress: KeyRotationJson) -> str:
     if progress["left"]:
         return f"{progress['left']} of {progress['secrets']} secrets still use the old key"
     return "all secrets use the new key; the old key is removed once no pending write can need it"
@@ -29,7 +31,7 @@ def _describe_key_rotation_progress(progress: dict[str, Any]) -> str:
 @connection.add_connection_options
 def rotate_secrets_key(addr: str | None) -> None:
     with connection.connect(addr) as client:
-        progress = client.request("POST", build_path("keyring", "rotate"), body={}).body
+        progress = client.rotation.begin().to_json()
         output.print_notice("the leader continues the rotation even if this command is interrupted")
         last_remaining = None
         while not progress["done"]:
@@ -37,7 +39,7 @@ def rotate_secrets_key(addr: str | None) -> None:
                 last_remaining = progress["left"]
                 output.print_notice(_describe_key_rotation_progress(progress))
             time.sleep(_POLL_S)
-            progress = client.get(build_path("keyring")).body
+            progress = client.rotation.progress().to_json()
     output.print_result(
         progress,
         text=lambda: output.print_line(

@@ -8,11 +8,11 @@ import signal
 import sys
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
-from heroctl_core import Client, Lock, build_path, limits
+from heroctl_core import Client, Lock, limits
 from heroctl_core.errors import CommandRejected, NotApplied, OutcomeUnknown, UsageError
 from heroctl_core.toolkit import portable
 
@@ -21,6 +21,9 @@ from ..cluster.names import add_name_argument
 from ..cluster.pages import fetch_pages
 from ..resource import build_watch_command
 from ..terminal import output, signals, under_lock
+
+if TYPE_CHECKING:
+    from heroctl_core.responses.resources import LockJson
 
 
 class _LockCommandGroup(click.Group):
@@ -139,14 +142,14 @@ def _run_child_process(lock: Lock, command: Sequence[str]) -> int:
 def _list_locks(addr: str | None, prefix: str) -> None:
     columns = ["NAME", "HOLDER", "SINCE", "NOTE", "FENCE", "WAITING"]
 
-    def build_lock_table_row(lock: dict[str, Any]) -> list[object]:
+    def build_lock_table_row(lock: LockJson) -> list[object]:
         return [
             *(lock["name"], lock["holder"], lock["meta"]["created_at"], lock["note"]),
             *(lock["meta"]["revision"], "; ".join(lock["waiting"])),
         ]
 
     with connection.connect(addr) as client:
-        lock_pages = fetch_pages(client, "lock", prefix=prefix)
+        lock_pages = fetch_pages(connection.allow_stale_reads(client).locks, prefix=prefix)
         output.print_pages(
             lock_pages, columns, build_lock_table_row, empty_message="no lock is held"
         )
@@ -167,10 +170,9 @@ def _list_locks(addr: str | None, prefix: str) -> None:
 def _break_lock(addr: str | None, name: str, *, now: bool, yes: bool) -> None:
     output.confirm(f"revoke lock {name} from its holder?", yes=yes)
     with connection.connect(addr) as client:
-        path = build_path("locks", name)
-        response = client.request("DELETE", path, query={"now": now or None}).body
+        written = client.locks.drop(name, now=now)
     outcome = "released" if now else "will be released when its TTL expires"
-    result = {"kind": "lock", "name": name, **response}
+    result = {"kind": "lock", "name": name, **written.to_json()}
     output.print_result(result, text=lambda: output.print_line(f"lock {name}: {outcome}"))
 
 

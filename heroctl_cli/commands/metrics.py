@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from datetime import datetime
 from functools import lru_cache
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
@@ -23,6 +23,10 @@ from ..documents.checks import put_documents
 from ..resource import describe_empty_list
 from ..terminal import output
 
+if TYPE_CHECKING:
+    from heroctl_core.responses.common import PageJson
+    from heroctl_core.responses.resources import SeriesJson
+
 _BARS: Final = "▁▂▃▄▅▆▇█"
 _GRAPH_WIDTH: Final = 48
 _SCIENTIFIC_NOTATION_MIN: Final = 1e15
@@ -36,7 +40,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 def _list_metric_series(addr: str | None, prefix: str) -> None:
     columns = ["SERIES", "LABELS", "VALUE", "FIRST", "LAST"]
 
-    def build_series_table_row(item: dict[str, Any]) -> list[object]:
+    def build_series_table_row(item: SeriesJson) -> list[object]:
         meta = item["meta"]
         return [
             item["series"],
@@ -47,7 +51,7 @@ def _list_metric_series(addr: str | None, prefix: str) -> None:
         ]
 
     with connection.connect(addr) as client:
-        series_pages = fetch_pages(client, "metrics", prefix=prefix)
+        series_pages = fetch_pages(connection.allow_stale_reads(client).metrics, prefix=prefix)
         output.print_pages(
             series_pages,
             columns,
@@ -170,12 +174,10 @@ def _show_metric_samples(
 
 def _fetch_metric_samples(
     addr: str | None, series: str, query: dict[str, Any], *, allow_empty: bool
-) -> dict[str, Any]:
+) -> PageJson[SeriesJson]:
     """Fetch a metric's samples. An empty result is an error unless `allow_empty` is set."""
     with connection.connect(addr) as client:
-        response: dict[str, Any] = connection.read_with_stale_fallback(
-            client, reading.get_resource_path("metrics", series), query
-        ).body
+        response = connection.allow_stale_reads(client).get_metrics(series, query)
     if not response["items"] and not allow_empty:
         raise CommandRejected("not_found", f"metrics {series} does not exist")
     return response
@@ -204,15 +206,18 @@ def _graph_metric_series(addr: str | None, series: str, labels: dict[str, str], 
     rows = []
     for item in items:
         values = {_parse_unix_seconds(at) // step_s - first: value for at, value in item["samples"]}
-        statistics = (_format_number(item["meta"][name]) for name in ("min", "max", "value"))
+        meta = item["meta"]
+        statistics = (
+            _format_number(value or 0) for value in (meta["min"], meta["max"], meta["value"])
+        )
         rows.append([item["labels"], _draw_sparkline(values), *statistics])
     columns = ["LABELS", f"SINCE {query['since']}", "MIN", "MAX", "LAST"]
     output.print_result({"items": items}, text=lambda: output.print_table(columns, rows))
 
 
 def _add_series_min_and_max(
-    addr: str | None, series: str, query: dict[str, Any], items: list[dict[str, Any]]
-) -> list[dict[str, Any]]:
+    addr: str | None, series: str, query: dict[str, Any], items: list[SeriesJson]
+) -> list[SeriesJson]:
     """Add each series' minimum and maximum, which older nodes report only on request.
 
     Series that disappear between the requests are omitted.
@@ -227,7 +232,8 @@ def _add_series_min_and_max(
         items = [item for item in items if tuple(item["labels"].items()) in samples_by_labels]
         for item in items:
             samples = samples_by_labels[tuple(item["labels"].items())]
-            item["meta"][name] = extreme(value for _, value in samples)
+            value = extreme(value for _, value in samples)
+            item["meta"] |= {"min": value} if name == "min" else {"max": value}
     return items
 
 
@@ -279,14 +285,12 @@ def _print_written_samples(write_results: list[dict[str, Any]]) -> None:
 def _delete_metric_series(
     addr: str | None, series: str, labels: dict[str, str], *, yes: bool
 ) -> None:
-    description = " ".join(
-        [series, *(key.removeprefix("label.") + f"={labels[key]}" for key in labels)]
-    )
+    pairs = {key.removeprefix("label."): value for key, value in labels.items()}
+    description = " ".join([series, *(f"{key}={value}" for key, value in pairs.items())])
     output.confirm(f"delete metrics {description}?", yes=yes)
     with connection.connect(addr) as client:
-        path = reading.get_resource_path("metrics", series)
-        response = client.request("DELETE", path, query=labels)
-    result = {"kind": "metrics", "name": series, **response.body}
+        written = client.metrics.delete(series, labels=pairs)
+    result = {"kind": "metrics", "name": series, **written.to_json()}
     output.print_result(result, text=lambda: output.print_line(f"metrics {description}: deleted"))
 
 

@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import time
 from functools import cache
-from typing import Any
+from typing import TYPE_CHECKING
 
 import click
 
-from heroctl_core import Client, build_path
+from heroctl_core import Client
 from heroctl_core.errors import Denied, NotApplied, NotFound, OutcomeUnknown, Unreachable
 
 from ..cluster import connection
 from ..cluster.names import add_name_argument
 from ..resource import Columns, build_resource_group
 from ..terminal import output
+
+if TYPE_CHECKING:
+    from heroctl_core.responses.resources import NodeJson
 
 
 @click.command(
@@ -36,21 +39,20 @@ from ..terminal import output
 )
 @connection.add_connection_options
 def _run_heartbeat_command(addr: str | None, name: str, every: int | None, ttl: int | None) -> None:
-    body = {} if ttl is None else {"ttl_s": ttl}
     while every is not None:
         try:
-            _send_heartbeat(addr, name, body)
+            _send_heartbeat(addr, name, ttl)
         except (NotApplied, OutcomeUnknown, Unreachable) as error:
             output.warn(error.message)  # The next heartbeat may succeed.
         time.sleep(every)
-    _send_heartbeat(addr, name, body)
+    _send_heartbeat(addr, name, ttl)
     result = {"kind": "node", "name": name, "state": "ready"}
     output.print_result(result, text=lambda: output.print_line(f"node {name}: ready"))
 
 
-def _send_heartbeat(addr: str | None, name: str, body: dict[str, int]) -> None:
+def _send_heartbeat(addr: str | None, name: str, ttl_s: int | None) -> None:
     with connection.connect(addr) as client:
-        client.request("PUT", build_path("node-heartbeat", name), body=body)
+        client.nodes.heartbeat(name, ttl_s=ttl_s)
 
 
 @click.command(
@@ -90,7 +92,7 @@ def _build_live_columns(client: Client) -> Columns:
         except Denied:
             return set()
 
-    def describe_state(item: dict[str, Any]) -> object:
+    def describe_state(item: NodeJson) -> object:
         state = item["meta"].get("state")
         if DRAINS_PREFIX + item["name"] not in read_drains():
             return state

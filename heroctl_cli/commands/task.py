@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 import click
 
-from heroctl_core import Client, build_path
+from heroctl_core import Client
+from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import HeroctlError, Interrupted, NotApplied, OutcomeUnknown
 from heroctl_core.toolkit.text import quote_last_argument
 
@@ -17,6 +17,9 @@ from ..cluster.names import add_name_argument
 from ..cluster.pages import fetch_pages
 from ..terminal import output
 from .task_serve import serve_task
+
+if TYPE_CHECKING:
+    from heroctl_core.responses.resources import TaskJson, TaskRunJson
 
 _POLL_S: Final = 0.25
 _START_TIMEOUT_S: Final = 30.0  # The process that served the task may have just died.
@@ -27,7 +30,7 @@ _START_TIMEOUT_S: Final = 30.0  # The process that served the task may have just
 def _list_tasks(addr: str | None) -> None:
     columns = ["NAME", "CRON", "ZONE", "NEXT", "LAST", "PROCESS"]
 
-    def build_task_table_row(task: dict[str, Any]) -> list[object]:
+    def build_task_table_row(task: TaskJson) -> list[object]:
         output.warn_if_incomplete(task)
         return [
             task["name"],
@@ -40,9 +43,8 @@ def _list_tasks(addr: str | None) -> None:
 
     empty_message = "no tasks yet; create one with heroctl task serve, or with cp.task in Python"
     with connection.connect(addr) as client:
-        output.print_pages(
-            fetch_pages(client, "task"), columns, build_task_table_row, empty_message=empty_message
-        )
+        pages = fetch_pages(connection.allow_stale_reads(client).tasks)
+        output.print_pages(pages, columns, build_task_table_row, empty_message=empty_message)
 
 
 @click.command("history", help="Show a task's last ten runs, including missed ones.")
@@ -50,7 +52,7 @@ def _list_tasks(addr: str | None) -> None:
 @connection.add_connection_options
 def _show_task_history(addr: str | None, name: str) -> None:
     with connection.connect(addr) as client:
-        task = connection.read_with_stale_fallback(client, build_path("tasks", name)).body
+        task = connection.allow_stale_reads(client).tasks.get(name)
     output.warn_if_incomplete(task)
     runs = task["runs"]
     columns = ["DUE", "STATE", "STARTED", "ENDED", "PROCESS", "BY", "ERROR"]
@@ -74,10 +76,10 @@ def _show_task_history(addr: str | None, name: str) -> None:
     )
 
 
-def _format_task_run_due_times(run: Mapping[str, Any]) -> str:
+def _format_task_run_due_times(run: TaskRunJson) -> str:
     """Format a run's due time, or the range of due times that the entry covers."""
     first, last = run["first_at"], run["due_at"]
-    return str(last) if first == last else f"{first} to {last}"
+    return last if first == last else f"{first} to {last}"
 
 
 @click.command(
@@ -88,7 +90,7 @@ def _format_task_run_due_times(run: Mapping[str, Any]) -> str:
 def _run_task_now(addr: str | None, name: str) -> None:
     with connection.connect(addr) as client:
         try:
-            requested = client.request("POST", build_path("task-run", name), body={}).body
+            requested = client.tasks.run(name).to_json()
             run = _wait_for_manual_task_run(client, name, requested["due_at"])
         except KeyboardInterrupt as interrupt:
             command = f"heroctl task history {quote_last_argument(name)}"
@@ -105,18 +107,18 @@ def _run_task_now(addr: str | None, name: str) -> None:
         raise HeroctlError(f"the run of task {name} ended in state {run['state']}: {run['error']}")
 
 
-def _wait_for_manual_task_run(client: Client, name: str, due_at: str) -> dict[str, Any]:
+def _wait_for_manual_task_run(client: Client, name: str, due_at: str) -> TaskRunJson:
     """Wait for the manual run requested at `due_at` to finish, and return it."""
     deadline_s = time.monotonic() + _START_TIMEOUT_S
     while True:
-        task = client.get(build_path("tasks", name)).body
+        task = TypedApi(client).tasks.get(name)
         run = next((r for r in task["runs"] if r["by"] and r["due_at"] == due_at), None)
         if run is None:
             raise HeroctlError(f"the run requested at {due_at} is no longer in the task's history")
         is_retried = run is task["runs"][0] and run["state"] == "failed"
         is_retried = is_retried and run.get("backoff_s") is not None
         if run["state"] not in ("requested", "running") and not is_retried:
-            return dict(run)
+            return run
         if run["state"] != "running" and not task["process"] and time.monotonic() > deadline_s:
             raise NotApplied(
                 f"no process serves task {name}: it will run as soon as one does",

@@ -15,7 +15,8 @@ from typing import Final, Literal
 
 import click
 
-from heroctl_core import ActiveRun, Client, HeroctlError, Lock, UsageError, build_path
+from heroctl_core import ActiveRun, Client, HeroctlError, Lock, UsageError
+from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.toolkit import portable
 from heroctl_core.toolkit.clock import parse_duration_s
 from heroctl_core.toolkit.schedules import DEFAULT_BACKOFF_S, DEFAULT_GRACE_S, find_cron_error
@@ -154,11 +155,11 @@ def _check_permissions(client: Client, name: str) -> None:
 
     Neither request changes anything, because no holder has this lease or this fencing token.
     """
-    renewal = {"leases": {_NO_LEASE: f"task/{name}"}, "waiting": []}
-    client.request("POST", build_path("lock-renewals"), body=renewal)
-    plan = {"cron": "0 0 1 1 *", "zone": "UTC", "on_lost": "leave"}
-    claim = {**plan, "runner": connection.get_process_name(), "fence": _NO_FENCE}
-    client.request("POST", build_path("task-claim", name), body=claim)
+    api, runner = TypedApi(client), connection.get_process_name()
+    api.renew_locks({_NO_LEASE: f"task/{name}"})
+    api.claim_task(
+        name, cron="0 0 1 1 *", zone="UTC", on_lost="leave", runner=runner, fence=_NO_FENCE
+    )
 
 
 def _run_task_command(run: ActiveRun, command: Sequence[str]) -> int:

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import cached_property
-from typing import Any
+from typing import Any, ParamSpec, TypeVar
 
-from heroctl_core import Client, build_path
+from heroctl_core import Answer, Client, build_path
+from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import CommandRejected, NotApplied
 from heroctl_core.limits import TRANSFER_TIMEOUT_S
+
+P = ParamSpec("P")
+T = TypeVar("T")
 
 
 def _treat_unknown_age_as_infinite(age_s: float | None) -> float:
@@ -17,7 +21,20 @@ def _treat_unknown_age_as_infinite(age_s: float | None) -> float:
     return math.inf if age_s is None else age_s
 
 
-class ClusterApi:
+def call_if_permitted(function: Callable[P, T], *args: P.args, **options: P.kwargs) -> T | None:
+    """Return the result of a call, or None if access is denied or nothing is found.
+
+    A node of an older release may not have the route.
+    """
+    try:
+        return function(*args, **options)
+    except CommandRejected as error:
+        if error.reason not in ("denied", "not_found"):
+            raise
+        return None
+
+
+class ClusterApi(TypedApi):
     """Sends the requests for one page to a node. It is not thread-safe.
 
     Without a quorum it falls back to the node's local state, as the CLI does, and `age_s` reports
@@ -25,7 +42,7 @@ class ClusterApi:
     """
 
     def __init__(self, client: Client) -> None:
-        self.client = client
+        super().__init__(client, self._read_with_stale_fallback)
         self.notice = ""  # A limitation of the node that the page must mention.
         self.status: Mapping[str, Any] = client.get("/v1/status").body
         has_quorum, age_s = self.status["has_quorum"], self.status["age_s"]
@@ -39,45 +56,29 @@ class ClusterApi:
         Set `node_local` for routes that every node answers by itself, which have no `consistency`
         parameter.
         """
-        if node_local:
-            return self.client.get(path, query).body
+        return self._get(path, **query or {}) if node_local else self._read(path, query)
+
+    def _read_with_stale_fallback(self, path: str, query: Mapping[str, object] | None) -> Answer:
         if self.age_s is None:
             try:
-                return self.client.get(path, query).body
+                return self.client.get(path, query)
             except NotApplied:
                 self.age_s = 0.0
         response = self.client.get(path, {**(query or {}), "consistency": "stale"})
         self.age_s = max(self.age_s, response.age_s or 0.0)
-        return response.body
+        return response
 
     def get_if_permitted(
         self, path: str, query: Mapping[str, object] | None = None, *, node_local: bool = False
     ) -> Any:
-        """Return the body of a GET response, or None if access is denied or nothing is found.
-
-        A node of an older release may not have the route.
-        """
-        try:
-            return self.get(path, query, node_local=node_local)
-        except CommandRejected as error:
-            if error.reason not in ("denied", "not_found"):
-                raise
-            return None
-
-    def can_see_all_rows(self, *parts: str) -> bool:
-        """Return whether the user may see every item of the collection at API path `parts`.
-
-        The node includes a total in its response only for such a user.
-        """
-        return "total" in (self.get_if_permitted(build_path(*parts), {"limit": 1}) or {})
+        return call_if_permitted(self.get, path, query, node_local=node_local)
 
     @cached_property
     def restored_revision(self) -> int:
         """The revision of the latest restore. It is 0 without a quorum and on older nodes."""
         if self.age_s is not None:
             return 0
-        revisions = self.get_if_permitted(build_path("revisions"), node_local=True)
-        return int(revisions["restored"]) if revisions else 0
+        return call_if_permitted(self.client.restored_revision) or 0
 
     def preview_restore(self, backup: str) -> Any:
         """Return the dry-run result of restoring `backup`. The node reads the whole archive."""

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, Final, Literal
+from typing import Any, Final, Generic, Literal, TypeVar
 
-from heroctl_core import build_path
+from heroctl_core.client.typed_api import Documents
 from heroctl_core.errors import CommandRejected, UsageError
+from heroctl_core.responses.common import PageJson
+from heroctl_core.responses.resources import DocumentJson, JobJson, NodeJson
 
-from .cluster import ClusterApi
+from .cluster import ClusterApi, call_if_permitted
 from .formatting import build_query_string, format_number
 from .page import PageRequest, StatusBadge
 
@@ -17,6 +19,8 @@ PER_PAGE: Final = 25
 _SELECTOR_CHARACTERS: Final = frozenset(
     "=!()"
 )  # A search with any of these characters is a label selector.
+
+D = TypeVar("D", bound=DocumentJson[Any])
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,13 +80,13 @@ class ListPage:
 
 
 @dataclass(frozen=True, slots=True)
-class DocumentPage:
+class DocumentPage(Generic[D]):
     """One page of documents and its position in the whole list.
 
     `authors` maps revisions to their authors, as far as the user may read the audit log.
     """
 
-    items: tuple[Mapping[str, Any], ...]
+    items: tuple[D, ...]
     pages: Pagination
     authors: Mapping[str, str]
     sees_all: bool  # False if the user's permissions may hide rows.
@@ -101,13 +105,13 @@ class DocumentPage:
             return f"No {noun} matches."
         return if_none_exist if self.sees_all else f"There is no {noun} that you may see."
 
-    def build_modified_cells(self, item: Mapping[str, Any]) -> tuple[Cell, Cell]:
+    def build_modified_cells(self, item: D) -> tuple[Cell, Cell]:
         """Return the cells that show when an item was last modified and by whom."""
         meta = item["meta"]
         return Cell(at=meta["modified_at"]), Cell(self.authors.get(str(meta["revision"]), ""))
 
 
-def build_labels_cell(item: Mapping[str, Any]) -> Cell:
+def build_labels_cell(item: JobJson | NodeJson) -> Cell:
     """Return a cell that shows the labels of a document."""
     return Cell(", ".join(f"{key}={value}" for key, value in item["labels"].items()))
 
@@ -115,12 +119,13 @@ def build_labels_cell(item: Mapping[str, Any]) -> Cell:
 def fetch_list_page(
     cluster: ClusterApi,
     request: PageRequest,
-    *parts: str,
+    documents: Documents[D],
+    *,
     has_labels: bool = False,
     filters: Mapping[str, object] | None = None,
     list_id: str = "",
-) -> DocumentPage:
-    """Fetch the requested page of the collection at the API path `parts`, ordered by name.
+) -> DocumentPage[D]:
+    """Fetch the requested page of `documents`, ordered by name.
 
     `filters` are the API query parameters of the filter that the user selected. If a web page shows
     several lists, `list_id` tells them apart, so that each has its own pagination.
@@ -134,7 +139,7 @@ def fetch_list_page(
     }
     # Fetch one extra row to learn whether there is another page.
     query = {**api_query, **page_cursor, "limit": PER_PAGE + 1}
-    response = _fetch_matches(cluster, build_path(*parts), query)
+    response = _fetch_matches(cluster, documents, query)
     items = tuple(
         response["items"][-PER_PAGE:] if "before" in page_cursor else response["items"][:PER_PAGE]
     )
@@ -161,7 +166,7 @@ def fetch_list_page(
         if page_cursor
         else "",
     )
-    sees_all = total is not None or cluster.can_see_all_rows(*parts)
+    sees_all = total is not None or can_see_all_rows(documents)
     return DocumentPage(
         items,
         pages,
@@ -171,23 +176,29 @@ def fetch_list_page(
     )
 
 
-def _fetch_matches(cluster: ClusterApi, path: str, query: Mapping[str, object]) -> Any:
+def can_see_all_rows(documents: Documents[D]) -> bool:
+    """Return whether the user may see every document. Only then does a node report a total."""
+    page = call_if_permitted(documents.list, {"limit": 1})
+    return page is not None and page.get("total") is not None
+
+
+def _fetch_matches(
+    cluster: ClusterApi, documents: Documents[D], query: Mapping[str, object]
+) -> PageJson[D]:
     """Fetch a page of a list. A node of release 0.5.0 can search only by prefix."""
     try:
-        return cluster.get(path, query)
+        return documents.list(query)
     except (CommandRejected, UsageError) as error:
         if "unknown query parameter 'contains'" not in error.message:
             raise
     cluster.notice = "This node is too old to search within names, so only prefixes are matched."
-    return cluster.get(path, {**query, "contains": None, "prefix": query["contains"]})
+    return documents.list({**query, "contains": None, "prefix": query["contains"]})
 
 
-def fetch_authors(cluster: ClusterApi, items: tuple[Mapping[str, Any], ...]) -> Mapping[str, str]:
+def fetch_authors(cluster: ClusterApi, items: tuple[D, ...]) -> Mapping[str, str]:
     """Return the author of each item's revision, or nothing without audit log permission."""
     if not items:
         return {}
     revisions = ",".join(str(item["meta"]["revision"]) for item in items)
-    response = cluster.get_if_permitted(
-        build_path("audit", "authors"), {"revisions": revisions}, node_local=True
-    )
+    response = call_if_permitted(cluster.get_audit_authors, revisions)
     return response["authors"] if response else {}

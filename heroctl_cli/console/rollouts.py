@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
-from heroctl_core import build_path
 from heroctl_core.orchestration import MachineReport
+from heroctl_core.responses.resources import JobJson
 from heroctl_core.toolkit.jobs import JobStatus, is_run_by_heroctl
 
 from ..cluster.job_status import derive_document_status
-from .cluster import ClusterApi
+from .cluster import ClusterApi, call_if_permitted
 from .listing import Cell, Column, ListPage
 from .page import StatusBadge, Tone
 
@@ -30,7 +30,7 @@ class Rollout:
     replicas: ListPage
 
 
-def derive_job_status(cluster: ClusterApi, job: Mapping[str, Any]) -> JobStatus | None:
+def derive_job_status(cluster: ClusterApi, job: JobJson) -> JobStatus | None:
     """Return the present status of a job's document, or None if the job is only stored."""
     if not is_run_by_heroctl(job["spec"]):
         return None
@@ -44,7 +44,7 @@ def build_state_badge(status: JobStatus) -> StatusBadge:
     return StatusBadge(_TONES.get(status.state, "warn"), status.state + count, icon)
 
 
-def fetch_rollout(cluster: ClusterApi, job: Mapping[str, Any]) -> Rollout | None:
+def fetch_rollout(cluster: ClusterApi, job: JobJson) -> Rollout | None:
     """Return a job's progress with its agents' last errors, or None if it is only stored."""
     if (status := derive_job_status(cluster, job)) is None:
         return None
@@ -63,7 +63,7 @@ def fetch_rollout(cluster: ClusterApi, job: Mapping[str, Any]) -> Rollout | None
 
 
 def _fetch_last_error(cluster: ClusterApi, machine: str, job: str) -> Cell:
-    node = cluster.get_if_permitted(build_path("nodes", machine))
+    node = call_if_permitted(cluster.nodes.get, machine)
     report = MachineReport.from_json(node["meta"].get("status")) if node else None
     if report is None or job not in report.jobs:
         return Cell(muted_prefix="unknown")

@@ -9,9 +9,10 @@ from difflib import SequenceMatcher
 from itertools import takewhile
 from typing import Any, Final, Protocol
 
-from heroctl_core import build_path
+from heroctl_core.responses.resources import DocumentJson
 
-from .cluster import ClusterApi
+from .cluster import ClusterApi, call_if_permitted
+from .listing import can_see_all_rows
 from .page import PageRequest
 
 _SEPARATORS: Final = ":/,@ "  # The differing part of a value starts after one of these.
@@ -44,7 +45,7 @@ class VersionEntry:
     changes: tuple[FieldDiff, ...] | None
 
 
-def build_version_entries(history: Sequence[Mapping[str, Any]]) -> tuple[VersionEntry, ...]:
+def build_version_entries(history: Sequence[DocumentJson[Any]]) -> tuple[VersionEntry, ...]:
     """Convert the history that a node returns into versions for display, newest first."""
     return tuple(
         VersionEntry(
@@ -73,12 +74,11 @@ class PermittedWriters:
 
 def fetch_permitted_writers(cluster: ClusterApi, kind: str, name: str) -> PermittedWriters | None:
     """Return the tokens that may write a resource, or None if the user may not read policies."""
-    query = {"action": "write", "resource": kind, "name": name}
-    response = cluster.get_if_permitted(build_path("acl", "who"), query)
+    response = call_if_permitted(cluster.who_can, "write", kind, name)
     if response is None:
         return None
     tokens = [(item["token"], item["why"]) for item in response["items"]]
-    sees_all = cluster.can_see_all_rows("acl", "policies")
+    sees_all = can_see_all_rows(cluster.policies)
     return PermittedWriters(
         tuple(tokens[:_WRITERS_MAX]), max(0, len(tokens) - _WRITERS_MAX), sees_all
     )

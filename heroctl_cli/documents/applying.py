@@ -8,21 +8,25 @@ transaction cannot contain them and a new token's secret appears only in its own
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
-from heroctl_core import Client, build_path, limits
+from heroctl_core import Client, limits
+from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import ArchiveError, CommandRejected, HeroctlError
 from heroctl_core.toolkit.kinds import TRANSACTIONAL_KINDS
 
 from ..cluster.rows import BatchReadResult, ProgressCallback, RowKey, ignore_progress, read_rows
-from . import checks, owned, reading
+from . import checks, owned
 from .checks import write_document
 from .plan import PlanStep, plan_step, sort_by_dependency
 from .reading import ResourceDocument
 from .records import SetRecord, SetRecordUpdater
+
+if TYPE_CHECKING:
+    from heroctl_core.responses.common import WrittenJson
 
 # The rows of one transaction span at most this many parts of the set's record.
 _RECORD_PARTS_PER_TRANSACTION: Final = 2
@@ -36,7 +40,7 @@ class ApplyResult:
     rows: dict[RowKey, int] = field(default_factory=dict)
     tokens: dict[str, str] = field(default_factory=dict)
 
-    def add(self, step: PlanStep, response: dict[str, Any]) -> None:
+    def add(self, step: PlanStep, response: Mapping[str, Any]) -> None:
         """Record a completed step, given the API's response to it."""
         self.rows[step.kind, step.name] = response["revision"]
         if "token" in response:
@@ -156,8 +160,7 @@ def _execute_single_plan_step(client: Client, step: PlanStep, result: ApplyResul
     """Apply one step outside a transaction."""
     try:
         if step.document is None:
-            path = reading.get_resource_path(step.kind, step.name)
-            result.add(step, client.request("DELETE", path, expect=step.expect).body)
+            result.add(step, TypedApi(client).select_kind(step.kind).delete(step.name, step.expect))
         else:
             result.add(step, write_document(client, step.document, expect=step.expect))
     except HeroctlError as error:
@@ -199,14 +202,13 @@ def _save_managed_resource_list(client: Client, updater: SetRecordUpdater | None
             updater.mark_written([step], _commit_transaction(client, [step])["revision"])
 
 
-def _commit_transaction(client: Client, steps: Sequence[PlanStep]) -> dict[str, Any]:
+def _commit_transaction(client: Client, steps: Sequence[PlanStep]) -> WrittenJson:
     """Commit the steps as one transaction and return the response.
 
     An error identifies the step that caused it.
     """
     try:
-        body = {"operations": [_build_transaction_operation(step) for step in steps]}
-        response: dict[str, Any] = client.request("POST", build_path("transaction"), body=body).body
+        return TypedApi(client).transact([*map(_build_transaction_operation, steps)])
     except HeroctlError as error:
         match = _OPERATION_PREFIX.match(error.message)
         if len(steps) > 1 and (match is None or error.reason == "too_large"):
@@ -215,7 +217,6 @@ def _commit_transaction(client: Client, steps: Sequence[PlanStep]) -> dict[str, 
         raise _add_file_location_to_error(
             steps[int(match[1]) - 1 if match else 0], error
         ) from error
-    return response
 
 
 def _build_transaction_operation(step: PlanStep) -> dict[str, Any]:

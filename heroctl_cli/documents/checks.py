@@ -11,7 +11,8 @@ import json
 from collections.abc import Callable, Iterator, Sequence, Set
 from typing import Any, Final
 
-from heroctl_core import Client, build_path, limits, parse_problem
+from heroctl_core import Client, limits, parse_problem
+from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import CommandRejected, HeroctlError
 from heroctl_core.toolkit.text import format_count
 
@@ -109,9 +110,7 @@ def _find_rejected_steps_in_batch(
     )
     operations = [*placeholders, *map(_build_validation_operation, steps)]
     try:
-        problems = client.request(
-            "POST", build_path("check"), body={"operations": operations}
-        ).body["items"]
+        problems = TypedApi(client).check(operations)["items"]
     except CommandRejected as error:
         if error.reason != "too_large" or len(steps) < 2:
             raise
@@ -191,11 +190,10 @@ def write_document(
     client: Client, document: reading.ResourceDocument, *, expect: int | None
 ) -> dict[str, Any]:
     """Write a document and return its kind, name, revision and, for a new token, secret."""
+    api, subject = TypedApi(client), {"kind": document.kind, "name": document.name}
     if document.kind == "metrics":
-        path, method = reading.get_collection_path(document.kind), "POST"
-    else:
-        path, method = reading.get_resource_path(document.kind, document.name), "PUT"
-    response = client.request(method, path, body=document.body, expect=expect)
-    for warning in response.body.pop("warnings", ()):
+        return {**subject, **api.append_metrics(document.body, expect)}
+    written = api.select_kind(document.kind).put(document.name, document.body, expect)
+    for warning in written.pop("warnings", ()):
         output.warn(warning)
-    return {"kind": document.kind, "name": document.name, **response.body}
+    return {**subject, **written}

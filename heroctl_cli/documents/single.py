@@ -22,7 +22,7 @@ from heroctl_core.toolkit.values import TextParseError, load_json, looks_like_js
 
 from ..cluster import connection
 from ..terminal import output
-from .reading import ResourceDocument, get_collection_path
+from .reading import ResourceDocument
 
 _NEGATIVE_NUMBER: Final = re.compile(r"-[0-9][0-9.eE+-]*")
 _JSON_LITERALS: Final = {"true": "true", "false": "false", "null": "null", "none": "null"}
@@ -221,9 +221,7 @@ def _fetch_secret_metadata(client: Client, name: str) -> dict[str, str] | None:
     """Return a secret's metadata (empty if it is missing), or None if listing is denied."""
     query = {"prefix": name, "limit": 1}
     try:
-        items = connection.read_with_stale_fallback(
-            client, get_collection_path("secret"), query
-        ).body["items"]
+        items = connection.allow_stale_reads(client).secrets.list(query)["items"]
     except CommandRejected as error:
         if error.reason not in ("denied", "invalid"):  # The put reports an invalid name.
             raise

@@ -13,11 +13,14 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from hashlib import sha256
-from typing import Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from ..base.clock import rfc3339
 from .alert import Alert, Severity
 from .facts import HOUR_MS
+
+if TYPE_CHECKING:
+    from ..responses.cluster import ActiveAlertJson, AlertJson
 
 _TEXT_MAX: Final = 500  # A destination's error may contain a whole web page.
 _TITLE_MAX: Final = 150
@@ -200,7 +203,7 @@ def _serialize_notice(notice: Notice) -> dict[str, Any]:
     }
 
 
-def serialize_alert(alert: Alert) -> dict[str, str]:
+def serialize_alert(alert: Alert) -> AlertJson:
     """Serialize an alert for a webhook payload."""
     return {
         "name": alert.name,
@@ -211,7 +214,7 @@ def serialize_alert(alert: Alert) -> dict[str, str]:
     }
 
 
-def serialize_active_alert(alert: Alert) -> dict[str, Any]:
+def serialize_active_alert(alert: Alert) -> ActiveAlertJson:
     """Serialize an active alert for the API, with its start time and acknowledgement.
 
     `text` combines `what` and `cause`, and `action` combines `advice` and `commands`.

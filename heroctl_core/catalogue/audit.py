@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from dataclasses import dataclass
 from itertools import islice, takewhile
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from ..base.clock import rfc3339
 from ..base.service import Service
@@ -13,6 +13,9 @@ from ..errors import Damaged, UsageError
 from ..state.audit import Audit, describe_action
 from .access_control.authorization import OPERATOR, Actor, check_actor_type, check_permission
 from .reads import Consistency, StateReader, check_limit, check_type, document_read
+
+if TYPE_CHECKING:
+    from ..responses.cluster import AuditRecordJson
 
 DEFAULT_LIMIT: Final = 100
 _DAMAGE_HINT: Final = (
@@ -51,7 +54,7 @@ class AuditRecord:
         """
         return any(text in field for field in (self.actor, *self.what, self.result))
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> AuditRecordJson:
         """Return the record in the JSON form of the API and the command line."""
         return {
             "number": self.number,

@@ -6,7 +6,7 @@ import logging
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from .. import limits
 from ..base.codec import pack
@@ -21,6 +21,9 @@ from .access_control.authorization import OPERATOR, Actor, check_permission
 from .milestones import read_milestone
 from .reads import Consistency, StateReader, check_type
 from .writes import CommandWriter
+
+if TYPE_CHECKING:
+    from ..responses.cluster import MemberJson
 
 # The engine times out admin requests after 10 s, with a more precise error.
 _TIMEOUT_S: Final = 12.0
@@ -185,7 +188,7 @@ class Members(Service):
             ) from error
 
 
-def serialize_members(members: Iterable[Member], actor: Actor) -> list[dict[str, Any]]:
+def serialize_members(members: Iterable[Member], actor: Actor) -> list[MemberJson]:
     """Convert members to the JSON form of the API, sorted by name.
 
     `lag` is the number of log entries by which a member trails the leader. Addresses are included

@@ -12,7 +12,7 @@ import logging
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import islice
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from ..base.codec import unpack
 from ..base.deprecation import warn_renamed
@@ -27,6 +27,9 @@ from ..state.secrets import KEYRING_KEY, list_ciphertexts, read_data_key_id
 from .access_control.authorization import OPERATOR, Actor, check_permission
 from .reads import Fields, StateReader
 from .writes import CommandWriter
+
+if TYPE_CHECKING:
+    from ..responses.cluster import KeyRotationJson
 
 _BATCH_SIZE: Final = 50  # Secrets can be large.
 # After this long, every write encrypted with an old key has completed or will be rejected.
@@ -114,7 +117,7 @@ class Progress:
     left: int
     is_done: bool
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> KeyRotationJson:
         """Return the progress in the JSON form of the API and the command line."""
         return {"secrets": self.secrets, "left": self.left, "done": self.is_done}
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from ..base.codec import pack, unpack
 from ..base.json_text import HIDDEN
@@ -19,6 +19,9 @@ from ..errors import ConfigError
 from .model import SHARED_BLOCKS, AlertChannel, Backup, Config, Secret
 from .options import list_keys
 from .values import flatten_config, to_json_tree
+
+if TYPE_CHECKING:
+    from ..responses.cluster import SharedBlocksJson
 
 _LABEL: Final = "heroctl configuration v1"
 _DESCRIPTION: Final = "the shared configuration"
@@ -38,9 +41,10 @@ class SharedConfig:
     alerts: tuple[AlertChannel, ...] = ()
     members: Mapping[str, str] = field(default_factory=dict)
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> SharedBlocksJson:
         """Return the settings that differ from their defaults, with secrets hidden."""
-        return {**serialize_blocks(self, with_secrets=False), "members": dict(self.members)}
+        blocks, members = serialize_blocks(self, with_secrets=False), dict(self.members)
+        return {"backup": blocks["backup"], "alerts": blocks["alerts"], "members": members}
 
 
 def serialize_blocks(shared: SharedConfig, *, with_secrets: bool) -> dict[str, Any]:

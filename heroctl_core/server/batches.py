@@ -6,9 +6,10 @@ from typing import Annotated, Any, Final
 
 from .. import limits
 from ..errors import CommandRejected
+from ..responses.common import ProblemJson
 from .declaration import operation
 from .route import Retry
-from .schemas import Json, Schema, choice, closed
+from .schemas import Json, Schema, choice, closed, get_fields, to_json_schema
 from .wire import WriteBatch
 
 _WRITE: Final = closed(
@@ -16,7 +17,7 @@ _WRITE: Final = closed(
     title="BatchedWrite",
 )
 _RESULT: Final = Schema(
-    {"revision? status? exit_code?": int, "type? title? detail? reason? hint?": str},
+    {"revision?": int, **get_fields(to_json_schema(ProblemJson), optional=True)},
     title="BatchedResult",
 )
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import base64
 import re
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 
 from .. import limits
 from ..alerts.message import serialize_active_alert
@@ -16,32 +16,30 @@ from ..catalogue.access_control.authorization import Actor
 from ..catalogue.members import serialize_members
 from ..errors import CommandRejected, UsageError
 from ..raft.interface import Mode
+from ..responses.cluster import (
+    ActiveAlertJson,
+    AuditAuthorsJson,
+    AuditChainJson,
+    AuditRecordJson,
+    ChannelTestJson,
+    JoiningJson,
+    MemberJson,
+    MemberListJson,
+    RevisionsJson,
+    SharedConfigJson,
+    TimeSyncJson,
+    YieldJson,
+)
+from ..responses.common import ListJson
 from .backups import LAG, RECOVERY_POINT
 from .declaration import IGNORED, operation
 from .node_interface import ApiNode
 from .query import AFTER, CONSISTENCY, Consistency, Query, flag, integer, page_limit, read_query
-from .schemas import TIME, Json, Schema, any_of, choice, list_of, map_of
+from .schemas import TIME, Json, Schema, any_of
 from .status import get_member_warnings
 from .wire import ApiCall
 
 _REVISION_LIST: Final = re.compile(r"[0-9]{1,18}(,[0-9]{1,18})*")
-_MEMBER: Final = Schema(
-    {
-        "name member_id version": str,
-        "address": str | None,
-        "role": choice("voter", "learner"),
-        "voter is_leader is_connected": bool,
-        "match_index lag": int | None,
-        "heard_s clock_ahead_s": float | None,
-    },
-    title="Member",
-)
-_ALERT: Final = {
-    "name subject severity text action what cause advice": str,
-    "commands": [str],
-    "since": TIME | None,
-    "acknowledged": any_of({"by": str, "at": TIME}, None),
-}
 _STATUS: Final = {
     "cluster cluster_id node caller member_id version role fencing": str,
     "mode": Mode,
@@ -52,13 +50,13 @@ _STATUS: Final = {
     "leader_changes failed_installs peers_cut_off": int,
     "age_s": float | None,
     "tick_age_s state_ahead_s": float,
-    "members": [_MEMBER],
+    "members": [MemberJson],
     "rows": dict[str, int],
     "tls": any_of({"certificate_expires authority_expires": TIME}, None),
     "recovery_point?": RECOVERY_POINT,
     "restore_tested_at?": TIME | None,
     "exposure": any_of(LAG, None),
-    "alerts": [_ALERT],
+    "alerts": [ActiveAlertJson],
     "alert_channels warnings": [str],
     "skipped_checks?": [str],  # Only in the response to POST /v1/cluster/resume.
 }
@@ -71,16 +69,12 @@ def get_status(node: ApiNode, actor: Actor) -> Json:
     return node.status().to_json(actor)
 
 
-@operation("GET /v1/revisions", returns={"restored upgraded": int})
-def get_revisions(node: ApiNode) -> Json:
+@operation("GET /v1/revisions")
+def get_revisions(node: ApiNode) -> RevisionsJson:
     """Return the revisions of the latest restore and of the confirmed upgrade, or 0 for none."""
     return {"restored": node.restored_revision(), "upgraded": node.upgraded_revision()}
 
 
-_AUDIT_RECORD: Final = Schema(
-    {"number revision": int, "time": TIME, "actor source result": str, "what": [str]},
-    title="AuditRecord",
-)
 _AUDIT_QUERY: Final = {
     # Every JSON parser represents numbers up to this maximum exactly.
     "after": integer(AFTER.description, 2**53)._replace(type=str),
@@ -91,8 +85,8 @@ _AUDIT_QUERY: Final = {
 }
 
 
-@operation("GET /v1/audit", query=_AUDIT_QUERY, returns=list_of(_AUDIT_RECORD))
-def list_audit(node: ApiNode, actor: Actor, call: ApiCall) -> Json:
+@operation("GET /v1/audit", query=_AUDIT_QUERY)
+def list_audit(node: ApiNode, actor: Actor, call: ApiCall) -> ListJson[AuditRecordJson]:
     """List the latest audit records, or those after record number `after`, oldest first."""
     query = {name: value for name, value in read_query(_AUDIT_QUERY, call).items() if value}
     records = node.audit.list(**query, actor=actor)
@@ -102,8 +96,8 @@ def list_audit(node: ApiNode, actor: Actor, call: ApiCall) -> Json:
 _Revisions = Annotated[str, Query("comma-separated revisions, such as 17,42")]
 
 
-@operation("GET /v1/audit/authors", returns={"authors": dict[str, str]})
-def get_audit_authors(node: ApiNode, actor: Actor, revisions: _Revisions = "") -> Json:
+@operation("GET /v1/audit/authors")
+def get_audit_authors(node: ApiNode, actor: Actor, revisions: _Revisions = "") -> AuditAuthorsJson:
     """Return the author of each given revision that is still in the audit log."""
     actor.check("read", "operator", "audit")
     if not _REVISION_LIST.fullmatch(revisions):
@@ -112,15 +106,15 @@ def get_audit_authors(node: ApiNode, actor: Actor, revisions: _Revisions = "") -
     return {"authors": {str(revision): by for revision, by in by_revision.items()}}
 
 
-@operation("GET /v1/audit/chain", returns={"chain": str})
-def get_audit_chain(node: ApiNode, actor: Actor, consistency: Consistency) -> Json:
+@operation("GET /v1/audit/chain")
+def get_audit_chain(node: ApiNode, actor: Actor, consistency: Consistency) -> AuditChainJson:
     """Return the stored audit chain in base64, so that the caller can verify it."""
     data = node.audit.chain(consistency=consistency, actor=actor)
     return {"chain": base64.b64encode(data).decode()}
 
 
-@operation("GET /v1/cluster/members", returns={**list_of(_MEMBER), "warnings": [str]})
-def list_cluster_members(node: ApiNode, actor: Actor, consistency: Consistency) -> Json:
+@operation("GET /v1/cluster/members")
+def list_cluster_members(node: ApiNode, actor: Actor, consistency: Consistency) -> MemberListJson:
     """List all members as the leader sees them, or as this node does in a stale read.
 
     The response includes this node's warnings, for example about unreachable members.
@@ -145,14 +139,14 @@ def delete_cluster_member(node: ApiNode, actor: Actor, name: str, revoke: _Revok
     return {"removed": name}
 
 
-@operation("POST /v1/cluster/transfer-leader", body="transfer-leader", returns=_MEMBER)
-def transfer_leader(node: ApiNode, actor: Actor, *, to: str | None = None) -> Json:
+@operation("POST /v1/cluster/transfer-leader", body="transfer-leader")
+def transfer_leader(node: ApiNode, actor: Actor, *, to: str | None = None) -> MemberJson:
     """Transfer leadership to the voter in `to`, or to the most up-to-date voter."""
     return serialize_members([node.members.transfer_leader(to or "", actor=actor)], actor)[0]
 
 
-@operation("POST /v1/cluster/sync-time", returns={"moved_s": float})
-def sync_time(node: ApiNode, actor: Actor) -> Json:
+@operation("POST /v1/cluster/sync-time")
+def sync_time(node: ApiNode, actor: Actor) -> TimeSyncJson:
     """Advance the cluster's time to match the members' clocks. This cannot be undone."""
     return {"moved_s": node.members.sync_time(actor=actor)}
 
@@ -161,9 +155,8 @@ def sync_time(node: ApiNode, actor: Actor) -> Json:
     "POST /v1/cluster/join",
     body="join",
     guard=lambda actor: actor.check_operator("a node can join a cluster"),
-    returns={"joining": str},
 )
-def join_cluster(node: ApiNode, *, address: str) -> Json:
+def join_cluster(node: ApiNode, *, address: str) -> JoiningJson:
     """Join the cluster of the member at `address`. This node's data directory must be empty."""
     node.lifecycle.join(address)
     return {"joining": address}
@@ -182,35 +175,18 @@ def resume_cluster(node: ApiNode, actor: Actor, *, others_destroyed: bool = Fals
     return node.status().to_json() | ({"skipped_checks": skipped} if skipped else {})
 
 
-@operation(
-    "POST /v1/cluster/yield",
-    body="yield",
-    guard=_require_operator,
-    returns={"done": str},
-    is_bound=True,
-)
-def yield_generation(node: ApiNode, *, to: str, confirm_cluster: str) -> Json:
+@operation("POST /v1/cluster/yield", body="yield", guard=_require_operator, is_bound=True)
+def yield_generation(node: ApiNode, *, to: str, confirm_cluster: str) -> YieldJson:
     """Resolve a split brain by abandoning this node's generation for that of the node `to`."""
     return {"done": node.lifecycle.yield_to(to, confirm_cluster=confirm_cluster)}
-
-
-_SHARED_CONFIG: Final = Schema(
-    {"backup": map_of(Any), "alerts": [map_of(Any)], "members": dict[str, str], "warnings": [str]},
-    title="SharedConfig",
-)
 
 
 def _require_operator_for_shared_config(actor: Actor) -> None:
     actor.check_operator("the shared configuration can be used")
 
 
-@operation(
-    "GET /v1/cluster/config",
-    guard=_require_operator_for_shared_config,
-    returns=_SHARED_CONFIG,
-    is_bound=True,
-)
-def get_shared_config(node: ApiNode, actor: Actor) -> Json:
+@operation("GET /v1/cluster/config", guard=_require_operator_for_shared_config, is_bound=True)
+def get_shared_config(node: ApiNode, actor: Actor) -> SharedConfigJson:
     """Return the shared configuration, without its secrets and defaults."""
     if (shared := node.shared_config.get(actor=actor)) is None:
         raise CommandRejected(
@@ -225,32 +201,26 @@ def get_shared_config(node: ApiNode, actor: Actor) -> Json:
     "PUT /v1/cluster/config",
     body="shared configuration",
     guard=_require_operator_for_shared_config,
-    returns=_SHARED_CONFIG,
     is_bound=True,
 )
 def put_shared_config(
     node: ApiNode, actor: Actor, *, backup: Json | None = None, alerts: list[Json] | None = None
-) -> Json:
+) -> SharedConfigJson:
     """Replace the `backup` and `alerts` blocks that all nodes share."""
     shared = node.shared_config.share({"backup": backup, "alerts": alerts}, actor=actor)
     return {**shared.to_json(), "warnings": node.shared_config.list_warnings()}
 
 
-@operation(
-    "POST /v1/alerts/test",
-    id="test_alerts",
-    body=IGNORED,
-    returns={"channels": [{"name": str, "problem": str | None}]},
-)
-def send_test_alerts(node: ApiNode, actor: Actor) -> Json:
+@operation("POST /v1/alerts/test", id="test_alerts", body=IGNORED)
+def send_test_alerts(node: ApiNode, actor: Actor) -> ChannelTestJson:
     """Send a test message to each of this node's alert channels and return the results."""
     problems = node.alerts.test(actor=actor)
     return {"channels": [{"name": name, "problem": problem} for name, problem in problems.items()]}
 
 
-@operation("POST /v1/alerts/acknowledge", body="acknowledgement", returns=_ALERT)
+@operation("POST /v1/alerts/acknowledge", body="acknowledgement")
 def acknowledge_alerts(
     node: ApiNode, actor: Actor, *, name: str, subject: str | None = None
-) -> Json:
+) -> ActiveAlertJson:
     """Acknowledge the alert with this `name` and `subject` on all nodes until it resolves."""
     return serialize_active_alert(node.alerts.acknowledge(name, subject or "", actor=actor))

@@ -3,9 +3,9 @@
 One declaration provides request validation, OpenAPI, the reference page and the client's retry
 rule. Run scripts/make_reference.py after changing one, to regenerate the last two.
 
-    @operation("PUT /v1/task-pause/{name:.+}", body="pause", returns={"paused": bool})
-    def pause_task(node: ApiNode, actor: Actor, name: str, *, paused: bool) -> Json:
-        """Pause or resume the scheduled runs of a task."""
+    @operation("POST /v1/task-run/{name:.+}", retry=Retry.MANUAL, body=IGNORED)
+    def run_task(node: ApiNode, actor: Actor, name: str, request_id: bytes | None) -> TaskRunJson:
+        """Request a manual run of a task."""
 
 The function's name is the operation id, which is public, and its docstring is the summary. It takes
 only the parameters that it needs:
@@ -16,8 +16,9 @@ only the parameters that it needs:
 - The fields of the body, which are keyword-only; see schemas.py for their types. A field without a
   default is required, and null counts as absent.
 
-It returns a JSON object, an `ApiReply`, or a command that is then proposed for the actor. A long
-poll returns a future for its `ApiReply`, so that it occupies no thread.
+It returns a TypedDict of responses/, which also describes the response in OpenAPI, an `ApiReply`,
+or a command that is then proposed for the actor. A long poll returns a future for its `ApiReply`,
+so that it occupies no thread.
 '''
 
 from __future__ import annotations
@@ -27,17 +28,18 @@ from collections.abc import Callable, Iterator, Mapping
 from inspect import Parameter, signature
 from operator import itemgetter
 from types import ModuleType, SimpleNamespace
-from typing import Any, Final, NamedTuple, get_args, get_type_hints
+from typing import Any, Final, NamedTuple, cast, get_args, get_origin, get_type_hints, is_typeddict
 
 from ..catalogue.access_control.authorization import Actor
+from ..responses.common import WrittenJson
 from . import documents
 from .node_interface import ApiNode
 from .query import Query, read_query
 from .route import HandlerResult, Retry, Route, StreamRoute
-from .schemas import NAME, WRITTEN, Json, Schema, choice, closed
+from .schemas import NAME, Json, Schema, choice, closed
 from .wire import ApiCall, ApiReply
 
-Handler = Callable[..., Json | HandlerResult]
+Handler = Callable[..., Mapping[str, object] | HandlerResult]
 IGNORED: Final = Schema()  # Released operations that accept any body must keep doing so.
 _CONTEXT: Final = ("node", "actor", "call", "request_id", "expect")
 
@@ -57,7 +59,7 @@ def operation(
     request: str,
     *,
     id: str = "",  # noqa: A002
-    returns: object = WRITTEN,
+    returns: object = None,
     retry: Retry | None = None,
     body: str | Document | Schema = "",
     query: Mapping[str, Query] | None = None,
@@ -69,7 +71,8 @@ def operation(
     Args:
         request: The method and the path, such as "GET /v1/jobs/{name:.+}".
         id: The operation id, if it is not the function's name.
-        returns: The type of the response, with every field.
+        returns: The type of the response, if the function does not return a TypedDict. The default
+            is the result of a write.
         retry: The retry rule. The default is SAFE for GET, and NEVER for other methods.
         body: The kind of the body, as errors name it. With a `Schema`, only its types are checked,
             and the function reads `call.body`. By default, a body must be empty.
@@ -110,12 +113,12 @@ def operation(
                     _apply_parameter_default, read_query(in_query, call).values(), defaults
                 )
             values += call.names.values()
-            result = function(*select(values)[:-2], **read_body(call))
+            result: Any = function(*select(values)[:-2], **read_body(call))
             if isinstance(result, dict):
                 result = ApiReply(result)
             if may_be_stale and isinstance(result, ApiReply) and call.is_stale:
                 return result._replace(stale=True)
-            return result
+            return cast("HandlerResult", result)
 
         return Route(
             method,
@@ -126,7 +129,7 @@ def operation(
             retry or (Retry.SAFE if method == "GET" else Retry.NEVER),
             all_query,
             body_schema,
-            returns,
+            (lambda: _find_response_type(function)) if returns is None else returns,
             is_conditional="expect" in parameters,
             **flags,
         )
@@ -141,6 +144,11 @@ def declare_streaming_route(
     method, path = request.split()
     retry = Retry.SAFE if method == "GET" else Retry.NEVER
     return Route(method, path, handler, name, handler.value, retry, query, Any, returns, **flags)
+
+
+def _find_response_type(function: Handler) -> object:
+    hint = get_type_hints(function)["return"]
+    return hint if is_typeddict(get_origin(hint) or hint) else WrittenJson
 
 
 def _apply_parameter_default(value: object, default: object) -> object:

@@ -17,6 +17,8 @@ from ..base.json_text import replace_non_json_values
 from ..base.redaction import HIDDEN, is_plain_word
 from ..base.text import from_base64
 from ..errors import CommandRejected
+from ..responses.resources import SeriesJson
+from ..values.rows import MetricSeries
 from .wire import ApiCall, encode, encode_if_valid
 
 # The fields that the cluster maintains for a resource: plain values, then `_ms` timestamps.
@@ -81,24 +83,18 @@ def make_json_encodable(content: dict[str, Any]) -> dict[str, Any]:
 _format_time: Final = lru_cache(maxsize=4096)(format_timestamp)  # Many series share timestamps.
 
 
-def serialize_series(metric_series: JsonConvertible, *, with_samples: bool) -> dict[str, Any]:
+def serialize_series(series: MetricSeries, *, with_samples: bool) -> SeriesJson:
     """Return a metric series as a document, with millisecond times so it can be written back."""
-    content = metric_series.to_json()
-    result: dict[str, Any] = {
+    first, last = format_timestamp(series.first_ms), format_timestamp(series.last_ms)
+    result: SeriesJson = {
         "kind": "metrics",
-        "series": content["series"],
-        "labels": content["labels"],
-        "meta": {
-            "first": format_timestamp(content["first_ms"]),
-            "last": format_timestamp(content["last_ms"]),
-            "value": content["last"],
-        },
+        "series": series.series,
+        "labels": series.labels,
+        "meta": {"first": first, "last": last, "value": series.last},
     }
     if with_samples:
-        result["meta"] |= {"min": content["least"], "max": content["most"]}
-        result["samples"] = [
-            [_format_time(time_ms), value] for time_ms, value in content["samples"]
-        ]
+        result["meta"] |= {"min": series.least, "max": series.most}
+        result["samples"] = [(_format_time(time_ms), value) for time_ms, value in series.samples]
     return result
 
 

@@ -5,12 +5,14 @@ Binary values are base64-encoded in JSON. catalogue/extensions.py checks the per
 
 from __future__ import annotations
 
-from typing import Annotated, Final
+from typing import Final
 
 from ..base.text import from_base64
 from ..catalogue.access_control.authorization import Actor
 from ..catalogue.extensions import ExtensionTable
 from ..errors import CommandRejected, UsageError
+from ..responses.common import Base64, PageJson
+from ..responses.resources import ExtensionRowJson
 from ..values.rows import ExtensionRow
 from . import documents
 from .declaration import operation
@@ -18,18 +20,15 @@ from .node_interface import ApiNode
 from .query import CONSISTENCY, Query
 from .resource_routes import PAGE_QUERY, encode_page, read_page_limit
 from .route import Retry
-from .schemas import NAME, Schema, page_of
 from .wire import ApiCall, ApiReply, build_write_reply
 
-_BYTES: Final = Schema(str, contentEncoding="base64")
-_ROW: Final = Schema({"kind": str, "name": NAME, "row": _BYTES}, title="ExtensionRow")
 _KEY: Final = Query("the key of a single row to return")
 
 
 @operation(
     "GET /v1/extensions/{name}",
     query={"key": _KEY, **PAGE_QUERY, "consistency": CONSISTENCY},
-    returns=page_of(_ROW),
+    returns=PageJson[ExtensionRowJson],
 )
 def list_extension_rows(node: ApiNode, actor: Actor, name: str, call: ApiCall) -> ApiReply:
     """List one page of an extension table's rows by key, or only the row with `key`."""
@@ -55,7 +54,7 @@ def list_extension_rows(node: ApiNode, actor: Actor, name: str, call: ApiCall) -
 
 @operation("POST /v1/extensions/{name}", retry=Retry.WITH_KEY, body="call")
 def call_extension(
-    node: ApiNode, actor: Actor, name: str, call: ApiCall, *, payload: Annotated[str, _BYTES]
+    node: ApiNode, actor: Actor, name: str, call: ApiCall, *, payload: Base64
 ) -> ApiReply:
     """Replicate a payload and have the extension apply it on every node."""
     try:

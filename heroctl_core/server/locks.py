@@ -16,6 +16,8 @@ from ..catalogue.access_control.authorization import Actor
 from ..catalogue.values import check_name
 from ..errors import NoLeader
 from ..raft.interface import READ_TIMEOUT_S, Waiter
+from ..responses.common import HexId, Name
+from ..responses.resources import LockJson, LockRenewalJson, LockTurnJson
 from ..state.commands import Command
 from ..state.lock_commands import DropLocks
 from ..state.names import has_hidden_characters
@@ -25,28 +27,16 @@ from .node_interface import ApiNode
 from .query import Query, flag
 from .resource_routes import declare_read_routes
 from .route import Retry
-from .schemas import META, NAME, Json, Schema, choice, closed
+from .schemas import NAME, Json, Schema, closed
 from .wire import ApiReply
 
 _SESSION_PATTERN: Final = re.compile(r"[0-9a-f]{16}")
 _ID_PATTERN: Final = re.compile(r"[0-9a-f]{32}")
 _GRACE_S: Final = 1.0
 _WAITED_MS_MAX: Final = 10**12  # About thirty years.
-_HEX_ID: Final = Schema(str, pattern=_ID_PATTERN.pattern)
-_WAITER: Final = closed({"waiter": _HEX_ID, "lock": NAME, "holder": str, "waited_ms": int})
-_LOCK: Final = Schema(
-    {
-        "kind": choice("lock"),
-        "name": NAME,
-        "holder note": str,
-        "is_broken": bool,
-        "waiting": [str],
-        "meta": META,
-    },
-    title="Lock",
-)
+_WAITER: Final = closed({"waiter": HexId, "lock": NAME, "holder": str, "waited_ms": int})
 
-READS: Final = declare_read_routes("lock", _LOCK)
+READS: Final = declare_read_routes("lock", LockJson)
 
 
 @operation(
@@ -60,7 +50,7 @@ def acquire_lock(
     node: ApiNode,
     name: str,
     *,
-    lease: Annotated[str, _HEX_ID],
+    lease: HexId,
     holder: str,
     ttl_s: float,
     note: str | None = None,
@@ -78,16 +68,14 @@ def break_lock(node: ApiNode, name: str, now: _Now) -> Command:
     return node.locks.drop_command(name, now=now)
 
 
-@operation(
-    "POST /v1/lock-renewals", retry=Retry.SAFE, body="renewal", returns={"alive may_try": [_HEX_ID]}
-)
+@operation("POST /v1/lock-renewals", retry=Retry.SAFE, body="renewal")
 def renew_locks(
     node: ApiNode,
     actor: Actor,
     *,
-    leases: dict[str, Annotated[str, NAME]] | None = None,
+    leases: dict[str, Name] | None = None,
     waiting: list[Annotated[Json, _WAITER]] | None = None,
-) -> Json:
+) -> LockRenewalJson:
     """Renew leases and register the clients that are waiting for locks.
 
     The response lists the leases that remain valid for their TTL, counted from when the request was
@@ -99,23 +87,18 @@ def renew_locks(
         renewal = future.result(READ_TIMEOUT_S + _GRACE_S)
     except TimeoutError as error:
         raise NoLeader("cannot renew the lock leases: no leader answered the renewal") from error
-    ids_by_field = {"alive": renewal.alive, "may_try": renewal.may_try}
-    return {field: sorted(map(bytes.hex, ids)) for field, ids in ids_by_field.items()}
+    alive, may_try = (sorted(map(bytes.hex, ids)) for ids in (renewal.alive, renewal.may_try))
+    return {"alive": alive, "may_try": may_try}
 
 
 # A client abandons a repeatable request after a silent second, so this one is sent only once.
-@operation(
-    "POST /v1/lock-turns",
-    body="turn",
-    returns={"may_try": [_HEX_ID], "must_poll": bool},
-    is_nonblocking=True,
-)
+@operation("POST /v1/lock-turns", body="turn", returns=LockTurnJson, is_nonblocking=True)
 def await_lock_turn(
     node: ApiNode,
     actor: Actor,
     *,
     session: Annotated[str, Schema(str, pattern=_SESSION_PATTERN.pattern)],
-    lock: Annotated[str, NAME],
+    lock: Name,
 ) -> Future[ApiReply]:
     """Wait up to about two seconds until a waiter of the session may acquire its lock.
 
@@ -128,7 +111,7 @@ def await_lock_turn(
 
     def build_lock_turn_reply(may_try: frozenset[bytes] | None) -> ApiReply:
         waiters = sorted(map(bytes.hex, may_try or ()))
-        return ApiReply({"may_try": waiters, "must_poll": may_try is None})
+        return ApiReply(LockTurnJson(may_try=waiters, must_poll=may_try is None))
 
     turn = node.leases.await_turn(bytes.fromhex(session), check_name("lock", lock), actor=actor)
     return map_future(turn, build_lock_turn_reply)
@@ -142,7 +125,7 @@ def await_lock_turn(
     is_nonblocking=True,
 )
 def withdraw_lock_waiters(
-    node: ApiNode, actor: Actor, *, waiters: dict[str, Annotated[str, NAME]]
+    node: ApiNode, actor: Actor, *, waiters: dict[str, Name]
 ) -> Future[ApiReply]:
     """Remove waiters that have given up from their queues. `waiters` maps ids to lock names."""
     names = {_parse_hex_id("waiters", w): check_name("lock", name) for w, name in waiters.items()}

@@ -7,12 +7,13 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from ..base.request_ids import KEY_PATTERN
+from ..responses.common import ProblemJson
 from ..version import __version__
 from . import wire
 from .metrics import CONTENT_TYPE as PROMETHEUS
 from .query import Query
 from .route import Route, StreamRoute
-from .schemas import NAME, PROBLEM, JsonSchema, Schema, to_json_schema
+from .schemas import NAME, JsonSchema, Schema, to_json_schema
 
 _PATH_PARAMETER: Final = re.compile(r"\{(\w+)\}")
 _BYTES: Final = {"type": "string", "format": "binary"}
@@ -132,5 +133,5 @@ def _build_openapi_parameters(route: Route) -> Iterable[dict[str, Any]]:
 def _build_problem_response() -> dict[str, Any]:
     return {
         "description": "The reason why the request failed, and a suggested next step",
-        "content": {wire.PROBLEM_TYPE: {"schema": PROBLEM.json}},
+        "content": {wire.PROBLEM_TYPE: {"schema": to_json_schema(ProblemJson)}},
     }

@@ -26,6 +26,8 @@ from ..crypto.sealed import Keyring
 from ..errors import ArchiveError, CommandRejected, HeroctlError, NodeFault
 from ..kinds import DOCUMENT_KINDS, TRANSACTIONAL_KINDS
 from ..raft.interface import AdminOperation, Member, NodeHeartbeats, RaftStatus, Renewal, Waiter
+from ..responses.common import ItemsJson, ProblemJson, RefusalJson
+from ..responses.resources import ReadJson
 from ..state.command_kinds import to_operation
 from ..state.commands import Command, Expectation, Transaction
 from ..state.machine import Row, StateMachine, View
@@ -37,7 +39,7 @@ from .query import Consistency
 from .resource_routes import get_service
 from .resources import DOCUMENTS, PUT_ROUTES
 from .route import Retry
-from .schemas import NAME, PROBLEM, Json, Schema, any_of, choice, closed, get_fields
+from .schemas import NAME, Json, Schema, any_of, choice, closed, get_fields
 from .validation import SchemaValidator, compile_schema
 from .wire import ApiCall, ApiReply
 
@@ -69,13 +71,7 @@ _CHECKS: Final = [_build_operation_schema(k, "Check", "put", "delete") for k in 
 _READ: Final = closed(
     {"action": choice("get"), "kind": choice(*DOCUMENTS), "name": NAME}, title="Named"
 )
-_REFUSAL: Final = Schema(
-    {"operation": int, **get_fields(PROBLEM.json)},
-    title="Refusal",
-    description="The error of one operation",
-)
-_DOCUMENT: Final = any_of(*DOCUMENTS.values())
-_READ_RESULT: Final = {"items": [_DOCUMENT], "refused": [_REFUSAL], "next": int | None}
+_Document = Annotated[Json, any_of(*DOCUMENTS.values())]
 _Writes = list[Annotated[Json, any_of(*_WRITES)]]
 _Checks = list[Annotated[Json, any_of(*_CHECKS)]]
 _Reads = list[Annotated[Json, _READ]]
@@ -189,7 +185,7 @@ def _build_transaction_part(
     return part
 
 
-@operation("POST /v1/read", id="read", body="read", returns=_READ_RESULT)
+@operation("POST /v1/read", id="read", body="read", returns=ReadJson[_Document])
 def read_documents(
     node: ApiNode, actor: Actor, call: ApiCall, consistency: Consistency, *, operations: _Reads
 ) -> ApiReply:
@@ -198,7 +194,7 @@ def read_documents(
     `next` is the number of the first operation that did not fit into this response.
     """
     encoded: list[bytes] = []
-    refused: list[dict[str, Any]] = []
+    refused: list[RefusalJson] = []
     remaining_bytes, next_number = resource_routes.PAGE_BYTES, None
     for item in parse_operations(operations, "read", "get", DOCUMENTS, limits.API_OPERATIONS):
         documents.validate_fields(item.call, item.kind)
@@ -221,7 +217,7 @@ def read_documents(
     return ApiReply(b'{"items":[%b],"refused":%b,"next":%b}' % parts)
 
 
-def _build_rejection_document(error: HeroctlError, call: ApiCall) -> dict[str, Any]:
+def _build_rejection_document(error: HeroctlError, call: ApiCall) -> ProblemJson:
     """Return the problem document (RFC 9457) for a failed operation of a batch.
 
     If the error is a permission denial and this node's ACL may be out of date, the error is raised
@@ -232,10 +228,10 @@ def _build_rejection_document(error: HeroctlError, call: ApiCall) -> dict[str, A
     return wire.build_problem_document(error)
 
 
-@operation(
-    "POST /v1/check", id="check", retry=Retry.SAFE, body="check", returns={"items": [_REFUSAL]}
-)
-def check_operations(node: ApiNode, actor: Actor, call: ApiCall, *, operations: _Checks) -> Json:
+@operation("POST /v1/check", id="check", retry=Retry.SAFE, body="check")
+def check_operations(
+    node: ApiNode, actor: Actor, call: ApiCall, *, operations: _Checks
+) -> ItemsJson[RefusalJson]:
     """Report which of the operations would be rejected, without writing anything.
 
     An operation may depend on what the preceding ones write.

@@ -14,13 +14,14 @@ from ..catalogue.reads import Fields
 from ..catalogue.resources.base import ReadOnlyResource, Resource
 from ..catalogue.resources.jobs import is_missing_replicas
 from ..kinds import KINDS
+from ..responses.common import PageJson
 from ..state.commands import Command
 from . import documents
 from .declaration import Document, operation
 from .node_interface import ApiNode
 from .query import AFTER, CONSISTENCY, PREFIX, Consistency, Query, integer, page_limit
 from .route import Retry, Route
-from .schemas import Json, Schema, page_of
+from .schemas import Json
 from .wire import ApiCall, ApiReply, build_write_reply, encode
 
 PAGE_ITEMS: Final = 1000
@@ -44,7 +45,7 @@ def get_service(node: ApiNode, kind: str) -> Any:
 
 
 def declare_read_routes(
-    kind: str, document: Schema, filters: Mapping[str, Query] | None = None
+    kind: str, document: Any, filters: Mapping[str, Query] | None = None
 ) -> list[Route]:
     """Declare the operations that list the resources of a kind and read one of them."""
     filters = {"before": BEFORE, "consistency": CONSISTENCY} if filters is None else filters
@@ -54,7 +55,7 @@ def declare_read_routes(
         f"GET {path}",
         id=list_id,
         query={**PAGE_QUERY, **filters, "contains": _CONTAINS},
-        returns=page_of(document),
+        returns=PageJson[document],
     )
     def list_resources(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
         """List one page of the resources that the caller may see, ordered by name.
@@ -170,7 +171,7 @@ def declare_delete_route(kind: str, *, is_nonblocking: bool) -> Route:
     return delete_resource
 
 
-def declare_version_routes(kind: str, document: Schema) -> list[Route]:
+def declare_version_routes(kind: str, document: Any) -> list[Route]:
     """Return the routes to get, list and revert the versions of a kind of resource.
 
     The first route, which gets one version, is used instead of the kind's ordinary GET route.
@@ -188,7 +189,7 @@ def declare_version_routes(kind: str, document: Schema) -> list[Route]:
         )
 
     @operation(
-        f"GET /v1/{kind}-history/{{name:.+}}", id=f"get_{kind}_history", returns=page_of(document)
+        f"GET /v1/{kind}-history/{{name:.+}}", id=f"get_{kind}_history", returns=PageJson[document]
     )
     def list_versions(node: ApiNode, actor: Actor, name: str, consistency: Consistency) -> Json:
         """List the retained versions of the resource, newest first.

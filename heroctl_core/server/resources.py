@@ -12,6 +12,22 @@ from ..catalogue.access_control.acl import ANONYMOUS
 from ..catalogue.access_control.authorization import Actor
 from ..catalogue.catalogue import ResourceServices
 from ..kinds import KINDS
+from ..responses.cluster import KeyRotationJson
+from ..responses.common import ListJson, WrittenJson
+from ..responses.resources import (
+    ClosedRuleJson,
+    DecisionJson,
+    IngressJson,
+    JobJson,
+    NodeJson,
+    PolicyJson,
+    RoleJson,
+    SecretJson,
+    SettingJson,
+    TokenDecisionJson,
+    TokenJson,
+    TokenWrittenJson,
+)
 from ..state.commands import Command
 from . import documents
 from .declaration import IGNORED, Document, Handler, operation
@@ -27,23 +43,17 @@ from .resource_routes import (
 from .route import Retry, Route
 from .schemas import (
     INTEGER,
-    META,
     NAME,
     TIME,
-    WRITTEN,
     Json,
     Schema,
     any_of,
-    choice,
-    closed,
-    get_fields,
-    list_of,
 )
 from .wire import ApiCall, ApiReply, build_write_reply
 
 # The PUT route and the type of a document of each kind. `_declare_resource_routes` adds them.
 PUT_ROUTES: Final[dict[str, Route]] = {}
-DOCUMENTS: Final[dict[str, Schema]] = {}
+DOCUMENTS: Final[dict[str, object]] = {}
 
 _Labels = dict[str, str] | None
 _FILTERS: Final = {
@@ -55,13 +65,17 @@ _LACKS_COPIES: Final = flag("only jobs whose status has fewer `running` than `re
 
 
 def _declare_resource_routes(
+    document: object,
     *,
     filters: Mapping[str, Query] = _FILTERS,
-    returns: object = WRITTEN,
+    returns: object = None,
     retry: Retry = Retry.WITH_KEY,
     is_nonblocking: bool = False,
 ) -> Callable[[Handler], list[Route]]:
-    """Return a decorator that builds all routes of a resource from its `put_KIND` handler."""
+    """Return a decorator that builds all routes of a resource from its `put_KIND` handler.
+
+    `document` is the TypedDict of the resource as it is read.
+    """
 
     def build_resource_routes(function: Handler) -> list[Route]:
         kind = function.__name__.removeprefix("put_")
@@ -75,8 +89,7 @@ def _declare_resource_routes(
             is_nonblocking=is_nonblocking,
             is_batchable=is_nonblocking,
         )(function)
-        fields = {**get_fields(put.body), "kind": choice(kind), "name": NAME, "meta": META}
-        document = DOCUMENTS[kind] = Schema(fields, title=kind.title())
+        DOCUMENTS[kind] = document
         query = {"consistency": CONSISTENCY, **filters}
         list_all, get = declare_read_routes(kind, document, query)
         delete = declare_delete_route(kind, is_nonblocking=is_nonblocking)
@@ -89,8 +102,7 @@ def _declare_resource_routes(
 
 
 @_declare_resource_routes(
-    filters={**_LABEL_FILTERS, "lacks_copies": _LACKS_COPIES},
-    is_nonblocking=True,
+    JobJson, filters={**_LABEL_FILTERS, "lacks_copies": _LACKS_COPIES}, is_nonblocking=True
 )
 def put_job(
     node: ResourceServices, name: str, expect: int | None, *, spec: Json, labels: _Labels = None
@@ -112,7 +124,7 @@ def put_job_status(node: ResourceServices, name: str, *, status: Json) -> Comman
 
 
 # Writing a secret can block while it waits for the keyring.
-@_declare_resource_routes()
+@_declare_resource_routes(SecretJson)
 def put_secret(
     node: ResourceServices,
     actor: Actor,
@@ -128,32 +140,30 @@ def put_secret(
     return node.secrets.put_command(name, data, metadata=metadata, expect=expect, actor=actor)
 
 
-@_declare_resource_routes(is_nonblocking=True)
+@_declare_resource_routes(SettingJson, is_nonblocking=True)
 def put_setting(node: ResourceServices, name: str, expect: int | None, *, value: Any) -> Command:
     """Create or update a setting."""
     return node.settings.put_command(name, value, expect=expect)
 
 
-_RULE: Final = closed(
-    {"resource name": str, "actions": [str], "effect?": choice("allow", "deny")}, title="Rule"
-)
-_Rules = list[Annotated[Json, _RULE]]
+_Rules = list[Annotated[Json, ClosedRuleJson]]
 
 
 # ACL writes can block while they wait for current rows.
-@_declare_resource_routes()
+@_declare_resource_routes(PolicyJson)
 def put_policy(
     node: ApiNode, actor: Actor, name: str, expect: int | None, call: ApiCall, *, rules: _Rules
-) -> Json:
+) -> WrittenJson:
     """Create or update a policy."""
     written = node.acl.put_policy(
         name, rules, expect=expect, request_id=call.request_id, actor=actor
     )
-    warnings = {"warnings": list(node.acl.warnings())} if name == ANONYMOUS else {}
-    return written.to_json() | warnings
+    if name == ANONYMOUS:
+        return {**written.to_json(), "warnings": list(node.acl.warnings())}
+    return written.to_json()
 
 
-@_declare_resource_routes()
+@_declare_resource_routes(RoleJson)
 def put_role(
     node: ApiNode,
     actor: Actor,
@@ -170,12 +180,15 @@ def put_role(
 
 
 _EXPIRY: Final = any_of(TIME, Schema(str, pattern="^[0-9]{1,6}[smhd]$"), INTEGER) | None
-_FIRST_TOKEN: Final = Schema({"revision": int, "accessor token": str}, title="FirstToken")
+_FIRST_TOKEN: Final = Schema(
+    TokenWrittenJson, required=["revision", "accessor", "token"], title="FirstToken"
+)
 
 
 @_declare_resource_routes(
+    TokenJson,
     filters={"before": BEFORE},
-    returns=Schema({"revision": int, "accessor token?": str}, title="TokenWritten"),
+    returns=TokenWrittenJson,
     retry=Retry.MANUAL,  # A new token's secret is returned only once, so a retry cannot recover it.
 )
 def put_token(
@@ -201,7 +214,7 @@ def put_token(
     return build_write_reply(written)
 
 
-@_declare_resource_routes(is_nonblocking=True)
+@_declare_resource_routes(IngressJson, is_nonblocking=True)
 def put_ingress(
     node: ResourceServices,
     name: str,
@@ -222,7 +235,7 @@ def put_ingress(
     )
 
 
-@_declare_resource_routes(filters=_LABEL_FILTERS, is_nonblocking=True)
+@_declare_resource_routes(NodeJson, filters=_LABEL_FILTERS, is_nonblocking=True)
 def put_node(
     node: ResourceServices,
     name: str,
@@ -276,7 +289,6 @@ def reset_acl(node: ApiNode, actor: Actor) -> ApiReply:
     return build_write_reply(node.acl.reset(actor=actor))
 
 
-_DECISION: Final = {"allowed": bool, "why": str, "role policy": str | None, "rule": int | None}
 _WHO_QUERY: Final = {
     "action": Query("the action to check, such as write"),
     "resource": Query("the kind of resource to check, such as job"),
@@ -286,32 +298,31 @@ _WHO_QUERY: Final = {
 _CAN_QUERY: Final = {"token": Query("the name of the token to check"), **_WHO_QUERY}
 
 
-@operation("GET /v1/acl/can", id="can", query=_CAN_QUERY, returns=_DECISION)
-def check_token_permission(node: ApiNode, actor: Actor, call: ApiCall) -> Json:
+@operation("GET /v1/acl/can", id="can", query=_CAN_QUERY)
+def check_token_permission(node: ApiNode, actor: Actor, call: ApiCall) -> DecisionJson:
     """Check whether a token may perform an action, and return the decision with its reason."""
     query: Json = {key: value or "" for key, value in read_query(_CAN_QUERY, call).items()}
     return node.acl.can(**query, actor=actor).to_json()
 
 
-@operation("GET /v1/acl/who", query=_WHO_QUERY, returns=list_of({"token": str, **_DECISION}))
-def who_can(node: ApiNode, actor: Actor, call: ApiCall) -> Json:
+@operation("GET /v1/acl/who", query=_WHO_QUERY)
+def who_can(node: ApiNode, actor: Actor, call: ApiCall) -> ListJson[TokenDecisionJson]:
     """List the tokens that may perform an action, by name, each with the reason."""
     query: Json = {key: value or "" for key, value in read_query(_WHO_QUERY, call).items()}
     decisions = node.acl.who(**query, actor=actor)
-    items = [{"token": token, **decision.to_json()} for token, decision in decisions.items()]
+    items: list[TokenDecisionJson] = [
+        {"token": token, **decision.to_json()} for token, decision in decisions.items()
+    ]
     return {"kind": "decision", "items": items}
 
 
-_ROTATION: Final = Schema({"secrets left": int, "done": bool}, title="KeyRotation")
-
-
-@operation("GET /v1/keyring", returns=_ROTATION)
-def get_keyring(node: ApiNode, actor: Actor) -> Json:
+@operation("GET /v1/keyring")
+def get_keyring(node: ApiNode, actor: Actor) -> KeyRotationJson:
     """Return the progress of rotating the key that encrypts secrets."""
     return node.rotation.progress(actor=actor).to_json()
 
 
-@operation("POST /v1/keyring/rotate", retry=Retry.WITH_KEY, body=IGNORED, returns=_ROTATION)
-def rotate_keyring(node: ApiNode, actor: Actor, request_id: bytes | None) -> Json:
+@operation("POST /v1/keyring/rotate", retry=Retry.WITH_KEY, body=IGNORED)
+def rotate_keyring(node: ApiNode, actor: Actor, request_id: bytes | None) -> KeyRotationJson:
     """Start rotating the key that encrypts secrets, or return the rotation in progress."""
     return node.rotation.begin(request_id=request_id, actor=actor).to_json()

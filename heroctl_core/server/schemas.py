@@ -3,7 +3,7 @@
 Wherever a declaration takes a type, it accepts these forms:
 
 - `str`, `int` (not negative), `float`, `bool`, `Any`, a `Literal`, an enum, `list[...]`,
-  `dict[str, ...]`, a total `TypedDict`, and unions of these.
+  `dict[str, ...]`, a `tuple`, a `TypedDict` (see responses/), and unions of these.
 - A `Schema`. In a function's signature, write it as `Annotated[python_type, schema]`.
 - `[item]` for a list, and `{"name other optional?": type}` for an object. One key may name several
   fields of the same type, and `?` marks a field that may be absent.
@@ -21,6 +21,7 @@ from typing import (
     Any,
     Final,
     Literal,
+    NotRequired,
     Union,
     get_args,
     get_origin,
@@ -28,7 +29,7 @@ from typing import (
     is_typeddict,
 )
 
-from .. import limits
+from ..responses.common import ALWAYS_SENT, COMPONENT_TITLES, Keywords, Name, PageJson, T, Time
 
 Json = dict[str, Any]
 JsonSchema = Mapping[str, Any]
@@ -73,9 +74,14 @@ def to_json_schema(declared: Any) -> JsonSchema:
         properties = {name.rstrip("?"): to_json_schema(kind) for name, kind in fields.items()}
         required = [name for name in fields if not name.endswith("?")]
         return {"type": "object", "properties": properties, "required": required}
-    if is_typeddict(declared):
-        return to_json_schema(get_type_hints(declared, include_extras=True))
     origin, arguments = get_origin(declared), get_args(declared)
+    if is_typeddict(origin or declared):
+        return _convert_typed_dict(declared)
+    if origin is NotRequired:
+        return to_json_schema(arguments[0])
+    if origin is Annotated and isinstance(arguments[-1], Keywords):
+        keywords = {name: value for more in arguments[1:] for name, value in more.keywords.items()}
+        return {**to_json_schema(arguments[0]), **keywords}
     if origin is Annotated:
         return to_json_schema(arguments[1])
     if origin in (Union, UnionType):
@@ -84,9 +90,35 @@ def to_json_schema(declared: Any) -> JsonSchema:
         return choice(*arguments or declared).json
     if origin is list:
         return to_json_schema([*arguments])
+    if origin is tuple:
+        item_types = [to_json_schema(item)["type"] for item in arguments]
+        return Schema(
+            [Schema(type=item_types)], minItems=len(arguments), maxItems=len(arguments)
+        ).json
     if origin is dict:
         return {"type": "object"} if arguments[1] is Any else map_of(arguments[1]).json
     return _SCALARS[declared]
+
+
+def _convert_typed_dict(declared: Any) -> JsonSchema:
+    """Return the schema of a TypedDict, which may have the type parameter `T`."""
+    origin = get_origin(declared) or declared
+    generic = declared if get_args(declared) else getattr(origin, "__orig_bases__", [None])[0]
+    fields = {}
+    for name, hint in get_type_hints(origin, include_extras=True).items():
+        if T in getattr(hint, "__parameters__", [hint]):
+            hint = get_args(generic)[0] if hint is T else hint[get_args(generic)]
+        is_optional = get_origin(hint) is NotRequired and ALWAYS_SENT not in get_args(
+            *get_args(hint)
+        )
+        fields[name + "?" * is_optional] = hint
+    schema = dict(to_json_schema(fields))
+    if origin is PageJson:
+        schema["title"] = schema["properties"]["items"]["items"]["title"] + "Page"
+    elif origin in COMPONENT_TITLES:
+        schema["title"] = COMPONENT_TITLES[origin]
+        schema |= {"description": origin.__doc__} if origin.__doc__ else {}
+    return schema
 
 
 def any_of(*alternatives: object) -> Schema:
@@ -114,12 +146,6 @@ def list_of(item: object) -> Json:
     return {"kind": str, "items": [item]}
 
 
-def page_of(item: Schema) -> Schema:
-    """Return the type of one page of a list. `next` is the `after` value for the next page."""
-    fields = {**list_of(item), "next": str | None, "total?": int}
-    return Schema(fields, title=f"{item.json['title']}Page")
-
-
 def get_fields(schema: JsonSchema, *, optional: bool = False) -> Json:
     """Convert an object's JSON schema to a dict that maps each field name to its `Schema`.
 
@@ -131,22 +157,6 @@ def get_fields(schema: JsonSchema, *, optional: bool = False) -> Json:
     }
 
 
-NAME: Final = Schema(str, minLength=1, maxLength=limits.NAME_BYTES)
+NAME: Final = Schema(Name)
 INTEGER: Final = Schema(type="integer")
-TIME: Final = Schema(str, format="date-time")
-WRITTEN: Final = Schema({"revision": int, "warnings?": [str]}, title="Written")
-META: Final = Schema(
-    {
-        "revision version? status_revision?": int,
-        "ttl_s?": float,
-        "state? problem? by?": str,
-        "status? changes?": Json,
-        "created_at? modified_at? status_at? state_at? seen_at?": TIME,
-    },
-    title="Meta",
-)
-PROBLEM: Final = Schema(
-    {"type title detail reason hint?": str, "status exit_code": int},
-    title="Problem",
-    description="RFC 9457. `reason` and `exit_code` are for programs; `hint` suggests a fix.",
-)
+TIME: Final = Schema(Time)

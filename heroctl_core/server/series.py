@@ -5,17 +5,18 @@ from __future__ import annotations
 from typing import Annotated, Any, Final
 
 from ..catalogue.access_control.authorization import Actor
+from ..responses.common import PageJson, WrittenJson
+from ..responses.resources import SampleJson, SamplesWrittenJson, SeriesJson
 from ..state.points import Sample
 from . import documents
 from .declaration import operation
 from .node_interface import ApiNode
 from .query import CONSISTENCY, LABELS, PREFIX, SELECTOR, SINCE, Consistency, Query, integer
 from .route import Retry
-from .schemas import INTEGER, NAME, TIME, Json, Schema, any_of, choice, closed, page_of
+from .schemas import INTEGER, NAME, TIME, any_of, choice, closed
 from .wire import ApiCall
 
 _SAMPLES_PER_WRITE: Final = 4000  # This many samples fit comfortably into one log entry.
-_SAMPLES: Final = Schema([Schema([Schema(type=["string", "number"])], minItems=2, maxItems=2)])
 _FIELDS: Final = {
     "kind?": choice("metrics"),
     "series": NAME,
@@ -28,11 +29,8 @@ _STEPS: Final = {
     "values?": list[float] | None,
 }
 DOCUMENT: Final = closed(
-    {**_FIELDS, "samples?": _SAMPLES | None, **_STEPS}, title="MetricsDocument"
+    {**_FIELDS, "samples?": list[SampleJson] | None, **_STEPS}, title="MetricsDocument"
 )
-_SERIES: Final = {"kind": choice("metrics"), "series": NAME, "labels": dict[str, str]}
-_META: Final = {"first last": TIME, "value": float, "min? max?": float | None}
-_PAGE: Final = page_of(Schema({**_SERIES, "meta": _META, "samples?": _SAMPLES}, title="Series"))
 _SAMPLES_QUERY: Final = {
     **LABELS,
     "selector": SELECTOR,
@@ -46,18 +44,18 @@ _SAMPLES_QUERY: Final = {
 }
 
 
-@operation("GET /v1/metrics", returns=_PAGE)
+@operation("GET /v1/metrics")
 def list_metrics(
     node: ApiNode, actor: Actor, prefix: Annotated[str | None, PREFIX], consistency: Consistency
-) -> Json:
+) -> PageJson[SeriesJson]:
     """List all metric series with their latest values, in a single response."""
     all_series = node.metrics.list(prefix or "", consistency=consistency, actor=actor)
     items = [documents.serialize_series(series, with_samples=False) for series in all_series]
     return {"kind": "metrics", "items": items, "next": None}
 
 
-@operation("GET /v1/metrics/{name:.+}", query=_SAMPLES_QUERY, returns=_PAGE)
-def get_metrics(node: ApiNode, actor: Actor, name: str, call: ApiCall) -> Json:
+@operation("GET /v1/metrics/{name:.+}", query=_SAMPLES_QUERY)
+def get_metrics(node: ApiNode, actor: Actor, name: str, call: ApiCall) -> PageJson[SeriesJson]:
     """Return the samples of a metric series, grouped by labels.
 
     `label.KEY=VALUE`, `selector`, `since` and `until` filter the samples. `step_s` and `aggregate`
@@ -79,13 +77,8 @@ def get_metrics(node: ApiNode, actor: Actor, name: str, call: ApiCall) -> Json:
     return {"kind": "metrics", "items": items, "next": None}
 
 
-@operation(
-    "POST /v1/metrics",
-    retry=Retry.WITH_KEY,
-    body=DOCUMENT | [DOCUMENT],
-    returns={"revision samples": int},
-)
-def append_metrics(node: ApiNode, actor: Actor, call: ApiCall) -> Json:
+@operation("POST /v1/metrics", retry=Retry.WITH_KEY, body=DOCUMENT | [DOCUMENT])
+def append_metrics(node: ApiNode, actor: Actor, call: ApiCall) -> SamplesWrittenJson:
     """Append the samples of one metrics document, or of a list of documents in one write.
 
     The request is safe to repeat, because a sample replaces any earlier one with the same time.
@@ -94,9 +87,9 @@ def append_metrics(node: ApiNode, actor: Actor, call: ApiCall) -> Json:
         batch = [_parse_metrics_document(call._replace(body=document)) for document in call.body]
         count = sum(len(samples) for _, _, samples in batch)
         written = node.metrics.append_all(batch, request_id=call.request_id, actor=actor)
-        return {**written.to_json(), "samples": count}
+        return {"revision": written.revision, "samples": count}
     name, labels, samples = _parse_metrics_document(call)
-    revision = None
+    revision = 0
     for first in range(0, max(len(samples), 1), _SAMPLES_PER_WRITE):
         part = samples[first : first + _SAMPLES_PER_WRITE]
         revision = node.metrics.append(name, part, labels=labels, actor=actor).revision
@@ -104,7 +97,7 @@ def append_metrics(node: ApiNode, actor: Actor, call: ApiCall) -> Json:
 
 
 @operation("DELETE /v1/metrics/{name:.+}", retry=Retry.WITH_KEY, query=LABELS)
-def delete_metrics(node: ApiNode, actor: Actor, name: str, call: ApiCall) -> Json:
+def delete_metrics(node: ApiNode, actor: Actor, name: str, call: ApiCall) -> WrittenJson:
     """Delete the metric series with this name, optionally filtered by `label.KEY=VALUE`."""
     written = node.metrics.delete(name, labels=call.labels, request_id=call.request_id, actor=actor)
     return written.to_json()

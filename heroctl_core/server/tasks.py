@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Annotated, Final, Literal
 
 from ..catalogue.access_control.authorization import Actor
+from ..responses.resources import TaskClaimJson, TaskJson, TaskRunJson
 from ..tasks.records import serialize_run
 from ..values.tasks import DEFAULT_BACKOFF_S, TaskRun, TaskRunState
 from . import documents
@@ -15,33 +16,9 @@ from .declaration import IGNORED, operation
 from .node_interface import ApiNode
 from .resource_routes import declare_delete_route, declare_read_routes
 from .route import Retry
-from .schemas import META, NAME, TIME, Json, Schema, any_of, choice, get_fields
+from .schemas import Json, Schema, choice
 
 _DUE_MS_MAX: Final = 253_402_300_799_999  # The end of the year 9999.
-_RUN: Final = Schema(
-    {
-        "due_at first_at noted_at": TIME,
-        "ended_at": TIME | None,
-        "state": TaskRunState,
-        "runner": str,
-        "fence attempt": int,
-        "by error": str | None,
-        "backoff_s": float | None,
-    },
-    title="TaskRun",
-)
-_TASK: Final = Schema(
-    {
-        "kind": choice("task"),
-        "name": NAME,
-        "cron zone": str,
-        "next_at done_at": TIME | None,
-        "process paused_by": str | None,
-        "runs": [_RUN],
-        "meta": META,
-    },
-    title="Task",
-)
 _CLAIMED: Final = {
     "due_ms first_ms noted_ms fence attempt": int,
     "ended_ms": int | None,
@@ -49,16 +26,16 @@ _CLAIMED: Final = {
     "backoff_s": float | None,
     "by error": str | None,
 }
+# Generated clients know this response as RunTaskAnswer.
+_REQUESTED_RUN: Final = Schema(TaskRunJson, title="RunTaskAnswer")
 
-READS: Final = declare_read_routes("task", _TASK)
+READS: Final = declare_read_routes("task", TaskJson)
 DELETE: Final = declare_delete_route("task", is_nonblocking=False)
 
 
 # Clients do not repeat this request, because a node of release 0.5.0 ignores its key.
-@operation(
-    "POST /v1/task-run/{name:.+}", retry=Retry.MANUAL, body=IGNORED, returns=get_fields(_RUN.json)
-)
-def run_task(node: ApiNode, actor: Actor, name: str, request_id: bytes | None) -> Json:
+@operation("POST /v1/task-run/{name:.+}", retry=Retry.MANUAL, body=IGNORED, returns=_REQUESTED_RUN)
+def run_task(node: ApiNode, actor: Actor, name: str, request_id: bytes | None) -> TaskRunJson:
     """Request a manual run of a task, which starts as soon as a process can run it."""
     return node.tasks.run(name, request_id=request_id, actor=actor).to_json()
 
@@ -74,10 +51,7 @@ def pause_task(node: ApiNode, actor: Actor, name: str, *, paused: bool) -> Json:
     "POST /v1/task-claim/{name:.+}",
     retry=Retry.SAFE,
     body="claim",
-    returns={
-        "run": any_of(_CLAIMED, None),
-        "idle": any_of({"revision": int, "seconds": float}, None),
-    },
+    returns=TaskClaimJson[Annotated[Json, Schema(_CLAIMED)]],
 )
 def claim_task(
     node: ApiNode,
@@ -92,7 +66,7 @@ def claim_task(
     on_lost: Annotated[str, choice("leave", "again")] = "leave",
     retries: int = 0,
     backoff_s: float = DEFAULT_BACKOFF_S,
-) -> Json:
+) -> TaskClaimJson[Json]:
     """Claim a task's due run for the holder of its lock. `run` is null if none is due.
 
     If no run is due, the client may skip further claims for `idle.seconds`, unless the task changes
@@ -107,7 +81,7 @@ def claim_task(
     if claimed := node.tasks.claim(name, plan, holder, actor=actor):
         return {"run": {"backoff_s": None, **serialize_run(claimed)}, "idle": None}
     idle = node.tasks.measure_idle(name, plan, holder, actor=actor)
-    return {"run": None, "idle": idle and {"revision": idle[0], "seconds": idle[1]}}
+    return {"run": None, "idle": {"revision": idle[0], "seconds": idle[1]} if idle else None}
 
 
 @operation("POST /v1/task-end/{name:.+}", retry=Retry.SAFE, body="end", returns={})

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
 
 from .. import limits
 from ..catalogue.access_control.authorization import Actor
@@ -11,20 +10,17 @@ from ..catalogue.reads import check_list_permission
 from ..catalogue.values import check_name
 from ..errors import CommandRejected
 from ..kinds import KINDS
+from ..responses.resources import ValuesJson
 from ..state.machine import View
 from . import documents
 from .declaration import operation
 from .node_interface import ApiNode
 from .resource_routes import PAGE_BYTES, get_service
-from .resources import DOCUMENTS
 from .route import Retry
-from .schemas import any_of
 from .wire import ApiReply
 
-_RESULT: Final = {"revision": int, "items": [any_of(DOCUMENTS["secret"], DOCUMENTS["setting"])]}
 
-
-@operation("POST /v1/values", retry=Retry.SAFE, body="selection", returns=_RESULT)
+@operation("POST /v1/values", retry=Retry.SAFE, body="selection", returns=ValuesJson)
 def read_values(
     node: ApiNode,
     actor: Actor,

@@ -18,6 +18,7 @@ from ..base.request_ids import KEY_RULE, request_id_from_key
 from ..base.text import TextParseError, decode
 from ..catalogue.reads import Consistency
 from ..errors import CommandRejected, HeroctlError, UsageError
+from ..responses.common import ProblemJson
 
 if TYPE_CHECKING:
     from ..backup.save import Snapshot
@@ -169,9 +170,9 @@ def parse_expected_revision(if_match: str | None, if_none_match: str | None) -> 
     return int(match[1])
 
 
-def build_problem_document(error: HeroctlError) -> dict[str, Any]:
+def build_problem_document(error: HeroctlError) -> ProblemJson:
     """Return the RFC 9457 problem document for an error."""
-    document: dict[str, Any] = {
+    document: ProblemJson = {
         "type": f"urn:heroctl:problem:{error.reason}",
         "title": error.reason.replace("_", " "),
         "status": error.http_status,

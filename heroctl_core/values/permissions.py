@@ -7,11 +7,14 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from fnmatch import translate
 from functools import lru_cache
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from ..base.clock import MAX_TIME_MS, format_timestamp
 from ..base.deprecation import DeprecatedAlias
 from .value import serialize_value
+
+if TYPE_CHECKING:
+    from ..responses.resources import DecisionJson, TokenWrittenJson
 
 
 @lru_cache(maxsize=10_000)  # fnmatch caches only 256 patterns and recompiles the rest.
@@ -136,10 +139,15 @@ class Decision:
         by_role = "" if self.role is None else f", by role {self.role},"
         return f"rule {self.rule} of policy {self.policy}{by_role} {verb} it"
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> DecisionJson:
         """Return the decision as the JSON object that the API sends."""
-        origin = {"role": self.role, "policy": self.policy, "rule": self.rule}
-        return {"allowed": self.allowed, **origin, "why": self.why}
+        return {
+            "allowed": self.allowed,
+            "role": self.role,
+            "policy": self.policy,
+            "rule": self.rule,
+            "why": self.why,
+        }
 
 
 @dataclass(frozen=True, slots=True)
@@ -213,7 +221,7 @@ class TokenWritten:
     accessor: str
     text: str | None = field(default=None, repr=False)
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> TokenWrittenJson:
         """Return the result as the JSON object that the API sends."""
-        document: dict[str, Any] = {"revision": self.revision, "accessor": self.accessor}
+        document: TokenWrittenJson = {"revision": self.revision, "accessor": self.accessor}
         return document if self.text is None else {**document, "token": self.text}

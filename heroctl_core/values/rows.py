@@ -7,10 +7,13 @@ from __future__ import annotations
 
 import base64
 from dataclasses import dataclass, field
-from typing import Any, Final, Literal
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 from ..state.points import Sample
 from .value import serialize_value
+
+if TYPE_CHECKING:
+    from ..responses.common import WrittenJson
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,7 +27,7 @@ class Written:
 
     revision: int
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> WrittenJson:
         """Return the result as the JSON object that the API sends."""
         return {"revision": self.revision}
 

@@ -2,23 +2,18 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from ..base.clock import format_timestamp, rfc3339_ms
 from .value import serialize_value
 
+if TYPE_CHECKING:
+    from ..responses.resources import TaskRunJson
+
 DEFAULT_BACKOFF_S: Final = 10.0
 DEFAULT_GRACE_S: Final = 20.0  # Kubernetes kills a process 30 seconds after SIGTERM.
-
-# The formatter of each timestamp. Scheduled times are whole seconds, so they omit milliseconds.
-_TIME_FORMATTERS: Final = {
-    "due": format_timestamp,
-    "first": format_timestamp,
-    "noted": rfc3339_ms,
-    "ended": rfc3339_ms,
-}
 
 
 class TaskRunState(StrEnum):
@@ -78,13 +73,21 @@ class TaskRun:
             return None
         return (self.ended_ms or 0) + round(self.backoff_s * 1000)
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> TaskRunJson:
         """Return the run as the JSON object that the API and the command line show."""
-        document = asdict(self)
-        for name, format_time in _TIME_FORMATTERS.items():
-            time_ms = document.pop(f"{name}_ms")
-            document[f"{name}_at"] = None if time_ms is None else format_time(time_ms)
-        return document
+        return {
+            "state": self.state.value,
+            "runner": self.runner,
+            "fence": self.fence,
+            "attempt": self.attempt,
+            "by": self.by,
+            "error": self.error,
+            "backoff_s": self.backoff_s,
+            "due_at": format_timestamp(self.due_ms),  # Scheduled times omit the milliseconds.
+            "first_at": format_timestamp(self.first_ms),
+            "noted_at": rfc3339_ms(self.noted_ms),
+            "ended_at": None if self.ended_ms is None else rfc3339_ms(self.ended_ms),
+        }
 
 
 @dataclass(frozen=True, slots=True)

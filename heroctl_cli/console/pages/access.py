@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any
 
-from heroctl_core import build_path
 from heroctl_core.errors import CommandRejected
+from heroctl_core.responses.resources import RoleJson, RuleJson, TokenJson
 
+from ...cluster.pages import fetch_all_items
 from ...commands.acl import ACTIONS
 from ..cluster import ClusterApi
 from ..listing import Pagination, fetch_list_page
@@ -52,11 +52,9 @@ class AccessPage:
 
 def load_access_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     """Load the access control page, including the result of a submitted permission check."""
-    policies = fetch_list_page(cluster, request, "acl", "policies")
+    policies = fetch_list_page(cluster, request, cluster.policies)
     holders_by_policy = map_policy_holders(
-        _fetch_all_acl_items(cluster, "roles"),
-        _fetch_all_acl_items(cluster, "tokens"),
-        request.now_ms,
+        fetch_all_items(cluster.roles), fetch_all_items(cluster.tokens), request.now_ms
     )
     model = AccessPage(
         _run_permission_check(cluster, request),
@@ -75,15 +73,6 @@ def load_access_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     return ConsolePage("Access control", "access.html", model, watch="acl/")
 
 
-def _fetch_all_acl_items(cluster: ClusterApi, kind: str) -> list[Mapping[str, Any]]:
-    page = cluster.get(build_path("acl", kind))
-    items: list[Mapping[str, Any]] = page["items"]
-    while page["next"]:
-        page = cluster.get(build_path("acl", kind), {"after": page["next"]})
-        items += page["items"]
-    return items
-
-
 def _run_permission_check(cluster: ClusterApi, request: PageRequest) -> PermissionCheck:
     token, action, what = (request.query.get(name, "") for name in ("token", "action", "what"))
     unanswered = PermissionCheck(token, action, what)
@@ -94,16 +83,15 @@ def _run_permission_check(cluster: ClusterApi, request: PageRequest) -> Permissi
         return PermissionCheck(
             token, action, what, None, "enter a kind and a name, such as job/web"
         )
-    query = {"token": token, "action": action, "resource": kind, "name": name}
     try:
-        decision = cluster.get(build_path("acl", "can"), query)
+        decision = cluster.can(token, action, kind, name)
     except CommandRejected as error:  # For example, the token does not exist.
         return PermissionCheck(token, action, what, None, error.message)
     return PermissionCheck(token, action, what, decision["allowed"], decision["why"])
 
 
 def map_policy_holders(
-    roles: Sequence[Mapping[str, Any]], tokens: Sequence[Mapping[str, Any]], now_ms: int
+    roles: Sequence[RoleJson], tokens: Sequence[TokenJson], now_ms: int
 ) -> dict[str, tuple[str, ...]]:
     """Map each policy to the tokens that hold it, directly or through a role."""
     policies_by_role = {role["name"]: role["policies"] for role in roles}
@@ -118,13 +106,13 @@ def map_policy_holders(
     return by_policy
 
 
-def is_expired(token: Mapping[str, Any], now_ms: int) -> bool:
+def is_expired(token: TokenJson, now_ms: int) -> bool:
     """Return whether a token's expiry time has passed."""
     expires = token["expires"]
-    return bool(expires) and datetime.fromisoformat(expires).timestamp() * 1000 <= now_ms
+    return expires is not None and datetime.fromisoformat(expires).timestamp() * 1000 <= now_ms
 
 
-def describe_rule(rule: Mapping[str, Any]) -> str:
+def describe_rule(rule: RuleJson) -> str:
     """Describe a policy rule in words, such as `may read job web`."""
     verb = "must not" if rule["effect"] == "deny" else "may"
     joined = (" or " if rule["effect"] == "deny" else " and ").join(rule["actions"])

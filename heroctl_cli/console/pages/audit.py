@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Sequence
 
-from heroctl_core import build_path, limits
+from heroctl_core import limits
+from heroctl_core.responses.cluster import AuditRecordJson
 
 from ...commands.audit import summarize_operations
 from ..cluster import ClusterApi
@@ -32,14 +32,14 @@ def load_audit_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     search = request.query.get("q", "").strip()
     limit = min(first + PER_PAGE, limits.AUDIT_ROWS)
     parameters = {"limit": limit, "rights": only == "rights", "contains": search or None}
-    records = cluster.get(build_path("audit"), parameters)["items"]
+    records = cluster.list_audit(parameters)["items"]
     return ConsolePage(
         "Audit log", "list.html", build_audit_list(records[::-1], first, search, only)
     )
 
 
 def build_audit_list(
-    records: Sequence[Mapping[str, Any]], first: int, search: str = "", only: str = ""
+    records: Sequence[AuditRecordJson], first: int, search: str = "", only: str = ""
 ) -> ListPage:
     """Build the list of `records`, which are newest first, starting at position `first`."""
     visible = records[first - 1 : first - 1 + PER_PAGE]
@@ -70,7 +70,7 @@ def build_audit_list(
     )
 
 
-def build_action_cell(record: Mapping[str, Any]) -> Cell:
+def build_action_cell(record: AuditRecordJson) -> Cell:
     """Return the cell that describes a record's action, with a link to its object."""
     actions = summarize_operations(record["what"])
     verb, kind, name = (*actions[0].split(" ", 2), "", "")[:3] if actions else ("", "", "")
@@ -79,7 +79,7 @@ def build_action_cell(record: Mapping[str, Any]) -> Cell:
     return Cell(f"{kind} {name}", f"{verb} ", build_detail_url(f"{kind}s", name))
 
 
-def build_record_cells(record: Mapping[str, Any]) -> tuple[Cell, ...]:
+def build_record_cells(record: AuditRecordJson) -> tuple[Cell, ...]:
     """Return the table cells for an audit record."""
     is_applied = record["result"] == "applied"
     return (

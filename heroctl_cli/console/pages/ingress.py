@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
 
-from heroctl_core import build_path
+from heroctl_core.responses.resources import IngressJson, JobJson
 
-from ..cluster import ClusterApi
+from ..cluster import ClusterApi, call_if_permitted
 from ..formatting import build_detail_url
 from ..listing import Cell, Column, DocumentPage, ListPage, fetch_list_page
 from ..page import ConsolePage, PageRequest
@@ -25,9 +24,9 @@ _COLUMNS = (
 
 def load_ingress_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     """Load the requested page of ingress routes."""
-    result = fetch_list_page(cluster, request, "ingress")
+    result = fetch_list_page(cluster, request, cluster.ingress)
     names = {route["job"] for route in result.items}
-    jobs = {name: cluster.get_if_permitted(build_path("jobs", name)) for name in names}
+    jobs = {name: call_if_permitted(cluster.jobs.get, name) for name in names}
     model = build_route_list(
         result, jobs, cluster.status["rows"]["ingress"], request.query.get("q", "")
     )
@@ -35,7 +34,7 @@ def load_ingress_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
 
 
 def build_route_list(
-    result: DocumentPage, jobs: Mapping[str, Any], total: int, search: str
+    result: DocumentPage[IngressJson], jobs: Mapping[str, JobJson | None], total: int, search: str
 ) -> ListPage:
     """Build the list of routes, out of `total` routes in the cluster.
 
@@ -58,9 +57,9 @@ def build_route_list(
     )
 
 
-def build_route_cells(route: Mapping[str, Any], job: Mapping[str, Any] | None) -> tuple[Cell, ...]:
+def build_route_cells(route: IngressJson, job: JobJson | None) -> tuple[Cell, ...]:
     """Return the table cells for an ingress route."""
-    scheme = "https" if route.get("tls", True) else "http"
+    scheme = "https" if route["tls"] else "http"
     return (
         Cell(route["name"]),
         Cell(state=build_replica_badge(job) if job else None),

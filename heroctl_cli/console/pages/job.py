@@ -10,7 +10,8 @@ from itertools import takewhile
 from typing import Any, Final
 from urllib.parse import urlencode
 
-from heroctl_core import Client, build_path
+from heroctl_core import Client
+from heroctl_core.responses.resources import JobJson
 from heroctl_core.toolkit.text import quote_last_argument
 
 from ..cluster import ClusterApi
@@ -90,7 +91,7 @@ class JobPage:
 
 def load_job_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     """Load the detail page of the job named in the request."""
-    history = cluster.get(build_path("job-history", request.name))["items"]
+    history = cluster.jobs.get_history(request.name)["items"]
     allowed_writers = fetch_permitted_writers(cluster, "job", request.name)
     return ConsolePage(
         request.name,
@@ -106,7 +107,7 @@ def revert_job(client: Client, request: PageRequest) -> None:
 
 
 def build_job_page(
-    history: Sequence[Mapping[str, Any]],
+    history: Sequence[JobJson],
     allowed_writers: PermittedWriters | None = None,
     rollout: Rollout | None = None,
 ) -> JobPage:
@@ -133,7 +134,7 @@ def build_job_page(
     )
 
 
-def summarize_image_history(history: Sequence[Mapping[str, Any]]) -> ImageHistory | None:
+def summarize_image_history(history: Sequence[JobJson]) -> ImageHistory | None:
     """Return the job's image version, when it was set and the previous image, if it has one."""
     images = [item["spec"].get("image") for item in history]
     name, version = split_image(images[0])

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
+from heroctl_core.responses.resources import JobJson
 from heroctl_core.toolkit.clock import rfc3339
 from heroctl_core.toolkit.jobs import JobStatus
 
@@ -43,13 +44,15 @@ def load_jobs_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     }
     only = request.query.get("only", "")
     result = fetch_list_page(
-        cluster, request, "jobs", has_labels=True, filters=filters_by_choice.get(only)
+        cluster, request, cluster.jobs, has_labels=True, filters=filters_by_choice.get(only)
     )
     model = build_job_list(cluster, result, request.query.get("q", ""), only)
     return ConsolePage("Jobs", "list.html", model, watch="jobs/")
 
 
-def build_job_list(cluster: ClusterApi, result: DocumentPage, search: str, only: str) -> ListPage:
+def build_job_list(
+    cluster: ClusterApi, result: DocumentPage[JobJson], search: str, only: str
+) -> ListPage:
     """Build the list of jobs."""
     total = result.describe_total(cluster.status["rows"]["jobs"], "job", "jobs")
     return ListPage(
@@ -73,7 +76,7 @@ def build_job_list(cluster: ClusterApi, result: DocumentPage, search: str, only:
     )
 
 
-def build_job_cells(job: Mapping[str, Any], status: JobStatus | None) -> tuple[Cell, ...]:
+def build_job_cells(job: JobJson, status: JobStatus | None) -> tuple[Cell, ...]:
     """Return the cells for a job's name, state, schedule, image and labels."""
     image_name, version = split_image(job["spec"].get("image"))
     return (
@@ -85,13 +88,13 @@ def build_job_cells(job: Mapping[str, Any], status: JobStatus | None) -> tuple[C
     )
 
 
-def _build_stored_job_cell(job: Mapping[str, Any]) -> Cell:
+def _build_stored_job_cell(job: JobJson) -> Cell:
     if (badge := build_replica_badge(job)) is None:
         return Cell(muted_prefix="only stored")
     return Cell(state=replace(badge, label=f"only stored, {badge.label}"))
 
 
-def build_replica_badge(job: Mapping[str, Any]) -> StatusBadge | None:
+def build_replica_badge(job: JobJson) -> StatusBadge | None:
     """Return a badge with the running and desired replicas, or None if either is unknown."""
     status, desired = job["meta"].get("status"), job["spec"].get("replicas")
     running = status.get("running") if isinstance(status, dict) else None

@@ -6,12 +6,14 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from heroctl_core import Client, build_path
+from heroctl_core import Client
+from heroctl_core.client.typed_api import Documents
 from heroctl_core.errors import CommandRejected
+from heroctl_core.responses.resources import LockJson, TaskJson, TaskRunJson
 
 from ..cluster import ClusterApi
 from ..formatting import build_detail_url, describe_cron
-from ..listing import Cell, Column, DocumentPage, ListPage, Pagination, fetch_list_page
+from ..listing import Cell, Column, D, DocumentPage, ListPage, Pagination, fetch_list_page
 from ..page import ConsolePage, PageRequest, StatusBadge, Tone
 
 _LOCK_COLUMNS = (
@@ -59,7 +61,7 @@ class LockPage:
 
 def load_lock_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     """Load the detail page of the lock named in the request."""
-    lock = cluster.get(build_path("locks", request.name))
+    lock = cluster.locks.get(request.name)
     meta, waiting = lock["meta"], "; ".join(lock["waiting"])
     model = LockPage(
         lock["name"],
@@ -89,8 +91,8 @@ def break_lock(client: Client, request: PageRequest) -> None:
 def load_locks_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     """Load the requested pages of the lock list and the task list."""
     locks, tasks = (
-        _fetch_list_page_if_permitted(cluster, request, "locks"),
-        _fetch_list_page_if_permitted(cluster, request, "tasks", "tasks"),
+        _fetch_list_page_if_permitted(cluster, request, cluster.locks),
+        _fetch_list_page_if_permitted(cluster, request, cluster.tasks, "tasks"),
     )
     search = request.query.get("q", "")
     model = LocksPage(
@@ -116,18 +118,18 @@ def load_locks_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
 
 
 def _fetch_list_page_if_permitted(
-    cluster: ClusterApi, request: PageRequest, collection: str, list_id: str = ""
-) -> DocumentPage:
+    cluster: ClusterApi, request: PageRequest, documents: Documents[D], list_id: str = ""
+) -> DocumentPage[D]:
     """Fetch a page of locks or tasks, or an empty page if the user may not list them."""
     try:
-        return fetch_list_page(cluster, request, collection, list_id=list_id)
+        return fetch_list_page(cluster, request, documents, list_id=list_id)
     except CommandRejected as error:
         if error.reason != "denied":
             raise
         return DocumentPage((), Pagination(), {}, sees_all=False, is_filtered=False)
 
 
-def build_lock_cells(lock: Mapping[str, Any]) -> tuple[Cell, ...]:
+def build_lock_cells(lock: LockJson) -> tuple[Cell, ...]:
     """Return the table cells for a lock."""
     return (
         Cell(lock["name"], href=build_detail_url("locks", lock["name"])),
@@ -137,7 +139,7 @@ def build_lock_cells(lock: Mapping[str, Any]) -> tuple[Cell, ...]:
     )
 
 
-def build_task_cells(task: Mapping[str, Any], status: Mapping[str, Any]) -> tuple[Cell, ...]:
+def build_task_cells(task: TaskJson, status: Mapping[str, Any]) -> tuple[Cell, ...]:
     """Return the table cells for a scheduled task."""
     last = next(iter(task["runs"]), None)
     schedule = describe_cron(task["cron"], task["zone"])
@@ -150,16 +152,16 @@ def build_task_cells(task: Mapping[str, Any], status: Mapping[str, Any]) -> tupl
     )
 
 
-def build_run_state_cell(run: Mapping[str, Any]) -> Cell:
+def build_run_state_cell(run: TaskRunJson) -> Cell:
     """Return the cell that shows the state of a task's run."""
     return Cell(state=StatusBadge(_TONES.get(run["state"], "none"), run["state"]))
 
 
-def build_next_run_cell(task: Mapping[str, Any], status: Mapping[str, Any]) -> Cell:
+def build_next_run_cell(task: TaskJson, status: Mapping[str, Any]) -> Cell:
     """Return the cell that shows when the task runs next, or why it will not run."""
     if task["paused_by"]:
         return Cell(f"paused by {task['paused_by']}")
-    if task["next_at"] is None and not task.get("problem"):
+    if task["next_at"] is None and "problem" not in task["meta"]:
         return Cell("no further run")
     reasons = {
         "on hold: no quorum": not status["has_quorum"],

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Mapping
+from collections.abc import Container
 from dataclasses import replace
-from typing import Any
 
-from heroctl_core import build_path
+from heroctl_core.responses.resources import NodeJson
 from heroctl_core.toolkit.jobs import DRAINS_PREFIX
 
-from ..cluster import ClusterApi
+from ..cluster import ClusterApi, call_if_permitted
 from ..listing import Cell, Column, DocumentPage, ListPage, build_labels_cell, fetch_list_page
 from ..page import ConsolePage, PageRequest, StatusBadge
 
@@ -25,19 +24,21 @@ _COLUMNS = (
 
 def load_machines_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     """Load the requested page of machines."""
-    result = fetch_list_page(cluster, request, "nodes", has_labels=True)
-    drains = cluster.get_if_permitted(build_path("settings"), {"prefix": DRAINS_PREFIX}) or {}
-    drained = {item["name"].removeprefix(DRAINS_PREFIX) for item in drains.get("items", ())}
+    result = fetch_list_page(cluster, request, cluster.nodes, has_labels=True)
+    drains = call_if_permitted(cluster.settings.list, {"prefix": DRAINS_PREFIX})
+    drained = {
+        item["name"].removeprefix(DRAINS_PREFIX) for item in (drains["items"] if drains else ())
+    }
     total = cluster.status["rows"]["nodes"]
     model = build_machine_list(result, total, request.query.get("q", ""), drained)
-    if result.items and "total" not in drains:
+    if result.items and (drains is None or "total" not in drains):
         note = "Drains are shown only if you may see their settings."
         model = replace(model, summary=f"{model.summary} {note}")
     return ConsolePage("Machines", "list.html", model, watch="nodes/")
 
 
 def build_machine_list(
-    result: DocumentPage, total: int, search: str, drained: Container[str]
+    result: DocumentPage[NodeJson], total: int, search: str, drained: Container[str]
 ) -> ListPage:
     """Build the list of machines, out of `total` machines in the cluster."""
     return ListPage(
@@ -55,7 +56,7 @@ def build_machine_list(
     )
 
 
-def build_machine_cells(machine: Mapping[str, Any], drained: Container[str]) -> tuple[Cell, ...]:
+def build_machine_cells(machine: NodeJson, drained: Container[str]) -> tuple[Cell, ...]:
     """Return the table cells for a machine. Its state is unknown until its first heartbeat."""
     meta, resources = machine["meta"], machine["resources"]
     state = meta.get("state")

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any
 
-from heroctl_core import Client, build_path
+from heroctl_core import Client
+from heroctl_core.responses.resources import SecretJson
 
 from ..cluster import ClusterApi
 from ..formatting import build_detail_url
@@ -41,15 +41,15 @@ class SecretPage:
 
 def load_secrets_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     """Load the requested page of secrets."""
-    result = fetch_list_page(cluster, request, "secrets")
+    result = fetch_list_page(cluster, request, cluster.secrets)
     model = build_secret_list(result, cluster.status["rows"]["secrets"], request.query.get("q", ""))
     return ConsolePage("Secrets", "list.html", model, watch="secrets/")
 
 
 def load_secret_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     """Load the detail page of the secret named in the request."""
-    history = cluster.get(build_path("secret-history", request.name))["items"]
-    metadata = history[0].get("metadata") or {}
+    history = cluster.secrets.get_history(request.name)["items"]
+    metadata = history[0]["metadata"]
     allowed_writers = fetch_permitted_writers(cluster, "secret", request.name)
     model = SecretPage(request.name, build_version_entries(history), metadata, allowed_writers)
     return ConsolePage(request.name, "secret.html", model, watch=f"secrets/{request.name}")
@@ -60,7 +60,7 @@ def revert_secret(client: Client, request: PageRequest) -> None:
     revert_to_version(client.secrets, request)
 
 
-def build_secret_list(result: DocumentPage, total: int, search: str) -> ListPage:
+def build_secret_list(result: DocumentPage[SecretJson], total: int, search: str) -> ListPage:
     """Build the list of secrets, out of `total` secrets in the cluster."""
     return ListPage(
         "Secrets",
@@ -79,11 +79,10 @@ def build_secret_list(result: DocumentPage, total: int, search: str) -> ListPage
     )
 
 
-def build_secret_cells(secret: Mapping[str, Any]) -> tuple[Cell, ...]:
+def build_secret_cells(secret: SecretJson) -> tuple[Cell, ...]:
     """Return the table cells for a secret."""
-    metadata = secret.get("metadata") or {}
     return (
         Cell(secret["name"], href=build_detail_url("secrets", secret["name"])),
         Cell(str(secret["meta"]["version"])),
-        Cell(", ".join(f"{key}={value}" for key, value in metadata.items())),
+        Cell(", ".join(f"{key}={value}" for key, value in secret["metadata"].items())),
     )

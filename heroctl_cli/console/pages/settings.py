@@ -7,8 +7,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final, Self
 
-from heroctl_core import Client, build_path
+from heroctl_core import Client
 from heroctl_core.errors import CommandRejected, HeroctlError, UsageError
+from heroctl_core.responses.resources import SettingJson
 from heroctl_core.toolkit.jobs import ALLOCATIONS_PREFIX, DRAINS_PREFIX, RUNNING_PREFIX
 from heroctl_core.toolkit.values import TextParseError, load_json
 
@@ -95,7 +96,7 @@ class SettingEditor:
 
 def load_settings_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     """Load the requested page of settings."""
-    result = fetch_list_page(cluster, request, "settings")
+    result = fetch_list_page(cluster, request, cluster.settings)
     model = ListPage(
         "Settings",
         "Configuration values for your services. Keep confidential values in secrets.",
@@ -114,7 +115,7 @@ def load_settings_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage
     return ConsolePage("Settings", "list.html", model, watch="settings/")
 
 
-def _build_cells(setting: Mapping[str, Any]) -> tuple[Cell, ...]:
+def _build_cells(setting: SettingJson) -> tuple[Cell, ...]:
     text = json.dumps(setting["value"], ensure_ascii=False) if "value" in setting else ""
     return (
         Cell(setting["name"], href=build_detail_url("settings", setting["name"])),
@@ -126,7 +127,7 @@ def _build_cells(setting: Mapping[str, Any]) -> tuple[Cell, ...]:
 def load_setting_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     """Load the value and history of the setting named in the request, or its editor."""
     name = request.name
-    history = cluster.get(build_path("setting-history", name))["items"]
+    history = cluster.settings.get_history(name)["items"]
     value = SettingText.from_value(history[0]["value"])
     if "edit" in request.query:
         return _build_editor_page(SettingEditor(name, value, history[0]["meta"]["revision"]))

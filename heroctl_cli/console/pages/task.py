@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
-from heroctl_core import Client, build_path
+from heroctl_core import Client
 from heroctl_core.errors import UsageError
+from heroctl_core.responses.resources import TaskRunJson
 
 from ..cluster import ClusterApi
 from ..formatting import describe_cron
@@ -39,7 +39,7 @@ class TaskPage:
 
 def load_task_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     """Load the detail page of the task named in the request."""
-    task = cluster.get(build_path("tasks", request.name))
+    task = cluster.tasks.get(request.name)
     rows = tuple(map(_build_run_cells, task["runs"]))
     model = TaskPage(
         request.name,
@@ -52,12 +52,12 @@ def load_task_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     return ConsolePage(request.name, "task.html", model, watch=f"tasks/{request.name}")
 
 
-def _build_run_cells(run: Mapping[str, Any]) -> tuple[Cell, ...]:
+def _build_run_cells(run: TaskRunJson) -> tuple[Cell, ...]:
     return (
         Cell(at=run["due_at"]),
         build_run_state_cell(run),
         Cell(at=run["ended_at"]),
-        *(Cell(run[key] or "") for key in ("runner", "by", "error")),
+        *(Cell(text or "") for text in (run["runner"], run["by"], run["error"])),
     )
 
 

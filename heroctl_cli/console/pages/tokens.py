@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
+
+from heroctl_core.responses.resources import TokenJson
 
 from ..cluster import ClusterApi
 from ..formatting import format_time
-from ..listing import Cell, Column, ListPage, fetch_list_page
+from ..listing import Cell, Column, ListPage, can_see_all_rows, fetch_list_page
 from ..page import ConsolePage, PageRequest, StatusBadge
 from .access import is_expired
 
@@ -23,9 +24,9 @@ _COLUMNS: Final = (
 
 def load_tokens_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     """Load the requested page of tokens."""
-    result = fetch_list_page(cluster, request, "acl", "tokens")
+    result = fetch_list_page(cluster, request, cluster.tokens)
     # Nodes never count tokens, but one permission covers policies and tokens.
-    result = replace(result, sees_all=cluster.can_see_all_rows("acl", "policies"))
+    result = replace(result, sees_all=can_see_all_rows(cluster.policies))
     scope = "" if result.sees_all else " The list has only those that you may see."
     model = ListPage(
         "Tokens",
@@ -44,9 +45,9 @@ def load_tokens_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     return ConsolePage("Tokens", "list.html", model, watch="acl/")
 
 
-def _build_cells(token: Mapping[str, Any], now_ms: int) -> tuple[Cell, ...]:
+def _build_cells(token: TokenJson, now_ms: int) -> tuple[Cell, ...]:
     expiry = Cell(muted_prefix="never", at=token["expires"])
-    if is_expired(token, now_ms):
+    if token["expires"] and is_expired(token, now_ms):
         expiry = Cell(state=StatusBadge("warn", f"expired {format_time(token['expires'], now_ms)}"))
     grants = (*token["policies"], *(f"role {name}" for name in token["roles"]))
     return Cell(token["name"]), expiry, Cell(", ".join(grants))

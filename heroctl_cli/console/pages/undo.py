@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from itertools import pairwise
-from typing import Any, Final
+from typing import Final
 
-from heroctl_core import build_path, limits
+from heroctl_core import limits
 from heroctl_core.errors import CommandRejected
+from heroctl_core.responses.cluster import AuditRecordJson
+from heroctl_core.responses.resources import MetaJson
 from heroctl_core.toolkit.jobs import ALLOCATIONS_PREFIX, RUNNING_PREFIX
 from heroctl_core.toolkit.kinds import KINDS
 from heroctl_core.toolkit.text import quote_last_argument, shell_quote
 
-from ..cluster import ClusterApi
+from ..cluster import ClusterApi, call_if_permitted
 from ..page import ConsolePage, PageRequest, parse_number
 
 _RESTORABLE_KINDS: Final = ("job", "secret", "setting", "node", "ingress", "policy", "role")
@@ -40,7 +42,7 @@ class UndoPage:
     steps: tuple[UndoStep, ...]
 
 
-def list_changed_objects(record: Mapping[str, Any]) -> list[tuple[str, str]]:
+def list_changed_objects(record: AuditRecordJson) -> list[tuple[str, str]]:
     """Return the kind and name of each object whose change in this record can be undone."""
     operations = (operation.split(" ", 2) for operation in record["what"])
     return [
@@ -59,13 +61,13 @@ def load_undo_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     number = parse_number("the record number", request.name)
     # `after` must be positive, so the first record is found by listing the whole log.
     query = {"after": number - 1, "limit": 1} if number > 1 else {"limit": limits.AUDIT_ROWS}
-    records = cluster.get(build_path("audit"), query)["items"]
+    records = cluster.list_audit(query)["items"]
     if not records or records[0]["number"] != number:
         raise CommandRejected("not_found", f"the audit log has no record {number}")
     record, steps = records[0], []
     for kind, name in list_changed_objects(record):
-        path = build_path(f"{kind}-history", name)
-        history = cluster.get_if_permitted(path) if KINDS[kind].is_versioned else None
+        get_history = cluster.select_kind(kind).get_history
+        history = call_if_permitted(get_history, name) if KINDS[kind].is_versioned else None
         versions = [item["meta"] for item in history["items"]] if history else []
         steps.append(plan_undo(kind, name, record, versions))
     model = UndoPage(record["revision"], record["time"], record["actor"], tuple(steps))
@@ -74,7 +76,7 @@ def load_undo_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
 
 
 def plan_undo(
-    kind: str, name: str, record: Mapping[str, Any], versions: Sequence[Mapping[str, Any]]
+    kind: str, name: str, record: AuditRecordJson, versions: Sequence[MetaJson]
 ) -> UndoStep:
     """Choose how to undo an audit record's write, given the retained versions, newest first."""
     subject, revision = f"{kind} {name}", record["revision"]
@@ -110,10 +112,8 @@ def plan_undo(
     )
 
 
-def _was_current_at(
-    revision: int, version: Mapping[str, Any], previous: Mapping[str, Any] | None
-) -> bool:
+def _was_current_at(revision: int, version: MetaJson, previous: MetaJson | None) -> bool:
     """Return whether `version` is known to be the result of the object's write at `revision`."""
     if previous is None:
-        return bool(version["revision"] == revision)
-    return bool(previous["revision"] < revision <= version["revision"])
+        return version["revision"] == revision
+    return previous["revision"] < revision <= version["revision"]

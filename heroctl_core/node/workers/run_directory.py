@@ -18,9 +18,12 @@ import threading
 from contextlib import suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from ...base import portable
+
+if TYPE_CHECKING:
+    from ...responses.common import ProblemJson
 
 DIRECTORY_NAME: Final = "workers"
 RETRY_DELAY_S: Final = 2.0  # A start that has failed is not repeated sooner.
@@ -54,7 +57,7 @@ class NodeOutcome:
 
     fingerprint: str
     time_s: float
-    problem: dict[str, Any] | None = None
+    problem: ProblemJson | None = None
 
     def is_recent_failure(self, now_s: float) -> bool:
         """Check whether the node failed so recently that it should not be started again yet."""

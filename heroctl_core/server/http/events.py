@@ -6,7 +6,7 @@ The id of each event is its cursor, so a browser or client that reconnects repor
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from ... import limits
@@ -93,7 +93,7 @@ def encode_end_event(error: HeroctlError) -> bytes:
     return _encode_event("end", wire.build_problem_document(error), None)
 
 
-def _encode_event(name: str, body: dict[str, Any], cursor: str | None) -> bytes:
+def _encode_event(name: str, body: Mapping[str, object], cursor: str | None) -> bytes:
     return _frame_server_sent_event(name, wire.encode(body), cursor)
 
 

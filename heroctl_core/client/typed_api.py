@@ -1,0 +1,194 @@
+"""Calls that return a node's JSON responses with their declared types. They are not public names.
+
+The CLI prints responses exactly as a node sent them, so it cannot use the client's methods that
+convert them to values. Each method is named after its operation, and a test compares its request
+and its return type with the node's route.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
+
+from ..kinds import KINDS
+from .wire import Answer, build_path
+
+if TYPE_CHECKING:
+    from ..responses.cluster import (
+        ActiveAlertJson,
+        AuditAuthorsJson,
+        AuditChainJson,
+        AuditRecordJson,
+        ChannelTestJson,
+        JoiningJson,
+        MemberJson,
+        MemberListJson,
+        SharedConfigJson,
+        YieldJson,
+    )
+    from ..responses.common import ItemsJson, ListJson, PageJson, RefusalJson, WrittenJson
+    from ..responses.resources import (
+        DecisionJson,
+        IngressJson,
+        JobJson,
+        LockJson,
+        LockRenewalJson,
+        NodeJson,
+        PolicyJson,
+        ReadJson,
+        RoleJson,
+        SamplesWrittenJson,
+        SecretJson,
+        SeriesJson,
+        SettingJson,
+        TaskClaimJson,
+        TaskJson,
+        TokenDecisionJson,
+        TokenJson,
+        TokenWrittenJson,
+    )
+    from .blocking.client import Client
+
+T = TypeVar("T")
+Query = Mapping[str, object]
+Operations = list[dict[str, Any]]
+
+
+@dataclass(frozen=True, slots=True)
+class Documents(Generic[T]):
+    """The calls that all kinds of resources share. `T` is the type of a document of `kind`."""
+
+    _api: TypedApi
+    kind: str
+
+    def list(self, query: Query | None = None) -> PageJson[T]:
+        return self._api._read(self._build_path(), query)
+
+    def get(self, name: str, version: int | None = None) -> T:
+        return self._api._read(self._build_path(name), {"version": version})
+
+    def get_history(self, name: str) -> PageJson[T]:
+        return self._api._read(build_path(f"{self.kind}-history", name))
+
+    def put(self, name: str, body: object, expect: int | None) -> WrittenJson:
+        return self._api._send("PUT", self._build_path(name), body, expect=expect)
+
+    def delete(self, name: str, expect: int | None) -> WrittenJson:
+        return self._api._send("DELETE", self._build_path(name), expect=expect)
+
+    def revert(self, name: str, version: int | None, expect: int | None) -> WrittenJson:
+        path = build_path(f"{self.kind}-revert", name)
+        return self._api._send("POST", path, {"version": version}, expect=expect)
+
+    def _build_path(self, *name: str) -> str:
+        return build_path(*KINDS[self.kind].path, *name)
+
+
+class TypedApi:
+    """The operations of the API on one client.
+
+    `read` sends the requests that accept `consistency`, so that a caller can fall back to stale
+    reads. By default they are linearizable.
+    """
+
+    def __init__(
+        self, client: Client, read: Callable[[str, Query | None], Answer] | None = None
+    ) -> None:
+        self.client, self._send_read = client, read or client.get
+        self.jobs: Documents[JobJson] = Documents(self, "job")
+        self.secrets: Documents[SecretJson] = Documents(self, "secret")
+        self.settings: Documents[SettingJson] = Documents(self, "setting")
+        self.ingress: Documents[IngressJson] = Documents(self, "ingress")
+        self.nodes: Documents[NodeJson] = Documents(self, "node")
+        self.policies: Documents[PolicyJson] = Documents(self, "policy")
+        self.roles: Documents[RoleJson] = Documents(self, "role")
+        self.tokens: Documents[TokenJson] = Documents(self, "token")
+        self.locks: Documents[LockJson] = Documents(self, "lock")
+        self.tasks: Documents[TaskJson] = Documents(self, "task")
+        self.metrics: Documents[SeriesJson] = Documents(self, "metrics")
+
+    def select_kind(self, kind: str) -> Documents[Any]:
+        """Return the calls for a kind of resource that is known only at runtime."""
+        return Documents(self, kind)
+
+    # The three functions below are where untyped JSON takes on the caller's return type.
+    def _read(self, path: str, query: Query | None = None) -> T:  # type: ignore[type-var]
+        body: T = self._send_read(path, query).body
+        return body
+
+    def _send(self, method: str, path: str, body: object = None, **options: Any) -> T:  # type: ignore[type-var]
+        response: T = self.client.request(method, path, body=body, **options).body
+        return response
+
+    def _get(self, path: str, **query: object) -> T:  # type: ignore[type-var]
+        body: T = self.client.get(path, query or None).body
+        return body
+
+    def read(self, operations: Operations) -> ReadJson[dict[str, Any]]:
+        return self._send("POST", "/v1/read", {"operations": operations})
+
+    def check(self, operations: Operations) -> ItemsJson[RefusalJson]:
+        return self._send("POST", "/v1/check", {"operations": operations})
+
+    def transact(self, operations: Operations) -> WrittenJson:
+        return self._send("POST", "/v1/transaction", {"operations": operations})
+
+    def get_metrics(self, name: str, query: Query) -> PageJson[SeriesJson]:
+        return self._read(build_path("metrics", name), query)
+
+    def append_metrics(self, document: object, expect: int | None) -> SamplesWrittenJson:
+        return self._send("POST", "/v1/metrics", document, expect=expect)
+
+    def renew_locks(self, leases: dict[str, str]) -> LockRenewalJson:
+        return self._send("POST", "/v1/lock-renewals", {"leases": leases, "waiting": []})
+
+    def claim_task(self, name: str, **claim: object) -> TaskClaimJson[dict[str, Any]]:
+        return self._send("POST", build_path("task-claim", name), claim)
+
+    def bootstrap_acl(self) -> TokenWrittenJson:
+        return self._send("POST", "/v1/acl/bootstrap", {})
+
+    def reset_acl(self) -> TokenWrittenJson:
+        return self._send("POST", "/v1/acl/reset", {})
+
+    def can(self, token: str, action: str, resource: str, name: str) -> DecisionJson:
+        query = {"token": token, "action": action, "resource": resource, "name": name}
+        return self._read("/v1/acl/can", query)
+
+    def who_can(self, action: str, resource: str, name: str) -> ListJson[TokenDecisionJson]:
+        return self._read("/v1/acl/who", {"action": action, "resource": resource, "name": name})
+
+    def list_audit(self, query: Query) -> ListJson[AuditRecordJson]:
+        return self._read("/v1/audit", query)
+
+    def get_audit_authors(self, revisions: str) -> AuditAuthorsJson:
+        return self._get("/v1/audit/authors", revisions=revisions)
+
+    def get_audit_chain(self) -> AuditChainJson:
+        return self._read("/v1/audit/chain")
+
+    def list_cluster_members(self) -> MemberListJson:
+        return self._read("/v1/cluster/members")
+
+    def transfer_leader(self, to: str | None) -> MemberJson:
+        return self._send("POST", "/v1/cluster/transfer-leader", {"to": to})
+
+    def join_cluster(self, address: str) -> JoiningJson:
+        return self._send("POST", "/v1/cluster/join", {"address": address})
+
+    def yield_generation(self, to: str, confirm_cluster: str) -> YieldJson:
+        body = {"to": to, "confirm_cluster": confirm_cluster}
+        return self._send("POST", "/v1/cluster/yield", body)
+
+    def get_shared_config(self) -> SharedConfigJson:
+        return self._get("/v1/cluster/config")
+
+    def put_shared_config(self, blocks: object) -> SharedConfigJson:
+        return self._send("PUT", "/v1/cluster/config", blocks)
+
+    def test_alerts(self) -> ChannelTestJson:
+        return self._send("POST", "/v1/alerts/test", {})
+
+    def acknowledge_alerts(self, name: str, subject: str) -> ActiveAlertJson:
+        return self._send("POST", "/v1/alerts/acknowledge", {"name": name, "subject": subject})

@@ -1,0 +1,114 @@
+"""Responses about the cluster: its status, members, alerts, audit log and shared configuration."""
+
+# ruff: noqa: D101
+from typing import Annotated, Any, Literal, NotRequired, TypeAlias, TypedDict
+
+from .common import Keywords, ListJson, Newer, Time, component
+
+
+@component
+class MemberJson(TypedDict):
+    name: str
+    member_id: str
+    version: str
+    address: str | None
+    role: Literal["voter", "learner"]
+    voter: bool
+    is_leader: bool
+    is_connected: bool
+    match_index: int | None
+    lag: int | None
+    heard_s: float | None
+    clock_ahead_s: float | None
+
+
+class MemberListJson(ListJson[MemberJson]):
+    warnings: NotRequired[Newer[list[str]]]
+
+
+class AcknowledgementJson(TypedDict):
+    by: str
+    at: Time
+
+
+class AlertJson(TypedDict):
+    name: str
+    subject: str
+    severity: str
+    text: str
+    action: str
+
+
+class ActiveAlertJson(AlertJson):
+    what: NotRequired[Newer[str]]
+    cause: NotRequired[Newer[str]]
+    advice: NotRequired[Newer[str]]
+    commands: NotRequired[Newer[list[str]]]
+    since: NotRequired[Newer[Time | None]]
+    acknowledged: NotRequired[Newer[AcknowledgementJson | None]]
+
+
+class ChannelResultJson(TypedDict):
+    name: str
+    problem: str | None
+
+
+class ChannelTestJson(TypedDict):
+    channels: list[ChannelResultJson]
+
+
+class RevisionsJson(TypedDict):
+    restored: int
+    upgraded: int
+
+
+@component
+class AuditRecordJson(TypedDict):
+    number: int
+    revision: int
+    time: Time
+    actor: str
+    source: str
+    result: str
+    what: list[str]
+
+
+class AuditAuthorsJson(TypedDict):
+    authors: dict[str, str]
+
+
+class AuditChainJson(TypedDict):
+    chain: str
+
+
+class TimeSyncJson(TypedDict):
+    moved_s: float
+
+
+class JoiningJson(TypedDict):
+    joining: str
+
+
+class YieldJson(TypedDict):
+    done: str
+
+
+@component
+class KeyRotationJson(TypedDict):
+    secrets: int
+    left: int
+    done: bool
+
+
+ConfigBlock: TypeAlias = Annotated[dict[str, Any], Keywords(additionalProperties={})]
+
+
+class SharedBlocksJson(TypedDict):
+    backup: ConfigBlock
+    alerts: list[ConfigBlock]
+    members: dict[str, str]
+
+
+@component
+class SharedConfigJson(SharedBlocksJson):
+    warnings: list[str]
