@@ -8,6 +8,7 @@ from heroctl_core.backup.storage.base import ProgressCallback
 from heroctl_core.recovery.downloads import Reporter
 
 from ..terminal import output, progress
+from . import possible_loss
 
 
 class TerminalReporter(Reporter):
@@ -16,6 +17,10 @@ class TerminalReporter(Reporter):
     def warn(self, text: str) -> None:
         super().warn(text)
         output.warn(text)
+
+    def report_possible_loss(self, text: str) -> None:
+        super().warn(text)
+        possible_loss.report(text)
 
     def note(self, text: str) -> None:
         output.print_notice(text)

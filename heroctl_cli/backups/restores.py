@@ -21,6 +21,7 @@ from heroctl_core.errors import RecoveryError, UsageError
 from heroctl_core.kinds import EXTRA_SECTIONS
 
 from ..terminal import output
+from . import possible_loss
 
 if TYPE_CHECKING:
     from heroctl_core.recovery.facts import RestoreOptions
@@ -216,13 +217,13 @@ def print_restore_result(
 ) -> None:
     """Print the result, or the plan of a dry run, and write the file of `--report`."""
     if dry_run:
-        output.print_result(result, text=lambda: print_plan(result))
+        possible_loss.print_result(result, text=lambda: print_plan(result))
         output.print_notice("dry run: nothing was changed")
         return
     restore_report = cast("RestoreReportJson", result)
     # Without --yes, the operator has confirmed exactly these losses on the same screen.
     is_on_screen = not yes and sys.stdout.isatty()
-    output.print_result(
+    possible_loss.print_result(
         restore_report, text=lambda: print_report(restore_report, with_losses=not is_on_screen)
     )
     if not restore_report["report"]:

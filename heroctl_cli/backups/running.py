@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from base64 import b64decode
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, Final
 
 from heroctl_core import Client, build_path
 from heroctl_core.base.clock import rfc3339
@@ -22,6 +22,7 @@ from heroctl_core.errors import (
 from heroctl_core.snapshot.archive import FileKeys
 
 from ..terminal import output, progress
+from . import possible_loss
 
 if TYPE_CHECKING:
     from heroctl_core.backup.position import ClusterPosition
@@ -31,6 +32,13 @@ Connect = Callable[[], Client]
 
 _NODE_TOO_OLD = (
     "no local server.yaml defines a backup destination, and the node is too old to read the backups"
+)
+# A 0.6.0 node returns an older state instead of refusing, and says so only with these words.
+_OLD_END_WARNING: Final = "stored changes end at"
+_OLD_UNREADABLE_WARNINGS: Final = (
+    ": it may have",
+    ": trying the next",
+    "changes are missing after",
 )
 
 
@@ -84,26 +92,54 @@ def download_backed_up_state(
         "snapshot_only": request.snapshot_only or None,
         "ignore_running": not request.prefer_running or None,
         "with_key": with_key or None,
+        "allow_older": request.allow_older or None,
     }
     try:
-        with (
-            wrap_os_errors(file),
-            file.open("xb") as sink,
-            progress.track_progress("download") as bar,
-        ):
-            path = build_path("backup", "export")
-            summary = client.download(path, query, bar.wrap_stream(sink), bar.set_total).summary
+        summary = _download_export(client, query, file)
     except CommandRejected as error:
         if error.reason != "not_found":
             raise
         hint = "set HEROCTL_CONFIG to the path of server.yaml, or upgrade the node"
         raise UsageError(_NODE_TOO_OLD, hint=hint) from error
+    losses = summary.get("possible_loss")
+    if losses is None:
+        losses = _find_losses_in_old_warnings(summary["warnings"], request)
     for warning in summary["warnings"]:
-        output.warn(warning)
+        if warning not in losses:
+            output.warn(warning)
+    for loss in losses:
+        possible_loss.report(loss)
     for note in summary["notes"]:
         output.print_notice(note)
     key = summary["file_key"]
     return summary["name"], None if key is None else FileKeys.from_file_key(b64decode(key))
+
+
+def _download_export(client: Client, query: Mapping[str, object], file: Path) -> Mapping[str, Any]:
+    with wrap_os_errors(file), file.open("xb") as sink, progress.track_progress("download") as bar:
+        path, stream = build_path("backup", "export"), bar.wrap_stream(sink)
+        try:
+            return client.download(path, query, stream, bar.set_total).summary
+        except UsageError as error:
+            if "allow_older" not in error.message:  # A 0.6.0 node rejects the parameter by name.
+                raise
+        return client.download(path, {**query, "allow_older": None}, stream, bar.set_total).summary
+
+
+def _find_losses_in_old_warnings(warnings: Sequence[str], request: RecoveryRequest) -> list[str]:
+    """Return a 0.6.0 node's warnings about lost writes, or refuse as a newer node would."""
+    ends = [text for text in warnings if text.startswith(_OLD_END_WARNING)]
+    if not ends and (request.at_ms is not None or request.before is not None):
+        return []  # The target was reached exactly.
+    unreadable = [
+        text for text in warnings if any(words in text for words in _OLD_UNREADABLE_WARNINGS)
+    ]
+    if unreadable and not request.allow_older:
+        raise RecoveryError(
+            f"the node could not read all backups, so its state may lack writes: {unreadable[0]}",
+            hint="read one destination with --dest NAME, or accept the loss with --allow-older",
+        )
+    return [*unreadable, *ends]
 
 
 def find_snapshot_on_old_node(client: Client, request: RecoveryRequest) -> str:

@@ -46,6 +46,12 @@ timeline_option = click.option(
     metavar="ID",
     help="Use this timeline if several conflict: its id, or the name of one of its snapshots.",
 )
+allow_older_option = click.option(
+    "--allow-older",
+    is_flag=True,
+    help="Accept an older state, and the loss of later writes, if backups that could give a better "
+    "one cannot be read. --yes does not imply this.",
+)
 _OPTIONS: Final = (
     click.option("--latest", is_flag=True, help="Use the latest stored state."),
     at_option,
@@ -57,6 +63,7 @@ _OPTIONS: Final = (
         shell_complete=stored_names.complete_destination_name,
     ),
     timeline_option,
+    allow_older_option,
 )
 
 
@@ -69,6 +76,7 @@ class StateOptions:
     before: int | None
     dest: str | None
     timeline: str | None = None
+    allow_older: bool = False
 
     def __str__(self) -> str:
         """Return the option as it was typed."""
@@ -78,7 +86,7 @@ class StateOptions:
 
 
 def add_state_options(function: F) -> F:
-    """Add --latest, --at, --before, --dest and --timeline, passed together as `selection`."""
+    """Add the options that select a stored state, passed together as `selection`."""
 
     @wraps(function)
     def call_with_state_options(
@@ -88,9 +96,11 @@ def add_state_options(function: F) -> F:
         revision: int | None,
         dest: str | None,
         timeline: str | None,
+        allow_older: bool,
         **more: Any,
     ) -> Any:
-        return function(*args, selection=StateOptions(latest, at, revision, dest, timeline), **more)
+        selection = StateOptions(latest, at, revision, dest, timeline, allow_older)
+        return function(*args, selection=selection, **more)
 
     for option in reversed(_OPTIONS):
         call_with_state_options = option(call_with_state_options)
@@ -193,7 +203,13 @@ def build_recovery_request(
     )
     cluster_id = "" if is_name else str(confirmed_cluster)
     return RecoveryRequest(
-        until_ms, selection.before, selection.timeline, cluster_id, selection.dest, pinned
+        until_ms,
+        selection.before,
+        selection.timeline,
+        cluster_id,
+        selection.dest,
+        pinned,
+        allow_older=selection.allow_older,
     )
 
 

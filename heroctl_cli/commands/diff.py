@@ -13,7 +13,7 @@ import click
 
 from heroctl_core.snapshot.archive import FileKeys, open_archive
 
-from ..backups import archives, saves, states, stored_names
+from ..backups import archives, possible_loss, saves, states, stored_names
 from ..cluster import connection, local
 from ..documents.plan import format_field_change
 from ..terminal import output, progress
@@ -89,7 +89,7 @@ def diff_snapshots(
         "counts": counts,
         "changes": [change.to_json() for change in listed_changes],
     }
-    output.print_result(result, text=lambda: _print_differences(listed_changes, counts))
+    possible_loss.print_result(result, text=lambda: _print_differences(listed_changes, counts))
 
 
 def _count_changes_by_kind(changes: list[ObjectChange]) -> dict[str, dict[str, int]]:

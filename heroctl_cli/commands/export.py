@@ -13,7 +13,7 @@ from heroctl_core.base.formatting import format_size
 from heroctl_core.errors import UsageError
 from heroctl_core.limits import TRANSFER_TIMEOUT_S
 
-from ..backups import archives, states
+from ..backups import archives, possible_loss, states
 from ..cluster import connection, local
 from ..terminal import output, progress
 
@@ -68,4 +68,4 @@ def export_snapshot(
     summary += f" ({format_size(written.size_bytes)})"
     if header.made_of is not None and (unreachable := header.made_of.behind_hole):
         summary += f"; after a gap, changes up to revision {unreachable} cannot be reached"
-    output.print_result(result, text=lambda: output.print_line(summary))
+    possible_loss.print_result(result, text=lambda: output.print_line(summary))

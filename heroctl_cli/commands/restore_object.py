@@ -12,7 +12,7 @@ from heroctl_core.base.formatting import format_count, quote_last_argument
 from heroctl_core.errors import CommandRejected, HeroctlError, UsageError
 from heroctl_core.snapshot.archive import open_archive
 
-from ..backups import archives, states, stored_names
+from ..backups import archives, possible_loss, states, stored_names
 from ..cluster import connection, local
 from ..documents.reading import KINDS, ResourceDocument
 from ..terminal import output, progress
@@ -97,7 +97,7 @@ def restore_object(
             outcome = f"restored, revision {revision}" if revision else "nothing was changed"
             output.print_line(f"{step.kind} {step.name}: {outcome}")
 
-    output.print_result(
+    possible_loss.print_result(
         results if is_bulk or len(results) > 1 else results[0], text=print_restored_objects
     )
 

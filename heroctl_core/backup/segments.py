@@ -7,7 +7,7 @@ one small request, so several run ahead of the reader.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
@@ -41,6 +41,7 @@ from .names import (
     strip_version,
 )
 from .storage.base import PARALLEL_READS, BackupStorage, ListedObject, ProgressCallback, no_progress
+from .storage.parallel import list_in_parallel
 from .timelines import format_timeline_id
 
 _PREFETCH_COUNT: Final = 4 * PARALLEL_READS
@@ -50,11 +51,21 @@ _IRRELEVANT_RUN: Final = 500
 
 Warn = Callable[[str], object]
 Segments = dict[str, SegmentName]
+# Its return value is the name at which the listing stopped early, or None.
+_Listing = Generator[tuple[ListedObject, SegmentName], None, str | None]
 
 
 def get_segment_timeline(segment: SegmentName) -> str:
     """Return the id of the timeline to which a segment belongs."""
     return format_timeline_id(segment.cluster_id, segment.generation, segment.restore_id)
+
+
+def choose_copy_error(errors: Iterable[ArchiveError | StorageError]) -> ArchiveError | StorageError:
+    """Return the error to report for an object of which no copy could be used.
+
+    A destination that did not answer may have an intact copy, so its error comes first.
+    """
+    return min(errors, key=lambda error: isinstance(error, ArchiveError | ObjectMissing))
 
 
 def filter_segments_after_snapshot(
@@ -70,6 +81,24 @@ def filter_segments_after_snapshot(
     }
 
 
+def _parse_listing(
+    listing: Iterable[ListedObject], cluster_id: str, is_relevant: Callable[[SegmentName], bool]
+) -> _Listing:
+    """Yield the segments of one cluster from a listing, stopping after many irrelevant ones."""
+    irrelevant = 0
+    for listed in listing:
+        segment = parse_segment_name(strip_version(listed.name))
+        if segment is None:
+            continue
+        if segment.cluster_id != cluster_id[:12]:
+            break
+        yield listed, segment
+        irrelevant = 0 if is_relevant(segment) else irrelevant + 1
+        if irrelevant == _IRRELEVANT_RUN:
+            return listed.name
+    return None
+
+
 @dataclass(frozen=True, slots=True)
 class _StoredSegment:
     segment: SegmentName
@@ -81,18 +110,28 @@ class SegmentStore:
     """A reader of the change segments in `storages`, which `open_segment_storage` returns.
 
     It caches its listings, so use it for one operation, from one thread. `warn` is called for each
-    destination that cannot be listed and each unusable segment.
+    unusable segment.
+
+    Attributes:
+        unlisted: Why a destination could not be listed, by its name. It is not listed again.
+        unreadable: Why no copy of a segment could be used, by its name.
+        key_error: Why the first intact segment did not open.
     """
 
     def __init__(self, storages: Sequence[BackupStorage], warn: Warn = lambda _: None) -> None:
-        self.errors: list[StorageError] = []
-        self.key_error: ArchiveError | None = None  # why the first intact segment did not open
-        self._storages = list(storages)
+        self.unlisted: dict[str, StorageError] = {}
+        self.unreadable: dict[str, ArchiveError | StorageError] = {}
+        self.key_error: ArchiveError | None = None
+        self._storages = storages
         self._warn = warn
         self._stored: dict[str, _StoredSegment] = {}
-        self._listed_from: dict[
-            tuple[BackupStorage, str], str
-        ] = {}  # complete from this name onward
+        # The listing of a storage and a cluster id is complete from this name onward.
+        self._listed_from: dict[tuple[BackupStorage, str], str] = {}
+
+    @property
+    def errors(self) -> list[StorageError]:
+        """The errors of the listings that failed."""
+        return list(self.unlisted.values())
 
     def list_after(
         self,
@@ -102,11 +141,13 @@ class SegmentStore:
     ) -> Segments:
         """List a cluster's segments above `revision`, stopping after many irrelevant ones."""
         start = segment_listing_marker(cluster_id, revision)
-        for storage in list(self._storages):
+
+        def list_storage(storage: BackupStorage) -> _Listing:
             listed_from = self._listed_from.get((storage, cluster_id[:12]))
             if listed_from is None or start < listed_from:
-                with self._skip_storage_on_error(storage):
-                    self._list_segments_until_irrelevant(storage, cluster_id, start, is_relevant)
+                yield from self._list_until_irrelevant(storage, cluster_id, start, is_relevant)
+
+        self.unlisted |= self._list_in_parallel(list_storage)[1]
         return self._get_listed_segments(cluster_id, revision)
 
     def list_after_snapshots(
@@ -124,18 +165,19 @@ class SegmentStore:
         def is_after_newest_snapshot(segment: SegmentName) -> bool:
             return segment.revision > snapshot_revisions.get(get_segment_timeline(segment), 0)
 
-        for storage in list(self._storages):
-            with self._skip_storage_on_error(storage):
-                position: str | None = ""
-                for start in starts:
-                    if position is not None and start > position:
-                        position = self._list_segments_until_irrelevant(
-                            storage, cluster_id, start, is_after_newest_snapshot
-                        )
-                if position is not None:
-                    self._list_segments_until_irrelevant(
-                        storage, cluster_id, position, lambda _: True
+        def list_storage(storage: BackupStorage) -> _Listing:
+            position: str | None = ""
+            for start in starts:
+                if position is not None and start > position:
+                    position = yield from self._list_until_irrelevant(
+                        storage, cluster_id, start, is_after_newest_snapshot
                     )
+            if position is not None:
+                yield from self._list_until_irrelevant(
+                    storage, cluster_id, position, lambda _: True
+                )
+
+        self.unlisted |= self._list_in_parallel(list_storage)[1]
         return {
             name: segment
             for name, segment in self._get_listed_segments(cluster_id, 0).items()
@@ -149,54 +191,38 @@ class SegmentStore:
 
         A destination that fails is skipped, because its credentials may not allow listing versions.
         """
-        segments = {}
-        for storage in self._storages:
-            with suppress(StorageError):
-                listing = storage.list_versions(segment_listing_marker(cluster_id, revision))
-                irrelevant = 0
-                for name, segment in self._register_listed_segments(storage, cluster_id, listing):
-                    segments[name] = segment
-                    irrelevant = 0 if is_relevant(segment) else irrelevant + 1
-                    if irrelevant == _IRRELEVANT_RUN:
-                        break
-        return segments
+        start = segment_listing_marker(cluster_id, revision)
+        return self._list_in_parallel(
+            lambda storage: _parse_listing(storage.list_versions(start), cluster_id, is_relevant)
+        )[0]
 
-    def _list_segments_until_irrelevant(
+    def _list_until_irrelevant(
         self,
         storage: BackupStorage,
         cluster_id: str,
         start: str,
         is_relevant: Callable[[SegmentName], bool],
-    ) -> str | None:
-        """List the segments after `start`, and return the name at which the listing stopped.
+    ) -> _Listing:
+        position = yield from _parse_listing(storage.list(start), cluster_id, is_relevant)
+        if position is None:
+            self._listed_from[storage, cluster_id[:12]] = start
+        return position
 
-        The result is None if the listing reached its end.
-        """
-        irrelevant = 0
-        for name, segment in self._register_listed_segments(
-            storage, cluster_id, storage.list(start)
-        ):
-            irrelevant = 0 if is_relevant(segment) else irrelevant + 1
-            if irrelevant == _IRRELEVANT_RUN:
-                return name
-        self._listed_from[storage, cluster_id[:12]] = start
-        return None
-
-    def _register_listed_segments(
-        self, storage: BackupStorage, cluster_id: str, listing: Iterable[ListedObject]
-    ) -> Iterator[tuple[str, SegmentName]]:
-        for listed in listing:
-            segment = parse_segment_name(strip_version(listed.name))
-            if segment is None:
-                continue
-            if segment.cluster_id != cluster_id[:12]:
-                return
-            stored = self._stored.setdefault(
-                listed.name, _StoredSegment(segment, listed.size_bytes)
-            )
-            if storage not in stored.storages:
-                stored.storages.append(storage)
-            yield listed.name, segment
+    def _list_in_parallel(
+        self, list_storage: Callable[[BackupStorage], _Listing]
+    ) -> tuple[Segments, dict[str, StorageError]]:
+        """Register the segments of every storage. Return them, and the errors by destination."""
+        storages = [storage for storage in self._storages if storage.name not in self.unlisted]
+        listings, errors = list_in_parallel(storages, list_storage)
+        segments = {}
+        for storage, listing in listings.items():
+            for listed, segment in listing:
+                segments[listed.name] = segment
+                new = _StoredSegment(segment, listed.size_bytes)
+                stored = self._stored.setdefault(listed.name, new)
+                if storage not in stored.storages:
+                    stored.storages.append(storage)
+        return segments, errors
 
     def _get_listed_segments(self, cluster_id: str, revision: int) -> Segments:
         return {
@@ -206,15 +232,6 @@ class SegmentStore:
             and stored.segment.revision > revision
             and name == strip_version(name)
         }
-
-    @contextmanager
-    def _skip_storage_on_error(self, storage: BackupStorage) -> Iterator[None]:
-        try:
-            yield
-        except StorageError as error:
-            self._warn(f"{error}: it may have newer changes")
-            self.errors.append(error)
-            self._storages.remove(storage)
 
     def read(self, name: str, keys: Sequence[BackupKey]) -> ChangeSegment:
         """Download and authenticate one listed segment. Raises ArchiveError and StorageError."""
@@ -236,8 +253,8 @@ class SegmentStore:
     ) -> Iterator[Callable[[str], ChangeSegment | None]]:
         """Yield a function that returns a segment by name, or None if it is unusable.
 
-        Names must be requested in `order`, but may be skipped. The function raises
-        StorageUnavailable and StorageDenied.
+        Names must be requested in `order`, but may be skipped. `unreadable` and `key_error` say why
+        a segment is unusable.
         """
         with DaemonThreadPool(PARALLEL_READS, "heroctl-segments") as pool:
             prefetcher = _Prefetcher(pool, order, self._stored, self._download_segment)
@@ -249,7 +266,8 @@ class SegmentStore:
                     return self._decode_and_verify_segment(name, data, keys)
                 except (NoKey, WrongKey, UnsupportedVersion) as error:
                     self.key_error = self.key_error or error
-                except (ArchiveError, ObjectMissing) as error:
+                except (ArchiveError, StorageError) as error:
+                    self.unreadable[name] = error
                     self._warn(f"{error}: trying another segment")
                 return None
 
@@ -294,8 +312,7 @@ class SegmentStore:
             errors.append(
                 Damaged(f"{name} at {storage.name} differs from the segment that was stored there")
             )
-        # A destination that did not answer may have an intact copy, so its error comes first.
-        raise min(errors, key=lambda error: isinstance(error, Damaged | ObjectMissing))
+        raise choose_copy_error(errors)
 
     def _decode_and_verify_segment(
         self, name: str, data: bytes, keys: Sequence[BackupKey]

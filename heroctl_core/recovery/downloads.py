@@ -42,6 +42,10 @@ class Reporter:
         """Record a warning that the result may differ from what the caller expects."""
         self.warnings.append(text)
 
+    def report_possible_loss(self, text: str) -> None:
+        """Record a warning that the result may lack writes that the caller asked for."""
+        self.warn(text)
+
     def note(self, text: str) -> None:
         """Record an informational message, such as which snapshot was selected."""
         self.notes.append(text)
@@ -62,12 +66,15 @@ class DownloadedSnapshot:
 
 
 class Downloader:
-    """A downloader of authenticated snapshots for one recovery. `stack` deletes the files."""
+    """A downloader of authenticated snapshots for one recovery. `stack` deletes the files.
+
+    `errors` has the reason for each copy that could not be used, by snapshot and destination.
+    """
 
     def __init__(
         self, keys: Sequence[BackupKey], reporter: Reporter, stack: ExitStack, spool: Path | None
     ) -> None:
-        self.errors: dict[BackupStorage, StorageError] = {}
+        self.errors: dict[str, dict[str, ArchiveError | StorageError]] = {}
         self._keys = keys
         self._reporter = reporter
         self._stack = stack
@@ -77,22 +84,16 @@ class Downloader:
     def download(self, snapshot: StoredSnapshot) -> DownloadedSnapshot | None:
         """Return the first copy that is intact and authentic, or None if there is none."""
         for storage in snapshot.storages:
-            if snapshot.name not in self._downloads and storage not in self.errors:
+            has_failed = storage.name in self.errors.get(snapshot.name, ())
+            if snapshot.name not in self._downloads and not has_failed:
                 try:
                     self._downloads[snapshot.name] = self._download_and_authenticate_snapshot(
                         storage, snapshot.name
                     )
                 except (ArchiveError, StorageError) as error:
-                    self.report_failure(storage, error)
+                    self.errors.setdefault(snapshot.name, {})[storage.name] = error
+                    self._reporter.warn(f"{error}: trying the next copy")
         return self._downloads.get(snapshot.name)
-
-    def report_failure(self, storage: BackupStorage, error: ArchiveError | StorageError) -> None:
-        """Warn that a snapshot copy cannot be used; report a failing destination only once."""
-        if not isinstance(error, StorageError) or isinstance(error, ObjectMissing):
-            self._reporter.warn(f"{error}: trying the next copy")
-        elif storage not in self.errors:
-            self.errors[storage] = error
-            self._reporter.warn(f"{error}: trying the next destination")
 
     def _download_and_authenticate_snapshot(
         self, storage: BackupStorage, name: str

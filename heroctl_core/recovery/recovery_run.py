@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -11,24 +11,28 @@ from ..backup.names import SegmentName
 from ..backup.position import ClusterPosition
 from ..backup.segments import (
     SegmentStore,
+    choose_copy_error,
     filter_segments_after_snapshot,
     get_segment_timeline,
 )
 from ..backup.timelines import (
     StateQuery,
     TimelinePoint,
+    filter_requested_points,
     group_timelines,
     has_snapshot_before_target,
 )
 from ..base.clock import rfc3339
 from ..crypto.keys import BackupKey
-from ..errors import NoKey, RecoveryError, WrongKey
+from ..errors import HeroctlError, NoKey, RecoveryError, StorageError, WrongKey
 from ..snapshot.archive import outline
+from . import shortfalls
 from .chain import RecoveryTarget
 from .downloads import DownloadedSnapshot, Downloader, Reporter
 from .replay import Replay, SegmentSource, load_snapshot_for_replay, measure_clock_offset
 from .request import RecoveryRequest
 from .selection import SnapshotSelector
+from .shortfalls import Shortfall
 
 _SECOND_END_MS: Final = 999  # a time in whole seconds stands for the end of that second
 _LONG_REPLAY: Final = 100  # From this many segments on, the selection is reported in advance.
@@ -50,6 +54,8 @@ class RecoveryRun:
         self._reporter = reporter
         self._request = request
         self._keys = keys
+        self._running = position
+        self.possible_loss: list[str] = []
         running = () if position is None else position.ancestry
         ancestry, position = (running, position) if request.prefer_running else ((), None)
         self._position = position
@@ -61,7 +67,7 @@ class RecoveryRun:
         self._selector = SnapshotSelector(catalog, downloader, reporter, self._query, running)
         self.timeline, self._base, self.download = self._selector.select()
         qualifier = "" if self._query.is_latest else " before the target"
-        reporter.note(f"the newest archive{qualifier} is {self.download.label}")
+        reporter.note(f"the newest snapshot{qualifier} is {self.download.label}")
         if position is not None and position.cluster_id[:12] != self.timeline.cluster_id:
             reporter.warn(
                 f"this state is from cluster {self.timeline.cluster_id}, but the running cluster "
@@ -69,23 +75,125 @@ class RecoveryRun:
             )
 
     def replay(self, *, is_continuous: bool) -> Replay:
-        """Replay up to the target. Raises RecoveryError unless the result is the right state."""
+        """Replay up to the target, and record in `possible_loss` what the result may lack.
+
+        Raises RecoveryError or the error of an unreadable backup, unless the result is the right
+        state or the request accepts an older one.
+        """
         replay = self._replay_from_snapshot(self._base, self.download)
-        at_ms = self._request.at_ms
+        at_ms, policy = self._request.at_ms, replay.header.retention
+        is_continuous |= replay.applied > 0 or (policy is not None and policy.changes_days > 0)
+        unlisted = shortfalls.find_unlisted_destinations(
+            self._catalog.errors,
+            {} if self._request.snapshot_only else self._catalog.segments.unlisted,
+            is_continuous=is_continuous,
+        )
         if at_ms == self._base.wall_ms + _SECOND_END_MS and not replay.applied:
             # Listings and the console show a snapshot by this second. It stays restorable by that
-            # time after its change segments have expired, and the usual warning says where it ends.
+            # time after its change segments have expired, and the result says where it ends.
             replay.behind_gap, is_continuous = 0, False
-        destination = self.download.label.partition("/")[0]
-        self._selector.check_no_better_snapshot(self.timeline, replay.revision, destination)
-        replay.check_target_reached()
+        is_exact = self._is_target_reached(replay, is_continuous=is_continuous)
+        found = [] if is_exact else self._find_shortfalls(replay, unlisted)
         if at_ms is not None and not self._request.snapshot_only:
-            self._refuse_ambiguous_target_time(replay, at_ms)
-            if not replay.is_at_target:
-                self._check_stored_changes_reach_target_time(
-                    replay, at_ms, is_continuous=is_continuous or replay.applied > 0
-                )
+            if not found or self._request.allow_older:
+                self._refuse_ambiguous_target_time(replay, at_ms)
+            if not (is_exact or found):
+                found = self._check_stored_changes_reach_target_time(replay, at_ms, is_exact)
+        if found:
+            self._accept_or_refuse(found, replay, unlisted)
+        for error in unlisted.values() if is_exact else ():
+            self._reporter.warn(f"{error}; the target was reached without that destination")
         return replay
+
+    def _is_target_reached(self, replay: Replay, *, is_continuous: bool) -> bool | None:
+        """Return whether the result is provably the requested state, or None if that is unknown."""
+        at_ms = self._request.at_ms
+        if replay.is_at_target:
+            return True
+        if at_ms is None or replay.behind_gap or self._request.snapshot_only or not is_continuous:
+            return None
+        return self._has_all_changes_until(replay, at_ms)
+
+    def _find_shortfalls(
+        self, replay: Replay, unlisted: Mapping[str, StorageError]
+    ) -> list[Shortfall]:
+        """Return what could give a better state but cannot be read, the most specific first."""
+        objects = self._find_better_unreadable_snapshot(replay), replay.find_unreadable_segment()
+        found = [Shortfall(error) for error in objects if error is not None]
+        consequence = f"it may have writes after {_describe_state(replay)}"
+        found += (
+            Shortfall(shortfalls.describe_unreadable(error, consequence), name)
+            for name, error in unlisted.items()
+        )
+        if not any(objects) and (gap := replay.find_gap()) is not None:
+            found.append(Shortfall(gap))
+        configured = self._list_configured_destinations()
+        if configured and not (unlisted or self._list_destinations_with_backups()):
+            # The mount point of a disk that is not mounted is an empty directory.
+            text = f"there is no snapshot of this cluster at {', '.join(configured)}; {consequence}"
+            found.append(Shortfall(RecoveryError(text, hint="mount its disk, or check its path")))
+        return found
+
+    def _find_better_unreadable_snapshot(self, replay: Replay) -> HeroctlError | None:
+        query, timeline = self._query, self.timeline
+        is_given = query.timeline is not None or timeline.id in query.ancestry[-1:]
+        for snapshot in self._selector.list_unreadable_snapshots():
+            if shortfalls.could_snapshot_be_better(
+                snapshot.parsed, timeline, replay.revision, is_timeline_given=is_given
+            ):
+                consequence = (
+                    f"that snapshot has revision {snapshot.parsed.revision}, and without it "
+                    f"changes are missing after {_describe_state(replay)}"
+                )
+                error = choose_copy_error(snapshot.errors)
+                return shortfalls.describe_unreadable(error, consequence, snapshot.name)
+        return None
+
+    def _list_configured_destinations(self) -> list[str]:
+        """Return the names of the locations, without the node's own backup directory."""
+        return [each.name for each in self._catalog.locations if each.segments is not None]
+
+    def _list_destinations_with_backups(self) -> set[str]:
+        """Return the configured destinations that have a snapshot of the selected cluster."""
+        return {
+            storage.name
+            for snapshot in self._catalog.snapshots.values()
+            if snapshot.parsed.cluster_id == self.timeline.cluster_id
+            for storage in snapshot.storages
+        }.intersection(self._list_configured_destinations())
+
+    def _accept_or_refuse(
+        self, found: Sequence[Shortfall], replay: Replay, unlisted: Collection[str]
+    ) -> None:
+        complete = self._list_destinations_with_backups().difference(unlisted)
+        is_abandoned = self._may_be_abandoned()
+        is_site_loss = shortfalls.may_proceed_without_destinations(
+            found, self._query, self._list_configured_destinations(), len(complete)
+        )
+        if not (self._request.allow_older or is_site_loss):
+            shortfalls.refuse_older_state(found[0], replay.revision, is_abandoned=is_abandoned)
+        self.possible_loss += (shortfall.error.message for shortfall in found)
+        if is_abandoned:
+            self.possible_loss.append(f"revision {replay.revision} is from before a later restore")
+
+    def _may_be_abandoned(self) -> bool:
+        """Return whether the cluster was restored after the result and before the target."""
+        timeline, running = self.timeline, self._running
+        points = [
+            point
+            for point in filter_requested_points(self._catalog.points, self._query)
+            if point.cluster_id == self._base.cluster_id
+            and (point.timeline_id == timeline.id or point.timeline_id not in timeline.replaces)
+        ]
+        known = [(point.lineage[-1][0], point.epoch) for point in points]
+        known += (
+            (snapshot.parsed.generation, 0)
+            for snapshot in self._selector.list_unreadable_snapshots()
+            if snapshot.parsed.cluster_id == timeline.cluster_id
+        )
+        if running is not None and timeline.id in running.ancestry:
+            known.append((running.lineage[-1][0], running.epoch))
+        return shortfalls.may_be_abandoned(self._base, points, self._query, max(known))
 
     def _replay_from_snapshot(
         self, base: TimelinePoint, download: DownloadedSnapshot, *, by_wall: bool = False
@@ -168,21 +276,18 @@ class RecoveryRun:
             )
 
     def _check_stored_changes_reach_target_time(
-        self, replay: Replay, at_ms: int, *, is_continuous: bool
-    ) -> None:
-        """Warn or raise RecoveryError because the stored changes end before `at_ms`."""
-        end = f"revision {replay.revision} of {rfc3339(replay.time_ms)}"
-        is_complete = self._has_all_changes_until(replay, at_ms) if is_continuous else None
+        self, replay: Replay, at_ms: int, is_complete: bool | None
+    ) -> list[Shortfall]:
+        """Report that the stored changes end before `at_ms`, as a shortfall if writes followed."""
+        end = _describe_state(replay)
         if is_complete is None:
-            self._reporter.warn(
+            self.possible_loss.append(
                 f"stored changes end at {end}: anything written between then and "
                 f"{rfc3339(at_ms)} is not in this state"
             )
-        elif not is_complete:
-            raise RecoveryError(
-                f"the changes up to {rfc3339(at_ms)} are not stored: they end at {end}",
-                hint=f"to restore that state: --before {replay.revision + 1:d}",
-            )
+            return []
+        text = f"the changes up to {rfc3339(at_ms)} are not stored: stored changes end at {end}"
+        return [Shortfall(RecoveryError(text))]
 
     def _has_all_changes_until(self, replay: Replay, at_ms: int) -> bool | None:
         """Return whether nothing changed between the result and `at_ms`, or None if unknown."""
@@ -202,3 +307,7 @@ class RecoveryRun:
         if is_ancestor and position.restored_ms is not None and position.restored_ms <= at_ms:
             return False  # the cluster was restored before that time, and has stored nothing since
         return None
+
+
+def _describe_state(replay: Replay) -> str:
+    return f"revision {replay.revision} of {rfc3339(replay.time_ms)}"

@@ -14,7 +14,7 @@ from ..backup.storage.base import ProgressCallback, no_progress
 from ..base.clock import rfc3339
 from ..crypto.keys import BackupKey
 from ..crypto.sealed import Keyring
-from ..errors import RecoveryError
+from ..errors import HeroctlError, RecoveryError, StorageDenied, StorageUnavailable
 from ..snapshot.archive import open_archive
 from ..snapshot.change_segment import ChangeSegment
 from ..snapshot.manifest import DIGESTS, MadeOf, ManifestHeader
@@ -29,6 +29,7 @@ from .chain import (
     apply_segments,
     sort_for_replay,
 )
+from .shortfalls import Shortfall, describe_unreadable, refuse_older_state
 
 CLOCK_OFFSET_MAX_MS: Final = 60_000  # up to this, audit log time counts as wall-clock time
 
@@ -104,7 +105,6 @@ class Replay:
 
         Raises:
             RecoveryError: Two histories continue from one state.
-            StorageError: A destination stopped answering.
         """
         current = filter_segments_after_snapshot(self._source.current, self.header)
         former: Segments | None = None
@@ -208,25 +208,34 @@ class Replay:
             return later[-1][2]
         return 0
 
-    def check_target_reached(self) -> None:
-        """Raise an error unless the replay reached the target. Its hint names the nearest state."""
-        target, nearest = self._target, f"--before {self.revision + 1:d}"
-        if self.behind_gap and (error := self._source.store.key_error) is not None:
-            error.hint = f"{error.hint}; the newest state that can be reached without it: {nearest}"
-            raise error
-        if self.behind_gap and target.is_point_in_time:
-            raise RecoveryError(
-                f"changes are missing after revision {self.revision} of {rfc3339(self.time_ms)}, "
-                f"so the later changes up to revision {self.behind_gap} cannot be replayed",
-                hint=f"the newest state that can be reached: {nearest}",
+    def find_unreadable_segment(self) -> HeroctlError | None:
+        """Return the error of a segment that would continue the replay, but cannot be read."""
+        source = self._source
+        following = filter_segments_after_snapshot(source.current, self.header)
+        for name, error in source.store.unreadable.items():
+            segment = following.get(name)
+            if segment is not None and segment.after <= self.revision < segment.revision:
+                return describe_unreadable(error, self._describe_gap(segment.revision), name)
+        return None
+
+    def find_gap(self) -> HeroctlError | None:
+        """Return why stored changes or the target revision could not be reached, or None."""
+        if self.behind_gap:
+            return self._source.store.key_error or RecoveryError(self._describe_gap())
+        before = self._target.before
+        if before is not None and self.revision + 1 < before:
+            now = self.state.now  # verifies the snapshot before a hint recommends it
+            return RecoveryError(
+                f"revision {before - 1} is not stored; the closest earlier revision is "
+                f"{now.revision} of {rfc3339(now.time_ms)}"
             )
-        if target.before is not None and self.revision + 1 < target.before:
-            now = self.state.now  # verifies the snapshot before the hint recommends it
-            raise RecoveryError(
-                f"revision {target.before - 1} is not stored; the closest earlier revision is "
-                f"{now.revision} of {rfc3339(now.time_ms)}",
-                hint=f"to restore that revision: {nearest}",
-            )
+        return None
+
+    def _describe_gap(self, end: int = 0) -> str:
+        return (
+            f"changes are missing after revision {self.revision} of {rfc3339(self.time_ms)}, so "
+            f"the later changes up to revision {max(end, self.behind_gap)} cannot be replayed"
+        )
 
     def write(self, file: Path) -> ManifestHeader | None:
         """Write the result to `file` and return its header, or None if it is just the snapshot."""
@@ -267,7 +276,10 @@ def rebuild_archive(
     segments = store.list_after(header.cluster_id, header.revision) if is_encrypted else {}
     replay = Replay(snapshot, header, SegmentSource(store, segments, keys), target)
     replay.run()
-    replay.check_target_reached()
+    if isinstance(error := replay.find_unreadable_segment(), StorageUnavailable | StorageDenied):
+        raise error
+    if (error := replay.find_gap()) and (target.is_point_in_time or error is store.key_error):
+        refuse_older_state(Shortfall(error), replay.revision, is_abandoned=False)
     return replay.write(file)
 
 

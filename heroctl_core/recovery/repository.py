@@ -1,8 +1,8 @@
 """Resolve "latest", a time or a revision to an archive that can be restored.
 
-A request either yields the requested state or raises an error. If the stored backups cannot prove
-that the state is complete, for example because the requested time is after the last stored change,
-the result carries a warning.
+A request yields the requested state or raises an error; `shortfalls.py` has the rule. If the result
+may lack writes, for example because the requested time is after the last stored change, its
+`possible_loss` says so.
 """
 
 from __future__ import annotations
@@ -61,7 +61,8 @@ class RecoveredState:
         revision: The revision of the state.
         time_ms: The audit log time of the state.
         warnings: Reasons why a newer or more exact state may exist.
-        stored_ends: Where the stored timelines end, or None unless all destinations were listed.
+        stored_ends: Where the stored timelines end, or None if only one destination was read.
+        possible_loss: The warnings that describe writes which this state may lack.
     """
 
     path: Path
@@ -71,6 +72,7 @@ class RecoveredState:
     time_ms: int
     warnings: tuple[str, ...]
     stored_ends: StoredEnds | None = None
+    possible_loss: tuple[str, ...] = ()
 
 
 class BackupRepository(Service):
@@ -204,10 +206,12 @@ class BackupRepository(Service):
 
         Raises:
             RecoveryError: Timelines conflict, the time is ambiguous, or the target is not stored.
+                Unless `request.allow_older` is set, also if damage or a gap hides later changes.
             UsageError: Two clusters have this name, or the destination is unknown.
             ObjectMissing: No snapshot precedes the target.
             ArchiveError: No copy is intact, or a key is missing.
-            StorageError: A destination that may have the state did not answer.
+            StorageError: A listing or an object that may have the state cannot be read. The latest
+                state is returned with `possible_loss` if another destination was read completely.
         """
         reporter = reporter or Reporter()
         catalog = self.open_catalog(request.destination, reporter)
@@ -226,9 +230,12 @@ class BackupRepository(Service):
                 segments = format_count(replay.applied, "change segment")
                 name += f" and {segments} up to revision {replay.revision}"
                 _report_replay_result(replay, reporter)
+            for text in recovery.possible_loss:
+                reporter.report_possible_loss(text)
             reached, timeline = (replay.revision, replay.time_ms), recovery.timeline.id
             del replay  # the rows would otherwise stay in memory during the whole restore
-            yield RecoveredState(path, name, timeline, *reached, tuple(reporter.warnings), ends)
+            warnings, losses = tuple(reporter.warnings), tuple(recovery.possible_loss)
+            yield RecoveredState(path, name, timeline, *reached, warnings, ends, losses)
 
     def export(
         self,
@@ -346,10 +353,5 @@ def _report_replay_result(replay: Replay, reporter: Reporter) -> None:
         reporter.warn(
             f"this state uses {format_count(replay.applied_former, 'former version')} of change "
             "segments that were deleted or overwritten at the destination"
-        )
-    if replay.behind_gap:
-        reporter.warn(
-            f"changes are missing after revision {replay.revision}: those up to revision "
-            f"{replay.behind_gap} are stored, but cannot be replayed"
         )
     reporter.note(f"replayed changes until {rfc3339(replay.time_ms)}, revision {replay.revision}")

@@ -12,7 +12,7 @@ _REQUEST_TYPES: Final = (
     (("at_ms", "before"), (int, NoneType), "an integer or None"),
     (("timeline", "destination"), (str, NoneType), "a string or None"),
     (("cluster_id",), (str,), "a string"),
-    (("snapshot_only", "prefer_running"), (bool,), "a boolean"),
+    (("snapshot_only", "prefer_running", "allow_older"), (bool,), "a boolean"),
 )
 
 
@@ -29,6 +29,7 @@ class RecoveryRequest:
         snapshot_only: Return a snapshot as it was saved, without replaying changes.
         prefer_running: Let a running cluster's lineage decide between timelines. Turn it off to
             restore the latest state into that cluster, or a new, empty one would select itself.
+        allow_older: Accept an older state if backups that could give a better one cannot be read.
     """
 
     at_ms: int | None = None
@@ -38,6 +39,7 @@ class RecoveryRequest:
     destination: str | None = None
     snapshot_only: bool = False
     prefer_running: bool = True
+    allow_older: bool = False
 
     def __post_init__(self) -> None:
         for names, types, expected in _REQUEST_TYPES:

@@ -7,8 +7,9 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Final
 
-from ..backup.catalog import Catalog, list_former_snapshots
+from ..backup.catalog import Catalog, StoredSnapshot, list_former_snapshots
 from ..backup.names import ArchiveName
+from ..backup.segments import choose_copy_error
 from ..backup.timelines import (
     StateQuery,
     Timeline,
@@ -27,11 +28,14 @@ from ..errors import (
     HeroctlError,
     ObjectMissing,
     RecoveryError,
+    StorageDenied,
     StorageError,
+    StorageUnavailable,
     UnsupportedVersion,
     UsageError,
 )
 from .downloads import DownloadedSnapshot, Downloader, Reporter, suggest_former_version
+from .shortfalls import describe_unreadable
 
 _LIST_HINT: Final = "list all snapshots: heroctl snapshot list"
 
@@ -52,12 +56,11 @@ class SnapshotSelector:
         running: Sequence[str] = (),
     ) -> None:
         self._running = running
-        self._unreachable: list[tuple[TimelinePoint, StorageError]] = []
+        self._discarded: list[StoredSnapshot] = []
         self._catalog = catalog
         self._downloader = downloader
         self._reporter = reporter
         self._query = query
-        self._has_rejected = False
 
     def select(self) -> tuple[Timeline, TimelinePoint, DownloadedSnapshot]:
         """Return the timeline, its newest snapshot up to the target, and that snapshot's file.
@@ -75,7 +78,7 @@ class SnapshotSelector:
                 )
                 evidence = [*conflict.branches, *newest]
                 # A destination that stopped answering has not disproved its snapshots.
-                if self._authenticate_snapshots(evidence) or self._downloader.errors:
+                if self._authenticate_snapshots(evidence) or self._has_download_failed():
                     raise build_timeline_conflict_error(self._catalog.cluster, conflict) from None
                 continue
             if timeline is None:
@@ -95,27 +98,29 @@ class SnapshotSelector:
             return None
         download = self._downloader.download(snapshot)
         if download is None:
-            self._has_rejected = True
             self._catalog.discard(snapshot.name)
-            errors = self._downloader.errors
-            self._unreachable += ((point, errors[s]) for s in snapshot.storages if s in errors)
+            # The manifest was read, so the time of the state is known.
+            parsed = replace(snapshot.parsed, created_ms=point.state_ms)
+            errors = list(self._downloader.errors[snapshot.name].values())
+            self._discarded.append(replace(snapshot, parsed=parsed, errors=errors))
         return download
 
-    def check_no_better_snapshot(self, timeline: Timeline, revision: int, destination: str) -> None:
-        """Raise StorageError if an unreachable destination may have a better snapshot.
+    def list_unreadable_snapshots(self) -> list[StoredSnapshot]:
+        """Return the snapshots up to the target of which no copy could be used, newest first."""
+        unread = (each for each in self._catalog.snapshots.values() if each.header is None)
+        return sorted(
+            (
+                snapshot
+                for snapshot in (*self._discarded, *unread)
+                if self._is_snapshot_closer_to_target(snapshot.parsed, None)
+            ),
+            key=lambda snapshot: (snapshot.parsed.state, snapshot.name),
+            reverse=True,
+        )
 
-        The recovery reached `revision` of `timeline`, starting from a snapshot at `destination`. A
-        snapshot that could not be downloaded may be ignored only if the recovered state already
-        includes its revision.
-        """
-        for point, error in self._unreachable:
-            is_covered = point.timeline_id == timeline.id and point.revision <= revision
-            if self._query.includes(point) and not is_covered:
-                raise type(error)(
-                    f"{error.message}; it has a snapshot of revision {point.revision}",
-                    hint="try again, or accept an older state with "
-                    f"--dest {shell_quote(destination)}",
-                ) from error
+    def _has_download_failed(self) -> bool:
+        errors = (error for snapshot in self._discarded for error in snapshot.errors)
+        return any(isinstance(error, StorageDenied | StorageUnavailable) for error in errors)
 
     def _authenticate_snapshots(self, points: Iterable[TimelinePoint]) -> bool:
         return all(self.download(point) for point in points if point.snapshot is not None)
@@ -153,11 +158,11 @@ class SnapshotSelector:
             if snapshot.header is None and self._is_snapshot_closer_to_target(
                 snapshot.parsed, base
             ):
-                self._has_rejected = True
-                for storage, error in zip(snapshot.storages, snapshot.errors, strict=True):
+                for error in snapshot.errors:
                     if isinstance(error, UnsupportedVersion):
                         raise error
-                    self._downloader.report_failure(storage, error)
+                    if base is not None or not isinstance(error, StorageError):
+                        self._reporter.warn(f"{error}: trying the next copy")
 
     def _list_noncurrent_snapshot_versions(self, base: TimelinePoint | None) -> list[str]:
         catalog = self._catalog
@@ -172,8 +177,6 @@ class SnapshotSelector:
         return [f"{storage.name}/{name}" for storage, name in former]
 
     def _report_skipped_snapshots(self, base: TimelinePoint) -> None:
-        for error in self._catalog.errors.values():
-            self._reporter.warn(f"{error}: it may have a newer archive")
         self._report_unreadable_snapshots(base)
         for name in self._list_noncurrent_snapshot_versions(base)[:1]:
             self._reporter.warn(
@@ -182,13 +185,18 @@ class SnapshotSelector:
 
     def _build_no_snapshot_error(self) -> HeroctlError:
         self._report_unreadable_snapshots(None)
+        unreadable = self.list_unreadable_snapshots()
+        for snapshot in unreadable:
+            cause = choose_copy_error(snapshot.errors)
+            if isinstance(cause, StorageDenied | StorageUnavailable):
+                return describe_unreadable(cause, "this restore needs that snapshot", snapshot.name)
         # A destination that did not answer may well have the snapshot.
-        for refusal in (*self._downloader.errors.values(), *self._catalog.errors.values()):
+        for refusal in self._catalog.errors.values():
             return refusal
         error: Damaged | ObjectMissing = Damaged(
             "no stored copy of the snapshot is intact", hint=_LIST_HINT
         )
-        if not self._has_rejected:
+        if not (unreadable or self._discarded):
             error = _explain_missing_snapshot(self._catalog, self._query)
         former = self._list_noncurrent_snapshot_versions(None)
         return suggest_former_version(error, former, self._reporter, "heroctl snapshot restore ")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
+from itertools import starmap
 from typing import Final
 
 from ..backup.catalog import Catalog, Location, open_locations
@@ -34,8 +35,7 @@ def find_stored_ends(config: Config, keys: Sequence[BackupKey]) -> StoredEnds:
     ends, warnings = set[TimelineEnd](), []
     for name, result in call_in_parallel(calls, _TIMEOUT_S).items():
         if isinstance(result, HeroctlError):
-            reason = str(result).removeprefix(f"{name}: ")
-            warnings.append(f"{name} was not checked for higher revisions: {reason}")
+            warnings.append(_describe_unchecked_destination(name, result))
             continue
         plausible = set(filter(_has_plausible_generation_and_revision, result))
         if plausible != result:
@@ -47,17 +47,20 @@ def find_stored_ends(config: Config, keys: Sequence[BackupKey]) -> StoredEnds:
 def read_stored_ends(catalog: Catalog) -> StoredEnds | None:
     """Return the last stored revision of each branch of history from an existing listing.
 
-    Return None if a destination could not be listed or holds an implausible revision. The caller
-    then uses `find_stored_ends`, which produces a warning for that destination.
+    Return None if a destination holds an implausible revision. The caller then uses
+    `find_stored_ends`, which produces a warning for that destination.
     """
     ends = _collect_last_revision_per_timeline(catalog, "a destination")
-    if (
-        catalog.errors
-        or catalog.segments.errors
-        or not all(map(_has_plausible_generation_and_revision, ends))
-    ):
+    if not all(map(_has_plausible_generation_and_revision, ends)):
         return None
-    return StoredEnds(tuple(sorted(ends)))
+    errors = {**catalog.segments.unlisted, **catalog.errors}
+    warnings = starmap(_describe_unchecked_destination, errors.items())
+    return StoredEnds(tuple(sorted(ends)), tuple(warnings))
+
+
+def _describe_unchecked_destination(name: str, error: HeroctlError) -> str:
+    reason = str(error).removeprefix(f"{name}: ")
+    return f"{name} was not checked for higher revisions: {reason}"
 
 
 def _has_plausible_generation_and_revision(end: TimelineEnd) -> bool:

@@ -56,6 +56,7 @@ _EXPORT_QUERY: Final = {
     "dest": DESTINATION,
     "snapshot_only": flag("a snapshot as it was saved, without later changes"),
     "ignore_running": flag("do not flush, and do not prefer this cluster's timeline"),
+    "allow_older": flag("accept an older state if backups that may be newer cannot be read"),
     "with_key": _WITH_KEY,
 }
 _UPLOAD: Final = flag("also store the snapshot at all destinations; needs `write` on `backup`")
@@ -202,11 +203,13 @@ def export_backed_up_state(
         query["dest"],
         snapshot_only=query["snapshot_only"],
         prefer_running=not query["ignore_running"],
+        allow_older=query["allow_older"],
     )
     with repository.recover(request, reporter) as state, wrap_os_errors(file):
         shutil.move(state.path, file)
     file_key = repository.read_file_key(file) if query["with_key"] else None
     return outline(file).sha256, {
+        "possible_loss": [text[:_WARNING_LENGTH] for text in state.possible_loss[:_WARNINGS_MAX]],
         "name": state.name,
         "timeline": state.timeline,
         "revision": state.revision,

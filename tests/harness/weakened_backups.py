@@ -43,12 +43,12 @@ BACKUPS_WITHOUT: Final[dict[str, tuple[object, str, Callable[..., object]]]] = {
     "backup-orphaned": (timelines, "find_rival_timelines_without_snapshots", lambda *_: []),
     "backup-running-cluster": (timelines, "find_running_timeline", lambda *_: None),
     "backup-lineage": (timelines, "break_timeline_tie", lambda tied, *_: tied),
-    "backup-gap": (Replay, "check_target_reached", lambda _: None),
+    "backup-gap": (Replay, "find_gap", lambda _: None),
     "backup-former-versions": (Replay, "_list_noncurrent_segment_versions", lambda _: {}),
     "backup-stored-end": (
         RecoveryRun,
         "_check_stored_changes_reach_target_time",
-        lambda *_, **__: None,
+        lambda *_, **__: [],
     ),
 }
 

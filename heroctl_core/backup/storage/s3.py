@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from .s3_client import S3Client
 
 DEFAULT_RETRY_POLICY: Final = S3RetryPolicy()
-_CHUNK_BYTES: Final = 1 << 20
+_CHUNK_BYTES: Final = 1 << 16  # A slow link must deliver this much before the watchdog gives up.
 # A legal hold has no end, so use the end of the year 9999.
 _FOREVER_MS: Final = 253_402_300_799_000
 

@@ -49,6 +49,7 @@ from .s3_errors import (
     S3RetryPolicy,
     classify_error_response,
 )
+from .watchdog import report_activity
 
 CONNECT_S: Final = 10
 _CREDENTIAL_RELOAD_S: Final = 60
@@ -150,14 +151,20 @@ class S3Client:
         while True:
             client = self._get_client()
             try:
-                return request(client)
+                result = request(client)
             except (boto.BotoCoreError, boto.ClientError) as error:
                 failure = self._classify_exception(operation, key, error)
                 if failure.action is RetryAction.RENEW and self._refresh_credentials(client):
                     continue
                 if failure.action is not RetryAction.RETRY or not waits:
                     raise failure.error from error
-                time.sleep(waits.pop(0) * random.uniform(0.5, 1.0))
+                delay_s = waits.pop(0) * random.uniform(0.5, 1.0)
+                if isinstance(error, boto.ClientError):
+                    report_activity(delay_s)
+                time.sleep(delay_s)
+            else:
+                report_activity()
+                return result
 
     def _get_client(self) -> Any:
         with self._lock:

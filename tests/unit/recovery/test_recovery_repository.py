@@ -169,7 +169,7 @@ def test_unreachable_snapshot_is_skipped_only_if_segments_replace_it(site: Site)
     site.near.snapshots.failures["head"] = StorageUnavailable("near: no answer")
     with pytest.raises(StorageUnavailable, match="near: no answer") as refused:
         site.recover()
-    assert "--dest far" in str(refused.value.hint)
+    assert "--allow-older" in str(refused.value.hint)
     assert site.recover(destination="far") == set()
     site.far.store_segment(site.cluster)
     assert site.recover() == {"a"}
@@ -298,10 +298,12 @@ def test_missing_target_is_explained(site: Site) -> None:
     assert error.value.hint == "there are archives of shop: check cluster.name in server.yaml"
 
 
-def test_unreachable_destination_is_a_warning_unless_nothing_else_is_found(site: Site) -> None:
+def test_unreachable_destination_is_a_possible_loss_unless_nothing_else_is_found(
+    site: Site,
+) -> None:
     site.near.snapshots.failures["list"] = StorageUnavailable("near: no answer")
     assert site.recover() == set()
-    assert site.warnings == "near: no answer: it may have a newer archive"
+    assert site.warnings.startswith("near: no answer; it may have writes after revision 2 of ")
     site.far.snapshots.delete(site.snapshot)
     with pytest.raises(StorageUnavailable, match="near"):
         site.recover()
@@ -323,7 +325,7 @@ def test_time_after_the_stored_changes_needs_proof_or_a_warning(site: Site) -> N
     site.run()
     with pytest.raises(RecoveryError, match="are not stored") as refused:
         site.recover(at_ms=at_ms)
-    assert refused.value.hint == f"to restore that state: --before {stored + 1}"
+    assert str(refused.value.hint).endswith(f"can be reached: --before {stored + 1}")
     site.far.store_segment(site.cluster)
     assert site.recover(at_ms=at_ms + HOUR_MS) == {"a", "pending"}
     assert not site.warnings

@@ -1,0 +1,207 @@
+"""A recovery gives an older state than the requested one only if the caller accepts the loss."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from heroctl_core.backup.catalog import Location
+from heroctl_core.backup.storage.base import ObjectHead
+from heroctl_core.errors import (
+    HeroctlError,
+    RecoveryError,
+    StorageDenied,
+    StorageError,
+    StorageUnavailable,
+)
+from heroctl_core.recovery.replay import load_snapshot_for_replay
+from heroctl_core.recovery.repository import BackupRepository
+from heroctl_core.recovery.request import RecoveryRequest
+from heroctl_core.state.commands import PutNode
+from tests.harness.bucket import Bucket, VersionedStorage, get_timeline_id, restore
+from tests.harness.changing_cluster import KEY, ChangingCluster
+
+HOUR_MS = 3_600_000
+ERRORS = [StorageDenied("far: in Glacier", hint="thaw it"), StorageUnavailable("far: 503")]
+
+
+class Site:
+    """A cluster whose first snapshot is in the node's own directory and at `far`."""
+
+    def __init__(self, directory: Path) -> None:
+        self.own, self.near, self.far = (Bucket(directory, n) for n in ("local@a", "near", "far"))
+        self.cluster = ChangingCluster()
+        self.put("base")
+        self.own.store_snapshot(self.cluster)
+        self.snapshot = self.far.store_snapshot(self.cluster)
+        self.locations = [Location(self.own.snapshots), self.far.location]
+        self.is_continuous = True
+        self.loss = ""
+
+    def put(self, name: str) -> None:
+        self.cluster.time_ms += 10_000
+        assert self.cluster.apply_command(PutNode(name, "10.0.0.1", {}, {}))
+
+    def write(self, name: str) -> str:
+        self.put(name)
+        return self.far.store_segment(self.cluster)
+
+    def add_near(self) -> None:
+        self.near.store_snapshot(self.cluster)
+        self.locations.append(self.near.location)
+
+    def recover(self, **request: Any) -> str:
+        """Return the names of the rows that were written after the first snapshot."""
+        repository = BackupRepository(
+            self.locations, "shop", [KEY], is_continuous=self.is_continuous
+        )
+        with repository.recover(RecoveryRequest(**request)) as state:
+            self.loss = "\n".join(state.possible_loss)
+            rows = load_snapshot_for_replay(state.path, [KEY]).tables["nodes"].view()
+        return "".join(sorted({name for name, _ in rows.items()} - {"base"}))
+
+    def refuse(self, **request: Any) -> HeroctlError:
+        with pytest.raises((StorageError, RecoveryError)) as refused:
+            self.recover(**request)
+        return refused.value
+
+
+def fail_object(storage: VersionedStorage, failing: str, error: StorageError) -> None:
+    get_object = storage._get_object
+
+    def get_or_fail(operation: str, name: str) -> tuple[bytes, ObjectHead]:
+        if name == failing:
+            raise error
+        return get_object(operation, name)
+
+    storage._get_object = get_or_fail  # type: ignore[method-assign]
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Site:
+    return Site(tmp_path)
+
+
+TARGETS: list[Callable[[Site], dict[str, int]]] = [
+    lambda _: {},
+    lambda site: {"at_ms": site.cluster.time_ms + HOUR_MS},
+    lambda site: {"before": site.cluster.machine.revision + 1},
+]
+
+
+@pytest.mark.parametrize("target", TARGETS, ids=["latest", "at", "before"])
+@pytest.mark.parametrize("error", ERRORS, ids=["denied", "unavailable"])
+@pytest.mark.parametrize("fault", ["snapshots", "segments", "segment", "snapshot"])
+def test_unreadable_backup_is_named_and_needs_allow_older(
+    site: Site, target: Callable[[Site], dict[str, int]], error: StorageError, fault: str
+) -> None:
+    name = site.write("a")
+    if fault == "segment":
+        fail_object(site.far.segments, name, error)
+    elif fault == "snapshot":
+        site.far.segments.delete(name)
+        fail_object(site.far.snapshots, name := site.far.store_snapshot(site.cluster), error)
+    else:
+        name = "far"
+        site.far.segments.failures["list"] = error
+        getattr(site.far, fault).failures["list"] = error
+    refusal = site.refuse(**target(site))
+    assert type(refusal) is type(error) and name in refusal.message
+    assert "--allow-older" in str(refusal.hint) and (error.hint or "") in str(refusal.hint)
+    assert site.recover(**target(site), allow_older=True) == ""
+    assert name in site.loss
+
+
+@pytest.mark.parametrize("fault", ["damaged", "damaged tail", "missing"])
+def test_latest_state_behind_a_gap_needs_allow_older(site: Site, fault: str) -> None:
+    site.add_near()
+    site.write("a")
+    name = site.write("b")
+    if fault != "damaged tail":
+        site.write("c")
+    if fault == "missing":
+        site.far.segments.delete(name)
+    else:
+        site.far.segments.damage(name, b"noise")
+    assert ("changes are missing" if fault == "missing" else name) in site.refuse().message
+    assert site.recover(allow_older=True) == "a"
+    assert "changes are missing after revision 3" in site.loss
+
+
+def test_damaged_newest_snapshot_needs_allow_older(site: Site) -> None:
+    site.put("a")
+    site.far.snapshots.damage(name := site.far.store_snapshot(site.cluster), b"noise")
+    assert name in site.refuse().message
+
+
+def test_exact_target_and_other_destination_are_never_blocked(site: Site) -> None:
+    site.add_near()
+    site.write("a")
+    at_ms, revision = site.cluster.machine.time_ms, site.cluster.machine.revision
+    site.write("b")
+    site.near.snapshots.failures["list"] = StorageDenied("near: write-only")
+    for request in ({"at_ms": at_ms}, {"before": revision + 1}):
+        assert (site.recover(**request), site.loss) == ("a", "")
+    assert (site.recover(destination="far"), site.loss) == ("ab", "")
+
+
+def test_only_the_latest_state_proceeds_beside_an_unreachable_destination(site: Site) -> None:
+    site.add_near()
+    site.write("a")
+    site.near.snapshots.failures["list"] = StorageDenied("near: write-only")
+    assert site.recover() == "a"
+    assert site.loss.startswith("near: write-only; it may have writes after revision 3")
+    assert "near" in site.refuse(at_ms=site.cluster.time_ms + HOUR_MS).message
+    site.far.snapshots.delete(site.snapshot)
+    assert "near" in site.refuse().message, "a destination without snapshots proves nothing"
+
+
+def test_empty_mount_point_is_not_taken_for_a_complete_destination(site: Site) -> None:
+    site.far.snapshots.delete(site.snapshot)
+    assert "no snapshot of this cluster at far" in site.refuse().message
+    assert site.recover(destination="local@a") == ""
+
+
+def test_changes_need_not_be_listable_without_continuous_backup(site: Site) -> None:
+    site.is_continuous = False
+    site.far.segments.failures["list"] = StorageDenied("far: denied")
+    assert (site.recover(), site.loss) == ("", "")
+
+
+@pytest.mark.parametrize("error", ERRORS, ids=["denied", "unavailable"])
+def test_error_of_one_snapshot_does_not_affect_the_others(site: Site, error: StorageError) -> None:
+    site.locations = [site.far.location]
+    site.put("a")
+    needed, at_ms = site.far.store_snapshot(site.cluster), site.cluster.time_ms + 5000
+    site.put("b")
+    site.far.store_snapshot(site.cluster)
+    fail_object(site.far.snapshots, site.snapshot, error)
+    fail_object(site.far.snapshots, needed, error)
+    assert (site.recover(), site.loss) == ("ab", "")
+    assert needed in site.refuse(at_ms=at_ms).message
+
+
+def test_unreadable_snapshot_of_a_replaced_timeline_does_not_block(site: Site) -> None:
+    rehearsal = restore(site.cluster, 7, 10_000)
+    fail_object(site.far.snapshots, name := site.far.store_snapshot(rehearsal), ERRORS[0])
+    assert name in site.refuse().message
+    site.cluster.replaces = {get_timeline_id(rehearsal): 10_000}
+    site.put("a")
+    site.far.store_snapshot(site.cluster)
+    assert site.recover() == "a"
+
+
+def test_no_hint_leads_to_a_state_that_a_restore_abandoned(site: Site) -> None:
+    good = site.cluster.copy(1)
+    site.write("mistake")
+    site.cluster = restore(good, 7, 10_000)
+    site.write("a")
+    hints = [site.refuse().hint]
+    site.put("b")
+    site.far.store_snapshot(site.cluster)
+    hints.append(site.refuse(before=10_001).hint)
+    for hint in map(str, hints):
+        assert "--before" not in hint and "--allow-older" not in hint
