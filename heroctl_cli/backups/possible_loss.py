@@ -12,6 +12,8 @@ from heroctl_core.toolkit.text import redact
 
 from ..terminal import output
 
+# Every release begins the warning about a time after the last stored change with these words.
+STORED_END: Final = "stored changes end at"
 _REPORTED: Final = "heroctl.possible_loss"
 _LABEL: Final = "POSSIBLE DATA LOSS"
 
@@ -34,7 +36,8 @@ def print_result(
 
     def print_text() -> None:
         for loss in losses:
-            output.print_line(f"{_LABEL}: {loss}")
+            if not loss.startswith(STORED_END):  # All backups were read, so the result is as usual.
+                output.print_line(f"{_LABEL}: {loss}")
         text()
 
     first = {"possible_loss": losses} if losses else {}

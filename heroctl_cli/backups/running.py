@@ -34,7 +34,6 @@ _NODE_TOO_OLD = (
     "no local server.yaml defines a backup destination, and the node is too old to read the backups"
 )
 # A 0.6.0 node returns an older state instead of refusing, and says so only with these words.
-_OLD_END_WARNING: Final = "stored changes end at"
 _OLD_UNREADABLE_WARNINGS: Final = (
     ": it may have",
     ": trying the next",
@@ -128,7 +127,7 @@ def _download_export(client: Client, query: Mapping[str, object], file: Path) ->
 
 def _find_losses_in_old_warnings(warnings: Sequence[str], request: RecoveryRequest) -> list[str]:
     """Return a 0.6.0 node's warnings about lost writes, or refuse as a newer node would."""
-    ends = [text for text in warnings if text.startswith(_OLD_END_WARNING)]
+    ends = [text for text in warnings if text.startswith(possible_loss.STORED_END)]
     if not ends and (request.at_ms is not None or request.before is not None):
         return []  # The target was reached exactly.
     unreadable = [

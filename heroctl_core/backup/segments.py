@@ -51,8 +51,9 @@ _IRRELEVANT_RUN: Final = 500
 
 Warn = Callable[[str], object]
 Segments = dict[str, SegmentName]
+_Entry = tuple[ListedObject, SegmentName]
 # Its return value is the name at which the listing stopped early, or None.
-_Listing = Generator[tuple[ListedObject, SegmentName], None, str | None]
+_Listing = Generator[_Entry, None, str | None]
 
 
 def get_segment_timeline(segment: SegmentName) -> str:
@@ -142,7 +143,7 @@ class SegmentStore:
         """List a cluster's segments above `revision`, stopping after many irrelevant ones."""
         start = segment_listing_marker(cluster_id, revision)
 
-        def list_storage(storage: BackupStorage) -> _Listing:
+        def list_storage(storage: BackupStorage) -> Iterator[_Entry]:
             listed_from = self._listed_from.get((storage, cluster_id[:12]))
             if listed_from is None or start < listed_from:
                 yield from self._list_until_irrelevant(storage, cluster_id, start, is_relevant)
@@ -165,7 +166,7 @@ class SegmentStore:
         def is_after_newest_snapshot(segment: SegmentName) -> bool:
             return segment.revision > snapshot_revisions.get(get_segment_timeline(segment), 0)
 
-        def list_storage(storage: BackupStorage) -> _Listing:
+        def list_storage(storage: BackupStorage) -> Iterator[_Entry]:
             position: str | None = ""
             for start in starts:
                 if position is not None and start > position:
@@ -209,7 +210,7 @@ class SegmentStore:
         return position
 
     def _list_in_parallel(
-        self, list_storage: Callable[[BackupStorage], _Listing]
+        self, list_storage: Callable[[BackupStorage], Iterator[_Entry]]
     ) -> tuple[Segments, dict[str, StorageError]]:
         """Register the segments of every storage. Return them, and the errors by destination."""
         storages = [storage for storage in self._storages if storage.name not in self.unlisted]

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import wait
+from concurrent.futures import Future, wait
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
@@ -89,7 +89,7 @@ class Watchdog:
     def _call(self, destination: _Destination, request: Callable[[], T]) -> T:
         destination.check_not_given_up()
         started_s, pool = time.monotonic(), DaemonThreadPool(1, "heroctl-read")
-        future = pool.submit(destination.run, request)
+        future: Future[T] = pool.submit(destination.run, request)
         pool.shutdown(wait=False)
         while not wait([future], _POLL_S).done:
             self._check_silence(
