@@ -52,7 +52,7 @@ def test_latest_skips_an_archive_with_a_forged_seal(
     done = cli("snapshot", "restore", "--latest", "--dry-run")
     assert beside == [0, 0]
     assert "SEAL does not match SHA256SUMS: trying the next copy" in done.err
-    assert "the newest archive is far/" in done.err
+    assert "the newest snapshot is far/" in done.err
 
 
 def test_local_archive_is_addressed_by_destination_and_name(

@@ -233,11 +233,17 @@ def test_export_reports_a_gap_as_a_restore_does(
     cli: Callable[..., Any], cluster: ChangingCluster, tmp_path: Path
 ) -> None:
     sorted((tmp_path / "near").rglob("heroctl-*.piece"))[4].unlink()
-    plan = cli("snapshot", "restore", "--latest", "--dry-run", "-o", "json")
-    done = cli("snapshot", "export", "--latest", tmp_path / "out", "-o", "json")
+    for command in (("restore", "--yes", "--confirm-cluster", "shop"), ("export", tmp_path / "x")):
+        refused = cli("snapshot", *command, "--latest")
+        assert refused.code == 9 and "--allow-older" in refused.err
+    older = "--latest", "--allow-older"
+    plan = cli("snapshot", "restore", *older, "--dry-run", "-o", "json")
+    done = cli("snapshot", "export", *older, tmp_path / "out", "-o", "json")
     assert (plan.code, done.code) == (0, 0) and "changes are missing" in done.err
     assert json.loads(done.out)["made_of"] == json.loads(plan.out)["made_of"]
-    text = cli("snapshot", "export", "--latest", tmp_path / "out", "--overwrite").out
+    assert {next(iter(json.loads(each.out))) for each in (plan, done)} == {"possible_loss"}
+    text = cli("snapshot", "export", *older, tmp_path / "out", "--overwrite").out
+    assert text.startswith("POSSIBLE DATA LOSS: changes are missing after revision")
     assert f"changes up to revision {cluster.machine.revision} cannot be reached" in text
 
 
