@@ -17,7 +17,7 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import Final
 
-from ..config.model import Config
+from ..config.model import Config, Storage
 from ..crypto.keys import BackupKey
 from ..errors import (
     ArchiveError,
@@ -38,10 +38,13 @@ from .ownership import SegmentOwnership
 from .segments import Segments, SegmentStore, Warn, get_segment_timeline
 from .storage.base import PARALLEL_READS, BackupStorage
 from .storage.factory import open_segment_storage, open_storage
+from .storage.parallel import list_in_parallel
 from .storage.sources import local_backup_destination
+from .storage.watchdog import Watchdog
 from .timelines import Timeline, TimelinePoint, group_timelines, list_ancestry
 
 _MAX_FORMER_VERSIONS: Final = 10
+_DIRECTORY_TIMEOUT_S: Final = 120.0
 _TAIL_ATTEMPTS: Final = 8  # damaged segments at the end of a timeline that are skipped
 
 ManifestCache = MutableMapping[str, ManifestHeader]  # by snapshot name, which includes a digest
@@ -51,15 +54,26 @@ ManifestCache = MutableMapping[str, ManifestHeader]  # by snapshot name, which i
 class Location:
     """The storages for the snapshots and change segments of one destination.
 
-    A node's own backup directory has no segments.
+    A node's own backup directory has no segments. `timeout_s` is the longest silence to wait for.
     """
 
     snapshots: BackupStorage
     segments: BackupStorage | None = None
+    timeout_s: float = _DIRECTORY_TIMEOUT_S
 
     @property
     def name(self) -> str:
         return self.snapshots.name
+
+    def guard(self, watchdog: Watchdog) -> Location:
+        """Return this location with reads that `watchdog` gives up if they hang."""
+        segments = self.segments and watchdog.guard(self.segments, self.timeout_s)
+        return Location(watchdog.guard(self.snapshots, self.timeout_s), segments, self.timeout_s)
+
+
+def open_location(storage: Storage) -> Location:
+    """Return the location of a configured destination. No request is sent yet."""
+    return Location(open_storage(storage), open_segment_storage(storage), storage.timeout_s)
 
 
 def open_locations(config: Config, data_dir: Path | None = None) -> list[Location]:
@@ -70,11 +84,7 @@ def open_locations(config: Config, data_dir: Path | None = None) -> list[Locatio
         if local_config.path is not None and local_config.path.is_dir()
         else []
     )
-    remote = (
-        Location(open_storage(storage), open_segment_storage(storage))
-        for storage in config.backup.storage
-    )
-    return [*local, *remote]
+    return [*local, *map(open_location, config.backup.storage)]
 
 
 def filter_locations(locations: Sequence[Location], name: str | None) -> list[Location]:
@@ -113,7 +123,7 @@ class Catalog:
 
     It lists once and caches the result, so use it for one operation, from one thread. `keys`
     decrypt the last segment of each timeline, which holds its time. `errors` collects the listings
-    that failed.
+    that failed. Destinations are listed in parallel, and `watchdog` gives up on one that hangs.
     """
 
     def __init__(
@@ -123,30 +133,31 @@ class Catalog:
         keys: Sequence[BackupKey],
         warn: Warn = lambda _: None,
         manifests: ManifestCache | None = None,
+        watchdog: Watchdog | None = None,
     ) -> None:
-        self.locations = locations
+        watchdog = watchdog or Watchdog()
+        self.locations = [location.guard(watchdog) for location in locations]
         self.cluster = cluster
         self.segments = SegmentStore(
-            [location.segments for location in locations if location.segments], warn
+            [location.segments for location in self.locations if location.segments], warn
         )
         self.errors: dict[str, StorageError] = {}
         self.other_clusters: set[str] = set()
         self._other_ids: set[str] = set()
         self._keys = keys
         self._manifests = {} if manifests is None else manifests
-        self._outages: dict[BackupStorage, StorageUnavailable] = {}
+        self._outages: dict[BackupStorage, list[StorageError]] = defaultdict(list)
 
     @cached_property
     def snapshots(self) -> dict[str, StoredSnapshot]:
         """The cluster's snapshots by name, with their manifests."""
         snapshots: dict[str, StoredSnapshot] = {}
-        for storage in (location.snapshots for location in self.locations):
-            try:
-                names = [listed.name for listed in storage.list()]
-            except StorageError as error:
-                self.errors[storage.name] = error
-                continue
-            for name in names:
+        storages = [location.snapshots for location in self.locations]
+        listings, self.errors = list_in_parallel(storages, lambda storage: storage.list())
+        for storage, listing in listings.items():
+            if isinstance(error := self.errors.get(storage.name), StorageUnavailable):
+                self.segments.unlisted[storage.name] = error  # It would fail as slowly again.
+            for name in (listed.name for listed in listing):
                 parsed = parse_archive_name(name)
                 if parsed is not None and parsed.cluster == self.cluster:
                     snapshots.setdefault(name, StoredSnapshot(name, parsed)).storages.append(
@@ -155,9 +166,8 @@ class Catalog:
                 elif parsed is not None:
                     self.other_clusters.add(parsed.cluster)
                     self._other_ids.add(parsed.cluster_id)
-        _run_in_parallel(
-            [partial(self._read_manifest, snapshot) for snapshot in snapshots.values()]
-        )
+        newest_first = (snapshots[name] for name in sorted(snapshots, reverse=True))
+        _run_in_parallel([partial(self._read_manifest, snapshot) for snapshot in newest_first])
         return snapshots
 
     @cached_property
@@ -207,15 +217,19 @@ class Catalog:
         for storage in snapshot.storages:
             if snapshot.header is not None:
                 return
-            if storage in self._outages:  # every further request would wait as long
-                snapshot.errors.append(self._outages[storage])
+            # One object's error says nothing about the others, but each one takes many seconds.
+            if len(self._outages[storage]) >= PARALLEL_READS:
+                text = f"{storage.name}: {name} was not read, because too many other reads failed"
+                snapshot.errors.append(
+                    StorageUnavailable(text, hint=self._outages[storage][0].hint)
+                )
                 continue
             try:
                 snapshot.header = self._manifests[name] = read_header(storage, name)
             except (ArchiveError, StorageError) as error:
                 snapshot.errors.append(error)
                 if isinstance(error, StorageUnavailable):
-                    self._outages[storage] = error
+                    self._outages[storage].append(error)
 
     def _find_last_segment_per_timeline(
         self, cluster_id: str, timelines: dict[str, Timeline]

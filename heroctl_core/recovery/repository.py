@@ -21,6 +21,7 @@ from ..backup.segments import (
 )
 from ..backup.storage.base import ProgressCallback
 from ..backup.storage.sources import fetch_first_intact
+from ..backup.storage.watchdog import Watchdog
 from ..backup.timelines import (
     Lineage,
     find_abandoned_points,
@@ -151,7 +152,9 @@ class BackupRepository(Service):
             UsageError: The destination is unknown.
         """
         locations = filter_locations(self._locations, destination)
-        return Catalog(locations, self._cluster, self._keys, (reporter or Reporter()).warn)
+        reporter = reporter or Reporter()
+        watchdog = Watchdog(reporter.note)
+        return Catalog(locations, self._cluster, self._keys, reporter.warn, watchdog=watchdog)
 
     def fetch(self, name: str, folder: Path) -> Path:
         """Download the snapshot called `name` into `folder`.
@@ -214,13 +217,13 @@ class BackupRepository(Service):
                 state is returned with `possible_loss` if another destination was read completely.
         """
         reporter = reporter or Reporter()
-        catalog = self.open_catalog(request.destination, reporter)
         target = RecoveryTarget(request.before, request.at_ms)
         flush = target.is_point_in_time and request.prefer_running
         position = None if self._locate is None else self._locate(flush)
-        ends = read_stored_ends(catalog) if request.destination in (None, "all") else None
         with ExitStack() as stack:
             downloader = Downloader(self._keys, reporter, stack, self._spool_dir)
+            catalog = self._open_recovery_catalog(request, downloader, reporter)
+            ends = read_stored_ends(catalog) if request.destination in (None, "all") else None
             recovery = RecoveryRun(catalog, downloader, reporter, request, position, self._keys)
             replay = recovery.replay(is_continuous=self._is_continuous)
             name, path = recovery.download.label, recovery.download.path
@@ -236,6 +239,11 @@ class BackupRepository(Service):
             del replay  # the rows would otherwise stay in memory during the whole restore
             warnings, losses = tuple(reporter.warnings), tuple(recovery.possible_loss)
             yield RecoveredState(path, name, timeline, *reached, warnings, ends, losses)
+
+    def _open_recovery_catalog(
+        self, request: RecoveryRequest, _downloader: Downloader, reporter: Reporter, /
+    ) -> Catalog:
+        return self.open_catalog(request.destination, reporter)
 
     def export(
         self,
@@ -344,7 +352,7 @@ class BackupRepository(Service):
         Raises:
             UsageError: The destination is unknown.
         """
-        catalog = self.open_catalog(destination)
+        catalog = self.open_catalog(destination, reporter)
         return verify_destinations(catalog, self._keys, reporter or Reporter(), self._spool_dir)
 
 

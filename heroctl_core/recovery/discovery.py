@@ -1,0 +1,89 @@
+"""Recover a lost cluster from one destination and from all the others that can be found."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from dataclasses import replace
+
+from ..backup.catalog import Catalog, ManifestCache, open_location, open_locations
+from ..backup.storage.watchdog import Watchdog
+from ..backup.timelines import StateQuery, filter_requested_points
+from ..config.destinations import format_destination
+from ..config.model import Config, Storage
+from ..config.s3_providers import resolve_endpoint
+from ..crypto.keys import BackupKey
+from ..errors import ArchiveError, ConfigError
+from ..snapshot.archive import open_archive
+from .downloads import Downloader, Reporter
+from .repository import BackupRepository
+from .request import RecoveryRequest
+from .shared_config import read_archived_shared_config
+
+
+def find_new_destinations(known: Sequence[Storage], named: Iterable[Storage]) -> list[Storage]:
+    """Return the destinations in `named` that are at another place than all `known` ones."""
+    places, names = set(map(_identify_place, known)), {storage.name for storage in known}
+    return [
+        replace(storage, name=format_destination(storage)) if storage.name in names else storage
+        for storage in named
+        if _identify_place(storage) not in places
+    ]
+
+
+def _identify_place(storage: Storage) -> tuple[object, ...]:
+    if storage.path is not None:
+        return (storage.path.resolve(),)
+    endpoint = resolve_endpoint(storage.provider, storage.endpoint_url, storage.region)
+    return format_destination(storage), (endpoint or "").rstrip("/")
+
+
+class DiscoveringRepository(BackupRepository):
+    """A repository whose recoveries also read the destinations that the backups name.
+
+    They come from the shared configuration in the newest snapshot, which has their credentials, and
+    then from `suggested`, such as those of a recovery kit.
+    """
+
+    def __init__(
+        self, config: Config, keys: Sequence[BackupKey], suggested: Sequence[Storage] = ()
+    ) -> None:
+        super().__init__(open_locations(config), config.cluster.name, keys)
+        self._configured = config.backup.storage
+        self._suggested = suggested
+
+    def _open_recovery_catalog(
+        self, request: RecoveryRequest, downloader: Downloader, reporter: Reporter
+    ) -> Catalog:
+        known, locations = list(self._configured), list(self._locations)
+        watchdog = Watchdog(reporter.note)
+        manifests: ManifestCache = {}
+        while True:
+            catalog = Catalog(
+                locations, self._cluster, self._keys, reporter.warn, manifests, watchdog
+            )
+            shared = self._read_shared_destinations(catalog, request, downloader)
+            new = find_new_destinations(known, shared)
+            new += find_new_destinations([*known, *new], self._suggested)
+            if not new:
+                return catalog
+            reporter.note(f"also reading {', '.join(map(format_destination, new))}")
+            known += new
+            locations += map(open_location, new)
+
+    def _read_shared_destinations(
+        self, catalog: Catalog, request: RecoveryRequest, downloader: Downloader
+    ) -> Sequence[Storage]:
+        query = StateQuery(timeline=request.timeline, cluster_id=request.cluster_id)
+        points = filter_requested_points(catalog.snapshot_points, query)
+        for point in sorted(points, key=lambda point: (point.wall_ms, point.revision))[::-1]:
+            if download := downloader.download(catalog.snapshots[str(point.snapshot)]):
+                # The restore reports a configuration that cannot be read.
+                with (
+                    suppress(ArchiveError, ConfigError),
+                    open_archive(download.path, self._keys) as archive,
+                ):
+                    shared = read_archived_shared_config(archive, self._keys)
+                    return () if shared is None else shared.backup.storage
+                break
+        return ()

@@ -1,0 +1,101 @@
+"""A destination that hangs is given up once, and one that answers slowly is not."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from itertools import count
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from heroctl_core.backup.catalog import Location
+from heroctl_core.backup.storage import watchdog
+from heroctl_core.backup.storage.base import ListedObject
+from heroctl_core.backup.storage.watchdog import GIVE_UP_AFTER_S, Watchdog, report_activity
+from heroctl_core.errors import StorageUnavailable
+from heroctl_core.recovery.downloads import Reporter
+from heroctl_core.recovery.repository import BackupRepository
+from heroctl_core.recovery.request import RecoveryRequest
+from tests.harness.bucket import Bucket
+from tests.harness.changing_cluster import KEY, ChangingCluster
+from tests.harness.memory_storage import MemoryStorage
+
+
+class StallingStorage(MemoryStorage):
+    """A destination whose listing lasts for `seconds` of a clock that only it advances."""
+
+    def __init__(self, seconds: int, *, is_answering: bool = False) -> None:
+        super().__init__("far")
+        self.requests, self.now_s = 0, 0
+        self._seconds, self._is_answering = seconds, is_answering
+        self._polls = threading.Semaphore(0)
+
+    def read_clock(self) -> float:
+        self._polls.release()
+        return self.now_s
+
+    def list(self, after: str = "") -> Iterator[ListedObject]:
+        self.requests += 1
+        for _ in range(self._seconds):
+            while self._polls.acquire(blocking=False):
+                pass
+            for _ in range(2):  # Let the watchdog see this second.
+                self._polls.acquire(timeout=1)
+            self.now_s += 1
+            if self._is_answering:
+                report_activity()
+        yield ListedObject("object", 0, 0)
+
+
+def stall(monkeypatch: pytest.MonkeyPatch, seconds: int, **options: bool) -> StallingStorage:
+    storage = StallingStorage(seconds, **options)
+    monkeypatch.setattr(watchdog, "time", SimpleNamespace(monotonic=storage.read_clock))
+    monkeypatch.setattr(watchdog, "_POLL_S", 0.001)
+    return storage
+
+
+@pytest.mark.parametrize(("other", "is_answering"), [("near", True), ("local@a", False)])
+def test_destination_that_answers_or_is_the_only_one_is_awaited(
+    monkeypatch: pytest.MonkeyPatch, other: str, *, is_answering: bool
+) -> None:
+    far, watch = stall(monkeypatch, 30, is_answering=is_answering), Watchdog()
+    assert not list(watch.guard(MemoryStorage(other), 120).list())
+    assert len(list(watch.guard(far, 120).list())) == 1
+
+
+def test_only_destination_is_given_up_after_its_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    with pytest.raises(StorageUnavailable, match="far: no response within 20 s"):
+        list(Watchdog().guard(stall(monkeypatch, 21), 20).list())
+
+
+def test_recovery_sends_one_request_to_a_hanging_destination(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    near, far, reporter = Bucket(tmp_path, "near"), StallingStorage(0), Reporter()
+    near.store_snapshot(ChangingCluster())
+    released, clock = threading.Event(), count()
+
+    def hang(_after: str = "") -> Iterator[ListedObject]:
+        far.requests += 1
+        released.wait()
+        return iter(())
+
+    monkeypatch.setattr(far, "list", hang)
+    monkeypatch.setattr(far, "list_versions", hang)
+    check_silence = Watchdog._check_silence
+    monkeypatch.setattr(
+        Watchdog,
+        "_check_silence",
+        lambda self, each, _: check_silence(self, each, next(clock) * 4 * (each.name == "far")),
+    )
+    repository = BackupRepository([Location(far, far), near.location], "shop", [KEY])
+    try:
+        with repository.recover(RecoveryRequest(), reporter) as state:
+            assert state.possible_loss[0].startswith(f"far: no response within {GIVE_UP_AFTER_S:g}")
+            assert state.stored_ends is not None and "far" in state.stored_ends.warnings[0]
+    finally:
+        released.set()
+    assert far.requests == 1
+    assert reporter.notes[0] == "waiting for destination far ..."
