@@ -1,14 +1,13 @@
 #!/usr/bin/env python3
 """Generate docs/reference/ and the sample server.yaml from the code.
 
-Nothing is written if the code lacks a public name that docs/reference/surface.txt lists.
-
-scripts/make_reference.py            write the files
-scripts/make_reference.py --check    list the outdated files, and exit with 1 if there are any
+Nothing is written if the code lacks a public name that docs/reference/surface.txt lists. A new
+Python name is added to that list, and to the reference, only with --publish.
 """
 
 from __future__ import annotations
 
+import argparse
 import json
 import re
 import sys
@@ -18,7 +17,15 @@ from pathlib import Path
 from typing import Final
 
 import click
-from public_surface import lost, surface
+from public_surface import (
+    UNLISTED_ADVICE,
+    find_unlisted,
+    has_name,
+    lost,
+    read_list,
+    surface,
+    update_list,
+)
 from python_page import python_page
 
 from heroctl_cli.main import heroctl
@@ -32,6 +39,7 @@ from heroctl_core.server.routes import ROUTES
 ROOT: Final = Path(__file__).resolve().parents[1]
 WIDTH: Final = 100
 SURFACE: Final = "docs/reference/surface.txt"
+PYTHON_PAGE: Final = "docs/reference/python.md"
 GENERATED_NOTE: Final = (
     "<!-- Made by scripts/make_reference.py: change the code, not this page. -->"
 )
@@ -263,49 +271,63 @@ def render_request_rules() -> str:
     )
 
 
-def render_python() -> str:
-    """Render docs/reference/python.md."""
-    return f"# Python API\n{GENERATED_NOTE}\n\n{python_page()}\n"
-
-
-def render_public_names() -> str:
-    """Render docs/reference/surface.txt."""
-    return "\n".join([*surface(), ""])
-
-
 FILES: Final = {
     "heroctl_core/client/request_rules.py": render_request_rules,
-    SURFACE: render_public_names,
     "docs/reference/api.md": render_api,
     "docs/reference/commands.md": render_commands,
     "docs/reference/configuration.md": render_configuration,
-    "docs/reference/python.md": render_python,
     "examples/deploy/server.yaml": render_sample_config,
 }
 
 
-def main(arguments: list[str]) -> int:
-    """Return 1 if a public name was removed or --check found an outdated file."""
-    rendered = {name: make() for name, make in FILES.items()}
-    promised = (ROOT / SURFACE).read_text(encoding="utf-8").splitlines()
-    if removed := lost(promised, rendered[SURFACE].splitlines()):
+def parse_arguments() -> argparse.Namespace:
+    """Parse the command line."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    mode = parser.add_mutually_exclusive_group()
+    mode.add_argument("--check", action="store_true", help="fail if a file is outdated")
+    mode.add_argument(
+        "--publish",
+        nargs="+",
+        default=[],
+        metavar="NAME",
+        help="make a Python name public with its members and arguments, such as jobs.put",
+    )
+    return parser.parse_args()
+
+
+def main(*, check: bool, publish: list[str]) -> int:
+    """Return 1 if a public name was removed, or a file is outdated and `check` is set."""
+    listed, offered = read_list(), surface()
+    if removed := lost(listed, offered):
         print("programs rely on these names; keep each, at least as an alias:", file=sys.stderr)
         print(*removed, sep="\n", file=sys.stderr)
         return 1
+    unlisted = find_unlisted(listed, offered)
+    if unknown := [n for n in publish if not any(has_name(line, n) for line in unlisted)]:
+        print(f"no unlisted Python name matches {', '.join(unknown)}", file=sys.stderr)
+        return 1
+    listed = update_list(listed, offered, publish)
+    for line in sorted(set(unlisted) & set(listed)):
+        print(f"published: {line}")
+    if unlisted := find_unlisted(listed, offered):  # A test fails until they are dealt with.
+        print(UNLISTED_ADVICE, *unlisted, sep="\n", file=sys.stderr)
+    rendered = {name: make() for name, make in FILES.items()}
+    rendered[SURFACE] = "\n".join([*listed, ""])
+    rendered[PYTHON_PAGE] = f"# Python API\n{GENERATED_NOTE}\n\n{python_page(listed)}\n"
     outdated = []
     for name, text in rendered.items():
         path = ROOT / name
         if path.exists() and path.read_text(encoding="utf-8") == text:
             continue
         outdated.append(name)
-        if "--check" not in arguments:
+        if not check:
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_text(text, encoding="utf-8")
-    if "--check" in arguments and outdated:
+    if check and outdated:
         print(f"out of date: {', '.join(outdated)}; run scripts/make_reference.py", file=sys.stderr)
         return 1
     return 0
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))
+    sys.exit(main(**vars(parse_arguments())))

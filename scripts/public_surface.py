@@ -1,9 +1,9 @@
 """Everything that a program written against HeroCtl may rely on, one line each.
 
-`surface` lists it: Python names with their arguments, commands with their options, requests with
-their parameters, configuration keys, and errors with their codes. `lost` compares two lists. The
-list of record is docs/reference/surface.txt, which scripts/make_reference.py writes; it refuses to
-drop a line from it.
+The list of record is docs/reference/surface.txt. `surface` lists what the code offers: Python names
+with their arguments, commands with their options, requests with their parameters, configuration
+keys, and errors with their codes. A Python name enters the list only through `update_list`'s
+`published` argument; the other lines come from declarations that are public by nature.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, is_dataclass
 from enum import Enum
 from importlib import import_module
+from pathlib import Path
 from pkgutil import iter_modules
 from typing import Any, Final
 
@@ -30,6 +31,11 @@ from heroctl_core.raft.runtime import Runtime
 from heroctl_core.server.openapi import build_openapi_document
 from heroctl_core.server.routes import ROUTES
 
+LIST_FILE: Final = Path(__file__).resolve().parents[1] / "docs/reference/surface.txt"
+UNLISTED_ADVICE: Final = """\
+These Python names or arguments are reachable, but docs/reference/surface.txt does not list them.
+Unless users need one, start it with an underscore or keep it out of the public classes and modules.
+To support it in every later release, run: scripts/make_reference.py --publish NAME"""
 # The reference page leaves out these internal and deprecated names. The surface still lists them.
 INSIDE: Final = {
     *("advance", "begin_due", "catch_up", "claim", "closed", "collection", "deletion"),
@@ -49,7 +55,7 @@ OLD_HOMES: Final = {
 
 
 def surface() -> list[str]:
-    """Every public name, sorted."""
+    """Return every name that a program can reach, sorted."""
     library = {*python(), *reachable_lines(), *list_module_names()}
     return sorted({*library, *commands(heroctl, "heroctl"), *requests(), *codes(), *keys()})
 
@@ -251,6 +257,35 @@ def codes() -> Iterator[str]:
 def keys() -> Iterator[str]:
     """List the keys of server.yaml."""
     return (f"key {key}" for key in KEYS)
+
+
+def read_list() -> list[str]:
+    """Return the lines of docs/reference/surface.txt."""
+    return LIST_FILE.read_text(encoding="utf-8").splitlines()
+
+
+def find_unlisted(listed: Iterable[str], offered: Iterable[str]) -> list[str]:
+    """Return the Python names and signatures that the code offers and the list lacks."""
+    return sorted(line for line in set(offered) - set(listed) if line.startswith("python "))
+
+
+def has_name(line: str, name: str) -> bool:
+    """Return whether a Python line is about `name`, such as `jobs.put`, or one of its members."""
+    return f".{name}." in f".{_strip_arguments(line).removeprefix('python ')}."
+
+
+def update_list(
+    listed: Collection[str], offered: Collection[str], published: Collection[str]
+) -> list[str]:
+    """Return the list with all non-Python lines, and the Python lines of the `published` names.
+
+    The new signature of a published function replaces its old one.
+    """
+    unlisted = find_unlisted(listed, offered)
+    withheld = {line for line in unlisted if not any(has_name(line, name) for name in published)}
+    pending = set(map(_strip_arguments, withheld))
+    old_signatures = {line for line in listed if _strip_arguments(line) in pending}
+    return sorted(set(offered) - withheld | old_signatures)
 
 
 def lost(before: Iterable[str], now: Iterable[str]) -> list[str]:

@@ -31,9 +31,14 @@ ESSENTIAL: Final = {
     "Setting": "A configuration value",
     "Written": "The result of a write, with its revision",
     "Change": "One event of `cp.watch`",
+    "LocalCopy": "A local cache that `cp.settings.follow` keeps up to date",
     "Lock": "A distributed lock from `cp.lock`",
+    "Election": "A leader election from `cp.elect`",
+    "ActiveRun": "The current run of a function that `cp.task` schedules",
     "HeroctlError": "The base class of all errors",
     "CommandRejected": "The request was refused; do not retry it unchanged",
+    "NotFound": "The resource does not exist",
+    "Conflict": "The resource is not at the expected revision; read it again",
     "NotApplied": "The request had no effect; it is safe to retry",
     "OutcomeUnknown": "A write may have been applied; retry it with the same `request_id`",
 }
@@ -86,7 +91,15 @@ INTERNAL: Final = {
     *("add_missed", "confirm_renewal", "is_unfiltered", "schedule_notification"),
     *("tell", "to_json", "wants", "Watch.begin", "Watch.end", "ControlPlane.alerts.start"),
     *(f"ControlPlane.{part}.close" for part in ("alerts", "restore_tests", "watches")),
+    *("list_managed", "list_managed_statuses", "list_warnings", "run_created_at", "unreadable"),
+    *("open_catalog", "read_file_key", "find_abandoned_snapshots", "fetch_segments", "locate"),
+    *("from_json", "from_config", "build_denial", "depends_on", "encode_command", "member_name"),
+    *("ControlPlane.watches.mark", "ControlPlane.watches.rows", "ControlPlane.watches.resume"),
+    *("Watch.needs_rows", "BackupKey.wrap", "BackupKey.unwrap", "BackupKey.derive"),
+    "ControlPlane.backups.damage",
 }
+# Exported classes that only a node's own parts and the command line use.
+INTERNAL_CLASSES: Final = {"DrillHost", "Leases", "Lifecycle", "Planned", "StoredBackups"}
 INTRODUCTION: Final = """\
 Import every name from `heroctl_core`. On this page, `cp` is a `ControlPlane`; a `Client` has
 [the same calls](../how-to/clients.md#one-interface). See also the
@@ -119,10 +132,11 @@ MARKS: Final = {
 _SECTION: Final = re.compile(r"^(Args|Attributes|Returns|Yields|Raises):\n((?: +.*\n?)+)", re.M)
 
 
-def python_page() -> str:
-    """Return the page without its title."""
-    sections = collect_sections()
-    lines = [INTRODUCTION, *list_names(sections), CONVENTIONS]
+def python_page(listed: Collection[str]) -> str:
+    """Return the page without its title. It has only names from `listed`, the public list."""
+    paths = {line.removeprefix("python ").partition("(")[0] for line in listed} - INTERNAL_CLASSES
+    sections = collect_sections(paths)
+    lines = [INTRODUCTION, *list_names(sections, paths), CONVENTIONS]
     lines += ["## Functions", *sections.pop(""), "\n## ControlPlane", *sections.pop("cp")]
     services = sorted(title for title in sections if title.startswith("cp."))
     for title in (*dict(SHARED.values()), *services):
@@ -132,12 +146,12 @@ def python_page() -> str:
             lines.append(f"\n## {topic}")
         for name in types:
             lines += [f"\n### {name}", *sections[name]]
-    return "\n".join([*lines, "", ERRORS, *error_list(errors.HeroctlError)])
+    return "\n".join([*lines, "", ERRORS, *error_list(errors.HeroctlError, paths)])
 
 
-def collect_sections() -> dict[str, list[str]]:
+def collect_sections(paths: Collection[str]) -> dict[str, list[str]]:
     """Return the paragraphs of each class or service by its title. Functions have the title ""."""
-    public = [name for name in names() if not name.path.startswith("heroctl_core.")]
+    public = [name for name in names() if name.path in paths and "heroctl_core." not in name.path]
     owners = {name.path.rpartition(".")[0] for name in public}
     sections = {title: [text] for title, text in SHARED.values()}
     sections["Cluster"] = [doc(heroctl_core.Cluster)]
@@ -151,7 +165,7 @@ def collect_sections() -> dict[str, list[str]]:
     return sections
 
 
-def list_names(sections: Collection[str]) -> Iterator[str]:
+def list_names(sections: Collection[str], paths: Collection[str]) -> Iterator[str]:
     """Yield the table of the essential names, and then all other names by topic."""
 
     def link(name: str) -> str:
@@ -162,8 +176,9 @@ def list_names(sections: Collection[str]) -> Iterator[str]:
     yield "## Essential names\n| Name | Purpose |\n|---|---|"
     yield from (f"| {link(name)} | {purpose} |" for name, purpose in ESSENTIAL.items())
     yield "\n## Other names by topic"
+    remaining = [name for name in heroctl_core.__all__ if name in paths and name not in ESSENTIAL]
     for topic in TOPICS:
-        others = (n for n in heroctl_core.__all__ if n not in ESSENTIAL and get_topic(n) == topic)
+        others = (name for name in remaining if get_topic(name) == topic)
         yield f"- **{topic}:** {', '.join(map(link, others))}"
     yield ""
 
@@ -285,10 +300,12 @@ def _render_section(match: re.Match[str]) -> str:
     return f"{'Arguments' if title == 'Args' else title}:\n\n{''.join(items)}" if items else ""
 
 
-def error_list(error: type[errors.HeroctlError], depth: int = 0) -> Iterator[str]:
+def error_list(
+    error: type[errors.HeroctlError], paths: Collection[str], depth: int = 0
+) -> Iterator[str]:
     """Yield a list item for an exported error, and nested ones for its subclasses."""
-    if error.__name__ in heroctl_core.__all__:
+    if error.__name__ in paths:
         text = textwrap.indent(doc(error), "  " * (depth + 1)).lstrip()
         yield f"{'  ' * depth}- `{error.__name__}` – {text}"
         for kind in error.__subclasses__():
-            yield from error_list(kind, depth + 1)
+            yield from error_list(kind, paths, depth + 1)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import runpy
 import subprocess
 import sys
 from pathlib import Path
@@ -33,6 +34,13 @@ def test_importing_an_entry_point_does_not_load_the_state_machine(name: str) -> 
     """The state machine's commands would double the import time."""
     check = "assert 'heroctl_core.state.commands' not in sys.modules"
     list_modules_loaded_by(f"import sys\nfrom heroctl_core import {name}\n{check}")
+
+
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")  # The walk reads every alias.
+def test_every_reachable_name_was_published_deliberately() -> None:
+    script = runpy.run_path(str(Path(__file__).parents[1] / "scripts/public_surface.py"))
+    if unlisted := script["find_unlisted"](script["read_list"](), script["surface"]()):
+        pytest.fail("\n".join([script["UNLISTED_ADVICE"], *unlisted]), pytrace=False)
 
 
 def get_sort_key(name: str) -> tuple[bool, bool, str]:

@@ -87,12 +87,14 @@ def test_reference_gives_a_sentence_and_a_default_for_every_key() -> None:
 
 
 def test_python_reference_starts_with_the_essential_names() -> None:
-    """Every exported name is in the index, and the essential ones come first."""
+    """Every exported name but the internal ones is in the index, the essential ones first."""
     index = (ROOT / "docs/reference/python.md").read_text().partition("## Common arguments")[0]
     essential, _, others = index.partition("## Other names by topic")
     assert "[`Client`](#client)" in essential
     assert "`RaftStatus`" in others
-    assert [name for name in heroctl_core.__all__ if f"`{name}`" not in index] == []
+    assert 15 < essential.count("\n| [`") <= 25
+    omitted = [name for name in heroctl_core.__all__ if f"`{name}`" not in index]
+    assert omitted == ["DrillHost", "Leases", "Lifecycle", "Planned", "StoredBackups"]
 
 
 def test_python_reference_has_lists_and_no_deprecated_aliases() -> None:
@@ -100,7 +102,7 @@ def test_python_reference_has_lists_and_no_deprecated_aliases() -> None:
     page = (ROOT / "docs/reference/python.md").read_text()
     assert "  Arguments:\n\n  - `path`: The file to create.\n" in page
     assert not re.findall(r"(?m)^ *(?:Args|Attributes|Returns|Raises):\n +\S.*", page)
-    assert not re.findall(r"`(?:look|of_row|tell)\(|[Dd]eprecated", page)
+    assert not re.findall(r"`(?:look|of_row|tell)\(|[Dd]eprecated|internal use", page)
 
 
 def test_python_reference_marks_coroutines_and_omits_lock_internals() -> None:

@@ -62,6 +62,17 @@ def test_missing_plain_entry_is_reported() -> None:
     assert lost(before, before[:1]) == before[1:]
 
 
+def test_new_python_name_is_listed_only_when_published() -> None:
+    listed = ["key node.name", "python Jobs", "python Jobs.put(name)"]
+    new = ["python Jobs.drain()", "python Jobs.drained", "python Jobs.put(name, ttl_s=)"]
+    offered = ["key node.name", "key node.zone", "python Jobs", *new]
+    update_list = SURFACE["update_list"]
+    assert SURFACE["find_unlisted"](listed, offered) == new
+    assert update_list(listed, offered, []) == sorted([*listed, "key node.zone"])
+    assert update_list(listed, offered, ["drain"]) == sorted([*listed, "key node.zone", new[0]])
+    assert update_list(listed, offered, ["Jobs"]) == offered
+
+
 @pytest.fixture(scope="module")
 def plane(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:
     with ControlPlane.open(data_dir=tmp_path_factory.mktemp("surface")) as opened:
