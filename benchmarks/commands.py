@@ -37,8 +37,6 @@ _SIZES: Final = {"1k": 1000, "10k": 10_000, "100k": 100_000}
 LINES: Final = (
     *(Line(f"apply_{k}_s", f"apply of {n:,} jobs, first time", "s") for k, n in _SIZES.items()),
     *(Line(f"again_{k}_s", f"apply of {n:,} jobs, unchanged", "s") for k, n in _SIZES.items()),
-    Line("uncached_100k_s", "apply of 100,000 jobs, unchanged, without the parse cache", "s"),
-    Line("again_100k_ratio", "apply of 100,000 jobs, unchanged / first time", "x", at_most=0.25),
     *(Line(f"first_{k}_s", f"first line of job list, {n:,} jobs", "s") for k, n in _SIZES.items()),
     *(Line(f"json_{k}_s", f"job list -o json, {n:,} jobs", "s") for k, n in _SIZES.items()),
     *(Line(f"json_{k}_mb", f"its memory, {n:,} jobs", "MB") for k, n in _SIZES.items()),
@@ -55,15 +53,12 @@ def figures() -> dict[str, float]:
         with (
             serving(1, backup=Backup(enabled=True)) as nodes,
             tempfile.TemporaryDirectory(prefix="heroctl-bench-") as folder,
-            tempfile.TemporaryDirectory(prefix="heroctl-bench-") as cache,
         ):
             address = f"unix:{nodes.socket(nodes.leader())}"
             write_documents(Path(folder), jobs)
             apply = "apply", "--prune", "bench", "-f", folder
-            found[f"apply_{key}_s"], _ = _run(address, *apply, cache=cache)
-            found[f"again_{key}_s"], _ = _run(address, *apply, cache=cache)
-            if key == "100k":
-                found["uncached_100k_s"], _ = _run(address, *apply)
+            found[f"apply_{key}_s"], _ = _run(address, *apply)
+            found[f"again_{key}_s"], _ = _run(address, *apply)
             found[f"first_{key}_s"] = _first_line(address)
             found[f"json_{key}_s"], found[f"json_{key}_mb"] = _run(address, *_LIST, "json")
             found[f"yaml_{key}_s"], _ = _run(address, *_LIST, "yaml")
@@ -73,7 +68,6 @@ def figures() -> dict[str, float]:
                 _run(address, "backup", "run")
                 _add_old_copies(nodes.folder / nodes.leader() / "backups")
                 found["prune_s"], _ = _run(address, "snapshot", "prune", "--yes")
-    found["again_100k_ratio"] = found["again_100k_s"] / found["apply_100k_s"]
     return found
 
 
@@ -108,15 +102,15 @@ sys.exit(code)
 """
 
 
-def _started(address: str, *words: str, cache: str = os.devnull) -> subprocess.Popen[bytes]:
-    environment = {**os.environ, "HEROCTL_ADDR": address, "XDG_CACHE_HOME": cache}
+def _started(address: str, *words: str) -> subprocess.Popen[bytes]:
+    environment = {**os.environ, "HEROCTL_ADDR": address}
     return subprocess.Popen([sys.executable, *words], env=environment, stdout=subprocess.PIPE)
 
 
-def _run(address: str, *words: str, cache: str = os.devnull) -> tuple[float, float]:
+def _run(address: str, *words: str) -> tuple[float, float]:
     """Seconds and megabytes of a command."""
     command = (sys.executable, "-m", "heroctl_cli", *words)
-    with _started(address, "-c", _MEASURED, *command, cache=cache) as process:
+    with _started(address, "-c", _MEASURED, *command) as process:
         told, _ = process.communicate()
     if process.returncode:
         raise RuntimeError(f"heroctl {' '.join(words)} ended with {process.returncode}")

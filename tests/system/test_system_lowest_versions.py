@@ -33,7 +33,7 @@ TESTS = {
     "cryptography": ["unit/crypto"],
     "PyYAML": [
         "unit/config/test_config_yaml_errors.py",
-        "unit/config/test_config_yaml_fast_path.py",
+        "unit/config/test_config_yaml_values.py",
     ],
     "httptools": ["unit/server/test_server_http.py", "unit/client/test_client_wire.py"],
     "click": [

@@ -1,15 +1,18 @@
-"""Tests that the fast YAML path never disagrees with the full parser."""
+"""Tests that the YAML parser returns the values that YAML defines, or reports a problem."""
 
 from __future__ import annotations
 
+import re
 from random import Random
 
 import pytest
+import yaml
 from hypothesis import given
 from hypothesis import strategies as st
 
 from heroctl_core.base.text import TextParseError
 from heroctl_core.config import yaml_text
+from heroctl_core.config.documents import parse_values
 from heroctl_core.limits import NESTING
 
 DOCUMENT = """\
@@ -44,15 +47,21 @@ SPACES = (
 FRAGMENTS = WORDS.split() + SPACES.split("|")
 
 
-def check_fast_parse(text: str) -> bool:
-    """Assert that both parsers agree; return False if the fast path declines the text."""
-    plain = yaml_text.try_fast_parse(text)
-    if plain is None:
+def check_parse(text: str) -> bool:
+    """Assert that PyYAML reads the same values; return False if the text has a problem."""
+    try:
+        documents = list(yaml_text.parse_documents(text))
+    except TextParseError:
         return False
-    found = list(yaml_text.parse_documents(text))
-    # repr() distinguishes 1, True and 1.0.
-    assert repr([document.value for document in found]) == repr(plain)
-    assert not any(d.problems or d.number_spellings or d.warnings for d in found)
+    if any(each.problems or each.number_spellings for each in documents):
+        return False
+    if not re.search(r"[!<=]|1e3|(?<![0-9])\.5", text):  # HeroCtl has its own rules for these.
+        expected = yaml.load_all(text, getattr(yaml, "CSafeLoader", yaml.SafeLoader))
+        values = (document.value for document in documents)
+        # repr() distinguishes 1, True and 1.0.
+        assert repr([v for v in values if v is not None]) == repr(
+            [v for v in expected if v is not None]
+        )
     return True
 
 
@@ -67,27 +76,28 @@ def mutate(text: str, random: Random) -> str:
     return text[:start] + random.choice(["", *FRAGMENTS]) + text[start + random.randrange(4) :]
 
 
-def test_mutated_documents_are_parsed_like_the_full_parser_or_declined() -> None:
+def test_mutated_documents_are_parsed_like_pyyaml_or_reported() -> None:
     random = Random(1)
     texts = [mutate(mutate(DOCUMENT, random), random) for _ in range(3000)]
-    assert sum(map(check_fast_parse, texts)) > 300
+    assert sum(map(check_parse, texts)) > 300
 
 
 @pytest.mark.parametrize("depth", range(NESTING - 4, NESTING + 3))
 @pytest.mark.parametrize("prefix", ["", "- "])
-def test_nesting_limit_is_that_of_the_full_parser(depth: int, prefix: str) -> None:
+def test_nesting_is_limited(depth: int, prefix: str) -> None:
     levels = depth // 2 if prefix else depth
-    check_fast_parse("\n".join(f"{'  ' * level}{prefix}a:" for level in range(levels)) + " 1")
+    text = "\n".join(f"{'  ' * level}{prefix}a:" for level in range(levels)) + " 1"
+    assert check_parse(text) == (levels * (2 if prefix else 1) <= NESTING)
 
 
 def test_documents_do_not_share_empty_collections() -> None:
-    first, second = yaml_text.try_fast_parse("a: []\nb: {}\n---\na: []\nb: {}\n")
+    first, second = parse_values("a: []\nb: {}\n---\na: []\nb: {}\n", name="test")
     assert first["a"] is not second["a"] and first["b"] is not second["b"]
 
 
 @given(st.lists(st.sampled_from(FRAGMENTS)).map("".join))
-def test_fast_path_agrees_with_the_full_parser(text: str) -> None:
-    check_fast_parse(text)
+def test_any_text_is_parsed_like_pyyaml_or_reported(text: str) -> None:
+    check_parse(text)
 
 
 @pytest.mark.parametrize(
@@ -97,9 +107,8 @@ def test_fast_path_agrees_with_the_full_parser(text: str) -> None:
         "a:\n- b: |\n    two\n    lines\n  c: null\n---\n---\n# only this\n---\nd: 'x'\n...\n",
     ],
 )
-def test_typical_documents_take_the_fast_path(text: str) -> None:
-    """Otherwise a large directory would take three times as long."""
-    assert check_fast_parse(text)
+def test_typical_documents_have_no_problems(text: str) -> None:
+    assert check_parse(text)
 
 
 @pytest.mark.parametrize(
@@ -111,11 +120,5 @@ def test_typical_documents_take_the_fast_path(text: str) -> None:
         "[" * (NESTING + 2) + "]" * (NESTING + 2),
     ],
 )
-def test_problematic_documents_take_the_full_parser(text: str) -> None:
-    assert yaml_text.try_fast_parse(text) is None
-    try:
-        assert any(
-            each.problems or each.number_spellings for each in yaml_text.parse_documents(text)
-        )
-    except TextParseError:
-        pass
+def test_problematic_documents_are_reported(text: str) -> None:
+    assert not check_parse(text)
