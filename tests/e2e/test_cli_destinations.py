@@ -31,7 +31,7 @@ class Copies:
     key_file: Path
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def copies(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Copies]:
     directory = tmp_path_factory.mktemp("copies")
     key, saved, config = (

@@ -9,6 +9,8 @@ import subprocess
 import sys
 import threading
 from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 from test_cli_server import environment, heroctl
@@ -21,12 +23,25 @@ JOB = "{name: web, spec: {n: 1}}"
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
+    """Run the cluster for the tests that leave it unchanged."""
+    with run_cluster(tmp_path_factory.mktemp("codes") / "cluster") as three:
+        yield three
+
+
+@pytest.fixture
+def own_cluster(tmp_path: Path) -> Iterator[LocalCluster]:
+    """Run a cluster for one test, which may kill its nodes."""
+    with run_cluster(tmp_path / "cluster") as three:
+        yield three
+
+
+@contextmanager
+def run_cluster(directory: Path) -> Iterator[LocalCluster]:
     """Run three nodes with a token, a job, a snapshot and a second key."""
-    with ForkedCluster(tmp_path_factory.mktemp("codes") / "cluster") as three:
+    with ForkedCluster(directory) as three:
         three.start()
-        three.wait_ready()
+        three.wait_for_all_voters()
         three.make_token()
-        directory = three.directory
         (directory / "web.yaml").write_text(JOB)
         (directory / "policy.yaml").write_text("{name: none, rules: []}")
         (directory / "token.yaml").write_text("{name: weak, policies: [none]}")
@@ -76,11 +91,11 @@ def test_command_exits_with_its_code_and_reports_it_on_stderr(
         assert json.loads(done.stderr.splitlines()[-1])["code"] == code
 
 
-def test_watch_fails_over_and_exits_130_on_interrupt(cluster: LocalCluster) -> None:
-    nodes = cluster.nodes
+def test_watch_fails_over_and_exits_130_on_interrupt(own_cluster: LocalCluster) -> None:
+    nodes = own_cluster.nodes
     more = {
         "HEROCTL_ADDR": ",".join(node.api for node in nodes.values()),
-        "HEROCTL_TOKEN_FILE": str(cluster.token_file),
+        "HEROCTL_TOKEN_FILE": str(own_cluster.token_file),
     }
     command = [sys.executable, "-u", "-m", "heroctl_cli", "job", "watch", "--since", "1.0"]
 
@@ -93,10 +108,10 @@ def test_watch_fails_over_and_exits_130_on_interrupt(cluster: LocalCluster) -> N
     ) as watch:  # fmt: skip
         assert watch.stdout is not None and watch.stderr is not None
         assert watch.stdout.readline().startswith("put job web: ")
-        cluster.kill("node-1")
+        own_cluster.kill("node-1")
         assert "resuming from 1." in watch.stderr.readline()
-        cluster.wait_leader()
-        after = cluster.directory / "after.yaml"
+        own_cluster.wait_leader()
+        after = own_cluster.directory / "after.yaml"
         after.write_text("{name: after, spec: {}}")
         put = heroctl("job", "put", "-f", after, HEROCTL_CONFIG=str(nodes["node-2"].config_file))
         assert put.returncode == 0, put.stderr
@@ -104,8 +119,6 @@ def test_watch_fails_over_and_exits_130_on_interrupt(cluster: LocalCluster) -> N
         watch.send_signal(signal.SIGINT)
         watch.communicate(timeout=30)
     assert watch.returncode == 130
-    cluster.start("node-1")
-    cluster.wait_ready("node-1")
 
 
 def test_lost_response_exits_15(cluster: LocalCluster) -> None:
@@ -125,11 +138,11 @@ def test_lost_response_exits_15(cluster: LocalCluster) -> None:
     assert done.returncode == 15 and "request id" in done.stderr, done.stderr
 
 
-def test_write_without_quorum_exits_4(cluster: LocalCluster) -> None:
-    cluster.kill("node-2", "node-3")
-    cluster.wait(lambda: cluster.status("node-1")["mode"] == "READ_ONLY", "READ_ONLY")
-    at = {"HEROCTL_CONFIG": str(cluster.nodes["node-1"].config_file)}
-    put = heroctl("job", "put", "-f", cluster.directory / "web.yaml", **at)
+def test_write_without_quorum_exits_4(own_cluster: LocalCluster) -> None:
+    own_cluster.kill("node-2", "node-3")
+    own_cluster.wait(lambda: own_cluster.status("node-1")["mode"] == "READ_ONLY", "READ_ONLY")
+    at = {"HEROCTL_CONFIG": str(own_cluster.nodes["node-1"].config_file)}
+    put = heroctl("job", "put", "-f", own_cluster.directory / "web.yaml", **at)
     codes = [
         heroctl(*arguments, **at).returncode
         for arguments in (("status", "--exit-code"), ("job", "list"))

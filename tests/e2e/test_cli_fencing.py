@@ -19,7 +19,7 @@ CLUSTER = "faults"
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[FaultyCluster]:
     """Run three nodes on a network that can be partitioned."""
-    with FaultyCluster(tmp_path / "cluster", size=3, election_timeout_ms=500, tls=True) as nodes:
+    with FaultyCluster(tmp_path / "cluster", size=3, tls=True) as nodes:
         nodes.start()
         nodes.wait_ready()
         yield nodes

@@ -16,13 +16,13 @@ from heroctl_core.errors import NotApplied
 from tests.harness.forked import ForkedCluster
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    """Run three nodes. The tests, in order, add one node and remove one."""
+    """Run three voters."""
     directory = tmp_path_factory.mktemp("members")
-    with ForkedCluster(directory / "cluster", election_timeout_ms=500) as three:
+    with ForkedCluster(directory / "cluster") as three:
         three.start()
-        three.wait_ready()
+        three.wait_for_all_voters()
         yield three
 
 
@@ -92,7 +92,7 @@ def test_transfer_leader_works_through_any_node(cluster: LocalCluster) -> None:
 
 def test_empty_node_joins_through_member_address(cluster: LocalCluster) -> None:
     member = cluster.nodes["node-1"]
-    directory = member.directory.with_name("node-4")  # The node outlives this test.
+    directory = member.directory.with_name("node-4")
     directory.mkdir()
     api, raft = (f"127.0.0.1:{port}" for port in find_free_ports(2))
     config = member.read_config()

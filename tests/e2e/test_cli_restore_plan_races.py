@@ -23,7 +23,7 @@ from heroctl_core.snapshot.archive import open_archive
 from tests.harness.forked import ForkedCluster
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     with ForkedCluster(tmp_path_factory.mktemp("cluster"), name=CLUSTER) as nodes:
         nodes.start()

@@ -63,12 +63,10 @@ class Site:
         """Run `heroctl backup run`, or another subcommand."""
         return self.heroctl("backup", verb, "-o", "json", *arguments)
 
-    def heroctl(self, *read_schedule_text: str) -> subprocess.CompletedProcess[str]:
+    def heroctl(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         """Run a command against a running node."""
         node = next(node for node in self.cluster.nodes.values() if node.is_running)
-        return run_command(
-            *read_schedule_text, env=os.environ | {"HEROCTL_ADDR": f"unix:{node.socket}"}
-        )
+        return run_command(*arguments, env=os.environ | {"HEROCTL_ADDR": f"unix:{node.socket}"})
 
     def objects(self) -> list[Path]:
         """List the archives in the bucket."""
@@ -86,7 +84,7 @@ def at(server: S3Server) -> dict[str, str]:
     }
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     directory = tmp_path_factory.mktemp("backups")
     far = directory / "far"
@@ -99,12 +97,10 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         block["schedule"] = f"0 {HOUR} * * *"
         with ForkedCluster(directory / "nodes", blocks={"backup": block}) as cluster:
             cluster.start()
-            cluster.wait_ready()
-            found = Site(cluster, server, far)
-            _wait_for_first_run(
-                found
-            )  # A manual run would be refused while this one is in progress.
-            yield found
+            cluster.wait_for_all_voters()
+            site = Site(cluster, server, far)
+            _wait_for_first_run(site)  # A manual run would be refused while it is in progress.
+            yield site
 
 
 def test_missed_scheduled_backup_runs_once(site: Site) -> None:

@@ -34,7 +34,7 @@ def test_no_acknowledged_write_is_lost_under_faults(
         return results
 
     monkeypatch.setattr(coalescing.WriteCoalescer, "attempt_batch", record_batch)
-    with FaultyCluster(tmp_path / "cluster", size=3, election_timeout_ms=300, tls=True) as cluster:
+    with FaultyCluster(tmp_path / "cluster", size=3, tls=True) as cluster:
         report = FaultRun(cluster, seed=7, log=shown.append).run((kind,) for kind in FAULTS)
     assert not report.violations, "\n".join([*shown, *report.format_lines()])
     assert report.faults == {"kill": 1, "pause": 1, "partition": 1, "one-way": 1, "delay": 1}

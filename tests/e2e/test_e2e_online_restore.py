@@ -27,7 +27,7 @@ ROWS = 60_000  # Sending these takes a second, long enough to lose a node.
 CLUSTER_ID = "0" * 32
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     with ForkedCluster(tmp_path_factory.mktemp("cluster")) as nodes:
         nodes.start()
@@ -48,7 +48,7 @@ def build_archive(cluster: LocalCluster, count: int) -> Path:
     return path
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def archive(cluster: LocalCluster) -> Path:
     return build_archive(cluster, ROWS)
 
@@ -174,8 +174,6 @@ def test_restore_of_killed_sender_is_reported_and_expires(
 
 
 def test_one_of_two_concurrent_online_restores_wins(cluster: LocalCluster, archive: Path) -> None:
-    cluster.start()  # Restart nodes that an earlier test killed.
-    cluster.wait_for_all_voters()
     archives = {ROWS: archive, ROWS // 2: build_archive(cluster, ROWS // 2)}
     with (
         start_restore(cluster, "node-1", archives[ROWS]) as one,

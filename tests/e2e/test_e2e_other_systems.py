@@ -56,7 +56,7 @@ def run_python(
     return result
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     """Run three nodes with TLS on imitated macOS, with socket paths that are too long."""
     directory = tmp_path_factory.mktemp("macos")

@@ -25,7 +25,7 @@ from tests.harness.polling import wait
 SERVED = ("jobs", "secrets", "acl", "keyring")
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def clusters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[LocalNode, LocalNode]]:
     """Yield a production node and a staging node whose CA production trusts."""
     directory = tmp_path_factory.mktemp("drill")

@@ -30,7 +30,7 @@ VALUE = "value of {} " + "x" * 500
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
-    with ForkedCluster(tmp_path / "cluster", election_timeout_ms=500) as three:
+    with ForkedCluster(tmp_path / "cluster") as three:
         three.start()
         three.wait_ready()
         yield three

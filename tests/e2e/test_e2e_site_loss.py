@@ -19,6 +19,6 @@ def test_site_loss_under_writes_stays_within_recovery_point(
     monkeypatch.setattr(site_loss, "WRITING_S", (12.0, 14.0))
     (tmp_path / "provider").mkdir()
     with s3_server(tmp_path / "provider") as bucket:
-        burned = site_loss.run_site_loss(tmp_path / "run", bucket, random.Random(), pause_s=0.01)
+        burned = site_loss.run_site_loss(tmp_path / "run", bucket, random.Random(1), pause_s=0.01)
     assert burned.violations == [], burned.format_summary()
     assert len(burned.lost) < burned.writes

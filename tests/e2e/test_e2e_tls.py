@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import random
 import shutil
 import socket
 import ssl
@@ -203,12 +202,11 @@ def test_unusable_tls_files_fail_at_startup(tmp_path: Path, wrong: str) -> None:
 
 def test_garbage_on_raft_port_does_not_affect_cluster(cluster: LocalCluster) -> None:
     """The node leaks neither memory nor descriptors. scripts/fuzz is the long version."""
-    seed = random.SystemRandom().randrange(2**32)
     # The node counts only garbage that it reads before the connection ends, which depends on
     # scheduling. The count is cumulative.
-    for round_seed in range(seed, seed + 5):
-        report = fuzz_raft_port(cluster, "node-2", 300, round_seed)
-        assert report["writes_meanwhile"] > 0, (round_seed, report)
+    for seed in range(5):
+        report = fuzz_raft_port(cluster, "node-2", 300, seed)
+        assert report["writes_meanwhile"] > 0, (seed, report)
         if report["cut_off"] > 50:
             break
     assert report["cut_off"] > 50, (seed, report)

@@ -130,7 +130,7 @@ class Writer(threading.Thread):
 def run_cluster(folder: Path, release: Path) -> Iterator[LocalCluster]:
     """Run three ready nodes of a release."""
     backup = {"enabled": True}
-    with ForkedCluster(folder, election_timeout_ms=500, blocks={"backup": backup}) as three:
+    with ForkedCluster(folder, blocks={"backup": backup}) as three:
         for node in three.nodes.values():
             node.env["PYTHONPATH"] = str(release)
         three.start()
@@ -324,7 +324,7 @@ def test_previous_release_serves_alongside_current(previous: Path, tmp_path: Pat
 def test_statuses_and_restores_suit_an_older_member(previous: Path, tmp_path: Path) -> None:
     """The older member would stop at a newer command, or store different rows."""
     run_rule = {"resource": "node", "name": "n1", "actions": ["run"]}
-    with ForkedCluster(tmp_path / "cluster", size=2, election_timeout_ms=500) as cluster:
+    with ForkedCluster(tmp_path / "cluster", size=2) as cluster:
         ours, theirs = cluster.nodes.values()
         theirs.env["PYTHONPATH"] = str(previous)
         cluster.start()
@@ -376,7 +376,7 @@ def test_shared_configuration_waits_for_all_voters(previous: Path, tmp_path: Pat
     """The previous release never receives the command, but verifies archives with the row."""
     blocks, archive = {"backup": {"retention_days": 9}}, tmp_path / "shared.tar.gz"
     old = {"PYTHONPATH": str(previous)}
-    with ForkedCluster(tmp_path / "cluster", size=2, election_timeout_ms=500) as cluster:
+    with ForkedCluster(tmp_path / "cluster", size=2) as cluster:
         current, older = cluster.nodes.values()
         older.env.update(old)
         cluster.start()

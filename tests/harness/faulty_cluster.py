@@ -52,7 +52,7 @@ class FaultyCluster(ForkedCluster):
         directory: Path,
         *,
         size: int,
-        election_timeout_ms: int,
+        election_timeout_ms: int = 1000,
         clocks: bool = False,
         small_disk: bool = False,
         tls: bool = False,

@@ -58,7 +58,7 @@ def main(directory: str, name: str, *members: str) -> None:
     config = Config(
         cluster=Cluster(name="locks"),
         node=Node(name=name, data_dir=Path(directory) / name),
-        raft=Raft(listen=listen, peers=addresses, election_timeout_ms=500),
+        raft=Raft(listen=listen, peers=addresses),
         secrets=Secrets(key_file=Path(directory) / "key"),
     )
     stop_requested = threading.Event()

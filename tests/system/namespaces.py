@@ -98,9 +98,7 @@ class Namespaces:
 
 
 @contextmanager
-def cluster_in_namespaces(
-    folder: Path, *, size: int, election_timeout_ms: int
-) -> Iterator[FaultyCluster]:
+def cluster_in_namespaces(folder: Path, *, size: int) -> Iterator[FaultyCluster]:
     """Run a TLS cluster with a network stack per node. Clients use the Unix sockets."""
     names = [f"node-{i + 1}" for i in range(size)]
     network = Namespaces(names)
@@ -114,9 +112,7 @@ def cluster_in_namespaces(
     def between(_: Mapping[str, str], __: Callable[[], Mapping[int, str]]) -> Network:
         return network
 
-    with FaultyCluster(
-        folder, size=size, election_timeout_ms=election_timeout_ms, tls=True, network=between
-    ) as cluster:
+    with FaultyCluster(folder, size=size, tls=True, network=between) as cluster:
         for name, node in cluster.nodes.items():
             node.command_prefix = network.inside(name)
         yield cluster

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+import os
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -26,6 +28,7 @@ pytestmark = pytest.mark.system
 
 CATALOGUE = Path(__file__).parents[2] / "examples/catalogue"
 LABELS = {"team": "payments"}
+QUARTER_HOUR_S = 900
 DAYS_S = 3 * 86_400.0
 PAGES = (
     *("/overview", "/backups"),
@@ -36,8 +39,15 @@ PAGES = (
 
 @pytest.fixture
 def clocks(tmp_path: Path) -> SkewedClocks:
-    """Return the clock that all nodes share."""
-    return SkewedClocks(tmp_path / "clocks", ["nodes"])
+    """Return the clocks of the nodes and of the console, set to the next quarter of an hour.
+
+    The test times out within that quarter, so "today" never changes while it runs.
+    """
+    clocks = SkewedClocks(tmp_path / "clocks", ["nodes", "console"])
+    offset_s = QUARTER_HOUR_S - time.time() % QUARTER_HOUR_S
+    clocks.set("nodes", offset_s)
+    clocks.set("console", offset_s)
+    return clocks
 
 
 @pytest.fixture
@@ -64,7 +74,7 @@ def test_open_console_tracks_cluster_from_start_to_total_loss(
     monkeypatch.setenv("HEROCTL_ADDR", ",".join(addresses))
     monkeypatch.setenv("HEROCTL_TOKEN", token)
     with (
-        _run_console() as link,
+        _run_console(clocks) as link,
         launch_chromium() as browser,
         open_page(browser) as page,
     ):
@@ -109,8 +119,8 @@ def test_selected_backup_stays_selected_when_list_grows(tmp_path: Path) -> None:
         rows = page.locator("input[name=of]")
         for number in (2, 1, 2, 1):
             rows.nth(number).check()
-            time = page.locator("label[for^=b] time").nth(number).get_attribute("datetime")
-            page.get_by_text(f"heroctl snapshot restore --online --at {time}").first.wait_for()
+            at = page.locator("label[for^=b] time").nth(number).get_attribute("datetime")
+            page.get_by_text(f"heroctl snapshot restore --online --at {at}").first.wait_for()
             page.get_by_text("Compute the restore plan").wait_for(state="detached")
         chosen = rows.nth(1).get_attribute("value")
         seed_backups(served.node, days=1)
@@ -119,10 +129,11 @@ def test_selected_backup_stays_selected_when_list_grows(tmp_path: Path) -> None:
 
 
 @contextmanager
-def _run_console() -> Iterator[str]:
+def _run_console(clocks: SkewedClocks) -> Iterator[str]:
     """Run `heroctl ui` for the block, and yield the link that it prints."""
     command = [sys.executable, "-m", "heroctl_cli", "ui"]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as console:
+    env = os.environ | clocks.env("console")
+    with subprocess.Popen(command, env=env, stdout=subprocess.PIPE, text=True) as console:
         assert console.stdout is not None
         yield console.stdout.readline().strip()
         console.send_signal(signal.SIGINT)

@@ -21,9 +21,7 @@ FAULTS = ("clock of leader", "full disk", "clock of one", "kill most")
 
 def test_clock_jumps_and_full_disk_lose_no_write(tmp_path: Path) -> None:
     shown: list[str] = []
-    with FaultyCluster(
-        tmp_path / "cluster", size=3, election_timeout_ms=300, clocks=True, small_disk=True
-    ) as cluster:
+    with FaultyCluster(tmp_path / "cluster", size=3, clocks=True, small_disk=True) as cluster:
         report = FaultRun(cluster, seed=3, log=shown.append).run((kind,) for kind in FAULTS)
     assert not report.violations, "\n".join([*shown, *report.format_lines()])
     assert report.faults == {"clock": 2, "full disk": 1, "kill": 1}
@@ -34,7 +32,7 @@ def test_clock_jumps_and_full_disk_lose_no_write(tmp_path: Path) -> None:
 def test_five_tls_nodes_lose_no_write_when_packets_are_dropped(tmp_path: Path) -> None:
     shown: list[str] = []
     kinds = ("partition", "leader deaf", "leader unheard", "kill leader")
-    with cluster_in_namespaces(tmp_path / "cluster", size=5, election_timeout_ms=500) as cluster:
+    with cluster_in_namespaces(tmp_path / "cluster", size=5) as cluster:
         report = FaultRun(cluster, seed=4, log=shown.append).run((kind,) for kind in kinds)
     assert not report.violations, "\n".join([*shown, *report.format_lines()])
     assert report.faults == {"partition": 1, "one-way": 2, "kill": 1}
