@@ -1,15 +1,33 @@
-"""Settings that apply to every test."""
+"""Settings that apply to every test, and the rules that divide the tests into tiers."""
 
 from __future__ import annotations
 
 import gc
+import random
 import signal
+import socketserver
+import time
 from collections.abc import Generator, Iterator
-from functools import cache
+from functools import cache, lru_cache
+from pathlib import Path
+from typing import Final
 
 import botocore.session
 import pytest
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
+
+from tests.harness import default_tier
+
+# A test with none of these markers is in the default tier.
+_OTHER_TIERS: Final = frozenset({"process", "slow", "system", "ceph"})
+# Tests in these directories, and tests that use these fixtures, are marked `process` automatically.
+# The tests in this directory itself are static checks, which scripts/check runs.
+_PROCESS_DIRECTORIES: Final = frozenset(
+    Path(__file__).parent / name for name in (".", "e2e", "smoke", "system")
+)
+_PROCESS_FIXTURES: Final = frozenset({"killed", "rclone"})
+_VIOLATIONS: Final = pytest.StashKey[list[str]]()
 
 # A busy machine is no defect of the code: no example may fail because it took long. The seed is
 # fixed, so that a run judges the change under test. The "explore" profile looks for new faults.
@@ -25,6 +43,76 @@ settings.load_profile("patient")
 # A shell lets what it starts in the background ignore Ctrl-C, and so would the programs that tests
 # start and interrupt.
 signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--shuffle", type=int, metavar="SEED", help="run the tests in random order")
+
+
+def pytest_configure() -> None:
+    if settings().derandomize:
+        # Hypothesis also draws constants from all imported modules, so the examples of a fixed seed
+        # would depend on which tests ran before.
+        providers._get_local_constants = lambda: providers._local_constants
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    if (seed := terminalreporter.config.getoption("shuffle")) is not None:
+        terminalreporter.write_line(f"test order: --shuffle {seed}")
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Assign a test to its tier."""
+    if item.path.parent in _PROCESS_DIRECTORIES or _PROCESS_FIXTURES & set(item.fixturenames):
+        item.add_marker("process")
+    if _is_in_default_tier(item):
+        item.add_marker(
+            pytest.mark.filterwarnings("error::pytest.PytestUnhandledThreadExceptionWarning")
+        )
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Shuffle the modules and the tests within each. A subset keeps the order of the whole run."""
+    if (seed := config.getoption("shuffle")) is None:
+        return
+
+    @cache
+    def draw_position(name: str) -> float:
+        return random.Random(f"{seed} {name}").random()
+
+    items.sort(key=lambda item: (draw_position(item.path.name), draw_position(item.nodeid)))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+    """Run a test of the default tier, and its fixtures, under the conditions of that tier."""
+    with pytest.MonkeyPatch.context() as patch:
+        if _is_in_default_tier(item):
+            item.stash[_VIOLATIONS] = default_tier.forbid_processes_and_nodes(patch)
+            default_tier.skip_disk_syncs(patch)
+            if not item.get_closest_marker("real_clock"):
+                default_tier.pin_wall_clock(patch, _get_module_start_ns(item.path))
+        return (yield)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
+    """Fail a test that passed although it tried to start a process or a real node."""
+    result = yield
+    if violations := item.stash.get(_VIOLATIONS, None):
+        pytest.fail(violations[0], pytrace=False)
+    return result
+
+
+def _is_in_default_tier(item: pytest.Item) -> bool:
+    return _OTHER_TIERS.isdisjoint(marker.name for marker in item.iter_markers())
+
+
+@lru_cache(maxsize=1)
+def _get_module_start_ns(_module: Path) -> int:
+    """Return when the current module started. Its shared fixtures never see time go back."""
+    return time.monotonic_ns()
 
 
 @pytest.hookimpl(wrapper=True)
@@ -55,6 +143,14 @@ def _share_s3_descriptions() -> Iterator[None]:
     """Let botocore parse its description of S3 once, instead of once for every client."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(botocore.session, "create_loader", cache(botocore.session.create_loader))
+        yield
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _stop_socket_servers_promptly() -> Iterator[None]:
+    """Let the standard library's servers notice a shutdown after 10 ms instead of 500 ms."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(socketserver.BaseServer.serve_forever, "__defaults__", (0.01,))
         yield
 
 

@@ -25,7 +25,7 @@ from tests.harness.s3_server import S3Server
 
 MINIO: Final = pytest.param("minio", marks=pytest.mark.system)
 S3_SERVERS: Final = [  # These are fixture names.
-    "rclone",
+    pytest.param("rclone", marks=pytest.mark.process),
     MINIO,
     pytest.param("ceph", marks=pytest.mark.ceph),
 ]

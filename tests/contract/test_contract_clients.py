@@ -46,6 +46,8 @@ from heroctl_core.testing.local_cluster import LocalCluster
 from tests.harness.blocking_adapter import BlockingAdapter
 from tests.harness.polling import wait
 
+pytestmark = pytest.mark.process
+
 KINDS: Final = ("alone", "member", "client", "async client")
 
 

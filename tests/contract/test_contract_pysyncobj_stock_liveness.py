@@ -166,6 +166,7 @@ def test_row_26_in_flight_entries_are_unbounded(bench: Bench) -> None:
     assert sum(len(message["entries"]) for message in sent) == 200
 
 
+@pytest.mark.process
 def test_row_27_member_order_depends_on_the_hash_seed() -> None:
     """This would make simulations unrepeatable."""
     code = "from pysyncobj.node import Node; print([n.id for n in {Node(x) for x in 'ABCDEFGH'}])"

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 
@@ -42,7 +42,7 @@ def engine(directory: Path) -> Replicator:
     return runtime
 
 
-FACTORIES: list[Callable[[Path], Replicator]] = [in_memory, engine]
+FACTORIES = [in_memory, pytest.param(engine, marks=pytest.mark.process)]
 
 
 @pytest.fixture(params=FACTORIES, ids=lambda factory: factory.__name__)

@@ -12,6 +12,8 @@ from heroctl_core.base.clock import SystemClock
 from tests.harness.s3_faults import Fault, S3Faults, s3_faults
 from tests.harness.s3_server import s3_server
 
+pytestmark = pytest.mark.process
+
 
 @pytest.fixture(scope="module")
 def proxy(tmp_path_factory: pytest.TempPathFactory) -> Iterator[S3Faults]:

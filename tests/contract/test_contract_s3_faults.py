@@ -20,6 +20,8 @@ from heroctl_core.errors import ObjectMissing, StorageDenied, StorageError, Stor
 from tests.harness.s3_faults import Fault, S3Faults, s3_faults
 from tests.harness.s3_server import S3Server, s3_server
 
+pytestmark = pytest.mark.process
+
 FAST_RETRIES = S3RetryPolicy(idle_timeout_s=2.0, waits_s=(0.0, 0.0))
 SIZE = 300_000
 

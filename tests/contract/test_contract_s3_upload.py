@@ -24,6 +24,8 @@ from heroctl_core.backup.storage.s3_upload import PART_BYTES
 from heroctl_core.config import model
 from tests.harness.s3_server import S3Server
 
+pytestmark = pytest.mark.process
+
 SIZE = 3 * PART_BYTES + 1000
 
 

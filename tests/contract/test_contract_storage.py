@@ -77,6 +77,7 @@ def test_read_start_returns_only_the_first_bytes(storage: BackupStorage) -> None
         storage.read_start("absent", 4)
 
 
+@pytest.mark.real_clock
 def test_head_returns_size_time_and_metadata(storage: BackupStorage, source: Path) -> None:
     storage.put("a.tar.gz", source, METADATA)
     head = storage.head("a.tar.gz")

@@ -1,4 +1,4 @@
-"""Simulated agents around the real scheduler and a real node, advanced one step at a time."""
+"""Simulated agents around the real scheduler and a node, advanced one step at a time."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, cast
 
-from heroctl_core import Context, ControlPlane, generate_key_file
+from heroctl_core import Context, ControlPlane
 from heroctl_core.orchestration.reconciler import JobReconciler
 from heroctl_core.orchestration.report import Endpoint, MachineReport, ReplicaReport
 from heroctl_core.state.commands import PutNodeState
@@ -19,6 +19,8 @@ from heroctl_core.values.allocation import (
     JobVersion,
 )
 from heroctl_core.values.job_status import JobStatus, derive_status
+
+from .node_kinds import open_node
 
 VOLUMES = [{"name": "data", "path": "/data"}]
 
@@ -182,10 +184,7 @@ class SimulatedFleet:
 
 
 @contextmanager
-def open_fleet(directory: Path) -> Iterator[SimulatedFleet]:
-    """Open an embedded node in `directory`/node with three simulated agents."""
-    generate_key_file(directory / "key")
-    with ControlPlane.open(
-        data_dir=directory / "node", key_file=directory / "key", socket=True
-    ) as cp:
+def open_fleet(node_kind: str, directory: Path) -> Iterator[SimulatedFleet]:
+    """Open a node in `directory`/node with three simulated agents."""
+    with open_node(node_kind, directory) as cp:
         yield SimulatedFleet(cp, directory)

@@ -12,6 +12,7 @@ from heroctl_core.recovery.chain import RecoveryTarget, ReplayState, apply_segme
 from heroctl_core.snapshot.change_segment import decode_segment
 from heroctl_core.state.secrets import KEYRING_KEY, list_ciphertexts
 from tests.harness.changing_cluster import KEY, ChangingCluster
+from tests.harness.example_counts import scale_examples
 
 # Each step is a batch of changes, a segment that may overlap the last one, or a key rotation.
 parts = st.lists(
@@ -39,7 +40,7 @@ def open_every_secret(state: ReplayState) -> None:
             keyring.open(name, sealed)
 
 
-@settings(max_examples=60)
+@settings(max_examples=scale_examples(60))
 @given(st.integers(0, 2**32), parts, st.data())
 def test_any_revision_can_be_reached(
     seed: int, history: list[tuple[str, int]], data: st.DataObject

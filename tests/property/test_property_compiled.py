@@ -22,6 +22,8 @@ from heroctl_core.state.envelope import VERSION
 from heroctl_core.state.outcome import Stamp
 from tests.harness.checkouts import ROOT, run
 
+pytestmark = pytest.mark.process
+
 Log = list[tuple[bytes, int, int]]
 
 # The last -O option wins, and mypyc puts its own after CFLAGS.

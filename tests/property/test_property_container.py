@@ -23,6 +23,7 @@ from heroctl_core.snapshot.container import (
     build_tar_header,
     read_members,
 )
+from tests.harness.example_counts import scale_examples
 
 SIZES = [1, 2, BLOCK_BYTES - 1, BLOCK_BYTES, BLOCK_BYTES + 1, 2 * BLOCK_BYTES, 20 * BLOCK_BYTES + 7]
 
@@ -51,7 +52,7 @@ def make_content(size: int) -> bytes:
     return (b"%07d," * (size // 8 + 1) % tuple(range(size // 8 + 1)))[:size]
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=scale_examples(60), deadline=None)
 @given(
     size=st.sampled_from(SIZES) | st.integers(1, 3 * BLOCK_BYTES),
     parts=st.lists(st.floats(0, 1), max_size=4),
@@ -75,7 +76,7 @@ def test_gzip_round_trips_for_any_size_split_and_range(
             file.read(first, size - first + 1)
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=scale_examples(60), deadline=None)
 @given(st.binary(max_size=4096))
 def test_invalid_gzip_raises_archive_error(data: bytes) -> None:
     for junk in (data, pack_gzip(b"x")[:10] + data, pack_gzip(make_content(5000))[:-8] + data):
@@ -86,7 +87,7 @@ def test_invalid_gzip_raises_archive_error(data: bytes) -> None:
 NAMES = ["manifest.json", "keys.json", "sections/01-keyring", "sections/09-ext-a", "SHA256SUMS"]
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=scale_examples(60), deadline=None)
 @given(
     contents=st.lists(st.binary(max_size=1100), min_size=1, max_size=len(NAMES)),
     time_s=st.integers(0, 8**11 - 1),

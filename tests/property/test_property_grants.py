@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from heroctl_core.catalogue.access_control.authorization import Actor, Policy, Rule
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.errors import CommandRejected
+from tests.harness.example_counts import scale_examples
 from tests.harness.replicator import InMemoryReplicator
 
 PROBES = list(product(("read", "write"), ("job", "secret"), ("a", "b")))
@@ -56,7 +57,7 @@ def list_permissions(catalogue: Catalogue) -> dict[str, set[tuple[str, str, str]
 setups = st.lists(st.tuples(lists, names, names, names), min_size=3, max_size=3)
 
 
-@settings(max_examples=400)
+@settings(max_examples=scale_examples(400))
 @given(setups, lists, st.lists(_writes(), min_size=1, max_size=3))
 def test_acl_writes_never_escalate_permissions(
     setup: list[tuple[list[Rule], list[str], list[str], list[str]]],

@@ -14,6 +14,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.raft.log.records import DumpRef
 from tests.harness.crash_disk import CrashDisk, PowerCut
+from tests.harness.example_counts import scale_examples
 
 SEGMENT = 8192
 State = tuple[int, int, dict[int, tuple[bytes, int]], int, str | None, DumpRef | None]
@@ -147,7 +148,7 @@ class LogMachine(RuleBasedStateMachine):
 
 TestLogMachine = LogMachine.TestCase
 TestLogMachine.settings = settings(
-    max_examples=60,
+    max_examples=scale_examples(60),
     stateful_step_count=40,
     deadline=None,
     suppress_health_check=[HealthCheck.too_slow],

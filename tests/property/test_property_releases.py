@@ -17,6 +17,8 @@ from heroctl_core.base.codec import pack, unpack
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Stamp
 
+pytestmark = pytest.mark.process
+
 History = list[tuple[bytes, Stamp]]
 Result = tuple[list[str], str]  # outcomes and fingerprints
 PREVIOUS = Path(__file__).parents[1] / "e2e" / "previous_release.tar.xz"

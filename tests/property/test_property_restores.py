@@ -25,6 +25,7 @@ from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.machine import StateMachine, View
 from heroctl_core.state.outcome import Applied, Stamp
 from heroctl_core.state.rows import NOT_ARCHIVED
+from tests.harness.example_counts import scale_examples
 
 KEY = BackupKey(bytes(32))
 # Exclude commands that would write secrets that no keyring can open.
@@ -60,7 +61,7 @@ def restore_into_empty(archive: Path, data_dir: Path) -> View:
         directory.close()
 
 
-@settings(max_examples=25)
+@settings(max_examples=scale_examples(25))
 @given(histories, secrets)
 def test_any_state_survives_save_and_restore(
     history: list[tuple[bytes, Stamp]], values: dict[str, bytes]

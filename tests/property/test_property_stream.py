@@ -16,6 +16,7 @@ from heroctl_core.crypto.stream import (
 )
 from heroctl_core.crypto.stream import decrypt_chunks as open_stream
 from heroctl_core.errors import Damaged
+from tests.harness.example_counts import scale_examples
 
 KEY, BINDING = bytes(range(32)), bytes(32)
 SEALED_CHUNK = CHUNK_BYTES + TAG_BYTES
@@ -47,7 +48,7 @@ def make_plaintext(size: int) -> bytes:
     return (b"%07d," * (size // 8 + 1) % tuple(range(size // 8 + 1)))[:size]
 
 
-@settings(max_examples=30, deadline=None)
+@settings(max_examples=scale_examples(30), deadline=None)
 @given(
     size=st.sampled_from(EDGES) | st.integers(0, 3 * CHUNK_BYTES),
     parts=st.lists(st.floats(0, 1), max_size=5),
@@ -121,7 +122,7 @@ def test_chunks_are_bound_to_key_section_and_manifest(other: dict[str, object]) 
         open_sealed(SEALED, **other)  # type: ignore[arg-type]
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=scale_examples(100), deadline=None)
 @given(at=st.integers(0, len(SEALED) - 1), bit=st.integers(0, 7))
 def test_flipped_bit_error_names_its_chunk(at: int, bit: int) -> None:
     changed = bytearray(SEALED)

@@ -20,6 +20,7 @@ from heroctl_core.tasks.scheduling import (
     claim_next_run,
     record_run_result,
 )
+from tests.harness.example_counts import scale_examples
 
 HOUR_MS = 3_600_000
 START_MS = 1_792_879_200_000  # 25 October 2026, 00:00 in Berlin. Clocks go back three hours later.
@@ -149,7 +150,7 @@ def test_thousand_due_times_across_clock_change() -> None:
     st.sampled_from([0, 600, None]),
     st.booleans(),
 )
-@settings(max_examples=20)
+@settings(max_examples=scale_examples(20))
 def test_invariants_hold_for_any_lateness_and_retry_setting(
     seed: int, line: str, late_s: int | None, is_repeated: bool
 ) -> None:

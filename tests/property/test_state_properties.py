@@ -27,6 +27,7 @@ from heroctl_core.state.points import decode_samples as decode_points
 from heroctl_core.state.rows import KINDS as SECTIONS
 from heroctl_core.state.table_view import TableView
 from heroctl_core.state.tables import FINGERPRINT_MASK, STAGED, row_digest
+from tests.harness.example_counts import scale_examples
 
 histories = st.lists(commands(), max_size=40)
 
@@ -201,7 +202,7 @@ def test_view_is_unaffected_by_later_commands(
     assert read_contents(machine) == read_contents(undisturbed)
 
 
-@settings(max_examples=300)
+@settings(max_examples=scale_examples(300))
 @given(
     st.sampled_from(sorted(set(BODIES) - {35})),
     junk | st.lists(junk, max_size=6),

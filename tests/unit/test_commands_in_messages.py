@@ -81,6 +81,7 @@ def test_unquoted_value_in_a_command_is_detected(source: str, is_found: bool) ->
     assert bool(list(bare_values(source))) is is_found
 
 
+@pytest.mark.process
 @pytest.mark.parametrize(
     "name", ["plain.key", "my keys/it's", "-x", "~", "$HOME", "a\nb", "größe", "a\u00a0b", "\udcff"]
 )

@@ -9,6 +9,8 @@ import tomllib
 from importlib.metadata import version
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).parents[2]
 EMBEDDED = """
 import sys
@@ -37,6 +39,7 @@ def test_manual_lists_every_dependency_in_order() -> None:
     assert re.findall(r"^\| ([\w-]+) \| [\d.]+ \| \S", table, re.MULTILINE) == dependencies()
 
 
+@pytest.mark.process
 def test_embedded_node_imports_only_three_dependencies(tmp_path: Path) -> None:
     """Each additional one slows the start of every program that embeds a node."""
     command = [sys.executable, "-c", EMBEDDED]

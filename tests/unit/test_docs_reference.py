@@ -20,6 +20,7 @@ ROOT = Path(__file__).parents[2]
 SAMPLE = (ROOT / "examples" / "deploy" / "server.yaml").read_text(encoding="utf-8")
 
 
+@pytest.mark.process
 def test_reference_is_up_to_date() -> None:
     """Run scripts/make_reference.py after changing a command or a key."""
     script = ROOT / "scripts" / "make_reference.py"

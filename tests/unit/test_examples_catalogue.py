@@ -54,6 +54,7 @@ def test_counts_match_the_documentation(catalogue: dict[str, list[dict[str, Any]
     assert counts["token"] == 5
 
 
+@pytest.mark.process
 def test_node_accepts_every_document(tmp_path: Path, metrics: list[dict[str, Any]]) -> None:
     folder = tmp_path / "catalogue"
     shutil.copytree(ROOT / "examples" / "catalogue", folder)
@@ -93,6 +94,7 @@ def test_every_secret_is_marked_as_fake(catalogue: dict[str, list[dict[str, Any]
         assert "fake" in value, document["name"]
 
 
+@pytest.mark.process
 def test_metrics_cover_seven_full_days(metrics: list[dict[str, Any]]) -> None:
     series: dict[str, list[dict[str, Any]]] = {}
     for document in metrics:
@@ -105,5 +107,6 @@ def test_metrics_cover_seven_full_days(metrics: list[dict[str, Any]]) -> None:
         assert all(document["step_s"] == 60 for document in documents)
 
 
+@pytest.mark.process
 def test_metrics_are_deterministic() -> None:
     assert generate_metrics(seed="1") == generate_metrics(seed="2")

@@ -79,6 +79,7 @@ def plane(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:
         yield opened
 
 
+@pytest.mark.process
 def test_surface_lists_undocumented_attributes_of_control_plane_and_clients() -> None:
     assert {
         "python ControlPlane.doctor.examine(*, actor)",
@@ -90,6 +91,7 @@ def test_surface_lists_undocumented_attributes_of_control_plane_and_clients() ->
     } <= set(SURFACE["reachable_lines"]())
 
 
+@pytest.mark.process
 @pytest.mark.parametrize(
     ("part", "replacement"),
     [("alerts", "evaluate"), ("restore_tests", "begin_due"), ("rotation", "advance")],
@@ -105,12 +107,14 @@ def test_deprecated_look_calls_its_replacement(
     assert caught[0].filename == __file__
 
 
+@pytest.mark.process
 @pytest.mark.parametrize("path", ["doctor.look", "stored.look_again"])
 def test_deprecated_alias_checks_permissions(plane: ControlPlane, path: str) -> None:
     with pytest.deprecated_call(), pytest.raises(CommandRejected, match="may not"):
         attrgetter(path)(plane)(actor=Actor("guest"))
 
 
+@pytest.mark.process
 def test_deprecated_fetch_returns_the_snapshot(plane: ControlPlane, tmp_path: Path) -> None:
     (own := plane.config.node.data_dir / "backups").mkdir(exist_ok=True)
     plane.snapshot.save(own / "saved.tar.gz", encrypted=False)
@@ -120,6 +124,7 @@ def test_deprecated_fetch_returns_the_snapshot(plane: ControlPlane, tmp_path: Pa
     assert fetched.read_bytes() == (own / "saved.tar.gz").read_bytes()
 
 
+@pytest.mark.process
 def test_deprecated_aliases_return_results(plane: ControlPlane) -> None:
     event = (1, "jobs", "web", b"", False)
     with pytest.deprecated_call():

@@ -22,6 +22,7 @@ threading.Thread(target=lambda: (threading.main_thread().join(), use_pool("in a 
 """
 
 
+@pytest.mark.process
 def test_pool_works_after_the_main_thread_has_ended() -> None:
     command = [sys.executable, "-c", AFTER_MAIN_THREAD]
     process = subprocess.run(command, capture_output=True, text=True, timeout=60)

@@ -103,6 +103,7 @@ def test_old_command_writes_the_same_row_on_old_and_new_nodes() -> None:
         )
 
 
+@pytest.mark.process
 def test_rows_from_an_older_snapshot_are_upgraded(tmp_path: Path) -> None:
     key, archive = tmp_path / "key", io.BytesIO()
     generate_key_file(key)
@@ -199,6 +200,7 @@ def test_text_enum_in_a_text_field_is_stored_as_its_value() -> None:
     assert V1.encode_command(Add(key, 1)) == V1.encode_command(Add("a", 1))
 
 
+@pytest.mark.process
 def test_row_that_cannot_be_read_back_is_not_written(tmp_path: Path) -> None:
     """A later command that reads such a row would raise, which can stop every node."""
 
@@ -214,6 +216,7 @@ def test_row_that_cannot_be_read_back_is_not_written(tmp_path: Path) -> None:
         assert store.bind(cp).to_dict() == {}
 
 
+@pytest.mark.process
 def test_file_in_the_wrong_mode_is_refused(tmp_path: Path) -> None:
     key, path = tmp_path / "key", tmp_path / "archive"
     generate_key_file(key)

@@ -139,6 +139,7 @@ def test_snapshot_of_each_release_restores_completely(name: str, tmp_path: Path)
         assert keyring.open(secret, unpack(former)["sealed"]) == b"an older value"
 
 
+@pytest.mark.process
 def test_undamaged_and_repacked_archives_restore(data_dir: Path, tmp_path: Path) -> None:
     for number, data in enumerate(
         (GOOD, sign_members(MEMBERS), BULK, sign_members(members_of(BULK)))
@@ -149,6 +150,7 @@ def test_undamaged_and_repacked_archives_restore(data_dir: Path, tmp_path: Path)
         assert read_state(copy).get("jobs", "mine") is None
 
 
+@pytest.mark.process
 @pytest.mark.parametrize("where", ["with data", "not there"])
 def test_damaged_archive_is_refused_before_any_change(
     data_dir: Path, tmp_path: Path, where: str
@@ -163,10 +165,12 @@ def test_damaged_archive_is_refused_before_any_change(
     assert not (tmp_path / "none").exists()
 
 
+@pytest.mark.process
 def test_truncated_archive_is_refused(data_dir: Path) -> None:
     check_refused(data_dir, [(part, GOOD[: len(GOOD) * part // 64]) for part in range(64)])
 
 
+@pytest.mark.process
 def test_flipped_bit_in_any_member_is_refused(data_dir: Path) -> None:
     check_refused(
         data_dir,
@@ -174,6 +178,7 @@ def test_flipped_bit_in_any_member_is_refused(data_dir: Path) -> None:
     )
 
 
+@pytest.mark.process
 def test_member_of_another_archive_is_refused(data_dir: Path) -> None:
     for other in (archive(header=LATER), archive(header=LATER, file_key=OTHER_FILE_KEY)):
         foreign = {n: content for n, content in members_of(other).items() if content != MEMBERS[n]}
@@ -181,6 +186,7 @@ def test_member_of_another_archive_is_refused(data_dir: Path) -> None:
         check_refused(data_dir, ((n, data) for n in foreign for data in with_member(n, foreign[n])))
 
 
+@pytest.mark.process
 def test_repeated_swapped_or_missing_chunks_are_refused(data_dir: Path) -> None:
     members = members_of(BULK)
     (path,) = (name for name in members if name.endswith("ext-bulk"))

@@ -14,6 +14,8 @@ from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.recovery.checks import ExpectedState, examine_archive, verify_restored_state
 from heroctl_core.state.invariants import find_violations
 
+pytestmark = pytest.mark.process
+
 VECTOR = Path(__file__).with_name("unchecked-0.5.0.tar.xz")
 
 

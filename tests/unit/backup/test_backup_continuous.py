@@ -7,7 +7,13 @@ from itertools import pairwise
 from pathlib import Path
 
 import pytest
-from sending import Sending, is_snapshot_requested, put, read_fingerprints, store_first_backup
+from continuous_node import (
+    ContinuousNode,
+    is_snapshot_requested,
+    put,
+    read_fingerprints,
+    store_first_backup,
+)
 
 from heroctl_core.backup.names import build_segment_name, parse_segment_name
 from heroctl_core.catalogue.access_control.authorization import LEADER
@@ -25,18 +31,18 @@ from tests.harness.polling import wait
 
 
 @pytest.fixture
-def node(tmp_path: Path) -> Sending:
-    return Sending(tmp_path)
+def node(tmp_path: Path) -> ContinuousNode:
+    return ContinuousNode(tmp_path)
 
 
-def test_change_reaches_every_destination_after_the_interval(node: Sending) -> None:
+def test_change_reaches_every_destination_after_the_interval(node: ContinuousNode) -> None:
     put(node, "a", "b")
-    node.go()
+    node.advance()
     put(node, "c")
-    node.go(3)
+    node.advance(3)
     assert len(node.ranges()) == 1, "the interval is not over"
-    node.go(7)
-    node.go(100)
+    node.advance(7)
+    node.advance(100)
     first, second = node.read_segments()
     assert [key for step in first.steps for _, key, _ in step.changes] == ["a", "b"]
     assert [key for step in second.steps for _, key, _ in step.changes] == ["c"]
@@ -45,100 +51,102 @@ def test_change_reaches_every_destination_after_the_interval(node: Sending) -> N
     assert second.real_ms == second.time_ms, "not when it was cut: a restore would show another age"
 
 
-def test_lag_is_the_age_of_the_oldest_unsent_change(node: Sending) -> None:
+def test_lag_is_the_age_of_the_oldest_unsent_change(node: ContinuousNode) -> None:
     put(node, "a")
     made_ms = node.clock.time_ms()
-    node.go()
+    node.advance()
     assert node.get_lag().sent_ms == 0, "no snapshot, so segments are of no use"
     node.save()
-    node.go()
+    node.advance()
     assert node.get_lag().waiting_since_ms is None
     node.clock.advance(1)
     put(node, "b")
     lost_ms = node.clock.time_ms()
-    node.go(4)
+    node.advance(4)
     assert node.get_lag().waiting_since_ms == lost_ms > made_ms
     assert node.get_lag().seconds_at(node.clock.time_ms()) == 4
-    node.go(6)
+    node.advance(6)
     assert node.get_lag().waiting_since_ms is None
     assert node.get_lag().sent_revision == node.ranges()[-1][1]
 
 
-def test_new_leader_resumes_from_the_record_without_a_gap(node: Sending) -> None:
+def test_new_leader_resumes_from_the_record_without_a_gap(node: ContinuousNode) -> None:
     known = store_first_backup(node)
     put(node, "c")
-    node.go()
+    node.advance()
     put(node, "d")
     last = node.ranges()[-1][1]
     node.spool.drop(lambda _: True)  # The new leader has no spool.
     node.begin()
-    node.go()
+    node.advance()
     assert node.ranges()[-1][0] == known < last < node.ranges()[-1][1]
     changed = [key for step in node.read_segments()[-1].steps for _, key, _ in step.changes]
     assert changed == ["c", "d"] and not is_snapshot_requested(node)
     put(node, "e")
-    node.go()
+    node.advance()
     assert node.ranges()[-1][0] == node.ranges()[-2][1]
 
 
-def test_spooled_segments_are_sent_after_a_restart(node: Sending) -> None:
+def test_spooled_segments_are_sent_after_a_restart(node: ContinuousNode) -> None:
     store_first_backup(node)
     node.changes["far"].failures["put"] = StorageUnavailable("far: no answer")
     for name in "cde":
         put(node, name)
-        node.go()
+        node.advance()
     node.node.replicator.machine.journal = None
     node.changes["far"].failures.clear()
     node.begin()
-    node.go()
+    node.advance()
     assert node.ranges("far") == node.ranges("near")
     assert not is_snapshot_requested(node)
 
 
-def test_restart_without_changes_needs_no_snapshot(node: Sending) -> None:
+def test_restart_without_changes_needs_no_snapshot(node: ContinuousNode) -> None:
     store_first_backup(node)
     node.node.backups.change("key/x", lambda _: {"seen": 1})
     node.node.replicator.machine.journal = None
     node.begin()
-    node.go()
+    node.advance()
     assert not is_snapshot_requested(node)
     put(node, "c")
-    node.go()
+    node.advance()
     assert node.ranges()[-1][0] == node.ranges()[-2][1]
 
 
-def test_gap_in_the_journal_triggers_one_snapshot(node: Sending) -> None:
+def test_gap_in_the_journal_triggers_one_snapshot(node: ContinuousNode) -> None:
     store_first_backup(node)
     node.node.replicator.machine.journal = None
     put(node, "lost")
     node.begin()
-    node.go()
+    node.advance()
     assert is_snapshot_requested(node) and node.get_lag().waiting_since_ms is not None
     node.save()
     put(node, "c")
-    node.go()
+    node.advance()
     assert node.get_lag().waiting_since_ms is None
     assert node.newest.revision >= node.ranges()[-1][0]
-    node.go(600)
+    node.advance(600)
     assert len(node.backups.runs()) == 2
 
 
-def test_online_restore_triggers_a_snapshot(node: Sending) -> None:
+def test_online_restore_triggers_a_snapshot(node: ContinuousNode) -> None:
     store_first_backup(node)
     write = node.node.jobs._writer.write
     write(StageRows("r", "", []), LEADER)
     write(CommitRestore("r", 0, 0, {}, paused=False), LEADER)
-    node.go()
+    node.advance()
     assert is_snapshot_requested(node)
     epochs = {each.epoch for each in node.names()}
     node.save()
     put(node, "c")
-    node.go()
+    node.advance()
     assert epochs == {1} and node.names()[-1].epoch == 2
     assert node.get_lag().waiting_since_ms is None
 
 
-def test_restore_of_identical_rows_also_triggers_a_snapshot(node: Sending, tmp_path: Path) -> None:
+def test_restore_of_identical_rows_also_triggers_a_snapshot(
+    node: ContinuousNode, tmp_path: Path
+) -> None:
     store_first_backup(node)
     write, view = node.node.jobs._writer.write, node.node.replicator.machine.view()
     write(StageRows("r", "", []), LEADER)
@@ -147,17 +155,19 @@ def test_restore_of_identical_rows_also_triggers_a_snapshot(node: Sending, tmp_p
     write(CommitRestore("r", 0, 0, prints, paused=False), LEADER)
     node.node.replicator.machine.journal = None
     node.begin()
-    node.go()
+    node.advance()
     assert is_snapshot_requested(node)
     node.save()
     put(node, "later")
-    node.go()
+    node.advance()
     assert node.restore_fingerprints("near", tmp_path) == read_fingerprints(
         node.node.replicator.machine.view()
     )
 
 
-def test_undecryptable_former_keyring_triggers_a_snapshot(node: Sending, tmp_path: Path) -> None:
+def test_undecryptable_former_keyring_triggers_a_snapshot(
+    node: ContinuousNode, tmp_path: Path
+) -> None:
     keyring, old = node.node._keyring, BackupKey(bytes(range(1, 33)))
     keyring._keys = [old]
     store_first_backup(node)
@@ -166,50 +176,51 @@ def test_undecryptable_former_keyring_triggers_a_snapshot(node: Sending, tmp_pat
     node.node.rotation.begin()
     keyring._keys, keyring._last = [KEY], None
     node.begin()
-    node.go()
+    node.advance()
     assert is_snapshot_requested(node)
     node.save()
     put(node, "later")
-    node.go()
+    node.advance()
     assert node.restore_fingerprints("near", tmp_path) == read_fingerprints(
         node.node.replicator.machine.view()
     )
 
 
-def test_nothing_is_sent_while_the_cluster_is_paused(node: Sending) -> None:
+def test_nothing_is_sent_while_the_cluster_is_paused(node: ContinuousNode) -> None:
     store_first_backup(node)
     count = len(node.ranges())
     node.backups.change(PAUSED, lambda _: {"since_ms": 1})
     put(node, "c")
-    node.go(100)
+    node.advance(100)
     assert len(node.ranges()) == count
     node.backups.change(PAUSED, lambda _: None)
-    node.go()
+    node.advance()
     assert len(node.ranges()) == count + 1 and not is_snapshot_requested(node)
 
 
 def test_full_journal_is_flushed_before_the_interval(
-    node: Sending, monkeypatch: pytest.MonkeyPatch
+    node: ContinuousNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store_first_backup(node)
     monkeypatch.setattr(journal, "FULL_BYTES", 10_000)
     monkeypatch.setattr(journal, "_STEP_BYTES", 1000)
     node.node.replicator.machine.journal = None
     node.begin()
-    node.go()
+    node.advance()
     count = len(node.ranges())
     node.segment_writer.wakeup.clear()
     for number in range(100):
         put(node, f"x{number}")
         if node.segment_writer.wakeup.is_set():
             node.segment_writer.wakeup.clear()
-            node.go(0)
-    node.go()
+            node.advance(0)
+    node.advance()
     assert len(node.ranges()) >= count + 3
     assert all(a[1] == b[0] for a, b in pairwise(node.ranges()))
     assert sum(len(segment.steps) for segment in node.read_segments()) == 102
 
 
+@pytest.mark.process
 def test_reload_starts_and_stops_continuous_backup(tmp_path: Path) -> None:
     key, near = tmp_path / "key", tmp_path / "near"
     generate_key_file(key)
@@ -238,19 +249,19 @@ def test_reload_starts_and_stops_continuous_backup(tmp_path: Path) -> None:
         assert machine.journal is None
 
 
-def test_former_leader_deletes_fully_uploaded_segments(node: Sending) -> None:
+def test_former_leader_deletes_fully_uploaded_segments(node: ContinuousNode) -> None:
     store_first_backup(node)
     put(node, "c")
-    node.go()
+    node.advance()
     assert node.spool.segments
     for place in node.stores:
         node.backups.change(f"changes/{place}", lambda _: UploadedChanges(0, 10**6, 0))
     node.node.replicator.go_read_only()
-    node.go()
+    node.advance()
     assert not node.spool.segments and not [*(node.folder / "unsent").iterdir()]
 
 
-def test_segments_with_equal_times_are_sent_in_revision_order(node: Sending) -> None:
+def test_segments_with_equal_times_are_sent_in_revision_order(node: ContinuousNode) -> None:
     folder = node.folder / "unsent"
     for revision in range(9, 0, -1):
         head = SegmentHeader("a" * 32, ((1, "r"),), 1, revision - 1, revision)

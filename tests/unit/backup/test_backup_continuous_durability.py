@@ -7,15 +7,16 @@ from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
 
+from continuous_node import ContinuousNode, read_fingerprints
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from sending import Sending, read_fingerprints
 
 from heroctl_core.catalogue.access_control.authorization import LEADER
 from heroctl_core.errors import CommandRejected, StorageUnavailable
 from heroctl_core.state.cluster_commands import CommitRestore, StageRows
 from heroctl_core.state.lock_commands import TakeLock
 from heroctl_core.state.locks import LEASE_BYTES
+from tests.harness.example_counts import scale_examples
 
 EVENTS = (
     *("write",) * 6,
@@ -30,7 +31,7 @@ class Story:
 
     def __init__(self, folder: Path, seed: int) -> None:
         self.random = Random(seed)
-        self.node = Sending(folder)
+        self.node = ContinuousNode(folder)
         self.replicator = self.node.node.replicator
 
     def happens(self, event: str) -> None:
@@ -39,7 +40,7 @@ class Story:
             case "write":
                 self.write()
             case "wait":
-                node.go(self.random.choice([1, 5, 10, 70]))
+                node.advance(self.random.choice([1, 5, 10, 70]))
             case "far is away":
                 node.changes["far"].failures["put"] = StorageUnavailable("far: no answer")
             case "far is back":
@@ -92,7 +93,7 @@ class Story:
         write(CommitRestore("r", 0, 0, prints, paused=False), LEADER)
 
 
-@settings(max_examples=40, deadline=None)
+@settings(max_examples=scale_examples(40), deadline=None)
 @given(st.integers(0, 2**32), st.lists(st.sampled_from(EVENTS), max_size=25))
 def test_each_destination_restores_all_writes(seed: int, events: list[str]) -> None:
     with TemporaryDirectory() as name:
@@ -104,9 +105,9 @@ def test_each_destination_restores_all_writes(seed: int, events: list[str]) -> N
             story.happens(event)
         story.happens("far is back")
         for _ in range(3):
-            node.go(3600)
+            node.advance(3600)
             node.save()
-        node.go(3600)
+        node.advance(3600)
         expected = read_fingerprints(story.replicator.machine.view())
         for place in node.stores:
             assert node.get_lag(place).waiting_since_ms is None

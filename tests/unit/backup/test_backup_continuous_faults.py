@@ -10,7 +10,13 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from sending import Sending, is_snapshot_requested, put, read_fingerprints, store_first_backup
+from continuous_node import (
+    ContinuousNode,
+    is_snapshot_requested,
+    put,
+    read_fingerprints,
+    store_first_backup,
+)
 
 from heroctl_core import limits
 from heroctl_core.backup.continuous import service, spool
@@ -23,96 +29,96 @@ from tests.harness.memory_storage import MemoryStorage
 
 
 @pytest.fixture
-def node(tmp_path: Path) -> Sending:
-    return Sending(tmp_path)
+def node(tmp_path: Path) -> ContinuousNode:
+    return ContinuousNode(tmp_path)
 
 
-def test_destination_catches_up_after_an_outage(node: Sending) -> None:
+def test_destination_catches_up_after_an_outage(node: ContinuousNode) -> None:
     put(node, "a")
-    node.go()
+    node.advance()
     node.save()
     node.changes["far"].failures["put"] = StorageUnavailable("far: no answer")
     for name in "bcdef":
         put(node, name)
-        node.go()
+        node.advance()
     assert len(node.ranges("near")) == 6 and len(node.ranges("far")) == 1
     assert node.get_lag("far").seconds_at(node.clock.time_ms()) == 50
     del node.changes["far"].failures["put"]
-    node.go(60)
+    node.advance(60)
     assert node.ranges("far") == node.ranges("near")
     assert node.backups.runs()[0].by is None, "nothing was lost, so nobody needs a snapshot"
 
 
 def test_spool_overflow_triggers_a_snapshot_after_the_outage(
-    node: Sending, monkeypatch: pytest.MonkeyPatch
+    node: ContinuousNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store_first_backup(node)
     monkeypatch.setattr(limits, "SPOOL_BYTES", 4000)
     node.changes["far"].failures["put"] = StorageUnavailable("far: no answer")
     for number in range(10):
         put(node, f"x{number}")
-        node.go()
+        node.advance()
     assert sum(segment.size_bytes for segment in node.spool.segments) <= 4000
     assert not is_snapshot_requested(node)
     node.changes["far"].failures.clear()
-    node.go(60)
+    node.advance(60)
     assert is_snapshot_requested(node)
     node.save()
-    node.go()
+    node.advance()
     assert node.get_lag("far").waiting_since_ms is None
 
 
-def test_vanished_segment_triggers_a_snapshot(node: Sending) -> None:
+def test_vanished_segment_triggers_a_snapshot(node: ContinuousNode) -> None:
     store_first_backup(node)
     for name in "cde":
         put(node, name)
-        node.go()
+        node.advance()
     near, lost = node.changes["near"], node.names()[-2]
     near.delete(next(each.name for each in near.list() if lost.sha256 in each.name))
     node.changes["far"].failures["list"] = StorageDenied("far: it may only write")
     put(node, "f")
-    node.go(3600)
+    node.advance(3600)
     assert is_snapshot_requested(node)
     node.save()
     put(node, "g")
-    node.go(60)
+    node.advance(60)
     assert node.restore_fingerprints("near", node.folder.parent) == read_fingerprints(
         node.node.replicator.machine.view()
     )
 
 
-def test_emptied_destination_is_detected_within_a_minute(node: Sending) -> None:
+def test_emptied_destination_is_detected_within_a_minute(node: ContinuousNode) -> None:
     store_first_backup(node)
     near = node.changes["near"]
     put(node, "c")
-    node.go()
+    node.advance()
     node.changes["far"].failures["head"] = StorageDenied("far: it may only write")
     put(node, "d")
-    node.go()
+    node.advance()
     assert not is_snapshot_requested(node)
     for listed in [*near.list()]:
         near.delete(listed.name)
     for name in "efghij":
         put(node, name)
-        node.go()
+        node.advance()
     assert is_snapshot_requested(node) and node.senders["near"].problem is not None
     assert node.senders["far"].problem is None
 
 
-def test_lost_segments_are_detected_in_an_idle_cluster(node: Sending) -> None:
+def test_lost_segments_are_detected_in_an_idle_cluster(node: ContinuousNode) -> None:
     store_first_backup(node)
     near = node.changes["near"]
     for listed in [*near.list()]:
         near.delete(listed.name)
-    node.go(3600)
+    node.advance(3600)
     assert is_snapshot_requested(node) and node.senders["near"].problem is not None
     node.save()
-    node.go(3600)
+    node.advance(3600)
     assert node.senders["near"].problem is None
     assert node.get_lag().waiting_since_ms is None
 
 
-def test_sending_stops_at_a_clones_segments_until_accepted(node: Sending) -> None:
+def test_sending_stops_at_a_clones_segments_until_accepted(node: ContinuousNode) -> None:
     store_first_backup(node)
     parsed = node.names()[-1]
     theirs = SegmentHeader(parsed.cluster_id, ((1, parsed.restore_id),), 1, parsed.revision, 10**6)
@@ -120,19 +126,19 @@ def test_sending_stops_at_a_clones_segments_until_accepted(node: Sending) -> Non
     count = len(node.ranges())
     node.begin()
     put(node, "c")
-    node.go()
+    node.advance()
     assert len(node.ranges("near")) == count < len(node.ranges("far")) + 1
     problem = node.get_lag("near").problem
     assert problem is not None and "has changes up to revision 1000000," in problem
     node.node.planned.request_run(accept_older=True)
     node.save()
-    node.go(60)
+    node.advance(60)
     assert len(node.ranges("near")) == count + 1
     assert node.get_lag("near").problem is None
 
 
 def test_spool_is_bounded_by_free_disk_space(
-    node: Sending, monkeypatch: pytest.MonkeyPatch
+    node: ContinuousNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store_first_backup(node)
     for store in node.changes.values():
@@ -143,26 +149,26 @@ def test_spool_is_bounded_by_free_disk_space(
         )
         for number in range(10):
             put(node, f"x{number}")
-            node.go()
+            node.advance()
         kept = sum(segment.size_bytes for segment in node.spool.segments[:-1])
         assert kept <= free_bytes and len(node.spool.segments) >= 1
 
 
-def test_deleted_spool_is_recovered_with_a_snapshot(node: Sending) -> None:
+def test_deleted_spool_is_recovered_with_a_snapshot(node: ContinuousNode) -> None:
     store_first_backup(node)
     for store in node.changes.values():
         store.failures["put"] = StorageUnavailable("no answer")
     put(node, "c")
-    node.go()
+    node.advance()
     shutil.rmtree(node.folder / "unsent")
     for store in node.changes.values():
         store.failures.clear()
     put(node, "d")
-    node.go(60)
+    node.advance(60)
     assert is_snapshot_requested(node)
     node.save()
     put(node, "e")
-    node.go()
+    node.advance()
     assert node.get_lag().waiting_since_ms is None
 
 
@@ -180,34 +186,36 @@ class WriteOnce(MemoryStorage):
             raise StorageUnavailable(f"{self.name}: no answer")
 
 
-def test_write_once_store_gets_all_segments_despite_lost_responses(node: Sending) -> None:
+def test_write_once_store_gets_all_segments_despite_lost_responses(node: ContinuousNode) -> None:
     near = node.changes["near"] = WriteOnce("near", node.clock)
     node.begin()
     store_first_backup(node)
     near.lost = 2
     for name in "cdefg":
         put(node, name)
-        node.go(60)
+        node.advance(60)
     assert node.ranges("near") == node.ranges("far")
     assert node.senders["near"].problem is None
     near.failures["put"] = StorageDenied("near: AccessDenied")
     for name in "hij":
         put(node, name)
-        node.go(60)
+        node.advance(60)
     assert node.senders["near"].problem == "AccessDenied"
     near.failures.clear()
-    node.go(60)
+    node.advance(60)
     assert node.ranges("near") == node.ranges("far")
 
 
-def test_nothing_more_is_sent_after_close(node: Sending, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_nothing_more_is_sent_after_close(
+    node: ContinuousNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(service, "_CLOSE_TIMEOUT_S", 0.1)
     store_first_backup(node)
     for store in node.changes.values():
         store.failures["put"] = StorageUnavailable("no answer")
     for name in "cdef":
         put(node, name)
-        node.go()
+        node.advance()
     node.clock.advance(60)
     near, asked_for, answers = node.changes["near"], threading.Event(), threading.Event()
     del near.failures["put"]
@@ -229,7 +237,7 @@ def test_nothing_more_is_sent_after_close(node: Sending, monkeypatch: pytest.Mon
     assert len(node.ranges("near")) == count + 1
 
 
-def test_segment_is_sent_as_soon_as_quorum_returns(node: Sending) -> None:
+def test_segment_is_sent_as_soon_as_quorum_returns(node: ContinuousNode) -> None:
     store_first_backup(node)
     put(node, "c")
     node.clock.advance(10)
@@ -243,7 +251,7 @@ def test_segment_is_sent_as_soon_as_quorum_returns(node: Sending) -> None:
 
 
 def test_timeout_is_logged_as_node_too_busy(
-    node: Sending, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    node: ContinuousNode, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """A Future's TimeoutError has no text."""
     monkeypatch.setattr(node.segment_writer, "flush_if_due", partial(Future[bool]().result, 0))
@@ -254,19 +262,19 @@ def test_timeout_is_logged_as_node_too_busy(
 
 
 def test_stored_segments_are_checked_at_most_once_a_minute(
-    node: Sending, monkeypatch: pytest.MonkeyPatch
+    node: ContinuousNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store_first_backup(node)
     near, checked = node.changes["near"], list[str]()
     monkeypatch.setattr(near, "head", checked.append)
     for number in range(18):
         put(node, f"job-{number}")
-        node.go(10)
+        node.advance(10)
     assert len(checked) == 3
 
 
 def test_snapshot_follows_a_long_chain_even_across_a_leader_change(
-    node: Sending, monkeypatch: pytest.MonkeyPatch
+    node: ContinuousNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "SEGMENTS_PER_SNAPSHOT", 5)
     store_first_backup(node)
@@ -276,8 +284,8 @@ def test_snapshot_follows_a_long_chain_even_across_a_leader_change(
             assert node.backups.runs()[0].state is RunState.DONE
             node.begin()
             put(node, f"job-{node.node.revision}")
-            node.go(60)
+            node.advance(60)
         assert is_snapshot_requested(node) and node.save()
         node.begin()
-        node.go(60)
+        node.advance(60)
         assert not node.save()

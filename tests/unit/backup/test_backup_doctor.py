@@ -234,6 +234,7 @@ def test_alert_advice_names_the_configuration_in_effect(
     assert ("server.yaml" in action) != is_shared
 
 
+@pytest.mark.process
 def test_failing_alert_channel_is_reported(tmp_path: Path) -> None:
     hook = AlertChannel("webhook", "hook", url=Secret("http://127.0.0.1:1/"))
     config = Config(

@@ -51,6 +51,7 @@ def check_start(config: Config, *, bootstrap: bool = True) -> str:
         folder.close()
 
 
+@pytest.mark.process
 def test_new_cluster_warns_about_existing_backups_until_restored(
     config: Config, tmp_path: Path
 ) -> None:
@@ -71,6 +72,7 @@ def test_new_cluster_warns_about_existing_backups_until_restored(
         wait(lambda: "backups of cluster" not in str(cp.status().raft.warnings))
 
 
+@pytest.mark.process
 def test_bootstrap_command_warns_about_existing_backups(config: Config, tmp_path: Path) -> None:
     store(tmp_path, "prod", 1)
     (tmp_path / "server.yaml").write_text(dump(to_json_tree(config)))

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from sending import Sending, put, store_first_backup
+from continuous_node import ContinuousNode, put, store_first_backup
 
 from heroctl_core.backup.continuous import flush
 from heroctl_core.backup.continuous.flush import ContinuousBackup
@@ -20,7 +20,7 @@ from heroctl_core.errors import StorageUnavailable, UsageError
 class Threads:
     """Run the node's threads once whenever they are woken. A 0.5.0 leader does not react."""
 
-    node: Sending
+    node: ContinuousNode
     reacts: bool = True
 
     @property
@@ -30,28 +30,28 @@ class Threads:
     def wake(self) -> None:
         self.node.clock.advance(1)
         if self.reacts:
-            self.node.go(0)
+            self.node.advance(0)
         self.node.segment_writer.update_lag()
 
 
 @pytest.fixture
-def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Sending:
+def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ContinuousNode:
     """A node with a change that is not due for another interval."""
     monkeypatch.setattr(flush, "_POLL_S", 0)
-    node = Sending(tmp_path)
+    node = ContinuousNode(tmp_path)
     store_first_backup(node)
     put(node, "sent")
-    node.go()
+    node.advance()
     put(node, "pending")
     return node
 
 
-def open_backup(node: Sending, *, reacts: bool = True) -> ContinuousBackup:
+def open_backup(node: ContinuousNode, *, reacts: bool = True) -> ContinuousBackup:
     threads = Threads(node, reacts)
     return ContinuousBackup(node.node.replicator, node.backups, lambda: threads, node.clock)
 
 
-def test_flush_stores_and_records_pending_changes_before_they_are_due(node: Sending) -> None:
+def test_flush_stores_and_records_pending_changes_before_they_are_due(node: ContinuousNode) -> None:
     pending, started_s = node.node.revision, node.clock.monotonic_s()
     position = open_backup(node).flush()
     assert node.clock.monotonic_s() - started_s == 1
@@ -62,26 +62,28 @@ def test_flush_stores_and_records_pending_changes_before_they_are_due(node: Send
     assert ClusterPosition.from_json(position.to_json()) == position
 
 
-def test_flush_of_an_idle_cluster_stores_nothing(node: Sending) -> None:
+def test_flush_of_an_idle_cluster_stores_nothing(node: ContinuousNode) -> None:
     first = open_backup(node).flush()
     stored = node.ranges()
     assert open_backup(node).flush() == first
     assert node.ranges() == stored
 
 
-def test_destination_that_does_not_answer_stays_behind(node: Sending) -> None:
+def test_destination_that_does_not_answer_stays_behind(node: ContinuousNode) -> None:
     node.changes["far"].failures["put"] = StorageUnavailable("far: no answer")
     assert open_backup(node).flush().behind == ["far"]
 
 
-def test_leader_that_ignores_the_request_leaves_the_position_unreached(node: Sending) -> None:
+def test_leader_that_ignores_the_request_leaves_the_position_unreached(
+    node: ContinuousNode,
+) -> None:
     pending = node.node.revision
     position = open_backup(node, reacts=False).locate(True)
     assert position.revision is not None and position.revision >= pending
     assert position.behind == ["near", "far"]
 
 
-def test_flush_without_continuous_backup_is_refused(node: Sending) -> None:
+def test_flush_without_continuous_backup_is_refused(node: ContinuousNode) -> None:
     backup = node.node.continuous_backup
     with pytest.raises(UsageError, match="continuous backup is off"):
         backup.flush()

@@ -6,7 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from sending import Sending, put, store_first_backup
+from continuous_node import ContinuousNode, put, store_first_backup
 
 from heroctl_core.backup.destination_doctor import Finding, Level, check_former_key
 from heroctl_core.backup.retention import DAY_MS
@@ -21,23 +21,23 @@ NEW_KEY = BackupKey(b"n" * 32)
 
 
 @pytest.fixture
-def node(tmp_path: Path) -> Sending:
-    node = Sending(tmp_path)
+def node(tmp_path: Path) -> ContinuousNode:
+    node = ContinuousNode(tmp_path)
     store_first_backup(node)
     return node
 
 
-def change_key(node: Sending) -> None:
+def change_key(node: ContinuousNode) -> None:
     node.node.snapshot._wrappers = node.segment_writer._wrappers = [NEW_KEY]
     node.clock.advance(60)
 
 
-def examine(node: Sending, *keys: BackupKey) -> list[Finding]:
+def examine(node: ContinuousNode, *keys: BackupKey) -> list[Finding]:
     key_ids, backup = [key.key_id for key in keys], Backup(continuous=Continuous(keep_days=7))
     return check_former_key(node.stores["far"], node.changes["far"], bool, key_ids, backup)
 
 
-def test_key_change_triggers_one_snapshot(node: Sending) -> None:
+def test_key_change_triggers_one_snapshot(node: ContinuousNode) -> None:
     assert not node.save()
     change_key(node)
     assert node.save()
@@ -54,7 +54,7 @@ def test_failed_snapshot_after_a_key_change_is_retried_with_backoff() -> None:
     assert plan_key_change_run([replace(done, key_ids="")], "new", 0) is None, "made by 0.5.0"
 
 
-def test_doctor_says_how_long_segments_need_the_former_key(node: Sending) -> None:
+def test_doctor_says_how_long_segments_need_the_former_key(node: ContinuousNode) -> None:
     assert examine(node, KEY) == []
     (finding,) = examine(node, NEW_KEY, KEY)
     assert f"the newest changes need the former key {KEY.key_id}" in finding.text
@@ -63,7 +63,7 @@ def test_doctor_says_how_long_segments_need_the_former_key(node: Sending) -> Non
     until = rfc3339(node.newest.created_ms + 7 * DAY_MS)
     for name in ("c", "d", "e"):
         put(node, name)
-        node.go(60)
+        node.advance(60)
         node.node.planned.request_run()
         node.save()
     (finding,) = examine(node, NEW_KEY, KEY)
@@ -71,15 +71,15 @@ def test_doctor_says_how_long_segments_need_the_former_key(node: Sending) -> Non
     assert [each.level for each in examine(node, NEW_KEY)] == [Level.WARN]
 
 
-def test_doctor_names_every_former_key(node: Sending) -> None:
+def test_doctor_names_every_former_key(node: ContinuousNode) -> None:
     newest_key = BackupKey(b"3" * 32)
     for name, key in (("c", NEW_KEY), ("d", newest_key)):
         node.node.snapshot._wrappers = node.segment_writer._wrappers = [key]
         node.clock.advance(60)
-        node.go(60)
+        node.advance(60)
         assert node.save()
         put(node, name)
-        node.go(60)
+        node.advance(60)
     oldest, middle = examine(node, newest_key, KEY)
     assert oldest.level is Level.OK and KEY.key_id in oldest.text
     assert middle.level is Level.WARN and NEW_KEY.key_id in middle.text

@@ -14,6 +14,8 @@ from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.errors import WrongKey
 from tests.harness.polling import wait
 
+pytestmark = pytest.mark.process
+
 
 def test_status_warns_until_a_key_copy_is_confirmed(tmp_path: Path) -> None:
     key = generate_key_file(tmp_path / "key")

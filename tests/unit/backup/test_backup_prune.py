@@ -37,7 +37,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[S3Server]:
         yield running
 
 
-@pytest.fixture(params=["local", "s3"])
+@pytest.fixture(params=["local", pytest.param("s3", marks=pytest.mark.process)])
 def storage(request: pytest.FixtureRequest, tmp_path: Path) -> BackupStorage:
     """Give each test its own prefix or directory."""
     if request.param == "s3":
@@ -161,6 +161,7 @@ def test_noncurrent_versions_are_deleted_on_request(shop: Shop, tmp_path: Path) 
         assert "locked until" in shop.retention(locked).delete([version]).skipped[version]
 
 
+@pytest.mark.process
 def test_listing_spans_pages_and_respects_the_prefix(shop: Shop, server: S3Server) -> None:
     storage = open_storage(server.storage("far", prefix="shop/eu/"))
     names = shop.fill(storage, range(5))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from sending import Sending, put, store_first_backup
+from continuous_node import ContinuousNode, put, store_first_backup
 from shop_backups import Shop, names_at
 
 from heroctl_core.state.backups import REHEARSAL
@@ -12,7 +12,7 @@ from tests.harness.memory_storage import MemoryStorage
 
 
 def test_rehearsal_stores_neither_snapshots_nor_segments(tmp_path: Path) -> None:
-    node = Sending(tmp_path)
+    node = ContinuousNode(tmp_path)
     store_first_backup(node)
     node.node.planned.request_run()
     assert node.planner.run_due() is not None, "this leaves an upload pending"
@@ -20,7 +20,7 @@ def test_rehearsal_stores_neither_snapshots_nor_segments(tmp_path: Path) -> None
     before = [names_at(storage) for storage in storages]
     node.backups.change(REHEARSAL, lambda _: {})
     put(node, "practice")
-    node.go(2 * 86_400)
+    node.advance(2 * 86_400)
     assert not node.save()
     assert [names_at(storage) for storage in storages] == before
 

@@ -40,6 +40,7 @@ def test_unexpected_error_is_not_reported_as_a_timeout() -> None:
     assert "No space left on device" in str(call_in_parallel({"near": fail})["near"])
 
 
+@pytest.mark.process
 def test_invalid_argument_is_named(tmp_path: Path) -> None:
     with ControlPlane.open(data_dir=tmp_path / "state") as plane:
         calls: dict[str, Callable[[Any], object]] = {
@@ -54,6 +55,7 @@ def test_invalid_argument_is_named(tmp_path: Path) -> None:
                 call(["usb"])
 
 
+@pytest.mark.process
 def test_reload_updates_the_destinations(tmp_path: Path) -> None:
     (tmp_path / "usb").mkdir()
     with ControlPlane.open(data_dir=tmp_path / "state") as plane:

@@ -20,6 +20,7 @@ from heroctl_core.errors import CommandRejected
 from heroctl_core.state.commands import PutJob
 from heroctl_core.state.invariants import find_violations
 from tests.harness.hostile_values import HOSTILE, iter_paths, replace_at
+from tests.harness.node_kinds import open_node
 
 ADMINISTRATOR = Actor("admin", (Policy("all", (Rule("*", "*", ("*",)),)),))
 RULE = {"actions": ["read"], "effect": "deny", "name": "*", "resource": "job"}
@@ -93,11 +94,10 @@ NOT_IN_CLIENT = {
 }
 
 
-@pytest.fixture(scope="module")
-def plane(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:
+@pytest.fixture
+def plane(node_kind: str, tmp_path: Path) -> Iterator[ControlPlane]:
     flags = Extension("flags", lambda _rows, payload, _stamp: {"a": payload})
-    directory = tmp_path_factory.mktemp("node")
-    with ControlPlane.open(data_dir=directory, extensions=[flags], socket=True) as plane:
+    with open_node(node_kind, tmp_path, [flags]) as plane:
         for name, arguments in CALLS.items():
             if name.endswith(".put"):
                 attrgetter(name)(plane)(**arguments)
@@ -162,6 +162,7 @@ def test_hostile_actor_is_refused_or_recorded(plane: ControlPlane, field: str) -
     assert max(len(record.actor) + len(record.source) for record in records) < 300
 
 
+@pytest.mark.process
 def test_no_payload_depth_overflows_the_stack_of_the_engine(tmp_path: Path) -> None:
     """A thread with a shorter stack than the engine's must not get a deeper payload through."""
     parser = Extension(

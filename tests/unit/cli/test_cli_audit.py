@@ -69,6 +69,7 @@ def test_large_transaction_is_summarized_in_the_table(served: ServedNode, cli: A
     assert len(result[0]["what"]) == 201
 
 
+@pytest.mark.process
 def test_follow_streams_records_until_interrupted(served: ServedNode) -> None:
     served.node.jobs.put("first", {})
     command = [sys.executable, "-m", "heroctl_cli", "audit", "tail", "-f", "-o", "json"]

@@ -45,6 +45,7 @@ def tab(cli: Callable[..., Any], write: Callable[..., Path]) -> Callable[[str], 
     return press
 
 
+@pytest.mark.process
 def test_bash_completes_commands_options_and_names(
     served: ServedNode, tab: Callable[[str], list[str]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -65,6 +66,7 @@ def test_bash_completes_commands_options_and_names(
     assert tab("heroctl job get w") == []
 
 
+@pytest.mark.process
 def test_options_before_the_command_are_completed(
     tab: Callable[[str], list[str]], write: Callable[..., Path], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -77,11 +79,13 @@ def test_options_before_the_command_are_completed(
     assert tab("heroctl --addr s") == []
 
 
+@pytest.mark.process
 def test_acl_actions_are_completed(tab: Callable[[str], list[str]]) -> None:
     assert tab("heroctl acl can ci re") == ["read", "restore"]
     assert tab("heroctl acl can ci ") == sorted(ACTIONS - {"*"})
 
 
+@pytest.mark.process
 def test_names_with_shell_metacharacters_are_not_offered(
     served: ServedNode, tab: Callable[[str], list[str]]
 ) -> None:

@@ -13,6 +13,8 @@ import pytest
 from heroctl_cli.main import run
 from tests.harness.memory_node import ServedNode
 
+pytestmark = pytest.mark.process
+
 
 @pytest.fixture
 def editor(

@@ -10,6 +10,7 @@ import pytest
 from tests.harness.memory_node import ServedNode
 
 
+@pytest.mark.process
 def test_once_writes_the_file_and_reloads(cli: Any, served: ServedNode, tmp_path: Path) -> None:
     served.node.jobs.put("web", {})
     served.node.ingress.put("shop", host="shop.test", job="web", port=8080)

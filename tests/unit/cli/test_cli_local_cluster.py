@@ -17,6 +17,7 @@ PRINT_PORTS = (
 )
 
 
+@pytest.mark.process
 def test_ports_of_a_running_process_are_not_handed_out_again() -> None:
     """A stopped node must get its port back on restart, even with parallel test processes."""
     mine = set(find_free_ports(4))
@@ -33,6 +34,7 @@ def test_ports_of_a_running_process_are_not_handed_out_again() -> None:
     assert not mine & theirs and not mine & others and not theirs & others
 
 
+@pytest.mark.process
 def test_only_one_of_two_planned_clusters_gets_the_preferred_ports(tmp_path: Path) -> None:
     """The first cluster is not listening yet when the second one picks its ports."""
     # The first port of this process's range is already claimed, and the range wraps around.

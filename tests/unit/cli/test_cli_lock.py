@@ -45,6 +45,7 @@ def other(served: ServedNode) -> Iterator[LockSession]:
 SHOW = "import os, sys; print(os.environ['HEROCTL_LOCK_FENCE'], *sys.argv[1:]); sys.exit(7)"
 
 
+@pytest.mark.process
 def test_command_runs_under_the_lock_and_returns_its_exit_code(served: ServedNode) -> None:
     words = (sys.executable, "-c", SHOW, "--wait", "--addr", "--", "x")
     with start_lock_command("deploy", "--ttl", "5", "--", *words) as process:
@@ -56,6 +57,7 @@ def test_command_runs_under_the_lock_and_returns_its_exit_code(served: ServedNod
     assert (process.returncode, err) == (127, "error: no-such-command: no such file or directory\n")
 
 
+@pytest.mark.process
 def test_held_lock_can_be_listed_awaited_and_broken(
     cli: Callable[..., Any], served: ServedNode, other: LockSession
 ) -> None:
@@ -79,6 +81,7 @@ def test_held_lock_can_be_listed_awaited_and_broken(
     held.release()
 
 
+@pytest.mark.process
 def test_limit_takes_a_free_slot_of_a_semaphore(
     cli: Callable[..., Any], other: LockSession
 ) -> None:
@@ -97,6 +100,7 @@ def test_time_that_is_not_a_number_is_refused_by_name(
     assert refused.code == 2 and f"--{option} is nan" in refused.err
 
 
+@pytest.mark.process
 def test_wait_retries_after_an_unknown_outcome(
     cli: Callable[..., Any], served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -115,6 +119,7 @@ def test_wait_retries_after_an_unknown_outcome(
 LOOP = "trap 'echo asked' TERM; echo $$; while :; do sleep 0.1; done"
 
 
+@pytest.mark.process
 def test_command_is_terminated_then_killed_when_the_lock_is_lost(
     served: ServedNode, other: LockSession
 ) -> None:
@@ -134,6 +139,7 @@ def is_running(pid: int) -> bool:
         return False
 
 
+@pytest.mark.process
 @pytest.mark.parametrize("script", [LOOP, "sleep 60 & echo $!; wait"])
 def test_command_and_children_die_with_the_lock_holder(served: ServedNode, script: str) -> None:
     """Nothing else would stop them when the lock is lost."""

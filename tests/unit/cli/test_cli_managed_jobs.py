@@ -11,13 +11,16 @@ import pytest
 from heroctl_core import Client, Invalid
 from heroctl_core.base.codec import pack_canonical
 from heroctl_core.state.commands import PutJob
+from tests.harness.node_kinds import real_node_only
 from tests.harness.simulated_agents import VOLUMES, SimulatedFleet, open_fleet
 from tests.unit.cli.conftest import Cli
 
 
 @pytest.fixture
-def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[SimulatedFleet]:
-    with open_fleet(tmp_path) as fleet:
+def fleet(
+    node_kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[SimulatedFleet]:
+    with open_fleet(node_kind, tmp_path) as fleet:
         monkeypatch.setenv("HEROCTL_DATA_DIR", str(tmp_path / "node"))
         yield fleet
 
@@ -68,6 +71,7 @@ def test_status_is_not_stable_before_the_scheduler_sees_a_secret_or_drain(
         assert cli("job", "wait", "web").code == 0
 
 
+@real_node_only
 def test_resume_all_moves_nothing_off_a_restored_drain(cli: Cli, fleet: SimulatedFleet) -> None:
     fleet.put("web")
     cli("node", "drain", "a")
@@ -107,6 +111,7 @@ def test_status_of_a_stored_job_is_shown_as_it_was_written(cli: Cli, fleet: Simu
     assert cli("job", "wait", "web").code == 2
 
 
+@real_node_only
 def test_resume_and_adopt_restart_nothing(cli: Cli, fleet: SimulatedFleet) -> None:
     for job in ("same", "updated", "deleted"):
         fleet.put(job)
@@ -158,6 +163,7 @@ def test_drain_and_its_reverse(cli: Cli, fleet: SimulatedFleet) -> None:
     assert "does not exist" in cli("node", "drain", "z").err
 
 
+@real_node_only
 def test_status_from_a_backup_is_not_shown_as_current(cli: Cli, fleet: SimulatedFleet) -> None:
     fleet.put("web", replicas=2)
     fleet.settle()

@@ -17,6 +17,8 @@ from heroctl_core import ControlPlane, RecoveryRequest, Rule, generate_key_file
 from heroctl_core.backup.timeline_monitor import TimelineMonitor
 from tests.harness.polling import wait
 
+pytestmark = pytest.mark.process
+
 Cli = Callable[..., Any]
 CONFIRMED = ("--online", "--yes", "--confirm-cluster", "prod")
 

@@ -37,6 +37,7 @@ def run_on_terminal(*words: object) -> str:
     return shown.decode()
 
 
+@pytest.mark.process
 def test_progress_bar_is_shown_and_then_erased(served: ServedNode, tmp_path: Path) -> None:
     shown = run_on_terminal("snapshot", "save", tmp_path / "s")
     assert "save  [####" in shown and "100%" in shown

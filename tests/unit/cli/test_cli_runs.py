@@ -93,6 +93,7 @@ def test_progress_has_a_total_only_if_sent_bytes_are_known(
     assert (bar.done, bar.total) == known
 
 
+@pytest.mark.process
 def test_interrupt_ends_the_wait_but_not_the_backup(served: ServedNode) -> None:
     command = [sys.executable, "-m", "heroctl_cli", "backup", "run"]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True, env=os.environ) as process:

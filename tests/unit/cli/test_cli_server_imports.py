@@ -6,7 +6,11 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from heroctl_cli.cluster.local_cluster import find_free_ports
+
+pytestmark = pytest.mark.process
 
 PRELUDE = """
 import os, sys

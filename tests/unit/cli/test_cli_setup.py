@@ -147,6 +147,7 @@ def iter_killed_attempts(killed: Killed, machine: Machine, command: list[str]) -
         yield
 
 
+@pytest.mark.process
 def test_init_stores_bucket_credentials_only_sealed(
     cli: Cli, machine: Machine, bucket: S3Server, tmp_path: Path
 ) -> None:
@@ -169,6 +170,7 @@ def test_init_stores_bucket_credentials_only_sealed(
     assert kit.endswith(f"\n{key}\n") and stat.S_IMODE(machine.kit_file.stat().st_mode) == 0o600
 
 
+@pytest.mark.process
 def test_init_tests_only_the_credentials_that_the_server_will_have(
     cli: Cli, machine: Machine, bucket: S3Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -247,6 +249,7 @@ def test_credentials_with_pasted_characters_are_refused(
     assert done.code == 2 and "invisible characters" in done.err and "hunter2" not in done.err
 
 
+@pytest.mark.process
 def test_init_refuses_a_destination_with_backups_of_its_name(
     cli: Cli, machine: Machine, lost: Origin
 ) -> None:
@@ -268,6 +271,7 @@ def test_only_the_sample_configuration_is_replaced(cli: Cli, machine: Machine) -
     assert read_files(machine.directory) == before
 
 
+@pytest.mark.process
 def test_installed_key_is_never_replaced(cli: Cli, machine: Machine, lost: Origin) -> None:
     generate_key_file(machine.directory / "backup.key")
     before = read_files(machine.directory)
@@ -278,6 +282,7 @@ def test_installed_key_is_never_replaced(cli: Cli, machine: Machine, lost: Origi
     assert read_files(machine.directory) == before
 
 
+@pytest.mark.process
 def test_no_command_touches_a_node_that_has_run(cli: Cli, lost: Origin) -> None:
     old = lost.machine
     before = read_files(old.directory)
@@ -318,6 +323,7 @@ def test_killed_recover_is_finished_by_repeating_it(
         assert config.backup.storage == read_config(lost.machine).backup.storage
 
 
+@pytest.mark.process
 def test_recovered_node_has_the_data_and_is_not_recovered_again(
     cli: Cli, machine: Machine, lost: Origin
 ) -> None:
@@ -332,6 +338,7 @@ def test_recovered_node_has_the_data_and_is_not_recovered_again(
     assert cli(*lost.build_recover_command(machine)).code == 9
 
 
+@pytest.mark.process
 def test_recover_does_not_claim_that_tokens_were_revoked(
     cli: Cli, machine: Machine, lost: Origin
 ) -> None:
@@ -340,6 +347,7 @@ def test_recover_does_not_claim_that_tokens_were_revoked(
     assert "reactivates" not in done.out
 
 
+@pytest.mark.process
 def test_recover_lists_every_remaining_step(cli: Cli, machine: Machine, lost: Origin) -> None:
     done = cli(*lost.build_recover_command(machine, "--dry-run", "--paused", "-o", "json"))
     steps = "\n".join(json.loads(done.out)["next_steps"])
@@ -347,6 +355,7 @@ def test_recover_lists_every_remaining_step(cli: Cli, machine: Machine, lost: Or
         assert step in steps
 
 
+@pytest.mark.process
 def test_recover_with_another_key_exits_with_8(
     cli: Cli, machine: Machine, lost: Origin, key_file: Path
 ) -> None:
@@ -354,6 +363,7 @@ def test_recover_with_another_key_exits_with_8(
     assert read_files(machine.directory) == {}
 
 
+@pytest.mark.process
 def test_recover_from_an_archive_of_release_0_5_0(
     cli: Cli, machine: Machine, lost: Origin, tmp_path: Path
 ) -> None:
@@ -373,6 +383,7 @@ def test_recover_from_an_archive_of_release_0_5_0(
         assert len(plane.jobs.list()) == 3 and not plane.config.backup.enabled
 
 
+@pytest.mark.process
 def test_recover_is_refused_beside_a_node_under_another_ca(
     cli: Cli, machine: Machine, lost: Origin, tmp_path: Path
 ) -> None:
@@ -392,6 +403,7 @@ def test_recover_is_refused_beside_a_node_under_another_ca(
         assert cli(*lost.build_recover_command(machine, "--not-ours", lost.machine.raft)).code == 0
 
 
+@pytest.mark.process
 def test_join_to_an_unreachable_address_writes_nothing(
     cli: Cli, machine: Machine, lost: Origin
 ) -> None:
@@ -440,6 +452,7 @@ def test_mistyped_key_is_not_called_a_file(monkeypatch: pytest.MonkeyPatch) -> N
     assert "last line of the recovery kit" in caught.value.hint
 
 
+@pytest.mark.process
 def test_kit_can_be_written_again(
     cli: Cli, lost: Origin, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -450,6 +463,7 @@ def test_kit_can_be_written_again(
     assert cli("key", "kit", "-").code == 2
 
 
+@pytest.mark.process
 def test_kit_on_the_node_is_not_an_external_copy(
     cli: Cli, lost: Origin, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -464,6 +478,7 @@ def test_kit_names_the_exact_prefix(prefix: str) -> None:
     assert parse_destination(url).prefix == prefix
 
 
+@pytest.mark.process
 class TestBesideRunningCluster:
     @pytest.fixture(scope="class")
     @staticmethod

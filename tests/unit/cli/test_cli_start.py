@@ -23,6 +23,7 @@ from heroctl_core.state.envelope import SCHEMA
 from heroctl_core.version import __version__
 
 
+@pytest.mark.process
 def test_help_imports_only_click_and_the_standard_library() -> None:
     code = (
         "import sys, json\n"
@@ -181,6 +182,7 @@ def test_invalid_or_insecure_address_is_rejected(cli: Callable[..., Any], addr: 
     assert done.code == 2 and ("needs TLS" in done.err or "is not a valid address" in done.err)
 
 
+@pytest.mark.process
 def test_closed_pipe_is_not_an_error(tmp_path: Path) -> None:
     config = tmp_path / "server.yaml"
     config.write_text("# the defaults\n")
@@ -194,6 +196,7 @@ def test_closed_pipe_is_not_an_error(tmp_path: Path) -> None:
     assert (done.stderr, done.returncode) == (b"", 0)
 
 
+@pytest.mark.process
 def test_closed_stdout_is_reported_before_any_action(tmp_path: Path) -> None:
     key = tmp_path / "key"
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}

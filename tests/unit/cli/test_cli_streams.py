@@ -15,6 +15,8 @@ import pytest
 
 from tests.harness.memory_node import ServedNode
 
+pytestmark = pytest.mark.process
+
 HEROCTL = f"{sys.executable} -m heroctl_cli"
 
 

@@ -146,6 +146,7 @@ def test_run_request_is_not_retried_after_a_lost_response(
 PRINT_ENVIRONMENT = 'echo "$HEROCTL_TASK_DUE $HEROCTL_LOCK_FENCE"; exit 3'
 
 
+@pytest.mark.process
 def test_serve_runs_the_command_with_due_time_and_fencing_token(
     cli: Cli, served: ServedNode
 ) -> None:
@@ -178,6 +179,7 @@ def test_serve_reports_bad_schedule_and_permissions_immediately(
     assert denied.code == 5 and "may not write task mails" in denied.err
 
 
+@pytest.mark.process
 @pytest.mark.usefixtures("cli")
 def test_serve_retries_and_lets_the_run_finish_after_sigterm(served: ServedNode) -> None:
     """The first attempt fails. The second sends SIGTERM and ends once `serve` has noticed it."""
@@ -211,6 +213,7 @@ def test_serve_rejects_an_invalid_schedule(cli: Cli, words: tuple[str, ...], mes
     assert result.code == 2 and message in result.err
 
 
+@pytest.mark.process
 @pytest.mark.usefixtures("cli")
 def test_second_signal_stops_the_run_of_serve(served: ServedNode) -> None:
     script = "echo $$; kill -TERM $PPID; read word"

@@ -55,6 +55,7 @@ def wait_for_text(path: Path, text: str) -> None:
     wait(lambda: path.exists() and text in path.read_text())
 
 
+@pytest.mark.process
 def test_service_with_an_env_file_gets_the_same_variables(cli: Any, served: ServedNode) -> None:
     text = "DB_URL='a $b'\nhttp_proxy=p\nHTTP_PROXY=P\nspring.data-url=\"a\nb\"\nMixed=\n2FA=x\n"
     text += "PYTHONUNBUFFERED=yes\nPYTHONDONTWRITEBYTECODE=yes\n"
@@ -64,6 +65,7 @@ def test_service_with_an_env_file_gets_the_same_variables(cli: Any, served: Serv
     assert {name: environment[name.encode()].decode() for name in expected} == expected
 
 
+@pytest.mark.process
 def test_exec_maps_names_and_withholds_the_token(served: ServedNode) -> None:
     served.node.secrets.put("shop/db-password", b"\xff$(x)", metadata={"variable": "LD_PRELOAD"})
     served.node.secrets.put("shop/env", "prod")
@@ -77,6 +79,7 @@ def test_exec_maps_names_and_withholds_the_token(served: ServedNode) -> None:
     assert not {b"HEROCTL_TOKEN", b"LD_PRELOAD", b"OTHER"} & environment.keys()
 
 
+@pytest.mark.process
 def test_exec_becomes_the_command_with_default_signals(served: ServedNode, tmp_path: Path) -> None:
     served.node.settings.put("shop/a", 1)
     script = "echo $$ $#; kill -PIPE $$"
@@ -140,6 +143,7 @@ def test_mapped_value_does_not_hide_an_empty_prefix(
     assert "no secret has the prefix shop/" in done.err
 
 
+@pytest.mark.process
 def test_restarting_command_inherits_ignored_signals_and_reports_a_skipped_restart(
     served: ServedNode, tmp_path: Path
 ) -> None:
@@ -161,6 +165,7 @@ def test_restarting_command_inherits_ignored_signals_and_reports_a_skipped_resta
         wait_for_text(log, "is not restarted")
 
 
+@pytest.mark.process
 def test_command_restarts_on_change_and_receives_signals(
     served: ServedNode, tmp_path: Path
 ) -> None:
@@ -190,6 +195,7 @@ def test_command_restarts_on_change_and_receives_signals(
     assert "values changed (A): restarting the command" in log.read_text()
 
 
+@pytest.mark.process
 def test_restart_kills_a_wrapped_service_that_ignores_sigterm(
     served: ServedNode, tmp_path: Path
 ) -> None:
@@ -211,6 +217,7 @@ def test_restart_kills_a_wrapped_service_that_ignores_sigterm(
         wait_for_text(tmp_path / "log", "locked two")
 
 
+@pytest.mark.process
 def test_exported_env_file_reads_back(cli: Any, served: ServedNode, write: Any) -> None:
     values = {f"V{number}": text for number, text in enumerate([*AWKWARD, "a\r\nb"])}
     for name, text in values.items():
@@ -246,6 +253,7 @@ def test_get_prints_only_the_value(cli: Any, served: ServedNode, value: Any, tex
     assert cli("setting", "get", "a", "--value").out == text
 
 
+@pytest.mark.process
 def test_template_renders_values_as_data(
     cli: Any, served: ServedNode, write: Any, tmp_path: Path
 ) -> None:
@@ -297,6 +305,7 @@ def test_template_error_keeps_the_file(
     assert target.read_text() == "old"
 
 
+@pytest.mark.process
 def test_watched_template_survives_an_outage(write: Any, tmp_path: Path) -> None:
     template, target = write("t.j2", "{{ setting('a') }}"), tmp_path / "out"
     address = f"unix:{tmp_path}/heroctl.sock"

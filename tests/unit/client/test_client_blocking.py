@@ -5,9 +5,12 @@ from __future__ import annotations
 import ast
 from pathlib import Path
 
+import pytest
+
 from scripts.make_blocking import convert_to_blocking, generate_modules
 
 
+@pytest.mark.process
 def test_generated_client_is_up_to_date() -> None:
     old = [path.name for path, text in generate_modules().items() if path.read_text() != text]
     assert not old, "run scripts/make_blocking.py"

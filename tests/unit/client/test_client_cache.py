@@ -157,6 +157,7 @@ def run_in_fork(child: Callable[[], bool]) -> int:
     return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
 
 
+@pytest.mark.process
 def test_forked_cache_opens_its_own_stream(served: ServedNode) -> None:
     with Client(served.address, token=served.token()) as cp, cp.jobs.follow() as copy:
         stream = copy._follower._source._active_stream  # type: ignore[attr-defined]
@@ -173,6 +174,7 @@ def test_forked_cache_opens_its_own_stream(served: ServedNode) -> None:
         assert copy._follower._source._active_stream is stream  # type: ignore[attr-defined]
 
 
+@pytest.mark.process
 def test_first_read_after_fork_includes_later_writes(served: ServedNode) -> None:
     """A web server's worker may wait hours for its first request."""
     with Client(served.address, token=served.token()) as cp, cp.jobs.follow() as copy:

@@ -175,6 +175,7 @@ def test_threads_share_one_client_and_its_connection_pool(served: ServedNode) ->
         assert len(place.idle) <= calls.MAX_CONNECTIONS
 
 
+@pytest.mark.process
 def test_client_works_in_parent_and_children_after_fork(served: ServedNode) -> None:
     with Client(f"unix:{served.socket}") as cp:
         assert cp.jobs.get("web").spec == {"n": 1}
@@ -192,6 +193,7 @@ def test_client_works_in_parent_and_children_after_fork(served: ServedNode) -> N
         assert [item.value for item in cp.settings.list("fork-")] == [0, 1, 2, 3]
 
 
+@pytest.mark.process
 def test_async_parent_keeps_its_connections_after_fork(served: ServedNode) -> None:
 
     async def main() -> None:

@@ -378,6 +378,7 @@ def test_submitted_writes_are_sent_when_no_further_thread_can_start(
     assert [type(future.result(0)) for future in futures] == [Applied] * 4
 
 
+@pytest.mark.process
 @pytest.mark.parametrize("driver", [Client], indirect=True)
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 def test_child_of_a_fork_does_not_join_the_batches_of_its_parent(driver: Driver) -> None:

@@ -208,6 +208,7 @@ os.wait()
 """
 
 
+@pytest.mark.process
 def test_forked_child_has_its_own_identity_and_tasks(served: ServedNode) -> None:
     command = [sys.executable, "-c", FORKING_PROGRAM, f"unix:{served.socket}"]
     process = subprocess.run(command, capture_output=True, text=True, timeout=60)
@@ -221,6 +222,7 @@ def test_refused_task_is_not_left_registered(cp: Client) -> None:
             cp.task("a" * 253, "@daily")(lambda: None)
 
 
+@pytest.mark.process
 def test_task_is_refused_after_close(cp: Client, tmp_path: Path) -> None:
     cp.task("before-close", "@yearly")(lambda: None)
     for closed in (cp, ControlPlane.open(data_dir=tmp_path)):

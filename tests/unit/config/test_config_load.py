@@ -239,6 +239,7 @@ def test_socket_defaults_to_the_data_directory(tmp_path: Path) -> None:
     assert load.load(write(tmp_path, text)).socket_path() == tmp_path / "x.sock"
 
 
+@pytest.mark.process
 def test_model_imports_no_third_party_library() -> None:
     """An embedded node must not pay for YAML and croniter."""
     import subprocess

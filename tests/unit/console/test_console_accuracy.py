@@ -85,6 +85,7 @@ def test_job_page_dates_its_image_and_status(served: ServedNode, browser: Consol
     assert "Its image is 1 at least since" in browser.get("/jobs/web").text
 
 
+@pytest.mark.process
 @pytest.mark.parametrize("name", ["-x", "--help", "it's $(a)  b;*"])
 def test_offered_commands_work_for_any_name(
     served: ServedNode, browser: ConsoleBrowser, capfd: pytest.CaptureFixture[str], name: str

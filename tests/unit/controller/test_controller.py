@@ -1,4 +1,4 @@
-"""The reconcile loop of `control`, on a real node and through a client."""
+"""The reconcile loop of `control`, on a node and through a client."""
 
 from __future__ import annotations
 
@@ -21,21 +21,16 @@ from heroctl_core import (
     restore,
 )
 from heroctl_core.controller.queue import WorkQueue, compute_backoff_s
+from tests.harness.node_kinds import open_node, real_node_only
 from tests.harness.polling import wait
 
 TIMEOUT_S = 60
 NEVER_S = 86_400
 
 
-def open_node(directory: Path) -> ControlPlane:
-    if not (directory / "key").exists():
-        generate_key_file(directory / "key")
-    return ControlPlane.open(data_dir=directory / "data", key_file=directory / "key", socket=True)
-
-
 @pytest.fixture
-def node(tmp_path: Path) -> Iterator[ControlPlane]:
-    with open_node(tmp_path) as plane:
+def node(node_kind: str, tmp_path: Path) -> Iterator[ControlPlane]:
+    with open_node(node_kind, tmp_path) as plane:
         yield plane
 
 
@@ -104,6 +99,7 @@ def test_backoff_doubles_up_to_its_limit() -> None:
     assert [compute_backoff_s(n) for n in (1, 2, 3, 8, 10**6)] == [0.25, 0.5, 1, 30, 30]
 
 
+@real_node_only
 def test_controller_follows_changes_and_a_restore_without_events(
     cp: Any, node: ControlPlane, tmp_path: Path
 ) -> None:
@@ -206,13 +202,16 @@ def test_elected_controller_hands_over_when_it_closes_itself(cp: Any) -> None:
     assert (name, next_fence > fence) == ("second", True)
 
 
+@pytest.mark.process
 @pytest.mark.parametrize("kind", ["jobs", "nodes"])
 def test_report_writes_only_a_different_or_restored_status(tmp_path: Path, kind: str) -> None:
     def report(plane: ControlPlane, status: dict[str, Any]) -> int:
         Context(plane, None, 0).report(getattr(plane, kind).get("a"), status)
         return getattr(plane, kind).get("a").status_revision
 
-    with open_node(tmp_path) as node:
+    files: dict[str, Any] = {"data_dir": tmp_path / "data", "key_file": tmp_path / "key"}
+    generate_key_file(files["key_file"])
+    with ControlPlane.open(**files) as node:
         node.jobs.put("a", {})
         node.nodes.put("a", address="10.0.0.1")
         first = report(node, {"ports": [1], "up": 1})
@@ -221,9 +220,8 @@ def test_report_writes_only_a_different_or_restored_status(tmp_path: Path, kind:
         assert second > first
         node.snapshot.save(tmp_path / "snapshot")
         cluster = node.config.cluster.name
-    files: dict[str, Any] = {"data_dir": tmp_path / "data", "key_file": tmp_path / "key"}
     restore(tmp_path / "snapshot", confirm_cluster=cluster, **files)
-    with open_node(tmp_path) as node:
+    with ControlPlane.open(**files) as node:
         third = report(node, {"up": True, "ports": [1]})
         assert second <= node.restored_revision() < third
         assert report(node, {"up": True, "ports": [1]}) == third

@@ -36,12 +36,14 @@ def key_file(directory: Path, text: bytes, mode: int = 0o600) -> Path:
     return directory / "backup.key"
 
 
+@pytest.mark.process
 def test_key_created_as_the_guide_says_is_loaded(tmp_path: Path) -> None:
     path = tmp_path / "backup.key"
     subprocess.run(f"openssl rand -base64 32 > {path}\nchmod 600 {path}", shell=True, check=True)
     assert load_key_file(path, {}) == BackupKey(base64.b64decode(path.read_text()))
 
 
+@pytest.mark.process
 def test_install_script_creates_the_key_with_mode_600(tmp_path: Path) -> None:
     """The file must never be readable by others, not even briefly."""
     script = (Path(__file__).parents[3] / "scripts" / "install").read_text()

@@ -21,6 +21,8 @@ from heroctl_core.raft.network.authentication import Certificate
 from heroctl_core.raft.network.credentials import TlsContexts, TlsCredentials, TlsFiles
 from tests.harness.clock import ManualClock
 
+pytestmark = pytest.mark.real_clock
+
 NOW = datetime.now(UTC)
 
 

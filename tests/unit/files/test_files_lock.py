@@ -82,6 +82,7 @@ def test_second_release_does_not_affect_the_next_holder(tmp_path: Path) -> None:
             lock_dir(tmp_path)
 
 
+@pytest.mark.process
 def test_killed_process_releases_its_lock(tmp_path: Path) -> None:
     arguments = [sys.executable, "-c", HOLDER, str(tmp_path)]
     with subprocess.Popen(arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
@@ -94,6 +95,7 @@ def test_killed_process_releases_its_lock(tmp_path: Path) -> None:
     lock_dir(tmp_path).release()
 
 
+@pytest.mark.process
 def test_holder_started_with_python_m_is_named_by_its_package(tmp_path: Path) -> None:
     package = tmp_path / "service"
     package.mkdir()

@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.harness.example_counts import scale_examples
 from tests.harness.linearizability import Kind, Operation, State, is_linearizable
 
 READ, PUT, CREATE, DELETE = Kind
@@ -152,6 +153,6 @@ def histories(draw: st.DrawFn) -> list[Operation]:
 
 
 @given(histories())
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=scale_examples(300), deadline=None)
 def test_search_agrees_with_brute_force(history: list[Operation]) -> None:
     assert is_linearizable(history) == check_by_brute_force(history)

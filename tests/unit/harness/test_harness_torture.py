@@ -13,6 +13,8 @@ from heroctl_core.raft.log.disk import Disk
 from heroctl_core.raft.log.scan import _SegmentScanner
 from tests.harness import torture
 
+pytestmark = pytest.mark.process
+
 
 def test_kills_lose_nothing(tmp_path: Path) -> None:
     seen = torture.run_kill_rounds(tmp_path, 2, random.Random(5))

@@ -28,15 +28,16 @@ from heroctl_core.client.blocking.calls import ClientTransport
 from heroctl_core.locks import session
 from heroctl_core.locks.acquisition import Acquisition, LocalWaiter, LockRequest
 from heroctl_core.raft import lock_queues
+from tests.harness.node_kinds import open_node, real_node_only
 from tests.harness.polling import wait
 
 WAIT_S = 20
 Plane = ControlPlane | Client
 
 
-@pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:
-    with ControlPlane.open(data_dir=tmp_path_factory.mktemp("node") / "s", socket=True) as plane:
+@pytest.fixture
+def node(node_kind: str, tmp_path: Path) -> Iterator[ControlPlane]:
+    with open_node(node_kind, tmp_path) as plane:
         yield plane
 
 
@@ -58,6 +59,7 @@ def turn_off_periodic_reports(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lock_queues, "_has_waiter_timed_out", lambda *_: False)
 
 
+@real_node_only
 def test_waiters_are_served_in_order_without_polling(
     cp: Plane, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -86,6 +88,7 @@ def test_waiter_that_gives_up_leaves_the_queue(cp: Plane) -> None:
     cp.lock("impatient", wait_s=0).release()
 
 
+@real_node_only
 def test_waiters_that_ignore_their_turns_do_not_block_the_queue(node: ControlPlane) -> None:
     """They behave like the tasks of a blocked event loop, whose process still reports them."""
     locks, request = node._lock_session, LockRequest("stuck")
@@ -98,6 +101,7 @@ def test_waiters_that_ignore_their_turns_do_not_block_the_queue(node: ControlPla
         wait(acquisition.attempt).release()
 
 
+@real_node_only
 def test_many_waiters_do_not_stop_renewals_or_other_waiters(
     node: ControlPlane, address: str
 ) -> None:
@@ -115,6 +119,7 @@ def test_many_waiters_do_not_stop_renewals_or_other_waiters(
         other.result().release()
 
 
+@real_node_only
 def test_waiters_beyond_the_reported_ones_move_up_without_polling(
     node: ControlPlane, address: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -186,6 +191,7 @@ def test_nested_acquisition_fails_unless_it_is_reentrant(cp: Plane) -> None:
     assert not cp.locks.list("nested")
 
 
+@real_node_only
 def test_semaphore_admits_its_limit_and_passes_on_any_free_slot(cp: Plane) -> None:
     with cp.semaphore("exports", limit=2), ThreadPoolExecutor(1) as pool:
         with cp.semaphore("exports", limit=2, wait_s=0) as second:
@@ -269,6 +275,7 @@ def test_within_limits_an_attempt_on_a_silent_node(
     assert timeouts and max(timeouts) <= 0.1
 
 
+@real_node_only
 def test_asyncio_waiters_need_no_threads(address: str) -> None:
     async def main(cp: AsyncClient) -> None:
         async def take() -> int:

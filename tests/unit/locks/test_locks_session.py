@@ -279,6 +279,7 @@ def test_closing_the_session_loses_locks_without_releasing_them(
     assert ended and held.lost.is_set() and not service.released
 
 
+@pytest.mark.process
 def test_forked_child_does_not_inherit_locks(locks: LockSession) -> None:
     held = locks.acquire("a")
     if not (child := os.fork()):

@@ -28,6 +28,8 @@ from heroctl_core.values.job_spec import parse_job_spec
 from tests.harness.polling import wait
 from tests.harness.workloads import Journal
 
+pytestmark = pytest.mark.process
+
 
 class Machine:
     """The machine m1, its agent, and a cluster in which the test writes the allocations."""

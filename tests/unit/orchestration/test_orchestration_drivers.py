@@ -40,6 +40,7 @@ def start_script(driver: ProcessDriver, script: str, **keys: Any) -> InstanceCon
     return config
 
 
+@pytest.mark.process
 def test_process_gets_its_own_variables_and_keeps_its_volume(
     driver: ProcessDriver, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -60,6 +61,7 @@ def test_process_gets_its_own_variables_and_keeps_its_volume(
     ]
 
 
+@pytest.mark.process
 def test_process_starts_once_and_is_killed_if_it_ignores_sigterm(
     driver: ProcessDriver, tmp_path: Path
 ) -> None:
@@ -72,6 +74,7 @@ def test_process_starts_once_and_is_killed_if_it_ignores_sigterm(
     assert not driver.list_instances()[0].is_running
 
 
+@pytest.mark.process
 def test_log_of_a_process_keeps_only_its_end(driver: ProcessDriver, tmp_path: Path) -> None:
     script = f"head -c {2 * LOG_LIMIT_BYTES} /dev/zero; echo end; touch written"
     directory = tmp_path / start_script(driver, script).name
@@ -81,6 +84,7 @@ def test_log_of_a_process_keeps_only_its_end(driver: ProcessDriver, tmp_path: Pa
     assert len(logs) <= LOG_LIMIT_BYTES and logs.endswith(b"end\n")
 
 
+@pytest.mark.process
 def test_damaged_files_of_a_process_are_named(driver: ProcessDriver, tmp_path: Path) -> None:
     config = start_script(driver, "true")
     wait(lambda: not driver.list_instances()[0].is_running)
@@ -101,6 +105,7 @@ def list_containers(directory: Path, inspect_output: str) -> list[str]:
     return [instance.config.name for instance in instances]
 
 
+@pytest.mark.process
 def test_containers_that_only_carry_the_labels_are_ignored(tmp_path: Path) -> None:
     """A container that is made from a commit of a job's container inherits its labels."""
     version = JobVersion(parse_job_spec("web", {"image": "web:1"}), {})
@@ -114,6 +119,7 @@ def test_containers_that_only_carry_the_labels_are_ignored(tmp_path: Path) -> No
     assert list_containers(tmp_path, json.dumps([own, *others])) == [config.name]
 
 
+@pytest.mark.process
 @pytest.mark.parametrize(
     ("output", "message"),
     [("junk", "unexpected output"), ('[{"Name": "heroctl-m1-web"}]', "container heroctl-m1-web")],

@@ -8,13 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core import Client, ControlPlane, Damaged, HeroctlError, generate_key_file
+from heroctl_core import Client, ControlPlane, Damaged, HeroctlError
 from heroctl_core.orchestration.ingress import IngressWriter
 from heroctl_core.orchestration.ingress_formats import Listeners, build_sites
 from heroctl_core.orchestration.ingress_table import RoutingTable
 from heroctl_core.state.commands import PutNodeState
 from heroctl_core.values.allocation import KEEP
 from tests.harness.ingress_rows import VERSION, put_allocation, put_claim, put_report, put_route
+from tests.harness.node_kinds import open_node, real_node_only
 
 
 class Setup:
@@ -40,10 +41,9 @@ class Setup:
 
 
 @pytest.fixture
-def setup(tmp_path: Path) -> Iterator[Setup]:
-    generate_key_file(tmp_path / "key")
+def setup(node_kind: str, tmp_path: Path) -> Iterator[Setup]:
     with (
-        ControlPlane.open(data_dir=tmp_path / "data", key_file=tmp_path / "key", socket=True) as cp,
+        open_node(node_kind, tmp_path) as cp,
         Client(f"unix:{cp.config.socket_path()}") as client,
     ):
         put_route(cp, "shop", "web", "shop.test")
@@ -52,6 +52,7 @@ def setup(tmp_path: Path) -> Iterator[Setup]:
         yield Setup(cp, client, tmp_path)
 
 
+@real_node_only
 def test_restore_changes_no_route_or_address(setup: Setup) -> None:
     cp = setup.cp
     put_route(cp, "shop", "web", "shop.test", "/v2")
@@ -75,6 +76,7 @@ def test_restore_changes_no_route_or_address(setup: Setup) -> None:
     assert setup.update() == {"shop.test/v3": ["[::1]:3003"]}
 
 
+@real_node_only
 def test_restore_between_two_reads_removes_nothing(
     setup: Setup, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -86,6 +88,7 @@ def test_restore_between_two_reads_removes_nothing(
     assert setup.update() == expected
 
 
+@real_node_only
 def test_new_writer_ignores_restored_reports_and_follows_deletions(setup: Setup) -> None:
     setup.restore()
     assert setup.update() == {"shop.test": []}
@@ -93,6 +96,7 @@ def test_new_writer_ignores_restored_reports_and_follows_deletions(setup: Setup)
     assert setup.update() == {}
 
 
+@real_node_only
 def test_report_attracts_no_traffic_of_a_job_that_is_placed_elsewhere(
     setup: Setup, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -111,6 +115,7 @@ def test_report_attracts_no_traffic_of_a_job_that_is_placed_elsewhere(
     assert setup.update()["shop.test"] == ["127.0.0.2:3002"]
 
 
+@real_node_only
 def test_new_writer_trusts_reports_after_a_restore_until_the_job_is_placed(setup: Setup) -> None:
     setup.restore()
     for number in (2, 3):
@@ -142,6 +147,7 @@ def test_only_registered_addresses_and_numeric_ports_are_used(
     assert "the address of node n4 is not an IP address" in caplog.text
 
 
+@real_node_only
 def test_reload_runs_after_a_change_and_until_it_succeeds(setup: Setup) -> None:
     runs, ready = setup.directory / "runs", setup.directory / "ready"
     writer = setup.open_writer("sh", "-c", f"echo >> {runs}; cat {ready}")

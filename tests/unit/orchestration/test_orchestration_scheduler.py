@@ -7,6 +7,8 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
+import pytest
+
 from heroctl_core import Client, Job
 from heroctl_core.alerts.facts import AlertFacts
 from heroctl_core.alerts.rules import evaluate_rules
@@ -15,6 +17,7 @@ from heroctl_core.orchestration.scheduler import Scheduler
 from heroctl_core.testing import LocalCluster
 from heroctl_core.values.allocation import ALLOCATIONS_PREFIX, DRAINS_PREFIX
 from heroctl_core.values.job_status import JobStatus
+from tests.harness.node_kinds import real_node_only
 from tests.harness.polling import wait
 from tests.harness.simulated_agents import SimulatedFleet, open_fleet
 
@@ -33,8 +36,8 @@ def run_agents_until_stable(fleet: SimulatedFleet, job: str, starts: int) -> Non
     wait(is_done, BEFORE_RESYNC_S)
 
 
-def test_scheduler_writes_nothing_until_a_job_needs_it(tmp_path: Path) -> None:
-    with open_fleet(tmp_path) as fleet:
+def test_scheduler_writes_nothing_until_a_job_needs_it(node_kind: str, tmp_path: Path) -> None:
+    with open_fleet(node_kind, tmp_path) as fleet:
         cp, polls = fleet.cp, list[int]()
         list_managed = cp.jobs.list_managed
         cp.jobs.list_managed = lambda: polls.append(1) or list_managed()  # type: ignore[method-assign]
@@ -52,8 +55,10 @@ def test_scheduler_writes_nothing_until_a_job_needs_it(tmp_path: Path) -> None:
             assert cp.jobs.get("stored").status is None
 
 
-def test_scheduler_stops_a_job_that_was_deleted_before_it_started(tmp_path: Path) -> None:
-    with open_fleet(tmp_path) as fleet:
+def test_scheduler_stops_a_job_that_was_deleted_before_it_started(
+    node_kind: str, tmp_path: Path
+) -> None:
+    with open_fleet(node_kind, tmp_path) as fleet:
         fleet.put("web")
         fleet.settle()
         fleet.cp.jobs.delete("web")
@@ -61,8 +66,11 @@ def test_scheduler_stops_a_job_that_was_deleted_before_it_started(tmp_path: Path
             wait(lambda: fleet.cp.settings.get(ALLOCATIONS_PREFIX + "web").value["target"] is None)
 
 
-def test_job_deleted_after_a_restore_stops_once_a_scheduler_is_elected(tmp_path: Path) -> None:
-    with open_fleet(tmp_path) as fleet:
+@real_node_only
+def test_job_deleted_after_a_restore_stops_once_a_scheduler_is_elected(
+    node_kind: str, tmp_path: Path
+) -> None:
+    with open_fleet(node_kind, tmp_path) as fleet:
         cp = fleet.cp
         for job in ("deleted", "unmanaged"):
             fleet.put(job, machines=["a"])
@@ -92,6 +100,7 @@ def test_job_deleted_after_a_restore_stops_once_a_scheduler_is_elected(tmp_path:
         assert sorted(fleet.settle()) == ["stop deleted v1 on a", "stop unmanaged v1 on a"]
 
 
+@pytest.mark.process
 def test_another_node_takes_over_scheduling(tmp_path: Path) -> None:
     with LocalCluster(tmp_path) as cluster, ExitStack() as stack:
         fleet = SimulatedFleet(cluster.leader, tmp_path)
@@ -104,8 +113,8 @@ def test_another_node_takes_over_scheduling(tmp_path: Path) -> None:
         run_agents_until_stable(fleet, "web", starts=4)
 
 
-def test_report_queues_only_the_jobs_that_it_changes(tmp_path: Path) -> None:
-    with open_fleet(tmp_path) as fleet:
+def test_report_queues_only_the_jobs_that_it_changes(node_kind: str, tmp_path: Path) -> None:
+    with open_fleet(node_kind, tmp_path) as fleet:
         for job in ("one", "two"):
             fleet.put(job, machines=["a"])
         fleet.settle()
@@ -120,8 +129,14 @@ def test_report_queues_only_the_jobs_that_it_changes(tmp_path: Path) -> None:
             assert set(scheduler._map_node_change(next(changes))) == {"one", "two"}
 
 
-def test_held_jobs_show_in_alerts_and_metrics_before_any_scheduler_runs(tmp_path: Path) -> None:
-    with open_fleet(tmp_path) as fleet, Client(f"unix:{fleet.cp.config.socket_path()}") as client:
+@real_node_only
+def test_held_jobs_show_in_alerts_and_metrics_before_any_scheduler_runs(
+    node_kind: str, tmp_path: Path
+) -> None:
+    with (
+        open_fleet(node_kind, tmp_path) as fleet,
+        Client(f"unix:{fleet.cp.config.socket_path()}") as client,
+    ):
         fleet.put("web", replicas=2)
         fleet.settle()
         assert 'heroctl_job_replicas_ready{job_name="web"} 2' in client.get("/metrics").body

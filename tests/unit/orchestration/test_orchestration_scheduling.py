@@ -18,12 +18,13 @@ from heroctl_core.state.commands import PutJob
 from heroctl_core.state.rows import BACKUPS
 from heroctl_core.values.allocation import ALLOCATIONS_PREFIX, DRAINS_PREFIX, Allocation, JobVersion
 from heroctl_core.values.job_spec import parse_job_spec
+from tests.harness.node_kinds import real_node_only
 from tests.harness.simulated_agents import VOLUMES, SimulatedFleet, open_fleet
 
 
 @pytest.fixture
-def fleet(tmp_path: Path) -> Iterator[SimulatedFleet]:
-    with open_fleet(tmp_path) as fleet:
+def fleet(node_kind: str, tmp_path: Path) -> Iterator[SimulatedFleet]:
+    with open_fleet(node_kind, tmp_path) as fleet:
         yield fleet
 
 
@@ -65,6 +66,7 @@ def test_failed_rollout_without_rollback_stops_where_it_is(fleet: SimulatedFleet
     assert fleet.read_status("web").state == "failed"
 
 
+@real_node_only
 def test_only_runtime_keys_and_secrets_replace_a_replica(fleet: SimulatedFleet) -> None:
     assert deploy(fleet, "web", secrets={"KEY": "key"}) == []
     assert fleet.read_status("web").message == "secret key does not exist"
@@ -169,6 +171,7 @@ def test_confirmation_of_an_earlier_stop_does_not_count(fleet: SimulatedFleet) -
     assert deploy(fleet, "db", machines=["b"], volumes=VOLUMES) == []
 
 
+@real_node_only
 def test_restore_starts_and_stops_nothing(fleet: SimulatedFleet) -> None:
     for job in ("updated", "moved", "deleted"):
         fleet.put(job, machines=["a"])
@@ -186,6 +189,7 @@ def test_restore_starts_and_stops_nothing(fleet: SimulatedFleet) -> None:
     assert fleet.settle() == ["stop moved v1 on b"]
 
 
+@real_node_only
 def test_restore_is_recorded_by_its_commit_while_a_new_member_is_unknown(
     fleet: SimulatedFleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -199,6 +203,7 @@ def test_restore_is_recorded_by_its_commit_while_a_new_member_is_unknown(
     assert record and unpack(record)["revision"] == fleet.cp.restored_revision()
 
 
+@real_node_only
 def test_allocation_planned_before_a_restore_stops_nothing(fleet: SimulatedFleet) -> None:
     fleet.save()
     deploy(fleet, "web")
@@ -208,6 +213,7 @@ def test_allocation_planned_before_a_restore_stops_nothing(fleet: SimulatedFleet
     assert fleet.settle() == []
 
 
+@real_node_only
 def test_released_job_is_rolled_out_one_machine_at_a_time(fleet: SimulatedFleet) -> None:
     fleet.save()
     deploy(fleet, "web", "v2", replicas=2, env={"FROM": "the report"})
@@ -217,6 +223,7 @@ def test_released_job_is_rolled_out_one_machine_at_a_time(fleet: SimulatedFleet)
     assert "the report" not in str(fleet.cp.settings.get(ALLOCATIONS_PREFIX + "web").value)
 
 
+@real_node_only
 def test_volume_job_waits_for_every_machine_after_a_restore(fleet: SimulatedFleet) -> None:
     deploy(fleet, "db", machines=["a"], volumes=VOLUMES)
     fleet.save()
@@ -232,6 +239,7 @@ def test_volume_job_waits_for_every_machine_after_a_restore(fleet: SimulatedFlee
 
 
 @pytest.mark.parametrize("value", ["new", "old"])
+@real_node_only
 def test_job_with_a_newer_secret_waits_until_it_is_put_again(
     fleet: SimulatedFleet, value: str
 ) -> None:
@@ -254,6 +262,7 @@ def test_allocation_from_before_the_upgrade_is_not_trusted(fleet: SimulatedFleet
     assert deploy(fleet, "web", "crash") == ["start web crash on a"]
 
 
+@real_node_only
 def test_jobs_wait_until_every_member_is_upgraded(
     fleet: SimulatedFleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -288,6 +297,7 @@ def put_random_job(fleet: SimulatedFleet, dice: random.Random, job: str, images:
 
 
 @pytest.mark.parametrize("seed", range(2))
+@real_node_only
 def test_jobs_are_safe_and_converge_under_partitions_and_restores(
     fleet: SimulatedFleet, seed: int
 ) -> None:

@@ -39,6 +39,7 @@ def test_pending_and_later_calls_fail_after_close() -> None:
             call.result(0)
 
 
+@pytest.mark.process
 def test_fork_cleanup_runs_only_in_the_child() -> None:
 
     reset_pids: list[int] = []

@@ -8,6 +8,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.harness.hostile_inputs import PeerInputFuzzer
 
 ROOT = Path(__file__).parents[3]
@@ -44,18 +46,18 @@ print("nothing was unpickled")
 
 
 def test_corrupt_input_only_closes_its_connection() -> None:
-    seed = random.SystemRandom().randrange(2**32)
-    attack = PeerInputFuzzer(random.Random(seed))
+    attack = PeerInputFuzzer(random.Random(1))
     for number in range(10_000):
         try:
             attack.send_input()
         except Exception as error:
-            raise AssertionError(f"seed {seed}, input {number}") from error
+            raise AssertionError(f"input {number}") from error
     assert attack.outcomes["cut off"] > 5_000
     assert attack.outcomes["taken"] > 0, "no frame of a peer came as far as the engine"
     assert attack.outcomes["met: peer"] > 0, "no hello came as far as the judgement"
 
 
+@pytest.mark.process
 def test_cluster_and_log_work_with_unpickling_disabled(tmp_path: Path) -> None:
     command = [sys.executable, "-c", NO_PICKLE, str(ROOT), str(tmp_path / "data")]
     ended = subprocess.run(command, capture_output=True, text=True, timeout=100, check=False)

@@ -18,6 +18,7 @@ from heroctl_core.raft.guard import (
     evaluate_append_entries,
     find_format_error,
 )
+from tests.harness.example_counts import scale_examples
 
 # The follower's log has indexes 10 to 20 and is committed up to 15. Entries 10..12 have term 1,
 # 13..17 term 2, and 18..20 term 3. The follower is in term 4.
@@ -268,7 +269,7 @@ def histories(draw: st.DrawFn) -> list[tuple[str, AppendEntries, int]]:
 
 
 @given(histories())
-@settings(max_examples=400, deadline=None)
+@settings(max_examples=scale_examples(400), deadline=None)
 def test_follower_never_loses_committed_entries(
     history: list[tuple[str, AppendEntries, int]],
 ) -> None:

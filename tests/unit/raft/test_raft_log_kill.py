@@ -13,6 +13,8 @@ import pytest
 import heroctl_core
 from heroctl_core.raft.log.entry_log import RaftLog
 
+pytestmark = pytest.mark.process
+
 WRITER = Path(__file__).with_name("log_writer.py")
 ROUNDS = 20
 

@@ -29,6 +29,7 @@ def test_mode_start_time_is_never_in_the_future(tmp_path: Path) -> None:
     runtime.close()
 
 
+@pytest.mark.process
 def test_each_mode_or_leader_change_is_logged_once(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -145,6 +145,7 @@ def test_undo_refuses_to_bring_back_part_of_a_state(node: StoppedNode, archive: 
     assert str(report.safety_copy) in str(refusal.value.hint)
 
 
+@pytest.mark.process
 def test_node_names_the_way_out_and_serves_after_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -35,6 +35,7 @@ def test_full_disk_does_not_fail_the_backup(tmp_path: Path) -> None:
         resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
 
 
+@pytest.mark.process
 def test_state_time_that_is_ahead_passes_the_checks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

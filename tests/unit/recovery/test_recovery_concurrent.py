@@ -21,6 +21,8 @@ from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.recovery.online_target import RunningClusterTarget
 from heroctl_core.recovery.plan import RestorePlan
 
+pytestmark = pytest.mark.process
+
 WAIT_S = 30.0
 ROOT = Actor("root", operator=True, source="test")
 

@@ -26,6 +26,8 @@ from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.recovery.restore import prepare_restore
 from heroctl_core.snapshot.archive import outline
 
+pytestmark = pytest.mark.process
+
 RESTORER = Actor("ci", (Policy("p", (Rule("snapshot", "*", ("restore",)),)),))
 
 

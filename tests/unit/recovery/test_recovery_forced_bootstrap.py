@@ -21,6 +21,8 @@ from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.raft.runtime import Runtime
 from heroctl_core.recovery.facts import ProbedPeer, RestoreOptions
 
+pytestmark = pytest.mark.process
+
 WAIT_S = 30.0
 
 

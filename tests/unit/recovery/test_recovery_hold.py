@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from pathlib import Path
 
+import pytest
 from restores import restore
 from stopped_nodes import StoppedNode
 
@@ -22,6 +23,7 @@ def enable_backups(plane: ControlPlane, key: Path, keep: Keep) -> None:
     plane.reload(replace(plane.config, backup=block))
 
 
+@pytest.mark.process
 def test_stored_policy_survives_repeated_restores(tmp_path: Path) -> None:
     generate_key_file(key := tmp_path / "key")
     policy, new = RetentionPolicy(30, 3, Keep(yearly=3)), tmp_path / "new"

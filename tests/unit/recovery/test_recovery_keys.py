@@ -39,6 +39,7 @@ def archive(tmp_path: Path) -> Path:
     return StoppedNode(tmp_path / "source").begin().fill().save(tmp_path / "snap.tar.gz")
 
 
+@pytest.mark.process
 def test_embedded_node_with_secrets_does_not_generate_a_key(tmp_path: Path, archive: Path) -> None:
     path = tmp_path / "node"
     restore_archive(archive, LocalSettings(path, [KEY], cluster_name="heroctl"))
@@ -66,6 +67,7 @@ def test_offline_save_asks_for_the_clusters_key(tmp_path: Path) -> None:
     assert caught.value.hint == "pass the cluster's key file: --key-file FILE"
 
 
+@pytest.mark.process
 def test_node_without_secrets_generates_a_key(tmp_path: Path) -> None:
     node = StoppedNode(tmp_path / "source", voters=1).begin()
     node.write(job("web", 1))
@@ -78,6 +80,7 @@ def test_node_without_secrets_generates_a_key(tmp_path: Path) -> None:
     assert (path / "cluster.key").exists()
 
 
+@pytest.mark.process
 def test_node_with_a_generated_key_can_adopt_a_backup_key(tmp_path: Path) -> None:
     path, saved = tmp_path / "node", tmp_path / "snap.tar.gz"
     with ControlPlane.open(data_dir=path) as plane:
@@ -114,6 +117,7 @@ def test_archive_of_an_old_key_is_restored_for_the_current_key(
     assert len([*(path / "backups").glob("before-restore-*")]) == 1
 
 
+@pytest.mark.process
 def test_server_with_only_recipients_cannot_read_its_backups(tmp_path: Path) -> None:
     sealing = key_file(tmp_path / "secrets.key", OTHER_KEY)
     config = Config(

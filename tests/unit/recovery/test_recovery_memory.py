@@ -9,12 +9,15 @@ import sysconfig
 from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
 from stopped_nodes import KEY
 
 from heroctl_core.backup.save import write_view
 from heroctl_core.base.codec import pack, pack_canonical
 from heroctl_core.snapshot.manifest import ManifestHeader
 from heroctl_core.state.machine import StateMachine
+
+pytestmark = pytest.mark.process
 
 ROWS = 40_000
 ROW_BYTES = 1000  # Rows are incompressible, so the archive is as large as the state.

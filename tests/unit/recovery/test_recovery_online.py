@@ -70,6 +70,7 @@ def build_confirmed_options(archive: Path, **more: bool) -> RestoreOptions:
     )
 
 
+@pytest.mark.process
 def test_online_restore_replaces_rows_and_keeps_cluster_identity(
     plane: ControlPlane, source: StoppedNode, archive: Path
 ) -> None:
@@ -101,6 +102,7 @@ def _backup_records(view: object) -> dict[tuple[str, str], bytes]:
     return found
 
 
+@pytest.mark.process
 def test_excluded_section_ends_up_empty(plane: ControlPlane, archive: Path) -> None:
     plane.metrics.append("cpu", [(plane.status().raft.mode_since_ms, 1.0)])
     options = replace(build_confirmed_options(archive), without=("metrics",))
@@ -110,6 +112,7 @@ def test_excluded_section_ends_up_empty(plane: ControlPlane, archive: Path) -> N
     assert plane.view().count("jobs") == 2
 
 
+@pytest.mark.process
 def test_restore_needs_permission_and_cluster_confirmation(
     plane: ControlPlane, archive: Path
 ) -> None:
@@ -125,6 +128,7 @@ def test_restore_needs_permission_and_cluster_confirmation(
     assert plane.revision == revision
 
 
+@pytest.mark.process
 def test_secret_sealed_before_the_restore_is_rejected(plane: ControlPlane, archive: Path) -> None:
     late = plane.secrets.put_command("late", b"value")
     plane.lifecycle.restore_online(archive, build_confirmed_options(archive), ROOT)
@@ -155,6 +159,7 @@ def actions_before_switch(monkeypatch: pytest.MonkeyPatch) -> Acts:
     return before_each(monkeypatch, "switch")
 
 
+@pytest.mark.process
 @pytest.mark.parametrize("step", ["refresh_state", "switch"])
 def test_late_writes_are_counted_and_in_the_safety_copy(
     plane: ControlPlane, archive: Path, monkeypatch: pytest.MonkeyPatch, step: str
@@ -176,6 +181,7 @@ def test_late_writes_are_counted_and_in_the_safety_copy(
     assert len(ids) == 2
 
 
+@pytest.mark.process
 def test_nothing_is_replaced_without_a_safety_copy(plane: ControlPlane, archive: Path) -> None:
     """No old generation is kept, so the copy is the only way back."""
     backups = plane.config.node.data_dir / "backups"
@@ -191,6 +197,7 @@ def test_nothing_is_replaced_without_a_safety_copy(plane: ControlPlane, archive:
     assert plane.status().rows["jobs"] == 2
 
 
+@pytest.mark.process
 def test_unsaveable_state_is_still_replaced(
     plane: ControlPlane, archive: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -208,6 +215,7 @@ def test_unsaveable_state_is_still_replaced(
     assert plane.status().rows["jobs"] == 2
 
 
+@pytest.mark.process
 def test_restore_test_leaves_no_report_on_staging(plane: ControlPlane, archive: Path) -> None:
     options = build_confirmed_options(archive)
     report = plane.lifecycle.restore_online(archive, options, ROOT, keys=[KEY]).to_json()
@@ -215,6 +223,7 @@ def test_restore_test_leaves_no_report_on_staging(plane: ControlPlane, archive: 
     assert not (plane.config.node.data_dir / "reports").exists()
 
 
+@pytest.mark.process
 def test_missing_replaced_state_is_noted_in_the_report(
     plane: ControlPlane, archive: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -227,6 +236,7 @@ def test_missing_replaced_state_is_noted_in_the_report(
     assert "which are not counted" in report["evidence"]["facts"]["state before"]
 
 
+@pytest.mark.process
 def test_refused_restore_keeps_the_original_hint(
     plane: ControlPlane, archive: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -240,6 +250,7 @@ def test_refused_restore_keeps_the_original_hint(
     assert refused.value.hint == "upgrade node n2"
 
 
+@pytest.mark.process
 def test_writes_after_the_confirmed_plan_are_a_conflict(
     plane: ControlPlane, archive: Path, actions_before_switch: Acts
 ) -> None:
@@ -269,6 +280,7 @@ def test_writes_after_the_confirmed_plan_are_a_conflict(
     assert jobs["names"]["dropped"] == ["late", "mine"]
 
 
+@pytest.mark.process
 def test_constant_writes_or_an_unknown_plan_need_a_new_confirmation(
     plane: ControlPlane, archive: Path, actions_before_switch: Acts
 ) -> None:
@@ -284,6 +296,7 @@ def test_constant_writes_or_an_unknown_plan_need_a_new_confirmation(
     assert [job.name for job in plane.jobs.list()] == ["mine"]
 
 
+@pytest.mark.process
 def test_second_concurrent_restore_is_refused(plane: ControlPlane, archive: Path) -> None:
     plane.submit(StageRows("other", "", [])).result()
     with pytest.raises(CommandRejected, match="another restore into this cluster") as caught:
@@ -297,6 +310,7 @@ def test_second_concurrent_restore_is_refused(plane: ControlPlane, archive: Path
     assert [job.name for job in plane.jobs.list()] == ["db", "web"]
 
 
+@pytest.mark.process
 def test_node_can_restart_its_own_interrupted_restore(plane: ControlPlane, archive: Path) -> None:
     name = f"archive of before {plane.status().raft.member_id}"
     plane.submit(StageRows(name, "", [])).result()

@@ -14,6 +14,8 @@ from heroctl_core.node import offline
 from heroctl_core.node.offline import LocalSettings
 from heroctl_core.recovery.facts import RestoreOptions
 
+pytestmark = pytest.mark.process
+
 
 def test_pause_survives_restarts_until_resumed(tmp_path: Path) -> None:
     archive = StoppedNode(tmp_path / "source").begin().fill().save(tmp_path / "snap.tar.gz")

@@ -21,6 +21,7 @@ from heroctl_core.state.backups import REHEARSAL
 from heroctl_core.state.rows import BACKUPS
 
 
+@pytest.mark.process
 def test_rehearsal_survives_resume_restart_and_online_restore(
     archive: Path, tmp_path: Path
 ) -> None:

@@ -46,6 +46,7 @@ class InProcessTarget:
         """Do nothing."""
 
 
+@pytest.mark.process
 @pytest.mark.parametrize("has_hole", [False, True])
 def test_later_changes_are_tested_and_a_gap_fails(tmp_path: Path, *, has_hole: bool) -> None:
     cluster, near, changes = ChangingCluster(), MemoryStorage("near"), MemoryStorage("near")
@@ -69,6 +70,7 @@ def test_later_changes_are_tested_and_a_gap_fails(tmp_path: Path, *, has_hole: b
     assert target.revision == segments[2 if has_hole else 4][1]
 
 
+@pytest.mark.process
 @pytest.mark.parametrize("has_own", [True, False])
 def test_snapshot_of_another_timeline_is_not_tested(tmp_path: Path, *, has_own: bool) -> None:
     """A copy of the cluster stored the newest snapshot, and retention put it on record."""

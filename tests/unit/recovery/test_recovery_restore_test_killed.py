@@ -17,6 +17,8 @@ from heroctl_core.node.restore_test_host import DrillHost
 from tests.harness.polling import wait
 from tests.harness.prepared_backups import KEY, KEY_LINE, build_small_state, write_prepared_backup
 
+pytestmark = pytest.mark.process
+
 
 @pytest.fixture
 def config(tmp_path: Path) -> Path:

@@ -62,6 +62,7 @@ def test_close_does_not_wait_for_the_staging_cluster(tmp_path: Path) -> None:
             assert isinstance(testing.exception(30), OutcomeUnknown)
 
 
+@pytest.mark.process
 def test_concurrent_callers_share_one_restore_test_service(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -75,6 +75,7 @@ def test_impossible_revision_at_a_destination_is_ignored(archive: Path, far: Sto
     assert any("impossible revision" in text for text in plan.warnings)
 
 
+@pytest.mark.process
 def test_online_restore_into_a_new_cluster_jumps(tmp_path: Path) -> None:
     generate_key_file(key := tmp_path / "key")
     with ControlPlane.open(data_dir=tmp_path / "lost", key_file=key) as lost:

@@ -88,6 +88,7 @@ def test_deleted_generation_hints_at_the_safety_copy(restored: StoppedNode) -> N
     assert Path(str(caught.value.hint).rpartition(" ")[2]).exists()
 
 
+@pytest.mark.process
 def test_undo_does_not_skip_a_later_online_restore(
     node: StoppedNode, archive: Path, tmp_path: Path
 ) -> None:

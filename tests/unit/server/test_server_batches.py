@@ -162,6 +162,7 @@ def test_writes_submitted_together_are_reported_once_after_all_complete(
     assert reports == [futures]
 
 
+@pytest.mark.process
 def test_batch_becomes_one_log_entry(tmp_path: Path) -> None:
     with (
         ControlPlane.open(data_dir=tmp_path / "data", socket=True) as node,

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import importlib
 import json
-import time
 from collections.abc import Iterator
 from io import BytesIO
 from pathlib import Path
@@ -19,6 +18,7 @@ from heroctl_core.server import openapi
 from heroctl_core.server.routes import ROUTES
 from heroctl_core.state.extensions import CallStamp, Changes, Extension
 from heroctl_core.state.table_view import TableView
+from tests.harness.default_tier import PINNED_TIME
 from tests.harness.memory_node import MemoryReport, ServedNode, serve
 
 DOCUMENT: Final[dict[str, Any]] = json.loads(json.dumps(openapi.build_openapi_document(ROUTES)))
@@ -37,7 +37,7 @@ EXTRA_ARGUMENTS: Final[dict[str, dict[str, Any]]] = {
 }
 MORE_BODIES: Final[dict[str, Any]] = {
     "put_ingress": {"host": "x.example.org", "job": "x", "port": 80},
-    "append_metrics": {"series": "x", "samples": [[int(time.time()), 1.5]]},
+    "append_metrics": {"series": "x", "samples": [[int(PINNED_TIME.timestamp()), 1.5]]},
     "transact": {"operations": [{"action": "put", "kind": "setting", "name": "y", "value": 1}]},
     "check": {"operations": [{"action": "put", "kind": "job", "name": "x", "spec": {}}]},
     "read": {"operations": [{"action": "get", "kind": "job", "name": "x"}]},

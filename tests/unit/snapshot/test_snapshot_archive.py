@@ -224,6 +224,7 @@ def test_gunzipped_archive_opens_with_the_same_digest(workshop: Workshop) -> Non
         outline(workshop.target)
 
 
+@pytest.mark.process
 def test_recompressed_archive_hints_at_gunzip(workshop: Workshop) -> None:
     workshop.save()
     workshop.target.write_bytes(gzip.compress(gzip.decompress(workshop.target.read_bytes())))

@@ -18,6 +18,8 @@ from heroctl_core.crypto.keys import BackupKey, generate_key_file
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.state.metrics import BLOCK_MS
 
+pytestmark = pytest.mark.process
+
 if TYPE_CHECKING:
     from conftest import Workshop
 

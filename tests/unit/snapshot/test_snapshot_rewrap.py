@@ -112,6 +112,7 @@ print(calls)
 """
 
 
+@pytest.mark.process
 def test_kill_at_any_step_leaves_a_complete_archive(workshop: Workshop) -> None:
     workshop.save()
     first = workshop.target.read_bytes()

@@ -11,6 +11,8 @@ import pytest
 
 from heroctl_core import ActiveRun, CommandRejected, ControlPlane, Lock, TaskRunState, UsageError
 
+pytestmark = pytest.mark.process
+
 
 @pytest.fixture(scope="module")
 def plane(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:

@@ -32,7 +32,7 @@ def read_fingerprints(view: View) -> dict[str, int]:
     return {kind: view.fingerprint(kind) for kind in kinds if view.count(kind)}
 
 
-class Sending(BackedUp):
+class ContinuousNode(BackedUp):
     """A node with the destinations near and far; `changes` holds their change segments."""
 
     def __init__(self, folder: Path) -> None:
@@ -61,7 +61,7 @@ class Sending(BackedUp):
             every_s=EVERY_S,
         )
 
-    def go(self, seconds: float = EVERY_S) -> None:
+    def advance(self, seconds: float = EVERY_S) -> None:
         """Advance the clock, then run every background task once."""
         self.clock.advance(seconds)
         self.segment_writer.flush_if_due()
@@ -113,24 +113,24 @@ class Sending(BackedUp):
             )  # This decrypts every secret.
 
 
-def put(node: Sending, *names: str) -> None:
+def put(node: ContinuousNode, *names: str) -> None:
     for name in names:
         node.node.jobs.put(name, {"image": name})
 
 
-def store_first_backup(node: Sending) -> int:
+def store_first_backup(node: ContinuousNode) -> int:
     """Store and record a snapshot and a segment everywhere; return the newest revision."""
     put(node, "a")
-    node.go()
+    node.advance()
     node.save()
     put(node, "b")
-    node.go()
-    node.go(60)
+    node.advance()
+    node.advance(60)
     near, far = (node.backups.record(f"changes/{name}") for name in node.stores)
     assert near == far and near is not None and near["revision"] == node.ranges()[-1][1]
     return int(near["revision"])
 
 
-def is_snapshot_requested(node: Sending) -> bool:
+def is_snapshot_requested(node: ContinuousNode) -> bool:
     """Return whether continuous backup has requested a snapshot."""
     return node.backups.runs()[0].by == REQUESTED_BY
