@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import re
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from heroctl_cli.main import run
-from heroctl_core import Actor, ControlPlane
-from heroctl_core.base.clock import SystemClock
+from heroctl_core import Actor, BackupRunState, ControlPlane, generate_key_file
+from heroctl_core.base.clock import SystemClock, rfc3339
 from heroctl_core.errors import CommandRejected
 from heroctl_core.raft.interface import SYNC_TIME, AdminOperation
+from tests.harness.clock import AdjustableClock
 from tests.harness.polling import wait
 from tests.harness.raft_bench import RaftBench
 
@@ -21,19 +21,16 @@ HOUR_MS = 3_600_000
 
 
 @pytest.fixture
-def corrected(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> Iterator[tuple[ControlPlane, str]]:
+def corrected(tmp_path: Path) -> Iterator[tuple[ControlPlane, str]]:
     """Yield a node whose clock has jumped two days forward, and a token that expired meanwhile."""
-    slow_ms = 48 * HOUR_MS
-    monkeypatch.setattr(SystemClock, "time_ms", lambda _: time.time_ns() // 10**6 - slow_ms)
-    with ControlPlane.open(data_dir=tmp_path, socket=True) as plane:
+    clock = AdjustableClock(SystemClock().time_ms() - 48 * HOUR_MS)
+    with ControlPlane.open(data_dir=tmp_path, socket=True, _clock=clock) as plane:
         plane.acl.put_policy("read", [{"resource": "job", "name": "*", "actions": ["read"]}])
-        expires_ms = SystemClock().time_ms() + HOUR_MS
+        expires_ms = clock.time_ms() + HOUR_MS
         token = plane.acl.put_token("ci", ["read"], expires_ms=expires_ms).text
         assert token is not None
         assert plane.acl.authenticate(token).name == "ci"
-        slow_ms = 0
+        clock.set_time_ms(SystemClock().time_ms())
         wait(lambda: plane.status().raft.state_ahead_s < -3600)
         yield plane, token
 
@@ -62,6 +59,23 @@ def test_an_alert_fires_until_the_time_is_synchronized(
     assert re.search("moved forward by (2 days|47 h)", capfd.readouterr().out)
     wait(lambda: "time_behind" not in list_alerts(plane), 30)
     plane.metrics.append("cpu", [(SystemClock().time_ms(), 1.0)])
+
+
+def test_daily_backup_starts_when_the_clock_reaches_its_time(tmp_path: Path) -> None:
+    clock = AdjustableClock(1_700_000_000_000)  # 2023-11-14T22:13:20Z
+    generate_key_file(key := tmp_path / "backup.key")
+    (far := tmp_path / "far").mkdir()
+    with ControlPlane.open(
+        data_dir=tmp_path / "node", key_file=key, backup=far, _clock=clock
+    ) as cp:
+
+        def list_finished_runs() -> list[str]:
+            runs = [run for run in cp.backups.runs() if run.state is BackupRunState.DONE]
+            return sorted(rfc3339(run.scheduled_ms) for run in runs)
+
+        assert wait(list_finished_runs) == ["2023-11-14T03:00:00Z"]  # The missed run is made up.
+        clock.set_time_ms(clock.time_ms() + 5 * HOUR_MS)
+        wait(lambda: "2023-11-15T03:00:00Z" in list_finished_runs())
 
 
 def test_a_follower_can_ask_the_leader_to_synchronize() -> None:

@@ -1,6 +1,8 @@
-"""A clock that only moves when a test advances it."""
+"""Clocks that a test controls."""
 
 from __future__ import annotations
+
+import time
 
 
 class ManualClock:
@@ -26,3 +28,20 @@ class ManualClock:
     def set_time_ms(self, time_ms: int) -> None:
         """Set the wall clock, as an operator or NTP would. It may move backwards."""
         self._time_ms = time_ms
+
+
+class AdjustableClock:
+    """A Clock for real nodes: it runs at the normal speed, and a test can set its wall time."""
+
+    monotonic_s = staticmethod(time.monotonic)
+
+    def __init__(self, time_ms: int = 1_700_000_000_000) -> None:
+        self.set_time_ms(time_ms)
+
+    def time_ms(self) -> int:
+        """Return the wall-clock time in milliseconds since the Unix epoch."""
+        return self._offset_ms + int(time.monotonic() * 1000)
+
+    def set_time_ms(self, time_ms: int) -> None:
+        """Set the wall clock. The monotonic clock, which Raft's timeouts use, is not affected."""
+        self._offset_ms = time_ms - int(time.monotonic() * 1000)
