@@ -56,6 +56,7 @@ class HeroctlError(Exception):
     exit_code: int = 1
     http_status: int = 500
     default_hint: ClassVar[str | None] = None
+    _unknown_route: str | None = None  # The method and path, if the node has no such route.
 
     def __init__(self, message: str, *, hint: str | None = None) -> None:
         self.message = redact(message)
@@ -77,6 +78,13 @@ class ConfigError(HeroctlError):
     """The configuration is invalid. The message names the file, line and key."""
 
     reason, exit_code, http_status = "config", 2, 422
+    _key = ""  # The dotted path of the key, if the message does not have its line yet.
+
+    @classmethod
+    def _for_key(cls, key: str, problem: object) -> Self:
+        error = cls(f"{key}: {problem}")
+        error._key = key
+        return error
 
 
 class UsageError(HeroctlError):

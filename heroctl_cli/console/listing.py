@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final, Generic, Literal, TypeVar
 
+from heroctl_core import released_messages
 from heroctl_core.client.typed_api import Documents
 from heroctl_core.errors import CommandRejected, UsageError
 from heroctl_core.responses.common import PageJson
@@ -189,7 +190,7 @@ def _fetch_matches(
     try:
         return documents.list(query)
     except (CommandRejected, UsageError) as error:
-        if "unknown query parameter 'contains'" not in error.message:
+        if not released_messages.lacks_name_search(error):
             raise
     cluster.notice = "This node is too old to search within names, so only prefixes are matched."
     return documents.list({**query, "contains": None, "prefix": query["contains"]})

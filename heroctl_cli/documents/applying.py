@@ -7,13 +7,12 @@ transaction cannot contain them and a new token's secret appears only in its own
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
-from heroctl_core import Client, limits
+from heroctl_core import Client, limits, released_messages
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import ArchiveError, CommandRejected, HeroctlError
 from heroctl_core.toolkit.kinds import TRANSACTIONAL_KINDS
@@ -30,7 +29,6 @@ if TYPE_CHECKING:
 
 # The rows of one transaction span at most this many parts of the set's record.
 _RECORD_PARTS_PER_TRANSACTION: Final = 2
-_OPERATION_PREFIX: Final = re.compile(r"operation (\d+): ")
 
 
 @dataclass(slots=True)
@@ -210,13 +208,11 @@ def _commit_transaction(client: Client, steps: Sequence[PlanStep]) -> WrittenJso
     try:
         return TypedApi(client).transact([*map(_build_transaction_operation, steps)])
     except HeroctlError as error:
-        match = _OPERATION_PREFIX.match(error.message)
-        if len(steps) > 1 and (match is None or error.reason == "too_large"):
+        number, message = released_messages.split_operation_number(error.message)
+        if len(steps) > 1 and (number is None or error.reason == "too_large"):
             raise
-        error.message = error.message[match.end() if match else 0 :]
-        raise _add_file_location_to_error(
-            steps[int(match[1]) - 1 if match else 0], error
-        ) from error
+        error.message = message
+        raise _add_file_location_to_error(steps[(number or 1) - 1], error) from error
 
 
 def _build_transaction_operation(step: PlanStep) -> dict[str, Any]:

@@ -141,8 +141,7 @@ class NodeAddress:
 
 def is_permanent_failure(error: OSError) -> bool:
     """Return whether a retry would fail too, because of a bad certificate or a non-TLS peer."""
-    is_untrusted = "certificate verify failed" in str(error)
-    return is_untrusted or getattr(error, "reason", None) in _PLAINTEXT_REASONS
+    return getattr(error, "reason", None) in ("CERTIFICATE_VERIFY_FAILED", *_PLAINTEXT_REASONS)
 
 
 def convert_connect_error(error: OSError, target: NodeAddress, tls: ClientTls) -> HeroctlError:

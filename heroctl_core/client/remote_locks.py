@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Collection, Mapping
 from concurrent.futures import Future
 from copy import copy
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from .. import released_messages
 from ..base.files import register_fork_cleanup
 from ..base.thread_pool import DaemonThreadPool
 from ..errors import CommandRejected, NotApplied, UsageError
@@ -20,10 +20,12 @@ from .idle_tasks import IdleTasks
 from .threads import start_in_thread
 from .wire import build_call, build_path, new_request_id
 
+if TYPE_CHECKING:
+    from ..responses.resources import LockRenewalJson, LockTurnJson, TaskClaimJson
+
 T = TypeVar("T")
 
 REQUEST_TIMEOUT_S: Final = 5.0
-_OLD_NODE_ERROR: Final = re.compile(r"cron is .@|unknown field (backoff_s|retries)")
 _THREADS: Final = 4  # A renewal that hangs must not delay the next one.
 
 
@@ -63,8 +65,10 @@ class RemoteLocks:
         return self._submit_to_thread_pool(self._send_renewal, body)
 
     def _send_renewal(self, body: dict[str, Any]) -> Renewal:
-        response = self._send_write("POST", build_path("lock-renewals"), body)
-        alive, may_try = (map(bytes.fromhex, response[field]) for field in ("alive", "may_try"))
+        response: LockRenewalJson = self._send_write("POST", build_path("lock-renewals"), body)
+        alive, may_try = (
+            map(bytes.fromhex, ids) for ids in (response["alive"], response["may_try"])
+        )
         return Renewal(frozenset(alive), frozenset(may_try))
 
     def await_turn(self, session: bytes, name: str) -> Future[frozenset[bytes] | None]:
@@ -80,7 +84,7 @@ class RemoteLocks:
 
         def poll_for_lock_turn() -> frozenset[bytes] | None:
             try:
-                response = self._calls.request(call, REQUEST_TIMEOUT_S).body
+                response: LockTurnJson = self._calls.request(call, REQUEST_TIMEOUT_S).body
             except CommandRejected as error:
                 if error.reason == "not_found":  # The node runs 0.5.0, which lacks the route.
                     return None
@@ -155,15 +159,17 @@ class RemoteTasks:
         if plan.retries:
             body |= {"retries": plan.retries, "backoff_s": plan.backoff_s}
         try:
-            response = self._send_write(build_path("task-claim", name), body)
+            response: TaskClaimJson[dict[str, Any]] = self._send_write(
+                build_path("task-claim", name), body
+            )
         except CommandRejected as error:
             # The plan has been validated here, so only an older node finds it invalid.
-            if error.reason != "invalid" or not _OLD_NODE_ERROR.search(error.message):
+            if not released_messages.lacks_task_options(error):
                 raise
             message = f"task {name} waits for an upgrade: the node lacks every, at and retries"
             raise NotApplied(message, hint="upgrade the nodes") from error
         self._fences[name] = holder.fence
-        if idle := response.get("idle"):  # Nodes of release 0.5.0 do not send it.
+        if idle := response.get("idle"):
             self._idle.mark_idle(name, idle["revision"], idle["seconds"])
         return None if response["run"] is None else parse_task_run(response["run"])
 

@@ -27,6 +27,7 @@ from ..errors import (
     Unreachable,
     UsageError,
 )
+from ..released_messages import parse_unknown_route
 from .intermediaries import describe_response, is_from_node, parse_retry_after
 from .request_rules import BATCHABLE_WRITES, NODE_BOUND_REQUESTS, REPEATABLE_WRITES
 from .response_parser import MalformedResponse, ResponseHead
@@ -335,7 +336,7 @@ def check_base_path_was_stripped(
     if not base_path or head.status != 404:
         return
     route = unquote(base_path + call.target.partition("?")[0])
-    if parse_error_response(head, body).message == f"no route {call.method} {route}":
+    if parse_error_response(head, body)._unknown_route == f"{call.method} {route}":
         raise ForeignResponse(head, f"no proxy removed the path {base_path} from the request")
 
 
@@ -354,7 +355,9 @@ def parse_problem(document: Any) -> HeroctlError:
     reason, detail = str(document["reason"]), str(document["detail"])
     hint = document.get("hint")
     if reason in REJECT_REASONS:
-        return CommandRejected(reason, detail, hint=hint)
+        rejection = CommandRejected(reason, detail, hint=hint)
+        rejection._unknown_route = document.get("unknown_route") or parse_unknown_route(detail)
+        return rejection
     error = _map_reasons_to_error_classes().get(reason, HeroctlError)(detail, hint=hint)
     error.hint = hint
     if reason != error.reason:  # A newer node sent an unknown reason; use its exit code.

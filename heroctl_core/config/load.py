@@ -254,8 +254,9 @@ def _build_config(blocks: dict[str, Any], document: ParsedDocument, name: str) -
         node_name, listed_address, peers = _identify_node(raft, explicit_name)
         advertise = raft.advertise or listed_address
         if listed_address is not None and listed_address != advertise:
-            raise ConfigError(
-                f"raft.peers: {node_name} is at {listed_address}, but raft.advertise is {advertise}"
+            raise ConfigError._for_key(
+                "raft.peers",
+                f"{node_name} is at {listed_address}, but raft.advertise is {advertise}",
             )
         storage = tuple(
             replace(s, name=s.name or f"{s.type}-{i}") for i, s in enumerate(backup.storage, 1)
@@ -268,7 +269,7 @@ def _build_config(blocks: dict[str, Any], document: ParsedDocument, name: str) -
         }
         return model.Config(**blocks | completed)
     except (ConfigError, ValueError) as error:
-        key = tuple(str(error).split(":", 1)[0].split("."))
+        key = tuple(error._key.split(".")) if isinstance(error, ConfigError) else ()
         line, column = document.locate(key)
         raise ConfigError(f"{name}:{line}:{column}: {error}") from error
 
@@ -282,7 +283,7 @@ def _identify_node(raft: model.Raft, name: str | None) -> tuple[str, str | None,
     try:
         own = find_own_address(entries, raft.listen, raft.advertise, socket.gethostname())
     except ValueError as error:
-        raise ConfigError(f"raft.peers: {error}") from error
+        raise ConfigError._for_key("raft.peers", error) from error
     peers = name_peers(address for address in entries if address != own)
     return name or derive_node_name(own), own, peers
 

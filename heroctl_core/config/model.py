@@ -121,7 +121,7 @@ class Config:
             raise ConfigError(str(error)) from error
         conflict = find_config_conflict(self)
         if conflict:
-            raise ConfigError(": ".join(conflict))
+            raise ConfigError._for_key(*conflict)
 
     @property
     def has_tls(self) -> bool:

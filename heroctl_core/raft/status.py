@@ -67,6 +67,7 @@ def sample_status(
         lineage=header.lineage if header else (),
         cluster_id=header.cluster_id if header else "",
         warnings=(*map(str, problems), *(node.warnings if node else ()), *generations.warnings),
+        _unconfirmed_warning=generations.unconfirmed_warning,
         peers_cut_off=peers_cut_off,
         read_only_s=old.read_only_s
         + (now_s - previous_sample.at_s if old.mode is Mode.READ_ONLY else 0.0),

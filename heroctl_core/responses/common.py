@@ -63,6 +63,7 @@ class ProblemJson(TypedDict):
     detail: str
     reason: str
     hint: NotRequired[str]
+    unknown_route: NotRequired[str]  # The method and path, if the node has no such route.
     status: int
     exit_code: int
 

@@ -9,6 +9,9 @@ from enum import Enum
 from functools import cached_property
 from urllib.parse import unquote
 
+from .. import limits
+from ..base.quoting import shorten
+from ..base.redaction import redact
 from ..catalogue.access_control.authorization import Actor
 from ..errors import CommandRejected, UsageError
 from ..state.commands import Command
@@ -179,7 +182,9 @@ class Router:
         route = path.routes.get(method)
         if route is not None:
             return route, names
-        error = CommandRejected("not_found", f"no route {method} {_decode_path(raw_path)}")
+        request = f"{method} {_decode_path(raw_path)}"
+        error = CommandRejected("not_found", f"no route {request}")
+        error._unknown_route = shorten(redact(request), limits.REJECTION_CHARACTERS)
         if path.routes:
             error.hint = f"allowed: {self.format_allowed_methods(raw_path)}"
             error.http_status = 405

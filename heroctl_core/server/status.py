@@ -274,7 +274,7 @@ def _omit_unconfirmed_restore_warning(raft: RaftStatus) -> RaftStatus:
 
     In a restore rehearsal, the old members are the production cluster and must keep running.
     """
-    warnings = tuple(text for text in raft.warnings if not text.startswith("UNCONFIRMED"))
+    warnings = tuple(text for text in raft.warnings if text != raft._unconfirmed_warning)
     return replace(raft, warnings=warnings)
 
 

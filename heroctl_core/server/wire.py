@@ -182,6 +182,8 @@ def build_problem_document(error: HeroctlError) -> ProblemJson:
     }
     if error.hint:
         document["hint"] = error.hint
+    if error._unknown_route:
+        document["unknown_route"] = error._unknown_route
     return document
 
 

@@ -39,11 +39,12 @@ class JobStatus:
     version: str | None = None
     message: str = ""
     machines: Mapping[str, str] = field(default_factory=dict)
+    _is_from_backup: bool = field(default=False, kw_only=True, repr=False, compare=False)
 
     @property
     def is_counted(self) -> bool:
         """Whether `running` is known, which it is not until the scheduler runs after a restore."""
-        return bool(self.machines) or self.message not in (HELD_MESSAGE, _RESUMED_MESSAGE)
+        return bool(self.machines) or not (self.state == "held" or self._is_from_backup)
 
     def to_json(self) -> dict[str, Any]:
         """Return the status as a JSON object."""
@@ -89,4 +90,6 @@ def derive_status(job: Job, restored_revision: int) -> JobStatus:
         return JobStatus("held", job.revision, desired, running, message=HELD_MESSAGE)
     is_from_backup = 0 < (job.status_revision or 0) <= restored_revision
     message = _RESUMED_MESSAGE if is_from_backup else "the scheduler has not processed it yet"
-    return JobStatus("waiting", job.revision, desired, running, message=message)
+    return JobStatus(
+        "waiting", job.revision, desired, running, message=message, _is_from_backup=is_from_backup
+    )

@@ -7,11 +7,11 @@ receives the error.
 
 from __future__ import annotations
 
-import re
 from concurrent.futures import Future
 from dataclasses import replace
 from typing import Final
 
+from ... import released_messages
 from ...base.json_text import HIDDEN
 from ...state import acl_commands as acl
 from ...state.commands import DeleteJob, PutIngress, Transaction
@@ -25,30 +25,15 @@ MAY_NAME_OTHERS: Final = frozenset(
     | {acl.PutPolicy, acl.PutRole, acl.PutToken, acl.DeletePolicy, acl.DeleteRole, acl.DeleteToken}
 )
 
-# Each pattern captures the other object's name. The leading `.*` is greedy so that a caller cannot
-# move the match by putting the same words into a name of its own.
-_CONFLICTS: Final = tuple(
-    (resource, re.compile(rf"(?:operation \d+: )?{pattern}"))
-    for resource, pattern in (
-        ("ingress", r"ingress .* is taken by ingress (.*)"),
-        ("ingress", r"job .* is used by ingress (.*)"),
-        ("acl", r"(?:policy|role) .* is used by (?:role|token) (.*)"),
-        ("acl", r"token (.*) is the last that can write acl .*"),
-        ("lock", r"lock .*: this lease holds (.*?)(?: already)?"),
-    )
-)
-
 
 def redact_outcome(outcome: Outcome, actor: Actor) -> Outcome:
     """Return the outcome without the name of a conflicting object that `actor` may not see."""
     if actor.operator or not isinstance(outcome, Rejected) or outcome.reason != "conflict":
         return outcome
     message = outcome.message
-    for resource, pattern in _CONFLICTS:
-        match = pattern.fullmatch(message)
+    for resource, start, end in released_messages.find_conflicting_names(message):
         # Long messages are truncated, and a permission cannot be checked for a part of a name.
-        if match and (message.endswith("...") or not actor.may_see(resource, match[1])):
-            start, end = match.span(1)
+        if message.endswith("...") or not actor.may_see(resource, message[start:end]):
             return replace(outcome, message=message[:start] + HIDDEN + message[end:])
     return outcome
 

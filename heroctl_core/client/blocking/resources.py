@@ -63,7 +63,7 @@ class RemoteService(Service):
         try:
             return (self._request(method, path, **options)).body
         except NotFound as error:
-            if not error.message.startswith("no route "):
+            if error._unknown_route is None:
                 raise
             message = f"the node is too old for {method} {path}"
             raise NotApplied(message, hint="upgrade the nodes") from error

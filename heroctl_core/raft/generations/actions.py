@@ -256,27 +256,30 @@ class GenerationActions:
     @property
     def warnings(self) -> tuple[str, ...]:
         """Generation and connectivity problems, each with advice for the operator."""
-        own, header = (
-            [self._split_brain_warning] if self._split_brain_warning else [],
-            self.directory.header,
-        )
+        own = [self._split_brain_warning] if self._split_brain_warning else []
         node = self.host.node
         if self.contested is not None:
             own.append(f"CONTESTED: {self.contested}")
         elif self.was_contested:
             own.append(messages.describe_earlier_conflict(self.neighbours.unanswered_addresses))
-        elif header is not None and not self.confirmed:
-            own.append(
-                messages.describe_unconfirmed_generation(
-                    header, self.directory.get_departed_parent_voters(), self.confirmation_note
-                )
-            )
+        elif unconfirmed := self.unconfirmed_warning:
+            own.append(unconfirmed)
         if left := markers.read_departure_record(self.directory):
             own.append(messages.describe_pending_join(left))
         # Epoch 1 means that there has been no restore since.
         if self._is_new and node is not None and node.machine.epoch == 1:
             own += filter(None, [self.settings.old_backups])
         return (*own, *self.reachability.warnings, *self.neighbours.warnings)
+
+    @property
+    def unconfirmed_warning(self) -> str | None:
+        """The warning that this node's generation is not confirmed yet, or None."""
+        if (header := self.directory.header) is None or self.confirmed:
+            return None
+        departed_voters = self.directory.get_departed_parent_voters()
+        return messages.describe_unconfirmed_generation(
+            header, departed_voters, self.confirmation_note
+        )
 
     def build_hello(self) -> Hello:
         """Build the hello message that describes this node's current state."""

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from heroctl_cli.cluster import rows
-from heroctl_cli.documents import applying, checks, reading
+from heroctl_cli.documents import applying, reading
 from heroctl_core import limits
+from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.server import resource_routes
 from tests.harness.memory_node import ServedNode
 
@@ -195,11 +195,15 @@ def test_interrupt_reports_that_more_may_have_been_written(
     )
 
 
+def request_unknown_route(api: TypedApi, _operations: object) -> object:
+    return api.client.request("POST", "/v1/of-tomorrow", body={})
+
+
 def test_node_without_validation_route_causes_a_warning(
     cli: Callable[..., Any], served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """During a rolling upgrade, the write itself reports the error."""
-    monkeypatch.setattr(checks, "build_path", lambda *_: "/v1/of-tomorrow")
+    monkeypatch.setattr(TypedApi, "check", request_unknown_route)
     text = JOB.format("web") + "---\nkind: ingress\nname: i\nhost: a.b\njob: none\nport: 1\n"
     done = cli("apply", "-f", "-", stdin=text)
     assert (done.code, done.out) == (2, "") and done.err.startswith("warning: this node runs an")
@@ -240,7 +244,7 @@ def test_comparison_works_with_small_pages_and_older_nodes(
     assert cli("apply", "-f", "-", stdin=text).code == 0
     monkeypatch.setattr(resource_routes, "PAGE_BYTES", size)
     assert cli("apply", "-f", "-", stdin=text).out == "unchanged: 5 jobs\n"
-    monkeypatch.setattr(rows, "build_path", lambda *_: "/v1/of-tomorrow")
+    monkeypatch.setattr(TypedApi, "read", request_unknown_route)
     assert cli("apply", "-f", "-", stdin=text).out == "unchanged: 5 jobs\n"
 
 

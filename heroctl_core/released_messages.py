@@ -1,0 +1,55 @@
+"""Recognize the messages of released nodes. No other module may depend on our own wording.
+
+A released node sends no code for these cases, and its wording can no longer change. The same holds
+for the rejections of the state machine: they are replicated, so every release must produce the same
+text. To distinguish a new case, add a reason or a field to the response instead.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from .errors import HeroctlError
+
+_OPERATION: Final = r"operation (\d+): "
+# The leading `.*` is greedy so that a caller cannot move the match by putting the same words into a
+# name of its own.
+_CONFLICTS: Final = (
+    ("ingress", r"ingress .* is taken by ingress (.*)"),
+    ("ingress", r"job .* is used by ingress (.*)"),
+    ("acl", r"(?:policy|role) .* is used by (?:role|token) (.*)"),
+    ("acl", r"token (.*) is the last that can write acl .*"),
+    ("lock", r"lock .*: this lease holds (.*?)(?: already)?"),
+)
+
+
+def parse_unknown_route(message: str) -> str | None:
+    """Return the method and path for which a node up to release 0.6.0 has no route, or None."""
+    return message.removeprefix("no route ") if message.startswith("no route ") else None
+
+
+def lacks_name_search(error: HeroctlError) -> bool:
+    """Return whether a node up to release 0.5.0 refused the query parameter `contains`."""
+    return "unknown query parameter 'contains'" in error.message
+
+
+def lacks_task_options(error: HeroctlError) -> bool:
+    """Return whether a node of release 0.5.0 refused a task with `every`, `at` or `retries`."""
+    pattern = r"cron is .@|unknown field (backoff_s|retries)"
+    return error.reason == "invalid" and re.search(pattern, error.message) is not None
+
+
+def split_operation_number(message: str) -> tuple[int | None, str]:
+    """Split a transaction's rejection into the number of the operation, if any, and the rest."""
+    match = re.match(_OPERATION, message)
+    return (int(match[1]), message[match.end() :]) if match else (None, message)
+
+
+def find_conflicting_names(message: str) -> list[tuple[str, int, int]]:
+    """Return the resource type, start and end of each other object's name in a conflict."""
+    return [
+        (resource, *match.span(2))
+        for resource, pattern in _CONFLICTS
+        if (match := re.fullmatch(f"(?:{_OPERATION})?{pattern}", message))
+    ]

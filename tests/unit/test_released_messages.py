@@ -1,0 +1,43 @@
+"""Codes decide for this release, and the wording of messages only for released nodes."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from heroctl_core import Job, NotFound, parse_problem
+from heroctl_core.released_messages import split_operation_number
+from heroctl_core.server.route import Router
+from heroctl_core.server.wire import build_problem_document
+from heroctl_core.values.job_status import derive_status
+
+
+def test_unknown_route_is_recognized_whatever_the_message_says() -> None:
+    """The client must not mistake a missing route for a missing resource."""
+    with pytest.raises(NotFound) as raised:
+        Router([]).find_route("GET", "/v1/a%20b")
+    problem = {**build_problem_document(raised.value), "detail": "reworded"}
+    assert parse_problem(problem)._unknown_route == "GET /v1/a b"
+
+
+@pytest.mark.parametrize(
+    ("detail", "route"), [("no route GET /v1/a", "GET /v1/a"), ("job a does not exist", None)]
+)
+def test_unknown_route_of_a_released_node_is_recognized(detail: str, route: str | None) -> None:
+    """Nodes up to release 0.6.0 report it only in the message."""
+    assert parse_problem({"reason": "not_found", "detail": detail})._unknown_route == route
+
+
+def test_operation_number_is_split_from_a_rejection() -> None:
+    """Only a number at the start counts, because the rest may quote the caller's input."""
+    assert split_operation_number("operation 12: no") == (12, "no")
+    assert split_operation_number("job operation 1: no") == (None, "job operation 1: no")
+
+
+@pytest.mark.parametrize(("revision", "is_counted"), [(3, False), (12, False), (20, True)])
+def test_replica_count_after_a_restore_ignores_the_message(revision: int, is_counted: bool) -> None:
+    """The count is unknown for a held job, and for a job whose status came out of the backup."""
+    job = Job("web", {}, {}, 1, revision, 0, 0, status_revision=15 if is_counted else 4)
+    status = derive_status(job, restored_revision=10)
+    assert replace(status, message="reworded").is_counted is is_counted
