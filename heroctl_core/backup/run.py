@@ -160,6 +160,7 @@ class Runner:
             # The audit log shows this name.
             actor = replace(LEADER, name=run.by) if run.by else LEADER
             saved = self._snapshots.save(path, overwrite=True, actor=actor)
+            self._store_restored_state(run)
             now_ms = self._replicator.clock_ms()
             archive = store_snapshot_locally(path, run, self._local, self._destinations, now_ms)
         finally:
@@ -168,6 +169,20 @@ class Runner:
         # steps would leave a completed run whose snapshot is never uploaded.
         self._backups.change_archive(archive.name, lambda _: archive)
         return archive, saved.warning and saved.warning[:ERROR_CHARACTERS]
+
+    def _store_restored_state(self, run: Run) -> None:
+        """In the first run after a restore, also store the state that the restore left."""
+        if not is_restored_state_needed(self._replicator, self._backups):
+            return
+        path, now_ms = self._spool_dir / f"restored-{run.name}", self._replicator.clock_ms()
+        try:
+            if self._snapshots.save_restored_state(path):
+                archive = store_snapshot_locally(path, run, self._local, self._destinations, now_ms)
+                self._backups.change_archive(archive.name, lambda _: archive)
+        except HeroctlError as error:  # The current state must be backed up regardless.
+            log.warning("the states between the restore and this snapshot are lost: %s", error)
+        finally:
+            path.unlink(missing_ok=True)
 
     def _record_run_outcome(self, run: Run, ended_run: Run) -> Run:
         """Record the outcome and end time of a run."""
@@ -178,6 +193,14 @@ class Runner:
             # The next leader has abandoned this run and retries it. A saved snapshot remains valid.
             log.warning("could not record the end of backup run %s: %s", run.name, error)
         return ended_run
+
+
+def is_restored_state_needed(replicator: Replicator, backups: Backups) -> bool:
+    """Return whether this node holds the state of a restore that no snapshot has followed yet."""
+    if (restored := replicator.machine.restored) is None:
+        return False
+    revision = restored.view.revision
+    return not any(archive.run and archive.revision >= revision for archive in backups.archives())
 
 
 def store_snapshot_locally(

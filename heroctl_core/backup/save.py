@@ -181,6 +181,45 @@ class SnapshotSaver:
             omitted,
         )
 
+    def save_restored_state(self, target: Path) -> bool:
+        """Write the state as the latest restore left it, so that later changes can be replayed.
+
+        Return False and write nothing if that state is no longer held or nothing has changed since.
+        """
+        replicator = self._replicator
+        captured = call_between_entries(replicator, self._capture_restored_state, _CALL_TIMEOUT_S)
+        if captured is None:
+            return False
+        view, audit_head, current = captured
+        created_ms = view.time_ms + replicator.clock_ms() - replicator.time_ms()
+        header = build_manifest_header(
+            view, replicator.status(), self._cluster, self._node, created_ms, stale=False
+        )
+        replaces = _find_replaced_timelines(current, header)
+        write_view(
+            target,
+            view,
+            replace(header, retention=self._retention(), replaces=replaces),
+            self._wrappers,
+            self._keyring_at(view),
+            self._spool_dir,
+            audit_head,
+            overwrite=True,
+            pause=AdaptivePause(lambda: replicator.machine.revision),
+        )
+        return True
+
+    def _capture_restored_state(self) -> tuple[View, bytes, View] | None:
+        """Return the restored state, its audit head and the current state, or None."""
+        machine = self._replicator.machine
+        if (journal := machine.journal) is None or (restored := machine.restored) is None:
+            return None
+        if (changed_ms := journal.first_change_time_after(restored.view.revision)) is None:
+            return None
+        # An offline restore keeps the time of its source, at which this timeline did not exist.
+        time_ms = max(restored.view.time_ms, min(restored.restored_ms, changed_ms))
+        return replace(restored.view, time_ms=time_ms), restored.audit_head, machine.view()
+
     def _capture_state(self) -> tuple[View, Audit, RaftStatus]:
         machine = self._replicator.machine
         return machine.view(), machine.audit.copy(), self._replicator.status()

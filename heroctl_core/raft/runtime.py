@@ -283,10 +283,12 @@ class Runtime:
 
     def reopen(self) -> None:
         """Close the Raft node and reopen it from the data directory's current generation."""
-        self._frozen = False
+        self._frozen, is_journaled = False, self.machine.journal is not None
         self.close_generation()
         self._directory.reload()
         self._open_generation()
+        if is_journaled:  # Continuous backup needs every change from the first entry on.
+            self.machine.ensure_journal()
         self._start_peer_discovery()
 
     def close_generation(self) -> None:

@@ -15,7 +15,7 @@ from typing import Final
 from .. import limits
 from ..errors import StateDefect
 from . import acl, backups, ingress, locks, metrics, staging
-from .audit import UNAUDITED_KINDS, Audit
+from .audit import UNAUDITED_KINDS, Audit, is_restore
 from .cluster_commands import CommitRestore, PutSharedConfig
 from .commands import CloseKeyring, PutKeyring, ResealSecret
 from .envelope import UnknownKind, decode_parts
@@ -174,6 +174,15 @@ class DumpState:
         return self.requests.to_bytes()
 
 
+@dataclass(frozen=True, slots=True)
+class RestoredState:
+    """The state as a restore left it, with the time of the restore and the audit log's head."""
+
+    view: View
+    restored_ms: int
+    audit_head: bytes
+
+
 class StateMachine:
     """The replicated state of one node."""
 
@@ -183,6 +192,8 @@ class StateMachine:
         self.audit = Audit()  # Only the apply thread may use it; other threads need a copy.
         self.history = WatchHistory()  # Each load starts a new history.
         self.journal: Journal | None = None  # It is created on demand by `ensure_journal`.
+        # The journal's changes continue this state. Continuous backup stores it, and resets this.
+        self.restored: RestoredState | None = None
         # The id of the restore for which `_replaced_view` is captured.
         self._captured_restore_id: str | None = None
         self._replaced_view: View | None = None
@@ -311,6 +322,7 @@ class StateMachine:
             rows.revision += 1
             if view_before_restore is not None:
                 self._reset_change_history()
+                self._keep_restored_state(rows.time_ms)
                 if body[0] == self._captured_restore_id:
                     self._replaced_view = view_before_restore
             if rows.events:
@@ -334,12 +346,24 @@ class StateMachine:
             self.journal = Journal(
                 self.revision, compute_state_fingerprint(self.epoch, self.fingerprints())
             )
+            newest = next(self.audit.iter_newest_first(), None)
+            if newest is not None and is_restore(newest) and newest[2] == self.revision:
+                self._keep_restored_state(newest[1])
         return self.journal
+
+    def _keep_restored_state(self, restored_ms: int) -> None:
+        if self.journal is not None:
+            self.restored = RestoredState(self.view(), restored_ms, self.audit.head())
+
+    def release_restored_state(self, restored: RestoredState) -> None:
+        """Forget `restored`, unless a later restore has taken its place."""
+        if self.restored is restored:
+            self.restored = None
 
     def _reset_change_history(self) -> None:
         """Restart the watch history and the journal after all rows have been replaced."""
         revision = self._rows.revision
-        self.history = WatchHistory(revision)
+        self.history, self.restored = WatchHistory(revision), None
         if self.journal is not None:
             self.journal = Journal(revision, on_full=self.journal.on_full)
 

@@ -14,6 +14,7 @@ import logging
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from hashlib import sha256
 from typing import Final, TypeVar
 
@@ -36,6 +37,7 @@ from ...state.audit import Audit
 from ...state.journal import Journal, TimedEvents, compute_state_fingerprint
 from ...state.secrets import KEYRING_KEY
 from ..names import build_segment_name, parse_segment_name
+from ..run import is_restored_state_needed
 from ..scheduler import is_active_leader
 from .flush import FLUSH_TIMEOUT_S
 from .lag import DestinationLag, find_restorable_state
@@ -181,16 +183,15 @@ class SegmentWriter:
             return journal.floor
 
         floor = self._call_with_journal(prepare_journal)
-        newest = max(
-            (a.revision for a in self._backups.archives() if a.generation == generation.number),
-            default=floor,
-        )
+        stored = {a.revision for a in self._backups.archives() if a.generation == generation.number}
+        # After a restore, the changes continue the restored state, not the snapshot that follows.
+        start = floor if floor in stored else max(stored, default=floor)
         counts = [(sent.counted_from, sent.segment_count) for sent in recorded.values()]
         self._counted_from, self._segment_count = max(counts, default=(0, 0))
         self._delete_uploaded_segments()
         ends = []
         for sender in self._senders:
-            sent = recorded.get(sender.name, UploadedChanges(newest, newest, 0))
+            sent = recorded.get(sender.name, UploadedChanges(start, start, 0))
             sender.set_progress(sent)
             ends.append(find_reachable_revision(sent, self._spool.segments))
         self._flushed_revision = self._examined_revision = min(
@@ -253,6 +254,7 @@ class SegmentWriter:
         changes were lost before a destination received them, or if the chain of segments is long.
         """
         self._delete_uploaded_segments()
+        self._release_restored_state()
         if self._leadership is None:
             return
         if not self._flush_until_s <= self._clock.monotonic_s() < self._next_record_s:
@@ -263,6 +265,13 @@ class SegmentWriter:
             member_id = self._replicator.status().member_id
             run = Run(now_ms, now_ms, self._node, member_id, by_hand=True, by=REQUESTED_BY)
             self._backups.put_run(replace(run, state=RunState.REQUESTED))
+
+    def _release_restored_state(self) -> None:
+        """Free the memory of the state that a restore left, once a snapshot has followed it."""
+        machine = self._replicator.machine
+        restored = machine.restored
+        if restored and not is_restored_state_needed(self._replicator, self._backups):
+            self._replicator.call(partial(machine.release_restored_state, restored))
 
     def _find_reason_for_new_snapshot(self) -> str | None:
         if sender := next(filter(self._needs_snapshot, self._senders), None):
