@@ -168,6 +168,7 @@ class ControlPlane(NodeCoordination):
         self.alerts.start()
         self._hooks.start()
         self._node_backups.start()
+        self.lifecycle._confirmer.start()
         if self.config.cluster.shared:
             self._shared_replica.start()
 
@@ -540,6 +541,7 @@ class ControlPlane(NodeCoordination):
 
     def _close(self) -> None:
         self._close_locks()
+        self.lifecycle._confirmer.close()
         self._serving.close()
         self.watches.close(self.fault)
         self._hooks.close()

@@ -51,6 +51,7 @@ ENGINE_INTERFACE = {"raft.interface", "raft.members.membership", "raft.waiter_id
 # server.yaml, or that run a node. Only they may import the internals of the core.
 OFFLINE_CLI = (
     *("backups.archives", "backups.reporter", "backups.restores", "backups.running"),
+    "backups.old_machines",
     *("backups.saves", "backups.states", "backups.stored_commands", "cluster.local*"),
     *("commands.acl_reset", "commands.audit_verify", "commands.backup_doctor"),
     *("commands.cluster_setup", "commands.config", "commands.dev", "commands.diff"),

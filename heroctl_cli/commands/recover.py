@@ -16,15 +16,16 @@ from heroctl_core.errors import ConfigError, Damaged, NoKey, ObjectMissing, Usag
 from heroctl_core.interpreter import suspend_gc
 from heroctl_core.node import offline
 from heroctl_core.node.probing import probe_peers
+from heroctl_core.recovery.confirmation_rules import CONFIRM_COMMAND
 from heroctl_core.recovery.facts import RestoreOptions, StoredEnds
-from heroctl_core.recovery.plan import list_held_job_steps
+from heroctl_core.recovery.plan import RestorePlan, list_held_job_steps
 from heroctl_core.recovery.plan_json import PlanJson, serialize_plan
 from heroctl_core.recovery.repository import BackupRepository, RecoveredState
 from heroctl_core.recovery.shared_config import read_archived_shared_config
 from heroctl_core.recovery.stored_ends import find_stored_ends
 from heroctl_core.snapshot.archive import open_archive
 
-from ..backups import restores, states
+from ..backups import old_machines, restores, states
 from ..backups.reporter import TerminalReporter
 from ..cluster.local import LocalMachine
 from ..setup.destination import BucketOptions, add_bucket_options, build_destination, list_clusters
@@ -38,7 +39,7 @@ class _Setup:
     """The recovered node's configuration, and what the restore plan says about it."""
 
     config: model.Config
-    steps: tuple[str, ...]
+    storage: tuple[model.Storage, ...] = ()
     warnings: tuple[str, ...] = ()
 
 
@@ -66,6 +67,7 @@ class _Setup:
 @restores.revoke_tokens_option
 @restores.paused_option
 @restores.rehearsal_option
+@old_machines.others_destroyed_option
 @restores.add_report_option
 @restores.verbose_option
 @progress.add_progress_option
@@ -87,6 +89,7 @@ def recover_cluster(
     revoke_tokens: bool,
     paused: bool,
     rehearsal: bool,
+    others_destroyed: bool,
 ) -> None:
     node.files.check_usable(offline.DataDirStage.RESTORED)
     key = node.files.load_key(node.key_file)
@@ -107,6 +110,7 @@ def recover_cluster(
         revoke_tokens=revoke_tokens,
         paused=paused,
         rehearsal=rehearsal,
+        others_destroyed=others_destroyed,
         has_unit=node.is_service,
     )
     with BackupRepository.open(source, keys=[key]).recover(request, TerminalReporter()) as state:
@@ -139,7 +143,7 @@ def _plan_setup(
     if rehearsal:
         address = node.choose_address([model.Raft().listen])
         config = node.files.check_config(node.build_config(cluster, address, shared=False))
-        return _Setup(config, ("check the data: heroctl status",))
+        return _Setup(config)
     shared, problem = None, "the backups have no shared configuration"
     with open_archive(state.path, [key]) as archive:
         try:
@@ -149,13 +153,13 @@ def _plan_setup(
     old_addresses = [] if shared is None else list(shared.members.values())
     config = node.build_config(cluster, node.choose_address(old_addresses))
     config = node.files.check_config(add_peers(config, old_addresses))
-    steps = _list_next_steps(config, () if shared is None else shared.backup.storage)
     if shared is not None:
-        return _Setup(config, steps)
+        return _Setup(config, shared.backup.storage)
     warnings = [f"{problem}, so backups and alerts are off until you run heroctl config share FILE"]
+    warnings.append("a second recovery of this cluster would not be noticed: run only this one")
     if not config.raft.peers:
         warnings.append("no old node was asked whether it is running: make sure that none is")
-    return _Setup(config, steps, tuple(warnings))
+    return _Setup(config, warnings=tuple(warnings))
 
 
 @suspend_gc()
@@ -185,29 +189,35 @@ def _restore(
         receipt = present.unfinished or present.receipt
         if not present.is_empty and receipt.get("archive") != state.name:
             raise node.files.build_existing_state_error()  # This does not repeat the last command.
-        steps = [*node.list_start_steps(), *setup.steps]
-        if options.paused and not options.rehearsal:
-            steps.append("after checking the restored state, end the pause: heroctl cluster resume")
         plan = replace(
             opened.plan,
             warnings=(*opened.plan.warnings, *setup.warnings),
-            next_steps=(*steps, *list_held_job_steps(opened.plan)),
+            next_steps=_list_next_steps(node, setup, opened.plan),
         )
         restores.review_restore_plan(serialize_plan(plan), options, dry_run=dry_run, yes=yes)
         if dry_run:
             return serialize_plan(plan)
+        plan = old_machines.ask_if_destroyed(plan)
+        plan = replace(plan, next_steps=_list_next_steps(node, setup, plan))
         node.files.write(key, config)
         return replace(opened, plan=plan).execute(progress.report_step).to_json()
 
 
-def _list_next_steps(config: model.Config, storage: tuple[model.Storage, ...]) -> tuple[str, ...]:
-    """Return the steps after the start. They name the destinations, which may differ from URL."""
-    where = f" to {', '.join(map(format_destination, storage))}" if storage else ""
-    resume = "heroctl cluster resume --others-destroyed"
-    return (
-        f"on each other machine: heroctl join {shell_quote(config.raft.listen)} --key-file KIT",
-        f"to resume backups{where} once the old nodes are gone: {resume}",
-    )
+def _list_next_steps(node: NodeOptions, setup: _Setup, plan: RestorePlan) -> tuple[str, ...]:
+    """Return the remaining steps. They name the destinations, which may differ from URL."""
+    steps = list(node.list_start_steps())
+    if plan.options.rehearsal:
+        return (*steps, "check the data: heroctl status")
+    address = shell_quote(setup.config.raft.listen)
+    steps.append(f"on each other machine: heroctl join {address} --key-file KIT")
+    where = f" to {', '.join(map(format_destination, setup.storage))}" if setup.storage else ""
+    if not plan.options.others_destroyed:
+        steps.append(f"to resume backups{where} once the old nodes are gone: {CONFIRM_COMMAND}")
+    elif where and not plan.options.paused:
+        steps.append(f"check that backups{where} have resumed: heroctl status")
+    if plan.options.paused:
+        steps.append("after checking the restored state, end the pause: heroctl cluster resume")
+    return (*steps, *list_held_job_steps(plan))
 
 
 command = recover_cluster

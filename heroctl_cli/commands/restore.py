@@ -25,7 +25,15 @@ from heroctl_core.limits import TRANSFER_TIMEOUT_S
 from heroctl_core.recovery.target import FILE_KEY_HEADER
 from heroctl_core.snapshot.archive import open_archive
 
-from ..backups import archives, online_restore, restores, running, states, stored_names
+from ..backups import (
+    archives,
+    old_machines,
+    online_restore,
+    restores,
+    running,
+    states,
+    stored_names,
+)
 from ..cluster import connection, local
 from ..cluster.connection import connect_to_first_reachable
 from ..terminal import output, progress
@@ -62,6 +70,7 @@ if TYPE_CHECKING:
 @restores.revoke_tokens_option
 @restores.paused_option
 @restores.rehearsal_option
+@old_machines.others_destroyed_option
 @click.option(
     "--without",
     metavar="SECTION",
@@ -95,6 +104,7 @@ def restore_snapshot(
     revoke_tokens: bool,
     paused: bool,
     rehearsal: bool,
+    others_destroyed: bool,
     unencrypted: bool,
 ) -> None:
     from heroctl_core.recovery.facts import RestoreOptions  # This import is slow.
@@ -128,6 +138,7 @@ def restore_snapshot(
         revoke_tokens=revoke_tokens,
         paused=paused,
         rehearsal=rehearsal,
+        others_destroyed=others_destroyed,
         online=online,
         has_unit=has_systemd_unit(),
         without=without,
@@ -148,6 +159,12 @@ def restore_snapshot(
                 client = connection.connect(addr, data_dir=data_dir)
             if client is not None:
                 with client:
+                    if others_destroyed:
+                        raise UsageError(
+                            "--others-destroyed needs a stopped node: nothing was changed",
+                            hint="restore without it, then run: heroctl cluster resume "
+                            "--others-destroyed",
+                        )
                     key_headers = _build_archive_key_http_header(archive, machine)
                     send_request = online_restore.build_upload_requester(
                         client, archive, key_headers, online=online
@@ -216,7 +233,10 @@ def _restore_offline(
         ) as opened:
             plan = serialize_plan(opened.plan)
             restores.review_restore_plan(plan, options, dry_run=dry_run, yes=yes)
-            return plan if dry_run else opened.execute(progress.report_step).to_json()
+            if dry_run:
+                return plan
+            answered = replace(opened, plan=old_machines.ask_if_destroyed(opened.plan))
+            return answered.execute(progress.report_step).to_json()
     except Busy as error:
         hint = f"stop it first: {STOP_INSTRUCTIONS[options.has_unit]}; "
         if options.force_bootstrap:

@@ -160,6 +160,7 @@ def restore(
     force_bootstrap: bool = False,
     rehearsal: bool = False,
     not_ours: Sequence[str] = (),
+    others_destroyed: bool = False,
 ) -> RestoreReport:
     """Restore an archive into a data directory that is not open or does not exist yet.
 
@@ -188,6 +189,9 @@ def restore(
             alerts.
         not_ours: The Raft addresses that no longer belong to this cluster. Any other address that
             responds but cannot be asked refuses the restore.
+        others_destroyed: Declare that the old machines are permanently gone. The opened node then
+            confirms the restore and resumes backups, unless it finds the old cluster or another
+            recovery.
 
     Returns:
         A report of what was lost and where the safety copy of the previous state is.
@@ -214,6 +218,7 @@ def restore(
         paused=paused,
         in_service=True,
         rehearsal=rehearsal,
+        others_destroyed=others_destroyed,
         without=validate_section_names(without),
         not_ours=validate_not_ours(not_ours),
     )

@@ -194,10 +194,13 @@ class RestoreOptions:
         rehearsal: Prevent the restored cluster from writing to destinations or sending alerts.
         not_ours: The Raft addresses that may respond without being asked, because they no longer
             belong to this cluster.
+        others_destroyed: Record that the old machines are destroyed, so that the node confirms the
+            restore after its start. Only a restore of a stopped node records this.
 
     Raises:
         UsageError: `without` names a required section, `not_ours` has an invalid address, or
-            `rehearsal` is combined with `online` or `force_bootstrap`.
+            `rehearsal` is combined with `online` or `force_bootstrap`, or `others_destroyed` with
+            `online`.
     """
 
     force_bootstrap: bool = False
@@ -221,6 +224,7 @@ class RestoreOptions:
     present_epoch: int | None = field(default=None, compare=False)
     rehearsal: bool = False
     not_ours: tuple[str, ...] = ()
+    others_destroyed: bool = False
 
     def __post_init__(self) -> None:
         for address in self.not_ours:
@@ -233,6 +237,11 @@ class RestoreOptions:
                 "--rehearsal cannot be combined with --online or --force-bootstrap",
                 hint="restore the rehearsal into an empty data directory; it stays a rehearsal "
                 "when you practice those two on it",
+            )
+        if self.others_destroyed and self.online:
+            raise UsageError(
+                "--others-destroyed cannot be combined with --online",
+                hint="an online restore keeps the cluster's members, and needs no confirmation",
             )
         for section in self.without:
             if section != METRICS and not is_extension(section):

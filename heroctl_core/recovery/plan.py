@@ -143,8 +143,14 @@ class RestorePlan:
     def effective_receipt(self) -> Mapping[str, Any]:
         """The record of this restore for receipt.json, or of the earlier run that it completes."""
         if self.is_finishing:
-            return self.present.unfinished or self.present.receipt
+            return {**(self.present.unfinished or self.present.receipt), **self._declaration}
         return self.receipt()
+
+    @property
+    def _declaration(self) -> dict[str, bool]:
+        """The receipt's entry that lets the started node confirm the restore."""
+        is_declared = self.options.others_destroyed and not self.is_rehearsal
+        return {"others_destroyed": True} if is_declared else {}
 
     done = DeprecatedAlias("effective_receipt")
 
@@ -163,6 +169,7 @@ class RestorePlan:
             "forced": self.options.force_bootstrap,
             "former": self._previous_generation_name,
             "generation": self.generation,
+            **self._declaration,
             "paused": self.options.paused,
             **({"rehearsal": True} if self.is_rehearsal else {}),
             "restore_id": self.restore_id,
@@ -253,6 +260,12 @@ def make_plan(
     )
     plan = _adapt_plan_to_online_restore(plan) if options.online else plan
     return replace(plan, next_steps=(*plan.next_steps, *list_held_job_steps(plan)))
+
+
+def declare_others_destroyed(plan: RestorePlan) -> RestorePlan:
+    """Return the plan as if it had been made with `others_destroyed`."""
+    steps = tuple(step for step in plan.next_steps if step != OTHERS_DESTROYED_STEP)
+    return replace(plan, options=replace(plan.options, others_destroyed=True), next_steps=steps)
 
 
 def list_held_job_steps(plan: RestorePlan) -> tuple[str, ...]:
@@ -448,7 +461,7 @@ def _build_next_steps(
     if others and target_facts.unapplied is not None:
         others.append("if one stops at the same log entry: move its data directory away first")
     steps += others
-    if others and not is_rehearsal:
+    if others and not (is_rehearsal or options.others_destroyed):
         steps.append(OTHERS_DESTROYED_STEP)
     if options.paused and not is_rehearsal:
         steps.append(f"on {node}, after checking the restored state: heroctl cluster resume")
