@@ -189,18 +189,24 @@ def attributes(path: str, part: object) -> Iterator[Name]:
             yield Name(f"{path}.{name}", getattr(value, "__func__", value))
 
 
-def is_hidden_parameter(parameter: inspect.Parameter) -> bool:
-    """Return whether programs do not pass `parameter`, because it is implicit or private."""
-    is_private = parameter.kind is parameter.KEYWORD_ONLY and parameter.name.startswith("_")
-    return is_private or parameter.name in ("self", "cls")
+def list_public_parameters(function: Any) -> list[inspect.Parameter]:
+    """Return the parameters that programs pass.
+
+    A private one stays if a public positional parameter follows, because it affects that position.
+    """
+    public: list[inspect.Parameter] = []
+    for parameter in reversed(inspect.signature(function).parameters.values()):
+        shifts_others = any(later.kind is later.POSITIONAL_OR_KEYWORD for later in public)
+        is_private = parameter.name.startswith("_") and parameter.default is not parameter.empty
+        if parameter.name not in ("self", "cls") and (shifts_others or not is_private):
+            public.insert(0, parameter)
+    return public
 
 
 def arguments(function: Any) -> str:
     """Format a signature as `(name, spec, *, expect=)`, where `=` marks a default."""
     shown: list[str] = []
-    for parameter in inspect.signature(function).parameters.values():
-        if is_hidden_parameter(parameter):
-            continue
+    for parameter in list_public_parameters(function):
         if parameter.kind is parameter.KEYWORD_ONLY and not any(s.startswith("*") for s in shown):
             shown.append("*")
         stars = {"VAR_POSITIONAL": "*", "VAR_KEYWORD": "**"}.get(parameter.kind.name, "")

@@ -13,7 +13,7 @@ from enum import EnumType
 from functools import cached_property
 from typing import Any, Final
 
-from public_surface import Name, is_hidden_parameter, names
+from public_surface import Name, list_public_parameters, names
 
 import heroctl_core
 from heroctl_core import errors
@@ -257,9 +257,9 @@ def entry(name: Name) -> str:
 def arguments(function: Any) -> Iterator[str]:
     """Yield each parameter with its type and default, except the common ones."""
     has_star = False
-    for parameter in inspect.signature(function).parameters.values():
+    for parameter in list_public_parameters(function):
         is_required = parameter.default is parameter.empty
-        if is_hidden_parameter(parameter) or (parameter.name in COMMON and not is_required):
+        if parameter.name in COMMON and not is_required:
             continue
         if parameter.kind is parameter.KEYWORD_ONLY and not has_star:
             has_star = True

@@ -62,6 +62,11 @@ def test_missing_plain_entry_is_reported() -> None:
     assert lost(before, before[:1]) == before[1:]
 
 
+def test_private_argument_is_listed_only_if_it_shifts_a_public_one() -> None:
+    assert SURFACE["arguments"](lambda name, _cached=0, *, _clock=0, ttl=0: 0) == "(name, *, ttl=)"
+    assert SURFACE["arguments"](lambda _cached=0, name=0: 0) == "(_cached=, name=)"
+
+
 def test_new_python_name_is_listed_only_when_published() -> None:
     listed = ["key node.name", "python Jobs", "python Jobs.put(name)"]
     new = ["python Jobs.drain()", "python Jobs.drained", "python Jobs.put(name, ttl_s=)"]
