@@ -195,7 +195,7 @@ def list_public_parameters(function: Any) -> list[inspect.Parameter]:
     A private one stays if a public positional parameter follows, because it affects that position.
     """
     public: list[inspect.Parameter] = []
-    for parameter in reversed(inspect.signature(function).parameters.values()):
+    for parameter in reversed([*inspect.signature(function).parameters.values()]):
         shifts_others = any(later.kind is later.POSITIONAL_OR_KEYWORD for later in public)
         is_private = parameter.name.startswith("_") and parameter.default is not parameter.empty
         if parameter.name not in ("self", "cls") and (shifts_others or not is_private):

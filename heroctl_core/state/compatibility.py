@@ -26,7 +26,7 @@ SCHEMA: Final[int] = _VERSIONS[VERSION][0]
 OLDEST_SCHEMA: Final[int] = _VERSIONS[1][0]  # Older nodes cannot form a cluster with this release.
 LOCKS_SCHEMA: Final[int] = TakeLock.since_schema  # These nodes also understand the lock messages.
 SCHEMA_BY_VERSION: Final = {version: needed for version, (needed, _) in _VERSIONS.items()}
-_OLDEST_WRITTEN_VERSION: Final = 2
+OLDEST_WRITTEN_VERSION: Final = 2
 
 
 def _find_first_version(schema: int) -> int:
@@ -83,6 +83,10 @@ UNKNOWN_IN_VERSION: Final = {
 _VERSION_OF_UNKNOWN: Final = 3  # Every version rejects an unknown operation, so any would do.
 _POLICY: Final[int] = PutPolicy.kind
 _TRANSACTION: Final[int] = Transaction.kind
+# Nearly every write is of another kind, and skips `choose_command_version`.
+MAY_NEED_NEWER_VERSION: Final = frozenset({_POLICY, _TRANSACTION}) | {
+    kind for kind, version in _KIND_VERSIONS.items() if version > OLDEST_WRITTEN_VERSION
+}
 
 
 def is_command_kind_in_version(kind: int, version: int) -> bool:
@@ -101,7 +105,7 @@ def choose_command_version(kind: int, body: list[Any]) -> int:
     They must know the command, and each of its policy rules or transaction operations. The body
     need not be valid.
     """
-    version = max(_OLDEST_WRITTEN_VERSION, _KIND_VERSIONS.get(kind, 0))
+    version = max(OLDEST_WRITTEN_VERSION, _KIND_VERSIONS.get(kind, 0))
     if kind == _POLICY:
         for rule in body[1]:
             version = max(version, _find_policy_rule_version(rule))

@@ -9,7 +9,14 @@ from ..base.codec import pack, unpack
 from .cluster_commands import CommitRestore
 from .command_kinds import FIELD_COUNTS, KINDS, from_operation, to_operation
 from .commands import EXPECT, CallExtension, Command, PutJobStatus
-from .compatibility import LEGACY_BODIES, SCHEMA_BY_KIND, SCHEMA_BY_VERSION, choose_command_version
+from .compatibility import (
+    LEGACY_BODIES,
+    MAY_NEED_NEWER_VERSION,
+    OLDEST_WRITTEN_VERSION,
+    SCHEMA_BY_KIND,
+    SCHEMA_BY_VERSION,
+    choose_command_version,
+)
 from .compatibility import LOCKS_SCHEMA as LOCKS_SCHEMA
 from .compatibility import OLDEST_SCHEMA as OLDEST_SCHEMA
 from .compatibility import SCHEMA as SCHEMA
@@ -83,7 +90,9 @@ def encode_parts(
         TypeError: msgpack cannot encode the type of a value.
         OverflowError: An integer is out of range.
     """
-    version = choose_command_version(kind, body)
+    version = OLDEST_WRITTEN_VERSION
+    if kind in MAY_NEED_NEWER_VERSION:
+        version = choose_command_version(kind, body)
     if is_upgraded and kind == PutJobStatus.kind:
         version = max(version, 4)
     return pack([kind, version, request_id, request_ms, actor, source, body])
