@@ -48,10 +48,16 @@ def join_cluster(address: str) -> None:
 @output.add_output_option
 def bootstrap_cluster(config_file: Path | None) -> None:
     """Initialize an empty data directory as a single-node cluster."""
+    from heroctl_core.crypto.keys import generate_key
     from heroctl_core.node import first_start, offline
 
     machine = local.resolve_local_machine(None, config_file=config_file)
-    offline.bootstrap(stopped := machine.describe_stopped_node())
+    stopped = machine.describe_stopped_node()
+    if machine.config and not stopped.peers and offline.read_cluster_id(stopped.data_dir) is None:
+        # Without the cluster's key, its members still say who they are.
+        key = stopped.load_wrapping_key() or generate_key()
+        first_start.refuse_while_members_dial(machine.config, key)
+    offline.bootstrap(stopped)
     if machine.config and (
         warning := first_start.describe_old_backups(machine.config, is_running=False)
     ):

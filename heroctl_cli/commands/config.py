@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from itertools import islice
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 from click.core import ParameterSource
@@ -35,6 +35,9 @@ from ..terminal import output
 
 if TYPE_CHECKING:
     from heroctl_core.responses.cluster import SharedBlocksJson, SharedConfigJson
+
+_SHARE_TIMEOUT_S: Final = 120.0  # The node tests the new destinations first.
+_KIT_KEYS: Final = ("path", "bucket", "prefix", "provider", "endpoint_url", "region", "ca_file")
 
 
 @click.command(
@@ -135,13 +138,17 @@ def _share_config(context: click.Context, file: Path, path: Path) -> None:
     for warning in loaded.warnings:
         output.warn(warning)
     with _connect_to_local_node(context, path) as client:
-        if omitted := [key for key in _fetch_shared_keys(client) if key not in loaded.named_keys]:
+        before = _fetch_shared_blocks(client)
+        keys = [f"backup.{key}" for key in before["backup"]]
+        keys += ["alerts"] if before["alerts"] else []
+        if omitted := [key for key in keys if key not in loaded.named_keys]:
             raise UsageError(
                 f"{file} replaces the whole shared configuration, but omits {', '.join(omitted)}",
                 hint="start from the output of heroctl config show --shared; to remove a setting, "
                 "give its default, such as false, [] or null",
             )
-        result = _print_and_remove_warnings(TypedApi(client).put_shared_config(blocks))
+        api = TypedApi(client.within(_SHARE_TIMEOUT_S))
+        result = _print_and_remove_warnings(api.put_shared_config(blocks))
     for storage in loaded.config.backup.storage:
         # Unlike Path.is_dir, this does not raise if a parent directory is inaccessible.
         if storage.path is not None and not os.path.isdir(storage.path):  # noqa: PTH112
@@ -149,8 +156,16 @@ def _share_config(context: click.Context, file: Path, path: Path) -> None:
                 f"{storage.name}: directory {storage.path} does not exist or is inaccessible; "
                 "mount its disk, or create the directory on every node"
             )
+    if is_kit_outdated := _list_locations(before) != _list_locations(result):
+        output.warn(
+            "the recovery kit is outdated, because the destinations have changed: replace it with "
+            "heroctl key kit FILE"
+        )
     members = ", ".join(result["members"]) or "this node"
-    output.print_result(result, text=lambda: output.print_line(f"shared {file} with {members}"))
+    output.print_result(
+        {**result, "is_kit_outdated": is_kit_outdated},
+        text=lambda: output.print_line(f"shared {file} with {members}"),
+    )
 
 
 def _connect_to_local_node(context: click.Context, path: Path) -> Client:
@@ -168,13 +183,17 @@ def _connect_to_local_node(context: click.Context, path: Path) -> Client:
         raise
 
 
-def _fetch_shared_keys(client: Client) -> list[str]:
-    """Return the keys that the present shared configuration sets."""
+def _fetch_shared_blocks(client: Client) -> SharedBlocksJson:
+    """Return the settings of the present shared configuration."""
     try:
-        shared = TypedApi(client).get_shared_config()
+        return TypedApi(client).get_shared_config()
     except (NotFound, ArchiveError):  # One that the node cannot decrypt is not in effect.
-        return []
-    return [f"backup.{key}" for key in shared["backup"]] + (["alerts"] if shared["alerts"] else [])
+        return {"backup": {}, "alerts": [], "members": {}}
+
+
+def _list_locations(shared: SharedBlocksJson) -> set[tuple[str | None, ...]]:
+    """Return what a recovery kit says about each destination of a shared configuration."""
+    return {tuple(map(entry.get, _KIT_KEYS)) for entry in shared["backup"].get("storage", ())}
 
 
 def _print_and_remove_warnings(shared: SharedConfigJson) -> SharedBlocksJson:

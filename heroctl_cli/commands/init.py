@@ -7,20 +7,18 @@ from pathlib import Path
 
 import click
 
-from heroctl_core.backup.destination_doctor import Level
-from heroctl_core.base.clock import SystemClock
 from heroctl_core.base.files import write_atomic
 from heroctl_core.base.formatting import shell_quote
 from heroctl_core.config import model
-from heroctl_core.config.destinations import format_destination
 from heroctl_core.config.shared import SharedConfig
-from heroctl_core.crypto.keys import BackupKey, generate_key
-from heroctl_core.errors import RecoveryError, StorageDenied, StorageError, UsageError
+from heroctl_core.crypto.keys import generate_key
+from heroctl_core.errors import RecoveryError, UsageError
 from heroctl_core.node import offline
-from heroctl_core.node.doctor import diagnose_backup_destinations
+from heroctl_core.node.destination_check import check_new_destinations
+from heroctl_core.node.first_start import refuse_while_members_dial
 from heroctl_core.recovery.shared_config import store_initial_shared_config
 
-from ..setup.destination import BucketOptions, add_bucket_options, build_destination, list_clusters
+from ..setup.destination import BucketOptions, add_bucket_options, build_destination
 from ..setup.keys import KIT_FILE_NAME, format_kit
 from ..setup.node_files import check_writable
 from ..setup.node_options import NodeOptions, add_node_options
@@ -70,7 +68,9 @@ def create_cluster(
     kit = kit or files.config_file.with_name(KIT_FILE_NAME)
     kit_content = format_kit(key, effective)
     _check_kit_path(kit, kit_content, node)
-    _check_destinations(effective, key)
+    refuse_while_members_dial(config, key, is_setup=True)
+    for warning in check_new_destinations(effective, effective.backup.storage, [key.key_id]):
+        output.warn(warning)
 
     files.write(key, config)
     if not kit.exists():
@@ -98,28 +98,6 @@ def _check_kit_path(kit: Path, content: bytes, node: NodeOptions) -> None:
         raise UsageError(f"--kit {kit}: directory {kit.parent} does not exist")
     if not kit.exists():
         check_writable(path.parent, "--kit FILE")
-
-
-def _check_destinations(config: model.Config, key: BackupKey) -> None:
-    """Raise an error if a destination has backups of this cluster name or cannot be written."""
-    for storage in config.backup.storage:
-        url = format_destination(storage)
-        try:
-            clusters = list_clusters(storage)
-        except StorageDenied:
-            continue  # The checks below tell write-only credentials from wrong ones.
-        if config.cluster.name in clusters:
-            raise RecoveryError(
-                f"{url} already has backups of a cluster named {config.cluster.name}",
-                hint="if that cluster was lost, use heroctl recover; otherwise choose another name "
-                "or destination",
-            )
-    for finding in diagnose_backup_destinations(config, [key.key_id], SystemClock(), None):
-        message = f"{finding.subject}: {finding.text}"
-        if finding.level is Level.FAIL:
-            raise StorageError(message, hint=finding.action or None)
-        if finding.level is Level.WARN:
-            output.warn(message)
 
 
 command = create_cluster

@@ -1,6 +1,7 @@
 """Decide whether an empty data directory may start a new cluster.
 
-A lost disk looks like a first start, but the old cluster's backups are still at the destinations.
+A lost disk looks like a first start, but the other members still dial this node, and the old
+cluster's backups are still at the destinations.
 """
 
 from __future__ import annotations
@@ -8,12 +9,14 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING
 
-from ..base.clock import rfc3339
+from ..base.clock import SystemClock, rfc3339
 from ..base.formatting import shell_quote
 from ..config.model import Config
-from ..errors import UsageError
+from ..crypto.keys import BackupKey
+from ..errors import Busy, ConfigError, RecoveryError, UsageError
 from ..raft.datadir.directory import DataDirectory
 from ..raft.generations.markers import read_departure_record
+from .keys import derive_proof_key, read_credentials, read_node_keys
 
 if TYPE_CHECKING:
     from ..backup.destination_contents import ListedSnapshot
@@ -32,6 +35,7 @@ def check_first_start(
     Raises:
         UsageError: The node is a server without peers and `bootstrap` is not set, or it is set
             although `cluster.bootstrap_expect` is 0.
+        RecoveryError: The members of an existing cluster are dialing this node.
     """
     joins = data_dir.read_marker("join") is not None or read_departure_record(data_dir) is not None
     if data_dir.header is not None or joins:
@@ -55,7 +59,41 @@ def check_first_start(
             "--bootstrap, from Python open(..., bootstrap=True); to join one: heroctl cluster "
             "join ADDR; after a loss: heroctl snapshot restore FILE, or --latest",
         )
+    if not config.raft.peers:  # Otherwise the node asks its peers first.
+        refuse_while_members_dial(config, read_node_keys(config, data_dir).wrapping)
     return describe_old_backups(config, is_running=True)
+
+
+def refuse_while_members_dial(config: Config, key: BackupKey, *, is_setup: bool = False) -> None:
+    """Raise RecoveryError if an existing cluster still expects a member at this node's address.
+
+    This blocks for less than a second. `is_setup` marks `heroctl init`, whose key may be new, so
+    that the members cannot identify themselves.
+    """
+    from ..raft.network.callers import listen_for_caller  # Only a first start needs these.
+    from ..raft.network.probe import ProbeIdentity
+
+    name, address = config.cluster.name, config.raft.listen
+    if address.endswith(":0"):  # No member can know a port that is chosen now.
+        return
+    try:
+        credentials = read_credentials(config, SystemClock(), key)
+        proof_keys = {key.key_id: derive_proof_key(key)}
+        identity = ProbeIdentity(name, config.node.name, proof_keys, credentials)
+        caller = listen_for_caller(address, identity)
+    except (Busy, ConfigError):  # The node cannot start either, and will report why.
+        return
+    if caller is None or not (caller.is_member or is_setup):
+        return
+    member = shell_quote(caller.address or caller.host)
+    join = f"heroctl join {member} --key-file KIT" if is_setup else f"heroctl cluster join {member}"
+    whose = f"cluster {name}" if caller.is_member else "a cluster with another key or name"
+    raise RecoveryError(
+        f"{whose} already exists and expects a member at {address}: its node at "
+        f"{caller.address or caller.host} is dialing this machine, so no new cluster was created",
+        hint=f"if this machine lost its disk, rejoin: {join}; to use it for a new cluster, first "
+        "remove it from the old one: heroctl cluster remove NAME",
+    )
 
 
 def describe_old_backups(config: Config, *, is_running: bool) -> str:

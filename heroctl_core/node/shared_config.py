@@ -46,7 +46,8 @@ class SharedConfigService(Service):
     def share(self, blocks: Mapping[str, Any], *, actor: Actor = OPERATOR) -> SharedConfig:
         """Replace the shared configuration. This waits for a quorum.
 
-        This node applies it before the call returns, and the others shortly afterwards.
+        This node first tests each new or changed destination. It applies the configuration before
+        the call returns, and the others shortly afterwards.
 
         Args:
             blocks: The `backup` and `alerts` blocks, as in server.yaml but without keys. A block
@@ -58,6 +59,8 @@ class SharedConfigService(Service):
 
         Raises:
             ConfigError: The blocks are invalid.
+            StorageError: A new destination cannot be written.
+            RecoveryError: A new destination has the backups of another cluster with this name.
             Denied: The caller is not the local operator.
             NotApplied: There is no quorum, or a voter runs a release without this feature.
             Conflict: An online restore is in progress.
@@ -130,11 +133,27 @@ class SharedConfigReplica:
         """Replicate `shared`, apply it on this node, and return it with the current members."""
         apply_shared_config(self._get_local(), shared)  # This checks it against the local settings.
         self._catalogue.view()  # The cluster id and the members must be current.
+        self._check_destinations(shared)
         shared = replace(shared, members=self._list_members())
         self._write_row("settings", shared, None, actor)
         if self._get_local().cluster.shared:
             self._follow_row()
         return shared
+
+    def _check_destinations(self, shared: SharedConfig) -> None:
+        """Test the destinations that are not in use yet, so an outage blocks no other change."""
+        in_use = self.apply_to(local := self._get_local()).backup.storage
+        if new := [storage for storage in shared.backup.storage if storage not in in_use]:
+            from .destination_check import check_new_destinations  # This loads the adapters.
+
+            config = replace(local, backup=shared.backup)
+            key_ids = [key.key_id for key in self._keys.all_keys]
+            key_ids += [recipient.key_id for recipient in self._keys.recipients]
+            is_restored = self._replicator.machine.epoch > 1
+            for warning in check_new_destinations(
+                config, new, key_ids, self._cluster[0], is_restored=is_restored
+            ):
+                log.warning("%s", warning)
 
     def read(self) -> SharedConfig | None:
         """Read the shared configuration linearizably, or return None if there is none."""

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from ..base.file_limit import accept_failures
 from ..base.files import runs_in_systemd_unit
 from ..base.log_handler import count_dropped_lines, list_drop_warnings
+from ..catalogue.backup_records import CopyState
 from ..kinds import EXTRA_SECTIONS
 from ..server.status import Status
 from ..state.rows import KINDS, LOCKS
@@ -15,6 +16,7 @@ from .keys import get_tls_status
 
 if TYPE_CHECKING:
     from ..alerts.alerts import Alerts
+    from ..backup.continuous.lag import LagSummary
     from ..base.periodic import PeriodicRunner
     from ..config.model import Config
     from .parts import NodeParts
@@ -35,6 +37,7 @@ def gather_status(
     tables |= {kind.collection: table for table, kind in EXTRA_SECTIONS.items() if kind.example}
     tables[LOCKS] = LOCKS
     tables |= {service.table: service.table for service in node.catalogue.extensions.values()}
+    lag = node.backups.lag_summary
     return Status(
         cluster=config.cluster.name,
         node=config.node.name,
@@ -48,12 +51,13 @@ def gather_status(
         is_rehearsal=machine.is_rehearsal,
         backup=(
             *node.backups.find_config_warnings(),
+            *_list_upload_failures(node, config, lag),
             *(() if shared_config is None else shared_config.list_warnings()),
         ),
         backup_failures=node.backups.failures,
         backup_seconds=node.backups.phase_durations_s,
         destinations=tuple(storage.name for storage in config.backup.storage),
-        outlook=node.backups.lag_summary,
+        outlook=lag,
         recovery_point=node.backups.recovery_point,
         tested_ms=node.backups.tested_ms,
         has_unit=runs_in_systemd_unit(),
@@ -67,3 +71,18 @@ def gather_status(
             *alerts.list_warnings(),
         ),
     )
+
+
+def _list_upload_failures(node: NodeParts, config: Config, lag: LagSummary | None) -> list[str]:
+    """Warn about each destination whose last upload failed, long before an alert would."""
+    archives, _ = node.catalogue.backups._recall_history() or ([], [])
+    copies = archives[0].copies if archives else {}
+    errors = {name: copy.error for name, copy in copies.items() if copy.state is not CopyState.OK}
+    for entry in lag.exposures if lag else ():
+        if entry.problem and not entry.is_lowered:  # Damage has an alert of its own.
+            errors[entry.destination] = entry.problem
+    return [
+        f"backups do not reach {name}: {error.removeprefix(f'{name}: ')}"
+        for name in (storage.name for storage in config.backup.storage)
+        if (error := errors.get(name))
+    ]

@@ -23,7 +23,7 @@ from heroctl_core.config.load import load
 from heroctl_core.config.model import Backup, Cluster, Config, Storage
 from heroctl_core.config.shared import SharedConfig
 from heroctl_core.crypto.keys import generate_key_file, load_key_file
-from heroctl_core.errors import CommandRejected, RecoveryError, WrongKey
+from heroctl_core.errors import CommandRejected, RecoveryError, StorageError, WrongKey
 from heroctl_core.node import offline
 from heroctl_core.recovery.shared_config import (
     apply_stored_shared_config,
@@ -219,9 +219,51 @@ def test_sharing_a_missing_backup_directory_warns(
     with site.open():
         assert site.run("config", "share", file) == 0
         assert warning not in capfd.readouterr().err
-        (site.folder / "far").rmdir()
+        shutil.rmtree(site.folder / "far")
         assert site.run("config", "share", file) == 0
         assert warning in capfd.readouterr().err
+
+
+def test_unusable_destination_is_refused_and_the_working_one_stays(tmp_path: Path) -> None:
+    lost = Site(tmp_path / "lost")
+    with lost.open() as plane:
+        plane.shared_config.share(taken := lost.back_up_to("taken"))
+        wait_for_backup(plane, lost.folder / "taken")
+    site = Site(tmp_path / "site")
+    with site.open() as plane:
+        before = plane.shared_config.share(site.back_up_to("far"))
+        typo = site.back_up_to("typo")
+        (site.folder / "typo").rmdir()
+        with pytest.raises(StorageError, match="typo"):
+            plane.shared_config.share(typo)
+        with pytest.raises(RecoveryError, match="already has backups of a cluster named prod"):
+            plane.shared_config.share(taken)
+        assert plane.shared_config.get() == before
+
+
+def test_status_warns_while_a_destination_is_unusable(tmp_path: Path) -> None:
+    site = Site(tmp_path / "site")
+    with site.open() as plane:
+        plane.shared_config.share(site.back_up_to("far", continuous={"every_s": 1}))
+        wait_for_backup(plane, site.folder / "far")
+        (site.folder / "far").rename(site.folder / "away")
+        plane.jobs.put("web", {})
+        wait(lambda: "backups do not reach far" in str(plane.status().warnings))
+        (site.folder / "away").rename(site.folder / "far")
+        wait(lambda: "backups do not reach" not in str(plane.status().warnings))
+
+
+def test_only_a_changed_destination_outdates_the_kit(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    site, file = Site(tmp_path / "site"), tmp_path / "shared.yaml"
+    blocks = site.back_up_to("far", enabled=False)
+    with site.open():
+        for days, is_outdated in ((8, True), (9, False)):
+            blocks["backup"]["retention_days"] = days
+            file.write_text(yaml.safe_dump(blocks))
+            assert site.run("config", "share", file) == 0
+            assert ("the recovery kit is outdated" in capfd.readouterr().err) is is_outdated
 
 
 def test_shown_configuration_can_be_edited_and_shared(
@@ -304,12 +346,12 @@ def test_production_archive_in_staging_never_reaches_its_bucket(
         wait_for_backup(plane, staging.folder / "own", report.plan.revision)
         assert (list_destinations(plane.config), find_warnings(plane)) == (["own"], [])
 
-    # An empty directory takes the row, but it opens only with production's key and name.
+    # Only an empty directory with production's name takes the row, which needs production's key.
     other_key, other_name = (
         Site(tmp_path / "key"),
         Site(tmp_path / "name", production.key_file, "b"),
     )
-    for site, reason in ((other_key, "is sealed by key"), (other_name, "another cluster")):
+    for site, reason in ((other_key, "is sealed by key"), (other_name, "no shared configuration")):
         arguments = ("--key-file", production.key_file, "--yes", "--confirm-cluster", cluster_id)
         assert site.run("snapshot", "restore", archive, *arguments) == 0
         with site.open() as plane:

@@ -117,10 +117,10 @@ def _connect_and_handshake(
         plain.settimeout(_TIMEOUT_S)
         credentials = identity.derived.get(key_id, identity.credentials)
         if credentials is None:
-            return _run_handshake(plain, identity, key_id)
+            return run_handshake(plain, identity, key_id)
         try:
             with credentials.contexts.client.wrap_socket(plain) as sock:
-                return _run_handshake(sock, identity, key_id)
+                return run_handshake(sock, identity, key_id)
         except ssl.SSLCertVerificationError:
             remote = inspect_address(address, _TIMEOUT_S) if identity.derived else None
             if (
@@ -134,7 +134,10 @@ def _connect_and_handshake(
             )
 
 
-def _run_handshake(sock: socket.socket, identity: ProbeIdentity, key_id: str) -> HandshakeResult:
+def run_handshake(
+    sock: socket.socket, identity: ProbeIdentity, key_id: str, *, dialed: bool = True
+) -> HandshakeResult:
+    """Shake hands as an empty node until the peer has sent its hello or is refused."""
     local = Hello(
         cluster_name=identity.cluster_name,
         cluster_id="",
@@ -154,11 +157,12 @@ def _run_handshake(sock: socket.socket, identity: ProbeIdentity, key_id: str) ->
     handshake = PeerHandshake(
         lambda: local,
         identity.proof_keys[key_id],
-        dialed=True,
+        dialed=dialed,
         certificate=certificate,
         nonce=secrets.token_bytes(NONCE_BYTES),
     )
-    _send_frame(sock, handshake.build_greeting_frame())
+    if dialed:
+        _send_frame(sock, handshake.build_greeting_frame())
     while True:
         result = handshake.handle_frame(_receive_frame(sock))
         if result.hello is not None or result.refusal:

@@ -1,0 +1,61 @@
+"""Check backup destinations before `heroctl init` or `heroctl config share` adopts them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from ..backup.destination_contents import list_stored_archives
+from ..backup.destination_doctor import Level
+from ..backup.names import parse_archive_name
+from ..backup.ownership import Owner
+from ..backup.storage.factory import open_storage
+from ..base.clock import SystemClock
+from ..config.destinations import format_destination
+from ..config.model import Config, Storage
+from ..errors import RecoveryError, StorageDenied, StorageError
+from .doctor import INTERACTIVE_RETRY_POLICY, diagnose_backup_destinations
+
+
+def check_new_destinations(
+    config: Config,
+    storages: Sequence[Storage],
+    key_ids: Sequence[str],
+    cluster_id: str | None = None,
+    *,
+    is_restored: bool = False,
+) -> list[str]:
+    """Check that the cluster can back up to `storages`, and return warnings about them.
+
+    A cluster that `is_restored` may continue at a destination of the cluster that it replaces.
+
+    Raises:
+        StorageError: A destination cannot be written.
+        RecoveryError: A destination has only the backups of another cluster with this name.
+    """
+    if not is_restored:
+        for storage in storages:
+            _refuse_backups_of_namesake(storage, Owner(config.cluster.name, cluster_id or ""))
+    config = replace(config, backup=replace(config.backup, storage=tuple(storages)))
+    names, warnings = {storage.name for storage in storages}, []
+    for finding in diagnose_backup_destinations(config, key_ids, SystemClock(), cluster_id):
+        message = f"{finding.subject}: {finding.text}"
+        if finding.subject in names and finding.level is Level.FAIL:
+            raise StorageError(message, hint=finding.action or None)
+        if finding.level is not Level.OK:
+            warnings.append(message)
+    return warnings
+
+
+def _refuse_backups_of_namesake(storage: Storage, owner: Owner) -> None:
+    try:
+        names = list_stored_archives(open_storage(storage, INTERACTIVE_RETRY_POLICY))
+    except StorageDenied:
+        return  # The other checks tell write-only credentials from wrong ones.
+    snapshots = [s for s in map(parse_archive_name, names) if s and s.cluster == owner.cluster]
+    if snapshots and not any(map(owner.owns, snapshots)):
+        raise RecoveryError(
+            f"{format_destination(storage)} already has backups of a cluster named {owner.cluster}",
+            hint="if that cluster was lost, use heroctl recover; otherwise choose another name "
+            "or destination",
+        )
