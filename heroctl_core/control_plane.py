@@ -357,6 +357,7 @@ class ControlPlane(NodeCoordination):
             self.config,
             keys=self._keys.backup,
             locate=self._node_backups.locate_for_recovery,
+            _recorder=self._node_backups.open_damage_recorder(),
             spool_dir=self._data_dir.spool,
         )
         return attach_service(repository, self)

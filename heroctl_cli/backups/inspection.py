@@ -15,7 +15,7 @@ from heroctl_core.toolkit.text import format_count, shell_quote
 
 from ..cluster import connection, local
 from ..terminal import output, progress
-from . import states
+from . import running, states
 from .stored_commands import dest_option
 
 if TYPE_CHECKING:
@@ -66,6 +66,8 @@ def verify_backups(addr: str | None, dest: str, key_files: tuple[Path, ...]) -> 
         report = repository.verify(dest, TerminalReporter()).to_json()
     else:
         report = _fetch_backup_report_from_node(addr, "POST", "verify", dest, _VERIFY_TIMEOUT_S)
+    for warning in report.get("warnings", ()):  # Older nodes do not send this field.
+        output.warn(warning)
     output.print_result(
         report, text=lambda: _print_backup_verification_results(report["destinations"])
     )
@@ -96,8 +98,9 @@ def _open_local_backup_repository(
         return None
     from heroctl_core import BackupRepository  # This import is slow.
 
+    recorder = running.connect_damage_recorder(lambda: connection.connect(addr))
     return BackupRepository.open(
-        machine.config, keys=machine.load_keys(), data_dir=machine.data_dir
+        machine.config, keys=machine.load_keys(), data_dir=machine.data_dir, _recorder=recorder
     )
 
 
@@ -165,6 +168,8 @@ def _print_backup_verification_results(destinations: Sequence[Mapping[str, Any]]
     for destination in destinations:
         problems = destination["problems"]
         result = format_count(len(problems), "problem") if problems else "ok"
+        if problems and all(problem["kind"] in ("key", "unreadable") for problem in problems):
+            result += ", so not everything was verified"
         snapshots = format_count(destination["snapshots"], "snapshot")
         reach = (
             "" if destination["revision"] is None else f", up to revision {destination['revision']}"

@@ -1,4 +1,4 @@
-"""Ask a running node for the cluster's current revision, or for a backed-up state."""
+"""Ask a running node for the cluster's position or a backed-up state, and report damage to it."""
 
 from __future__ import annotations
 
@@ -25,6 +25,8 @@ from ..terminal import output, progress
 from . import possible_loss
 
 if TYPE_CHECKING:
+    from heroctl_core.backup.damage_recorder import DamageRecorder
+    from heroctl_core.backup.findings import Expectation, Judgement
     from heroctl_core.backup.position import ClusterPosition
     from heroctl_core.recovery.request import RecoveryRequest
 
@@ -73,6 +75,28 @@ def fetch_cluster_position(connect: Connect, flush: bool) -> ClusterPosition | N
                 f"the cluster could not be queried, so only the backups are read: {error.message}"
             )
         return None
+
+
+def connect_damage_recorder(connect: Connect) -> DamageRecorder:
+    """Return a recorder that connects for each call, because a verification may take hours."""
+    from heroctl_core.backup.damage_recorder import DamageRecorder  # These imports are slow.
+    from heroctl_core.backup.findings import parse_expectation
+    from heroctl_core.catalogue.backup_records import to_json
+
+    def read_expectations() -> dict[str, Expectation]:
+        try:
+            with connect() as client:
+                body = client.get(build_path("backup", "findings")).body
+        except Unreachable:
+            return {}
+        return {name: parse_expectation(entry) for name, entry in body["destinations"].items()}
+
+    def record(destination: str, judgement: Judgement) -> None:
+        with connect() as client:
+            path = build_path("backup", "findings", destination)
+            client.request("POST", path, body=to_json(judgement))
+
+    return DamageRecorder(read_expectations, record)
 
 
 def download_backed_up_state(

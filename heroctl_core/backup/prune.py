@@ -50,6 +50,7 @@ from .retention import (
     plan_retention,
     plan_versions,
 )
+from .safety import read_judged_archives
 from .segment_retention import SegmentPrunePlan, delete_within_time_limit, plan_segment_deletion
 from .storage.base import BackupStorage
 
@@ -449,7 +450,7 @@ class Retention:
         anywhere = self.name.startswith(LOCAL_PREFIX)
         return {
             archive.name: archive
-            for archive in self._backups.archives()
+            for archive in read_judged_archives(self._backups)
             for destination, copy in archive.copies.items()
             if copy.state is CopyState.OK and (anywhere or destination == self.name)
         }

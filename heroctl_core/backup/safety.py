@@ -2,7 +2,7 @@
 
 Upload records say what was stored. Verification and restore tests say what of it is unusable.
 `derive_safety` combines the two, and the status, metrics, alerts and console all show its result.
-Only `read_evidence` reads anything.
+Only the functions that take `Backups` read anything.
 """
 
 from __future__ import annotations
@@ -89,6 +89,11 @@ class Evidence:
 def read_evidence(backups: Backups, generation: int) -> Evidence:
     """Return the evidence in this node's copy of the backup records."""
     return Evidence(generation, backups.archives(), backups.damage(), backups.restore_tests())
+
+
+def read_judged_archives(backups: Backups) -> list[Archive]:
+    """Return the recorded snapshots, in which no copy that is known to be bad counts as good."""
+    return read_evidence(backups, generation=0).judge_archives()  # Any generation will do.
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,8 +13,8 @@ REPEATABLE_WRITES = (
     "POST /v1/keyring/rotate?", "POST /v1/metrics?", "DELETE /v1/metrics/", "POST /v1/transaction?",
     "POST /v1/check?", "PUT /v1/locks/", "DELETE /v1/locks/", "POST /v1/lock-renewals?",
     "POST /v1/lock-withdrawals?", "DELETE /v1/lock-leases/", "POST /v1/backup/runs?",
-    "DELETE /v1/tasks/", "POST /v1/task-claim/", "POST /v1/task-end/", "POST /v1/extensions/",
-    "POST /v1/values?", "POST /v1/batch?",
+    "POST /v1/backup/findings/", "DELETE /v1/tasks/", "POST /v1/task-claim/", "POST /v1/task-end/",
+    "POST /v1/extensions/", "POST /v1/values?", "POST /v1/batch?",
 )  # fmt: skip
 BATCHABLE_WRITES = (
     "PUT /v1/jobs/", "DELETE /v1/jobs/", "PUT /v1/job-status/", "PUT /v1/settings/",
@@ -37,8 +37,9 @@ PATHS_WITHOUT_NODE_KEYS = (
     "/v1/cluster/yield?", "/v1/cluster/config?", "/v1/alerts/test?", "/v1/alerts/acknowledge?",
     "/v1/lock-renewals?", "/v1/lock-turns?", "/v1/lock-withdrawals?", "/v1/backup/schedule?",
     "/v1/backup/runs/", "/v1/backup/runs?", "/v1/backup/status?", "/v1/backup/history?",
-    "/v1/backup/timeline?", "/v1/backup/verify?", "/v1/backup/archives?", "/v1/backup/archives/",
-    "/v1/backup/retention?", "/v1/backup/retention/", "/v1/backup/tests?", "/v1/backup/key-copies?",
-    "/v1/task-run/", "/v1/task-pause/", "/v1/task-claim/", "/v1/task-end/", "/livez?", "/readyz?",
+    "/v1/backup/timeline?", "/v1/backup/verify?", "/v1/backup/findings?", "/v1/backup/findings/",
+    "/v1/backup/archives?", "/v1/backup/archives/", "/v1/backup/retention?",
+    "/v1/backup/retention/", "/v1/backup/tests?", "/v1/backup/key-copies?", "/v1/task-run/",
+    "/v1/task-pause/", "/v1/task-claim/", "/v1/task-end/", "/livez?", "/readyz?",
     "/v1/openapi.json?",
 )  # fmt: skip

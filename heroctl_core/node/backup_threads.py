@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
+from ..backup.continuous.lag import DestinationLag
 from ..backup.continuous.segment_writer import SegmentWriter
 from ..backup.continuous.sender import SegmentSender
 from ..backup.continuous.service import ContinuousBackupService
@@ -144,7 +145,12 @@ def open_continuous_backup_service(
 
 
 def open_restore_tests(
-    config: Config, replicator: Replicator, backups: Backups, data_dir: DataDirectory, clock: Clock
+    config: Config,
+    replicator: Replicator,
+    backups: Backups,
+    data_dir: DataDirectory,
+    clock: Clock,
+    lags: Callable[[], Iterable[DestinationLag]],
 ) -> RestoreTests:
     """Build the restore test service that `config` describes."""
     block = config.backup
@@ -166,6 +172,7 @@ def open_restore_tests(
             store_test_report,
             [open_segment_storage(entry) for entry in block.storage],
             ScratchReplayer(keys) if keys else None,
+            lags,
         )
 
     def store_test_report(test: RestoreTest) -> Path:

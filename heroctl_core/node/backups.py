@@ -24,8 +24,9 @@ from .keys import NodeKeys
 
 if TYPE_CHECKING:
     from ..backup.continuous.flush import ContinuousBackup
-    from ..backup.continuous.lag import LagSummary
+    from ..backup.continuous.lag import DestinationLag, LagSummary
     from ..backup.continuous.service import ContinuousBackupService
+    from ..backup.damage_recorder import DamageRecorder
     from ..backup.position import ClusterPosition
     from ..backup.recovery_point import RecoveryPoint
     from ..backup.safety import Safety
@@ -138,9 +139,30 @@ class NodeBackups:
         with self._lock:
             if self._restore_tests is None:
                 self._restore_tests = open_restore_tests(
-                    self._config, self._replicator, self._backups, self._data_dir, self._clock
+                    self._config,
+                    self._replicator,
+                    self._backups,
+                    self._data_dir,
+                    self._clock,
+                    self._get_lags,
                 )
             return self._restore_tests
+
+    def _get_lags(self) -> tuple[DestinationLag, ...]:
+        return () if (continuous := self._continuous) is None else continuous.lags
+
+    def open_damage_recorder(self) -> DamageRecorder:
+        """Return the connection through which a verification on this node records its findings."""
+        from ..backup.damage_recorder import DamageRecorder, read_expectations, record_judgement
+
+        backups, replicator = self._backups, self._replicator
+        names = [storage.name for storage in self._config.backup.storage]
+        return DamageRecorder(
+            lambda: read_expectations(backups, replicator.status(), names, self._get_lags()),
+            lambda name, judgement: record_judgement(
+                backups, name, judgement, replicator.machine.revision, replicator.clock_ms()
+            ),
+        )
 
     def open_continuous_backup(self) -> ContinuousBackup:
         """Return the interface for flushing changes, which follows configuration reloads."""

@@ -14,7 +14,9 @@ from pathlib import Path
 from typing import Self
 
 from ..backup.catalog import Catalog, Location, filter_locations, open_locations
+from ..backup.damage_recorder import DamageRecorder
 from ..backup.position import ClusterPosition
+from ..backup.retention import DAY_MS
 from ..backup.segments import (
     Warn,
     filter_segments_after_snapshot,
@@ -27,7 +29,7 @@ from ..backup.timelines import (
     find_abandoned_points,
     list_ancestry,
 )
-from ..base.clock import rfc3339
+from ..base.clock import SystemClock, rfc3339
 from ..base.files import AtomicFile, wrap_os_errors
 from ..base.formatting import format_count
 from ..base.service import Service
@@ -88,6 +90,8 @@ class BackupRepository(Service):
         is_continuous: bool = False,
         locate: Locate | None = None,
         spool_dir: Path | None = None,
+        keep_days: int | None = None,
+        _recorder: DamageRecorder | None = None,
     ) -> None:
         self._locations = locations
         self._cluster = cluster
@@ -95,6 +99,8 @@ class BackupRepository(Service):
         self._is_continuous = is_continuous
         self._locate = locate
         self._spool_dir = spool_dir
+        self._keep_days = keep_days
+        self._recorder = _recorder
 
     @classmethod
     def open(
@@ -105,6 +111,7 @@ class BackupRepository(Service):
         data_dir: Path | None = None,
         locate: Locate | None = None,
         spool_dir: Path | None = None,
+        _recorder: DamageRecorder | None = None,
     ) -> Self:
         """Open the destinations of a configuration. No request is sent yet.
 
@@ -132,6 +139,8 @@ class BackupRepository(Service):
             is_continuous=config.backup.continuous is not None,
             locate=locate,
             spool_dir=spool_dir,
+            keep_days=config.backup.continuous.keep_days if config.backup.continuous else None,
+            _recorder=_recorder,
         )
 
     @property
@@ -340,7 +349,8 @@ class BackupRepository(Service):
     ) -> VerificationReport:
         """Download and authenticate every object, and look for gaps at each destination.
 
-        Damage and unreachable destinations are in the report.
+        Damage, unreadable objects and unreachable destinations are in the report. The repository of
+        a running node also checks that nothing uploaded is missing, and records the findings.
 
         Args:
             destination: The name of one destination, or None or "all" for all of them.
@@ -353,7 +363,15 @@ class BackupRepository(Service):
             UsageError: The destination is unknown.
         """
         catalog = self.open_catalog(destination, reporter)
-        return verify_destinations(catalog, self._keys, reporter or Reporter(), self._spool_dir)
+        days = self._keep_days
+        return verify_destinations(
+            catalog,
+            self._keys,
+            reporter or Reporter(),
+            self._spool_dir,
+            window_start_ms=SystemClock().time_ms() - days * DAY_MS if days else 0,
+            recorder=self._recorder,
+        )
 
 
 def _report_replay_result(replay: Replay, reporter: Reporter) -> None:

@@ -12,13 +12,19 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 from ..backup.catalog import Location
+from ..backup.continuous.lag import DestinationLag
+from ..backup.damage_recorder import read_expectations, record_judgement
 from ..backup.destination_contents import is_copy_stored
+from ..backup.findings import Expectation, Judgement, Observation, build_finding, judge_observation
 from ..backup.names import parse_archive_name
 from ..backup.object_metadata import matches_object_name
 from ..backup.restore_test_history import choose_destination
 from ..backup.run import format_error_for_record, record_copy
+from ..backup.safety import CHANGES_CHECK, COPY_CHECK, REPLAY_CHECK
 from ..backup.scheduling import next_test_retry_ms
+from ..backup.segments import Segments, SegmentStore, filter_segments_after_snapshot
 from ..backup.storage.base import BackupStorage
+from ..backup.timelines import format_timeline_id
 from ..base.clock import Clock, is_future_dated
 from ..base.files import wrap_os_errors
 from ..base.formatting import format_count
@@ -38,6 +44,8 @@ from ..errors import (
 )
 from ..raft.interface import Replicator
 from ..snapshot.archive import outline
+from ..snapshot.manifest import ManifestHeader
+from .chain import sort_for_replay
 from .repository import BackupRepository
 from .target import RestoreTestTarget, SegmentReplayer
 
@@ -99,11 +107,12 @@ class RestoreTestRunner:
         keep: Callable[[RestoreTest], object] = lambda _: None,
         changes: Sequence[BackupStorage] = (),
         adds_changes: SegmentReplayer | None = None,
+        lags: Callable[[], Iterable[DestinationLag]] = tuple,
     ) -> None:
         """Set up the runner. Tests rotate through `storages`, starting with the first.
 
         `target` is None if no key here decrypts the archives. `keep` stores a report of each test.
-        `changes` holds the destinations' change segments.
+        `changes` holds the destinations' change segments, and `lags` says which were uploaded.
         """
         self._replicator = replicator
         self._backups = backups
@@ -117,6 +126,7 @@ class RestoreTestRunner:
         self._keep = keep
         self._changes = {storage.name: storage for storage in changes}
         self._adds_changes = adds_changes
+        self._lags = lags
         self._closing = threading.Event()
 
     def run(
@@ -195,10 +205,19 @@ class RestoreTestRunner:
         return BackupRepository([location], cluster, ())
 
     def _record_test_result(self, result: RestoreTest) -> None:
-        """Record the verdict, waiting for a leader, because the test may have taken hours."""
+        self._write_patiently(
+            lambda: self._backups.change(TEST_PREFIX + result.name, lambda _: result)
+        )
+
+    def _record_judgement(self, destination: str, judgement: Judgement) -> None:
+        now = self._replicator.machine.revision, self._replicator.clock_ms()
+        self._write_patiently(lambda: record_judgement(self._backups, destination, judgement, *now))
+
+    def _write_patiently(self, write: Callable[[], None]) -> None:
+        """Record a result, waiting for a leader, because the test may have taken hours."""
         while True:
             try:
-                self._backups.change(TEST_PREFIX + result.name, lambda _: result)
+                write()
                 return
             except (NotApplied, OutcomeUnknown):
                 if self._closing.wait(_RECORD_RETRY_S):
@@ -253,26 +272,15 @@ class RestoreTestRunner:
         started_s = self._clock.monotonic_s()
         with TemporaryDirectory(dir=self._spool_dir, prefix="restore-test-") as directory:
             path = Path(directory, archive.name)
+            problem = None
             if not self._download_and_verify_archive(archive, destination, path):
-                return _set_verdict_from_checks(
-                    started,
-                    (
-                        Check(
-                            "copy", False, "the downloaded copy differs from the uploaded snapshot"
-                        ),
-                    ),
-                )
-            if not matches_object_name(archive.name, path):
-                return _set_verdict_from_checks(
-                    started,
-                    (
-                        Check(
-                            "copy",
-                            False,
-                            "the object holds a different snapshot than its name says",
-                        ),
-                    ),
-                )
+                problem = "the downloaded copy differs from the uploaded snapshot"
+            elif not matches_object_name(archive.name, path):
+                problem = "the object holds a different snapshot than its name says"
+            if problem is not None:
+                finding = build_finding(archive.name, 0, "restore test")
+                self._record_judgement(destination, Judgement(found=(finding,)))
+                return _set_verdict_from_checks(started, (Check(COPY_CHECK, False, problem),))
             path, checks = self._replay_changes(path, destination)
             fetched_s = self._clock.monotonic_s() - started_s
             tested = self._target.test_archive(path)
@@ -282,25 +290,65 @@ class RestoreTestRunner:
         )
 
     def _replay_changes(self, path: Path, destination: str) -> tuple[Path, tuple[Check, ...]]:
-        """Replay the destination's segments onto the snapshot, and check for gaps."""
+        """Replay the destination's segments onto the snapshot, up to the last one uploaded."""
         if self._adds_changes is None or destination not in self._changes:
             return path, ()
-        repository = self._open_repository(destination, outline(path).manifest.header.cluster_name)
-        directory = path.with_name("changes")
-        if not repository.fetch_segments(path, directory, self._raise_if_closing, log.warning):
-            return path, ()
-        newest = path.with_name("with-changes")
+        header, directory = outline(path).manifest.header, path.with_name("changes")
+        expected = self._expect_changes_after(header, destination)
+        listed = self._download_segments(header, destination, expected, directory)
+        intact = {name for name in listed if (directory / name).exists()}
+        end = max([expected.revision, *(segment.revision for segment in listed.values())])
+        newest, origin = path.with_name("with-changes"), None
         try:
-            origin = self._adds_changes.replay_segments(path, directory, newest)
+            if intact:
+                origin = self._adds_changes.replay_segments(path, directory, newest)
         except RecoveryError as error:
-            return path, (Check("changes", False, str(error)),)
-        if origin is None:
-            return path, ()
-        segments = format_count(origin.pieces, "change segment")
-        if origin.behind_hole:
-            message = f"a gap after {segments} makes revision {origin.behind_hole} unreachable"
-            return newest, (Check("changes", False, message),)
-        return newest, (Check("changes", True, f"{segments}, no gaps"),)
+            return path, (Check(REPLAY_CHECK, False, str(error)),)
+        result = path if origin is None else newest
+        reached = outline(result).manifest.header.revision
+        # A segment that matches its digest but was not replayed is not known to be authentic.
+        replayed = {name for name in intact if listed[name].revision <= reached}
+        seen = Observation({path.name, *replayed}, {*listed} - intact, intact - replayed)
+        # Whatever precedes the revision that was reached cannot matter for this restore.
+        seen.is_complete, seen.expired = True, {expected.timeline: reached}
+        judgement = judge_observation(replace(expected, revision=end), seen, "restore test")
+        self._record_judgement(destination, judgement)
+        if end <= header.revision:
+            return result, ()
+        segments = format_count(origin.pieces if origin else 0, "change segment")
+        if reached >= end:
+            return result, (Check(CHANGES_CHECK, True, f"{segments}, no gaps"),)
+        message = f"a gap after {segments} makes revision {end} unreachable"
+        if causes := [finding for finding in judgement.found if finding.after <= reached]:
+            return result, (Check(CHANGES_CHECK, False, f"{message}: {causes[0].describe()}"),)
+        return result, (Check(REPLAY_CHECK, False, message),)
+
+    def _expect_changes_after(self, header: ManifestHeader, destination: str) -> Expectation:
+        """Return what the cluster has uploaded that continues the snapshot with this header."""
+        raft, generation = self._replicator.status(), header.lineage[-1][0]
+        recorded = read_expectations(self._backups, raft, [destination], self._lags())[destination]
+        timeline = format_timeline_id(header.cluster_id, *header.lineage[-1])
+        is_continued = timeline == recorded.timeline and recorded.after <= header.revision
+        # One snapshot cannot disprove a finding about a range of snapshots.
+        known = tuple(old for old in recorded.findings if old.name or old.kind == "segment")
+        end = recorded.revision if is_continued else 0
+        return Expectation(timeline, generation, None, header.revision, end, known)
+
+    def _download_segments(
+        self, header: ManifestHeader, destination: str, expected: Expectation, directory: Path
+    ) -> Segments:
+        """Download the undamaged segments after a snapshot, and return all that are listed."""
+        store = SegmentStore([self._changes[destination]])
+        listed = store.list_after(header.cluster_id, header.revision)
+        for error in store.errors:
+            # Without continuous backup, the credentials need not allow this listing.
+            if not isinstance(error, StorageDenied) or expected.revision > header.revision:
+                raise error
+        listed = filter_segments_after_snapshot(listed, header)
+        with wrap_os_errors(directory):
+            directory.mkdir()
+        store.copy(sort_for_replay(listed), directory, self._raise_if_closing)
+        return listed
 
 
 def _choose_verdict_for_error(error: HeroctlError) -> Verdict:

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, Final, Literal
 
 from ..backup.catalog import Catalog, Location, build_snapshot_point
-from ..backup.coverage import measure_coverage
+from ..backup.coverage import Gap, measure_coverage
+from ..backup.damage_recorder import DamageRecorder
+from ..backup.findings import Expectation, Judgement, Observation, judge_observation
 from ..backup.segments import Segments, SegmentStore
 from ..backup.storage.base import BackupStorage
 from ..backup.storage.sources import fetch
@@ -18,9 +20,9 @@ from ..base.thread_pool import DaemonThreadPool
 from ..crypto.keys import BackupKey
 from ..errors import (
     ArchiveError,
+    HeroctlError,
     NoKey,
     ObjectMissing,
-    StorageDenied,
     StorageError,
     StorageUnavailable,
     UnsupportedVersion,
@@ -31,6 +33,7 @@ from .downloads import Reporter, temporary_directory
 
 _THREADS: Final = 4  # each holds one decoded segment in memory
 _BATCH: Final = 64  # segments between two checks for an outage or a caller who has left
+_OUTAGE_AFTER: Final = 8  # unanswered requests in a row that are taken for an outage
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,9 +69,13 @@ class VerifiedDestination:
 
 @dataclass(frozen=True, slots=True)
 class VerificationReport:
-    """The result of reading every stored object."""
+    """The result of reading every stored object.
+
+    `warnings` says why the running cluster could not be told about the findings.
+    """
 
     destinations: tuple[VerifiedDestination, ...]
+    warnings: tuple[str, ...] = ()
 
     @property
     def ok(self) -> bool:
@@ -84,19 +91,42 @@ class VerificationReport:
             }
             for destination in self.destinations
         ]
-        return {"ok": self.ok, "destinations": destinations}
+        return {"ok": self.ok, "destinations": destinations, "warnings": list(self.warnings)}
 
 
 def verify_destinations(
-    catalog: Catalog, keys: Sequence[BackupKey], reporter: Reporter, spool_dir: Path | None
+    catalog: Catalog,
+    keys: Sequence[BackupKey],
+    reporter: Reporter,
+    spool_dir: Path | None,
+    *,
+    window_start_ms: int = 0,
+    recorder: DamageRecorder | None = None,
 ) -> VerificationReport:
-    """Verify the locations of a catalog. One that fails does not stop the others."""
-    return VerificationReport(
-        tuple(
-            _Verifier(location, keys, reporter, spool_dir).run(catalog)
-            for location in catalog.locations
-        )
-    )
+    """Verify the locations of a catalog. One that fails does not stop the others.
+
+    Change segments that no state after `window_start_ms` needs may have expired. With a `recorder`,
+    the objects are compared with the running cluster's records, and the cluster gets the findings.
+    """
+    results, warnings = [], []
+    expectations: Mapping[str, Expectation] = {}
+    try:
+        expectations = recorder.read_expectations() if recorder else {}
+    except HeroctlError as error:
+        cause = "the node is too old" if error.reason == "not_found" else error.message
+        warnings.append(f"the running cluster is not told about the findings: {cause}")
+    for location in catalog.locations:
+        verifier = _Verifier(location, keys, reporter, spool_dir)
+        seen, judgement = verifier.observe(catalog, window_start_ms), Judgement()
+        if recorder and (expected := expectations.get(location.name)):
+            judgement = judge_observation(expected, seen, "verification")
+            try:
+                if judgement != Judgement():
+                    recorder.record(location.name, judgement)
+            except HeroctlError as error:
+                warnings.append(f"the findings at {location.name} were not recorded: {error}")
+        results.append(verifier.summarize(catalog, judgement))
+    return VerificationReport(tuple(results), tuple(warnings))
 
 
 class _Verifier:
@@ -110,11 +140,14 @@ class _Verifier:
         self._reporter = reporter
         self._spool = spool
         self._points: list[TimelinePoint] = []
-        self._segments: Segments = {}
+        self._segments: Segments = {}  # All that are listed, whatever their state.
+        self._seen = Observation()
         self._problems: list[BackupProblem] = []
+        self._unanswered = 0
 
-    def run(self, catalog: Catalog) -> VerifiedDestination:
-        location, snapshots = self._location, catalog.snapshots
+    def observe(self, catalog: Catalog, window_start_ms: int) -> Observation:
+        """Read every object at the location."""
+        location, snapshots, seen = self._location, catalog.snapshots, self._seen
         try:
             if (error := catalog.errors.get(location.name)) is not None:
                 raise error
@@ -123,19 +156,54 @@ class _Verifier:
                     self._verify_snapshot(name)
             if location.segments is not None:
                 self._verify_segments(location.segments, catalog)
+            seen.is_complete = True
         except StorageError as error:
-            self._problems.append(BackupProblem("unreadable", None, error.message))
-        spans, gaps = measure_coverage(self._points, self._segments)
-        # Objects that could not be checked may be intact, so their absence proves no gap.
-        if all(problem.kind == "damaged" for problem in self._problems):
-            self._problems += (BackupProblem("gap", gap.timeline, gap.describe()) for gap in gaps)
-            # A node's own directory is empty if it has never been the leader.
-            if not self._points and (location.segments is not None or not snapshots):
-                self._problems.append(BackupProblem("gap", None, "there is no intact snapshot"))
+            rest = (
+                "; the remaining objects were skipped" if self._unanswered == _OUTAGE_AFTER else ""
+            )
+            self._problems.append(BackupProblem("unreadable", None, error.message + rest))
+        for point in catalog.snapshot_points:
+            is_usable = point.snapshot in seen.intact or point.snapshot in seen.unchecked
+            if is_usable and point.wall_ms <= window_start_ms:
+                for timeline in (point.timeline_id, *point.replaces):
+                    seen.expired[timeline] = max(seen.expired.get(timeline, 0), point.revision)
+        return seen
+
+    def summarize(self, catalog: Catalog, judgement: Judgement) -> VerifiedDestination:
+        """Return the result, with the gaps and the objects that the cluster misses."""
+        seen, problems = self._seen, list(self._problems)
+        gaps = self._find_gaps(catalog) if seen.is_complete else []
+        problems += (BackupProblem("gap", gap.timeline, gap.describe()) for gap in gaps)
+        problems += (
+            BackupProblem("gap", lost.name, lost.describe())
+            for lost in judgement.found
+            if lost.is_missing
+            and (lost.name or not any((gap.after or 0) <= lost.after < gap.until for gap in gaps))
+        )
+        may_have_snapshot = self._points or seen.unchecked & catalog.snapshots.keys()
+        # A node's own directory is empty if it has never been the leader.
+        needs_snapshot = self._location.segments is not None or not catalog.snapshots
+        if seen.is_complete and needs_snapshot and not may_have_snapshot:
+            problems.append(BackupProblem("gap", None, "there is no intact snapshot"))
+        intact = self._select_segments(seen.intact)
+        spans, _ = measure_coverage(self._points, intact)
         ends = ((span.segments[-1][1] if span.segments else span.snapshots[-1]) for span in spans)
         revision = max((end.revision for end in ends), default=None)
-        counts = len(self._points), len(self._segments)
-        return VerifiedDestination(location.name, *counts, revision, tuple(self._problems))
+        counts = len(self._points), len(intact)
+        return VerifiedDestination(self._location.name, *counts, revision, tuple(problems))
+
+    def _find_gaps(self, catalog: Catalog) -> list[Gap]:
+        """Return the gaps in the recovery window that remain if unchecked objects are intact."""
+        seen, snapshots = self._seen, catalog.snapshots
+        _, gaps = measure_coverage(
+            self._points, self._select_segments(seen.intact | seen.unchecked)
+        )
+        unchecked = (snapshots[name].parsed.revision for name in seen.unchecked & snapshots.keys())
+        bridged = max(unchecked, default=-1)
+        return [gap for gap in gaps if gap.until > max(bridged, seen.expired.get(gap.timeline, -1))]
+
+    def _select_segments(self, names: Iterable[str]) -> Segments:
+        return {name: self._segments[name] for name in names if name in self._segments}
 
     def _verify_snapshot(self, name: str) -> None:
         storage = self._location.snapshots
@@ -149,11 +217,13 @@ class _Verifier:
                     archive.verify()
                     self._points.append(build_snapshot_point(archive.manifest.header, name))
             except (ArchiveError, StorageError) as error:
-                self._record_problem(name, error)
+                self._record_result(name, error)
+            else:
+                self._record_result(name, None)
 
     def _verify_segments(self, storage: BackupStorage, catalog: Catalog) -> None:
         store = SegmentStore([storage])
-        listed = catalog.list_own_segments(store)
+        self._segments = catalog.list_own_segments(store)
         if store.errors:
             raise store.errors[0]
 
@@ -164,25 +234,26 @@ class _Verifier:
                 return error.with_traceback(None)
             return None
 
-        names = list(listed)
+        names = list(self._segments)
         with DaemonThreadPool(_THREADS, "heroctl-verify") as pool:
             for start in range(0, len(names), _BATCH):
                 batch = list(iter_cancellable(names[start : start + _BATCH]))
                 for name, error in zip(batch, pool.map(verify_segment, batch), strict=True):
-                    if error is None:
-                        self._segments[name] = listed[name]
-                    else:
-                        self._record_problem(name, error)
+                    self._record_result(name, error)
 
-    def _record_problem(self, name: str, error: ArchiveError | StorageError) -> None:
-        """Record why an object failed. Raise an error that would repeat for every other object."""
-        if isinstance(error, StorageUnavailable | StorageDenied):
-            raise error
-        if isinstance(error, ObjectMissing):
-            return  # deleted since the listing, as retention does; if it is needed, there is a gap
-        if isinstance(error, NoKey | WrongKey):
-            self._problems.append(BackupProblem("key", name, error.message))
-        elif isinstance(error, StorageError | UnsupportedVersion):
-            self._problems.append(BackupProblem("unreadable", name, error.message))
+    def _record_result(self, name: str, error: ArchiveError | StorageError | None) -> None:
+        """Record how reading an object ended. Raise StorageUnavailable during an outage."""
+        self._unanswered = self._unanswered + 1 if isinstance(error, StorageUnavailable) else 0
+        if error is None:
+            self._seen.intact.add(name)
+        elif isinstance(error, ObjectMissing):
+            pass  # It was deleted since the listing, as retention does. If needed, it is a gap.
+        elif isinstance(error, NoKey | WrongKey | StorageError | UnsupportedVersion):
+            self._seen.unchecked.add(name)
+            kind: Final = "key" if isinstance(error, NoKey | WrongKey) else "unreadable"
+            self._problems.append(BackupProblem(kind, name, error.message))
         else:
+            self._seen.damaged.add(name)
             self._problems.append(BackupProblem("damaged", name, error.message))
+        if error is not None and self._unanswered == _OUTAGE_AFTER:
+            raise error

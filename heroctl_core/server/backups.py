@@ -7,10 +7,13 @@ from __future__ import annotations
 
 from typing import Annotated, Any, Final, get_type_hints
 
-from ..base.clock import rfc3339
+from .. import limits
+from ..base.clock import SystemClock, rfc3339
 from ..catalogue.access_control.authorization import Actor
 from ..catalogue.backup_records import Archive, Pruned, RestoreTest, RetentionHold, Run, to_json
 from ..catalogue.backups import RUN_PREFIX, TEST_PREFIX
+from ..catalogue.damage import Finder, parse_finding
+from ..errors import CommandRejected
 from .declaration import IGNORED, operation
 from .node_interface import ApiNode
 from .query import DESTINATION, flag
@@ -57,13 +60,21 @@ RECOVERY_POINT: Final = {
     "condition": str | None,
     "text": str,
 }
+_NUMBER: Final = Schema(int, maximum=2**53)
 _DAMAGE: Final = {
-    "kind found_by text": str,
-    "name": str | None,
-    "generation after revision found_ms": int,
+    "kind": choice("snapshot", "segment"),
+    "name": Schema(str, maxLength=limits.NAME_BYTES) | None,
+    "generation after revision found_ms": _NUMBER,
+    "found_by": Finder,
     "is_missing": bool,
-    "lost_until": int | None,
-    "lost_ms": any_of([int], None),
+    "lost_until": _NUMBER | None,
+    "lost_ms": any_of([_NUMBER], None),
+}
+_EXPECTATION: Final = {
+    "timeline": str,
+    "generation after revision": int,
+    "snapshot": str | None,
+    "findings": [_DAMAGE],
 }
 _LATEST: Final = {"started_at": TIME, "archive error": str | None}
 _STATUS: Final = {
@@ -78,7 +89,7 @@ _STATUS: Final = {
     "keys": [{"key_id": str, "copied_at by": str | None}],
     "exposure": any_of(LAG, None),
     "recovery_point": any_of(RECOVERY_POINT, None),
-    "damage": map_of([_DAMAGE]),
+    "damage": map_of([{**_DAMAGE, "text": str}]),
 }
 _POSITION: Final = {
     "cluster_id timeline": str,
@@ -103,7 +114,7 @@ _TIMELINES: Final = {
 }
 _PROBLEMS: Final = {"problems": [{"kind text": str, "name": str | None}]}
 _CONTENTS: Final = {"name": str, "snapshots segments": int, "revision": int | None, **_PROBLEMS}
-_VERIFIED: Final = {"ok": bool, "destinations": [_CONTENTS]}
+_VERIFIED: Final = {"ok": bool, "destinations": [_CONTENTS], "warnings": [str]}
 _ARCHIVES: Final = {**list_of({**_ARCHIVE, "cluster": str}), "warnings": [str]}
 _PLAN: Final = {
     "blocked doubt error": str | None,
@@ -250,6 +261,42 @@ def get_backup_timeline(node: ApiNode, actor: Actor, dest: _Destination) -> Json
 def verify_backup(node: ApiNode, dest: _Destination) -> Json:
     """Read and authenticate every stored object, and return the problems of each destination."""
     return node.repository.verify(dest).to_json()
+
+
+@operation("GET /v1/backup/findings", returns={"destinations": map_of(_EXPECTATION)})
+def list_backup_findings(node: ApiNode, actor: Actor) -> Json:
+    """Return what each destination should hold, and what is known to be damaged or lost there."""
+    from ..backup.damage_recorder import read_expectations  # This import loads the archive code.
+
+    actor.check("list", "backup", "*")
+    status = node.status()
+    lags = status.outlook.exposures if status.outlook else ()
+    names = (name for name in status.destinations if actor.may_see("backup", name))
+    return {"destinations": to_json(read_expectations(node.backups, status.raft, names, lags))}
+
+
+_Findings = Annotated[list[Json], [_DAMAGE]]
+
+
+@operation(
+    "POST /v1/backup/findings/{dest}", retry=Retry.SAFE, body="findings", returns={"dest": str}
+)
+def record_backup_findings(
+    node: ApiNode, actor: Actor, dest: str, *, found: _Findings, disproved: _Findings
+) -> Json:
+    """Record the damage that a client found at a destination, and clear what it disproved."""
+    from ..backup.damage_recorder import record_judgement
+    from ..backup.findings import Judgement, is_plausible
+
+    actor.check("write", "backup", dest)
+    status = node.status()
+    if dest not in status.destinations:
+        raise CommandRejected("not_found", f"there is no destination {dest!r}")
+    judgement = Judgement(tuple(map(parse_finding, found)), tuple(map(parse_finding, disproved)))
+    if not all(map(is_plausible, judgement.found)):
+        raise CommandRejected("invalid", "a finding does not describe a stored object or a range")
+    record_judgement(node.backups, dest, judgement, status.revision, SystemClock().time_ms())
+    return {"dest": dest}
 
 
 @operation("GET /v1/backup/archives", returns=_ARCHIVES, is_bound=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any, Final
 
-from ..backup.safety import read_evidence
+from ..backup.safety import read_judged_archives
 from ..base.clock import SystemClock
 from ..catalogue.access_control.acl import ANONYMOUS
 from ..catalogue.access_control.authorization import OPERATOR, Actor
@@ -91,9 +91,7 @@ def _render_metrics(node: ApiNode, actor: Actor) -> ApiReply:
         {
             "process": metrics.collect_process_metrics,
             "backups": lambda: metrics.collect_backup_metrics(
-                filter_copies(
-                    read_evidence(node.backups, node_status.generation).judge_archives(), locations
-                ),
+                filter_copies(read_judged_archives(node.backups), locations),
                 node_status.destinations,
                 now_ms,
             ),

@@ -121,6 +121,7 @@ def exercise_backups(api: Recorder, cluster: LocalCluster) -> None:
     api.write("PUT", "/v1/jobs/later", {"spec": {}})
     for action in ("flush", "verify", "archives", "doctor", "tests"):
         api.write("POST", f"/v1/backup/{action}")
+    api.write("POST", "/v1/backup/findings/far", {"found": [], "disproved": []})
     cluster.wait(lambda: api.get("/v1/backup/tests")["items"], "the restore test has ended")
     cluster.wait(
         lambda: any(alert["name"] == "key_not_copied" for alert in api.get("/v1/status")["alerts"]),

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import shutil
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -13,8 +13,13 @@ from typing import Any
 import pytest
 
 from heroctl_cli.cluster.local_cluster import find_free_ports
-from heroctl_core import ControlPlane, RecoveryRequest, Rule, generate_key_file
+from heroctl_core import Client, ControlPlane, RecoveryRequest, Rule, generate_key_file
+from heroctl_core.backup.findings import Judgement
 from heroctl_core.backup.timeline_monitor import TimelineMonitor
+from heroctl_core.catalogue.backup_records import to_json
+from heroctl_core.catalogue.backups import Backups
+from heroctl_core.catalogue.damage import Finding
+from heroctl_core.errors import CommandRejected, Denied
 from tests.harness.polling import wait
 
 pytestmark = pytest.mark.process
@@ -58,7 +63,7 @@ def production(tmp_path: Path) -> Iterator[Production]:
         f"encryption_key_file: {tmp_path / 'key'}, "
         f"storage: {{type: local, name: far, path: {far}}}}}"
     )
-    with ControlPlane.open(config, bootstrap=True) as plane:
+    with ControlPlane.open(config, bootstrap=True, socket=True) as plane:
         token = str(plane.acl.bootstrap().text)
         wait(lambda: not plane.continuous_backup.flush().behind and [*far.glob("*.tar.gz")])
         yield Production(plane, config, f"http://{api}", token)
@@ -95,6 +100,65 @@ def test_token_alone_reaches_the_exact_revision(cli: Cli, by_token: Production) 
     assert done.code == 0, done.err
     assert by_token.settings() == {"kept"}
     assert [*plane.spool_dir.glob("heroctl-*")] == []
+
+
+@pytest.mark.parametrize("finder", ["command line", "node", "restore test"])
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_lost_newest_segment_lowers_the_status_until_it_is_disproved(
+    cli: Cli,
+    production: Production,
+    monkeypatch: pytest.MonkeyPatch,
+    finder: str,
+    *,
+    is_deleted: bool,
+) -> None:
+    plane = production.plane
+    monkeypatch.setenv("HEROCTL_CONFIG", str(production.config))
+    monkeypatch.delenv("HEROCTL_DATA_DIR")
+    # No repair may answer the finding before the test has seen it.
+    monkeypatch.setattr(Backups, "put_run", lambda *_, **__: None)
+
+    def is_intact() -> bool:
+        if finder == "node":
+            return plane.repository.verify("far").ok
+        arguments = ("test", "--run") if finder == "restore test" else ("verify", "--dest", "far")
+        done = cli("backup", *arguments)
+        assert done.code in (0, 7, 11), done.err
+        return bool(done.code == 0)
+
+    revision = production.put("last")
+    assert not plane.continuous_backup.flush().behind
+    segment = max((production.config.parent / "far" / "changes").glob("*.piece"))
+    data = segment.read_bytes()
+    segment.write_bytes(bytes(len(data)))
+    if is_deleted:
+        segment.unlink()
+    assert not is_intact()
+    status = json.loads(cli("backup", "status", "-o", "json").out)
+    assert status["exposure"]["destinations"]["far"]["revision"] < revision
+    assert [finding["is_missing"] for finding in status["damage"]["far"]] == [is_deleted]
+    assert "because newer backups are unusable" in cli("status").out
+
+    segment.write_bytes(data)
+    assert is_intact()
+    assert not plane.backups.damage() and "you would lose nothing" in cli("status").out
+
+
+def test_findings_need_permission_and_must_be_plausible(by_token: Production) -> None:
+    acl, path = by_token.plane.acl, "/v1/backup/findings/far"
+    acl.put_policy("list", [Rule("backup", "*", ("list",))])
+    gap = Finding("segment", None, 1, 0, 1, 0, "verification")
+
+    def report(token: object, finding: Finding) -> None:
+        with Client(by_token.address, token=str(token)) as client:
+            client.request("POST", path, body=to_json(Judgement((finding,))))
+
+    with pytest.raises(Denied):
+        report(acl.put_token("list", ["list"]).text, gap)
+    with pytest.raises(CommandRejected, match="does not describe"):
+        report(by_token.token, replace(gap, name="anything"))
+    report(by_token.token, replace(gap, revision=10**12))
+    assert not by_token.plane.backups.damage()
 
 
 def test_reading_backups_by_token_needs_the_restore_permission(

@@ -3,14 +3,23 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from heroctl_core import BackupRepository, RecoveryRequest
 from heroctl_core.backup.names import parse_segment_name
 from heroctl_core.crypto.keys import BackupKey
-from heroctl_core.errors import HeroctlError, RecoveryError, StorageUnavailable
+from heroctl_core.errors import (
+    HeroctlError,
+    RecoveryError,
+    StorageDenied,
+    StorageError,
+    StorageUnavailable,
+)
+from heroctl_core.recovery.downloads import Reporter
 from heroctl_core.recovery.replay import load_snapshot_for_replay
+from heroctl_core.recovery.verification import verify_destinations
 from heroctl_core.state.commands import PutNode
 from tests.harness.bucket import Bucket, get_timeline_id, restore
 from tests.harness.changing_cluster import KEY, ChangingCluster
@@ -114,6 +123,38 @@ def test_every_damaged_copy_is_found(site: Site) -> None:
         storage.put_bytes(name, bytes(data))
     assert site.list_problems() == [("far", "damaged", segment), ("near", "damaged", snapshot)]
     assert segment in site.open().describe_timelines("far").warnings[0]
+
+
+@pytest.mark.parametrize("error", [StorageDenied("archived"), StorageUnavailable("503")])
+def test_unreadable_object_is_named_and_the_others_are_verified(
+    site: Site, monkeypatch: pytest.MonkeyPatch, error: StorageError
+) -> None:
+    unreadable = site.snapshots[0], site.segments[1]
+    for storage in (site.far.snapshots, site.far.segments):
+
+        def get(name: str, *rest: Any, original: Any = storage.get) -> None:
+            if name in unreadable:
+                raise error
+            original(name, *rest)
+
+        monkeypatch.setattr(storage, "get", get)
+    assert site.list_problems() == [("far", "unreadable", name) for name in unreadable]
+    (far,) = site.open().verify("far").destinations
+    assert (far.snapshots, far.segments) == (1, 4)
+    site.far.segments.delete(site.segments[3])
+    assert site.list_problems()[-1] == ("far", "gap", get_timeline_id(site.cluster))
+
+
+@pytest.mark.parametrize(("index", "is_ok"), [(0, True), (1, True), (3, False)])
+def test_only_segments_outside_the_recovery_window_may_expire(
+    site: Site, *, index: int, is_ok: bool
+) -> None:
+    site.far.segments.delete(site.segments[index])
+    catalog = site.open().open_catalog("far")
+    newest_ms = max(point.wall_ms for point in catalog.snapshot_points)
+    for start_ms, expected in ((newest_ms - 1, False), (newest_ms, is_ok)):
+        report = verify_destinations(catalog, [KEY], Reporter(), None, window_start_ms=start_ms)
+        assert report.ok == expected
 
 
 def test_destination_without_a_snapshot_fails(site: Site) -> None:
