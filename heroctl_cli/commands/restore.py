@@ -8,8 +8,9 @@ that it had before its last restore.
 from __future__ import annotations
 
 from base64 import b64encode
+from collections.abc import Callable
 from contextlib import ExitStack
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -22,6 +23,7 @@ from heroctl_core.config.model import SOCKET_NAME
 from heroctl_core.errors import Busy, NoKey, Unreachable, UsageError, WrongKey
 from heroctl_core.interpreter import suspend_gc
 from heroctl_core.limits import TRANSFER_TIMEOUT_S
+from heroctl_core.recovery.route import RestoreRoute, choose_restore_route
 from heroctl_core.recovery.target import FILE_KEY_HEADER
 from heroctl_core.snapshot.archive import open_archive
 
@@ -109,18 +111,18 @@ def restore_snapshot(
 ) -> None:
     from heroctl_core.recovery.facts import RestoreOptions  # This import is slow.
 
-    if online and force_bootstrap:
-        raise UsageError(
-            "--online and --force-bootstrap cannot be used together",
-            hint="use --online if the cluster has a quorum, and --force-bootstrap if it does not",
-        )
+    route = choose_restore_route(
+        online=online,
+        force_bootstrap=force_bootstrap,
+        is_stored_name=file is not None and stored_names.is_stored_backup_name(file),
+    )
     if not online:
         connection.reject_cluster_options(
             "to restore into that cluster while it is running, add --online"
         )
     machine = local.resolve_local_machine(data_dir, key_files)
     states.require_one_archive_source(file, selection)
-    connect = partial(connection.connect, addr, data_dir=data_dir, timeout_s=TRANSFER_TIMEOUT_S)
+    connect = partial(connection.connect, addr, data_dir=data_dir)
     requested: str | RecoveryRequest
     if file is None:
         requested = states.build_recovery_request(
@@ -144,63 +146,72 @@ def restore_snapshot(
         without=without,
         not_ours=not_ours,
     )
-    with ExitStack() as stack:
-        source = _select_archive_to_restore(stack, requested, machine, connect if online else None)
-        if isinstance(source, str):
-            with connect() as node:
-                send_request = online_restore.build_fetch_requester(node, source)
-                result = online_restore.restore_through_node(
-                    node, send_request, options, dry_run=dry_run, yes=yes
-                )
-        else:
-            options, archive = replace(options, archive_name=source.name), source.path
-            client = _connect_to_running_node(machine) if force_bootstrap else None
-            if online:
-                client = connection.connect(addr, data_dir=data_dir)
-            if client is not None:
+    restore = _Restore(machine, options, connect, dry_run=dry_run, yes=yes)
+    restores.print_restore_result(restore.run(route, requested), report, dry_run=dry_run, yes=yes)
+
+
+@dataclass(frozen=True, slots=True)
+class _Restore:
+    """A restore that can take any route. Each method returns the report, or a dry run's plan."""
+
+    machine: local.LocalMachine
+    options: RestoreOptions
+    connect: Callable[..., Client]
+    dry_run: bool
+    yes: bool
+
+    def run(self, route: RestoreRoute, requested: str | RecoveryRequest) -> PlanJson:
+        if route is RestoreRoute.ONLINE_FETCH:
+            return self._let_node_fetch(str(requested))
+        if route is RestoreRoute.ONLINE_UPLOAD:
+            return self._upload_to_cluster(requested)
+        with states.provide_archive(requested, self.machine, None) as source:
+            is_forced = route is RestoreRoute.FORCED_BOOTSTRAP
+            if is_forced and (client := _connect_to_running_node(self.machine)) is not None:
                 with client:
-                    if others_destroyed:
-                        raise UsageError(
-                            "--others-destroyed needs a stopped node: nothing was changed",
-                            hint="restore without it, then run: heroctl cluster resume "
-                            "--others-destroyed",
-                        )
-                    key_headers = _build_archive_key_http_header(archive, machine)
-                    send_request = online_restore.build_upload_requester(
-                        client, archive, key_headers, online=online
-                    )
-                    result = online_restore.restore_through_node(
-                        client, send_request, options, dry_run=dry_run, yes=yes
-                    )
-            else:
-                result = _restore_offline(source, machine, options, dry_run=dry_run, yes=yes)
-    restores.print_restore_result(result, report, dry_run=dry_run, yes=yes)
+                    return self._upload(client, source)
+            options = replace(self.options, archive_name=source.name)
+            return _restore_offline(
+                source, self.machine, options, dry_run=self.dry_run, yes=self.yes
+            )
 
+    def _let_node_fetch(self, name: str) -> PlanJson:
+        with self.connect(timeout_s=TRANSFER_TIMEOUT_S) as node:
+            send_request = online_restore.build_fetch_requester(node, name)
+            return online_restore.restore_through_node(
+                node, send_request, self.options, dry_run=self.dry_run, yes=self.yes
+            )
 
-def _select_archive_to_restore(
-    stack: ExitStack,
-    requested: str | RecoveryRequest,
-    machine: local.LocalMachine,
-    connect: running.Connect | None,
-) -> states.SelectedArchive | str:
-    """Return the archive to restore, or the name of a snapshot that the node fetches itself."""
-    if (
-        isinstance(requested, str)
-        and connect is not None
-        and stored_names.is_stored_backup_name(requested)
-    ):
-        return requested
-    try:
-        return stack.enter_context(states.provide_archive(requested, machine, connect))
-    except UsageError as error:
-        if (
-            not running.is_export_unsupported(error)
-            or isinstance(requested, str)
-            or connect is None
-        ):
-            raise
-        with connect() as node:
-            return running.find_snapshot_on_old_node(node, requested)
+    def _upload_to_cluster(self, requested: str | RecoveryRequest) -> PlanJson:
+        connect = partial(self.connect, timeout_s=TRANSFER_TIMEOUT_S)
+        with ExitStack() as stack:
+            try:
+                source = stack.enter_context(
+                    states.provide_archive(requested, self.machine, connect)
+                )
+            except UsageError as error:
+                if isinstance(requested, str) or not running.is_export_unsupported(error):
+                    raise
+                with connect() as node:
+                    name = running.find_snapshot_on_old_node(node, requested)
+                return self._let_node_fetch(name)
+            with self.connect() as node:
+                return self._upload(node, source)
+
+    def _upload(self, node: Client, source: states.SelectedArchive) -> PlanJson:
+        options = replace(self.options, archive_name=source.name)
+        if options.others_destroyed:
+            raise UsageError(
+                "--others-destroyed needs a stopped node: nothing was changed",
+                hint="restore without it, then run: heroctl cluster resume --others-destroyed",
+            )
+        key_headers = _build_archive_key_http_header(source.path, self.machine)
+        send_request = online_restore.build_upload_requester(
+            node, source.path, key_headers, online=options.online
+        )
+        return online_restore.restore_through_node(
+            node, send_request, options, dry_run=self.dry_run, yes=self.yes
+        )
 
 
 @suspend_gc()
