@@ -18,6 +18,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
 from tests.harness import default_tier
+from tests.harness.node_kinds import NODE_KINDS
 
 # A test with none of these markers is in the default tier.
 _OTHER_TIERS: Final = frozenset({"process", "slow", "system", "ceph"})
@@ -90,7 +91,7 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
     with pytest.MonkeyPatch.context() as patch:
         if _is_in_default_tier(item):
             item.stash[_VIOLATIONS] = default_tier.forbid_processes_and_nodes(patch)
-            default_tier.skip_disk_syncs(patch)
+            default_tier.reduce_disk_work(patch)
             if not item.get_closest_marker("real_clock"):
                 default_tier.pin_wall_clock(patch, _get_module_start_ns(item.path))
         return (yield)
@@ -124,6 +125,12 @@ def pytest_collection() -> Generator[None, object, object]:
     finally:
         gc.freeze()
         gc.enable()
+
+
+@pytest.fixture(params=NODE_KINDS)
+def node_kind(request: pytest.FixtureRequest) -> str:
+    """Run the test once with an in-memory node and once with a real one."""
+    return str(request.param)
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -44,9 +44,8 @@ from heroctl_core.client.blocking import resources as blocking_resources
 from heroctl_core.server.route import Router
 from heroctl_core.testing.local_cluster import LocalCluster
 from tests.harness.blocking_adapter import BlockingAdapter
+from tests.harness.node_kinds import open_node, real_node_only
 from tests.harness.polling import wait
-
-pytestmark = pytest.mark.process
 
 KINDS: Final = ("alone", "member", "client", "async client")
 
@@ -58,7 +57,7 @@ def apply_flag(_: object, payload: bytes, __: object) -> dict[str, bytes] | Refu
 
 
 @pytest.fixture(scope="module")
-def planes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]]:
+def real_planes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]]:
     """Yield one control plane of each kind. The clients connect to the member."""
     directory = tmp_path_factory.mktemp("planes")
     address, raft = (f"127.0.0.1:{port}" for port in find_free_ports(2))
@@ -81,6 +80,24 @@ def planes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]]
         stack.callback(loop.close)
         async_client = stack.enter_context(BlockingAdapter(AsyncClient(address, token=token), loop))
         yield dict(zip(KINDS, (alone, member, client, async_client), strict=True))
+
+
+@pytest.fixture
+def planes(
+    node_kind: str, request: pytest.FixtureRequest, tmp_path: Path
+) -> Iterator[dict[str, Any]]:
+    """Yield the real planes, or one in-memory node with its clients."""
+    if node_kind == "real":
+        yield request.getfixturevalue("real_planes")
+        return
+    with open_node(node_kind, tmp_path, [Extension("flags", apply_flag)]) as node:
+        address = f"unix:{node.config.socket_path()}"
+        with (
+            Client(address) as client,
+            closing(asyncio.new_event_loop()) as loop,
+            BlockingAdapter(AsyncClient(address), loop) as async_client,
+        ):
+            yield dict(zip(KINDS, (node, node, client, async_client), strict=True))
 
 
 @pytest.fixture(params=KINDS)
@@ -365,6 +382,7 @@ def list_parameters(method: Any) -> list[tuple[object, ...]]:
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")
 @pytest.mark.parametrize("client_class", [Client, AsyncClient])
 @pytest.mark.parametrize("path", ["", *SERVICES])
+@real_node_only
 def test_clients_have_every_call_of_a_node(
     planes: dict[str, Any], client_class: Any, path: str
 ) -> None:
@@ -433,6 +451,7 @@ def test_members_are_listed_and_administered(cp: Any, node: ControlPlane) -> Non
         cp.members.remove("nobody")
 
 
+@real_node_only
 def test_audit_log_is_searched_and_verified(cp: Any, node: ControlPlane) -> None:
     """A client gets the node's records, with times in whole seconds."""
     revision = cp.jobs.put("audited", {}).revision
@@ -447,6 +466,7 @@ def test_audit_log_is_searched_and_verified(cp: Any, node: ControlPlane) -> None
     assert verify_chain(cp.audit.chain()) >= record.number
 
 
+@real_node_only
 def test_alerts_are_listed_and_acknowledged(
     cp: Any, node: ControlPlane, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -486,6 +506,7 @@ def test_backup_history_has_the_records_of_the_node(cp: Any, node: ControlPlane)
         cp.continuous_backup.flush()
 
 
+@real_node_only
 def test_backup_history_needs_permission(planes: dict[str, Any]) -> None:
     """A token for jobs sees no backups."""
     acl = planes["member"].acl
@@ -495,6 +516,7 @@ def test_backup_history_needs_permission(planes: dict[str, Any]) -> None:
         client.backups.runs()
 
 
+@real_node_only
 def test_snapshot_is_saved_and_restored(cp: Any, node: ControlPlane, tmp_path: Path) -> None:
     """An existing file is kept, and a restore needs the name of the cluster."""
     cp.jobs.put("kept", {})
@@ -585,6 +607,7 @@ def test_closing_a_client_ends_its_watches(planes: dict[str, Any], kind: str) ->
     assert list(watch) == []
 
 
+@real_node_only
 def test_reprs_identify_the_object_and_hide_secrets(planes: dict[str, Any]) -> None:
     client, member = planes["client"], planes["member"]
     client.secrets.put("db", "fake-password")
@@ -597,6 +620,7 @@ def test_reprs_identify_the_object_and_hide_secrets(planes: dict[str, Any]) -> N
             assert " at 0x" not in repr((plane, plane.jobs, plane.extensions["flags"], watch))
 
 
+@real_node_only
 def test_every_service_names_its_node_or_client(planes: dict[str, Any]) -> None:
     client, member = planes["client"], planes["member"]
     for plane in (member, client, AsyncClient(member.config.api.listen)):
@@ -632,6 +656,7 @@ def test_tokens_are_paged_by_name(cp: Any) -> None:
         cp.acl.tokens.delete(f"paged-{name}")
 
 
+@real_node_only
 def test_snapshot_calls_refuse_unusable_arguments(cp: Any, tmp_path: Path) -> None:
     """A pipe has no size, so a client cannot announce how much it will upload."""
     os.mkfifo(pipe := tmp_path / "pipe")
@@ -699,6 +724,7 @@ def connect_as(kind: str, node: ControlPlane) -> Iterator[Any]:
             yield client
 
 
+@pytest.mark.process
 @pytest.mark.parametrize("kind", KINDS[2:])
 def test_member_is_removed_and_a_lost_quorum_is_replaced(kind: str, tmp_path: Path) -> None:
     with LocalCluster(tmp_path) as cluster, connect_as(kind, leader := cluster.leader) as cp:
@@ -743,6 +769,7 @@ def backed_up_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Control
         yield node
 
 
+@pytest.mark.process
 @pytest.mark.parametrize("kind", KINDS[1:])
 def test_flush_stores_the_latest_write(kind: str, backed_up_node: ControlPlane) -> None:
     with connect_as(kind, backed_up_node) as cp:
@@ -752,6 +779,7 @@ def test_flush_stores_the_latest_write(kind: str, backed_up_node: ControlPlane) 
     assert not position.behind
 
 
+@pytest.mark.process
 @pytest.mark.parametrize("kind", KINDS[2:])
 def test_started_restore_test_is_listed(kind: str, backed_up_node: ControlPlane) -> None:
     with connect_as(kind, backed_up_node) as cp:

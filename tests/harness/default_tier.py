@@ -12,6 +12,8 @@ from typing import Final, NoReturn
 
 import pytest
 
+from heroctl_core import limits
+from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.raft.runtime import Runtime
 
 PINNED_TIME: Final = datetime(2026, 11, 18, 12, 0, 5, tzinfo=UTC)
@@ -60,11 +62,13 @@ def pin_wall_clock(patch: pytest.MonkeyPatch, since_ns: int) -> None:
     patch.setattr(time, "time", lambda: (monotonic_ns() + offset_ns) / 1e9)
 
 
-def skip_disk_syncs(patch: pytest.MonkeyPatch) -> None:
-    """Let syncs only check their file descriptor. Only a power cut could show the difference."""
+def reduce_disk_work(patch: pytest.MonkeyPatch) -> None:
+    """Skip syncs, which only a power cut could notice, and preallocate less for each new log."""
 
     def check_descriptor(fd: int) -> None:
         os.get_inheritable(fd)
 
     for name in ("fsync", "fdatasync"):
         patch.setattr(os, name, check_descriptor, raising=False)
+    # Opening a log reads its whole last segment.
+    patch.setitem(RaftLog.create.__kwdefaults__ or {}, "segment_bytes", limits.MIB)

@@ -1,6 +1,6 @@
 """Run one test on an in-memory node in the default tier, and on a real node in the process tier.
 
-The fixture `node_kind` in `tests/unit/conftest.py` takes each of `NODE_KINDS` in turn.
+The fixture `node_kind` in `tests/conftest.py` takes each of `NODE_KINDS` in turn.
 """
 
 from __future__ import annotations

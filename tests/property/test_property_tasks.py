@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 from itertools import takewhile
 from random import Random
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -138,6 +139,7 @@ def simulate_and_check(plan: TaskPlan, seed: int, hours: int) -> World:
     return world
 
 
+@pytest.mark.slow
 def test_thousand_due_times_across_clock_change() -> None:
     world = simulate_and_check(TaskPlan(Schedule("*/5 * * * *", "Europe/Berlin")), 1, hours=85)
     assert world.killed > 500

@@ -105,7 +105,9 @@ MET_BY_SEEDS = {
 }
 
 
-@pytest.mark.parametrize("first", range(0, 40, 10))
+@pytest.mark.parametrize(
+    "first", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in (10, 20, 30))]
+)
 def test_lock_never_has_two_holders(first: int) -> None:
     """Fencing tokens rise, and a dead holder's lock is free one TTL after the last election."""
     for run in map(run_once, range(first, first + 10)):
@@ -129,6 +131,7 @@ def test_every_rule_is_tested() -> None:
     assert STAGED.keys() | MET_BY_SEEDS.keys() == LOCKS_WITHOUT.keys()
 
 
+@pytest.mark.slow
 def test_seeds_exercise_lock_handovers() -> None:
     stats: Counter[str] = Counter()
     for run in map(run_once, range(30)):

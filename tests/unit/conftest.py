@@ -1,4 +1,4 @@
-"""Fixtures that choose a node, kill a process mid-operation and track what a power cut undoes."""
+"""Fixtures that kill a process mid-operation and track what a power cut could undo."""
 
 from __future__ import annotations
 
@@ -11,18 +11,10 @@ from typing import Final, Protocol
 
 import pytest
 
-from tests.harness.node_kinds import NODE_KINDS
-
 _FILE_OPERATIONS: Final = (
     *("fsync", "fdatasync", "pwrite", "posix_fallocate"),
     *("rename", "replace", "unlink", "link", "mkdir"),
 )
-
-
-@pytest.fixture(params=NODE_KINDS)
-def node_kind(request: pytest.FixtureRequest) -> str:
-    """Run the test once with an in-memory node and once with a real one."""
-    return str(request.param)
 
 
 @dataclass

@@ -8,6 +8,7 @@ from __future__ import annotations
 import ast
 import re
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -64,7 +65,12 @@ def text_of(node: ast.expr) -> str:
     return GAP
 
 
-def messages() -> Iterator[tuple[str, str, str]]:
+@cache
+def list_messages() -> list[tuple[str, str, str]]:
+    return list(iter_messages())
+
+
+def iter_messages() -> Iterator[tuple[str, str, str]]:
     """Yield the location, class and text of each error and refusal in CODE."""
     for path in sorted(CODE):
         for node in ast.walk(ast.parse(path.read_text("utf-8"))):
@@ -95,7 +101,7 @@ def test_every_message_has_an_entry() -> None:
     assert "anything else with exit code 7" in TROUBLESHOOTING
     missing = [
         f"{place}: {message.replace(GAP, '...')}"
-        for place, kind, message in messages()
+        for place, kind, message in list_messages()
         if kind not in ("Damaged", "Truncated")
         and message.strip(GAP)
         and not any(entry_matches(entry, message) for entry in quoted)
@@ -122,5 +128,5 @@ def test_every_quoted_restore_error_exists_in_the_source() -> None:
 
 @pytest.mark.parametrize("defect", DEFECTS)
 def test_exempt_message_exists_and_is_undocumented(defect: str) -> None:
-    assert any(entry_matches(defect, message) for _, _, message in messages())
+    assert any(entry_matches(defect, message) for _, _, message in list_messages())
     assert defect not in TROUBLESHOOTING + BY_REASON

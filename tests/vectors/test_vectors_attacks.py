@@ -38,6 +38,7 @@ from heroctl_core.errors import (
     WrongKey,
 )
 from heroctl_core.snapshot.archive import open_archive
+from tests.harness.example_counts import sample_cases
 
 ROWS = rows_of()
 GOOD = archive(rows=ROWS)
@@ -69,7 +70,7 @@ def find_error_type(data: bytes, *, unencrypted: bool = False) -> type[ArchiveEr
 
 def iter_bit_flips(data: bytes) -> Iterator[tuple[int, bytes]]:
     """Yield one copy per byte with a bit flipped, cycling through the eight bits."""
-    for at in range(len(data)):
+    for at in sample_cases(range(len(data))):
         changed = bytearray(data)
         changed[at] ^= 1 << at % 8
         yield at, bytes(changed)

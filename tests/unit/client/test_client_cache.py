@@ -130,7 +130,7 @@ def cached_rows(copy: Any) -> dict[str, Any] | str:
         return error.reason
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in (1, 2))])
 def test_cache_converges_after_each_random_disruption(served: ServedNode, seed: int) -> None:
     chaos = Chaos(served, seed)
     with Client(served.address, token=chaos.token) as cp, cp.jobs.follow() as copy, closing(chaos):

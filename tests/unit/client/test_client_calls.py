@@ -73,12 +73,14 @@ def test_retried_write_keeps_its_request_id(node: Callable[..., ScriptedNode]) -
     assert len(server.requests) == 3
 
 
+@pytest.mark.slow
 def test_read_fails_over_from_a_frozen_node(frozen: str, served: ServedNode, token: str) -> None:
     for _ in range(3):
         with Client([frozen, served.address], token=token).within(5) as cp:
             assert cp.jobs.get("web").spec == {"n": 1}
 
 
+@pytest.mark.slow
 def test_concurrent_calls_do_not_queue_for_a_frozen_node(frozen: str, served: ServedNode) -> None:
     """Connections per node are limited, so most calls would time out in the queue."""
 
@@ -302,6 +304,7 @@ def test_time_spent_queued_counts_toward_the_deadline(monkeypatch: pytest.Monkey
     assert allowed == [1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("module", [calls, blocking])
 def test_slow_handshake_eventually_gets_enough_time(
     served: ServedNode, monkeypatch: pytest.MonkeyPatch, module: ModuleType

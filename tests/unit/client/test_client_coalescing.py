@@ -284,6 +284,7 @@ def test_unanswered_requests_do_not_hold_back_other_writes(
     assert not any(future.done() for future in held)
 
 
+@pytest.mark.slow
 def test_short_timeout_does_not_affect_patient_writes(driver: Driver) -> None:
     driver.hold()
     patient = [driver.start(put(name)) for name in "ab"]

@@ -96,6 +96,7 @@ def test_idle_task_sends_no_claims_but_notices_a_manual_run(
     assert cp.tasks.run_and_wait("idle", timeout_s=WAIT_S).state is TaskRunState.DONE
 
 
+@pytest.mark.slow
 def test_idle_task_wakes_up_for_its_schedule(cp: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scheduling, "_MAX_IDLE_MS", 10**9)
     runs: list[ActiveRun] = []
@@ -145,6 +146,7 @@ def test_close_lets_a_run_finish_within_its_grace_period(
     assert served.node.tasks.get(name).runs[0].state == expected
 
 
+@pytest.mark.slow
 def test_hanging_run_does_not_block_the_only_process(
     cp: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:

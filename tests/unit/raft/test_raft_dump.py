@@ -25,6 +25,7 @@ from heroctl_core.state.commands import PutJob, PutSecret
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Applied, Stamp
+from tests.harness.example_counts import sample_cases
 
 LINEAGE = (Generation(1, "aaaabbbbccccdddd"), Generation(2, "1234567890abcdef"))
 T0 = 1_780_000_000_000
@@ -109,6 +110,7 @@ def test_large_snapshot_is_read_in_small_frames(tmp_path: Path) -> None:
     assert max(longest) < limits.MIB + limits.ROW_BYTES
 
 
+@pytest.mark.slow
 def test_request_table_is_written_and_verified_without_a_copy_in_memory(tmp_path: Path) -> None:
     machine = StateMachine()
     for number in range(limits.REQUEST_IDS):
@@ -142,7 +144,7 @@ def test_every_flipped_byte_is_detected(tmp_path: Path) -> None:
     ref = write_test_dump(tmp_path, machine_with(2))
     path = tmp_path / ref.name
     whole = path.read_bytes()
-    for at in range(len(whole)):
+    for at in sample_cases(range(len(whole))):
         path.write_bytes(whole[:at] + bytes([whole[at] ^ 4]) + whole[at + 1 :])
         with pytest.raises(Damaged, match=r"2-12345678-9-3\.dump: its sha256 is"):
             load_dump(tmp_path, ref, LINEAGE, pause=no_pause)
@@ -157,7 +159,7 @@ def test_every_truncation_is_detected_without_the_digest(tmp_path: Path) -> None
     ref = write_test_dump(tmp_path, machine_with(2))
     path = tmp_path / ref.name
     whole = path.read_bytes()
-    for size in range(len(whole)):
+    for size in sample_cases(range(len(whole))):
         path.write_bytes(whole[:size])
         with pytest.raises(Damaged):
             load_dump(tmp_path, with_file_digest(path, ref), LINEAGE, pause=no_pause)

@@ -64,6 +64,7 @@ def test_cluster_and_log_work_with_unpickling_disabled(tmp_path: Path) -> None:
     assert "nothing was unpickled" in ended.stdout, ended.stdout + ended.stderr
 
 
+@pytest.mark.slow
 def test_no_module_imports_a_pickling_library() -> None:
     for path in (*ROOT.glob("heroctl_core/**/*.py"), *ROOT.glob("heroctl_cli/**/*.py")):
         for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):

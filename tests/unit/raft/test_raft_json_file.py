@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import pytest
@@ -12,6 +12,7 @@ import pytest
 from heroctl_core.errors import Damaged
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.datadir.identity import read_json, write_json
+from tests.harness.example_counts import sample_cases
 
 VALUE = {"name": "node-1 ä", "lineage": [[1, "a"], [2, "b"]], "of": None, "share": 0.1}
 
@@ -35,10 +36,10 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return path
 
 
-def flip_each_bit(path: Path) -> Iterator[tuple[int, int]]:
-    """Flip each bit of the file in turn, then restore it."""
+def flip_each_bit(path: Path, positions: Sequence[int] = ()) -> Iterator[tuple[int, int]]:
+    """Flip each bit of the bytes at `positions` (default: all) in turn, then restore it."""
     whole = path.read_bytes()
-    for at in range(len(whole)):
+    for at in positions or range(len(whole)):
         for bit in range(8):
             flipped = bytearray(whole)
             flipped[at] ^= 1 << bit
@@ -55,7 +56,7 @@ def test_every_flipped_bit_is_detected(folder: Path, name: str, tmp_path: Path) 
     path = tmp_path / source.name
     shutil.copy(source, path)
     unnoticed = []
-    for place in flip_each_bit(path):
+    for place in flip_each_bit(path, sample_cases(range(path.stat().st_size))):
         try:
             read_json(path)
         except Damaged as error:

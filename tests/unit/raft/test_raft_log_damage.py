@@ -13,6 +13,7 @@ from heroctl_core.raft.log import segments
 from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.raft.log.records import DumpRef
 from heroctl_core.raft.log.scan import scan_log
+from tests.harness.example_counts import sample_cases
 
 SEGMENT = 64 * 1024
 PAGE = 4096
@@ -114,7 +115,7 @@ def test_flipped_bit_in_the_last_frame_is_a_torn_write(folder: Path) -> None:
 def test_flipped_bit_in_an_earlier_frame_is_damage(folder: Path) -> None:
     path, start, _ = log_with_last_frame(folder, 40)
     whole = path.read_bytes()
-    for at in range(start):
+    for at in sample_cases(range(start)):
         flipped = bytearray(whole)
         flipped[at] ^= 0x10
         path.write_bytes(flipped)

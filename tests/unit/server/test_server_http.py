@@ -197,6 +197,7 @@ def test_endless_headers_are_rejected(served: ServedNode, line: bytes) -> None:
             connection.sendall(line * 1000)
 
 
+@pytest.mark.slow
 def test_client_that_does_not_read_gets_backpressure(
     served: ServedNode, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -144,6 +144,7 @@ def test_watch_connections_are_not_evicted(served: ServedNode) -> None:
     wait(lambda: raw(served, "GET", "/livez")[0] == 200)
 
 
+@pytest.mark.slow
 def test_slow_headers_and_slow_bodies_time_out(limited: ServedNode) -> None:
     with connect(limited) as slow:
         slow.sendall(b"GET /v1/jobs HTTP/1.1\r\nHost: x\r\nX: ")
@@ -156,6 +157,7 @@ def test_slow_headers_and_slow_bodies_time_out(limited: ServedNode) -> None:
         assert slow.recv(4096).startswith(b"HTTP/1.1 408 ")
 
 
+@pytest.mark.slow
 def test_client_that_never_reads_is_disconnected(limited: ServedNode) -> None:
     for number in range(100):
         limited.node.jobs.put(f"job-{number}", {"filling": "x" * 190_000})

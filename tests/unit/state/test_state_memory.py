@@ -54,6 +54,7 @@ def test_compressed_events_are_unchanged_and_shared_between_readers() -> None:
     assert history.read_after(0, 1)[0] is not first[0]  # Later writes released the decoded events.
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("table", ["jobs", "secrets", "ext-heroctl-settings"])
 @pytest.mark.usefixtures("traced")
 def test_watch_history_does_not_keep_the_earlier_versions_in_each_row(table: str) -> None:

@@ -23,6 +23,7 @@ from tests.harness.example_commands import (
     example_machine,
     load_dump,
 )
+from tests.harness.example_counts import sample_cases
 from tests.harness.hostile_values import (
     ENCODABLE,
     HOSTILE,
@@ -37,7 +38,7 @@ from tests.harness.hostile_values import (
 def test_any_value_in_any_field_has_an_outcome(kind: int) -> None:
     machine, body = example_machine(), EXAMPLE_BODIES[kind]
     cases = [(path, value) for path in iter_paths(body) for value in ENCODABLE.values()]
-    for number, (path, value) in enumerate(cases, 1000):
+    for number, (path, value) in enumerate(sample_cases(cases), 1000):
         try:
             outcome = apply_unchecked(machine, kind, replace_at(body, path, value), number)
         except StateDefect as defect:  # A node must stop rather than skip such a call.
