@@ -129,11 +129,10 @@ class RecoveryDemo:
         print_heading("Restore the snapshot on the surviving node")
         self.select_node("node-3")
         restore = ("snapshot", "restore", self.archive, "--force-bootstrap")
+        say("the two lost members can never rejoin, and the command says so:")
         with self.watch.time_step("disk loss: restore"):
-            self.run_heroctl(*restore, *CONFIRMED)
+            self.run_heroctl(*restore, "--others-destroyed", *CONFIRMED)
         self.start_restored_cluster("disk loss", first="node-3", others=("node-1", "node-2"))
-        say("the two lost members can never rejoin, so confirm that they are gone:")
-        self.run_heroctl("cluster", "resume", "--others-destroyed")
 
     def make_bad_changes(self, before: CatalogState) -> None:
         """Delete one row and change another, for the next restore to undo."""
@@ -167,6 +166,9 @@ class RecoveryDemo:
         with self.watch.time_step(f"{name}: the other two nodes join as voters"):
             self.start_nodes(*others)
             self.cluster.wait_for_all_voters()
+        self.cluster.wait(
+            lambda: self.cluster.status(first)["fencing"] == "serving", "the restore is confirmed"
+        )
 
     def compare(self, before: CatalogState) -> None:
         """Check that every node has exactly the rows of `before`."""
@@ -255,10 +257,9 @@ class RecoveryDemo:
         for name in self.cluster.nodes:
             self.cluster.destroy(name)
         with self.watch.time_step("site loss: restore"):
-            self.run_heroctl("snapshot", "restore", "--latest", *CONFIRMED)
+            self.run_heroctl("snapshot", "restore", "--latest", "--others-destroyed", *CONFIRMED)
         written.report_loss(self.cluster)
         self.start_restored_cluster("site loss", first="node-1", others=("node-2", "node-3"))
-        self.run_heroctl("cluster", "resume", "--others-destroyed")
         compare(self.cluster, before, ignored_prefix=PREFIX, ignored_rows=service.ROWS)
 
     def resume_service(self) -> None:

@@ -170,7 +170,7 @@ class RebuildDemo:
 
     def rebuild(self, site: Site) -> None:
         """Follow the runbook on empty machines, starting with the command in the kit."""
-        print_heading("Recover on three new machines with four commands")
+        print_heading("Recover on three new machines with one command each")
         first = site.machines[0]
         (line,) = (line for line in self.kit.read_text().splitlines() if "heroctl recover" in line)
         words = [self.kit if word == "KIT" else word for word in shlex.split(line)[2:]]
@@ -181,14 +181,13 @@ class RebuildDemo:
                         first,
                         *(*words, *self.list_address_option(first)),
                         *("--s3-credentials", self.credentials),
-                        *("--verbose", "--yes", "--confirm-cluster", CLUSTER),
+                        *("--others-destroyed", "--verbose", "--yes", "--confirm-cluster", CLUSTER),
                     )
                 site.start(first.name)
                 site.wait_ready(first.name)
                 with first.client() as client:
                     client.request("PUT", f"/v1/jobs/{PREFIX}first", body={"spec": {}})
             self.join_others(site)
-        run_heroctl(first, "cluster", "resume", "--others-destroyed")
 
     def check_settings_and_trust(self, machine: Machine, settings: object, token: str) -> None:
         """Raise an error unless a new node has the old settings, and accepts the old client."""

@@ -42,7 +42,7 @@ _INCLUDED: Final = {  # These are always plural, because scripts parse the line.
 _INCLUDED_IF_ANY: Final = {table: kind.name for table, kind in EXTRA_SECTIONS.items()}
 _VERBOSE: Final = "heroctl.restore.verbose"
 _REHEARSAL: Final = "rehearsal: this cluster never writes to a destination or sends alerts"
-_BRIEF_FACTS: Final = ("archive", "saved", "state", "made of", "age", "restores")
+_BRIEF_FACTS: Final = ("snapshot", "saved", "state", "made of", "age", "restores")
 _OTHER_NODE_STEP: Final = re.compile(r"on (\S+), (then: .*)")
 
 dry_run_option = click.option(
@@ -155,7 +155,7 @@ def confirm_restore(plan: PlanJson, *, yes: bool, confirm_cluster: str | None) -
     cluster_id = plan["archive_cluster_id"]
     expected = cluster_id[:ID_CHARACTERS_MIN] if foreign else name
     description = (
-        f"the id of the archive's cluster ({expected})" if foreign else f"its name ({name})"
+        f"the id of the snapshot's cluster ({expected})" if foreign else f"its name ({name})"
     )
     effect = f"replaces the entire state of cluster {name}"
     if plan.get("target_is_empty"):  # An older node does not send this key.
@@ -242,8 +242,9 @@ def print_plan(plan: PlanJson, *, err: bool = False, brief: bool = False) -> Non
 
     saved = {"saved": f"{plan['archive_created_at']} on {plan['archive_node']}"}
     facts = {
-        "archive": plan["archive"],
-        **(format_archive_origin(plan.get("made_of")) or saved),  # Older nodes omit made_of.
+        "snapshot": plan["archive"],
+        # Older nodes omit made_of.
+        **(format_archive_origin(plan.get("made_of"), brief=brief) or saved),
         "age": format_age(plan["age_s"]),
         "sha256": plan["archive_sha256"],
         "cluster": f"{plan['cluster']} ({plan['cluster_id']})",
@@ -271,9 +272,10 @@ def print_plan(plan: PlanJson, *, err: bool = False, brief: bool = False) -> Non
 
 def print_report(report: RestoreReportJson, *, with_losses: bool = True) -> None:
     """Print the result, what was lost, and the next commands."""
-    verb, source = ("undone", "state") if report["undo"] else ("restored", "archive")
+    verb, source = ("undone", "state") if report["undo"] else ("restored", "snapshot")
     outcome = f"already {verb} at {report['restored_at']}" if report["finished"] else verb
-    output.print_line(f"{outcome}: cluster {report['cluster']}, generation {report['generation']}")
+    generation = f", generation {report['generation']}" if is_verbose() else ""
+    output.print_line(f"{outcome}: cluster {report['cluster']}{generation}")
     output.print_line(f"included: {format_resource_counts(report['counts'])}")
     if with_losses:
         if report.get("rehearsal"):
@@ -334,7 +336,7 @@ def _describe_restore_effects(plan: PlanJson, *, brief: bool) -> list[str]:
     Unless `brief` is set, also list the data that archives never contain.
     """
     lines, undo = [], plan["undo"]
-    source = "previous state" if undo else "archive"
+    source = "previous state" if undo else "snapshot"
     for loss in plan["lost"]:
         phrases = [
             f"{count} {text}" + _format_name_list(loss["names"].get(outcome))
@@ -352,12 +354,12 @@ def _describe_restore_effects(plan: PlanJson, *, brief: bool) -> list[str]:
         effect = f"the restore reactivates {format_count(tokens, 'revoked or unknown token')}"
         if plan.get("target_is_empty"):  # There is no record of which tokens were revoked.
             effect = (
-                f"{format_count(tokens, 'token')} from the archive will be valid, even if revoked "
+                f"{format_count(tokens, 'token')} from the snapshot will be valid, even if revoked "
                 "after the backup"
             )
         lines.append(f"{effect}; --revoke-tokens revokes all restored tokens")
     if not undo and not brief:
-        lines.append(f"never included in an archive: {', '.join(plan['not_in_archive'])}")
+        lines.append(f"never included in a snapshot: {', '.join(plan['not_in_archive'])}")
     return lines
 
 

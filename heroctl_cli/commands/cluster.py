@@ -120,7 +120,7 @@ def _resume_cluster(addr: str | None, *, others_destroyed: bool) -> None:
     for warning in status.get("skipped_checks", ()):
         output.warn(warning)
     state = "PAUSED" if status["is_paused"] else status["fencing"]
-    text = f"node {status['node']}, generation {status['generation']}: {state}"
+    text = f"node {status['node']}: {state}"
     output.print_result(status, text=lambda: output.print_line(text))
 
 

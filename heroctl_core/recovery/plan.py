@@ -206,6 +206,8 @@ def make_plan(
     """Build the restore plan from the given facts. It is executable if it has no refusals."""
     head = archive.header
     cluster_id = choose_cluster_id(head, target_facts)
+    if _is_first_copy(head, target_facts, stored):
+        options = replace(options, others_destroyed=True)
     foreign = target_facts.cluster_id not in (None, cluster_id)  # The old peers cannot rejoin.
     time_ms, time_warnings = _choose_restored_cluster_time(head, target_facts, options, now_ms)
     # A forced bootstrap declares that the quorum is lost, and must work beside frozen nodes.
@@ -260,6 +262,12 @@ def make_plan(
     )
     plan = _adapt_plan_to_online_restore(plan) if options.online else plan
     return replace(plan, next_steps=(*plan.next_steps, *list_held_job_steps(plan)))
+
+
+def _is_first_copy(head: ManifestHeader, target_facts: TargetFacts, stored: StoredEnds) -> bool:
+    """Return whether this creates a cluster under a new name, which has no old machines."""
+    is_unused = target_facts.is_empty and not (target_facts.runs or stored.ends or stored.warnings)
+    return is_unused and is_copy(head, target_facts)
 
 
 def declare_others_destroyed(plan: RestorePlan) -> RestorePlan:
@@ -352,7 +360,7 @@ def _choose_restored_cluster_time(
 def _adapt_plan_to_online_restore(plan: RestorePlan) -> RestorePlan:
     """Adapt a plan to a running cluster, which keeps its generation, id and members."""
     target_facts, options = plan.present, plan.options
-    tokens = "no token is valid" if options.revoke_tokens else "only the archive's tokens are valid"
+    tokens = "no token is valid" if options.revoke_tokens else "only the restored tokens are valid"
     outcome = "switches to the restored state and keeps running"
     steps = [f"{tokens}; to list tokens without one, run on a node: heroctl acl token list"]
     if options.paused and not plan.is_rehearsal:

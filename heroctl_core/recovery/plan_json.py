@@ -167,24 +167,25 @@ def serialize_archive_origin(head: ManifestHeader) -> MadeOfJson | None:
     }
 
 
-def format_archive_origin(origin: MadeOfJson | None) -> dict[str, str]:
+def format_archive_origin(origin: MadeOfJson | None, *, brief: bool = False) -> dict[str, str]:
     """Return the lines of a plan or report that describe a rebuilt archive, by label."""
     if origin is None:
         return {}
-    state = f"revision {origin['revision']} at {origin['time']}, generation {origin['generation']}"
+    state = f"revision {origin['revision']} at {origin['time']}"
+    if not brief:
+        state += f", generation {origin['generation']}"
     if abs(_to_epoch_minutes(origin["real_time"]) - _to_epoch_minutes(origin["time"])) > 1:
         state += f"; the real time was {origin['real_time']}"
     gaps = "no gaps"
     if origin["behind_hole"]:
         gaps = f"then a gap: changes up to revision {origin['behind_hole']} cannot be restored"
-    snapshot_time, segments = (
-        origin["snapshot_time"],
-        format_count(origin["pieces"], "change segment"),
-    )
+    changes = format_count(origin["pieces"], "change segment")
+    if brief:
+        changes = "later changes" if origin["pieces"] else "no changes"
     return {
         "state": state,
-        "made of": f"snapshot of {snapshot_time} + {segments}, {gaps}",
-        "metrics": f"until {snapshot_time}",
+        "made of": f"snapshot of {origin['snapshot_time']} + {changes}, {gaps}",
+        "metrics": f"until {origin['snapshot_time']}",
     }
 
 

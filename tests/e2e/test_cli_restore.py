@@ -80,7 +80,7 @@ def test_offline_restore_on_one_node_restores_cluster(
     done = at("node-2", "snapshot", "restore", archive, "--yes", "--confirm-cluster", CLUSTER)
     assert done.returncode == 0, done.stderr
     assert "included: 3 jobs, 1 secrets, 0 acl rules, 0 nodes" in done.stdout
-    assert "restored: cluster local, generation 2" in done.stdout
+    assert "restored: cluster local\n" in done.stdout
     assert re.search(r"safety copy of the previous state: (\S+)", done.stdout)
     assert "next:" in done.stdout
     assert len((done.stdout + done.stderr).splitlines()) <= 12
@@ -104,8 +104,8 @@ def test_online_restore_reaches_all_nodes_including_a_stopped_one(
     words = ("snapshot", "restore", archive, "--online")
     done = at("node-2", *words, "--yes", "--confirm-cluster", CLUSTER)
     assert done.returncode == 0, done.stderr
-    assert "restored: cluster local, generation 1" in done.stdout
-    assert "only the archive's tokens are valid" in done.stdout
+    assert "restored: cluster local\n" in done.stdout
+    assert "only the restored tokens are valid" in done.stdout
     cluster.start("node-3")
     cluster.wait_ready()
     for name in cluster.nodes:
@@ -147,7 +147,7 @@ def test_running_node_is_force_bootstrapped_only_without_quorum(
     assert cluster.status("node-3")["generation"] == 1
     done = at("node-3", *words, "--yes", "--confirm-cluster", CLUSTER)
     assert done.returncode == 0, done.stderr
-    assert "generation 2" in done.stdout
+    assert "restored: cluster local" in done.stdout
     assert (
         "on node-3: heroctl status # wait for a leader\n  on node-1, node-2, then:" in done.stdout
     )
@@ -214,7 +214,7 @@ def test_undo_restore_returns_previous_state(
     cluster.stop()
     done = at("node-1", "snapshot", "undo-restore", *yes)
     assert done.returncode == 0, done.stderr
-    assert "undone: cluster local, generation 3" in done.stdout
+    assert "undone: cluster local\n" in done.stdout
     again = at("node-1", "snapshot", "undo-restore", *yes)
     assert again.returncode == 9 and "already undone" in again.stderr
     cluster.start()
@@ -291,10 +291,10 @@ def test_terminal_shows_plan_and_prompts_for_cluster_name(
     words = ("snapshot", "restore", archive)
     code, screen = on_terminal(*words, typed="wrong", HEROCTL_CONFIG=config)
     assert code == 2 and "nothing was changed" in screen
-    assert "restores     3 jobs" in screen and "jobs: 1 lost because not in the archive" in screen
+    assert "restores     3 jobs" in screen and "jobs: 1 lost because not in the snapshot" in screen
     code, screen = on_terminal(*words, typed=CLUSTER, HEROCTL_CONFIG=config)
-    assert code == 0 and "restored: cluster local, generation 2" in screen, screen
-    assert screen.count("jobs: 1 lost because not in the archive") == 1
+    assert code == 0 and "restored: cluster local\n" in screen, screen
+    assert screen.count("jobs: 1 lost because not in the snapshot") == 1
 
 
 @one_node

@@ -135,11 +135,11 @@ def test_write_during_confirmation_makes_restore_conflict(
         return on_terminal(*words, typed=CLUSTER, meanwhile=meanwhile, HEROCTL_CONFIG=config)
 
     code, screen = ask("meanwhile")
-    assert code == 14 and "jobs: 1 lost because not in the archive (later)" in screen, screen
+    assert code == 14 and "jobs: 1 lost because not in the snapshot (later)" in screen, screen
     assert "jobs changed since this plan was made" in screen
     assert {"later", "meanwhile"} <= jobs(cluster)
     code, screen = ask()
-    assert code == 0 and "jobs: 2 lost because not in the archive (later, meanwhile)" in screen
+    assert code == 0 and "jobs: 2 lost because not in the snapshot (later, meanwhile)" in screen
     assert not {"later", "meanwhile"} & jobs(cluster)
     shown, *done = re.findall(r"(?:restore id +|before-restore-\d+-)([0-9a-f]{16})", screen)
     assert set(done) == {shown}

@@ -24,12 +24,12 @@ def check_rebuild_demo(*options: str) -> str:
     output, machines = done.stdout, ["new-1", "new-2", "new-3"]
     assert done.returncode == 0, output + done.stderr
     assert _list_commands(output, "Set up three machines") == ["init", "join", "join"]
-    assert _list_commands(output, "Recover on three") == ["recover", "join", "join", "cluster"]
+    assert _list_commands(output, "Recover on three") == ["recover", "join", "join"]
     assert re.findall(r"(new-\d): all 246 rows match", output) == machines
     assert re.findall(r"(new-\d): same settings; the old ca.crt and token work", output) == machines
     assert re.search(r"made of +snapshot of \S+Z \+ \d+ change segments?, no gaps\n", output)
     assert re.search(r"lost in the last \d+\.\d s: ", output)
-    assert "generation 2: serving" in output
+    assert re.search(r"fencing +serving", output)
     assert "differs" not in output, "the nodes differ only in the path of their key"
     assert re.search(r"heroctl-\S+-g2-\S+ .*[ ,]s3-1=ok", output)
     assert re.search(r"total time from the first command to three voters +\d+\.\d s\n", output)

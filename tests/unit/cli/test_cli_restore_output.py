@@ -55,10 +55,10 @@ def test_plan_shows_what_is_restored_and_what_is_lost(capsys: pytest.CaptureFixt
         "key          k1",
         "n2           joins as a new member",
         "restores     47 jobs, 23 secrets, 12 acl rules, 4 nodes",
-        "jobs: 2 lost because not in the archive (a, b), 9 rolled back\n",
-        "metrics (six-hour blocks): 319 lost because not in the archive",
+        "jobs: 2 lost because not in the snapshot (a, b), 9 rolled back\n",
+        "metrics (six-hour blocks): 319 lost because not in the snapshot",
         "the restore reactivates 5 revoked or unknown tokens; --revoke-tokens",
-        "never included in an archive: server.yaml, logs",
+        "never included in a snapshot: server.yaml, logs",
         "2 hours",
     ):
         assert words in shown
@@ -90,8 +90,8 @@ def test_restore_of_five_nodes_fits_on_half_a_screen(capsys: pytest.CaptureFixtu
     printed = capsys.readouterr()
     lines = (printed.out + printed.err).splitlines()
     assert len(set(lines)) == len(lines) <= 12
-    assert lines[0] == "restored: cluster prod, generation 3"
-    assert "jobs: 2 lost because not in the archive (a, b), 9 rolled back" in lines
+    assert lines[0] == "restored: cluster prod"
+    assert "jobs: 2 lost because not in the snapshot (a, b), 9 rolled back" in lines
     assert lines[-2:] == ["  on n2, n3, n4, n5, then: start", "  if they are lost: resume"]
 
 
@@ -152,7 +152,7 @@ def test_verbose_prints_the_plan_before_the_restore(capsys: pytest.CaptureFixtur
     restores.confirm_restore(PLAN, yes=True, confirm_cluster="prod")
     result = capsys.readouterr()
     assert result.out == ""
-    assert "jobs: 2 lost because not in the archive (a, b)" in result.err
+    assert "jobs: 2 lost because not in the snapshot (a, b)" in result.err
 
 
 def test_foreign_archive_is_confirmed_by_cluster_id(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -214,7 +214,7 @@ def test_prompt_names_the_required_confirmation(
     restores.confirm_restore(plan, yes=False, confirm_cluster=None)
     asked = capsys.readouterr()
     assert f"({right}) to restore" in asked.out + asked.err
-    assert "jobs: 2 lost because not in the archive" in asked.err and "sha256" not in asked.err
+    assert "jobs: 2 lost because not in the snapshot" in asked.err and "sha256" not in asked.err
 
 
 @pytest.mark.parametrize("is_empty", [False, True])

@@ -343,7 +343,7 @@ def test_recover_does_not_claim_that_tokens_were_revoked(
     cli: Cli, machine: Machine, lost: Origin
 ) -> None:
     done = cli(*lost.build_recover_command(machine))
-    assert "1 token from the archive will be valid, even if revoked after the backup" in done.out
+    assert "1 token from the snapshot will be valid, even if revoked after the backup" in done.out
     assert "reactivates" not in done.out
 
 

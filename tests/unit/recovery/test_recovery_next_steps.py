@@ -18,8 +18,8 @@ from test_recovery_plan import (
 )
 
 from heroctl_core.raft.members.membership import Configuration, MemberSpec
-from heroctl_core.recovery.facts import RestoreOptions
-from heroctl_core.recovery.plan import OTHERS_DESTROYED_STEP
+from heroctl_core.recovery.facts import RestoreOptions, StoredEnds, TimelineEnd
+from heroctl_core.recovery.plan import OTHERS_DESTROYED_STEP, make_plan
 
 
 def test_next_steps_name_every_node_in_order() -> None:
@@ -71,3 +71,15 @@ def test_running_node_has_no_start_step() -> None:
     )
     again = plan(present=replace(RESTORED, runs=True), options=RestoreOptions(force_bootstrap=True))
     assert "| check it with heroctl status. To restore anyway" in refusal(again)
+
+
+def test_only_the_first_copy_under_a_new_name_needs_no_declaration() -> None:
+    staging = replace(NEW_DISK, cluster_name="staging")
+    first = plan(present=staging)
+    assert first.receipt()["others_destroyed"] and OTHERS_DESTROYED_STEP not in first.next_steps
+    for stored in (StoredEnds((TimelineEnd(2, 9, 0),)), StoredEnds(warnings=("far is down",))):
+        again = make_plan(
+            ARCHIVE, staging, (), RestoreOptions(), restore_id="b", now_ms=0, stored=stored
+        )
+        assert "others_destroyed" not in again.receipt()
+    assert "others_destroyed" not in plan(present=NEW_DISK).receipt()
