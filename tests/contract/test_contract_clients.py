@@ -451,9 +451,9 @@ def test_members_are_listed_and_administered(cp: Any, node: ControlPlane) -> Non
         cp.members.remove("nobody")
 
 
-@real_node_only
 def test_audit_log_is_searched_and_verified(cp: Any, node: ControlPlane) -> None:
     """A client gets the node's records, with times in whole seconds."""
+    cp.jobs.put("earlier", {})
     revision = cp.jobs.put("audited", {}).revision
     [record] = cp.audit.list(contains="audited", limit=1)
     [expected] = node.audit.list(contains="audited", limit=1)

@@ -15,7 +15,7 @@ from heroctl_core import Extension
 from heroctl_core.config.load import load
 from heroctl_core.config.model import Config
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.process
 
 ROOT = Path(__file__).parents[2]
 PAGES = sorted([ROOT / "README.md", *(ROOT / "docs").rglob("*.md")])
