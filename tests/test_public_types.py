@@ -12,6 +12,7 @@ from dataclasses import fields, is_dataclass
 from functools import cached_property
 from importlib import import_module
 from pathlib import Path
+from typing import is_typeddict
 
 import pytest
 
@@ -73,6 +74,8 @@ def test_types_returned_by_control_plane_are_exported(tmp_path: Path) -> None:
     while pending:
         kind = pending.pop()
         if kind in seen or kind.__name__ in NOT_EXPORTED:
+            continue
+        if is_typeddict(kind) and kind not in public:  # A caller receives a plain dict.
             continue
         seen.add(kind)
         if kind not in public:
@@ -158,6 +161,7 @@ import subprocess
 from concurrent.futures import Executor
 from datetime import timedelta
 from pathlib import Path
+from typing import is_typeddict
 from heroctl_core import ActiveRun, AsyncClient, Client, ControlPlane
 
 def plain(run: ActiveRun) -> int:

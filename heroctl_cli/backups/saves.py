@@ -17,6 +17,7 @@ from heroctl_core import Client, Download, build_path
 from heroctl_core.base.files import AtomicFile, wrap_os_errors
 from heroctl_core.base.formatting import format_count
 from heroctl_core.catalogue.backup_records import LOCAL_PREFIX
+from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.client.wire import parse_problem
 from heroctl_core.errors import (
     Busy,
@@ -35,6 +36,7 @@ from . import archives
 
 if TYPE_CHECKING:
     from heroctl_core.node.offline import LocalSettings
+    from heroctl_core.responses.backups import BackupRunJson, CopyJson, ScheduleJson, UploadsJson
 
 _POLL_S: Final = 0.25
 _START_TIMEOUT_S: Final = 30.0  # A new leader may have to be elected first.
@@ -102,7 +104,7 @@ def _wait_for_snapshot_uploads(client: Client, summary: Mapping[str, Any]) -> Ma
     """
     fields = dict(summary)
     name = fields.pop("run", None)
-    run = (
+    run: UploadsJson = (
         wait_for_backup_run(client, name)
         if name
         else {"copies": {}, "stalled": "there is no quorum"}
@@ -211,7 +213,7 @@ def run_backup(addr: str | None, *, accept_older: bool) -> None:
     check_all_copies_stored(backup_run)
 
 
-def _request_backup_run(client: Client, *, accept_older: bool) -> Any:
+def _request_backup_run(client: Client, *, accept_older: bool) -> BackupRunJson:
     """Request a new backup run, after waiting for any run in progress to finish.
 
     A run in progress cannot be reused, because it may have started before the caller's last write.
@@ -219,12 +221,10 @@ def _request_backup_run(client: Client, *, accept_older: bool) -> Any:
     progressed_s, announced = time.monotonic(), False
     while True:
         try:
-            return client.request(
-                "POST", "/v1/backup/runs", body={"accept_older": accept_older}
-            ).body
+            return TypedApi(client).start_backup(accept_older=accept_older)
         except Busy as busy:
             try:
-                runs = client.get("/v1/backup/runs").body["items"]
+                runs = TypedApi(client).list_backup_runs()["items"]
             except CommandRejected:
                 raise busy from None
             active = [run for run in runs if run["state"] == "running" and not run["stalled"]]
@@ -238,13 +238,13 @@ def _request_backup_run(client: Client, *, accept_older: bool) -> Any:
         time.sleep(_POLL_S)
 
 
-def wait_for_backup_run(client: Client, name: str) -> dict[str, Any]:
+def wait_for_backup_run(client: Client, name: str) -> BackupRunJson:
     """Wait until each destination has stored the backup or failed, and return the run."""
     with progress.track_progress("backup") as bar:
         return _poll_backup_run(client, name, bar)
 
 
-def check_all_copies_stored(backup_run: Mapping[str, Any]) -> None:
+def check_all_copies_stored(backup_run: UploadsJson) -> None:
     """Raise PartialCopy unless the backup run has copies and all of them are good.
 
     A run has no copies if there was no quorum.
@@ -261,12 +261,12 @@ def check_all_copies_stored(backup_run: Mapping[str, Any]) -> None:
         )
 
 
-def _poll_backup_run(client: Client, name: str, bar: progress.ProgressCounter) -> dict[str, Any]:
+def _poll_backup_run(client: Client, name: str, bar: progress.ProgressCounter) -> BackupRunJson:
     """Poll a backup run until no more progress is expected soon, and return it."""
     # The last time at which the node reported that the run was active.
     last_active_s = time.monotonic()
     while True:
-        backup_run: dict[str, Any] = client.get(build_path("backup", "runs", name)).body
+        backup_run = TypedApi(client).get_backup_run(name)
         state = backup_run["state"]
         update_upload_progress(backup_run, bar)
         if state == "failed":
@@ -289,7 +289,7 @@ def _poll_backup_run(client: Client, name: str, bar: progress.ProgressCounter) -
         time.sleep(_POLL_S)
 
 
-def _build_stalled_run_error(backup_run: Mapping[str, Any]) -> NotApplied:
+def _build_stalled_run_error(backup_run: BackupRunJson) -> NotApplied:
     """Return the error for a backup run that did not start or has stalled."""
     if backup_run["stalled"]:
         hint = "the next leader will run the backup automatically: see heroctl status"
@@ -301,7 +301,7 @@ def _build_stalled_run_error(backup_run: Mapping[str, Any]) -> NotApplied:
     )
 
 
-def update_upload_progress(backup_run: Mapping[str, Any], bar: progress.ProgressCounter) -> None:
+def update_upload_progress(backup_run: BackupRunJson, bar: progress.ProgressCounter) -> None:
     """Advance the progress bar to the number of bytes uploaded, if that is known.
 
     Only the uploading node knows how far an upload in progress has got.
@@ -315,16 +315,16 @@ def update_upload_progress(backup_run: Mapping[str, Any], bar: progress.Progress
     bar(stored - bar.done)
 
 
-def _is_copy_uploading(copy: Mapping[str, Any]) -> bool:
+def _is_copy_uploading(copy: CopyJson) -> bool:
     return copy["state"] == "pending" and copy["error"] is None
 
 
-def _print_backup_run(backup_run: Mapping[str, Any]) -> None:
+def _print_backup_run(backup_run: BackupRunJson) -> None:
     output.print_line(f"backup saved: {backup_run['archive']}")
     print_backup_copies(backup_run["copies"])
 
 
-def print_backup_copies(copies: Mapping[str, Any]) -> None:
+def print_backup_copies(copies: Mapping[str, CopyJson]) -> None:
     """Print a table with the state of each copy of a backup."""
     rows = [
         [destination, _format_copy_state(copy), copy["error"]]
@@ -333,23 +333,23 @@ def print_backup_copies(copies: Mapping[str, Any]) -> None:
     output.print_table(["COPY", "STATE", "ERROR"], rows)
 
 
-def _format_copy_state(copy: Mapping[str, Any]) -> str:
+def _format_copy_state(copy: CopyJson) -> str:
     """Format the state of a copy in the same way as `heroctl backup status`."""
     unread = copy["state"] == "ok" and copy["verified_at"] is None
-    return f"{copy['state']}, not read back" if unread else str(copy["state"])
+    return f"{copy['state']}, not read back" if unread else copy["state"]
 
 
 @click.command("schedule", help="Show the backup schedule and the next run times.")
 @connection.add_connection_options
 def show_schedule(addr: str | None) -> None:
     with connection.connect(addr) as client:
-        response = client.get("/v1/backup/schedule").body
+        response = TypedApi(client).get_backup_schedule()
     if not response["enabled"]:
         output.warn("backup.enabled is false on this node: no backups run while it is the leader")
     output.print_result(response, text=lambda: _print_backup_schedule(response))
 
 
-def _print_backup_schedule(response: dict[str, Any]) -> None:
+def _print_backup_schedule(response: ScheduleJson) -> None:
     output.print_line("\n".join([response["words"], *response["next_at"]]))
-    if response.get("next_test_at"):  # Older nodes do not send this field.
-        output.print_line(f"next restore test: {response['next_test_at']}")
+    if next_test_at := response.get("next_test_at"):
+        output.print_line(f"next restore test: {next_test_at}")

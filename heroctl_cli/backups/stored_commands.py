@@ -4,18 +4,29 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from heroctl_core import Client, build_path
+from heroctl_core import Client
 from heroctl_core.base.formatting import format_count, format_size, shell_quote
+from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import PartialCopy, StorageDenied, StorageError, Unreachable
 from heroctl_core.limits import TRANSFER_TIMEOUT_S
 
 from ..cluster import connection, local
 from ..terminal import output
 from . import stored_names
+
+if TYPE_CHECKING:
+    from heroctl_core.responses.backups import (
+        BackupStatusJson,
+        DeletionJson,
+        LagJson,
+        RedundancyJson,
+        RetentionPlanJson,
+        SegmentPlanJson,
+    )
 
 DESTINATIONS_TIMEOUT_S: Final = 25.0  # A node times out on its destinations sooner.
 # Start small, because a request must finish within the client's timeout.
@@ -45,9 +56,9 @@ def list_backups(addr: str | None, dest: str) -> int:
     """
     try:
         with connection.connect(addr, timeout_s=DESTINATIONS_TIMEOUT_S) as client:
-            listing = client.get(
-                build_path("backup", "archives"), _build_destination_query(dest)
-            ).body
+            listing: Mapping[str, Any] = TypedApi(client).list_backup_archives(
+                _select_destination(dest)
+            )
     except Unreachable:
         config = local.resolve_local_machine(None).config
         if connection.is_cluster_specified(addr) or config is None:
@@ -90,8 +101,9 @@ def list_backups(addr: str | None, dest: str) -> int:
 @connection.add_connection_options
 def prune_backups(addr: str | None, dest: str, *, versions: bool, yes: bool) -> int:
     with connection.connect(addr, timeout_s=DESTINATIONS_TIMEOUT_S) as client:
-        query = {**_build_destination_query(dest), "versions": versions or None}
-        all_plans = client.get(build_path("backup", "retention"), query).body
+        all_plans = TypedApi(client).get_backup_retention(
+            _select_destination(dest), versions=versions
+        )
         plans = {
             destination: plan for destination, plan in all_plans.items() if plan["error"] is None
         }
@@ -110,15 +122,14 @@ def prune_backups(addr: str | None, dest: str, *, versions: bool, yes: bool) -> 
             )
             return code
         results = {
-            destination: _prune_snapshots(client, destination, plan)
-            | _prune_change_segments(client, destination, plan.get("changes"), versions=versions)
+            destination: _prune_destination(client, destination, plan, versions=versions)
             for destination, plan in plans.items()
         }
     output.print_result(results, text=lambda: _print_deleted_backup_counts(results))
     return _report_deletion_warnings(results) or code
 
 
-def _print_retention_plans(plans: Mapping[str, Any], empty_message: str) -> None:
+def _print_retention_plans(plans: Mapping[str, RetentionPlanJson], empty_message: str) -> None:
     """Print the retention plan of each destination, and the number of objects to delete."""
     if not plans:
         return
@@ -145,16 +156,16 @@ def _print_retention_plans(plans: Mapping[str, Any], empty_message: str) -> None
     output.print_notice(summary if delete_count else f"nothing to delete at {', '.join(plans)}")
 
 
-def _prune_snapshots(client: Client, destination: str, plan: Mapping[str, Any]) -> dict[str, Any]:
+def _prune_snapshots(client: Client, destination: str, plan: RetentionPlanJson) -> DeletionJson:
     """Delete the snapshots that a plan selects, oldest first, and return the outcome.
 
     Each deletion is printed before it is requested.
     """
     pending = [archive for archive in reversed(plan["archives"]) if archive["delete"]]
-    results: dict[str, Any] = {"deleted": [], "skipped": {}, "warning": None}
-    path, batch_size = build_path("backup", "retention", destination), _INITIAL_DELETE_BATCH_SIZE
+    results: DeletionJson = {"deleted": [], "skipped": {}, "warning": None}
+    batch_size = _INITIAL_DELETE_BATCH_SIZE
     if plan.get("ends_hold") and not pending:
-        client.request("POST", path, body={"delete": []})
+        TypedApi(client).prune_backups(destination, [])
     while pending:
         # If another object is retained instead of this one, the node downloads and opens that
         # object. Send at most one such deletion per request.
@@ -166,8 +177,8 @@ def _prune_snapshots(client: Client, destination: str, plan: Mapping[str, Any]) 
         timeout_s = TRANSFER_TIMEOUT_S if batch[-1].get("instead") else DESTINATIONS_TIMEOUT_S
         for archive in batch:
             output.print_notice(f"{destination}: delete {archive['name']}: {archive['reason']}")
-        body = {"delete": [archive["name"] for archive in batch]}
-        response = client.within(timeout_s).request("POST", path, body=body).body
+        names = [archive["name"] for archive in batch]
+        response = TypedApi(client.within(timeout_s)).prune_backups(destination, names)
         results["deleted"] += response["deleted"]
         results["skipped"] |= response["skipped"]
         results["keeps_versions"] = response.get("keeps_versions", False)
@@ -179,18 +190,17 @@ def _prune_snapshots(client: Client, destination: str, plan: Mapping[str, Any]) 
     return results
 
 
-def _prune_change_segments(
-    client: Client, destination: str, changes: Mapping[str, Any] | None, *, versions: bool
-) -> dict[str, Any]:
-    """Delete the change segments that a plan selects, and return the outcome, if any."""
+def _prune_destination(
+    client: Client, destination: str, plan: RetentionPlanJson, *, versions: bool
+) -> DeletionJson:
+    """Delete the snapshots and then the change segments that a plan selects."""
+    results, changes = _prune_snapshots(client, destination, plan), plan.get("changes")
     if not changes or not changes["delete"]:
-        return {}
+        return results
     output.print_notice(f"{destination}: {_describe_segment_retention_plan(changes)}")
-    body, deleted = {"delete": [], "changes": changes["base"], "versions": versions}, 0
+    api, deleted = TypedApi(client), 0
     while True:
-        response = client.request(
-            "POST", build_path("backup", "retention", destination), body=body
-        ).body
+        response = api.prune_backups(destination, [], changes=changes["base"], versions=versions)
         deleted += response["changes"]["deleted"]
         if response["warning"] or not response["changes"]["left"]:
             break
@@ -198,11 +208,11 @@ def _prune_change_segments(
             f"{destination}: {format_count(response['changes']['left'], 'change segment')} left to "
             "delete"
         )
-    warning = {"warning": response["warning"]} if response["warning"] else {}
-    return {"changes": {"deleted": deleted, "left": response["changes"]["left"]}, **warning}
+    results["changes"] = {"deleted": deleted, "left": response["changes"]["left"]}
+    return {**results, "warning": response["warning"] or results["warning"]}
 
 
-def _describe_segment_retention_plan(changes: Mapping[str, Any]) -> str:
+def _describe_segment_retention_plan(changes: SegmentPlanJson) -> str:
     """Summarize on one line how many change segments retention would delete, and why."""
     delete_count = changes["delete"]
     action = (
@@ -223,20 +233,19 @@ def delete_backup(addr: str | None, name: str, dest: str, *, newest: bool, yes: 
     target = "all destinations" if dest == "all" else dest
     output.confirm(f"delete backup {name} from {target}?", yes=yes)
     with connection.connect(addr, timeout_s=DESTINATIONS_TIMEOUT_S) as client:
-        query = {**_build_destination_query(dest), "newest": newest}
-        path = build_path("backup", "archives", name)
-        results = client.request("DELETE", path, query=query).body
+        api = TypedApi(client)
+        results = api.delete_backup_archive(name, _select_destination(dest), newest=newest)
     output.print_result(results, text=lambda: _print_deleted_backup_counts(results))
     was_skipped = any(response["skipped"] for response in results.values())
     return _report_deletion_warnings(results) or (PartialCopy.exit_code if was_skipped else 0)
 
 
-def _print_deleted_backup_counts(results: Mapping[str, Any]) -> None:
+def _print_deleted_backup_counts(results: Mapping[str, DeletionJson]) -> None:
     for destination, response in results.items():
         output.print_line(
             f"{destination}: {format_count(len(response['deleted']), 'backup')} deleted"
         )
-        if response.get("changes", {}).get("deleted"):
+        if "changes" in response and response["changes"]["deleted"]:
             segments = format_count(response["changes"]["deleted"], "change segment")
             output.print_line(f"{destination}: {segments} deleted")
         if response.get("keeps_versions"):
@@ -254,7 +263,7 @@ def _format_prune_versions_command(destination: str) -> str:
     return f"heroctl snapshot prune --dest {shell_quote(destination)} --versions"
 
 
-def _report_deletion_warnings(results: Mapping[str, Any]) -> int:
+def _report_deletion_warnings(results: Mapping[str, DeletionJson]) -> int:
     """Print the destinations' warnings, and return a nonzero exit code if there are any."""
     warnings = [response["warning"] for response in results.values() if response["warning"]]
     for warning in warnings:
@@ -271,24 +280,24 @@ def _report_deletion_warnings(results: Mapping[str, Any]) -> int:
 def show_backup_status(addr: str | None) -> int:
     """Show the backup status. Exit with code 10 if the 3-2-1 rule is not met."""
     with connection.connect(addr) as client:
-        report = client.get(build_path("backup", "status")).body
+        report = TypedApi(client).get_backup_status()
     if report["next_run"] is None:
         output.warn("automatic backups are off: backup.enabled is false on this node")
     for destination, pruned in report["retention"].items():
         if pruned["warning"]:
             output.warn(f"retention at {destination}: {pruned['warning']}")
-    for destination, error in (report["snapshots"] or [{"errors": {}}])[0]["errors"].items():
-        output.warn(f"the newest snapshot at {destination}: {error}")
-    for destination, lag in (report.get("exposure") or {"destinations": {}})[
-        "destinations"
-    ].items():
+    for newest in report["snapshots"][:1]:
+        for destination, error in newest["errors"].items():
+            output.warn(f"the newest snapshot at {destination}: {error}")
+    backup_lag = report.get("exposure")
+    for destination, lag in backup_lag["destinations"].items() if backup_lag else ():
         if lag["problem"]:
             output.warn(f"continuous backup to {destination}: {lag['problem']}")
     output.print_result(report, text=lambda: _print_backup_status(report))
     return 0 if report["holds"] else PartialCopy.exit_code
 
 
-def _print_backup_status(report: Mapping[str, Any]) -> None:
+def _print_backup_status(report: BackupStatusJson) -> None:
     snapshots = report["snapshots"]
     destinations = dict.fromkeys(
         name
@@ -320,10 +329,10 @@ def _print_backup_status(report: Mapping[str, Any]) -> None:
     )
     if snapshots:
         output.print_line()
-    if report.get("exposure"):  # Older nodes do not send this field.
-        _print_backup_lag(report["exposure"])
-    elif report.get("recovery_point"):
-        output.print_line(report["recovery_point"]["text"])
+    if backup_lag := report.get("exposure"):
+        _print_backup_lag(backup_lag)
+    elif recovery_point := report.get("recovery_point"):
+        output.print_line(recovery_point["text"])
     for destination, findings in report.get("damage", {}).items():
         for finding in findings:
             output.print_line(f"DAMAGE at {destination}: {finding['text']}")
@@ -340,7 +349,7 @@ def _print_backup_status(report: Mapping[str, Any]) -> None:
     output.print_line(f"3-2-1: {'; '.join(report['lacks']) or 'ok'}")
 
 
-def _print_backup_lag(backup_lag: Mapping[str, Any]) -> None:
+def _print_backup_lag(backup_lag: LagJson) -> None:
     """Print how far continuous backup is behind at each destination."""
     rows = [
         [name, lag["stored_until"], lag["revision"], f"{lag['lacks_s']:g} s", lag["offsite"]]
@@ -350,8 +359,8 @@ def _print_backup_lag(backup_lag: Mapping[str, Any]) -> None:
     output.print_line(f"\n{backup_lag['text']}")
 
 
-def _format_copy_state(snapshot: Mapping[str, Any], destination: str) -> str | None:
-    state: str | None = snapshot["copies"].get(destination)
+def _format_copy_state(snapshot: RedundancyJson, destination: str) -> str | None:
+    state = snapshot["copies"].get(destination)
     return f"{state}, not read back" if destination in snapshot.get("unread", ()) else state
 
 
@@ -363,5 +372,5 @@ def _format_local_copies(copies: Mapping[str, str]) -> list[str]:
     ]
 
 
-def _build_destination_query(dest: str) -> dict[str, str | None]:
-    return {"dest": None if dest == "all" else dest}
+def _select_destination(dest: str) -> str | None:
+    return None if dest == "all" else dest

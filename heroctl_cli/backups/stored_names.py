@@ -13,7 +13,7 @@ from typing import Final
 import click
 from click.shell_completion import CompletionItem
 
-from heroctl_core import build_path
+from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import HeroctlError
 from heroctl_core.toolkit.names import parse_archive_name
 
@@ -76,5 +76,7 @@ def complete_destination_name(context: click.Context, _: click.Parameter, prefix
 
 def _fetch_backup_copy_states() -> dict[str, dict[str, str]]:
     """Return the copy states by snapshot name, or nothing if no node responds in time."""
-    status = names.fetch_with_short_timeout(build_path("backup", "status")) or {"snapshots": []}
-    return {snapshot["name"]: snapshot["copies"] for snapshot in status["snapshots"]}
+    status = names.fetch_with_short_timeout(lambda client: TypedApi(client).get_backup_status())
+    return (
+        {snapshot["name"]: snapshot["copies"] for snapshot in status["snapshots"]} if status else {}
+    )

@@ -18,7 +18,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 from heroctl_core import Client
 from heroctl_core.base import portable
@@ -29,6 +29,9 @@ from heroctl_core.config.yaml_text import dump
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.crypto.pki import CA_CERTIFICATE, create_ca, issue_certificate
 from heroctl_core.errors import HeroctlError, NodeFault, UsageError
+
+if TYPE_CHECKING:
+    from heroctl_core.responses.cluster import StatusJson
 
 T = TypeVar("T")
 
@@ -284,10 +287,10 @@ class LocalCluster:
             time.sleep(_POLL_S)
         raise NodeFault(f"timed out after {timeout_s} s waiting until {description}: {last_error}")
 
-    def status(self, name: str) -> dict[str, Any]:
+    def status(self, name: str) -> StatusJson:
         """Return the response of the node `name` to GET /v1/status."""
         with self.nodes[name].client() as client:
-            return dict(client.get("/v1/status").body)
+            return TypedApi(client).get_status()
 
     def make_token(self) -> Path:
         """Create the operator token if it does not exist yet, and return its path."""

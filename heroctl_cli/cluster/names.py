@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 import signal
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from difflib import get_close_matches
 from functools import wraps
@@ -17,6 +17,7 @@ from typing import Any, Final, TypeVar, cast
 import click
 from click.shell_completion import CompletionItem
 
+from heroctl_core import Client
 from heroctl_core.errors import CommandRejected, HeroctlError, UsageError
 from heroctl_core.toolkit import portable
 
@@ -30,6 +31,7 @@ _TOKEN: Final = re.compile(r"heroctl_([a-z0-9]+)_[\w-]{43}")
 _SHELL_METACHARACTER: Final = re.compile(r"""[\s!"#$&'()*;<>?\[\\\]^`{|}~]""")
 _LOOKUP_TIMEOUT_S: Final = 1.0  # The user has pressed Tab and is waiting.
 _NAMES_MAX: Final = 1000  # This is one page of results.
+T = TypeVar("T")
 _UNPAGINATED_KINDS: Final = (
     "member",
     "metrics",
@@ -101,20 +103,21 @@ def _fetch_resource_names(kind: str, prefix: str) -> list[str]:
     query: dict[str, object] = {"consistency": "stale"}
     if kind not in _UNPAGINATED_KINDS:
         query |= {"prefix": prefix or None, "limit": _NAMES_MAX}
-    response = fetch_with_short_timeout(reading.get_collection_path(kind), query) or {"items": []}
-    names = {item["series" if kind == "metrics" else "name"] for item in response["items"]}
+    path = reading.get_collection_path(kind)
+    items = fetch_with_short_timeout(lambda client: client.get(path, query).body["items"]) or ()
+    names = {item["series" if kind == "metrics" else "name"] for item in items}
     return sorted(name for name in names if name.startswith(prefix))
 
 
-def fetch_with_short_timeout(path: str, query: Mapping[str, object] | None = None) -> Any:
-    """Return the body of a GET request, or None if it fails or takes over a second."""
+def fetch_with_short_timeout(fetch: Callable[[Client], T]) -> T | None:
+    """Return what `fetch` reads from a node, or None if it fails or takes over a second."""
     context = click.get_current_context()
     try:
         with (
             _interrupt_block_after(_LOOKUP_TIMEOUT_S),
             connection.connect(context.params.get("addr")) as client,
         ):
-            return client.get(path, query).body
+            return fetch(client)
     except (HeroctlError, TimeoutError):
         return None
 

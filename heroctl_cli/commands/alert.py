@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING
 
 import click
 
-from heroctl_core import build_path
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import ChannelError, ConfigError
 
@@ -39,7 +38,7 @@ def _test_alert_channels(addr: str | None) -> None:
 @connection.add_connection_options
 def _list_alerts(addr: str | None) -> None:
     with connection.connect(addr) as client:
-        alerts = client.get(build_path("status")).body["alerts"]
+        alerts = TypedApi(client).get_status().get("alerts", [])
     output.print_result(alerts, text=lambda: print_alerts(alerts))
     if not alerts:
         output.print_notice("this node reports no active alerts")

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 import click
 
 from heroctl_core import Client
+from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import DrillFailed, DrillNoVerdict, PartialCopy, UsageError
 from heroctl_core.limits import TRANSFER_TIMEOUT_S
 
@@ -18,13 +19,16 @@ from ..cluster import connection
 from ..terminal import output
 from .backup_doctor import diagnose_backups
 
+if TYPE_CHECKING:
+    from heroctl_core.responses.backups import RestoreTestJson
+
 
 @click.command("flush", help="Store pending changes at every destination now.")
 @connection.add_connection_options
 def flush_changes(addr: str | None) -> None:
     """Upload pending changes. Exit with code 10 if a destination is still behind."""
     with connection.connect(addr, timeout_s=TRANSFER_TIMEOUT_S) as client:
-        position = client.request("POST", "/v1/backup/flush", body={}).body
+        position = TypedApi(client).flush_backup()
 
     def print_stored_revisions() -> None:
         for name, revision in position["stored"].items():
@@ -40,7 +44,6 @@ def flush_changes(addr: str | None) -> None:
 
 
 _POLL_S: Final = 0.25
-_RESTORE_TESTS_PATH: Final = "/v1/backup/tests"
 
 
 @click.command("test", help="Show the result of the latest restore test, or run one.")
@@ -59,7 +62,7 @@ def show_or_run_restore_test(
         raise UsageError("--report applies to a single restore test", hint="omit --history")
     with connection.connect(addr) as client:
         results = (
-            _run_restore_test(client) if is_run else client.get(_RESTORE_TESTS_PATH).body["items"]
+            _run_restore_test(client) if is_run else TypedApi(client).list_backup_tests()["items"]
         )
     if history:
         output.print_result(results, text=lambda: _print_restore_test_history(results))
@@ -68,7 +71,7 @@ def show_or_run_restore_test(
         raise DrillNoVerdict("no restore test has run yet", hint="heroctl backup test --run")
     newest = results[0]
     output.print_result(newest, text=lambda: _print_restore_test(newest))
-    restores.write_report(report, newest["evidence"])
+    restores.write_report(report, dict(newest["evidence"]))
     if newest["verdict"] == "failed":
         raise DrillFailed(
             "the backup failed the restore test", hint="create a new backup: heroctl backup run"
@@ -77,18 +80,18 @@ def show_or_run_restore_test(
         raise DrillNoVerdict(f"the restore test was inconclusive: {newest['error']}")
 
 
-def _run_restore_test(client: Client) -> list[dict[str, Any]]:
+def _run_restore_test(client: Client) -> list[RestoreTestJson]:
     """Start a restore test, wait for it, and return its result as a one-item list."""
-    name = client.request("POST", _RESTORE_TESTS_PATH, body={}).body["name"]
+    name = client.restore_tests.start()
     output.print_notice("downloading, restoring and checking the newest remote copy")
     while True:
-        items = client.get(_RESTORE_TESTS_PATH).body["items"]
+        items = TypedApi(client).list_backup_tests()["items"]
         if results := [item for item in items if item["name"] == name]:
             return results
         time.sleep(_POLL_S)
 
 
-def _print_restore_test_history(results: Sequence[Mapping[str, Any]]) -> None:
+def _print_restore_test_history(results: Sequence[RestoreTestJson]) -> None:
     output.print_table(
         ["STARTED", "VERDICT", "RECOVERY TIME", "ARCHIVE", "ERROR"],
         [
@@ -105,7 +108,7 @@ def _print_restore_test_history(results: Sequence[Mapping[str, Any]]) -> None:
     )
 
 
-def _print_restore_test(test: Mapping[str, Any]) -> None:
+def _print_restore_test(test: RestoreTestJson) -> None:
     output.print_line(f"restore test: {test['verdict']}")
     if test["archive"]:
         output.print_line(f"archive: {test['archive']} from {test['destination']}")

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING
 
 import click
 
+from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import Unreachable
 from heroctl_core.limits import TRANSFER_TIMEOUT_S
 
 from ..cluster import connection, local
 from ..terminal import output
+
+if TYPE_CHECKING:
+    from heroctl_core.responses.backups import DiagnosisJson
 
 
 @click.command("doctor", help="Check the backup keys, destinations, disk and schedule.")
@@ -29,13 +33,12 @@ def diagnose_backups(addr: str | None, path: Path | None) -> int:
     return int(any(finding["level"] == "fail" for finding in findings))
 
 
-def _run_backup_setup_checks(addr: str | None, path: Path | None) -> list[dict[str, Any]]:
+def _run_backup_setup_checks(addr: str | None, path: Path | None) -> list[DiagnosisJson]:
     """Run the checks on a node, or locally if `path` is given or no node is reachable."""
     try:
         if path is None:
             with connection.connect(addr, timeout_s=TRANSFER_TIMEOUT_S) as client:
-                results = client.request("POST", "/v1/backup/doctor", body={}).body["items"]
-                return list(results)
+                return TypedApi(client).examine_backups()["items"]
         config = local.resolve_local_machine(None, config_file=path).config
     except Unreachable:
         config = local.resolve_local_machine(None).config
@@ -48,7 +51,7 @@ def _run_backup_setup_checks(addr: str | None, path: Path | None) -> list[dict[s
     return [finding.to_json() for finding in examine_backup_setup(config)]
 
 
-def _print_backup_check_results(findings: list[dict[str, Any]]) -> None:
+def _print_backup_check_results(findings: list[DiagnosisJson]) -> None:
     width = max(len(finding["subject"]) for finding in findings)
     for finding in findings:
         output.print_line(

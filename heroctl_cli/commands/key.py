@@ -12,8 +12,8 @@ from pathlib import Path
 
 import click
 
-from heroctl_core import build_path
 from heroctl_core.base.files import write_atomic
+from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.crypto.keys import generate_key_file, load_key_file
 from heroctl_core.errors import NoKey, UsageError
 
@@ -74,7 +74,7 @@ def _confirm_external_key_copy(addr: str | None, copy: str) -> None:
             hint="give the path of the external copy, or type the key",
         )
     with connection.connect(addr) as client:
-        client.request("POST", build_path("backup", "key-copies"), body={"key_id": key.key_id})
+        TypedApi(client).confirm_backup_key(key.key_id)
     output.print_result(
         {"key_id": key.key_id},
         text=lambda: output.print_line(f"{key.key_id}: confirmed as a copy of the backup key"),

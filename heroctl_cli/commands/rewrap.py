@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from heroctl_core import build_path
 from heroctl_core.base.formatting import format_count, shell_quote
+from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.errors import ArchiveError, HeroctlError, StorageDenied, StorageError, UsageError
 from heroctl_core.snapshot.archive import rewrap as rewrap_file
@@ -150,9 +150,7 @@ def _request_archive_rescan() -> None:
     """Ask the cluster to rescan its archives now instead of after the next backup."""
     try:
         with connection.connect(None) as client:
-            warnings = client.request("POST", build_path("backup", "archives"), body={}).body[
-                "warnings"
-            ]
+            warnings = TypedApi(client).reconcile_backup_archives()["warnings"]
     except HeroctlError as error:
         warnings = [error.message]
     for warning in warnings:

@@ -71,7 +71,7 @@ def _save_snapshot(
     )
     _print_save_result(file, summary, time.monotonic() - started)
     if upload:
-        saves.check_all_copies_stored(summary)
+        saves.check_all_copies_stored({"copies": summary["copies"], "stalled": summary["stalled"]})
 
 
 def _print_save_result(file: str, summary: Mapping[str, Any], duration_s: float) -> None:

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from heroctl_core import build_path
+from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import ReadOnly
 from heroctl_core.toolkit.text import format_count
 
 from ..cluster import connection
 from ..terminal import output
 from . import alert
+
+if TYPE_CHECKING:
+    from heroctl_core.responses.cluster import MemberJson, StatusJson
 
 _FIELDS: Final = ("cluster", "node", "mode", "role", "leader", "fencing", "revision")
 _VERBOSE_FIELDS: Final = ("term", "generation", "epoch")
@@ -29,7 +32,7 @@ _LABEL_WIDTH: Final = len("recovery point")
 @connection.add_connection_options
 def show_status(addr: str | None, *, exit_code: bool, verbose: bool) -> int:
     with connection.connect(addr) as client:
-        status = client.get(build_path("status")).body
+        status = TypedApi(client).get_status()
     # Print these first, because they may explain a missing quorum, as a full disk does.
     for warning in status["warnings"]:
         output.warn(warning)
@@ -44,7 +47,7 @@ def show_status(addr: str | None, *, exit_code: bool, verbose: bool) -> int:
     return ReadOnly.exit_code if exit_code and not status["is_ready"] else 0
 
 
-def _describe_cluster_health(status: dict[str, Any]) -> str:
+def _describe_cluster_health(status: StatusJson) -> str:
     """Summarize whether the node accepts writes, and count its alerts and warnings."""
     counts = {"alert": len(status.get("alerts", ())), "warning": len(status["warnings"])}
     problems = " and ".join(format_count(count, noun) for noun, count in counts.items() if count)
@@ -61,7 +64,7 @@ def _describe_cluster_health(status: dict[str, Any]) -> str:
     return f"{health}, with {problems}" if problems else health
 
 
-def _describe_member_connectivity(members: list[dict[str, Any]]) -> str:
+def _describe_member_connectivity(members: list[MemberJson]) -> str:
     """Count the connected members, and name those that are not connected."""
     missing = [member["name"] for member in members if not member["is_connected"]]
     summary = f"{len(members) - len(missing)} of {len(members)} connected"
@@ -74,8 +77,7 @@ def _print_aligned_fields(fields: dict[str, Any]) -> None:
     output.print_line()
 
 
-def _print_status(status: dict[str, Any], *, verbose: bool) -> None:
-    # Older nodes may send neither field.
+def _print_status(status: StatusJson, *, verbose: bool) -> None:
     recovery_point = status.get("exposure") or status.get("recovery_point")
     _print_aligned_fields(
         {
@@ -86,15 +88,15 @@ def _print_status(status: dict[str, Any], *, verbose: bool) -> None:
             "recovery point": recovery_point["text"] if recovery_point else "unknown",
         }
     )
-    names = _FIELDS + _VERBOSE_FIELDS if verbose else _FIELDS
-    _print_aligned_fields({name: status[name] for name in names})
+    details: dict[str, Any] = {name: status[name] for name in _VERBOSE_FIELDS} if verbose else {}
+    _print_aligned_fields({**{name: status[name] for name in _FIELDS}, **details})
     _print_members(status)
-    if status.get("alerts"):  # Older nodes do not send this field.
+    if alerts := status.get("alerts"):
         output.print_line()
-    alert.print_alerts(status.get("alerts", []))
+        alert.print_alerts(alerts)
 
 
-def _print_members(status: dict[str, Any]) -> None:
+def _print_members(status: StatusJson) -> None:
     output.print_table(
         ["MEMBER", "ADDRESS", "ROLE", "CONNECTED", "ID"],
         [

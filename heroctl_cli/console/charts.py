@@ -6,8 +6,9 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from itertools import pairwise
-from typing import Any, Final
+from typing import Final
 
+from heroctl_core.responses.resources import SeriesJson
 from heroctl_core.toolkit import text
 
 from .formatting import format_number
@@ -29,7 +30,7 @@ class LineChart:
 
 
 def merge_series_by_time(
-    series: Iterable[Mapping[str, Any]], combine: Callable[[Iterable[float]], float]
+    series: Iterable[SeriesJson], combine: Callable[[Iterable[float]], float]
 ) -> dict[int, float]:
     """Merge several series from /v1/metrics into one value per timestamp, using `combine`."""
     values_by_time: dict[int, list[float]] = {}

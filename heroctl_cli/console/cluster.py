@@ -44,19 +44,9 @@ class ClusterApi(TypedApi):
     def __init__(self, client: Client) -> None:
         super().__init__(client, self._read_with_stale_fallback)
         self.notice = ""  # A limitation of the node that the page must mention.
-        self.status: Mapping[str, Any] = client.get("/v1/status").body
+        self.status = self.get_status()
         has_quorum, age_s = self.status["has_quorum"], self.status["age_s"]
         self.age_s: float | None = None if has_quorum else _treat_unknown_age_as_infinite(age_s)
-
-    def get(
-        self, path: str, query: Mapping[str, object] | None = None, *, node_local: bool = False
-    ) -> Any:
-        """Send a GET request and return the response body.
-
-        Set `node_local` for routes that every node answers by itself, which have no `consistency`
-        parameter.
-        """
-        return self._get(path, **query or {}) if node_local else self._read(path, query)
 
     def _read_with_stale_fallback(self, path: str, query: Mapping[str, object] | None) -> Answer:
         if self.age_s is None:
@@ -67,11 +57,6 @@ class ClusterApi(TypedApi):
         response = self.client.get(path, {**(query or {}), "consistency": "stale"})
         self.age_s = max(self.age_s, response.age_s or 0.0)
         return response
-
-    def get_if_permitted(
-        self, path: str, query: Mapping[str, object] | None = None, *, node_local: bool = False
-    ) -> Any:
-        return call_if_permitted(self.get, path, query, node_local=node_local)
 
     @cached_property
     def restored_revision(self) -> int:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
+
+from heroctl_core.responses.backups import BackupStatusJson, RedundancyJson
 
 from .page import StatusBadge
 
@@ -46,7 +48,7 @@ class BackupTable:
     rows: tuple[BackupRow, ...]
 
 
-def build_backup_table(backup_status: Mapping[str, Any], first: int, limit: int) -> BackupTable:
+def build_backup_table(backup_status: BackupStatusJson, first: int, limit: int) -> BackupTable:
     """Build the table from a /v1/backup/status response, with `limit` rows from row `first`."""
     snapshots = backup_status["snapshots"]
     visible = snapshots[first - 1 : first - 1 + limit]
@@ -65,13 +67,13 @@ def build_backup_table(backup_status: Mapping[str, Any], first: int, limit: int)
     )
 
 
-def list_destinations(snapshots: list[Mapping[str, Any]]) -> list[str]:
+def list_destinations(snapshots: list[RedundancyJson]) -> list[str]:
     """Return the destinations that the snapshots mention. Older nodes report no other list."""
     names = dict.fromkeys(name for snapshot in snapshots for name in snapshot["copies"])
     return [name for name in names if not name.startswith(_LOCAL_PREFIX)]
 
 
-def list_nodes_with_copy(snapshot: Mapping[str, Any]) -> list[str]:
+def list_nodes_with_copy(snapshot: RedundancyJson) -> list[str]:
     """Return the nodes that have a verified copy of the snapshot on their own disk."""
     copies = snapshot["copies"].items()
     return [
@@ -81,7 +83,7 @@ def list_nodes_with_copy(snapshot: Mapping[str, Any]) -> list[str]:
     ]
 
 
-def _build_backup_row(snapshot: Mapping[str, Any], destinations: list[str]) -> BackupRow:
+def _build_backup_row(snapshot: RedundancyJson, destinations: list[str]) -> BackupRow:
     copies, unread = snapshot["copies"], snapshot.get("unread", ())
     local = min(
         (state for name, state in copies.items() if _is_node_disk_location(name)),

@@ -4,14 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
+
+from heroctl_core.responses.backups import (
+    BackupStatusJson,
+    DestinationJson,
+    RedundancyJson,
+    RestoreTestJson,
+)
+from heroctl_core.responses.cluster import StatusJson
 
 from .copies import list_nodes_with_copy
 from .formatting import format_date, format_due_time, format_time_ago
-from .health_summary import Status, count_spare_voters, filter_alerts, list_voters, spell_out_number
+from .health_summary import count_spare_voters, filter_alerts, list_voters, spell_out_number
 from .page import Tone
 
-JsonObject = Mapping[str, Any]
 _REQUIRED_COPIES: Final = 3
 _WIDTH, _GAP = 14, 11  # The width of one icon, and the gap before the offsite icons.
 _BACKUP_ALERTS: Final = frozenset({"backup_overdue", "copy_failed", "backup_failed"})
@@ -42,7 +49,7 @@ class SummaryTile:
     copies: tuple[CopyIcon, ...] = ()
 
 
-def summarize_nodes(status: Status) -> SummaryTile:
+def summarize_nodes(status: StatusJson) -> SummaryTile:
     """Summarize how many voters are online and how many more can fail."""
     members = list_voters(status)
     online = sum(member["is_connected"] for member in members)
@@ -71,14 +78,16 @@ def summarize_nodes(status: Status) -> SummaryTile:
     )
 
 
-def explain_schedule_hold(status: Status) -> str:
+def explain_schedule_hold(status: StatusJson) -> str:
     """Explain why scheduled backups and restore tests are on hold, or return "" if they run."""
     if not status["has_quorum"]:
         return "On hold until there is a quorum."
     return "On hold while the cluster is paused." if status["is_paused"] else ""
 
 
-def summarize_newest_backup(status: Status, backups: JsonObject, now_ms: int) -> SummaryTile:
+def summarize_newest_backup(
+    status: StatusJson, backups: BackupStatusJson, now_ms: int
+) -> SummaryTile:
     """Summarize the age of the newest backup.
 
     If no offsite destination has it, report the newest backup that is offsite instead.
@@ -120,11 +129,11 @@ def summarize_newest_backup(status: Status, backups: JsonObject, now_ms: int) ->
     )
 
 
-def _is_stored_at_any_destination(snapshot: JsonObject, destinations: Sequence[str]) -> bool:
+def _is_stored_at_any_destination(snapshot: RedundancyJson, destinations: Sequence[str]) -> bool:
     return any(snapshot["copies"].get(name) == "ok" for name in destinations)
 
 
-def summarize_copies(backups: JsonObject) -> SummaryTile:
+def summarize_copies(backups: BackupStatusJson) -> SummaryTile:
     """Summarize where the newest backup is stored and whether it meets the 3-2-1 rule."""
     if not backups["snapshots"]:
         return SummaryTile(
@@ -156,7 +165,7 @@ def summarize_copies(backups: JsonObject) -> SummaryTile:
 
 
 def _build_backup_location_icons(
-    newest_snapshot: JsonObject, destinations: Mapping[str, JsonObject]
+    newest_snapshot: RedundancyJson, destinations: Mapping[str, DestinationJson]
 ) -> tuple[CopyIcon, ...]:
     """Return the icons of the nodes and then of the destinations, with offsite ones last."""
     icons = [
@@ -178,9 +187,9 @@ def _build_backup_location_icons(
 
 
 def summarize_restore_test(
-    status: Status,
-    backups: JsonObject,
-    tests: Sequence[JsonObject],
+    status: StatusJson,
+    backups: BackupStatusJson,
+    tests: Sequence[RestoreTestJson],
     next_at: str | None,
     now_ms: int,
 ) -> SummaryTile:

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
+from heroctl_core.responses.cluster import ActiveAlertJson, MemberJson, StatusJson
 from heroctl_core.toolkit.text import format_age, format_count
 
 from .formatting import format_since_time
 from .page import StatusBadge
 
-Status = Mapping[str, Any]  # The response of /v1/status.
 _NUMBER_WORDS: Final = (
     "No",
     "One",
@@ -50,7 +50,7 @@ class HealthSummary:
 
 
 def summarize_health(
-    status: Status, now_ms: int, *, steps_left: str = "", recovery_s: int | None = None
+    status: StatusJson, now_ms: int, *, steps_left: str = "", recovery_s: int | None = None
 ) -> HealthSummary:
     """Return the health summary for the most serious condition that applies.
 
@@ -103,25 +103,25 @@ def summarize_health(
     return HealthSummary(StatusBadge("ok", "Healthy"), safe)
 
 
-def is_restore_untested(status: Status) -> bool:
+def is_restore_untested(status: StatusJson) -> bool:
     """Check whether the cluster has never passed a restore test."""
     return "restore_tested_at" in status and status["restore_tested_at"] is None
 
 
-def filter_alerts(status: Status, severity: str) -> Sequence[Mapping[str, Any]]:
+def filter_alerts(status: StatusJson, severity: str) -> Sequence[ActiveAlertJson]:
     """Return the active alerts of one severity. Older nodes report no alerts."""
     return [alert for alert in status.get("alerts", ()) if alert["severity"] == severity]
 
 
-def list_voters(status: Status) -> Sequence[Mapping[str, Any]]:
+def list_voters(status: StatusJson) -> Sequence[MemberJson]:
     """Return the members that vote."""
     return [member for member in status["members"] if member["voter"]]
 
 
-def count_spare_voters(status: Status) -> int:
+def count_spare_voters(status: StatusJson) -> int:
     """Count the reachable voters beyond a majority; the result is negative without one."""
     members = list_voters(status)
-    return sum(bool(member["is_connected"]) for member in members) - (len(members) // 2 + 1)
+    return sum(member["is_connected"] for member in members) - (len(members) // 2 + 1)
 
 
 def spell_out_number(number: int) -> str:
@@ -129,7 +129,7 @@ def spell_out_number(number: int) -> str:
     return _NUMBER_WORDS[number] if number < len(_NUMBER_WORDS) else str(number)
 
 
-def describe_data_loss(status: Status) -> Sentence:
+def describe_data_loss(status: StatusJson) -> Sentence:
     """Describe the data that a site loss would cost, using the recovery point in the status."""
     point = status.get("recovery_point")
     if point is None:  # Older nodes do not report a recovery point.
@@ -168,7 +168,7 @@ def _describe_restore_duration(recovery_s: int | None) -> Sentence:
     )
 
 
-def _describe_lost_quorum(status: Status, now_ms: int) -> Sentence:
+def _describe_lost_quorum(status: StatusJson, now_ms: int) -> Sentence:
     members, at = (
         list_voters(status),
         SentencePart(format_since_time(status["mode_since"], now_ms), is_bold=True),

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
+from heroctl_core.responses.cluster import StatusJson
 from heroctl_core.toolkit.text import format_count
 
 from .health_summary import filter_alerts, summarize_health
@@ -64,7 +64,7 @@ def describe_local_state_age(age_s: float | None) -> str:
     return f"Its data is {format_count(int(age_s), 'second')} old."
 
 
-def build_sidebar(status: Mapping[str, Any], now_ms: int) -> Sidebar:
+def build_sidebar(status: StatusJson, now_ms: int) -> Sidebar:
     """Build the sidebar from the response of /v1/status."""
     rows, alerts = status["rows"], status.get("alerts", ())
     alarm = format_count(len(alerts), "alert") if alerts else ""

@@ -3,19 +3,20 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
+from heroctl_core.responses.backups import BackupStatusJson
+from heroctl_core.responses.cluster import ActiveAlertJson, StatusJson
 from heroctl_core.toolkit.clock import rfc3339
 from heroctl_core.toolkit.names import parse_archive_name
 
 from . import facts
 from .formatting import format_since_time, format_time, lowercase_first
-from .health_summary import Status, filter_alerts, list_voters, spell_out_number
+from .health_summary import filter_alerts, list_voters, spell_out_number
 from .page import Tone
 
-JsonObject = Mapping[str, Any]
 _TIME: Final = re.compile(r"\b[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9:]{8}Z")
 _ARCHIVE_NAME: Final = re.compile(r"\bheroctl-[\w.-]+\.tar\.gz")
 _LEADING_NAME: Final = re.compile(r"[\w@.-]+: ")  # A leading name, as in "near: access denied".
@@ -49,13 +50,13 @@ class SetupStep:
     is_done: bool = False
 
 
-def build_alert_items(status: Status, now_ms: int) -> tuple[AlertItem, ...]:
+def build_alert_items(status: StatusJson, now_ms: int) -> tuple[AlertItem, ...]:
     """Return the active alerts for display, critical ones first."""
     active = [*filter_alerts(status, "critical"), *filter_alerts(status, "warning")]
     return tuple(_build_alert_item(alert, now_ms) for alert in active)
 
 
-def _build_alert_item(alert: JsonObject, now_ms: int) -> AlertItem:
+def _build_alert_item(alert: ActiveAlertJson, now_ms: int) -> AlertItem:
     ack, started_at, subject = (
         alert.get("acknowledged"),
         alert.get("since"),
@@ -118,7 +119,7 @@ alerts:
 _RELOAD_COMMAND: Final = "systemctl reload heroctl-server"
 
 
-def build_setup_steps(status: Status, backups: JsonObject) -> tuple[SetupStep, ...]:
+def build_setup_steps(status: StatusJson, backups: BackupStatusJson) -> tuple[SetupStep, ...]:
     """Return all setup steps for a new cluster, both completed and remaining."""
     confirmed_by = [
         key["by"] or "an unknown user" for key in backups.get("keys", ()) if key["copied_at"]
@@ -181,7 +182,7 @@ def describe_remaining_steps(setup_steps: Sequence[SetupStep]) -> str:
     return f"{spell_out_number(count)} step{' is' if count == 1 else 's are'} left."
 
 
-def _build_cluster_size_setup_step(status: Status) -> SetupStep:
+def _build_cluster_size_setup_step(status: StatusJson) -> SetupStep:
     names = [member["name"] for member in list_voters(status)]
     if len(names) < 3:
         text = "With three nodes, one can fail without stopping writes. On each new machine, run:"

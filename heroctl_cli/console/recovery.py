@@ -6,7 +6,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from itertools import groupby
-from typing import Any, Final
+from typing import Final
+
+from heroctl_core.responses.backups import RestoreTestJson
 
 from .page import StatusBadge
 
@@ -49,11 +51,11 @@ class RestoreTestRow:
     source: str
 
 
-def build_recovery_chart(tests: Sequence[Mapping[str, Any]], now_ms: int) -> RecoveryChart:
+def build_recovery_chart(tests: Sequence[RestoreTestJson], now_ms: int) -> RecoveryChart:
     """Build the chart of the last twelve months from `tests`, which are newest first."""
     now = datetime.fromtimestamp(now_ms / 1000, UTC)
     current_month = now.year * 12 + now.month - 1
-    newest: dict[int, Mapping[str, Any]] = {}
+    newest: dict[int, RestoreTestJson] = {}
     for test in tests:
         at = datetime.fromisoformat(test["started_at"]).astimezone(UTC)
         newest.setdefault(at.year * 12 + at.month - 1, test)
@@ -65,7 +67,7 @@ def build_recovery_chart(tests: Sequence[Mapping[str, Any]], now_ms: int) -> Rec
 
 
 def list_recent_restore_tests(
-    tests: Sequence[Mapping[str, Any]], limit: int
+    tests: Sequence[RestoreTestJson], limit: int
 ) -> tuple[RestoreTestRow, ...]:
     """Return table rows for the `limit` most recent restore tests."""
     return tuple(
@@ -79,19 +81,19 @@ def list_recent_restore_tests(
     )
 
 
-def round_recovery_time_s(test: Mapping[str, Any]) -> int | None:
+def round_recovery_time_s(test: RestoreTestJson) -> int | None:
     """Return a test's recovery time in whole seconds, as `heroctl backup test` reports it."""
     return None if test["recovery_s"] is None else max(1, round(test["recovery_s"]))
 
 
-def find_last_recovery_time_s(tests: Sequence[Mapping[str, Any]]) -> int | None:
+def find_last_recovery_time_s(tests: Sequence[RestoreTestJson]) -> int | None:
     """Return the recovery time of the latest test that passed, or None if none has."""
     return next(
         (round_recovery_time_s(test) for test in tests if test["verdict"] == "passed"), None
     )
 
 
-def _build_monthly_test_result(number: int, test: Mapping[str, Any] | None) -> RecoveryMonth:
+def _build_monthly_test_result(number: int, test: RestoreTestJson | None) -> RecoveryMonth:
     name = f"{datetime(2000, number % 12 + 1, 1, tzinfo=UTC):%b}"
     if test is None:
         return RecoveryMonth(name)

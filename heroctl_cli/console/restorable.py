@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass
 from itertools import groupby
 from threading import Lock
-from typing import Any, Final
+from typing import Final
 from weakref import WeakKeyDictionary
 
-from heroctl_core import Client, build_path
+from heroctl_core import Client
+from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import HeroctlError
 from heroctl_core.limits import TRANSFER_TIMEOUT_S
+from heroctl_core.responses.backups import TimelineReportJson
 from heroctl_core.toolkit.clock import rfc3339
 
 _MAX_AGE_MS: Final = 300_000
@@ -36,7 +37,7 @@ class RestorableTimes:
     checked_at: str
 
 
-def summarize_timelines(report: Mapping[str, Any], now_ms: int) -> RestorableTimes:
+def summarize_timelines(report: TimelineReportJson, now_ms: int) -> RestorableTimes:
     """Summarize the response of /v1/backup/timeline."""
     latest = [timeline for timeline in report["timelines"] if timeline["state"] == "latest"]
     spans = (span for timeline in latest for span in timeline["ranges"])
@@ -81,8 +82,8 @@ class RestorableTimesCache:
             if self.get(client, newest, now_ms)[1]:
                 return
             try:
-                response = client.within(TRANSFER_TIMEOUT_S).get(build_path("backup", "timeline"))
-                times = summarize_timelines(response.body, now_ms)
+                report = TypedApi(client.within(TRANSFER_TIMEOUT_S)).get_backup_timeline()
+                times = summarize_timelines(report, now_ms)
             except HeroctlError as error:
                 times = RestorableTimes(
                     (), (f"The check failed: {error.message}",), rfc3339(now_ms)

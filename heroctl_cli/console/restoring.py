@@ -8,6 +8,7 @@ from threading import Lock
 from typing import Any, Final
 
 from heroctl_core.errors import HeroctlError
+from heroctl_core.responses.backups import RestoreTestJson
 from heroctl_core.toolkit.kinds import EXTRA_SECTIONS
 from heroctl_core.toolkit.text import format_age, shell_quote
 
@@ -118,7 +119,7 @@ def _format_resource_count(count: int, kind: str) -> str:
 
 
 def build_restore_panel(
-    backup: BackupRow, tests: Sequence[Mapping[str, Any]], plan: RestorePreview | None
+    backup: BackupRow, tests: Sequence[RestoreTestJson], plan: RestorePreview | None
 ) -> RestorePanel:
     """Build the restore panel for a backup.
 

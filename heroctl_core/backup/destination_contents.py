@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from shutil import disk_usage
 from tempfile import TemporaryDirectory, TemporaryFile, gettempdir
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from .. import limits
 from ..base.clock import rfc3339
@@ -32,6 +32,9 @@ from .object_metadata import build_archive_record, read_metadata
 from .ownership import Owner
 from .storage.base import BackupStorage, ListedObject, ObjectHead
 from .storage.sources import fetch
+
+if TYPE_CHECKING:
+    from ..responses.backups import ListedArchiveJson, RedundancyJson
 
 # The other half is reserved for new runs, because the oldest record is evicted at the limit.
 _ADOPTION_LIMIT: Final = limits.BACKUP_RECORDS // 2
@@ -57,7 +60,7 @@ class ListedSnapshot:
 
     says = DeprecatedAlias("parsed")
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> ListedArchiveJson:
         """Serialize the snapshot for the API and the command line."""
         return {
             "name": self.name,
@@ -322,7 +325,7 @@ class CopyRedundancy:
     copies: Mapping[str, str]
     lacks: tuple[str, ...]
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> RedundancyJson:
         """Serialize the 3-2-1 status for the API and the command line."""
         archive = self.archive
         return {

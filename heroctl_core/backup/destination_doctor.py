@@ -14,11 +14,11 @@ import tempfile
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from enum import StrEnum
 from itertools import islice
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from ..base.clock import Clock, is_future_dated, rfc3339
 from ..base.files import is_nearly_full, wrap_os_errors
@@ -34,6 +34,9 @@ from .names import VERSION_SEPARATOR, ArchiveName, parse_archive_name
 from .object_metadata import KEY_IDS
 from .retention import DAY_MS
 from .storage.base import BackupStorage
+
+if TYPE_CHECKING:
+    from ..responses.backups import DiagnosisJson
 
 PROBE: Final = "heroctl-probe-"
 PROBE_BYTES: Final = 1 << 20
@@ -73,13 +76,18 @@ class Finding:
     text: str
     action: str = ""
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> DiagnosisJson:
         """Serialize the finding for the API and the command line.
 
         Returns:
             The attributes by name.
         """
-        return asdict(self)
+        return {
+            "level": self.level.value,
+            "subject": self.subject,
+            "text": self.text,
+            "action": self.action,
+        }
 
 
 def ok_finding(subject: str, text: str) -> Finding:

@@ -9,13 +9,16 @@ import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from types import MappingProxyType
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from ..base.clock import is_future_dated
 from ..base.formatting import format_age
 from ..catalogue.backup_records import Archive, CopyState
 from ..config.model import Storage
 from .restore_test_history import is_write_only
+
+if TYPE_CHECKING:
+    from ..responses.backups import RecoveryPointJson
 
 _EXACT_SECONDS_BELOW: Final = 120
 # These name no destination, because callers without permission to list destinations see them.
@@ -61,11 +64,12 @@ class RecoveryPoint:
         duration = f"{self.seconds} s" if self.seconds < _EXACT_SECONDS_BELOW else rounded
         return f"at most {duration}" if self.at_most else duration
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> RecoveryPointJson:
         """Serialize the recovery point for the API."""
-        fields = {"seconds": self.seconds, "offsite": self.is_offsite, "at_most": self.at_most}
         return {
-            **fields,
+            "seconds": self.seconds,
+            "offsite": self.is_offsite,
+            "at_most": self.at_most,
             "condition": self.condition,
             "lowered": self.is_lowered,
             "text": self.text,

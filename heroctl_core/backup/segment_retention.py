@@ -13,13 +13,16 @@ from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass
 from itertools import takewhile
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from ..base.clock import rfc3339
 from ..catalogue.backup_records import RetentionHold
 from .names import parse_archive_name, parse_segment_name, segment_listing_marker, strip_version
 from .ownership import SegmentOwnership
 from .storage.base import BackupStorage, ListedObject
+
+if TYPE_CHECKING:
+    from ..responses.backups import SegmentPlanJson
 
 DELETE_THREADS: Final = 8
 DELETE_BUDGET_S: Final = 10.0
@@ -38,7 +41,7 @@ class SegmentPrunePlan:
     reason: str
     base: str | None = None
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> SegmentPlanJson:
         """Serialize the plan for the API and the command line."""
         return {"delete": len(self.deletes), "reason": self.reason, "base": self.base}
 

@@ -15,6 +15,21 @@ from ..kinds import KINDS
 from .wire import Answer, build_path
 
 if TYPE_CHECKING:
+    from ..responses.backups import (
+        ArchiveListJson,
+        BackupRunJson,
+        BackupStatusJson,
+        DeletionJson,
+        DiagnosisJson,
+        KeyIdJson,
+        PositionJson,
+        RestoreTestJson,
+        RetentionPlanJson,
+        ScheduleJson,
+        TimelineReportJson,
+        VerificationJson,
+        WarningsJson,
+    )
     from ..responses.cluster import (
         ActiveAlertJson,
         AuditAuthorsJson,
@@ -25,6 +40,7 @@ if TYPE_CHECKING:
         MemberJson,
         MemberListJson,
         SharedConfigJson,
+        StatusJson,
         YieldJson,
     )
     from ..responses.common import ItemsJson, ListJson, PageJson, RefusalJson, WrittenJson
@@ -95,7 +111,7 @@ class TypedApi:
     def __init__(
         self, client: Client, read: Callable[[str, Query | None], Answer] | None = None
     ) -> None:
-        self.client, self._send_read = client, read or client.get
+        self.client, self._send_read = client, read
         self.jobs: Documents[JobJson] = Documents(self, "job")
         self.secrets: Documents[SecretJson] = Documents(self, "secret")
         self.settings: Documents[SettingJson] = Documents(self, "setting")
@@ -114,7 +130,7 @@ class TypedApi:
 
     # The three functions below are where untyped JSON takes on the caller's return type.
     def _read(self, path: str, query: Query | None = None) -> T:  # type: ignore[type-var]
-        body: T = self._send_read(path, query).body
+        body: T = (self._send_read or self.client.get)(path, query).body
         return body
 
     def _send(self, method: str, path: str, body: object = None, **options: Any) -> T:  # type: ignore[type-var]
@@ -190,5 +206,68 @@ class TypedApi:
     def test_alerts(self) -> ChannelTestJson:
         return self._send("POST", "/v1/alerts/test", {})
 
-    def acknowledge_alerts(self, name: str, subject: str) -> ActiveAlertJson:
+    def acknowledge_alerts(self, name: str | None, subject: str) -> ActiveAlertJson:
         return self._send("POST", "/v1/alerts/acknowledge", {"name": name, "subject": subject})
+
+    def get_status(self) -> StatusJson:
+        return self._get("/v1/status")
+
+    def resume_cluster(self, *, others_destroyed: bool) -> StatusJson:
+        return self._send("POST", "/v1/cluster/resume", {"others_destroyed": others_destroyed})
+
+    def get_backup_status(self) -> BackupStatusJson:
+        return self._get("/v1/backup/status")
+
+    def get_backup_schedule(self) -> ScheduleJson:
+        return self._get("/v1/backup/schedule")
+
+    def start_backup(self, *, accept_older: bool = False) -> BackupRunJson:
+        return self._send("POST", "/v1/backup/runs", {"accept_older": accept_older})
+
+    def list_backup_runs(self) -> ListJson[BackupRunJson]:
+        return self._get("/v1/backup/runs")
+
+    def get_backup_run(self, name: str) -> BackupRunJson:
+        return self._get(build_path("backup", "runs", name))
+
+    def get_backup_position(self) -> PositionJson:
+        return self._get("/v1/backup/position")
+
+    def flush_backup(self) -> PositionJson:
+        return self._send("POST", "/v1/backup/flush", {})
+
+    def get_backup_timeline(self, dest: str | None = None) -> TimelineReportJson:
+        return self._get("/v1/backup/timeline", dest=dest)
+
+    def verify_backup(self, dest: str | None) -> VerificationJson:
+        return self._send("POST", "/v1/backup/verify", {}, query={"dest": dest})
+
+    def list_backup_archives(self, dest: str | None) -> ArchiveListJson:
+        return self._get("/v1/backup/archives", dest=dest)
+
+    def reconcile_backup_archives(self) -> WarningsJson:
+        return self._send("POST", "/v1/backup/archives", {})
+
+    def delete_backup_archive(
+        self, name: str, dest: str | None, *, newest: bool
+    ) -> dict[str, DeletionJson]:
+        path = build_path("backup", "archives", name)
+        return self._send("DELETE", path, query={"dest": dest, "newest": newest})
+
+    def get_backup_retention(
+        self, dest: str | None, *, versions: bool
+    ) -> dict[str, RetentionPlanJson]:
+        return self._get("/v1/backup/retention", dest=dest, versions=versions or None)
+
+    def prune_backups(self, dest: str, delete: list[str], **segments: object) -> DeletionJson:
+        path = build_path("backup", "retention", dest)
+        return self._send("POST", path, {"delete": delete, **segments})
+
+    def list_backup_tests(self) -> ListJson[RestoreTestJson]:
+        return self._get("/v1/backup/tests")
+
+    def examine_backups(self) -> ItemsJson[DiagnosisJson]:
+        return self._send("POST", "/v1/backup/doctor", {})
+
+    def confirm_backup_key(self, key_id: str) -> KeyIdJson:
+        return self._send("POST", "/v1/backup/key-copies", {"key_id": key_id})

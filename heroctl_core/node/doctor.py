@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from ..backup.destination_doctor import (
     Finding,
@@ -47,6 +47,7 @@ if TYPE_CHECKING:
     from ..alerts.alerts import Alerts
     from ..backup.planned import Planned
     from ..raft.interface import Replicator
+    from ..responses.backups import BackupKeyJson
     from .keys import NodeKeys
 
 # There are no retries, because an operator is waiting.
@@ -287,7 +288,7 @@ class Doctor(Service):
         warn_renamed("doctor.look()", "doctor.examine()")
         return self.examine(actor=actor)
 
-    def keys(self) -> list[dict[str, Any]]:
+    def keys(self) -> list[BackupKeyJson]:
         """List the keys that can decrypt new backups.
 
         Returns:

@@ -246,7 +246,7 @@ class RaftStatus:
     read_only_s: float = 0.0
     state_ahead_s: float = 0.0
     outdated_members: tuple[str, ...] = ()
-    _unconfirmed_warning: str | None = field(default=None, repr=False)  # One of the `warnings`.
+    _unconfirmed_warning: str | None = field(default=None, kw_only=True)  # One of `warnings`.
 
     @property
     def is_upgraded(self) -> bool:

@@ -3,6 +3,7 @@
 # ruff: noqa: D101
 from typing import Annotated, Any, Literal, NotRequired, TypeAlias, TypedDict
 
+from .backups import LagJson, RecoveryPointJson
 from .common import Keywords, ListJson, Newer, Time, component
 
 
@@ -111,4 +112,58 @@ class SharedBlocksJson(TypedDict):
 
 @component
 class SharedConfigJson(SharedBlocksJson):
+    warnings: list[str]
+
+
+class TlsJson(TypedDict):
+    certificate_expires: Time
+    authority_expires: Time
+
+
+class OptionalStatusJson(TypedDict):
+    # A node omits these two shortly after its start.
+    recovery_point: NotRequired[RecoveryPointJson]
+    restore_tested_at: NotRequired[Time | None]
+    skipped_checks: NotRequired[list[str]]  # Only in the response to POST /v1/cluster/resume.
+
+
+@component
+class StatusJson(OptionalStatusJson):
+    cluster: str
+    cluster_id: str
+    node: str
+    caller: NotRequired[Newer[str]]
+    member_id: str
+    version: str
+    mode: Literal["STARTING", "NORMAL", "DEGRADED", "READ_ONLY"]
+    mode_since: Time
+    has_quorum: bool
+    is_ready: bool
+    role: str
+    leader: str | None
+    term: int
+    generation: int
+    restore_id: str | None
+    fencing: str
+    is_paused: bool
+    is_rehearsal: NotRequired[Newer[bool]]
+    has_unit: NotRequired[Newer[bool]]
+    revision: int
+    epoch: int
+    first_index: int
+    last_index: int
+    commit_index: int
+    applied_index: int
+    age_s: float | None
+    tick_age_s: float
+    state_ahead_s: float
+    members: list[MemberJson]
+    leader_changes: int
+    failed_installs: int
+    peers_cut_off: int
+    rows: dict[str, int]
+    tls: TlsJson | None
+    alert_channels: NotRequired[Newer[list[str]]]
+    exposure: NotRequired[Newer[LagJson | None]]
+    alerts: NotRequired[Newer[list[ActiveAlertJson]]]
     warnings: list[str]

@@ -15,7 +15,6 @@ from ..alerts.message import serialize_active_alert
 from ..catalogue.access_control.authorization import Actor
 from ..catalogue.members import serialize_members
 from ..errors import CommandRejected, UsageError
-from ..raft.interface import Mode
 from ..responses.cluster import (
     ActiveAlertJson,
     AuditAuthorsJson,
@@ -27,44 +26,23 @@ from ..responses.cluster import (
     MemberListJson,
     RevisionsJson,
     SharedConfigJson,
+    StatusJson,
     TimeSyncJson,
     YieldJson,
 )
 from ..responses.common import ListJson
-from .backups import LAG, RECOVERY_POINT
 from .declaration import IGNORED, operation
 from .node_interface import ApiNode
 from .query import AFTER, CONSISTENCY, Consistency, Query, flag, integer, page_limit, read_query
-from .schemas import TIME, Json, Schema, any_of
+from .schemas import Json
 from .status import get_member_warnings
 from .wire import ApiCall
 
 _REVISION_LIST: Final = re.compile(r"[0-9]{1,18}(,[0-9]{1,18})*")
-_STATUS: Final = {
-    "cluster cluster_id node caller member_id version role fencing": str,
-    "mode": Mode,
-    "mode_since": TIME,
-    "has_quorum is_ready is_paused is_rehearsal has_unit": bool,
-    "leader restore_id": str | None,
-    "term generation revision epoch first_index last_index commit_index applied_index": int,
-    "leader_changes failed_installs peers_cut_off": int,
-    "age_s": float | None,
-    "tick_age_s state_ahead_s": float,
-    "members": [MemberJson],
-    "rows": dict[str, int],
-    "tls": any_of({"certificate_expires authority_expires": TIME}, None),
-    "recovery_point?": RECOVERY_POINT,
-    "restore_tested_at?": TIME | None,
-    "exposure": any_of(LAG, None),
-    "alerts": [ActiveAlertJson],
-    "alert_channels warnings": [str],
-    "skipped_checks?": [str],  # Only in the response to POST /v1/cluster/resume.
-}
-STATUS: Final = Schema(_STATUS, title="Status")
 
 
-@operation("GET /v1/status", returns=STATUS, is_bound=True)
-def get_status(node: ApiNode, actor: Actor) -> Json:
+@operation("GET /v1/status", is_bound=True)
+def get_status(node: ApiNode, actor: Actor) -> StatusJson:
     """Return the status of the cluster as this node sees it."""
     return node.status().to_json(actor)
 
@@ -166,13 +144,12 @@ def _require_operator(actor: Actor) -> None:
     actor.check_operator("a running node can change its generation")
 
 
-@operation(
-    "POST /v1/cluster/resume", body="resume", guard=_require_operator, returns=STATUS, is_bound=True
-)
-def resume_cluster(node: ApiNode, actor: Actor, *, others_destroyed: bool = False) -> Json:
+@operation("POST /v1/cluster/resume", body="resume", guard=_require_operator, is_bound=True)
+def resume_cluster(node: ApiNode, actor: Actor, *, others_destroyed: bool = False) -> StatusJson:
     """End a split-brain conflict or a pause, or declare the other nodes destroyed."""
     skipped = node.lifecycle.resume(others_destroyed=others_destroyed, actor=actor)
-    return node.status().to_json() | ({"skipped_checks": skipped} if skipped else {})
+    status = node.status().to_json()
+    return {**status, "skipped_checks": list(skipped)} if skipped else status
 
 
 @operation("POST /v1/cluster/yield", body="yield", guard=_require_operator, is_bound=True)

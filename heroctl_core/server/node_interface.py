@@ -26,6 +26,7 @@ from ..catalogue.rotation import Rotation
 from ..catalogue.tasks import Tasks
 from ..catalogue.watching.registry import Watches
 from ..catalogue.writes import CommandWriter
+from ..responses.backups import BackupKeyJson
 from ..state.commands import Command
 from ..state.machine import View
 from ..state.outcome import Outcome
@@ -55,7 +56,7 @@ class DoctorInterface(Protocol):
     def examine(self, *, actor: Actor) -> Sequence[Finding]:
         """Check the backup setup and return the findings, waiting for every destination."""
 
-    def keys(self) -> Sequence[Mapping[str, Any]]:
+    def keys(self) -> Sequence[BackupKeyJson]:
         """Return the keys that decrypt new backups and who last confirmed a copy of each.
 
         This method does not block.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, Final
+from typing import Final
 
 from ..alerts.alert import Alert
 from ..alerts.message import serialize_active_alert
@@ -21,6 +21,8 @@ from ..catalogue.access_control.authorization import OPERATOR, Actor
 from ..catalogue.members import serialize_members
 from ..catalogue.reads import may_see_table
 from ..raft.interface import Member, Mode, RaftStatus
+from ..responses.backups import LagJson
+from ..responses.cluster import OptionalStatusJson, StatusJson, TlsJson
 from ..version import __version__
 
 STALLED_AFTER_S: Final = 10.0
@@ -48,7 +50,7 @@ class TlsStatus:
     authority_expires_ms: int
     warnings: tuple[str, ...] = ()
 
-    def to_json(self) -> dict[str, str]:
+    def to_json(self) -> TlsJson:
         """Return the expiry times in the form that the API uses.
 
         Returns:
@@ -166,19 +168,19 @@ class Status:
     @property
     def warnings(self) -> list[str]:
         """All warnings that `heroctl status` shows."""
-        return list(self.to_json()["warnings"])
+        return self.to_json()["warnings"]
 
     def _find_member(self, member_id: str | None) -> Member | None:
         return next((m for m in self.raft.members if m.member_id == member_id), None)
 
-    def _serialize_recovery_status(self) -> dict[str, Any]:
+    def _serialize_recovery_status(self) -> OptionalStatusJson:
         """Return the recovery point and last restore test, or nothing shortly after startup."""
         if self.recovery_point is None or self.tested_ms is None:
             return {}
         tested_at = rfc3339(self.tested_ms) if self.tested_ms else None
         return {"recovery_point": self.recovery_point.to_json(), "restore_tested_at": tested_at}
 
-    def to_json(self, actor: Actor = OPERATOR) -> dict[str, Any]:
+    def to_json(self, actor: Actor = OPERATOR) -> StatusJson:
         """Return the status in the form that the API and the CLI use.
 
         Args:
@@ -201,7 +203,7 @@ class Status:
             "caller": actor.name,
             "member_id": raft.member_id,
             "version": __version__,
-            "mode": str(raft.mode),
+            "mode": raft.mode.value,
             "mode_since": rfc3339(raft.mode_since_ms),
             "has_quorum": self.has_quorum,
             "is_ready": self.is_ready,
@@ -253,7 +255,7 @@ class Status:
             ],
         }
 
-    def _serialize_backup_lag(self, actor: Actor) -> dict[str, Any] | None:
+    def _serialize_backup_lag(self, actor: Actor) -> LagJson | None:
         """Render the state of continuous backup for the destinations that `actor` may see."""
         if self.outlook is None:
             return None

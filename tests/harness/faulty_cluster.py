@@ -177,7 +177,7 @@ class FaultyCluster(ForkedCluster):
             return False
         status = self.status(leader)
         members = [m for m in status["members"] if m["voter"] and m["is_connected"]]
-        behind = [m for m in members if m["match_index"] < status["commit_index"]]
+        behind = [m for m in members if (m["match_index"] or 0) < status["commit_index"]]
         others = [m for m in behind if m["name"] != leader]
         return len(members) == len(status["members"]) == len(self.nodes) and not others
 

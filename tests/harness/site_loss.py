@@ -215,7 +215,9 @@ def load_state_machine(data_dir: Path, revision: int | None = None) -> StateMach
 def _fetch_reported_lag_s(cluster: LocalCluster, rng: random.Random) -> float:
     """Return the recovery point that a randomly chosen node reports, in seconds."""
     name = rng.choice([name for name, node in cluster.nodes.items() if node.is_running])
-    destinations = cluster.status(name)["exposure"]["destinations"]
+    exposure = cluster.status(name)["exposure"]
+    assert exposure is not None
+    destinations = exposure["destinations"]
     return float(min(lag["lacks_s"] for lag in destinations.values()))
 
 

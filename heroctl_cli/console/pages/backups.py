@@ -2,17 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Final
+from typing import Final
 from urllib.parse import urlencode
 
-from heroctl_core import Client, build_path
+from heroctl_core import Client
+from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import UsageError
+from heroctl_core.responses.backups import (
+    BackupKeyJson,
+    BackupStatusJson,
+    RestoreTestJson,
+    ScheduleJson,
+)
+from heroctl_core.responses.cluster import StatusJson
 from heroctl_core.toolkit.text import format_count
 
 from .. import copies, recovery
-from ..cluster import ClusterApi
+from ..cluster import ClusterApi, call_if_permitted
 from ..facts import SummaryTile, explain_schedule_hold
 from ..formatting import format_date, format_number, format_time
 from ..listing import Pagination
@@ -51,9 +59,8 @@ class BackupsPage:
 
 def load_backups_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     """Load the backups page, with the restore panel for the selected backup."""
-    backup_status = cluster.get(build_path("backup", "status"), node_local=True)
-    schedule = cluster.get(build_path("backup", "schedule"), node_local=True)
-    tests = cluster.get_if_permitted(build_path("backup", "tests"), node_local=True)
+    backup_status, schedule = cluster.get_backup_status(), cluster.get_backup_schedule()
+    tests = call_if_permitted(cluster.list_backup_tests)
     if (preview_name := request.query.get("plan")) is not None:
         _PREVIEWS.request_preview(cluster, preview_name, request.now_ms)
     model = build_backups_page(
@@ -69,17 +76,20 @@ def load_backups_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
 
 def start_backup_or_test(client: Client, request: PageRequest) -> None:
     """Start a backup or a restore test, as the submitted form requests."""
-    action = request.form.get("do")
-    if action not in ("runs", "tests"):
-        raise UsageError("this page can only start a backup or a restore test")
-    client.request("POST", build_path("backup", action), body={})
+    match request.form.get("do"):
+        case "runs":
+            TypedApi(client).start_backup()
+        case "tests":
+            client.restore_tests.start()
+        case _:
+            raise UsageError("this page can only start a backup or a restore test")
 
 
 def build_backups_page(
-    status: Mapping[str, Any],
-    backup_status: Mapping[str, Any],
-    schedule: Mapping[str, Any],
-    tests: Sequence[Mapping[str, Any]],
+    status: StatusJson,
+    backup_status: BackupStatusJson,
+    schedule: ScheduleJson,
+    tests: Sequence[RestoreTestJson],
     request: PageRequest,
     previews: RestorePreviewCache,
 ) -> BackupsPage:
@@ -137,9 +147,9 @@ def _build_pagination(first: int, row_count: int, total: int, selected: str | No
 
 
 def _build_backup_summary_tiles(
-    status: Mapping[str, Any],
-    backup_status: Mapping[str, Any],
-    schedule: Mapping[str, Any],
+    status: StatusJson,
+    backup_status: BackupStatusJson,
+    schedule: ScheduleJson,
     now_ms: int,
 ) -> tuple[SummaryTile, ...]:
     keys = (_summarize_backup_key(key, now_ms) for key in backup_status.get("keys", ())[:1])
@@ -152,9 +162,9 @@ def _build_backup_summary_tiles(
 
 
 def _summarize_next_backup(
-    status: Mapping[str, Any],
-    backup_status: Mapping[str, Any],
-    schedule: Mapping[str, Any],
+    status: StatusJson,
+    backup_status: BackupStatusJson,
+    schedule: ScheduleJson,
     now_ms: int,
 ) -> SummaryTile:
     if backup_status["next_run"] is None:
@@ -166,7 +176,7 @@ def _summarize_next_backup(
     return SummaryTile("Next backup", format_time(backup_status["next_run"], now_ms), note)
 
 
-def _summarize_backup_lag(backup_status: Mapping[str, Any]) -> SummaryTile:
+def _summarize_backup_lag(backup_status: BackupStatusJson) -> SummaryTile:
     """Summarize the backup lag of each destination, as `heroctl backup status` reports it."""
     if (lag := backup_status.get("exposure")) is None:
         note = "Enable backup.continuous to upload changes between backups."
@@ -174,16 +184,14 @@ def _summarize_backup_lag(backup_status: Mapping[str, Any]) -> SummaryTile:
     destinations = lag["destinations"].items()
     lag_text = ", ".join(f"{name} {entry['lacks_s']:.0f} s" for name, entry in destinations)
     if problems := [
-        f"{name}: {entry['problem']}" for name, entry in destinations if entry.get("problem")
+        f"{name}: {entry['problem']}" for name, entry in destinations if entry["problem"]
     ]:
         return SummaryTile("Backup lag", lag_text, "; ".join(problems), "warn")
-    limit = " These are upper bounds; the leader has exact values." if lag.get("at_most") else ""
+    limit = " These are upper bounds; the leader has exact values." if lag["at_most"] else ""
     return SummaryTile("Backup lag", lag_text, f"Changes are uploaded at a fixed interval.{limit}")
 
 
-def _summarize_retention(
-    backup_status: Mapping[str, Any], schedule: Mapping[str, Any]
-) -> SummaryTile:
+def _summarize_retention(backup_status: BackupStatusJson, schedule: ScheduleJson) -> SummaryTile:
     retention = schedule.get("keeps", {})
     spans = ("daily", "weekly", "monthly", "yearly")
     longer_periods = [f"{retention[span]} {span}" for span in spans if retention.get(span)]
@@ -197,7 +205,7 @@ def _summarize_retention(
     return SummaryTile("Retention", format_count(retention.get("retention_days", 0), "day"), note)
 
 
-def _summarize_backup_key(key: Mapping[str, Any], now_ms: int) -> SummaryTile:
+def _summarize_backup_key(key: BackupKeyJson, now_ms: int) -> SummaryTile:
     if key["copied_at"] is None:
         return SummaryTile("Backup key", key["key_id"], "No copy of it has been confirmed.", "warn")
     confirmed_by = key["by"] or "An unknown user"

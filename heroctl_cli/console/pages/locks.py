@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any
 
 from heroctl_core import Client
 from heroctl_core.client.typed_api import Documents
 from heroctl_core.errors import CommandRejected
+from heroctl_core.responses.cluster import StatusJson
 from heroctl_core.responses.resources import LockJson, TaskJson, TaskRunJson
 
 from ..cluster import ClusterApi
@@ -139,7 +139,7 @@ def build_lock_cells(lock: LockJson) -> tuple[Cell, ...]:
     )
 
 
-def build_task_cells(task: TaskJson, status: Mapping[str, Any]) -> tuple[Cell, ...]:
+def build_task_cells(task: TaskJson, status: StatusJson) -> tuple[Cell, ...]:
     """Return the table cells for a scheduled task."""
     last = next(iter(task["runs"]), None)
     schedule = describe_cron(task["cron"], task["zone"])
@@ -157,7 +157,7 @@ def build_run_state_cell(run: TaskRunJson) -> Cell:
     return Cell(state=StatusBadge(_TONES.get(run["state"], "none"), run["state"]))
 
 
-def build_next_run_cell(task: TaskJson, status: Mapping[str, Any]) -> Cell:
+def build_next_run_cell(task: TaskJson, status: StatusJson) -> Cell:
     """Return the cell that shows when the task runs next, or why it will not run."""
     if task["paused_by"]:
         return Cell(f"paused by {task['paused_by']}")

@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Final
 
-from heroctl_core import Client, build_path
+from heroctl_core import Client
+from heroctl_core.client.typed_api import TypedApi
+from heroctl_core.responses.backups import BackupStatusJson, RestoreTestJson, ScheduleJson
+from heroctl_core.responses.cluster import AuditRecordJson, MemberJson, StatusJson
+from heroctl_core.responses.common import ListJson
+from heroctl_core.responses.resources import SeriesJson
 from heroctl_core.toolkit.clock import rfc3339
 
 from .. import charts, copies, facts, next_steps, recovery
-from ..cluster import ClusterApi
+from ..cluster import ClusterApi, T, call_if_permitted
 from ..formatting import format_number, format_since_time, format_time
 from ..health_summary import HealthSummary, is_restore_untested, summarize_health
 from ..listing import Cell
@@ -38,13 +43,13 @@ _COMMIT_P99, _DISK_FREE, _DISK_SIZE, _BACKUP_LAG, _REVISION = (
 class OverviewResponses:
     """The API responses for the overview. One is empty or None if the user may not read it."""
 
-    status: Mapping[str, Any]
-    backups: Mapping[str, Any] | None = None
-    schedule: Mapping[str, Any] = field(default_factory=dict)
-    tests: Sequence[Mapping[str, Any]] = ()
-    members: Sequence[Mapping[str, Any]] = ()
-    records: Sequence[Mapping[str, Any]] = ()
-    series: Mapping[str, Sequence[Mapping[str, Any]]] = field(default_factory=dict)
+    status: StatusJson
+    backups: BackupStatusJson | None = None
+    schedule: ScheduleJson | None = None
+    tests: Sequence[RestoreTestJson] = ()
+    members: Sequence[MemberJson] = ()
+    records: Sequence[AuditRecordJson] = ()
+    series: Mapping[str, Sequence[SeriesJson]] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,24 +96,16 @@ def load_overview_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage
     """Load the overview page."""
     week = {"step_s": charts.STEP_S, "since": rfc3339(request.now_ms - charts.WINDOW_MS)}
 
-    def fetch_metric_series(name: str, aggregate: str) -> Sequence[Mapping[str, Any]]:
-        query = {**week, "aggregate": aggregate}
-        response = cluster.get_if_permitted(build_path("metrics", name), query)
-        return response["items"] if response else ()
-
-    def fetch_collection_items(*parts: str, **query: object) -> Sequence[Mapping[str, Any]]:
-        response = cluster.get_if_permitted(
-            build_path(*parts), query, node_local=parts[0] == "backup"
-        )
-        return response["items"] if response else ()
+    def fetch_metric_series(name: str, aggregate: str) -> Sequence[SeriesJson]:
+        return _fetch_items(lambda: cluster.get_metrics(name, {**week, "aggregate": aggregate}))
 
     responses = OverviewResponses(
         cluster.status,
-        cluster.get_if_permitted(build_path("backup", "status"), node_local=True),
-        cluster.get_if_permitted(build_path("backup", "schedule"), node_local=True) or {},
-        fetch_collection_items("backup", "tests"),
-        fetch_collection_items("cluster", "members"),
-        fetch_collection_items("audit", limit=_AUDIT_RECORDS),
+        call_if_permitted(cluster.get_backup_status),
+        call_if_permitted(cluster.get_backup_schedule),
+        _fetch_items(cluster.list_backup_tests),
+        _fetch_items(cluster.list_cluster_members),
+        _fetch_items(lambda: cluster.list_audit({"limit": _AUDIT_RECORDS})),
         {
             name: fetch_metric_series(name, aggregate)
             for name, aggregate in {
@@ -124,10 +121,15 @@ def load_overview_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage
     return ConsolePage(model.verdict.state.label, "overview.html", model)
 
 
+def _fetch_items(fetch: Callable[[], ListJson[T]]) -> Sequence[T]:
+    response = call_if_permitted(fetch)
+    return response["items"] if response else ()
+
+
 def acknowledge_alert(client: Client, request: PageRequest) -> None:
     """Acknowledge the alert named in the form on behalf of the user."""
-    body = {"name": request.form.get("alert"), "subject": request.form.get("subject", "")}
-    client.request("POST", build_path("alerts", "acknowledge"), body=body)
+    form = request.form
+    TypedApi(client).acknowledge_alerts(form.get("alert"), form.get("subject", ""))
 
 
 def build_overview_page(responses: OverviewResponses, now_ms: int) -> OverviewPage:
@@ -147,7 +149,7 @@ def build_overview_page(responses: OverviewResponses, now_ms: int) -> OverviewPa
             recovery_s=recovery_s,
         ),
         next_steps.build_alert_items(status, now_ms),
-        tuple(status.get("warnings", ())),
+        tuple(status["warnings"]),
         steps,
         _build_overview_summary_tiles(responses, now_ms),
         copies.build_backup_table(backups, 1, _BACKUP_ROWS)
@@ -166,7 +168,7 @@ def _build_overview_summary_tiles(
     nodes, backups = facts.summarize_nodes(responses.status), responses.backups
     if backups is None:
         return (nodes,)
-    next_test = responses.schedule.get("next_test_at")
+    next_test = responses.schedule.get("next_test_at") if responses.schedule else None
     return (
         nodes,
         facts.summarize_newest_backup(responses.status, backups, now_ms),
@@ -189,7 +191,7 @@ def _build_member_rows(responses: OverviewResponses, now_ms: int) -> tuple[Membe
     )
 
 
-def _build_member_row(member: Mapping[str, Any], ahead_s: float | None, now_ms: int) -> MemberRow:
+def _build_member_row(member: MemberJson, ahead_s: float | None, now_ms: int) -> MemberRow:
     role = StatusBadge("ok", "leader" if member["is_leader"] else member["role"])
     if not member["is_connected"]:
         last_contact_s = member["heard_s"]
@@ -209,7 +211,7 @@ def _build_member_row(member: Mapping[str, Any], ahead_s: float | None, now_ms: 
     )
 
 
-def _list_recent_changes(records: Sequence[Mapping[str, Any]], now_ms: int) -> list[RecentChange]:
+def _list_recent_changes(records: Sequence[AuditRecordJson], now_ms: int) -> list[RecentChange]:
     """Return the applied writes, newest first, from audit records that are oldest first."""
     return [
         RecentChange(
@@ -225,11 +227,8 @@ def _list_recent_changes(records: Sequence[Mapping[str, Any]], now_ms: int) -> l
 def _build_weekly_charts(responses: OverviewResponses, now_ms: int) -> tuple[charts.LineChart, ...]:
     """Build the charts of the last seven days."""
     series = responses.series
-    offsite = [
-        name
-        for name, destination in (responses.backups or {}).get("destinations", {}).items()
-        if destination["offsite"]
-    ]
+    destinations = responses.backups.get("destinations", {}) if responses.backups else {}
+    offsite = [name for name, destination in destinations.items() if destination["offsite"]]
     offsite_lag = [
         entry for entry in series.get(_BACKUP_LAG, ()) if entry["labels"].get("dest") in offsite
     ]

@@ -9,11 +9,14 @@ import math
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from types import MappingProxyType
-from typing import Any
+from typing import TYPE_CHECKING
 
 from ...base.clock import rfc3339
 from ...catalogue.backup_records import Archive, UploadedChanges
 from ..recovery_point import RecoveryPoint, compute_snapshot_recovery_point
+
+if TYPE_CHECKING:
+    from ...responses.backups import LagJson
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,7 +116,7 @@ class LagSummary:
             return f"changes are stored up to {rfc3339(best.sent_ms)}, at {best.destination}"
         return compute_recovery_point(self, (), (), self.offsite, self.now_ms, self.conditions).text
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> LagJson:
         """Serialize the lag summary for the API and the command line."""
         return {
             "text": self.text,

@@ -38,9 +38,9 @@ def test_only_replicated_reads_fall_back_to_stale() -> None:
     node = BusyNode()
     cluster = ClusterApi(cast(Client, node))
     with pytest.raises(Overloaded):
-        cluster.get("/v1/backup/status", node_local=True)
+        cluster.get_backup_status()
     with pytest.raises(Overloaded):
-        cluster.get("/v1/jobs")
+        cluster.jobs.list()
     assert node.asked == [None, None, {"consistency": "stale"}]
 
 

@@ -1,0 +1,307 @@
+"""Responses about backups: runs, stored archives, retention, verification and restore tests."""
+
+# ruff: noqa: D101
+from typing import Literal, NotRequired, TypedDict
+
+from .common import ListJson, Newer, Time, component
+
+
+class ScheduleJson(TypedDict):
+    enabled: bool
+    schedule: str
+    words: str
+    jitter_s: int
+    next_at: list[Time]
+    next_test_at: NotRequired[Newer[Time | None]]
+    keeps: NotRequired[Newer[dict[str, int]]]
+
+
+class CopyJson(TypedDict):
+    state: str
+    error: str | None
+    tried_at: Time
+    verified_at: Time | None
+    opened_at: NotRequired[Newer[Time | None]]
+    failing_at: NotRequired[Newer[Time | None]]
+    sent_bytes: int | None
+
+
+class UploadsJson(TypedDict):
+    copies: dict[str, CopyJson]
+    stalled: str | None
+
+
+class BackupRunJson(UploadsJson):
+    name: str
+    node: str
+    member: str
+    by_hand: bool
+    state: str
+    archive: str | None
+    error: str | None
+    reason: str | None
+    attempt: int
+    accepts_older: bool
+    by: str | None
+    key_ids: NotRequired[Newer[str]]
+    scheduled_at: Time | None
+    started_at: Time
+    ended_at: Time | None
+    size_bytes: int | None
+
+
+class DestinationLagJson(TypedDict):
+    lacks_s: float
+    stored_until: Time | None
+    revision: int
+    offsite: bool
+    problem: str | None
+
+
+class LagJson(TypedDict):
+    text: str
+    at_most: bool
+    destinations: dict[str, DestinationLagJson]
+
+
+class RecoveryPointJson(TypedDict):
+    seconds: int | None
+    offsite: bool
+    at_most: bool
+    condition: NotRequired[Newer[str | None]]
+    lowered: NotRequired[Newer[bool]]
+    text: str
+
+
+class ArchiveJson(TypedDict):
+    name: str
+    created_at: Time
+    generation: int
+    revision: int
+    size_bytes: int
+    copies: dict[str, str]
+
+
+class ListedArchiveJson(ArchiveJson):
+    cluster: str
+
+
+class ArchiveListJson(ListJson[ListedArchiveJson]):
+    warnings: list[str]
+
+
+class RedundancyJson(ArchiveJson):
+    unread: NotRequired[Newer[list[str]]]
+    errors: dict[str, str]
+    lacks: list[str]
+
+
+class LastResultJson(TypedDict):
+    started_at: Time
+    archive: str | None
+    error: str | None
+
+
+class LastRunJson(LastResultJson):
+    node: str
+    state: str
+
+
+class LastTestJson(LastResultJson):
+    verdict: str
+
+
+class PrunedJson(TypedDict):
+    time: Time
+    deleted: int
+    warning: str | None
+
+
+class DestinationJson(TypedDict):
+    medium: str
+    offsite: bool
+
+
+class BackupKeyJson(TypedDict):
+    key_id: str
+    copied_at: str | None
+    by: str | None
+
+
+class DamageJson(TypedDict):
+    kind: str
+    name: str | None
+    generation: int
+    after: int
+    revision: int
+    found_ms: int
+    found_by: str
+    is_missing: bool
+    lost_until: int | None
+    lost_ms: list[int] | None
+    text: str
+
+
+class BackupOverviewJson(TypedDict):
+    holds: bool
+    lacks: list[str]
+    last_run: LastRunJson | None
+    last_test: LastTestJson | None
+    retention: dict[str, PrunedJson]
+    destinations: NotRequired[Newer[dict[str, DestinationJson]]]
+    snapshots: list[RedundancyJson]
+
+
+class BackupStatusJson(BackupOverviewJson):
+    next_run: Time | None
+    keys: NotRequired[Newer[list[BackupKeyJson]]]
+    recovery_point: NotRequired[Newer[RecoveryPointJson | None]]
+    damage: NotRequired[Newer[dict[str, list[DamageJson]]]]
+    exposure: NotRequired[Newer[LagJson | None]]
+
+
+class PositionJson(TypedDict):
+    cluster_id: str
+    lineage: list[list[int | str]]
+    epoch: int
+    restored_ms: int | None
+    revision: int | None
+    stored: dict[str, int]
+    timeline: str
+    behind: list[str]
+
+
+class RangeJson(TypedDict):
+    first_revision: int
+    last_revision: int
+    snapshots: int
+    segments: int
+    keys: list[list[str]]
+    first_at: Time
+    last_at: Time | None
+
+
+class GapJson(TypedDict):
+    timeline: str
+    after: int | None
+    until: int
+    text: str
+
+
+class TimelineJson(TypedDict):
+    id: str
+    state: str
+    ranges: list[RangeJson]
+    gaps: list[GapJson]
+
+
+class TimelineReportJson(TypedDict):
+    timelines: list[TimelineJson]
+    conflict: str | None
+    missing_keys: list[list[str]]
+    warnings: list[str]
+
+
+class BackupProblemJson(TypedDict):
+    kind: str
+    name: str | None
+    text: str
+
+
+class VerifiedDestinationJson(TypedDict):
+    name: str
+    snapshots: int
+    segments: int
+    revision: int | None
+    problems: list[BackupProblemJson]
+
+
+class VerificationJson(TypedDict):
+    ok: bool
+    destinations: list[VerifiedDestinationJson]
+
+
+class ArchiveVerdictJson(TypedDict):
+    name: str
+    delete: bool
+    reason: str
+    instead: NotRequired[str]
+
+
+class SegmentPlanJson(TypedDict):
+    delete: int
+    reason: str
+    base: str | None
+
+
+class RetentionPlanJson(TypedDict):
+    blocked: str | None
+    doubt: str | None
+    error: str | None
+    ends_hold: NotRequired[Newer[bool]]
+    archives: list[ArchiveVerdictJson]
+    changes: NotRequired[Newer[SegmentPlanJson | None]]
+
+
+class DeletedSegmentsJson(TypedDict):
+    deleted: int
+    left: int
+
+
+class DeletionJson(TypedDict):
+    deleted: list[str]
+    skipped: dict[str, str]
+    warning: str | None
+    keeps_versions: NotRequired[Newer[bool]]
+    changes: NotRequired[Newer[DeletedSegmentsJson]]
+
+
+@component
+class RestoreCheckJson(TypedDict):
+    name: str
+    passed: bool
+    told: str
+
+
+class EvidenceJson(TypedDict):
+    title: str
+    verdict: str
+    archive: str
+    sha256: str
+    by: str
+    where: str
+    counts: dict[str, int]
+    checks: list[RestoreCheckJson]
+    facts: dict[str, str]
+    started_at: Time
+    ended_at: Time
+
+
+class RestoreTestJson(LastTestJson):
+    name: str
+    sha256: str | None
+    by: str | None
+    node: str
+    destination: str | None
+    target: str | None
+    checks: list[RestoreCheckJson]
+    seconds: dict[str, float]
+    ended_at: Time | None
+    scheduled_at: Time | None
+    recovery_s: float | None
+    evidence: EvidenceJson
+
+
+class DiagnosisJson(TypedDict):
+    level: Literal["ok", "warn", "fail"]
+    subject: str
+    text: str
+    action: str
+
+
+class WarningsJson(TypedDict):
+    warnings: list[str]
+
+
+class KeyIdJson(TypedDict):
+    key_id: str
