@@ -129,7 +129,7 @@ class NodeBackups:
             self.start()
 
     def _stop_change_journal(self) -> None:
-        self._replicator.machine.journal = None
+        self._replicator.machine.journal = self._replicator.machine.restored = None
 
     @property
     def restore_tests(self) -> RestoreTests:
