@@ -19,6 +19,7 @@ from heroctl_core.toolkit.kinds import KINDS
 from heroctl_core.toolkit.text import HIDDEN
 
 from .terminal import output, streams
+from .terminal.sections import SectionedGroup, Sections
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
@@ -63,6 +64,13 @@ COMMANDS: Final[dict[str, tuple[str, str]]] = {
         if kind.command_help
     },
 }
+_SECTIONS: Final[Sections] = {
+    "Check the cluster": "status ui alert audit metrics",
+    "Back up and recover": "backup snapshot recover key",
+    "Store and use data": "apply setting secret exec template import",
+    "Run and coordinate services": "job ingress node agent task lock",
+    "Set up and administer": "init join server dev cluster config acl tls",
+}
 _COMMON_OPTIONS: Final = ("--addr", "--context", "--output", "-o")
 _OPTION_AWAITING_VALUE: Final = "heroctl.open"
 _EXTRA_ARGUMENT_SUFFIX: Final = ": unexpected extra argument"
@@ -75,7 +83,7 @@ _UNKNOWN_ARGUMENT: Final = re.compile(
 )
 
 
-class LazyGroup(click.Group):
+class LazyGroup(SectionedGroup):
     """A command group that imports a command's module only when the command is used."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -148,10 +156,9 @@ class LazyGroup(click.Group):
             *click.Command.shell_complete(self, ctx, incomplete),
         ]
 
-    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the command list for --help without importing any command."""
-        with formatter.section("Commands"):
-            formatter.write_dl([(name, COMMANDS[name][1]) for name in self.list_commands(ctx)])
+    def summarize_command(self, name: str, width: int) -> str:
+        """Return the one-line description of a command without importing it."""
+        return COMMANDS[name][1]
 
 
 EPILOG: Final = """\b
@@ -169,7 +176,12 @@ def _print_version(context: click.Context, _: click.Parameter, requested: bool) 
         context.exit()
 
 
-@click.group(cls=LazyGroup, epilog=EPILOG, context_settings={"help_option_names": ["-h", "--help"]})
+@click.group(
+    cls=LazyGroup,
+    sections=_SECTIONS,
+    epilog=EPILOG,
+    context_settings={"help_option_names": ["-h", "--help"]},
+)
 @click.option(
     "--version",
     is_flag=True,

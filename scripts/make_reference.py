@@ -29,6 +29,7 @@ from public_surface import (
 from python_page import python_page
 
 from heroctl_cli.main import heroctl
+from heroctl_cli.terminal.sections import SectionedGroup
 from heroctl_core.client.intermediaries import NODE_KEYS
 from heroctl_core.config.keys import KEYS
 from heroctl_core.config.options import REQUIRED, Key
@@ -109,7 +110,7 @@ COMMANDS_HEAD: Final = f"""\
 # Commands
 {GENERATED_NOTE}
 
-The `--help` text of every command. See also the [exit codes](errors.md#exit-codes).
+The `--help` text of every command, by task. See also the [exit codes](errors.md#exit-codes).
 """
 
 
@@ -190,13 +191,17 @@ def iter_help_texts(command: click.Command, context: click.Context) -> Iterator[
     """Yield the full name and help text of a command and all its subcommands."""
     if (
         not isinstance(command, click.Group)
+        or isinstance(command, SectionedGroup)
         or command.invoke_without_command
         or any(isinstance(parameter, click.Argument) for parameter in command.params)
     ):
         yield context.command_path, command.get_help(context)
     if not isinstance(command, click.Group):
         return
-    for name in command.list_commands(context):
+    names = command.list_commands(context)
+    if isinstance(command, SectionedGroup):
+        names = [name for section in command.arrange_commands(context).values() for name in section]
+    for name in names:
         inner = command.get_command(context, name)
         assert inner is not None
         yield from iter_help_texts(inner, click.Context(inner, info_name=name, parent=context))

@@ -52,7 +52,13 @@ ENGINE_INTERFACE = {"raft.interface", "raft.members.membership", "raft.waiter_id
 OFFLINE_CLI = (
     *("backups.archives", "backups.reporter", "backups.restores", "backups.running"),
     "backups.old_machines",
-    *("backups.saves", "backups.states", "backups.stored_commands", "cluster.local*"),
+    *(
+        "backups.saves",
+        "backups.states",
+        "backups.stored_commands",
+        "backups.url_source",
+        "cluster.local*",
+    ),
     *("commands.acl_reset", "commands.audit_verify", "commands.backup_doctor"),
     *("commands.cluster_setup", "commands.config", "commands.dev", "commands.diff"),
     *("commands.export", "commands.key", "commands.restore*", "commands.rewrap"),

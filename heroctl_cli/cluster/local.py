@@ -38,7 +38,7 @@ key_file_option = click.option(
     help="Backup key file (HEROCTL_KEY_FILE). Can be repeated.",
 )
 unencrypted_option = click.option(
-    "--unencrypted", is_flag=True, help="Allow an unencrypted archive, which anyone can read."
+    "--unencrypted", is_flag=True, help="Allow an unencrypted snapshot, which anyone can read."
 )
 
 config_option = click.option(

@@ -17,7 +17,7 @@ from ..terminal import output
 @click.command(
     "verify",
     help="Check that the audit log has not been tampered with. With FILE, also check the log "
-    "against that archive.",
+    "against that snapshot.",
 )
 @click.argument("file", required=False, type=stored_names.ArchiveParamType(allow_dash=True))
 @local.key_file_option

@@ -27,7 +27,7 @@ _COUNT_ONLY_KIND: Final = "metrics"
 
 @click.command(
     "diff",
-    help="Show the differences between two states. A and B are each an archive, or `live` for the "
+    help="Show the differences between two states. A and B are each a snapshot, or `live` for the "
     "cluster's current state. --latest, --at or --before can replace A.",
 )
 @click.argument("before", type=stored_names.ArchiveParamType(), metavar="A", required=False)

@@ -16,9 +16,12 @@ from heroctl_core.limits import TRANSFER_TIMEOUT_S
 from ..backups import archives, possible_loss, states
 from ..cluster import connection, local
 from ..terminal import output, progress
+from ..terminal.sections import RestoreCommand
 
 
-@click.command("export", help="Export a point in time from the backups to FILE.")
+@click.command(
+    "export", cls=RestoreCommand, help="Export a point in time from the backups to FILE."
+)
 @click.argument("file", type=click.Path(allow_dash=True))
 @states.add_state_options
 @click.option("--overwrite", is_flag=True, help="Replace an existing file.")

@@ -16,6 +16,7 @@ from ..backups import archives, possible_loss, states, stored_names
 from ..cluster import connection, local
 from ..documents.reading import KINDS, ResourceDocument
 from ..terminal import output, progress
+from ..terminal.sections import RestoreCommand
 
 if TYPE_CHECKING:
     from heroctl_core.recovery.objects import ObjectSelector
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
 
 @click.command(
     "restore-object",
+    cls=RestoreCommand,
     help="Restore individual objects from a backup. Select them as job/web or 'job/shop-*'. "
     f"All other objects are left unchanged. {archives.FILE_HELP}",
 )

@@ -14,15 +14,10 @@ from typing import Any, Final, TypeVar
 
 import click
 
-from heroctl_core.backup.destination_contents import list_stored_archives
-from heroctl_core.backup.names import parse_archive_name
-from heroctl_core.backup.storage.factory import open_storage
 from heroctl_core.base import secret_files
-from heroctl_core.config.destinations import parse_destination
-from heroctl_core.config.load import load_tree
+from heroctl_core.config.destinations import format_destination, parse_destination
 from heroctl_core.config.model import Secret, Storage
-from heroctl_core.errors import UsageError
-from heroctl_core.node.doctor import INTERACTIVE_RETRY_POLICY
+from heroctl_core.errors import ObjectMissing, UsageError
 
 from ..terminal import output
 
@@ -38,7 +33,10 @@ _CREDENTIALS_HINT: Final = "write two lines: AWS_ACCESS_KEY_ID=... and AWS_SECRE
 _ROLE_VARIABLES: Final = ("AWS_EC2_METADATA_", "AWS_CONTAINER_", "AWS_WEB_IDENTITY_", "AWS_ROLE_")
 _AWS_FILE_VARIABLES: Final = ("AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE", "BOTO_CONFIG")
 
-_OPTIONS: Final = (
+cluster_option = click.option(
+    "--cluster", metavar="NAME", help="The cluster to use, if URL has backups of several."
+)
+BUCKET_OPTIONS: Final = (
     click.option("--endpoint", metavar="URL", help="URL of the S3 service, if it is not AWS."),
     click.option("--region", metavar="NAME", help="Region of the bucket."),
     click.option(
@@ -74,17 +72,22 @@ class BucketOptions:
             raise UsageError("--endpoint, --region and the --s3 options need an s3:// destination")
 
 
+def pop_bucket_options(given: dict[str, Any]) -> BucketOptions:
+    """Remove the values of `BUCKET_OPTIONS` from a command's arguments, and return them."""
+    names = ("endpoint", "region", "s3_credentials", "s3_role", "s3_ca_file")
+    return BucketOptions(*(given.pop(name) for name in names))
+
+
 def add_bucket_options(function: F) -> F:
     """Add the options of `BucketOptions`, passed together as `bucket`."""
 
     @wraps(function)
     def call_with_bucket_options(**given: Any) -> Any:
-        names = ("endpoint", "region", "s3_credentials", "s3_role", "s3_ca_file")
-        bucket = BucketOptions(*(given.pop(name) for name in names))
-        with _hide_personal_aws_settings():
+        bucket = pop_bucket_options(given)
+        with hide_personal_aws_settings():
             return function(bucket=bucket, **given)
 
-    for option in reversed(_OPTIONS):
+    for option in reversed(BUCKET_OPTIONS):
         call_with_bucket_options = option(call_with_bucket_options)
     return call_with_bucket_options  # type: ignore[return-value]
 
@@ -118,12 +121,34 @@ def build_destination(url: str, options: BucketOptions) -> Storage:
 
 def list_clusters(storage: Storage) -> set[str]:
     """Return the names of the clusters that have snapshots at a destination."""
+    # These imports are slow, and most commands that offer a URL run without one.
+    from heroctl_core.backup.destination_contents import list_stored_archives
+    from heroctl_core.backup.names import parse_archive_name
+    from heroctl_core.backup.storage.factory import open_storage
+    from heroctl_core.node.doctor import INTERACTIVE_RETRY_POLICY
+
     names = list_stored_archives(open_storage(storage, INTERACTIVE_RETRY_POLICY))
     return {parsed.cluster for name in names if (parsed := parse_archive_name(name))}
 
 
+def choose_cluster(storage: Storage, requested: str | None) -> str:
+    """Return the name of the cluster to read, from the snapshots at a destination."""
+    url, clusters = format_destination(storage), sorted(list_clusters(storage))
+    if not clusters:
+        raise ObjectMissing(f"{url} has no snapshots", hint="use the URL in the recovery kit")
+    if requested in clusters:
+        return str(requested)
+    if requested is not None or len(clusters) > 1:
+        raise UsageError(
+            f"{url} has backups of {', '.join(clusters)}", hint="choose one with --cluster NAME"
+        )
+    return clusters[0]
+
+
 def _validate_bucket(storage: Storage) -> None:
     """Raise an error unless server.yaml would accept this destination."""
+    from heroctl_core.config.load import load_tree  # This import loads PyYAML.
+
     if "@" in (storage.endpoint_url or ""):
         raise UsageError("--endpoint must not contain credentials", hint="use --s3-credentials")
     entry = {key: getattr(storage, key) for key in ("type", "bucket", "region", "endpoint_url")}
@@ -159,7 +184,7 @@ def _ask_for_credentials() -> tuple[str, str]:
 
 
 @contextmanager
-def _hide_personal_aws_settings() -> Iterator[None]:
+def hide_personal_aws_settings() -> Iterator[None]:
     """Hide the shell's AWS variables and ~/.aws inside the block.
 
     The server sees neither, so a bucket that works only with them must fail now instead of later.

@@ -38,6 +38,8 @@ _PRIVATE_LABEL: Final = "heroctl recipient v1"
 _HEX: Final = re.compile(r"[0-9a-fA-F]{64}")
 _KEY_LINE: Final = re.compile(rf"\S{{43}}=|{_HEX.pattern}")
 _COMMENT_LINE: Final = re.compile(r"^[ \t]*#.*", re.MULTILINE)
+_KIT_TITLE: Final = re.compile(r"\S,[\s>]+key[\s>]+id[\s>]+(\w{16})")
+_KEY_IN_TEXT: Final = re.compile(r"[A-Za-z0-9+/]{43}=")
 _FORMAT_HINT: Final = (
     "the file must contain one line, such as the output of: openssl rand -base64 32"
 )
@@ -226,12 +228,24 @@ def _strip_comments(path: str, text: str) -> str:
     return lines[key_number]
 
 
+def _find_key_in_kit(text: str) -> bytes | None:
+    """Return the key whose id the title of a recovery kit gives, or None.
+
+    The id proves that it is the right key, so the kit may have been quoted or wrapped in a mail.
+    """
+    key_ids = set(_KIT_TITLE.findall(text))
+    keys = map(base64.b64decode, _KEY_IN_TEXT.findall(text) if len(key_ids) == 1 else ())
+    return next((key for key in keys if compute_key_id(key).hex() in key_ids), None)
+
+
 def _decode_key(path: str, data: bytes) -> bytes:
     """Decode a base64 or hexadecimal key. Error messages must never quote the content."""
     try:
         text = parse_secret(data, path, allow_any_text=True)
     except FileFault as error:
         raise NoKey(f"key file {error.message}", hint=_FORMAT_HINT) from error
+    if (key := _find_key_in_kit(text)) is not None:
+        return key
     if _COMMENT_LINE.search(text):  # A recovery kit is a key file with comments.
         text = _strip_comments(path, text)
     if _HEX.fullmatch(text):  # Decoded as base64, these digits would have the wrong length.

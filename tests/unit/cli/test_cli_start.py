@@ -64,7 +64,7 @@ def test_command_summaries_fit_80_columns(
     cli: Callable[..., Any], words: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("COLUMNS", "80")
-    listed = cli(*words, "--help").out.partition("Commands:")[2]
+    listed = cli(*words, "--help").out.partition("Show this message and exit.")[2]
     assert "..." not in listed
 
 
