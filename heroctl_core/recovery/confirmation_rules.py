@@ -75,6 +75,7 @@ def find_objection(
     may have been lost with the site.
     """
     ends = [end for listing in listings for end in listing.ends if end.timeline != own.ancestry[-1]]
+    claims = [claim for listing in listings for claim in listing.claims]
     restore_again = (
         f"{_KEEP_OTHER}; or stop both, and restore again to include its last writes: "
         "heroctl snapshot restore --latest --others-destroyed"
@@ -84,14 +85,14 @@ def find_objection(
             f"timeline {end.timeline} stored revision {end.revision} at {end.destination} at "
             f"{rfc3339(end.time_ms)}"
         )
-        if is_rival_recovery(own, end):
+        if is_rival_recovery(own, end) or has_earlier_recovery_continued(own, end, claims):
             return RestoreRefusal(f"this cluster was recovered twice: {stored}", restore_again)
         if has_stored_since_restore(own, end):
             return RestoreRefusal(
                 f"the previous cluster was not destroyed: {stored}, after the restore",
                 restore_again,
             )
-    for claim in (claim for listing in listings for claim in listing.claims):
+    for claim in claims:
         if not (is_claim_of_ancestry(own, claim) or is_claim_settled(own, claim, ends)):
             return RestoreRefusal(
                 f"another recovery of this cluster has claimed timeline {claim.timeline}",
@@ -113,6 +114,17 @@ def is_rival_recovery(own: RestoredTimeline, end: TimelineEnd) -> bool:
     A restore chooses a generation above every one that it finds.
     """
     return end.generation >= own.generation
+
+
+def has_earlier_recovery_continued(
+    own: RestoredTimeline, end: TimelineEnd, claims: Sequence[Claim]
+) -> bool:
+    """Return whether a recovered timeline has more backups than the restore saw, of any time.
+
+    The restore may have run between the first uploads of that recovery, and missed its addresses.
+    """
+    is_claimed = any(claim.timeline == end.timeline for claim in claims)
+    return is_claimed and end.revision > own.seen.get(end.timeline, end.revision)
 
 
 def has_stored_since_restore(own: RestoredTimeline, end: TimelineEnd) -> bool:

@@ -82,6 +82,15 @@ def test_backups_of_another_recovery_refuse_without_a_claim_at_any_time(generati
     assert "recovered twice" in object_to(build_end(generation, "r"))
 
 
+def test_recovery_whose_first_uploads_the_restore_saw_in_part_refuses() -> None:
+    parent = build_end(2, "p")
+    own = replace(OWN, lineage=((2, "p"), (3, "b")), seen={parent.timeline: parent.revision})
+    assert not object_to(build_claim(parent), parent, own=own)
+    assert "recovered twice" in object_to(
+        build_claim(parent), replace(parent, revision=41), own=own
+    )
+
+
 def test_claim_refuses_until_its_recovery_is_known_to_be_decided() -> None:
     earlier, winner = build_end(2, "e"), build_end(2, "w")
     assert "delete claims/x at far" in object_to(build_claim(earlier), build_end(1, "a"))

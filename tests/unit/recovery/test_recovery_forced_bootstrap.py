@@ -50,6 +50,18 @@ def test_second_concurrent_forced_bootstrap_is_busy(
         assert plane.status().raft.lineage[-1].number == 2
 
 
+def test_changes_are_captured_from_the_restored_state_on(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    archive, config = _prepare_isolated_node(tmp_path)
+    monkeypatch.setattr(probing, "probe_peers", lambda *_: [])
+    with ControlPlane.open(config, wait_s=0) as plane:
+        plane._runtime.call(plane._runtime.machine.ensure_journal).result(WAIT_S)
+        revision = plane.lifecycle.force_bootstrap(archive, RestoreOptions()).plan.revision
+        machine = plane._runtime.machine
+        assert machine.journal.floor == machine.restored.view.revision == revision
+
+
 def test_confirmed_plan_is_executed_or_rejected_as_changed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
