@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping
+from dataclasses import replace
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import click
@@ -11,14 +13,15 @@ import click
 from heroctl_core import Client
 from heroctl_core.base.formatting import format_count, format_size, shell_quote
 from heroctl_core.client.typed_api import TypedApi
-from heroctl_core.errors import PartialCopy, StorageDenied, StorageError, Unreachable
+from heroctl_core.errors import PartialCopy, StorageDenied, StorageError, Unreachable, UsageError
 from heroctl_core.limits import TRANSFER_TIMEOUT_S
 
 from ..cluster import connection, local
 from ..terminal import output
-from . import stored_names
+from . import stored_names, url_source
 
 if TYPE_CHECKING:
+    from heroctl_core.config.model import Config
     from heroctl_core.responses.backups import (
         BackupStatusJson,
         DeletionJson,
@@ -45,32 +48,22 @@ dest_option = click.option(
 )  # fmt: skip
 
 
-@click.command("list", help="List stored backups, newest first.")
+@click.command("list", help=f"List stored backups, newest first. {url_source.URL_HELP}")
 @dest_option
+@local.key_file_option
+@url_source.add_url_source
 @connection.add_connection_options
-def list_backups(addr: str | None, dest: str) -> int:
-    """List stored backups. Exit with code 10 if a destination did not respond.
-
-    If no node is reachable, read the destinations in the local server.yaml and the local node's
-    backup directory directly.
-    """
-    try:
-        with connection.connect(addr, timeout_s=DESTINATIONS_TIMEOUT_S) as client:
-            listing: Mapping[str, Any] = TypedApi(client).list_backup_archives(
-                _select_destination(dest)
-            )
-    except Unreachable:
-        config = local.resolve_local_machine(None).config
-        if connection.is_cluster_specified(addr) or config is None:
-            raise
-        from heroctl_core.backup.catalog import filter_locations, open_locations
-        from heroctl_core.node.destinations import list_archives
-
-        output.print_notice(
-            "no node is reachable: reading the destinations in server.yaml directly"
-        )
-        locations = filter_locations(open_locations(config), dest)
-        listing = list_archives([location.snapshots for location in locations]).to_json()
+def list_backups(
+    addr: str | None, dest: str, key_files: tuple[Path, ...], source: url_source.UrlSource | None
+) -> int:
+    """List stored backups. Exit with code 10 if a destination did not respond."""
+    if source is not None:
+        url_source.read_keys(key_files)  # A listing needs no key, but a bad kit should show now.
+        listing = _list_without_node(source.build_config(), "all")
+    elif key_files:
+        raise UsageError("--key-file needs a URL", hint="omit it: a listing needs no key")
+    else:
+        listing = _list_through_node(addr, dest)
     for warning in listing["warnings"]:
         output.warn(warning)
     rows = [
@@ -84,6 +77,32 @@ def list_backups(addr: str | None, dest: str) -> int:
         text=lambda: output.print_table(columns, rows, empty_message=empty_message),
     )
     return 0 if is_complete else StorageError.exit_code
+
+
+def _list_through_node(addr: str | None, dest: str) -> Mapping[str, Any]:
+    """Ask a node for the listing, or read the destinations in server.yaml if none is reachable."""
+    try:
+        with connection.connect(addr, timeout_s=DESTINATIONS_TIMEOUT_S) as client:
+            return TypedApi(client).list_backup_archives(_select_destination(dest))
+    except Unreachable:
+        config = local.resolve_local_machine(None).config
+        if connection.is_cluster_specified(addr) or config is None:
+            raise
+    output.print_notice("no node is reachable: reading the destinations in server.yaml directly")
+    return _list_without_node(config, dest)
+
+
+def _list_without_node(config: Config, dest: str) -> Mapping[str, Any]:
+    """List the snapshots with the configured cluster name, among which a restore would choose."""
+    from heroctl_core.backup.catalog import filter_locations, open_locations
+    from heroctl_core.node.destinations import list_archives
+
+    locations = filter_locations(open_locations(config), dest)
+    listing = list_archives([location.snapshots for location in locations])
+    own = [each for each in listing.archives if each.parsed.cluster == config.cluster.name]
+    if listing.archives and not own:  # The name may be missing from a rewritten server.yaml.
+        output.print_notice(f"cluster {config.cluster.name} has no snapshots; these are of others")
+    return replace(listing, archives=own or listing.archives).to_json()
 
 
 @click.command(

@@ -2,21 +2,26 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import wraps
-from typing import Any, TypeVar
+from pathlib import Path
+from typing import Any, Final, TypeVar
 
 import click
+from click.core import ParameterSource
 
 from heroctl_core.config import model
+from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import UsageError
 
 from ..setup import destination
+from ..setup.keys import read_backup_key
 
 F = TypeVar("F", bound=Callable[..., Any])
 
-URL_HELP = "URL is s3://BUCKET/PREFIX or a directory, as for heroctl recover, and needs no cluster."
+URL_HELP: Final = "With a URL, as for heroctl recover, it needs no cluster or configuration."
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,7 +34,14 @@ class UrlSource:
     def build_config(self) -> model.Config:
         """Return a configuration with only this destination, which is never written."""
         cluster = model.Cluster(destination.choose_cluster(self.storage, self.cluster))
-        return model.Config(cluster, backup=model.Backup(storage=(self.storage,)))
+        node = model.Node(data_dir=Path(os.devnull))  # The backups of a local node do not count.
+        return model.Config(cluster, node, backup=model.Backup(storage=(self.storage,)))
+
+
+def read_keys(files: tuple[Path, ...]) -> list[BackupKey]:
+    """Read the kits or key files of --key-file or HEROCTL_KEY_FILE as `heroctl recover` does."""
+    names = [*map(str, files)] or filter(None, [os.environ.get("HEROCTL_KEY_FILE")])
+    return [read_backup_key(name) for name in names]
 
 
 def add_url_source(function: F) -> F:
@@ -43,8 +55,12 @@ def add_url_source(function: F) -> F:
                 raise UsageError("--cluster needs a URL", hint="to select a cluster, use --context")
             bucket.reject_if_given()
             return function(source=None, **given)
-        if given["dest"] != "all":
-            raise UsageError("a URL and --dest cannot be used together")
+        for name in ("dest", "addr", "context"):
+            if (
+                click.get_current_context().get_parameter_source(name)
+                is ParameterSource.COMMANDLINE
+            ):
+                raise UsageError(f"a URL and --{name} cannot be used together")
         with destination.hide_personal_aws_settings():
             storage = destination.build_destination(url, bucket)
             return function(source=UrlSource(storage, cluster), **given)

@@ -45,7 +45,7 @@ def _generate_backup_key(file: Path) -> None:
 
 @click.command(
     "id",
-    help="Print the id of the key in FILE, as shown in archives. Use - to type the key or read it "
+    help="Print the id of the key in FILE, as shown in snapshots. Use - to type the key or read it "
     "from stdin.",
 )
 @click.argument("file", type=click.Path(allow_dash=True))

@@ -30,12 +30,12 @@ if TYPE_CHECKING:
 
 @click.command(
     "rewrap",
-    help="Switch existing archives to the current backup key. The first key file is the new key, "
+    help="Switch existing snapshots to the current backup key. The first key file is the new key, "
     "and all key files are tried for decryption.",
 )
 @click.argument("file", type=click.Path(path_type=Path), required=False)
 @click.option(
-    "--dest", metavar="NAME|all", help="Rewrap all of this cluster's archives at a destination.",
+    "--dest", metavar="NAME|all", help="Rewrap all of this cluster's snapshots at a destination.",
     shell_complete=stored_names.complete_destination_name,
 )  # fmt: skip
 @local.key_file_option

@@ -21,6 +21,7 @@ from heroctl_core.snapshot.archive import open_archive, outline
 from ..backups import archives, restores, saves, stored_commands, stored_names
 from ..cluster import connection, local
 from ..terminal import output, progress
+from ..terminal.sections import SectionedGroup
 from .diff import diff_snapshots
 from .export import export_snapshot
 from .restore import restore_snapshot, undo_restore
@@ -91,7 +92,7 @@ def _print_save_result(file: str, summary: Mapping[str, Any], duration_s: float)
 
 
 @click.command(
-    "inspect", help=f"Show an archive's metadata. No key is needed. {archives.FILE_HELP}"
+    "inspect", help=f"Show a snapshot's metadata. No key is needed. {archives.FILE_HELP}"
 )
 @click.argument("file", type=stored_names.ArchiveParamType(allow_dash=True))
 @local.key_file_option
@@ -107,7 +108,7 @@ def _inspect_archive(file: str, key_files: tuple[Path, ...]) -> None:
 
 @click.command(
     "verify",
-    help="Verify the integrity of an entire archive. Checks every checksum, authentication tag, "
+    help="Verify the integrity of an entire snapshot. Checks every checksum, authentication tag, "
     f"record and count. {archives.FILE_HELP}",
 )
 @click.argument("file", type=stored_names.ArchiveParamType(allow_dash=True))
@@ -131,9 +132,14 @@ def _verify_archive(file: str, key_files: tuple[Path, ...], *, unencrypted: bool
     output.print_result({**metadata, "verified": True}, text=print_verified_record_count)
 
 
-command = click.Group(
+command = SectionedGroup(
     "snapshot",
     help="Save, inspect, verify and restore snapshots.",
+    sections={
+        "Save and restore": "save list restore restore-object undo-restore",
+        "Examine": "diff inspect verify export",
+        "Maintain": "prune delete rewrap",
+    },
     commands=[
         *(
             _save_snapshot,

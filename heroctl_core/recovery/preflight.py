@@ -274,14 +274,14 @@ def find_warnings(archive: ArchiveFacts, target_facts: TargetFacts) -> list[str]
     warnings = []
     if archive.header.stale:
         warnings.append(
-            "the archive was saved without a quorum: acknowledged writes may be missing from it"
+            "the snapshot was saved without a quorum: acknowledged writes may be missing from it"
         )
     if not archive.encrypted:
-        warnings.append("the archive is not encrypted: its origin cannot be verified")
+        warnings.append("the snapshot is not encrypted: its origin cannot be verified")
     if is_copy(archive.header, target_facts):
         warnings.append(
-            f"the archive was saved in cluster {archive.header.cluster_name}; this cluster keeps "
-            f"the name {target_facts.cluster_name}"
+            f"the snapshot was saved in cluster {archive.header.cluster_name}; this cluster keeps "
+            f"the name {target_facts.cluster_name}, but gets that cluster's secrets and jobs"
         )
     if target_facts.unreadable is not None:
         warnings.append(
@@ -307,6 +307,6 @@ def find_warnings(archive: ArchiveFacts, target_facts: TargetFacts) -> list[str]
         and not related
     ):
         warnings.append(
-            "the archive comes from a restore that is not in this data directory's history"
+            "the snapshot comes from a restore that is not in this data directory's history"
         )
     return warnings

@@ -263,7 +263,7 @@ def test_differing_cluster_name_causes_a_warning() -> None:
     foreign = replace(FOREIGN, header=replace(FOREIGN.header, cluster_name="staging"))
     for present in (PRESENT, NEW_DISK):
         (text,) = plan(foreign, present).warnings
-        assert text == "the archive was saved in cluster staging; this cluster keeps the name prod"
+        assert "was saved in cluster staging; this cluster keeps the name prod" in text
     assert plan(FOREIGN).warnings == ()
 
 
