@@ -41,7 +41,9 @@ def show_timelines(addr: str | None, dest: str, key_files: tuple[Path, ...]) -> 
     Exit with code 10 if the report is incomplete.
     """
     if (repository := _open_local_backup_repository(addr, key_files)) is not None:
-        report = repository.describe_timelines(dest).to_json()
+        from .reporter import TerminalReporter
+
+        report = repository.describe_timelines(dest, TerminalReporter()).to_json()
     else:
         report = _fetch_backup_report_from_node(addr, "GET", "timeline", dest, TRANSFER_TIMEOUT_S)
     for warning in report["warnings"]:

@@ -17,10 +17,11 @@ from heroctl_core.interpreter import suspend_gc
 from heroctl_core.node import offline
 from heroctl_core.node.probing import probe_peers
 from heroctl_core.recovery.confirmation_rules import CONFIRM_COMMAND
+from heroctl_core.recovery.discovery import DiscoveringRepository
 from heroctl_core.recovery.facts import RestoreOptions, StoredEnds
 from heroctl_core.recovery.plan import RestorePlan, list_held_job_steps
 from heroctl_core.recovery.plan_json import PlanJson, serialize_plan
-from heroctl_core.recovery.repository import BackupRepository, RecoveredState
+from heroctl_core.recovery.repository import RecoveredState
 from heroctl_core.recovery.shared_config import read_archived_shared_config
 from heroctl_core.recovery.stored_ends import find_stored_ends
 from heroctl_core.snapshot.archive import open_archive
@@ -29,6 +30,7 @@ from ..backups import old_machines, restores, states
 from ..backups.reporter import TerminalReporter
 from ..cluster.local import LocalMachine
 from ..setup.destination import BucketOptions, add_bucket_options, build_destination, list_clusters
+from ..setup.keys import read_kit_destinations
 from ..setup.node_files import add_peers
 from ..setup.node_options import NodeOptions, add_node_options
 from ..terminal import output, progress
@@ -56,6 +58,7 @@ class _Setup:
 @states.at_option
 @states.before_option
 @states.timeline_option
+@states.allow_older_option
 @add_bucket_options
 @add_node_options
 @restores.dry_run_option
@@ -84,6 +87,7 @@ def recover_cluster(
     not_ours: tuple[str, ...],
     report: Path | None,
     *,
+    allow_older: bool,
     dry_run: bool,
     yes: bool,
     revoke_tokens: bool,
@@ -100,7 +104,8 @@ def recover_cluster(
         model.Node(data_dir=node.files.data_dir),
         backup=model.Backup(storage=(storage,)),
     )
-    selection = states.StateOptions(at is None and revision is None, at, revision, None, timeline)
+    is_latest = at is None and revision is None
+    selection = states.StateOptions(is_latest, at, revision, None, timeline, allow_older)
     machine = LocalMachine(node.files.data_dir, (), source)
     request = states.build_recovery_request(selection, machine, confirm_cluster)
     options = RestoreOptions(
@@ -113,7 +118,8 @@ def recover_cluster(
         others_destroyed=others_destroyed,
         has_unit=node.is_service,
     )
-    with BackupRepository.open(source, keys=[key]).recover(request, TerminalReporter()) as state:
+    repository = DiscoveringRepository(source, [key], read_kit_destinations(node.key_file, storage))
+    with repository.recover(request, TerminalReporter()) as state:
         state = replace(state, stored_ends=state.stored_ends or find_stored_ends(source, [key]))
         setup = _plan_setup(node, source.cluster.name, state, key, rehearsal=rehearsal)
         result = _restore(node, setup, state, key, options, dry_run=dry_run, yes=yes)

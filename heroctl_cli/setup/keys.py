@@ -6,15 +6,21 @@ A kit is a key file whose comments explain how to recover, so it works wherever 
 from __future__ import annotations
 
 import os
+import re
 import shlex
 import sys
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
 from typing import Final
 
 import click
 
 from heroctl_core import limits
+from heroctl_core.base.files import wrap_os_errors
 from heroctl_core.base.redaction import redact
-from heroctl_core.config.destinations import format_destination
+from heroctl_core.config.destinations import format_destination, parse_destination
 from heroctl_core.config.model import Config, Storage
 from heroctl_core.config.s3_providers import resolve_endpoint
 from heroctl_core.crypto.keys import BackupKey, format_key_file, load_key_file, parse_key
@@ -23,6 +29,7 @@ from heroctl_core.errors import NoKey, UsageError
 from ..terminal import output
 
 KIT_FILE_NAME: Final = "recovery-kit.txt"
+_RECOVER_LINE: Final = re.compile(r"^#\s+heroctl recover (.+)$", re.MULTILINE)
 
 
 def read_backup_key(file: str) -> BackupKey:
@@ -76,6 +83,39 @@ def format_kit(key: BackupKey, config: Config) -> bytes:
             hint="keep a copy of the key file and a list of the destinations instead",
         )
     return kit
+
+
+def read_kit_destinations(file: str | None, given: Storage) -> list[Storage]:
+    """Return the destinations in the `heroctl recover` lines of a recovery kit file.
+
+    A kit has no credentials, so buckets at the same endpoint as `given` use its credentials.
+    """
+    if file is None or not Path(file).is_file():  # Stdin or a pipe cannot be read again.
+        return []
+    with wrap_os_errors(file):
+        text = Path(file).read_text(errors="replace")
+    storages = []
+    for arguments in _RECOVER_LINE.findall(text):
+        with suppress(ValueError, UsageError):  # An operator may have edited the comment.
+            url, *words = shlex.split(arguments)
+            options = dict(zip(words[::2], words[1::2], strict=False))
+            storages.append(_build_kit_destination(url, options, given))
+    return storages
+
+
+def _build_kit_destination(url: str, options: Mapping[str, str], given: Storage) -> Storage:
+    storage = replace(parse_destination(url), name=url)
+    if storage.type == "local":
+        return storage
+    endpoint, ca_file = options.get("--endpoint"), options.get("--s3-ca-file")
+    if given.type == "s3" and given.endpoint_url == endpoint:
+        storage = replace(given, name=url, bucket=storage.bucket, prefix=storage.prefix)
+    return replace(
+        storage,
+        endpoint_url=endpoint,
+        region=options.get("--region"),
+        ca_file=storage.ca_file or (Path(ca_file) if ca_file else None),
+    )
 
 
 def _format_recover_command(storage: Storage) -> str:

@@ -177,6 +177,12 @@ def check_timeline_conflict(facts: AlertFacts) -> ProblemsBySubject:
     return {} if conflict is None else {"": AlertProblem(conflict)}
 
 
+def check_missed_writes(facts: AlertFacts) -> ProblemsBySubject:
+    """Report that a destination has writes which the last restore could not see."""
+    text = facts.backups.missed_writes if facts.backups else None
+    return {} if text is None else {"": AlertProblem(text)}
+
+
 def find_missing_copies(facts: AlertFacts) -> ProblemsBySubject:
     """Report destinations from which stored snapshots have disappeared."""
     archives = facts.backups.archives if facts.backups else ()

@@ -17,6 +17,7 @@ from ..base.isolation import Isolation
 from ..catalogue.backup_records import filter_copies, list_active_locations
 from ..catalogue.backups import CONFLICT, PROBLEM_PREFIX
 from ..catalogue.backups import Backups as Records
+from ..catalogue.missed_writes import read_missed_writes
 from ..catalogue.tasks import Tasks
 from ..config.model import Backup
 from ..raft.interface import Mode, Replicator
@@ -158,6 +159,7 @@ class Observer:
             },
             damage={name: evidence.list_open_findings(name) for name in destinations},
             conflict=(records.record(CONFLICT) or {}).get("text"),
+            missed_writes=missed.describe() if (missed := read_missed_writes(records)) else None,
             retention_warnings={
                 n: last.warning for n, last in pruned.items() if last.warning is not None
             },

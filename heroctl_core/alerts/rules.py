@@ -155,6 +155,13 @@ RULES: Final = (
         ("heroctl backup run --accept-older",),
     ),
     AlertRule(
+        "restore_missed_writes",
+        _CRITICAL,
+        backups.check_missed_writes,
+        "copy what you need with heroctl snapshot restore-object; then give up the rest",
+        ("heroctl backup run --accept-older",),
+    ),
+    AlertRule(
         "copy_missing",
         _WARNING,
         backups.find_missing_copies,

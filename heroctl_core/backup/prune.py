@@ -27,11 +27,13 @@ from ..catalogue.backups import (
     TEST_PREFIX,
     Backups,
 )
+from ..catalogue.missed_writes import read_missed_writes
 from ..config.retention_policy import RetentionPolicy
 from ..crypto.keys import BackupKey
 from ..errors import ObjectMissing, StorageDenied
 from ..raft.interface import Replicator
 from ..state.rows import BACKUPS
+from .catalog import Location
 from .destination_contents import (
     find_verification_error,
     identify_archive,
@@ -39,6 +41,7 @@ from .destination_contents import (
     reconcile,
     remove_copy_from_record,
 )
+from .missed_writes import check_destination
 from .names import VERSION_SEPARATOR, segment_listing_marker
 from .ownership import Owner
 from .restore_test_history import filter_readable_destinations
@@ -197,6 +200,11 @@ class Retention:
         hold = self._read_retention_hold()
         if (self._backups.record(CONFLICT) or {}).get("holds_retention"):
             timelines = replace(timelines, has_conflict=True)
+        missed = read_missed_writes(self._backups)
+        if missed is not None and self.name != self._local_name:
+            # The periodic check may not have seen a destination that has just returned.
+            missed = check_destination(missed, Location(self.storage, self._changes))
+            timelines = replace(timelines, missed_writes=missed.describe())
         plan = plan_retention(
             [*(listed.name for listed in self.storage.list()), *lost],
             self._policy,

@@ -100,12 +100,14 @@ class TimelineCheck:
         abandoned: The snapshots of timelines that the cluster does not descend from.
         damaged: The objects that have the name of a snapshot but not its manifest.
         ownership: Which change segments belong to this cluster.
+        missed_writes: A description of stored writes that the last restore did not see, or None.
     """
 
     has_conflict: bool = False
     outage: str | None = None
     abandoned: frozenset[str] = frozenset()
     damaged: frozenset[str] = frozenset()
+    missed_writes: str | None = None
     ownership: SegmentOwnership = field(default_factory=SegmentOwnership)
 
 
@@ -205,6 +207,7 @@ def plan_retention(
         blocker = f"the timelines could not be checked for a conflict: {timelines.outage}"
     if timelines.has_conflict:
         blocker = "timelines of this cluster conflict"
+    blocker = timelines.missed_writes or blocker
     if unreadable_records:
         blocker = f"this node cannot decode backup record {min(unreadable_records)}"
     concern = (

@@ -16,6 +16,7 @@ from typing import Final
 from ..base.clock import Clock
 from ..catalogue.backup_records import Run, RunState
 from ..catalogue.backups import CONFLICT, ORIGIN, REPLACES, Backups
+from ..catalogue.missed_writes import accept_missed_writes
 from ..errors import StorageDenied
 from ..raft.interface import Replicator
 from .destination_contents import forget_foreign_snapshots
@@ -66,6 +67,7 @@ class TimelineMonitor:
         The snapshot's manifest stores them in its `replaces` field.
         """
         if run.accepts_older:
+            accept_missed_writes(self._backups)
             self._replace_stored_timelines_with_current_state()
         elif (epoch := self._replicator.machine.epoch) > 1:
             record = self._backups.record(REPLACES) or {}

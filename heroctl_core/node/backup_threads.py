@@ -8,11 +8,13 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
+from ..backup.catalog import open_location
 from ..backup.continuous.lag import DestinationLag
 from ..backup.continuous.segment_writer import SegmentWriter
 from ..backup.continuous.sender import SegmentSender
 from ..backup.continuous.service import ContinuousBackupService
 from ..backup.continuous.spool import Spool
+from ..backup.missed_writes import MissedWriteCheck
 from ..backup.run import BackupCounters, Runner
 from ..backup.save import SnapshotSaver
 from ..backup.scheduler import DestinationTasks, RunPlanner, Scheduler
@@ -61,7 +63,8 @@ def open_scheduler(
     with wrap_os_errors(data_dir.backups):
         data_dir.backups.mkdir(mode=0o700, exist_ok=True)
     local = open_local_storage(config, data_dir)
-    storages = [open_storage(entry) for entry in block.storage]
+    locations = {entry.name: open_location(entry) for entry in block.storage}
+    storages = [location.snapshots for location in locations.values()]
     surveyor = open_timeline_surveyor(config, replicator, [local, *storages], keys)
     monitor = TimelineMonitor(replicator, backups, surveyor, clock, advance, node=node)
     runner = Runner(
@@ -100,6 +103,8 @@ def open_scheduler(
         ]
         if any(entry.name == storage.name and entry.type == "local" for entry in block.storage):
             periodic_tasks.append(partial(publish_visibility, replicator, backups, storage, node))
+        if (location := locations.get(storage.name)) is not None:
+            periodic_tasks.append(MissedWriteCheck(replicator, backups, location, clock).check_due)
         return DestinationTasks(storage.name, periodic_tasks)
 
     # The local backup directory is included because archives found there after a restore must be

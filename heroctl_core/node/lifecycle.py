@@ -22,6 +22,7 @@ from ..base.service import Service
 from ..catalogue.access_control.authorization import LEADER, OPERATOR, Actor, check_permission
 from ..catalogue.backups import ORIGIN
 from ..catalogue.catalogue import Catalogue
+from ..catalogue.missed_writes import MISSED_WRITES
 from ..config.model import Config
 from ..crypto.keys import BackupKey
 from ..errors import Busy, CommandRejected, NodeFault, OutcomeUnknown, RecoveryError
@@ -189,6 +190,7 @@ class Lifecycle(Service):
             NotApplied: The restore failed and nothing was changed.
             OutcomeUnknown: It is not known whether the restore was committed.
         """
+        from ..recovery.initial_records import describe_incomplete_listing
         from ..recovery.restore import make_archive_source, prepare_restore
 
         check_permission(actor, "restore", "snapshot", "*")
@@ -216,6 +218,8 @@ class Lifecycle(Service):
                 # after it.
                 origin = {"epoch": plan.present.epoch + 1, "source": plan.archive.header.cluster_id}
                 self._catalogue.backups.change(ORIGIN, lambda _: origin)
+                if (missed := describe_incomplete_listing(plan)) is not None:
+                    self._catalogue.backups.change(MISSED_WRITES, lambda _: missed)
             try:
                 return prepared.execute()
             finally:

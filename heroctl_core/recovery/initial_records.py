@@ -5,6 +5,7 @@ from __future__ import annotations
 from ..base.codec import unpack
 from ..catalogue.backup_records import RetentionHold, to_json
 from ..catalogue.backups import HOLD, ORIGIN
+from ..catalogue.missed_writes import MISSED_WRITES, MissedWrites
 from ..state.backups import REHEARSAL
 from ..state.machine import View
 from ..state.rows import BACKUPS
@@ -27,6 +28,10 @@ def build_initial_backup_records(plan: RestorePlan, replaced: View | None) -> di
         origin["source"] = plan.archive.header.cluster_id
     if origin:
         records[ORIGIN] = {"epoch": plan.epoch, **origin}
+    if (missed := describe_incomplete_listing(plan)) is not None:
+        records[MISSED_WRITES] = to_json(missed)
+    elif replaced is not None and (row := replaced.get(BACKUPS, MISSED_WRITES)) is not None:
+        records[MISSED_WRITES] = unpack(unpack(row)["record"])
     if plan.is_rehearsal:
         records[REHEARSAL] = {"since_ms": plan.now_ms}
     if replaced is None or plan.cluster_id != plan.present.cluster_id:
@@ -35,3 +40,23 @@ def build_initial_backup_records(plan: RestorePlan, replaced: View | None) -> di
     elif (row := replaced.get(BACKUPS, HOLD)) is not None:
         records[HOLD] = unpack(unpack(row)["record"])
     return records
+
+
+def describe_incomplete_listing(plan: RestorePlan) -> MissedWrites | None:
+    """Return the record for a restore that takes the newest state, but could not list everything.
+
+    An operator who chose an earlier state than the newest known one has given up later writes.
+    """
+    head, seen = plan.archive.header, dict[str, int]()
+    if not plan.stored.warnings or plan.is_rehearsal or is_copy(head, plan.present):
+        return None
+    for end in sorted(plan.stored.ends):
+        if end.timeline.startswith(head.cluster_id[:12]):
+            seen[str(end.generation)] = end.revision
+    present = plan.present.revision if plan.present.cluster_id == head.cluster_id else 0
+    newest = max(present, seen.get(str(head.lineage[-1][0]), 0))
+    if newest > head.revision and not plan.options.newest:
+        return None
+    is_continuous = head.retention is not None and head.retention.changes_days > 0
+    source = head.cluster_name, head.cluster_id[:12]
+    return MissedWrites(*source, plan.epoch, head.revision, plan.revision, seen, is_continuous)

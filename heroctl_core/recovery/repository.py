@@ -22,6 +22,7 @@ from ..backup.segments import (
     filter_segments_after_snapshot,
 )
 from ..backup.storage.base import ProgressCallback
+from ..backup.storage.parallel import list_in_parallel
 from ..backup.storage.sources import fetch_first_intact
 from ..backup.storage.watchdog import Watchdog
 from ..backup.timelines import (
@@ -183,9 +184,15 @@ class BackupRepository(Service):
             StorageError: A destination that may have it did not answer.
         """
         check_type("name", name, str)
-        return fetch_first_intact(
-            [location.snapshots for location in self._locations], name, folder
-        )
+        locations = Catalog(self._locations, self._cluster, self._keys).locations
+        storages = [location.snapshots for location in locations]
+        own = [location.snapshots for location in locations if location.segments is None]
+        # Ask all destinations at once, because one that hangs is given up when another answers.
+        for candidates in (own, storages):
+            heads, _ = list_in_parallel(candidates, lambda storage: [storage.head(name)])
+            if any(heads.values()):
+                break
+        return fetch_first_intact(storages, name, folder)
 
     def read_file_key(self, archive: Path) -> bytes | None:
         """Return the key that opens only this archive, or None if it is not encrypted.
@@ -232,7 +239,9 @@ class BackupRepository(Service):
         with ExitStack() as stack:
             downloader = Downloader(self._keys, reporter, stack, self._spool_dir)
             catalog = self._open_recovery_catalog(request, downloader, reporter)
-            ends = read_stored_ends(catalog) if request.destination in (None, "all") else None
+            ends = None
+            if request.destination in (None, "all"):
+                ends = read_stored_ends(catalog, is_continuous=self._is_continuous)
             recovery = RecoveryRun(catalog, downloader, reporter, request, position, self._keys)
             replay = recovery.replay(is_continuous=self._is_continuous)
             name, path = recovery.download.label, recovery.download.path
@@ -286,18 +295,21 @@ class BackupRepository(Service):
         ):
             return copy_archive(state.path, target)
 
-    def describe_timelines(self, destination: str | None = None) -> TimelineReport:
+    def describe_timelines(
+        self, destination: str | None = None, reporter: Reporter | None = None
+    ) -> TimelineReport:
         """Return the restorable ranges, gaps, required keys and conflicts of all timelines.
 
         This trusts names and manifests; `verify` authenticates them.
 
         Args:
             destination: The name of one destination, or None or "all" for all of them.
+            reporter: The receiver of notes about destinations that are slow to respond.
 
         Raises:
             UsageError: The destination is unknown.
         """
-        return describe_timelines(self.open_catalog(destination), self._keys)
+        return describe_timelines(self.open_catalog(destination, reporter), self._keys)
 
     def find_abandoned_snapshots(self, cluster_id: str, lineage: Lineage) -> set[str]:
         """Return the names of the cluster's snapshots that are not in the history of `lineage`.

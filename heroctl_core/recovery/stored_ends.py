@@ -7,13 +7,14 @@ from functools import partial
 from itertools import starmap
 from typing import Final
 
-from ..backup.catalog import Catalog, Location, open_locations
+from ..backup.catalog import Catalog, open_locations
 from ..backup.stored_archives import call_in_parallel
 from ..backup.timelines import group_timelines
 from ..config.model import Config
 from ..crypto.keys import BackupKey
 from ..errors import HeroctlError
 from .facts import StoredEnds, TimelineEnd
+from .shortfalls import find_unlisted_destinations
 
 _TIMEOUT_S: Final = 5.0
 # Listings are not authenticated. Continuing above these would give names that cannot be parsed.
@@ -27,33 +28,43 @@ def find_stored_ends(config: Config, keys: Sequence[BackupKey]) -> StoredEnds:
     """
     if not config.backup.storage:
         return StoredEnds()
-    cluster, locations = config.cluster.name, open_locations(config)
+    is_continuous = config.backup.continuous is not None
     calls = {
-        location.name: partial(_list_last_revision_per_timeline, location, cluster, keys)
-        for location in locations
+        location.name: partial(
+            _list_ends, Catalog([location], config.cluster.name, keys), location.name, is_continuous
+        )
+        for location in open_locations(config)
     }
     ends, warnings = set[TimelineEnd](), []
     for name, result in call_in_parallel(calls, _TIMEOUT_S).items():
         if isinstance(result, HeroctlError):
             warnings.append(_describe_unchecked_destination(name, result))
             continue
-        plausible = set(filter(_has_plausible_generation_and_revision, result))
-        if plausible != result:
+        plausible = set(filter(_has_plausible_generation_and_revision, result.ends))
+        if len(plausible) < len(result.ends):
             warnings.append(f"{name} has a backup with an impossible revision; it is ignored")
         ends |= plausible
+        warnings += result.warnings
     return StoredEnds(tuple(sorted(ends)), tuple(warnings))
 
 
-def read_stored_ends(catalog: Catalog) -> StoredEnds | None:
+def read_stored_ends(catalog: Catalog, *, is_continuous: bool) -> StoredEnds | None:
     """Return the last stored revision of each branch of history from an existing listing.
 
     Return None if a destination holds an implausible revision. The caller then uses
     `find_stored_ends`, which produces a warning for that destination.
     """
-    ends = _collect_last_revision_per_timeline(catalog, "a destination")
-    if not all(map(_has_plausible_generation_and_revision, ends)):
-        return None
-    errors = {**catalog.segments.unlisted, **catalog.errors}
+    stored = _list_ends(catalog, "a destination", is_continuous)
+    return stored if all(map(_has_plausible_generation_and_revision, stored.ends)) else None
+
+
+def _list_ends(catalog: Catalog, destination: str, is_continuous: bool) -> StoredEnds:
+    ends = _collect_last_revision_per_timeline(catalog, destination)
+    headers = (snapshot.header for snapshot in catalog.snapshots.values() if snapshot.header)
+    is_continuous |= any(header.retention and header.retention.changes_days for header in headers)
+    errors = find_unlisted_destinations(
+        catalog.errors, catalog.segments.unlisted, is_continuous=is_continuous
+    )
     warnings = starmap(_describe_unchecked_destination, errors.items())
     return StoredEnds(tuple(sorted(ends)), tuple(warnings))
 
@@ -65,16 +76,6 @@ def _describe_unchecked_destination(name: str, error: HeroctlError) -> str:
 
 def _has_plausible_generation_and_revision(end: TimelineEnd) -> bool:
     return end.generation < _GENERATION_MAX and end.revision < _REVISION_MAX
-
-
-def _list_last_revision_per_timeline(
-    location: Location, cluster: str, keys: Sequence[BackupKey]
-) -> set[TimelineEnd]:
-    catalog = Catalog([location], cluster, keys)
-    ends = _collect_last_revision_per_timeline(catalog, location.name)
-    for error in (*catalog.errors.values(), *catalog.segments.errors):
-        raise error
-    return ends
 
 
 def _collect_last_revision_per_timeline(catalog: Catalog, destination: str) -> set[TimelineEnd]:

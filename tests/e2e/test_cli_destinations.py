@@ -119,7 +119,7 @@ def test_latest_skips_damaged_archive(copies: Copies, tmp_path: Path) -> None:
     done = heroctl(*arguments, **here)
     assert done.returncode == 0, done.stderr
     assert f"{newer} at far differs from the snapshot that was stored there" in done.stderr
-    assert f"the newest archive is far/{copies.name}" in done.stderr
+    assert f"the newest snapshot is far/{copies.name}" in done.stderr
     before = heroctl(*arguments[:2], "--at", "2020-01-01T00:00:00Z", *arguments[3:], **here)
     assert before.returncode == 6 and "is before the oldest snapshot" in before.stderr
     elsewhere = heroctl(*arguments, "--dest", "moon", **here)

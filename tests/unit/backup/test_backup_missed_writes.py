@@ -1,0 +1,80 @@
+"""Writes that a restore could not see are found and kept when their destination returns."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from backed_up import BackedUp
+
+from heroctl_core.backup.catalog import Location
+from heroctl_core.backup.missed_writes import MissedWriteCheck
+from heroctl_core.backup.names import build_segment_name
+from heroctl_core.backup.prune import Retention
+from heroctl_core.catalogue.missed_writes import (
+    MISSED_WRITES,
+    MissedWrites,
+    accept_missed_writes,
+    read_missed_writes,
+)
+from heroctl_core.config.retention_policy import RetentionPolicy
+from heroctl_core.errors import StorageUnavailable
+from heroctl_core.snapshot.change_segment import SegmentHeader
+from tests.harness.memory_node import CLUSTER
+from tests.harness.memory_storage import MemoryStorage
+
+OLD_ID = "ab" * 16
+
+
+class Restored(BackedUp):
+    """A cluster that was restored to revision 10, saw revision 12, and continued at 1000."""
+
+    def __init__(self, folder: Path, stored_revision: int) -> None:
+        super().__init__(folder)
+        self.far, self.changes = self.stores["far"], MemoryStorage("far")
+        head = SegmentHeader(OLD_ID, ((1, "a"),), 1, stored_revision - 1, stored_revision)
+        self.changes.put_bytes(build_segment_name(head, "0" * 16), b"x")
+        record = MissedWrites(CLUSTER, OLD_ID[:12], 1, 10, 1000, {"1": 12}, is_continuous=True)
+        self.backups.change(MISSED_WRITES, lambda _: record)
+        location = Location(self.far, self.changes)
+        self.check = MissedWriteCheck(self.node.replicator, self.backups, location, self.clock)
+
+    def describe(self) -> str:
+        record = read_missed_writes(self.backups)
+        assert record is not None
+        return record.describe() or ""
+
+    def explain_retention(self) -> str:
+        retention = Retention(
+            *(self.node.replicator, self.backups, self.far, RetentionPolicy(1, 1, changes_days=1)),
+            cluster=CLUSTER,
+            node="memory",
+            changes=self.changes,
+        )
+        segments = retention.plan_all().segments
+        assert segments is not None
+        return segments.reason
+
+
+def test_missed_writes_are_kept_until_they_are_given_up(tmp_path: Path) -> None:
+    node = Restored(tmp_path, 13)
+    node.far.failures["list"] = StorageUnavailable("far: no answer")
+    node.check.check_due()
+    node.far.failures.clear()
+    node.check.check_due()
+    assert not node.describe(), "the next attempt is not due yet"
+    assert "far has revision 13" in node.explain_retention(), "retention does not wait for it"
+    node.clock.advance(60)
+    node.check.check_due()
+    assert "--before 14 live" in node.describe()
+    accept_missed_writes(node.backups)
+    node.clock.advance(60)
+    node.check.check_due()
+    assert not node.describe() and "far has" not in node.explain_retention()
+
+
+@pytest.mark.parametrize("revision", [10, 12, 1001])
+def test_known_and_later_writes_were_not_missed(tmp_path: Path, revision: int) -> None:
+    node = Restored(tmp_path, revision)
+    node.check.check_due()
+    assert getattr(read_missed_writes(node.backups), "checked", None) == {"far": 0}
