@@ -26,7 +26,7 @@ from . import possible_loss
 
 if TYPE_CHECKING:
     from heroctl_core.backup.damage_recorder import DamageRecorder
-    from heroctl_core.backup.findings import Expectation, Judgement
+    from heroctl_core.backup.findings import ExpectedContents, Judgement
     from heroctl_core.backup.position import ClusterPosition
     from heroctl_core.recovery.request import RecoveryRequest
 
@@ -83,7 +83,7 @@ def connect_damage_recorder(connect: Connect) -> DamageRecorder:
     from heroctl_core.backup.findings import parse_expectation
     from heroctl_core.catalogue.backup_records import to_json
 
-    def read_expectations() -> dict[str, Expectation]:
+    def read_expectations() -> dict[str, ExpectedContents]:
         try:
             with connect() as client:
                 body = client.get(build_path("backup", "findings")).body

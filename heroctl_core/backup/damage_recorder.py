@@ -9,7 +9,7 @@ from ..catalogue.backup_records import CopyState, UploadedChanges
 from ..catalogue.backups import Backups, change_damage, read_damage
 from ..raft.interface import RaftStatus
 from .continuous.lag import DestinationLag
-from .findings import Expectation, Judgement
+from .findings import ExpectedContents, Judgement
 from .timelines import format_timeline_id
 
 
@@ -17,13 +17,13 @@ from .timelines import format_timeline_id
 class DamageRecorder:
     """The connection of a verification to the running cluster, in a node or through its API."""
 
-    read_expectations: Callable[[], Mapping[str, Expectation]]
+    read_expectations: Callable[[], Mapping[str, ExpectedContents]]
     record: Callable[[str, Judgement], None]
 
 
 def read_expectations(
     backups: Backups, raft: RaftStatus, destinations: Iterable[str], lags: Iterable[DestinationLag]
-) -> dict[str, Expectation]:
+) -> dict[str, ExpectedContents]:
     """Return what each destination holds according to this node's records."""
     if not raft.lineage:
         return {}
@@ -38,7 +38,7 @@ def read_expectations(
             and copy.state in (CopyState.OK, CopyState.MISSING)
         )
         uploaded = uploads.get(name) or UploadedChanges(0, 0, 0)
-        expectations[name] = Expectation(
+        expectations[name] = ExpectedContents(
             timeline,
             current.number,
             next(stored, None),

@@ -13,7 +13,7 @@ from .segments import get_segment_timeline
 
 
 @dataclass(frozen=True, slots=True)
-class Expectation:
+class ExpectedContents:
     """What a destination holds according to the cluster's records.
 
     Read it before the destination is listed, so that a concurrent upload does not look lost.
@@ -36,7 +36,7 @@ class Expectation:
 
 
 @dataclass(slots=True)
-class Observation:
+class ObservedContents:
     """The names of the objects that were listed at a destination, by the result of reading them.
 
     Attributes:
@@ -62,10 +62,10 @@ class Judgement:
     disproved: tuple[Finding, ...] = ()
 
 
-def parse_expectation(body: Mapping[str, Any]) -> Expectation:
+def parse_expectation(body: Mapping[str, Any]) -> ExpectedContents:
     """Parse an expectation from the API."""
     findings = tuple(map(parse_finding, body["findings"]))
-    return build_dataclass(Expectation, {**body, "findings": findings})
+    return build_dataclass(ExpectedContents, {**body, "findings": findings})
 
 
 def build_finding(
@@ -92,7 +92,9 @@ def is_plausible(finding: Finding) -> bool:
     return finding == build_finding(name, *origin, is_missing=finding.is_missing)
 
 
-def judge_observation(expected: Expectation, seen: Observation, found_by: Finder) -> Judgement:
+def judge_observation(
+    expected: ExpectedContents, seen: ObservedContents, found_by: Finder
+) -> Judgement:
     """Return what an observation proves and disproves. The cluster dates the new findings."""
     damaged = [
         *_filter_segments(expected, seen.damaged),
@@ -110,7 +112,7 @@ def judge_observation(expected: Expectation, seen: Observation, found_by: Finder
 
 
 def _find_missing_objects(
-    expected: Expectation, seen: Observation, found_by: Finder
+    expected: ExpectedContents, seen: ObservedContents, found_by: Finder
 ) -> Iterator[Finding]:
     listed = seen.intact | seen.damaged | seen.unchecked
     if expected.snapshot is not None and expected.snapshot not in listed:
@@ -125,7 +127,7 @@ def _find_missing_objects(
         yield Finding("segment", None, expected.generation, *gap, 0, found_by, is_missing=True)
 
 
-def _is_disproved(known: Finding, expected: Expectation, seen: Observation) -> bool:
+def _is_disproved(known: Finding, expected: ExpectedContents, seen: ObservedContents) -> bool:
     if known.name is not None:
         return known.name in seen.intact
     if known.kind == "snapshot":
@@ -145,7 +147,7 @@ def _find_gaps(segments: Iterable[SegmentName], after: int, end: int) -> Iterato
         yield after, end
 
 
-def _filter_segments(expected: Expectation, names: Collection[str]) -> dict[str, SegmentName]:
+def _filter_segments(expected: ExpectedContents, names: Collection[str]) -> dict[str, SegmentName]:
     """Return the change segments of the cluster's timeline, by name."""
     return {
         name: segment
@@ -155,7 +157,7 @@ def _filter_segments(expected: Expectation, names: Collection[str]) -> dict[str,
     }
 
 
-def _filter_snapshots(expected: Expectation, names: Collection[str]) -> dict[str, int]:
+def _filter_snapshots(expected: ExpectedContents, names: Collection[str]) -> dict[str, int]:
     """Return the revisions of the cluster's snapshots, by name."""
     return {
         name: snapshot.revision

@@ -15,7 +15,13 @@ from ..backup.catalog import Location
 from ..backup.continuous.lag import DestinationLag
 from ..backup.damage_recorder import read_expectations, record_judgement
 from ..backup.destination_contents import is_copy_stored
-from ..backup.findings import Expectation, Judgement, Observation, build_finding, judge_observation
+from ..backup.findings import (
+    ExpectedContents,
+    Judgement,
+    ObservedContents,
+    build_finding,
+    judge_observation,
+)
 from ..backup.names import parse_archive_name
 from ..backup.object_metadata import matches_object_name
 from ..backup.restore_test_history import choose_destination
@@ -308,7 +314,7 @@ class RestoreTestRunner:
         reached = outline(result).manifest.header.revision
         # A segment that matches its digest but was not replayed is not known to be authentic.
         replayed = {name for name in intact if listed[name].revision <= reached}
-        seen = Observation({path.name, *replayed}, {*listed} - intact, intact - replayed)
+        seen = ObservedContents({path.name, *replayed}, {*listed} - intact, intact - replayed)
         # Whatever precedes the revision that was reached cannot matter for this restore.
         seen.is_complete, seen.expired = True, {expected.timeline: reached}
         judgement = judge_observation(replace(expected, revision=end), seen, "restore test")
@@ -323,7 +329,7 @@ class RestoreTestRunner:
             return result, (Check(CHANGES_CHECK, False, f"{message}: {causes[0].describe()}"),)
         return result, (Check(REPLAY_CHECK, False, message),)
 
-    def _expect_changes_after(self, header: ManifestHeader, destination: str) -> Expectation:
+    def _expect_changes_after(self, header: ManifestHeader, destination: str) -> ExpectedContents:
         """Return what the cluster has uploaded that continues the snapshot with this header."""
         raft, generation = self._replicator.status(), header.lineage[-1][0]
         recorded = read_expectations(self._backups, raft, [destination], self._lags())[destination]
@@ -332,10 +338,10 @@ class RestoreTestRunner:
         # One snapshot cannot disprove a finding about a range of snapshots.
         known = tuple(old for old in recorded.findings if old.name or old.kind == "segment")
         end = recorded.revision if is_continued else 0
-        return Expectation(timeline, generation, None, header.revision, end, known)
+        return ExpectedContents(timeline, generation, None, header.revision, end, known)
 
     def _download_segments(
-        self, header: ManifestHeader, destination: str, expected: Expectation, directory: Path
+        self, header: ManifestHeader, destination: str, expected: ExpectedContents, directory: Path
     ) -> Segments:
         """Download the undamaged segments after a snapshot, and return all that are listed."""
         store = SegmentStore([self._changes[destination]])

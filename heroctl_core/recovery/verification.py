@@ -10,7 +10,7 @@ from typing import Any, Final, Literal
 from ..backup.catalog import Catalog, Location, build_snapshot_point
 from ..backup.coverage import Gap, measure_coverage
 from ..backup.damage_recorder import DamageRecorder
-from ..backup.findings import Expectation, Judgement, Observation, judge_observation
+from ..backup.findings import ExpectedContents, Judgement, ObservedContents, judge_observation
 from ..backup.segments import Segments, SegmentStore
 from ..backup.storage.base import BackupStorage
 from ..backup.storage.sources import fetch
@@ -109,7 +109,7 @@ def verify_destinations(
     the objects are compared with the running cluster's records, and the cluster gets the findings.
     """
     results, warnings = [], []
-    expectations: Mapping[str, Expectation] = {}
+    expectations: Mapping[str, ExpectedContents] = {}
     try:
         expectations = recorder.read_expectations() if recorder else {}
     except HeroctlError as error:
@@ -141,11 +141,11 @@ class _Verifier:
         self._spool = spool
         self._points: list[TimelinePoint] = []
         self._segments: Segments = {}  # All that are listed, whatever their state.
-        self._seen = Observation()
+        self._seen = ObservedContents()
         self._problems: list[BackupProblem] = []
         self._unanswered = 0
 
-    def observe(self, catalog: Catalog, window_start_ms: int) -> Observation:
+    def observe(self, catalog: Catalog, window_start_ms: int) -> ObservedContents:
         """Read every object at the location."""
         location, snapshots, seen = self._location, catalog.snapshots, self._seen
         try:

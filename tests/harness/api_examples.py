@@ -7,6 +7,8 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from heroctl_core import Client
+from heroctl_core.catalogue.backup_records import to_json
+from heroctl_core.catalogue.damage import Finding
 from heroctl_core.errors import CommandRejected
 from heroctl_core.server.route import Route
 
@@ -17,6 +19,9 @@ _PLAN: Final = {"cron": "0 3 * * *", "zone": "UTC", "late_s": 60, "on_lost": "le
 _LABELS: Final = {"team": "shop"}
 _RULE: Final = {"resource": "job", "name": "*", "actions": ["read"], "effect": "allow"}
 _JOB: Final = {"spec": {"image": "web:1"}, "labels": _LABELS}
+_FINDING: Final = to_json(
+    Finding("segment", "segment", 1, 1, 2, 0, "verification", lost_until=3, lost_ms=(1, 2))
+)
 
 JsonPath = tuple[str | int, ...]
 
@@ -64,6 +69,7 @@ def _build_example_bodies(fence: int) -> dict[str, Any]:
         "/v1/lock-withdrawals": {"waiters": {LEASE: NAME}},
         "/v1/backup/runs": {"accept_older": False},
         "/v1/backup/retention": {"delete": ["archive"], "changes": "base", "versions": False},
+        "/v1/backup/findings": {"found": [_FINDING], "disproved": [_FINDING]},
         "/v1/backup/key-copies": {"key_id": "0" * 16},
         "/v1/task-pause": {"paused": True},
         "/v1/task-claim": {**_PLAN, "fence": fence},

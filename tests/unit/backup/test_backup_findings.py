@@ -7,9 +7,9 @@ from dataclasses import replace
 import pytest
 
 from heroctl_core.backup.findings import (
-    Expectation,
+    ExpectedContents,
     Judgement,
-    Observation,
+    ObservedContents,
     build_finding,
     is_plausible,
     judge_observation,
@@ -29,11 +29,11 @@ def segment(after: int, restore_id: str = "x") -> str:
     return f"heroctl-{CLUSTER_ID}-{extent}-g1-{restore_id}-e1-{'c' * 16}.piece"
 
 
-EXPECTED = Expectation(f"{CLUSTER_ID}-g1-x", 1, snapshot(30), 10, 50)
+EXPECTED = ExpectedContents(f"{CLUSTER_ID}-g1-x", 1, snapshot(30), 10, 50)
 STORED = {snapshot(10), snapshot(30), *map(segment, (10, 20, 30, 40))}
 
 
-def list_ranges(seen: Observation) -> list[tuple[int, int]]:
+def list_ranges(seen: ObservedContents) -> list[tuple[int, int]]:
     found = judge_observation(EXPECTED, seen, "verification").found
     assert all(map(is_plausible, found))
     return [(finding.after, finding.revision) for finding in found]
@@ -53,14 +53,16 @@ def list_ranges(seen: Observation) -> list[tuple[int, int]]:
 def test_uploaded_objects_that_retention_keeps_must_be_listed(
     deleted: set[str], ranges: list[tuple[int, int]]
 ) -> None:
-    assert list_ranges(Observation(STORED - deleted, is_complete=True)) == ranges
-    assert list_ranges(Observation(STORED - deleted, is_complete=False)) == []
-    assert list_ranges(Observation(STORED - deleted, unchecked=deleted, is_complete=True)) == []
+    assert list_ranges(ObservedContents(STORED - deleted, is_complete=True)) == ranges
+    assert list_ranges(ObservedContents(STORED - deleted, is_complete=False)) == []
+    assert (
+        list_ranges(ObservedContents(STORED - deleted, unchecked=deleted, is_complete=True)) == []
+    )
 
 
 def test_expired_and_foreign_objects_are_no_findings() -> None:
     damaged = {segment(10), segment(30, "other"), snapshot(40, "f" * 12)}
-    seen = Observation(STORED - {segment(10), segment(20)}, damaged, is_complete=True)
+    seen = ObservedContents(STORED - {segment(10), segment(20)}, damaged, is_complete=True)
     assert list_ranges(seen) == [(10, 20), (20, 30)]
     assert list_ranges(replace(seen, expired={EXPECTED.timeline: 30})) == []
 
@@ -72,7 +74,7 @@ def test_only_authenticated_objects_disprove_a_finding() -> None:
         Finding("snapshot", None, 1, 0, 30, 1, "verification"),
     )
     expected, unread = replace(EXPECTED, findings=known), {segment(40), snapshot(10)}
-    seen = Observation(STORED - unread, unchecked=unread, is_complete=True)
+    seen = ObservedContents(STORED - unread, unchecked=unread, is_complete=True)
     assert judge_observation(expected, seen, "verification") == Judgement()
-    seen = Observation(STORED, is_complete=True)
+    seen = ObservedContents(STORED, is_complete=True)
     assert judge_observation(expected, seen, "verification") == Judgement(disproved=known)
