@@ -121,12 +121,13 @@ if TYPE_CHECKING:
     from .recovery.audit_report import Evidence
     from .recovery.facts import ArchiveFacts, Loss, RestoreOptions, RestoreRefusal
     from .recovery.plan import RestorePlan
-    from .recovery.plan_json import PlanJson, RestoreReport, RestoreReportJson
+    from .recovery.plan_json import RestoreReport
     from .recovery.repository import BackupRepository, RecoveredState
     from .recovery.request import RecoveryRequest
     from .recovery.restore_tests import RestoreTests
     from .recovery.timeline_report import TimelineReport
     from .recovery.verification import VerificationReport
+    from .responses.restores import PlanJson, RestoreReportJson
     from .server.status import Status, TlsStatus
     from .snapshot.archive import Outline, outline
     from .snapshot.manifest import MadeOf, Manifest, ManifestHeader
@@ -240,7 +241,8 @@ _MODULE_BY_NAME: Final = {
         "recovery.audit_report": "Evidence",
         "recovery.facts": "ArchiveFacts Loss RestoreOptions RestoreRefusal",
         "recovery.plan": "RestorePlan",
-        "recovery.plan_json": "PlanJson RestoreReport RestoreReportJson",
+        "recovery.plan_json": "RestoreReport",
+        "responses.restores": "PlanJson RestoreReportJson",
         "recovery.restore_tests": "RestoreTests",
         "server.status": "Status TlsStatus",
         "snapshot.archive": "Outline outline",

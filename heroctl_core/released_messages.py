@@ -8,6 +8,7 @@ text. To distinguish a new case, add a reason or a field to the response instead
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from typing import Final
 
 from .errors import HeroctlError
@@ -38,6 +39,11 @@ def lacks_task_options(error: HeroctlError) -> bool:
     """Return whether a node of release 0.5.0 refused a task with `every`, `at` or `retries`."""
     pattern = r"cron is .@|unknown field (backoff_s|retries)"
     return error.reason == "invalid" and re.search(pattern, error.message) is not None
+
+
+def find_latest_warning(warnings: Iterable[str]) -> str | None:
+    """Return the warning in which the restore plan of a 0.6.0 node suggests --latest, if any."""
+    return next((w for w in warnings if w.endswith("; --latest restores the newest one")), None)
 
 
 def split_operation_number(message: str) -> tuple[int | None, str]:

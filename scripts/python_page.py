@@ -52,7 +52,7 @@ TOPICS: Final = {
     "Access control and audit": "catalogue.access_control catalogue.audit values.permissions",
     "Snapshots and backups": "backup snapshot crypto node.snapshots node.doctor catalogue.backup "
     "config.retention_policy",
-    "Restores and restore tests": "recovery node.restore_test_host",
+    "Restores and restore tests": "responses.restores recovery node.restore_test_host",
     "Status, members and alerts": "server raft alerts catalogue.members catalogue.rotation",
     "Embedding and extensions": "control_plane config node base interpreter version "
     "state.extensions state.table_view catalogue.extensions typed_extension",

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from heroctl_core import Client, build_path
+from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import Interrupted, WrongKey
 from heroctl_core.toolkit.files import wrap_os_errors
 
@@ -63,13 +65,7 @@ def _add_backup_key_hint(error: WrongKey, *, has_key: bool) -> WrongKey:
 
 def build_fetch_requester(client: Client, name: str) -> RestoreRequester:
     """Return a request function that makes the node fetch the stored backup `name`."""
-
-    def send_fetch_request(query: Mapping[str, object]) -> PlanJson:
-        path = build_path("backup", "restore", name)
-        body: PlanJson = client.request("POST", path, query=query, body={}).body
-        return body
-
-    return send_fetch_request
+    return partial(TypedApi(client).restore_backup, name)
 
 
 def restore_through_node(

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 import click
 
+from heroctl_core import released_messages
 from heroctl_core.base.files import write_atomic
 from heroctl_core.base.formatting import format_age, format_count, format_row_counts, shell_quote
 from heroctl_core.errors import RecoveryError, UsageError
@@ -25,7 +26,8 @@ from . import possible_loss
 
 if TYPE_CHECKING:
     from heroctl_core.recovery.facts import RestoreOptions
-    from heroctl_core.recovery.plan_json import PlanJson, RestoreReportJson
+    from heroctl_core.responses.backups import EvidenceJson
+    from heroctl_core.responses.restores import PlanJson, RestoreReportJson
 
 F = TypeVar("F", bound=Callable[..., Any])
 # Display names for the sections that are compared by row instead of by object.
@@ -113,7 +115,7 @@ def add_report_option(function: F) -> F:
     )(function)
 
 
-def write_report(path: Path | None, evidence: dict[str, Any]) -> None:
+def write_report(path: Path | None, evidence: EvidenceJson) -> None:
     """Write the audit report to `path`, if --report was given."""
     if path is not None:
         from heroctl_core.recovery.audit_report import render_report
@@ -129,13 +131,12 @@ def review_restore_plan(
 
     Raise an error if the restore is refused or is not confirmed.
     """
-    from heroctl_core.recovery.plan import SUGGEST_LATEST
-
     # With --at or --before, the operator has deliberately asked for an earlier state.
     parameters = click.get_current_context().params
     is_rollback = any(parameters.get(name) is not None for name in ("at", "revision"))
+    latest = plan.get("latest_warning") or released_messages.find_latest_warning(plan["warnings"])
     for warning in plan["warnings"]:
-        if not (is_rollback and warning.endswith(SUGGEST_LATEST)):
+        if not (is_rollback and warning == latest):
             output.warn(warning)
     if plan["refusals"] and dry_run:
         print_plan(plan, err=True)
@@ -216,6 +217,7 @@ def print_restore_result(
     result: PlanJson, report: Path | None, *, dry_run: bool, yes: bool
 ) -> None:
     """Print the result, or the plan of a dry run, and write the file of `--report`."""
+    result.pop("latest_warning", None)  # It only identifies one of the warnings.
     if dry_run:
         possible_loss.print_result(result, text=lambda: print_plan(result))
         output.print_notice("dry run: nothing was changed")

@@ -71,7 +71,7 @@ def show_or_run_restore_test(
         raise DrillNoVerdict("no restore test has run yet", hint="heroctl backup test --run")
     newest = results[0]
     output.print_result(newest, text=lambda: _print_restore_test(newest))
-    restores.write_report(report, dict(newest["evidence"]))
+    restores.write_report(report, newest["evidence"])
     if newest["verdict"] == "failed":
         raise DrillFailed(
             "the backup failed the restore test", hint="create a new backup: heroctl backup run"

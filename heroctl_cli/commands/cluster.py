@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
-from heroctl_core import build_path
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import RecoveryError
 from heroctl_core.toolkit.text import format_age
@@ -19,7 +18,7 @@ from ..terminal import output
 from .cluster_setup import bootstrap_cluster, join_cluster
 
 if TYPE_CHECKING:
-    from heroctl_core.responses.cluster import MemberJson, TimeSyncJson
+    from heroctl_core.responses.cluster import MemberJson, StatusJson, TimeSyncJson
 
 
 @click.command("members", help="List the members as seen by the leader.")
@@ -115,8 +114,7 @@ def remove_member(addr: str | None, member: str, *, revoke: bool, yes: bool) -> 
 @connection.add_connection_options
 def _resume_cluster(addr: str | None, *, others_destroyed: bool) -> None:
     with connection.connect(addr) as client:
-        body = {"others_destroyed": others_destroyed}
-        status = client.request("POST", build_path("cluster", "resume"), body=body).body
+        status = TypedApi(client).resume_cluster(others_destroyed=others_destroyed)
     for warning in status.get("skipped_checks", ()):
         output.warn(warning)
     state = "PAUSED" if status["is_paused"] else status["fencing"]
@@ -139,7 +137,7 @@ def _abandon_restore_and_join(
     addr: str | None, node: str, confirm_cluster: str | None, *, yes: bool
 ) -> None:
     with connection.connect(addr) as client:
-        status = client.get(build_path("status")).body
+        status = TypedApi(client).get_status()
         _reject_target_in_same_generation(status, node)
         cluster, number = status["cluster"], status["generation"]
         question = (
@@ -151,7 +149,7 @@ def _abandon_restore_and_join(
     output.print_result(result, text=lambda: output.print_line(result["done"]))
 
 
-def _reject_target_in_same_generation(status: dict[str, Any], node: str) -> None:
+def _reject_target_in_same_generation(status: StatusJson, node: str) -> None:
     """Raise RecoveryError if `node` is already a connected member of this node's cluster."""
     for member in status["members"]:
         if member["is_connected"] and node in (member["name"], member["member_id"]):

@@ -42,8 +42,8 @@ from ..terminal import output, progress
 
 if TYPE_CHECKING:
     from heroctl_core.recovery.facts import RestoreOptions
-    from heroctl_core.recovery.plan_json import PlanJson
     from heroctl_core.recovery.request import RecoveryRequest
+    from heroctl_core.responses.restores import PlanJson
 
 
 @click.command("restore", help=f"Restore the cluster's state from a backup. {archives.FILE_HELP}")

@@ -5,12 +5,13 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Mapping
 from functools import cached_property
-from typing import Any, ParamSpec, TypeVar
+from typing import ParamSpec, TypeVar
 
-from heroctl_core import Answer, Client, build_path
+from heroctl_core import Answer, Client
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import CommandRejected, NotApplied
 from heroctl_core.limits import TRANSFER_TIMEOUT_S
+from heroctl_core.responses.restores import PlanJson
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -65,9 +66,7 @@ class ClusterApi(TypedApi):
             return 0
         return call_if_permitted(self.client.restored_revision) or 0
 
-    def preview_restore(self, backup: str) -> Any:
+    def preview_restore(self, backup: str) -> PlanJson:
         """Return the dry-run result of restoring `backup`. The node reads the whole archive."""
-        path, query = build_path("backup", "restore", backup), {"dry_run": True}
-        return (
-            self.client.within(TRANSFER_TIMEOUT_S).request("POST", path, query=query, body={}).body
-        )
+        api = TypedApi(self.client.within(TRANSFER_TIMEOUT_S))
+        return api.restore_backup(backup, {"dry_run": True})

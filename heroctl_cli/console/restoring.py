@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from threading import Lock
-from typing import Any, Final
+from typing import Final, Literal
 
 from heroctl_core.errors import HeroctlError
 from heroctl_core.responses.backups import RestoreTestJson
+from heroctl_core.responses.restores import LossJson, PlanJson
 from heroctl_core.toolkit.kinds import EXTRA_SECTIONS
 from heroctl_core.toolkit.text import format_age, shell_quote
 
@@ -28,7 +29,12 @@ _KINDS: Final = {
     "acl_rules": ("ACL rule", "ACL rules"),
     "acl": ("ACL entry", "ACL entries"),
 }
-_EFFECT_LABELS: Final = {"dropped": "lost", "changed": "rolled back", "returned": "restored"}
+_Effect = Literal["dropped", "changed", "returned"]
+_EFFECT_LABELS: Final[Mapping[_Effect, str]] = {
+    "dropped": "lost",
+    "changed": "rolled back",
+    "returned": "restored",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +94,7 @@ class RestorePreviewCache:
             self._previews = {name: plan}
 
 
-def build_restore_preview(response: Mapping[str, Any], now_ms: int) -> RestorePreview:
+def build_restore_preview(response: PlanJson, now_ms: int) -> RestorePreview:
     """Summarize the response of a restore dry run for display."""
     counts, refusals = response["counts"], response["refusals"]
     restored = [_format_resource_count(counts[kind], kind) for kind in _KINDS if counts.get(kind)]
@@ -101,7 +107,7 @@ def build_restore_preview(response: Mapping[str, Any], now_ms: int) -> RestorePr
     )
 
 
-def _describe_restore_data_loss(loss: Mapping[str, Any]) -> str:
+def _describe_restore_data_loss(loss: LossJson) -> str:
     """Describe what a restore does to the rows of one kind, naming them if there are few."""
     descriptions = []
     for effect, label in _EFFECT_LABELS.items():

@@ -64,6 +64,7 @@ if TYPE_CHECKING:
         TokenJson,
         TokenWrittenJson,
     )
+    from ..responses.restores import PlanJson
     from .blocking.client import Client
 
 T = TypeVar("T")
@@ -268,6 +269,9 @@ class TypedApi:
 
     def examine_backups(self) -> ItemsJson[DiagnosisJson]:
         return self._send("POST", "/v1/backup/doctor", {})
+
+    def restore_backup(self, name: str, query: Query) -> PlanJson:
+        return self._send("POST", build_path("backup", "restore", name), {}, query=query)
 
     def confirm_backup_key(self, key_id: str) -> KeyIdJson:
         return self._send("POST", "/v1/backup/key-copies", {"key_id": key_id})

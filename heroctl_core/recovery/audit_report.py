@@ -10,11 +10,12 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from html import escape
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from ..base.clock import rfc3339
 from ..base.files import wrap_os_errors, write_atomic
 from ..catalogue.backup_records import Check, RestoreTest, to_json
+from ..responses.backups import EvidenceJson
 
 MAX_STORED_REPORTS: Final = 100
 # The format whose path is reported to the user. It is written last.
@@ -51,11 +52,24 @@ class Evidence:
     checks: tuple[Check, ...] = ()
     facts: Mapping[str, str] = field(default_factory=dict)
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> EvidenceJson:
         """Return the report as the API and `-o json` present it, with RFC 3339 times."""
-        report: dict[str, Any] = to_json(self)
-        times = {"started_at": report.pop("started_ms"), "ended_at": report.pop("ended_ms")}
-        return {**report, **{name: rfc3339(time_ms) for name, time_ms in times.items()}}
+        return {
+            "title": self.title,
+            "verdict": self.verdict,
+            "archive": to_json(self.archive),
+            "sha256": self.sha256,
+            "by": to_json(self.by),
+            "where": to_json(self.where),
+            "counts": dict(self.counts),
+            "checks": [
+                {"name": check.name, "passed": check.passed, "told": to_json(check.told)}
+                for check in self.checks
+            ],
+            "facts": to_json(self.facts),
+            "started_at": rfc3339(self.started_ms),
+            "ended_at": rfc3339(self.ended_ms),
+        }
 
 
 def build_test_report(test: RestoreTest, cluster: str) -> Evidence:
@@ -82,12 +96,12 @@ def build_test_report(test: RestoreTest, cluster: str) -> Evidence:
     )
 
 
-def render_report(report: Mapping[str, Any], suffix: str) -> str:
+def render_report(report: EvidenceJson, suffix: str) -> str:
     """Render a JSON report in the format for a file suffix, which is a key of `RENDERERS`."""
     return RENDERERS[suffix](report)
 
 
-def _iter_report_lines(report: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+def _iter_report_lines(report: EvidenceJson) -> Iterator[tuple[str, str]]:
     """Yield the label and value of each line of a report, except the title."""
     yield "verdict", report["verdict"]
     yield "archive", report["archive"]
@@ -103,13 +117,13 @@ def _iter_report_lines(report: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
         yield f"check: {check['name']}", f"{'ok' if check['passed'] else 'FAILED'}, {check['told']}"
 
 
-def _render_text(report: Mapping[str, Any]) -> str:
+def _render_text(report: EvidenceJson) -> str:
     lines = list(_iter_report_lines(report))
     width = max(len(name) for name, _ in lines)
     return "\n".join([report["title"], "", *(f"{n:<{width}}  {v}" for n, v in lines), ""])
 
 
-def _render_html(report: Mapping[str, Any]) -> str:
+def _render_html(report: EvidenceJson) -> str:
     rows = "\n".join(
         f"<tr><th>{escape(n)}</th><td>{escape(v)}</td></tr>" for n, v in _iter_report_lines(report)
     )
@@ -121,11 +135,11 @@ def _render_html(report: Mapping[str, Any]) -> str:
     )
 
 
-def _render_json(report: Mapping[str, Any]) -> str:
+def _render_json(report: EvidenceJson) -> str:
     return json.dumps(report, ensure_ascii=False, indent=2) + "\n"
 
 
-RENDERERS: Final[Mapping[str, Callable[[Mapping[str, Any]], str]]] = {
+RENDERERS: Final[Mapping[str, Callable[[EvidenceJson], str]]] = {
     ".html": _render_html,
     ".json": _render_json,
     ".txt": _render_text,

@@ -8,7 +8,7 @@ and peers.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Any, Final
 
@@ -43,7 +43,6 @@ from .preflight import (
 from .revisions import choose_unused_revision
 
 _NOT_LISTED: Final = StoredEnds()
-SUGGEST_LATEST: Final = "; --latest restores the newest one"
 SAFETY_COPY_PREFIX: Final = "before-restore-"  # The file name prefix of safety copies.
 NOT_IN_ARCHIVE: Final = (
     "server.yaml",
@@ -113,6 +112,7 @@ class RestorePlan:
     next_steps: tuple[str, ...]
     was_shown: bool = False
     stored: StoredEnds = _NOT_LISTED
+    _latest_warning: str | None = field(default=None, kw_only=True)  # It suggests --latest.
 
     @property
     def generation(self) -> int:
@@ -247,7 +247,7 @@ def make_plan(
             *find_warnings(archive, target_facts),
             *(f"{peer.address} is assumed to be down: {peer.problem}" for peer in frozen),
             *stored.warnings,
-            *_warn_about_newer_backup(head, stored, options),
+            *(newer := _warn_about_newer_backup(head, stored, options)),
             *time_warnings,
         ),
         refusals=find_reasons_to_refuse_restore(archive, target_facts, cluster_peers, options),
@@ -259,6 +259,7 @@ def make_plan(
             get_start_stop_instructions(archive, target_facts, options)[0],
             foreign=foreign,
         ),
+        _latest_warning=newer[0] if newer and not options.newest else None,
     )
     plan = _adapt_plan_to_online_restore(plan) if options.online else plan
     return replace(plan, next_steps=(*plan.next_steps, *list_held_job_steps(plan)))
@@ -302,7 +303,7 @@ def _warn_about_newer_backup(
         return []
     end = max(newer)
     text = f"{end.destination} has a newer state, revision {end.revision} at {rfc3339(end.time_ms)}"
-    return [text if options.newest else text + SUGGEST_LATEST]
+    return [text if options.newest else f"{text}; --latest restores the newest one"]
 
 
 def is_online_restore_of_current_generation(

@@ -6,115 +6,23 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
-from typing import Any, TypedDict
+from typing import Any
 
 from ..base.clock import rfc3339
 from ..base.formatting import format_count, format_count_with_names, format_row_counts
 from ..catalogue.backup_records import Check
+from ..responses.restores import LossJson, MadeOfJson, RestoreReportJson
+from ..responses.restores import PlanJson as PlanJson
 from ..snapshot.manifest import ManifestHeader
 from .audit_report import Evidence
 from .facts import ROW_OUTCOMES, Loss
 from .plan import NOT_IN_ARCHIVE, RestorePlan
 
 
-class LossJson(TypedDict):
-    """The numbers of rows of one kind that a restore affects, with names if there are few."""
-
-    kind: str
-    dropped: int
-    changed: int
-    returned: int
-    names: dict[str, list[str]]
-
-
-class MadeOfJson(TypedDict):
-    """The origin of an archive that was rebuilt from a snapshot and change segments.
-
-    `pieces` is the number of segments. `behind_hole` is the newest stored revision that a gap makes
-    unreachable, or 0 if there is no gap.
-    """
-
-    generation: int
-    revision: int
-    time: str
-    real_time: str
-    snapshot_time: str
-    pieces: int
-    behind_hole: int
-
-
-class RefusalJson(TypedDict):
-    """A reason why a restore is refused, and what to do about it."""
-
-    message: str
-    hint: str | None
-
-
-class PlanJson(TypedDict):
-    """A restore plan as JSON."""
-
-    archive: str
-    archive_sha256: str
-    archive_created_at: str
-    archive_node: str
-    made_of: MadeOfJson | None
-    age_s: int
-    stale: bool
-    cluster: str
-    cluster_id: str
-    archive_cluster_id: str
-    foreign: bool
-    generation: int
-    restore_id: str
-    revision: int
-    archive_revision: int
-    target_is_empty: bool
-    present_revision: int
-    present_epoch: int
-    epoch: int
-    restored_at: str
-    counts: dict[str, int]
-    present_counts: dict[str, int]
-    lost: list[LossJson]
-    without: dict[str, int]
-    revived_tokens: int
-    paused: bool
-    rehearsal: bool
-    undo: bool
-    not_in_archive: list[str]
-    warnings: list[str]
-    refusals: list[RefusalJson]
-    keys: list[str]
-    nodes: dict[str, str]
-    next_steps: list[str]
-
-
-class RestoreReportJson(PlanJson):
-    """A restore report as JSON: the keys of the plan, and the result.
-
-    Attributes:
-        receipt: The contents of the restore's receipt.
-        safety_copy: The path of the archive of the previous state, if one was written.
-        no_safety_copy: The reason why there is no safety copy, or what it lacks.
-        finished: Whether this run only finished an earlier restore.
-        report: The path of the report stored on the node, if one was stored.
-        no_report: The reason why no report was stored.
-        evidence: The audit report.
-    """
-
-    receipt: dict[str, Any]
-    safety_copy: str | None
-    no_safety_copy: str | None
-    finished: bool
-    report: str | None
-    no_report: str | None
-    evidence: dict[str, Any]
-
-
 def serialize_plan(plan: RestorePlan) -> PlanJson:
     """Serialize a restore plan as JSON."""
     head = plan.archive.header
-    return {
+    result: PlanJson = {
         "archive": plan.archive.path,
         "archive_sha256": plan.archive.sha256,
         "archive_created_at": head.created_at,
@@ -150,6 +58,7 @@ def serialize_plan(plan: RestorePlan) -> PlanJson:
         "nodes": dict(plan.nodes),
         "next_steps": list(plan.next_steps),
     }
+    return {**result, "latest_warning": plan._latest_warning} if plan._latest_warning else result
 
 
 def serialize_archive_origin(head: ManifestHeader) -> MadeOfJson | None:

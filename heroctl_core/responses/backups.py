@@ -259,8 +259,8 @@ class DeletionJson(TypedDict):
 @component
 class RestoreCheckJson(TypedDict):
     name: str
-    passed: bool
     told: str
+    passed: bool
 
 
 class EvidenceJson(TypedDict):

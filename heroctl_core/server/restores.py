@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Any, Final
 from ..base.files import wrap_os_errors
 from ..catalogue.access_control.authorization import Actor
 from ..errors import NotApplied, UsageError
-from .backups import CHECK, EVIDENCE
+from ..responses.backups import RestoreCheckJson
+from ..responses.restores import PlanJson, RestoreReportJson
 from .declaration import IGNORED, declare_streaming_route, operation
 from .node_interface import ApiNode
 from .query import DESTINATION, Query, flag, integer, read_query
@@ -61,15 +62,13 @@ _EXPORT_QUERY: Final = {
 }
 _UPLOAD: Final = flag("also store the snapshot at all destinations; needs `write` on `backup`")
 _SAVE_QUERY: Final = {"unencrypted": _UNENCRYPTED, "upload": _UPLOAD, "with_key": _WITH_KEY}
-_TEST_RESULT: Final = {"checks": [CHECK], "seconds": dict[str, float]}
+_TEST_RESULT: Final = {"checks": [RestoreCheckJson], "seconds": dict[str, float]}
 
 
 def _build_restore_report_schema() -> Json:
     """Return the type of a restore's response. A dry run returns only the plan."""
-    from ..recovery.plan_json import PlanJson, RestoreReportJson  # This loads the restore planner.
-
     report = get_fields(to_json_schema(RestoreReportJson), optional=True)
-    return report | get_fields(to_json_schema(PlanJson)) | {"evidence?": EVIDENCE, "dry_run?": bool}
+    return report | get_fields(to_json_schema(PlanJson)) | {"dry_run?": bool}
 
 
 TRANSFERS: Final = [
