@@ -260,6 +260,8 @@ def print_plan(plan: PlanJson, *, err: bool = False, brief: bool = False) -> Non
         kind: n for kind, n in plan["counts"].items() if kind not in summarized_kinds
     }:
         facts["other data"] = format_row_counts(other_counts)
+    if brief and "made of" in facts:  # That line names the snapshot.
+        del facts["snapshot"]
     if brief:
         rows = [(name, value) for name, value in facts.items() if name in _BRIEF_FACTS]
     else:

@@ -67,15 +67,16 @@ def format_kit(key: BackupKey, config: Config) -> bytes:
         lines.append("Anyone who has it and can reach a Raft port also controls the cluster.")
     lines += ["Keep this file in a vault outside the cluster, with mode 600.", ""]
     if config.backup.storage:
-        lines.append("To recover, run one of these on a new machine. KIT is this file.")
+        lines.append("To recover, run one of these on only one new machine. KIT is this file.")
         lines.append("A bucket also needs credentials, which are not in this file.")
         lines += [f"  {_format_recover_command(storage)}" for storage in config.backup.storage]
+        lines.append("It asks if the old machines are destroyed; scripts pass --others-destroyed.")
     else:
         lines.append(
             "The cluster has no backup destination. After adding one: heroctl key kit FILE"
         )
     if controls_cluster:
-        lines += ["To add a machine:", "  heroctl join MEMBER --key-file KIT"]
+        lines += ["On each other machine, or to add one:", "  heroctl join MEMBER --key-file KIT"]
     kit = format_key_file(key, "\n".join(lines))
     if len(kit) > limits.KEY_FILE_BYTES:
         raise UsageError(
