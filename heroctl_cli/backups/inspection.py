@@ -15,7 +15,7 @@ from heroctl_core.toolkit.text import format_count, shell_quote
 
 from ..cluster import connection, local
 from ..terminal import output, progress
-from . import running, states
+from . import running, states, url_source
 from .stored_commands import dest_option
 
 if TYPE_CHECKING:
@@ -31,16 +31,26 @@ _EXIT_CODES: Final = {  # The first of these kinds that occurs determines the ex
 }
 
 
-@click.command("timeline", help="Show which times and revisions can be restored.")
+@click.command(
+    "timeline", help=f"Show which times and revisions can be restored. {url_source.URL_HELP}"
+)
 @dest_option
 @local.key_file_option
+@url_source.add_url_source
 @connection.add_connection_options
-def show_timelines(addr: str | None, dest: str, key_files: tuple[Path, ...]) -> int:
+def show_timelines(
+    addr: str | None, dest: str, key_files: tuple[Path, ...], source: url_source.UrlSource | None
+) -> int:
     """Show the restorable times of each timeline (one branch of the cluster's history).
 
     Exit with code 10 if the report is incomplete.
     """
-    if (repository := _open_local_backup_repository(addr, key_files)) is not None:
+    repository = (
+        _open_local_backup_repository(addr, key_files)
+        if source is None
+        else _open_repository_at_url(source, key_files)
+    )
+    if repository is not None:
         from .reporter import TerminalReporter
 
         report = repository.describe_timelines(dest, TerminalReporter()).to_json()
@@ -79,6 +89,14 @@ def verify_backups(addr: str | None, dest: str, key_files: tuple[Path, ...]) -> 
         for problem in destination["problems"]
     }
     return next((code for kind, code in _EXIT_CODES.items() if kind in kinds), int(bool(kinds)))
+
+
+def _open_repository_at_url(
+    source: url_source.UrlSource, key_files: tuple[Path, ...]
+) -> BackupRepository:
+    from heroctl_core import BackupRepository  # This import is slow.
+
+    return BackupRepository.open(source.build_config(), keys=url_source.read_keys(key_files))
 
 
 def _open_local_backup_repository(
@@ -135,7 +153,7 @@ def _print_restorable_ranges(report: Mapping[str, Any]) -> None:
             output.print_line()
         output.print_line(f"timeline {entry['id']} ({entry['state']})")
         if entry["ranges"]:
-            columns = ["FROM", "TO", "REVISIONS", "SNAPSHOTS", "SEGMENTS", "KEYS"]
+            columns = ["FROM", "TO", "REVISIONS", "SNAPSHOTS", "KEYS"]
             output.print_table(
                 columns,
                 [_format_restorable_range_row(time_range) for time_range in entry["ranges"]],
@@ -157,7 +175,6 @@ def _format_restorable_range_row(time_range: Mapping[str, Any]) -> list[Any]:
         *times,
         revisions,
         time_range["snapshots"],
-        time_range["segments"],
         _format_alternative_key_ids(time_range["keys"]) or None,
     ]
 
@@ -176,10 +193,8 @@ def _print_backup_verification_results(destinations: Sequence[Mapping[str, Any]]
         reach = (
             "" if destination["revision"] is None else f", up to revision {destination['revision']}"
         )
-        output.print_line(
-            f"{destination['name']}: {result}; {snapshots} and "
-            f"{format_count(destination['segments'], 'change segment')} are intact{reach}"
-        )
+        changes = " and later changes" if destination["segments"] else ""
+        output.print_line(f"{destination['name']}: {result}; intact: {snapshots}{changes}{reach}")
         for problem in problems[:_MAX_PROBLEMS_SHOWN]:
             name, text = problem["name"], problem["text"]
             subject = "" if name is None or name in text else f"{name}: "

@@ -17,6 +17,7 @@ from heroctl_core.limits import TRANSFER_TIMEOUT_S
 from ..backups import inspection, restores, saves, stored_commands
 from ..cluster import connection
 from ..terminal import output
+from ..terminal.sections import SectionedGroup
 from .backup_doctor import diagnose_backups
 
 if TYPE_CHECKING:
@@ -125,9 +126,14 @@ def _format_seconds(value: float | None) -> str | None:
     return None if value is None else f"{value:.1f}s"
 
 
-command = click.Group(
+command = SectionedGroup(
     "backup",
     help="Run, monitor and test scheduled and continuous backups.",
+    sections={
+        "See what is stored": "status timeline schedule",
+        "Back up now": "run flush",
+        "Check the backups": "verify test doctor",
+    },
     commands=[
         saves.run_backup,
         flush_changes,

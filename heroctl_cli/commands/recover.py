@@ -12,7 +12,7 @@ from heroctl_core.base.formatting import shell_quote
 from heroctl_core.config import model
 from heroctl_core.config.destinations import format_destination
 from heroctl_core.crypto.keys import BackupKey
-from heroctl_core.errors import ConfigError, Damaged, NoKey, ObjectMissing, UsageError, WrongKey
+from heroctl_core.errors import ConfigError, Damaged, NoKey, WrongKey
 from heroctl_core.interpreter import suspend_gc
 from heroctl_core.node import offline
 from heroctl_core.node.probing import probe_peers
@@ -29,11 +29,18 @@ from heroctl_core.snapshot.archive import open_archive
 from ..backups import old_machines, restores, states
 from ..backups.reporter import TerminalReporter
 from ..cluster.local import LocalMachine
-from ..setup.destination import BucketOptions, add_bucket_options, build_destination, list_clusters
+from ..setup.destination import (
+    BucketOptions,
+    add_bucket_options,
+    build_destination,
+    choose_cluster,
+    cluster_option,
+)
 from ..setup.keys import read_kit_destinations
 from ..setup.node_files import add_peers
 from ..setup.node_options import NodeOptions, add_node_options
 from ..terminal import output, progress
+from ..terminal.sections import RestoreCommand
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,14 +54,13 @@ class _Setup:
 
 @click.command(
     "recover",
+    cls=RestoreCommand,
     help="Set up this machine as the first node of a lost cluster, from its backups. URL is "
     "s3://BUCKET/PREFIX or a directory. Asks for the cluster's key, writes it and server.yaml, and "
     "restores the latest state with its backup and alert settings.",
 )
 @click.argument("url")
-@click.option(
-    "--cluster", metavar="NAME", help="The cluster to recover, if URL has backups of several."
-)
+@cluster_option
 @states.at_option
 @states.before_option
 @states.timeline_option
@@ -100,7 +106,7 @@ def recover_cluster(
     storage = build_destination(url, bucket)
     # This configuration holds the bucket's credentials, and is never written.
     source = model.Config(
-        model.Cluster(_choose_cluster(storage, cluster)),
+        model.Cluster(choose_cluster(storage, cluster)),
         model.Node(data_dir=node.files.data_dir),
         backup=model.Backup(storage=(storage,)),
     )
@@ -126,20 +132,6 @@ def recover_cluster(
     restores.print_restore_result(result, report, dry_run=dry_run, yes=yes)
     if not dry_run:
         node.start_if_requested()
-
-
-def _choose_cluster(storage: model.Storage, requested: str | None) -> str:
-    """Return the name of the cluster to recover from the snapshots at a destination."""
-    url, clusters = format_destination(storage), sorted(list_clusters(storage))
-    if not clusters:
-        raise ObjectMissing(f"{url} has no snapshots", hint="use the URL in the recovery kit")
-    if requested in clusters:
-        return str(requested)
-    if requested is not None or len(clusters) > 1:
-        raise UsageError(
-            f"{url} has backups of {', '.join(clusters)}", hint="choose one with --cluster NAME"
-        )
-    return clusters[0]
 
 
 def _plan_setup(

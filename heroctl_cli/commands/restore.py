@@ -39,6 +39,7 @@ from ..backups import (
 from ..cluster import connection, local
 from ..cluster.connection import connect_to_first_reachable
 from ..terminal import output, progress
+from ..terminal.sections import RestoreCommand
 
 if TYPE_CHECKING:
     from heroctl_core.recovery.facts import RestoreOptions
@@ -46,7 +47,11 @@ if TYPE_CHECKING:
     from heroctl_core.responses.restores import PlanJson
 
 
-@click.command("restore", help=f"Restore the cluster's state from a backup. {archives.FILE_HELP}")
+@click.command(
+    "restore",
+    cls=RestoreCommand,
+    help=f"Restore the cluster's state from a backup. {archives.FILE_HELP}",
+)
 @click.argument("file", type=stored_names.ArchiveParamType(allow_dash=True), required=False)
 @states.add_state_options
 @click.option(
@@ -63,11 +68,11 @@ if TYPE_CHECKING:
 @click.option(
     "--confirm-cluster",
     metavar="NAME",
-    help="Confirm by giving the cluster's name, or the cluster id of an archive from another "
+    help="Confirm by giving the cluster's name, or the cluster id of a snapshot from another "
     "cluster.",
 )
 @click.option(
-    "--expect-sha256", metavar="HEX", help="Restore only if the archive has this SHA-256 digest."
+    "--expect-sha256", metavar="HEX", help="Restore only if the snapshot has this SHA-256 digest."
 )
 @restores.revoke_tokens_option
 @restores.paused_option

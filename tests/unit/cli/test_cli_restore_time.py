@@ -203,7 +203,7 @@ def test_timeline_and_verify_without_a_node(
     assert rfc3339(cluster.machine.time_ms) in shown.out
     verified = cli("backup", "verify")
     assert verified.code == 0
-    assert verified.out.startswith("near: ok; 1 snapshot and 10 change segments are intact")
+    assert verified.out.startswith("near: ok; intact: 1 snapshot and later changes")
     assert [cli("backup", name, "--dest", "none").code for name in ("timeline", "verify")] == [2, 2]
 
     (other := tmp_path / "other.key").write_bytes(b64encode(b"x" * 32))
