@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 from typing import Final
 
@@ -10,6 +10,7 @@ from ..backup.recovery_point import find_last_verified_ms
 from ..base.clock import is_future_dated, rfc3339
 from ..base.formatting import format_age, format_count
 from ..catalogue.backup_records import Archive, Copy, CopyState, RunState, Verdict
+from ..catalogue.damage import Finding
 from .alert import AlertProblem, ProblemsBySubject
 from .facts import HOUR_MS, AlertFacts, BackupFacts
 
@@ -152,21 +153,31 @@ def find_lagging_destinations(facts: AlertFacts) -> ProblemsBySubject:
 
 
 def find_segment_problems(facts: AlertFacts) -> ProblemsBySubject:
-    """Report destinations whose change segments are missing or were written by another cluster."""
+    """Report destinations with change segments that another cluster has written."""
     troubles = facts.backups.segment_problems if facts.backups else {}
     return {name: AlertProblem(f"{name}: {text}") for name, text in troubles.items()}
 
 
 def find_damaged_backups(facts: AlertFacts) -> ProblemsBySubject:
     """Report destinations with damaged or lost objects, until a repair or a newer snapshot."""
+    damage = facts.backups.damage if facts.backups else {}
+    return _report_findings(damage, "backups at {} cannot be restored")
+
+
+def find_lost_revisions(facts: AlertFacts) -> ProblemsBySubject:
+    """Report destinations that have lost a part of the recovery window beyond repair."""
+    losses = facts.backups.losses if facts.backups else {}
+    return _report_findings(losses, "some past revisions cannot be restored from {}")
+
+
+def _report_findings(found: Mapping[str, Sequence[Finding]], text: str) -> ProblemsBySubject:
     problems = {}
-    for name, findings in (facts.backups.damage if facts.backups else {}).items():
+    for name, findings in found.items():
         if findings:
             more = f", and {len(findings) - 1} more" if len(findings) > 1 else ""
+            since_ms = min(finding.found_ms for finding in findings)
             problems[name] = AlertProblem(
-                f"backups at {name} cannot be restored",
-                findings[-1].describe() + more,
-                min(finding.found_ms for finding in findings),
+                text.format(name), findings[-1].describe() + more, since_ms
             )
     return problems
 

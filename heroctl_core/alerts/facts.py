@@ -44,6 +44,7 @@ class BackupFacts:
         lag_s: The continuous backup lag of each destination.
         segment_problems: The problem with the change segments at each destination.
         damage: The findings at each destination that no repair or newer snapshot has answered.
+        losses: The findings at each destination that have made revisions unrestorable.
         conflict: The reason why `restore --latest` would not select this cluster.
         missed_writes: A description of stored writes that the last restore did not see.
         retention_warnings: The reason why each destination keeps old snapshots.
@@ -60,6 +61,7 @@ class BackupFacts:
     lag_s: Mapping[str, float] = field(default_factory=dict)
     segment_problems: Mapping[str, str] = field(default_factory=dict)
     damage: Mapping[str, Sequence[Finding]] = field(default_factory=dict)
+    losses: Mapping[str, Sequence[Finding]] = field(default_factory=dict)
     conflict: str | None = None
     missed_writes: str | None = None
     retention_warnings: Mapping[str, str] = field(default_factory=dict)

@@ -158,6 +158,10 @@ class Observer:
                 and (record := records.record(PROBLEM_PREFIX + name)) is not None
             },
             damage={name: evidence.list_open_findings(name) for name in destinations},
+            losses={
+                name: [found for found in evidence.list_findings(name) if found.has_lost_revisions]
+                for name in destinations
+            },
             conflict=(records.record(CONFLICT) or {}).get("text"),
             missed_writes=missed.describe() if (missed := read_missed_writes(records)) else None,
             retention_warnings={

@@ -136,8 +136,7 @@ RULES: Final = (
         "changes_wrong",
         _CRITICAL,
         backups.find_segment_problems,
-        "find what deletes the segments or runs a clone of this cluster; to keep this "
-        "cluster's state",
+        "find what runs a clone of this cluster; to keep this cluster's state",
         ("heroctl backup run --accept-older",),
     ),
     AlertRule(
@@ -146,6 +145,13 @@ RULES: Final = (
         backups.find_damaged_backups,
         "take a new snapshot, then find out what else is damaged, and why",
         ("heroctl backup run", "heroctl backup verify --dest {}"),
+    ),
+    AlertRule(
+        "revisions_lost",
+        _WARNING,
+        backups.find_lost_revisions,
+        "later revisions are safe; find out what damaged the destination, and what can be restored",
+        ("heroctl backup timeline",),
     ),
     AlertRule(
         "timeline_conflict",

@@ -37,7 +37,6 @@ RETRY_MS: Final = (60_000, 3_600_000)
 # These are longer, because a restore test downloads a whole archive.
 RETEST_MS: Final = (900_000, 24 * 3_600_000)
 _MANUAL_ATTEMPTS_MAX: Final = 3
-VERIFY_INTERVAL_MS: Final = 7 * 24 * 3600 * 1000
 _UPLOAD_STATES: Final = (CopyState.PENDING, CopyState.UNVERIFIED)
 
 
@@ -165,17 +164,6 @@ def is_lost_with_member(run: Run, archive: Archive, member_ids: Container[str]) 
     """
     states = {copy.state for copy in archive.copies.values()}
     return run.member not in member_ids and bool(states & {CopyState.PENDING, CopyState.FAILED})
-
-
-def is_full_verification_due(archives: Iterable[Archive], destination: str, now_ms: int) -> bool:
-    """Check whether no copy at a destination has been downloaded and verified for a week.
-
-    A digest that the destination reports does not prove that it still has the bytes.
-    """
-    copies = (archive.copies.get(destination) for archive in archives)
-    opened = (copy.opened_ms or 0 for copy in copies if copy is not None)
-    last_ms = max((time for time in opened if not is_future_dated(time, now_ms)), default=0)
-    return now_ms - last_ms >= VERIFY_INTERVAL_MS
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,7 +9,7 @@ import logging
 import threading
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeVar
@@ -32,7 +32,7 @@ from ..catalogue.backup_records import (
     filter_copies,
     list_active_locations,
 )
-from ..catalogue.backups import Backups
+from ..catalogue.backups import DELETING_PREFIX, Backups
 from ..catalogue.reads import check_type
 from ..errors import (
     CommandRejected,
@@ -352,7 +352,7 @@ class StoredBackups(Service):
             )
         deleted = {}
         calls = {
-            retention.name: partial(_delete_snapshot, retention, name, actor)
+            retention.name: partial(_delete_snapshot, self._backups, retention, name, actor)
             for retention in chosen
         }
         for destination, result in call_in_parallel(calls).items():
@@ -472,7 +472,9 @@ def _prune_segments(retention: Retention, base: str, *, versions: bool) -> Delet
     return retention.delete_segments(plan)
 
 
-def _delete_snapshot(retention: Retention, name: str, actor: Actor) -> DeletionResult | None:
+def _delete_snapshot(
+    backups: Backups, retention: Retention, name: str, actor: Actor
+) -> DeletionResult | None:
     """Delete a snapshot at one destination. Return None if it is neither stored nor recorded."""
     try:
         retention.storage.head(name)
@@ -484,7 +486,12 @@ def _delete_snapshot(retention: Retention, name: str, actor: Actor) -> DeletionR
             retention.storage
         )  # A denied HEAD gives no reason, but a denied listing does.
         raise
-    return retention.delete([name], actor)
+    # Until its record is updated, self-repair would take the deleted snapshot for a lost one.
+    marker, recorder = f"{DELETING_PREFIX}{retention.name}/{name}", replace(actor, operator=True)
+    backups.change(marker, lambda _: {"destination": retention.name, "name": name}, recorder)
+    result = retention.delete([name], actor)
+    backups.change(marker, lambda _: None, recorder)
+    return result
 
 
 def call_in_parallel(

@@ -1,4 +1,4 @@
-"""Upload this node's snapshots to one destination, confirm them, and verify one each week.
+"""Upload this node's snapshots to one destination, and confirm them.
 
 The node that has the file uploads it, even after a restart or a leader change. Each destination is
 retried independently until it has every snapshot.
@@ -20,7 +20,7 @@ from typing import Final
 
 from ..base.clock import Clock, rfc3339
 from ..base.files import wrap_os_errors
-from ..catalogue.backup_records import Archive, Copy, CopyState
+from ..catalogue.backup_records import LOCAL_PREFIX, Archive, Copy, CopyState
 from ..catalogue.backups import Backups
 from ..crypto.keys import BackupKey
 from ..errors import (
@@ -43,7 +43,6 @@ from .scheduling import (
     build_snapshot_history,
     find_non_ancestor_snapshot,
     find_pending_uploads,
-    is_full_verification_due,
     retry_after_ms,
 )
 from .storage.base import BackupStorage
@@ -141,6 +140,10 @@ class SnapshotUploader:
         if copy.error is not None:
             copy = replace(copy, failing_ms=before.failing_ms or started_ms)
         record_copy(self._backups, archive.name, self.name, copy)
+        if copy.state is CopyState.FAILED and not self._get_local_archive_path(archive).exists():
+            # This tells self-repair that no upload from this node will follow.
+            lost = Copy(CopyState.MISSING, started_ms)
+            record_copy(self._backups, archive.name, LOCAL_PREFIX + self._node, lost)
         return copy.state in (CopyState.OK, CopyState.FAILED)
 
     def _format_upload_error(self, error: Exception) -> str:
@@ -181,11 +184,11 @@ class SnapshotUploader:
             return Copy(CopyState.UNVERIFIED, started_ms, error=self._format_upload_error(error))
         copy = Copy(CopyState.OK, started_ms, verified_ms=self._replicator.clock_ms())
         log.info("backup %s is stored at %s", archive.name, self.name)
-        # A copy that failed before is fully verified too, because its digest may be right while its
-        # bytes are not.
-        is_due = archive.copies[self.name].error is not None or is_full_verification_due(
-            self._backups.archives(), self.name, started_ms
-        )
+        # The first copy shows that the destination returns what it is given, and self-repair reads
+        # the later ones. A copy that failed before may have the right digest but the wrong bytes.
+        copies = (known.copies.get(self.name) for known in self._backups.archives())
+        is_first = not any(known and known.opened_ms for known in copies)
+        is_due = is_first or archive.copies[self.name].error is not None
         if is_due and self._has_key_to_decrypt(archive):
             with self._measure_phase_duration("open"):
                 self._download_and_verify(archive)

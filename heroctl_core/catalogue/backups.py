@@ -51,6 +51,7 @@ REPLACES: Final = "replaces"  # The abandoned timelines; see backup/timeline_mon
 CONFLICT: Final = "conflict"  # Exists while `restore --latest` would not select this cluster.
 PROBLEM_PREFIX: Final = "trouble/"  # Per destination: a problem with its change segments.
 DAMAGE_PREFIX: Final = "damage/"  # Per destination: see damage.py.
+DELETING_PREFIX: Final = "deleting/"  # The snapshots that an operator is deleting.
 KEY_PREFIX: Final = "key/"  # Per backup key id: an operator has confirmed having a copy of the key.
 ALERT_PREFIX: Final = "alert/"  # Acknowledgements of alerts.
 TEST_HOST_RECORD: Final = "drill"  # The member that is hosting a restore test for another cluster.

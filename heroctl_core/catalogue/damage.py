@@ -48,6 +48,11 @@ class Finding:
     lost_until: int | None = None
     lost_ms: tuple[int, int] | None = None
 
+    @property
+    def has_lost_revisions(self) -> bool:
+        """Whether the finding is beyond repair, and no other object makes up for it."""
+        return self.lost_until is not None and self.lost_until > self.after + 1
+
     def describe(self) -> str:
         """Describe the finding in one sentence for an operator."""
         state = "missing" if self.is_missing else "damaged"
@@ -58,7 +63,7 @@ class Finding:
             text = f"the {noun} from revision {self.after + 1} to {self.revision} are {state}"
         if self.lost_until is None:
             return text
-        if self.lost_until <= self.after + 1:
+        if not self.has_lost_revisions:
             return f"{text}, but no revision is lost"
         lost = f"revisions {self.after + 1} to {self.lost_until - 1}"
         times = "" if self.lost_ms is None else f" ({' to '.join(map(rfc3339, self.lost_ms))})"

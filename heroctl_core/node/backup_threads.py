@@ -7,14 +7,17 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from typing import Final
 
-from ..backup.catalog import open_location
+from ..backup.catalog import Location, open_location
 from ..backup.continuous.lag import DestinationLag
 from ..backup.continuous.segment_writer import SegmentWriter
 from ..backup.continuous.sender import SegmentSender
 from ..backup.continuous.service import ContinuousBackupService
 from ..backup.continuous.spool import Spool
 from ..backup.missed_writes import MissedWriteCheck
+from ..backup.repair.reading import ObjectReader
+from ..backup.repair.service import SelfRepair
 from ..backup.run import BackupCounters, Runner
 from ..backup.save import SnapshotSaver
 from ..backup.scheduler import DestinationTasks, RunPlanner, Scheduler
@@ -41,6 +44,8 @@ from ..recovery.target import RestoreTestTarget
 from .destinations import open_local_storage, open_retention, open_timeline_surveyor
 from .keys import NodeKeys
 from .scratch_node import ScratchNode, ScratchReplayer
+
+_UNSENT_DIR: Final = "unsent"  # The spool of change segments, in the backup directory.
 
 
 def open_scheduler(
@@ -107,11 +112,28 @@ def open_scheduler(
             periodic_tasks.append(MissedWriteCheck(replicator, backups, location, clock).check_due)
         return DestinationTasks(storage.name, periodic_tasks)
 
+    repaired = [Location(local), *locations.values()]
+
+    def build_repair_tasks(location: Location) -> DestinationTasks:
+        repair = SelfRepair(
+            config,
+            replicator,
+            backups,
+            clock,
+            ObjectReader(keys, data_dir.spool, closing.is_set),
+            location,
+            [other for other in repaired if other is not location],
+            key_ids=snapshots.key_ids.split(","),
+            unsent_dir=data_dir.backups / _UNSENT_DIR,
+        )
+        # A repair has its own thread, so that it delays no upload. A conflict must be known first.
+        return DestinationTasks(f"{location.name} (repair)", [monitor.check_due, repair.run_due])
+
     # The local backup directory is included because archives found there after a restore must be
     # read once.
     return Scheduler(
         planner,
-        [build_destination_tasks(entry) for entry in (local, *storages)],
+        [*map(build_destination_tasks, (local, *storages)), *map(build_repair_tasks, repaired)],
         closing,
         tally,
         monitor.request_check,
@@ -130,7 +152,7 @@ def open_continuous_backup_service(
     """Build the continuous backup service that `config` describes, without starting it."""
     settings = config.backup.continuous
     assert settings is not None
-    spool = Spool(data_dir.backups / "unsent")
+    spool = Spool(data_dir.backups / _UNSENT_DIR)
     senders = [
         SegmentSender(replicator, backups, open_segment_storage(entry), spool, clock)
         for entry in config.backup.storage

@@ -1,9 +1,8 @@
 """Check the change segments at a destination before a leader's first upload and every hour.
 
-A listing shows whether uploaded segments have disappeared, and whether another cluster is writing
-under this cluster's identity. Two clusters with the same id, generation and restore id come from
-one data directory: a machine was cloned, or a disk was rolled back to an old image. Both may be
-healthy, but only one of them should be kept.
+A listing shows whether another cluster is writing under this cluster's identity. Two clusters with
+the same id, generation and restore id come from one data directory: a machine was cloned, or a disk
+was rolled back to an old image. Both may be healthy, but only one of them should be kept.
 """
 
 from __future__ import annotations
@@ -62,12 +61,8 @@ class SegmentInspection:
         record = self._backups.record(self._record_name)
         return None if record is None else str(record["text"])
 
-    def check_if_due(self, after: int, revision: int) -> int:
-        """Check the destination if due, and return where its gap-free chain of segments starts.
-
-        The revisions greater than `after`, up to `revision`, have been uploaded. The result is
-        `after` unless some of them are missing. With credentials that may not list, nothing is
-        checked.
+    def check_if_due(self, after: int) -> None:
+        """Check the segments above revision `after`, if that is due and the credentials may list.
 
         Raises:
             RecoveryError: The destination has changes that this cluster does not have. This lasts
@@ -78,14 +73,9 @@ class SegmentInspection:
         status, now_s = self._replicator.status(), self._clock.monotonic_s()
         leadership = status.term, status.lineage[-1]
         if leadership != self._checked_leadership or now_s >= self._next_check_s:
-            after = self._detect_missing_or_foreign_segments(status, after, revision)
+            self._detect_foreign_segments(status, after)
             self._raise_if_destination_has_foreign_changes()
             self._checked_leadership, self._next_check_s = leadership, now_s + INSPECTION_INTERVAL_S
-        return after
-
-    def force_next_check(self) -> None:
-        """Make the next call of `check_if_due` list the destination, even if it is not due."""
-        self._next_check_s = 0.0
 
     def _raise_if_destination_has_foreign_changes(self) -> None:
         record = self._backups.record(self._record_name)
@@ -104,9 +94,7 @@ class SegmentInspection:
             )
         self._backups.change(self._record_name, lambda _: None)
 
-    def _detect_missing_or_foreign_segments(
-        self, status: RaftStatus, after_revision: int, revision: int
-    ) -> int:
+    def _detect_foreign_segments(self, status: RaftStatus, after_revision: int) -> None:
         generation = status.lineage[-1].number, status.lineage[-1].restore_id
         snapshot = find_newest_snapshot_at(
             self._storage.name, self._backups.archives(), generation[0]
@@ -117,7 +105,7 @@ class SegmentInspection:
             listed = self._storage.list(segment_listing_marker(status.cluster_id, needed_after))
             segments = filter_own_segments(listed, status.cluster_id, generation)
         except StorageDenied:  # The credentials are write-only.
-            return after_revision
+            return
         # The barrier follows the listing, so this node has every entry that a leader had when it
         # uploaded the listed segments.
         self._replicator.read_barrier().result(_BARRIER_TIMEOUT_S)
@@ -125,10 +113,7 @@ class SegmentInspection:
         foreign = find_foreign_segment(
             segments, machine.revision, self._find_last_accept_older_time_ms(), machine.epoch
         )
-        chain_start, record = (
-            find_gap_free_segments_start(segments, needed_after, revision),
-            dict[str, object](),
-        )
+        record = None
         if foreign is not None:
             record = {
                 "text": "the destination has changes up to revision "
@@ -139,14 +124,8 @@ class SegmentInspection:
                 "restore_id": generation[1],
                 "epoch": machine.epoch,
             }
-        elif chain_start > needed_after:
-            record = {
-                "text": f"some of the stored changes up to revision {chain_start} have disappeared"
-            }
-        if record:
             log.error("%s: %s", self._storage.name, record["text"])
-        self._backups.change(self._record_name, lambda _: record or None)
-        return chain_start if chain_start > needed_after else after_revision
+        self._backups.change(self._record_name, lambda _: record)
 
     def _find_last_accept_older_time_ms(self) -> int:
         return build_snapshot_history(self._backups.runs(), self._backups.archives()).accepted_ms
@@ -172,23 +151,6 @@ def filter_own_segments(
         and parsed.cluster_id == cluster_id[:12]
         and (parsed.generation, parsed.restore_id) == generation
     ]
-
-
-def find_gap_free_segments_start(
-    segments: Iterable[ListedSegment], after: int, revision: int
-) -> int:
-    """Return the revision after which the stored segments have no gap up to `revision`.
-
-    The uploaded segments cover the revisions greater than `after`, up to `revision`. The result is
-    `after` if all of them are still present.
-    """
-    for parsed in sorted(
-        (segment.parsed_name for segment in segments), key=lambda parsed: -parsed.revision
-    ):
-        if parsed.revision < revision:
-            break
-        revision = min(revision, parsed.after)
-    return max(revision, after)
 
 
 def find_foreign_segment(

@@ -5,14 +5,14 @@ from __future__ import annotations
 import logging
 import threading
 from contextlib import suppress
-from dataclasses import replace
 from typing import Final
 
 from ...base.clock import Clock
 from ...catalogue.backup_records import UploadedChanges
-from ...catalogue.backups import Backups
+from ...catalogue.backups import Backups, change_damage
 from ...errors import HeroctlError, ObjectMissing, StorageDenied
 from ...raft.interface import Replicator
+from ..findings import build_finding
 from ..scheduler import is_active_leader
 from ..storage.base import BackupStorage
 from .inspection import INSPECTION_INTERVAL_S, SegmentInspection
@@ -42,6 +42,7 @@ class SegmentSender:
     ) -> None:
         """Set up uploads to `storage`, the destination's location for change segments."""
         self._replicator = replicator
+        self._backups = backups
         self._storage = storage
         self._spool = spool
         self._clock = clock
@@ -69,7 +70,7 @@ class SegmentSender:
 
     @property
     def problem(self) -> str | None:
-        """The reason why uploads fail, or the problem with the stored segments, or None."""
+        """The reason why uploads fail, or what another cluster has stored, or None."""
         return self._failure or self._inspection.problem
 
     @property
@@ -97,15 +98,10 @@ class SegmentSender:
             if now_s < self._retry_at_s:
                 return self._retry_at_s - now_s
             try:
-                if segment and is_first and self._is_stored_segment_missing():
-                    self._inspection.force_next_check()
+                if segment and is_first:
+                    self._report_stored_segment_if_missing()
                 is_first = False
-                after = self._inspection.check_if_due(previous.after, previous.revision)
-                if after != previous.after:
-                    self._update_upload_progress_if_unchanged(
-                        previous, replace(previous, after=after)
-                    )
-                    continue
+                self._inspection.check_if_due(previous.after)
                 if (
                     segment
                     and segment.name not in self._uploaded_early
@@ -123,8 +119,8 @@ class SegmentSender:
             self._update_upload_progress_if_unchanged(previous, advance_progress(previous, segment))
         return None
 
-    def _is_stored_segment_missing(self) -> bool:
-        """Check whether an uploaded change segment has disappeared from the destination.
+    def _report_stored_segment_if_missing(self) -> None:
+        """Record a finding for self-repair if an uploaded change segment has disappeared.
 
         At most one request is made per minute. The request is for the segment that was newest at
         the previous check, because a segment uploaded since then would not reveal an earlier
@@ -132,18 +128,18 @@ class SegmentSender:
         """
         now_s, name = self._clock.monotonic_s(), self._to_check or self._newest
         if not name or now_s < self._next_check_s:
-            return False
-        is_missing = False
+            return
         try:
             self._storage.head(name)
         except ObjectMissing:
-            is_missing, self._newest = True, ""
+            found = build_finding(name, self._replicator.clock_ms(), "listing", is_missing=True)
+            change_damage(self._backups, self.name, lambda damage: damage.add([found]))
+            self._newest = ""
         except StorageDenied as error:  # This is expected with write-only credentials.
             if str(error).replace(name, "") != self._denial:
                 self._denial = str(error).replace(name, "")
                 log.info("stored changes cannot be checked: %s", error)
         self._to_check, self._next_check_s = self._newest, now_s + _CHECK_EVERY_S
-        return is_missing
 
     def _upload_segment(self, segment: SpooledSegment) -> bool:
         """Upload a segment. Return False if the spool no longer has it.

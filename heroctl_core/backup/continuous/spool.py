@@ -7,16 +7,19 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from dataclasses import replace
 from hashlib import sha256
 from itertools import accumulate
 from pathlib import Path
 from shutil import disk_usage
-from typing import Final
+from typing import BinaryIO, Final
 
 from ... import limits
 from ...base.files import wrap_os_errors, write_atomic
 from ..names import parse_segment_name
+from ..storage.base import ListedObject, ProgressCallback
+from ..storage.directory import DirectoryStorage
 from .progress import SpooledSegment
 
 log: Final = logging.getLogger("heroctl.backup")
@@ -91,6 +94,24 @@ class Spool:
 
     def _segment_path(self, segment: SpooledSegment) -> Path:
         return self._directory / f"{segment.first_ms}-{segment.time_ms}-{segment.name}"
+
+
+class SpoolReader:
+    """A read-only view of a spool directory, with the object names of a destination."""
+
+    def __init__(self, directory: Path) -> None:
+        self._files = DirectoryStorage("spool", directory.parent, directory.name)
+        self._file_names: dict[str, str] = {}
+
+    def list(self, after: str = "") -> Iterator[ListedObject]:
+        """Yield the spooled segments whose names sort after `after`, in order."""
+        files = {file.name.split("-", 2)[-1]: file for file in self._files.list()}
+        self._file_names = {name: file.name for name, file in files.items()}
+        return (replace(files[name], name=name) for name in sorted(files) if name > after)
+
+    def get(self, name: str, sink: BinaryIO, progress: ProgressCallback) -> None:
+        """Copy a segment of the last listing into `sink`. Raises StorageError."""
+        self._files.get(self._file_names[name], sink, progress)
 
 
 def _parse_spool_file(path: Path) -> SpooledSegment | None:

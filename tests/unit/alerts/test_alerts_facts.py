@@ -260,6 +260,13 @@ def test_recorded_damage_alerts_until_it_is_cleared(watched: Watched) -> None:
     assert "backup_damaged" not in watched.names_after(0)
 
 
+@pytest.mark.parametrize(("lost_until", "alerts"), [(None, False), (6, False), (12, True)])
+def test_lost_revisions_alert(watched: Watched, lost_until: int | None, *, alerts: bool) -> None:
+    finding = Finding("snapshot", None, 1, 5, 6, 1, "verification", lost_until=lost_until)
+    change_damage(watched.backups, "far", lambda damage: damage.add([finding]))
+    assert ("revisions_lost" in watched.names_after(0)) == alerts
+
+
 @pytest.mark.parametrize("is_scheduled", [False, True])
 def test_failed_restore_test_alerts_until_that_destination_passes(
     tmp_path: Path, *, is_scheduled: bool

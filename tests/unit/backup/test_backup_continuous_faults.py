@@ -14,7 +14,6 @@ from continuous_node import (
     ContinuousNode,
     is_snapshot_requested,
     put,
-    read_fingerprints,
     store_first_backup,
 )
 
@@ -66,56 +65,6 @@ def test_spool_overflow_triggers_a_snapshot_after_the_outage(
     node.save()
     node.advance()
     assert node.get_lag("far").waiting_since_ms is None
-
-
-def test_vanished_segment_triggers_a_snapshot(node: ContinuousNode) -> None:
-    store_first_backup(node)
-    for name in "cde":
-        put(node, name)
-        node.advance()
-    near, lost = node.changes["near"], node.names()[-2]
-    near.delete(next(each.name for each in near.list() if lost.sha256 in each.name))
-    node.changes["far"].failures["list"] = StorageDenied("far: it may only write")
-    put(node, "f")
-    node.advance(3600)
-    assert is_snapshot_requested(node)
-    node.save()
-    put(node, "g")
-    node.advance(60)
-    assert node.restore_fingerprints("near", node.folder.parent) == read_fingerprints(
-        node.node.replicator.machine.view()
-    )
-
-
-def test_emptied_destination_is_detected_within_a_minute(node: ContinuousNode) -> None:
-    store_first_backup(node)
-    near = node.changes["near"]
-    put(node, "c")
-    node.advance()
-    node.changes["far"].failures["head"] = StorageDenied("far: it may only write")
-    put(node, "d")
-    node.advance()
-    assert not is_snapshot_requested(node)
-    for listed in [*near.list()]:
-        near.delete(listed.name)
-    for name in "efghij":
-        put(node, name)
-        node.advance()
-    assert is_snapshot_requested(node) and node.senders["near"].problem is not None
-    assert node.senders["far"].problem is None
-
-
-def test_lost_segments_are_detected_in_an_idle_cluster(node: ContinuousNode) -> None:
-    store_first_backup(node)
-    near = node.changes["near"]
-    for listed in [*near.list()]:
-        near.delete(listed.name)
-    node.advance(3600)
-    assert is_snapshot_requested(node) and node.senders["near"].problem is not None
-    node.save()
-    node.advance(3600)
-    assert node.senders["near"].problem is None
-    assert node.get_lag().waiting_since_ms is None
 
 
 def test_sending_stops_at_a_clones_segments_until_accepted(node: ContinuousNode) -> None:

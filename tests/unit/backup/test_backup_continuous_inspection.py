@@ -14,7 +14,6 @@ from heroctl_core.backup.continuous.inspection import INSPECTION_INTERVAL_S, Seg
 from heroctl_core.backup.names import build_segment_name
 from heroctl_core.backup.object_metadata import build_archive_record
 from heroctl_core.backup.storage.base import ListedObject
-from heroctl_core.catalogue.backup_records import Copy, CopyState
 from heroctl_core.errors import RecoveryError, StorageDenied, StorageUnavailable
 from heroctl_core.snapshot.change_segment import SegmentHeader
 from tests.harness.memory_storage import MemoryStorage
@@ -70,26 +69,11 @@ def test_inspection_runs_at_first_and_then_hourly(
     shop: Shop, storage: Counting, inspection: SegmentInspection
 ) -> None:
     for _ in range(3):
-        assert inspection.check_if_due(0, 20) == 0
+        inspection.check_if_due(0)
     assert storage.listings == 1
-    storage.delete(segment_name(shop, 5, 10))
     shop.clock.advance(INSPECTION_INTERVAL_S)
-    assert inspection.check_if_due(0, 20) == 10
-    assert inspection.problem == "some of the stored changes up to revision 10 have disappeared"
-    shop.clock.advance(INSPECTION_INTERVAL_S)
-    assert inspection.check_if_due(10, 20) == 10
-    assert (storage.listings, inspection.problem) == (3, None)
-
-
-def test_segments_deleted_by_retention_are_no_problem(
-    shop: Shop, storage: Counting, inspection: SegmentInspection
-) -> None:
-    storage.delete(segment_name(shop, 0, 5))
-    snapshot = replace(build_archive_record(outline_of(0)), revision=7)
-    copies = {"far": Copy(CopyState.OK, 0)}
-    shop.backups.change_archive(snapshot.name, lambda _: replace(snapshot, copies=copies))
-    assert inspection.check_if_due(0, 20) == 0
-    assert inspection.problem is None
+    inspection.check_if_due(0)
+    assert (storage.listings, inspection.problem) == (2, None)
 
 
 def test_rolled_back_cluster_sends_nothing_until_accepted(
@@ -102,21 +86,21 @@ def test_rolled_back_cluster_sends_nothing_until_accepted(
             RecoveryError,
             match=r"far: the destination has changes up to revision 50, .* 2026-12-16T03",
         ):
-            inspection.check_if_due(0, 20)
+            inspection.check_if_due(0)
     assert storage.listings == 1
     assert inspection.problem is not None and "a clone of it runs elsewhere" in inspection.problem
     grow(shop, 60)
     inspection = SegmentInspection(storage, shop.replicator, shop.backups, shop.clock)
     with pytest.raises(RecoveryError, match="revision 50"):
-        inspection.check_if_due(0, 20)
+        inspection.check_if_due(0)
     accepted = replace(build_archive_record(outline_of(0)), run="1", accepts_older=True)
     shop.backups.change_archive(accepted.name, lambda _: accepted)
-    assert inspection.check_if_due(0, 20) == 0
+    inspection.check_if_due(0)
     assert inspection.problem is None
     shop.clock.advance(INSPECTION_INTERVAL_S)
     storage.put_bytes(segment_name(shop, 50, 510), b"")
     with pytest.raises(RecoveryError, match="revision 510"):
-        inspection.check_if_due(0, 20)
+        inspection.check_if_due(0)
 
 
 def test_online_restore_resolves_a_rollback(
@@ -124,9 +108,9 @@ def test_online_restore_resolves_a_rollback(
 ) -> None:
     storage.put_bytes(segment_name(shop, 20, 500), b"")
     with pytest.raises(RecoveryError):
-        inspection.check_if_due(0, 20)
+        inspection.check_if_due(0)
     shop.replicator.machine._rows.epoch += 1
-    assert inspection.check_if_due(20, 20) == 20
+    inspection.check_if_due(20)
     assert inspection.problem is None
 
 
@@ -137,6 +121,6 @@ def test_denied_listing_is_skipped_but_an_outage_is_retried(
     storage.failures["list"] = StorageUnavailable("far: no answer")
     for _ in range(2):
         with pytest.raises(StorageUnavailable):
-            inspection.check_if_due(0, 20)
+            inspection.check_if_due(0)
     storage.failures["list"] = StorageDenied("far: AccessDenied")
-    assert inspection.check_if_due(0, 20) == 0
+    inspection.check_if_due(0)

@@ -10,9 +10,9 @@ from heroctl_core.backup.continuous.inspection import (
     SKEW_MS,
     filter_own_segments,
     find_foreign_segment,
-    find_gap_free_segments_start,
 )
 from heroctl_core.backup.names import build_segment_name
+from heroctl_core.backup.repair.reading import RangedObject, find_gaps
 from heroctl_core.backup.storage.base import ListedObject
 from heroctl_core.snapshot.change_segment import SegmentHeader
 
@@ -32,8 +32,8 @@ def make_segment(
 
 
 def chain_start(revisions: list[tuple[int, int]], after: int, revision: int) -> int:
-    listed = [make_segment(*each) for each in revisions]
-    return find_gap_free_segments_start(filter_own_segments(listed, OURS, FIRST), after, revision)
+    gaps = find_gaps([RangedObject("", 1, *each) for each in revisions], after, revision)
+    return gaps[-1][1] if gaps else after
 
 
 CHAIN = [*pairwise(range(0, 110, 10))]  # up to revision 100

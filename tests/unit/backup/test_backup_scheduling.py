@@ -8,12 +8,10 @@ import pytest
 
 from heroctl_core.backup.names import build_archive_name
 from heroctl_core.backup.scheduling import (
-    VERIFY_INTERVAL_MS,
     build_snapshot_history,
     choose_next_run,
     find_non_ancestor_snapshot,
     find_pending_uploads,
-    is_full_verification_due,
     latest_due_time_ms,
     retry_after_ms,
 )
@@ -98,15 +96,6 @@ def test_node_uploads_its_own_archives_newest_first() -> None:
     ]
     assert [found.name for found in find_pending_uploads(archives, "n1", "s3")] == ["a3", "a1"]
     assert find_pending_uploads(archives, "n2", "s3") == []
-
-
-def test_full_verification_is_due_weekly_per_destination() -> None:
-    opened = archive(1, s3=CopyState.OK)
-    opened = replace(opened, copies={"s3": Copy(CopyState.OK, 1, opened_ms=DAY_MS)})
-    assert is_full_verification_due([], "s3", DAY_MS * 9)
-    assert not is_full_verification_due([opened, archive(2)], "s3", DAY_MS + VERIFY_INTERVAL_MS - 1)
-    assert is_full_verification_due([opened, archive(2)], "s3", DAY_MS + VERIFY_INTERVAL_MS)
-    assert is_full_verification_due([opened], "far", DAY_MS * 9)
 
 
 def archive_name(day: int, generation: int, revision: int, cluster: str = "c" * 12) -> str:

@@ -1,0 +1,172 @@
+"""List and authenticate the stored objects that self-repair examines and copies."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from hashlib import file_digest
+from pathlib import Path
+from shutil import disk_usage
+from tempfile import TemporaryDirectory
+from typing import BinaryIO, Final, Protocol
+
+from ...base.files import wrap_os_errors
+from ...crypto.keys import BackupKey
+from ...errors import (
+    ArchiveError,
+    Damaged,
+    FileFault,
+    Interrupted,
+    NoKey,
+    UnsupportedVersion,
+    WrongKey,
+)
+from ...snapshot.archive import open_archive
+from ...snapshot.change_segment import decode_segment
+from ..names import (
+    SegmentName,
+    build_segment_name,
+    parse_archive_name,
+    parse_segment_name,
+    segment_listing_marker,
+    strip_version,
+)
+from ..object_metadata import matches_object_name
+from ..storage.base import ListedObject, ProgressCallback
+from .rules import RepairFacts
+
+# Names sort by their last revision, and the segments of two leaders can overlap. A listing of a
+# range therefore ends only after this many later segments.
+_LOOKAHEAD: Final = 100
+
+
+class ObjectSource(Protocol):
+    """The part of `BackupStorage` that the spool also provides."""
+
+    def list(self, after: str = "") -> Iterator[ListedObject]:
+        """Yield the objects whose names sort after `after`, in order."""
+
+    def get(self, name: str, sink: BinaryIO, progress: ProgressCallback) -> None:
+        """Download an object into `sink`. Raises StorageError."""
+
+
+@dataclass(frozen=True, slots=True)
+class Download:
+    """A local copy of an object whose content matches its name.
+
+    `is_authenticated` is false if this node cannot decrypt it. `time_ms` is the time of the last
+    change in an authenticated segment.
+    """
+
+    path: Path
+    is_authenticated: bool
+    time_ms: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class ObjectReader:
+    """A reader that downloads objects into `spool_dir` and authenticates them. Thread-safe."""
+
+    keys: Sequence[BackupKey]
+    spool_dir: Path
+    is_closing: Callable[[], bool] = lambda: False
+
+    @contextmanager
+    def download(self, storage: ObjectSource, name: str) -> Iterator[Download | None]:
+        """Yield a temporary copy of an object, or None if the object is provably damaged.
+
+        Raises StorageError, FileFault and Interrupted, none of which is evidence of damage.
+        """
+        with wrap_os_errors(self.spool_dir):
+            directory = TemporaryDirectory(prefix="repair-", dir=self.spool_dir)
+        with directory:
+            path = Path(directory.name) / "object"
+            digest = self._fetch(storage, name, path)
+            try:
+                download = self._authenticate(strip_version(name), path, digest)
+            except (NoKey, WrongKey, UnsupportedVersion):
+                download = Download(path, is_authenticated=False)
+            except ArchiveError:
+                download = None
+            yield download
+
+    def is_intact(self, storage: ObjectSource, name: str) -> bool:
+        """Read an object and return whether it is intact. Raises the errors of `download`."""
+        with self.download(storage, name) as download:
+            return download is not None
+
+    def abort_if_closing(self, _bytes: int = 0) -> None:
+        """Raise Interrupted if the node is closing."""
+        if self.is_closing():
+            raise Interrupted("this node is closing")
+
+    def _fetch(self, storage: ObjectSource, name: str, path: Path) -> str:
+        """Download an object to `path` and return its digest, leaving room for the Raft log."""
+        self.abort_if_closing()
+        with wrap_os_errors(path), path.open("w+b") as file:
+            room_bytes = disk_usage(path).free // 2
+
+            def check_progress(_bytes: int) -> None:
+                self.abort_if_closing()
+                if file.tell() > room_bytes:
+                    raise FileFault(f"{self.spool_dir}: not enough free space to verify {name}")
+
+            storage.get(name, file, check_progress)
+            file.seek(0)
+            return file_digest(file, "sha256").hexdigest()
+
+    def _authenticate(self, name: str, path: Path, digest: str) -> Download:
+        parsed = parse_segment_name(name) or parse_archive_name(name)
+        if parsed is None or not digest.startswith(parsed.sha256):
+            raise Damaged(f"{name} differs from what was stored")
+        if isinstance(parsed, SegmentName):
+            with wrap_os_errors(path):
+                segment = decode_segment(path.read_bytes(), self.keys, name)
+            if build_segment_name(segment.head, digest) != name:
+                raise Damaged(f"{name} does not contain the changes that its name describes")
+            return Download(path, is_authenticated=True, time_ms=segment.real_ms)
+        if not matches_object_name(name, path):
+            raise Damaged(f"{name} does not contain the snapshot that its name describes")
+        with open_archive(path, self.keys) as archive:
+            archive.verify()
+        return Download(path, is_authenticated=True)
+
+
+@dataclass(frozen=True, slots=True)
+class RangedObject:
+    """A listed change segment, which holds the revisions above `after`, up to `revision`."""
+
+    name: str
+    size_bytes: int
+    after: int
+    revision: int
+
+
+def list_segments(
+    list_after: Callable[[str], Iterable[ListedObject]], facts: RepairFacts, after: int, until: int
+) -> list[RangedObject]:
+    """List the cluster's own segments that hold a revision above `after`, up to `until`."""
+    segments, later = list[RangedObject](), 0
+    for listed in list_after(segment_listing_marker(facts.owner.cluster_id, after)):
+        parsed = parse_segment_name(strip_version(listed.name))
+        if parsed is None:
+            continue
+        later += parsed.after >= until
+        if parsed.cluster_id != facts.owner.cluster_id[:12] or later > _LOOKAHEAD:
+            break
+        if parsed.after < until and (parsed.generation, parsed.restore_id) == facts.generation:
+            segments.append(
+                RangedObject(listed.name, listed.size_bytes, parsed.after, parsed.revision)
+            )
+    return segments
+
+
+def find_gaps(segments: Iterable[RangedObject], after: int, until: int) -> list[tuple[int, int]]:
+    """Return the parts of the range above `after`, up to `until`, that `segments` do not hold."""
+    gaps = []
+    for segment in sorted(segments, key=lambda segment: segment.after):
+        if after < min(segment.after, until):
+            gaps.append((after, min(segment.after, until)))
+        after = max(after, segment.revision)
+    return [*gaps, (after, until)] if after < until else gaps

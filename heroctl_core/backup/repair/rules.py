@@ -1,0 +1,335 @@
+"""Decide what to do about an object that may be damaged or lost. This module does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, replace
+from enum import Enum, auto
+from typing import Final
+
+from ...base.clock import is_future_dated
+from ...catalogue.backup_records import LOCAL_PREFIX, Archive, CopyState, Run, RunState
+from ...catalogue.damage import Finding
+from ...config.retention_policy import RetentionPolicy
+from ..destination_contents import is_copy_stored
+from ..names import parse_archive_name
+from ..ownership import Owner
+from ..retention import DAY_MS
+
+REQUESTED_BY: Final = "self-repair"
+SNAPSHOT_INTERVAL_MS: Final = 3_600_000
+# An object that leaves the window within this time is left alone, because retention may run on a
+# node whose clock is ahead.
+_EXPIRY_MARGIN_MS: Final = 3_600_000
+
+
+class Condition(Enum):
+    """What reading an object showed."""
+
+    INTACT = auto()
+    BAD = auto()  # The content is wrong, or a complete listing lacks the object.
+    UNREADABLE = auto()
+
+
+class OtherCopies(Enum):
+    """What is known about replacing an object from another copy."""
+
+    UNTRIED = auto()
+    AWAITED = auto()  # Another node has a copy, and has not had time to upload it.
+    UNREACHABLE = auto()
+    NONE = auto()  # No intact copy exists, or the destination refuses the replacement.
+
+
+class Step(Enum):
+    """The next step for a finding."""
+
+    WAIT = auto()
+    FORGET = auto()
+    REPLACE = auto()
+    SNAPSHOT = auto()
+    REPORT_LOST = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterCondition:
+    """Whether a cluster may change its backups. `is_serving` needs a quorum and confirmation."""
+
+    is_serving: bool = True
+    is_paused: bool = False
+    is_rehearsal: bool = False
+    has_conflict: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class RepairFacts:
+    """The cluster's records, and the snapshots that one destination listed after they were read.
+
+    Attributes:
+        destination: The name of the destination.
+        owner: The name and the id of the cluster.
+        generation: The number and the restore id of its generation.
+        state: Whether it may change its backups.
+        policy: The retention policy, which defines the recovery window.
+        now_ms: The wall-clock time.
+        archives: The snapshot records, with only the copies at current destinations and members.
+        runs: The backup runs.
+        deleted: The snapshots that an operator is deleting at the destination.
+        listed: The size of each snapshot in the listing.
+        is_bare_directory: Whether the destination is a directory in which no snapshot was stored.
+    """
+
+    destination: str
+    owner: Owner
+    generation: tuple[int, str]
+    state: ClusterCondition
+    policy: RetentionPolicy
+    now_ms: int
+    archives: Sequence[Archive]
+    runs: Sequence[Run]
+    deleted: Collection[str]
+    listed: Mapping[str, int]
+    is_bare_directory: bool = False
+
+    @property
+    def window_start_ms(self) -> int:
+        """When the recovery window starts: `keep_days` ago, or else `retention_days` ago."""
+        days = self.policy.changes_days or self.policy.retention_days
+        return self.now_ms - days * DAY_MS + _EXPIRY_MARGIN_MS
+
+
+def decide_repair(
+    finding: Finding,
+    facts: RepairFacts,
+    condition: Condition,
+    copies: OtherCopies = OtherCopies.UNTRIED,
+) -> Step:
+    """Return the next step for a finding whose object was just read and is in `condition`."""
+    if not may_repair(facts.state):
+        return Step.WAIT
+    if condition is Condition.INTACT or was_deleted(finding, facts):
+        return Step.FORGET
+    if was_rewrapped(finding, facts) and finding.name not in facts.listed:
+        return Step.FORGET
+    if not (is_own(finding, facts) and is_in_window(finding, facts)):
+        return Step.FORGET if _has_expired(finding, facts) else Step.WAIT
+    if not is_proven(condition) or looks_unmounted(facts) or copies is OtherCopies.AWAITED:
+        return Step.WAIT
+    if copies is OtherCopies.UNTRIED:
+        return Step.REPLACE
+    later = [copy for copy in _list_later_copies(finding, facts) if copy is not CopyState.FAILED]
+    if not later:
+        return Step.SNAPSHOT if may_take_snapshot(facts.runs, facts.now_ms) else Step.WAIT
+    is_final = CopyState.OK in later and copies is OtherCopies.NONE
+    return Step.REPORT_LOST if is_final else Step.WAIT
+
+
+def may_repair(state: ClusterCondition) -> bool:
+    """Check that the cluster is not unconfirmed, paused, a rehearsal or in conflict."""
+    return state.is_serving and not (state.is_paused or state.is_rehearsal or state.has_conflict)
+
+
+def is_proven(condition: Condition) -> bool:
+    """Check that an object is known to be bad. One that cannot be read may be intact."""
+    return condition is Condition.BAD
+
+
+def is_own(finding: Finding, facts: RepairFacts) -> bool:
+    """Check that the cluster wrote an object since its last restore.
+
+    A copy of a cluster shares the earlier generations with the original, and possibly its id.
+    """
+    is_foreign = finding.kind == "snapshot" and finding.name and not facts.owner.owns(finding.name)
+    return finding.generation == facts.generation[0] and not is_foreign
+
+
+def is_in_window(finding: Finding, facts: RepairFacts) -> bool:
+    """Check that the recovery window depends on an object, so that retention keeps it."""
+    if finding.kind == "snapshot":
+        return bool(select_snapshots(finding, facts))
+    floor = find_segment_floor(facts)
+    return floor is not None and finding.revision > floor
+
+
+def was_deleted(finding: Finding, facts: RepairFacts) -> bool:
+    """Check whether retention or an operator has deleted a snapshot, or is deleting it."""
+    if finding.kind != "snapshot" or finding.name is None or finding.name in facts.listed:
+        return False
+    recorded = (archive.name for archive in facts.archives if facts.destination in archive.copies)
+    return finding.name in facts.deleted or finding.name not in recorded
+
+
+def was_rewrapped(finding: Finding, facts: RepairFacts) -> bool:
+    """Check whether the destination has a snapshot under another name, and so for other keys."""
+    name = finding.name or ""
+    return any(other != name and has_same_content(other, name) for other in facts.listed)
+
+
+def has_same_content(first: str, second: str) -> bool:
+    """Check whether two object names belong to one snapshot, possibly under different keys."""
+    one, other = parse_archive_name(first), parse_archive_name(second)
+    if one is None or other is None:
+        return False
+    return (one.cluster, one.content_id) == (other.cluster, other.content_id)
+
+
+def has_current_keys(copy_key_ids: Collection[str], node_key_ids: Collection[str]) -> bool:
+    """Check that uploading a copy cannot bring back a key that a rewrap has removed."""
+    return set(copy_key_ids) == set(node_key_ids)
+
+
+def looks_unmounted(facts: RepairFacts) -> bool:
+    """Check whether a directory has no trace of the snapshots that were stored in it."""
+    return facts.is_bare_directory and not any(a.name in facts.listed for a in facts.archives)
+
+
+def may_take_snapshot(runs: Sequence[Run], now_ms: int) -> bool:
+    """Check that no snapshot is under way, and that self-repair has taken none for an hour."""
+    return not any(
+        run.state in (RunState.REQUESTED, RunState.RUNNING)
+        or (run.by == REQUESTED_BY and abs(now_ms - run.started_ms) < SNAPSHOT_INTERVAL_MS)
+        for run in runs
+    )
+
+
+def list_window_snapshots(facts: RepairFacts) -> list[Archive]:
+    """Return the snapshots that the recovery window needs at the destination, oldest first.
+
+    The newest one is always needed. One that never arrived counts only if no node can upload it
+    and no later one takes its place.
+    """
+    recorded = sorted(
+        (
+            archive
+            for archive in facts.archives
+            if facts.destination in archive.copies
+            and archive.generation == facts.generation[0]
+            and facts.owner.owns(archive.name)
+        ),
+        key=lambda archive: archive.revision,
+    )
+    arrived = [archive for archive in recorded if _has_arrived(archive, facts)]
+    stranded = [archive for archive in recorded[-1:] if _is_stranded(archive, facts.destination)]
+    if facts.policy.changes_days:
+        base = _find_base_revision(facts)
+        older = [archive for archive in arrived[:-1] if archive.revision >= base]
+    else:
+        older = [archive for archive in arrived[:-1] if archive.created_ms > facts.window_start_ms]
+    return [*older, *arrived[-1:], *(archive for archive in stranded if archive not in arrived)]
+
+
+def select_snapshots(finding: Finding, facts: RepairFacts) -> list[Archive]:
+    """Return the snapshots in the recovery window that a finding about snapshots concerns."""
+    return [
+        archive
+        for archive in list_window_snapshots(facts)
+        if finding.name in (None, archive.name)
+        and finding.after < archive.revision <= finding.revision
+    ]
+
+
+def find_segment_floor(facts: RepairFacts) -> int | None:
+    """Return the revision above which the window needs change segments, if it needs any."""
+    snapshots = list_window_snapshots(facts)
+    if not facts.policy.changes_days or not snapshots:
+        return None
+    return max(snapshots[0].revision, _find_base_revision(facts))
+
+
+def _find_base_revision(facts: RepairFacts) -> int:
+    """Return the revision of the last snapshot before the window, even if it has been deleted.
+
+    Retention may have deleted the change segments up to that revision.
+    """
+    names = {*(archive.name for archive in facts.archives), *(run.archive for run in facts.runs)}
+    return max(
+        (
+            parsed.revision
+            for name in names
+            if (parsed := parse_archive_name(name or "")) is not None
+            and parsed.generation == facts.generation[0]
+            and parsed.created_ms <= facts.window_start_ms
+        ),
+        default=0,
+    )
+
+
+def _has_arrived(archive: Archive, facts: RepairFacts) -> bool:
+    copy = archive.copies[facts.destination]
+    return is_copy_stored(copy) or copy.state is CopyState.MISSING or archive.name in facts.listed
+
+
+def _is_stranded(archive: Archive, destination: str) -> bool:
+    """Check whether an upload was given up because the node lost the file."""
+    return archive.copies[destination].state is CopyState.FAILED and not list_holders(archive)
+
+
+def list_holders(archive: Archive) -> list[str]:
+    """Return the nodes' own backup directories that have a snapshot."""
+    local = (item for item in archive.copies.items() if item[0].startswith(LOCAL_PREFIX))
+    return [name for name, copy in local if is_copy_stored(copy)]
+
+
+def _has_expired(finding: Finding, facts: RepairFacts) -> bool:
+    """Check whether a finding that will not be repaired has ceased to matter."""
+    if finding.name in facts.listed and finding.lost_until is None:
+        return False
+    return is_own(finding, facts) or finding.found_ms <= facts.window_start_ms
+
+
+def _list_later_copies(finding: Finding, facts: RepairFacts) -> list[CopyState]:
+    """Return the state at the destination of each snapshot that was taken after a finding."""
+    found_ms = 0 if is_future_dated(finding.found_ms, facts.now_ms) else finding.found_ms
+    return [
+        copy.state
+        for archive in facts.archives
+        if archive.revision > finding.revision
+        and archive.created_ms >= found_ms
+        and (copy := archive.copies.get(facts.destination)) is not None
+        and copy.state is not CopyState.MISSING
+    ]
+
+
+def may_answer_failed_test(doubt: Finding, facts: RepairFacts) -> bool:
+    """Check whether to take a snapshot after a restore test failed with intact objects.
+
+    If the failure also occurs with a snapshot that self-repair took, another one would not help.
+    """
+    last = next((run for run in facts.runs if run.state is RunState.DONE), None)
+    is_repeated = last is not None and last.by == REQUESTED_BY
+    return not is_repeated and (
+        decide_repair(doubt, facts, Condition.BAD, OtherCopies.NONE) is Step.SNAPSHOT
+    )
+
+
+def reopen(finding: Finding) -> Finding:
+    """Return a finding without the report of its loss."""
+    return replace(finding, lost_until=None, lost_ms=None)
+
+
+def mark_lost(
+    finding: Finding, facts: RepairFacts, known: Sequence[Finding], start_ms: int
+) -> Finding:
+    """Return `finding` with the range that is lost, which begins after the time `start_ms`.
+
+    `known` has all findings at the destination. A snapshot costs no revision if an earlier snapshot
+    and the change segments lead to it, and only its own revision without continuous backup.
+    """
+    intact = [
+        archive.revision
+        for archive in list_window_snapshots(facts)
+        if archive.name in facts.listed
+        and not any(
+            bad.kind == "snapshot" and bad.after < archive.revision <= bad.revision
+            for bad in (finding, *known)
+        )
+    ]
+    following = (revision for revision in intact if revision >= finding.revision)
+    until = min(following, default=finding.revision + 1)
+    if finding.kind == "snapshot" and not facts.policy.changes_days:
+        until = finding.revision + 1
+    elif finding.kind == "snapshot" and (earlier := [r for r in intact if r < finding.revision]):
+        gaps = (bad for bad in known if bad.kind == "segment" and bad.revision > max(earlier))
+        if not any(gap.after < finding.revision for gap in gaps):
+            until = finding.after + 1
+    end_ms = min((a.created_ms for a in facts.archives if a.revision >= until), default=start_ms)
+    return replace(finding, lost_until=until, lost_ms=(start_ms, max(start_ms, end_ms)))

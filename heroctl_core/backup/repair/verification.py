@@ -1,0 +1,176 @@
+"""Find damaged and missing objects at one destination, within a budget.
+
+Every round lists the snapshots and the segments after the newest one. Once a day, a pass starts to
+read the whole recovery window, from the newest object back. Its position is replicated, so that it
+continues over several rounds and across changes of leader.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from typing import Final
+
+from ... import limits
+from ...base.clock import is_future_dated
+from ...catalogue.backup_records import CopyState, parse_uploaded_changes
+from ...catalogue.backups import CHANGES_PREFIX, Backups
+from ...catalogue.damage import Finding
+from ...errors import FileFault, ObjectMissing, StorageError, StorageUnavailable
+from ...values.value import build_dataclass
+from ..catalog import Location
+from ..findings import build_finding
+from .reading import ObjectReader, RangedObject, find_gaps, list_segments
+from .rules import RepairFacts, find_segment_floor, list_window_snapshots
+
+ROUND_INTERVAL_S: Final = 3600
+PASS_INTERVAL_S: Final = 86_400
+ROUND_REQUESTS: Final = 250
+ROUND_BYTES: Final = 16 * limits.MIB
+PROGRESS_PREFIX: Final = "verified/"  # The prefix of the record names, followed by the destination.
+_PAGE_OBJECTS: Final = 1000  # One request lists this many objects.
+
+log: Final = logging.getLogger("heroctl.backup")
+
+
+@dataclass(frozen=True, slots=True)
+class PassProgress:
+    """The position of a pass over the recovery window.
+
+    Attributes:
+        started_ms: When the pass started.
+        read_ms: When the last round read objects.
+        wait_s: How long after that the next round may read.
+        revision: The revision of the last object that was read, or None if the pass is complete.
+        name: The name of that object.
+    """
+
+    started_ms: int
+    read_ms: int = 0
+    wait_s: int = 0
+    revision: int | None = None
+    name: str = ""
+
+
+def plan_reading(last: PassProgress | None, first_ms: int, now_ms: int) -> PassProgress | None:
+    """Return the position from which to read now, or None if no reading is due.
+
+    The first pass starts one round after `first_ms`, the time of the oldest snapshot, because that
+    snapshot was read back when it was uploaded.
+    """
+    last = last or PassProgress(0, first_ms, ROUND_INTERVAL_S)
+    if not is_future_dated(last.read_ms, now_ms) and now_ms < last.read_ms + last.wait_s * 1000:
+        return None
+    if last.revision is not None:
+        return last
+    is_due = abs(now_ms - last.started_ms) >= PASS_INTERVAL_S * 1000
+    return PassProgress(now_ms, revision=2**62) if is_due else None
+
+
+class VerificationRound:
+    """One round of the leader's verification at one destination."""
+
+    def __init__(
+        self, backups: Backups, location: Location, reader: ObjectReader, facts: RepairFacts
+    ) -> None:
+        self._backups = backups
+        self._location = location
+        self._reader = reader
+        self._facts = facts
+        self._snapshots = list_window_snapshots(facts)
+        self._floor = find_segment_floor(facts)
+        record = backups.record(CHANGES_PREFIX + location.name)
+        self._uploaded = None if record is None else parse_uploaded_changes(record)
+        self._requests = 1  # The facts include a listing.
+        self._bytes = 0
+        self.findings: list[Finding] = []
+
+    def run(self) -> None:
+        """Collect `findings`. If this raises StorageError, those found until then remain valid."""
+        facts, name = self._facts, self._location.name
+        for archive in self._snapshots:
+            size_bytes = facts.listed.get(archive.name)
+            if size_bytes != archive.size_bytes or archive.copies[name].state is CopyState.MISSING:
+                self.findings.append(
+                    build_finding(archive.name, facts.now_ms, "listing", is_missing=not size_bytes)
+                )
+        if not self._snapshots:
+            return
+        record = self._backups.record(PROGRESS_PREFIX + name)
+        last = None if record is None else build_dataclass(PassProgress, record)
+        start = plan_reading(last, self._snapshots[0].created_ms, facts.now_ms)
+        end = max(self._snapshots[-1].revision, self._uploaded.revision if self._uploaded else 0)
+        newest = self._list_segments(self._snapshots[-1].revision, end)
+        if start is not None:
+            progress = self._read_objects(start, newest)
+            # An object that exceeds the budget delays the next round accordingly.
+            wait_s = ROUND_INTERVAL_S * max(1, -(-self._bytes // ROUND_BYTES))
+            progress = replace(progress, read_ms=facts.now_ms, wait_s=wait_s)
+            self._backups.change(PROGRESS_PREFIX + name, lambda _: progress)
+
+    def _read_objects(self, progress: PassProgress, newest: list[RangedObject]) -> PassProgress:
+        """Read the objects before `progress` until the budget is spent, and return the position."""
+        position = _get_position(progress.revision or 0, progress.name)
+        for item in self._iter_newest_first(position[0], newest):
+            if _get_position(item.revision, item.name) >= position:
+                continue
+            is_over = (
+                self._requests >= ROUND_REQUESTS or self._bytes + item.size_bytes > ROUND_BYTES
+            )
+            if is_over and self._bytes:
+                return progress
+            progress = replace(progress, revision=item.revision, name=item.name)
+            if not self._read_object(item):
+                return progress
+        return replace(progress, revision=None, name="")
+
+    def _iter_newest_first(self, start: int, newest: list[RangedObject]) -> Iterator[RangedObject]:
+        """Yield the objects of the window, listing the segments between two snapshots at a time."""
+        until = None
+        for archive in reversed(self._snapshots):
+            if archive.revision <= start:
+                segments = newest if until is None else self._list_segments(archive.revision, until)
+                own = (item for item in segments if until is None or item.revision <= until)
+                yield from sorted(own, key=lambda item: (item.revision, item.name), reverse=True)
+                if self._facts.listed.get(archive.name) == archive.size_bytes:
+                    yield RangedObject(archive.name, archive.size_bytes, 0, archive.revision)
+            until = archive.revision
+
+    def _list_segments(self, after: int, until: int) -> list[RangedObject]:
+        """List a range of segments, and report the gaps among those that were uploaded."""
+        storage, facts, uploaded = self._location.segments, self._facts, self._uploaded
+        if storage is None or self._floor is None or uploaded is None:
+            return []
+        if (after := max(after, self._floor)) >= until:
+            return []
+        segments = list_segments(storage.list, facts, after, until)
+        self._requests += 1 + len(segments) // _PAGE_OBJECTS
+        self.findings += (
+            Finding("segment", None, facts.generation[0], *gap, facts.now_ms, "listing", True)
+            for gap in find_gaps(
+                segments, max(after, uploaded.after), min(until, uploaded.revision)
+            )
+        )
+        return segments
+
+    def _read_object(self, item: RangedObject) -> bool:
+        """Verify one object, and return whether the round may continue."""
+        is_snapshot = item.name in self._facts.listed
+        storage = self._location.snapshots if is_snapshot else self._location.segments
+        assert storage is not None
+        self._requests, self._bytes = self._requests + 1, self._bytes + max(1, item.size_bytes)
+        try:
+            if not self._reader.is_intact(storage, item.name):
+                self.findings.append(build_finding(item.name, self._facts.now_ms, "verification"))
+        except ObjectMissing:
+            pass  # It was deleted after the listing. A later listing shows whether that matters.
+        except (StorageError, FileFault) as error:
+            log.warning("cannot verify %s at %s: %s", item.name, storage.name, error)
+            return not isinstance(error, StorageUnavailable)
+        return True
+
+
+def _get_position(revision: int, name: str) -> tuple[int, bool, str]:
+    """Return the sort key of an object. A snapshot follows the segments that lead up to it."""
+    return revision, name.endswith(".tar.gz"), name

@@ -1,0 +1,73 @@
+"""Tests for self-repair at a real S3 server with restrictive policies."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from repairing_node import HOUR_S, RepairingNode, flip_byte
+
+from tests.harness.s3_faults import Fault, S3Faults, s3_faults
+from tests.harness.s3_server import s3_server
+
+pytestmark = pytest.mark.process
+
+DENIED = Fault(403, "AccessDenied")
+
+
+@pytest.fixture
+def proxy(tmp_path: Path) -> Iterator[S3Faults]:
+    (tmp_path / "s3").mkdir()
+    with s3_server(tmp_path / "s3") as server, s3_faults(server) as proxy:
+        yield proxy
+
+
+@pytest.fixture
+def node(tmp_path: Path, proxy: S3Faults) -> RepairingNode:
+    node = RepairingNode(tmp_path, proxy.server.storage())
+    node.save()
+    node.write("a", "b")
+    return node
+
+
+@pytest.fixture
+def objects(node: RepairingNode, proxy: S3Faults) -> dict[Path, bytes]:
+    """Return the content of each file in the bucket."""
+    paths = sorted(proxy.server.directory.rglob("heroctl-*"))
+    return {path: path.read_bytes() for path in paths}
+
+
+def test_key_that_cannot_delete_is_enough(
+    node: RepairingNode, proxy: S3Faults, objects: dict[Path, bytes]
+) -> None:
+    proxy.plan_fault("^DELETE", DENIED, times=100)
+    missing, *damaged = objects
+    missing.unlink()
+    for path in damaged:
+        flip_byte(path)
+    node.repair(HOUR_S)
+    assert {path: path.read_bytes() for path in objects} == objects
+    assert not node.has_findings
+
+
+def test_bucket_that_forbids_overwrites_gets_a_snapshot(
+    node: RepairingNode, proxy: S3Faults, objects: dict[Path, bytes]
+) -> None:
+    proxy.writes_once = True
+    flip_byte(next(iter(objects)))
+    node.repair(HOUR_S)
+    node.save()
+    node.repair()
+    assert [finding.lost_until for finding in node.list_findings("far")] == [node.newest.revision]
+    proxy.requests.clear()
+    node.repair(HOUR_S)
+    assert not any(request.startswith("PUT") for request in proxy.requests)
+
+
+def test_write_only_key_costs_one_request_an_hour(node: RepairingNode, proxy: S3Faults) -> None:
+    proxy.plan_fault("^(GET|HEAD)", DENIED, times=100)
+    proxy.requests.clear()
+    for _ in range(12):
+        node.repair(600)
+    assert len(proxy.requests) == 2 and not node.has_findings
