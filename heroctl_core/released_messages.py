@@ -30,9 +30,9 @@ def parse_unknown_route(message: str) -> str | None:
     return message.removeprefix("no route ") if message.startswith("no route ") else None
 
 
-def lacks_name_search(error: HeroctlError) -> bool:
-    """Return whether a node up to release 0.5.0 refused the query parameter `contains`."""
-    return "unknown query parameter 'contains'" in error.message
+def lacks_parameter(error: HeroctlError, name: str) -> bool:
+    """Return whether a released node refused the query parameter `name`, which it does not know."""
+    return f"unknown query parameter {name!r}" in error.message
 
 
 def lacks_task_options(error: HeroctlError) -> bool:
@@ -44,6 +44,17 @@ def lacks_task_options(error: HeroctlError) -> bool:
 def find_latest_warning(warnings: Iterable[str]) -> str | None:
     """Return the warning in which the restore plan of a 0.6.0 node suggests --latest, if any."""
     return next((w for w in warnings if w.endswith("; --latest restores the newest one")), None)
+
+
+def reports_stored_end(warning: str) -> bool:
+    """Return whether a 0.6.0 node warns that the stored changes end before the requested time."""
+    return warning.startswith("stored changes end at")
+
+
+def reports_unreadable_backup(warning: str) -> bool:
+    """Return whether a 0.6.0 node warns that it returned an older state instead of refusing."""
+    phrases = (": it may have", ": trying the next", "changes are missing after")
+    return any(phrase in warning for phrase in phrases)
 
 
 def split_operation_number(message: str) -> tuple[int | None, str]:

@@ -5,11 +5,12 @@ from __future__ import annotations
 from base64 import b64decode
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, cast
 
-from heroctl_core import Client, build_path
+from heroctl_core import Client, build_path, released_messages
 from heroctl_core.base.clock import rfc3339
 from heroctl_core.base.files import wrap_os_errors
+from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import (
     CommandRejected,
     NotApplied,
@@ -29,23 +30,17 @@ if TYPE_CHECKING:
     from heroctl_core.backup.findings import ExpectedContents, Judgement
     from heroctl_core.backup.position import ClusterPosition
     from heroctl_core.recovery.request import RecoveryRequest
+    from heroctl_core.responses.restores import ExportSummaryJson
 
 Connect = Callable[[], Client]
 
-_NODE_TOO_OLD = (
-    "no local server.yaml defines a backup destination, and the node is too old to read the backups"
-)
-# A 0.6.0 node returns an older state instead of refusing, and says so only with these words.
-_OLD_UNREADABLE_WARNINGS: Final = (
-    ": it may have",
-    ": trying the next",
-    "changes are missing after",
-)
+
+class ExportUnsupported(UsageError):
+    """The node runs release 0.5.0 or older, so it cannot select a stored state."""
 
 
 def is_export_unsupported(error: UsageError) -> bool:
-    """Return whether `error` means that the node (0.5.0 or older) cannot select a stored state."""
-    return error.message == _NODE_TOO_OLD
+    return isinstance(error, ExportUnsupported)
 
 
 def fetch_cluster_position(connect: Connect, flush: bool) -> ClusterPosition | None:
@@ -58,15 +53,15 @@ def fetch_cluster_position(connect: Connect, flush: bool) -> ClusterPosition | N
 
     try:
         with connect() as client:
-            position = ClusterPosition.from_json(client.get(build_path("backup", "position")).body)
+            position = ClusterPosition.from_json(TypedApi(client).get_backup_position())
             if not flush or position.revision is None:
                 return position
             try:
-                flushed = client.request("POST", build_path("backup", "flush"), body={})
+                flushed = TypedApi(client).flush_backup()
             except (CommandRejected, NotApplied, OutcomeUnknown) as error:
                 output.warn(f"pending changes were not flushed: {error.message}")
                 return position
-            return ClusterPosition.from_json(flushed.body)
+            return ClusterPosition.from_json(flushed)
     except Unreachable:
         return None
     except (CommandRejected, NotApplied) as error:
@@ -86,15 +81,14 @@ def connect_damage_recorder(connect: Connect) -> DamageRecorder:
     def read_expectations() -> dict[str, ExpectedContents]:
         try:
             with connect() as client:
-                body = client.get(build_path("backup", "findings")).body
+                body = TypedApi(client).list_backup_findings()
         except Unreachable:
             return {}
         return {name: parse_expectation(entry) for name, entry in body["destinations"].items()}
 
     def record(destination: str, judgement: Judgement) -> None:
         with connect() as client:
-            path = build_path("backup", "findings", destination)
-            client.request("POST", path, body=to_json(judgement))
+            TypedApi(client).record_backup_findings(destination, to_json(judgement))
 
     return DamageRecorder(read_expectations, record)
 
@@ -123,7 +117,11 @@ def download_backed_up_state(
         if error.reason != "not_found":
             raise
         hint = "set HEROCTL_CONFIG to the path of server.yaml, or upgrade the node"
-        raise UsageError(_NODE_TOO_OLD, hint=hint) from error
+        raise ExportUnsupported(
+            "no local server.yaml defines a backup destination, and the node is too old to read "
+            "the backups",
+            hint=hint,
+        ) from error
     losses = summary.get("possible_loss")
     if losses is None:
         losses = _find_losses_in_old_warnings(summary["warnings"], request)
@@ -138,25 +136,24 @@ def download_backed_up_state(
     return summary["name"], None if key is None else FileKeys.from_file_key(b64decode(key))
 
 
-def _download_export(client: Client, query: Mapping[str, object], file: Path) -> Mapping[str, Any]:
+def _download_export(client: Client, query: Mapping[str, object], file: Path) -> ExportSummaryJson:
     with wrap_os_errors(file), file.open("xb") as sink, progress.track_progress("download") as bar:
         path, stream = build_path("backup", "export"), bar.wrap_stream(sink)
         try:
-            return client.download(path, query, stream, bar.set_total).summary
+            received = client.download(path, query, stream, bar.set_total)
         except UsageError as error:
-            if "allow_older" not in error.message:  # A 0.6.0 node rejects the parameter by name.
+            if not released_messages.lacks_parameter(error, "allow_older"):
                 raise
-        return client.download(path, {**query, "allow_older": None}, stream, bar.set_total).summary
+            received = client.download(path, {**query, "allow_older": None}, stream, bar.set_total)
+    return cast("ExportSummaryJson", received.summary)
 
 
 def _find_losses_in_old_warnings(warnings: Sequence[str], request: RecoveryRequest) -> list[str]:
     """Return a 0.6.0 node's warnings about lost writes, or refuse as a newer node would."""
-    ends = [text for text in warnings if text.startswith(possible_loss.STORED_END)]
+    ends = [*filter(released_messages.reports_stored_end, warnings)]
     if not ends and (request.at_ms is not None or request.before is not None):
         return []  # The target was reached exactly.
-    unreadable = [
-        text for text in warnings if any(words in text for words in _OLD_UNREADABLE_WARNINGS)
-    ]
+    unreadable = [*filter(released_messages.reports_unreadable_backup, warnings)]
     if unreadable and not request.allow_older:
         raise RecoveryError(
             f"the node could not read all backups, so its state may lack writes: {unreadable[0]}",
@@ -172,7 +169,7 @@ def find_snapshot_on_old_node(client: Client, request: RecoveryRequest) -> str:
     Raise RecoveryError if continuous backup is enabled, because a snapshot alone would then omit
     changes that the caller asked for.
     """
-    status = client.get(build_path("backup", "status")).body
+    status = TypedApi(client).get_backup_status()
     if status.get("exposure") is not None or request.timeline is not None:
         raise RecoveryError(
             "this node is too old for point-in-time recovery through the API",
@@ -187,7 +184,7 @@ def find_snapshot_on_old_node(client: Client, request: RecoveryRequest) -> str:
         is_early = at_ms is None or snapshot["created_at"] <= rfc3339(at_ms)
         if "ok" in states and is_early and (before is None or snapshot["revision"] < before):
             output.print_notice(f"the newest backup before the target is {snapshot['name']}")
-            return str(snapshot["name"])
+            return snapshot["name"]
     raise ObjectMissing(
         "no verified snapshot matches the request", hint="see heroctl backup status"
     )

@@ -190,7 +190,7 @@ def _fetch_matches(
     try:
         return documents.list(query)
     except (CommandRejected, UsageError) as error:
-        if not released_messages.lacks_name_search(error):
+        if not released_messages.lacks_parameter(error, "contains"):
             raise
     cluster.notice = "This node is too old to search within names, so only prefixes are matched."
     return documents.list({**query, "contains": None, "prefix": query["contains"]})

@@ -6,9 +6,9 @@ from collections.abc import Callable, Mapping
 from dataclasses import asdict, dataclass, field, replace
 from itertools import islice
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
-from ..base.clock import rfc3339
+from ..base.clock import format_optional_time, rfc3339
 from ..base.deprecation import DeprecatedAlias
 from ..base.schedule import Schedule
 from ..base.service import Service
@@ -27,8 +27,10 @@ from .run import ERROR_CHARACTERS, store_snapshot_locally
 from .scheduling import find_uploads_without_source_file, iter_upcoming_times
 from .storage.base import BackupStorage
 
+if TYPE_CHECKING:
+    from ..responses.backups import BackupRunJson, CopyJson, ScheduleJson
+
 _UPCOMING_RUNS: Final = 5
-_TIME_FIELDS: Final = ("scheduled", "started", "ended", "tried", "verified", "opened", "failing")
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +55,7 @@ class Timetable:
     next_test_ms: int | None = None
     keeps: Mapping[str, int] = field(default_factory=dict)
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> ScheduleJson:
         """Serialize the schedule for the API and the command line."""
         return {
             "enabled": self.enabled,
@@ -61,7 +63,7 @@ class Timetable:
             "words": self.words,
             "jitter_s": self.jitter_s,
             "next_at": [rfc3339(time_ms) for time_ms in self.next_ms],
-            "next_test_at": None if self.next_test_ms is None else rfc3339(self.next_test_ms),
+            "next_test_at": format_optional_time(self.next_test_ms),
             "keeps": dict(self.keeps),
         }
 
@@ -84,14 +86,31 @@ class RunProgress:
     sent: Mapping[str, int] = field(default_factory=dict)
     stalled: str | None = None
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> BackupRunJson:
         """Serialize the run's status for the API and the command line."""
-        copies = {
-            destination: {**_serialize_run_or_copy(copy), "sent_bytes": self.sent.get(destination)}
-            for destination, copy in self.copies.items()
+        run = self.run
+        return {
+            "name": run.name,
+            "node": run.node,
+            "member": run.member,
+            "by_hand": run.by_hand,
+            "state": str(run.state),
+            "archive": run.archive,
+            "error": to_json(run.error),
+            "reason": run.reason,
+            "attempt": run.attempt,
+            "accepts_older": run.accepts_older,
+            "by": to_json(run.by),
+            "key_ids": run.key_ids,
+            "scheduled_at": format_optional_time(run.scheduled_ms),
+            "started_at": rfc3339(run.started_ms),
+            "ended_at": format_optional_time(run.ended_ms),
+            "size_bytes": self.size_bytes,
+            "stalled": self.stalled,
+            "copies": {
+                n: _serialize_copy(copy, self.sent.get(n)) for n, copy in self.copies.items()
+            },
         }
-        details = {"size_bytes": self.size_bytes, "stalled": self.stalled, "copies": copies}
-        return {"name": self.run.name, **_serialize_run_or_copy(self.run), **details}
 
 
 class Planned(Service):
@@ -361,11 +380,13 @@ def _build_run_in_progress_error(run: Run) -> Busy:
     )
 
 
-def _serialize_run_or_copy(record: Run | Copy) -> dict[str, Any]:
-    """Serialize a run or copy record, with its times as RFC 3339 timestamps."""
-    serialized: dict[str, Any] = to_json(record)
-    for key in _TIME_FIELDS:
-        if f"{key}_ms" in serialized:
-            time_ms = serialized.pop(f"{key}_ms")
-            serialized[f"{key}_at"] = None if time_ms is None else rfc3339(time_ms)
-    return serialized
+def _serialize_copy(copy: Copy, sent_bytes: int | None) -> CopyJson:
+    return {
+        "state": str(copy.state),
+        "error": to_json(copy.error),
+        "tried_at": rfc3339(copy.tried_ms),
+        "verified_at": format_optional_time(copy.verified_ms),
+        "opened_at": format_optional_time(copy.opened_ms),
+        "failing_at": format_optional_time(copy.failing_ms),
+        "sent_bytes": sent_bytes,
+    }

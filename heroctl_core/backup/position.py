@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, field
-from typing import Any, Self
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Self
 
 from .timelines import Lineage, list_ancestry
+
+if TYPE_CHECKING:
+    from ..responses.backups import PositionJson
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,16 +43,25 @@ class ClusterPosition:
         """The destinations that do not have every change."""
         return [name for name, stored in self.stored.items() if stored < (self.revision or 0)]
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> PositionJson:
         """Serialize the position for the API.
 
         Returns:
             The attributes, plus `timeline` and `behind`.
         """
-        return {**asdict(self), "timeline": self.ancestry[-1], "behind": self.behind}
+        return {
+            "cluster_id": self.cluster_id,
+            "lineage": [[*generation] for generation in self.lineage],
+            "epoch": self.epoch,
+            "restored_ms": self.restored_ms,
+            "revision": self.revision,
+            "stored": dict(self.stored),
+            "timeline": self.ancestry[-1],
+            "behind": self.behind,
+        }
 
     @classmethod
-    def from_json(cls, body: Mapping[str, Any]) -> Self:
+    def from_json(cls, body: PositionJson) -> Self:
         """Parse a serialized position.
 
         Args:
@@ -58,6 +70,6 @@ class ClusterPosition:
         Returns:
             The position that `body` describes.
         """
-        lineage = tuple((generation, restore_id) for generation, restore_id in body["lineage"])
-        rest = (body[key] for key in ("epoch", "restored_ms", "revision", "stored"))
+        lineage = tuple((int(number), str(restore_id)) for number, restore_id in body["lineage"])
+        rest = body["epoch"], body["restored_ms"], body["revision"], body["stored"]
         return cls(body["cluster_id"], lineage, *rest)

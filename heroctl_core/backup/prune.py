@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from types import MappingProxyType
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from ..base.clock import is_future_dated, rfc3339
 from ..base.deprecation import DeprecatedAlias
@@ -57,6 +57,9 @@ from .safety import read_judged_archives
 from .segment_retention import SegmentPrunePlan, delete_within_time_limit, plan_segment_deletion
 from .storage.base import BackupStorage
 
+if TYPE_CHECKING:
+    from ..responses.backups import DeletionJson
+
 _RECHECK_MS: Final = 15 * 60_000  # The wait after an incomplete timeline check.
 
 log: Final = logging.getLogger("heroctl.backup")
@@ -85,7 +88,7 @@ class DeletionResult:
     pieces = DeprecatedAlias("segments")
     pieces_left = DeprecatedAlias("segments_left")
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> DeletionJson:
         """Serialize the result for the API."""
         return {
             "deleted": list(self.names),

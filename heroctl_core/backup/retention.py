@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Container, Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from ..base.clock import CLOCK_SKEW_MS, is_future_dated, rfc3339
 from ..base.deprecation import DeprecatedAlias
@@ -22,6 +22,9 @@ from .names import ArchiveName, parse_archive_name, strip_version
 from .ownership import Owner, SegmentOwnership
 from .restore_test_history import RestoreTestFailure, find_failures
 from .segment_retention import SegmentPrunePlan
+
+if TYPE_CHECKING:
+    from ..responses.backups import ArchiveVerdictJson, RetentionPlanJson
 
 DAY_MS: Final = 86_400_000
 
@@ -74,18 +77,14 @@ class RetentionPlan:
         """The names to delete, oldest first, so an interruption leaves the newer ones."""
         return tuple(v.name for v in reversed(self.verdicts) if v.delete)
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> RetentionPlanJson:
         """Serialize the plan for the API and the command line."""
         return {
             "blocked": self.blocked,
             "doubt": self.doubt,
             "error": self.error,
             "ends_hold": self.ends_hold,
-            "archives": [
-                {"name": decision.name, "delete": decision.delete, "reason": decision.reason}
-                | ({"instead": decision.instead} if decision.instead else {})
-                for decision in self.verdicts
-            ],
+            "archives": [*map(_serialize_verdict, self.verdicts)],
             "changes": self.segments.to_json() if self.segments else None,
         }
 
@@ -444,3 +443,12 @@ def _describe_excessive_deletion(
         f"{len(expired_snapshots)} of {len(snapshots)} backups would be deleted in one pass, "
         "which suggests a changed retention policy or a wrong clock"
     )
+
+
+def _serialize_verdict(verdict: RetentionDecision) -> ArchiveVerdictJson:
+    result: ArchiveVerdictJson = {
+        "name": verdict.name,
+        "delete": verdict.delete,
+        "reason": verdict.reason,
+    }
+    return {**result, "instead": verdict.instead} if verdict.instead else result

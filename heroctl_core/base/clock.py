@@ -57,6 +57,11 @@ def rfc3339(time_ms: int) -> str:
     return f"{iso_text[:19]}Z"
 
 
+def format_optional_time(time_ms: int | None) -> str | None:
+    """Format a time as `rfc3339` does. None stays None."""
+    return None if time_ms is None else rfc3339(time_ms)
+
+
 def rfc3339_ms(time_ms: int) -> str:
     """Format a time as RFC 3339 with milliseconds, such as 2026-04-26T03:00:00.125Z."""
     time_ms = min(max(time_ms, _MIN_TIME_MS), MAX_TIME_MS)

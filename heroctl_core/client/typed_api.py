@@ -20,7 +20,9 @@ if TYPE_CHECKING:
         BackupRunJson,
         BackupStatusJson,
         DeletionJson,
+        DestinationNameJson,
         DiagnosisJson,
+        FindingListJson,
         KeyIdJson,
         PositionJson,
         RestoreTestJson,
@@ -263,6 +265,12 @@ class TypedApi:
     def prune_backups(self, dest: str, delete: list[str], **segments: object) -> DeletionJson:
         path = build_path("backup", "retention", dest)
         return self._send("POST", path, {"delete": delete, **segments})
+
+    def list_backup_findings(self) -> FindingListJson:
+        return self._get("/v1/backup/findings")
+
+    def record_backup_findings(self, dest: str, judgement: object) -> DestinationNameJson:
+        return self._send("POST", build_path("backup", "findings", dest), judgement)
 
     def list_backup_tests(self) -> ListJson[RestoreTestJson]:
         return self._get("/v1/backup/tests")

@@ -5,17 +5,18 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import asdict, dataclass
-from typing import Any, Literal
+from dataclasses import dataclass
+from typing import Literal
 
 from ..backup.catalog import Catalog
 from ..backup.coverage import Gap, Span, measure_coverage
 from ..backup.object_metadata import KEY_IDS
 from ..backup.timelines import StateQuery, TimelineConflict, select_timeline
 from ..base.cancellation import iter_cancellable
-from ..base.clock import rfc3339
+from ..base.clock import format_optional_time, rfc3339
 from ..crypto.keys import BackupKey
 from ..errors import ArchiveError, HeroctlError, NoKey, StorageError, WrongKey
+from ..responses.backups import RangeJson, TimelineJson, TimelineReportJson
 from .selection import build_timeline_conflict_error
 
 
@@ -41,13 +42,17 @@ class RestorableRange:
     segments: int
     keys: tuple[tuple[str, ...], ...]
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> RangeJson:
         """Return the range as the API shows it."""
-        body = asdict(self)
-        del body["first_ms"], body["last_ms"]
-        last_at = None if self.last_ms is None else rfc3339(self.last_ms)
-        keys = [list(group) for group in self.keys]
-        return {**body, "keys": keys, "first_at": rfc3339(self.first_ms), "last_at": last_at}
+        return {
+            "first_revision": self.first_revision,
+            "last_revision": self.last_revision,
+            "snapshots": self.snapshots,
+            "segments": self.segments,
+            "keys": [list(group) for group in self.keys],
+            "first_at": rfc3339(self.first_ms),
+            "last_at": format_optional_time(self.last_ms),
+        }
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,13 +67,21 @@ class TimelineSummary:
     ranges: tuple[RestorableRange, ...]
     gaps: tuple[Gap, ...]
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> TimelineJson:
         """Return the timeline as the API shows it."""
         return {
             "id": self.id,
             "state": self.state,
             "ranges": [restorable.to_json() for restorable in self.ranges],
-            "gaps": [{**asdict(gap), "text": gap.describe()} for gap in self.gaps],
+            "gaps": [
+                {
+                    "timeline": gap.timeline,
+                    "after": gap.after,
+                    "until": gap.until,
+                    "text": gap.describe(),
+                }
+                for gap in self.gaps
+            ],
         }
 
 
@@ -88,7 +101,7 @@ class TimelineReport:
     missing_keys: tuple[tuple[str, ...], ...]
     warnings: tuple[str, ...]
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> TimelineReportJson:
         """Return the report as the API shows it."""
         return {
             "timelines": [timeline.to_json() for timeline in self.timelines],

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final, Literal
+from typing import Final, Literal
 
 from ..backup.catalog import Catalog, Location, build_snapshot_point
 from ..backup.coverage import Gap, measure_coverage
@@ -28,6 +28,7 @@ from ..errors import (
     UnsupportedVersion,
     WrongKey,
 )
+from ..responses.backups import VerificationJson, VerifiedDestinationJson
 from ..snapshot.archive import open_archive, report_errors_as
 from .downloads import Reporter, temporary_directory
 
@@ -82,12 +83,18 @@ class VerificationReport:
         """Whether no destination has a problem."""
         return not any(destination.problems for destination in self.destinations)
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> VerificationJson:
         """Return the report as the API shows it."""
-        destinations = [
+        destinations: list[VerifiedDestinationJson] = [
             {
-                **asdict(destination),
-                "problems": [asdict(problem) for problem in destination.problems],
+                "name": destination.name,
+                "snapshots": destination.snapshots,
+                "segments": destination.segments,
+                "revision": destination.revision,
+                "problems": [
+                    {"kind": problem.kind, "name": problem.name, "text": problem.text}
+                    for problem in destination.problems
+                ],
             }
             for destination in self.destinations
         ]

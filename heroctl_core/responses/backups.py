@@ -1,9 +1,10 @@
 """Responses about backups: runs, stored archives, retention, verification and restore tests."""
 
 # ruff: noqa: D101
-from typing import Literal, NotRequired, TypedDict
+from typing import Annotated, Literal, NotRequired, TypeAlias, TypedDict
 
-from .common import ListJson, Newer, Time, component
+from .. import limits
+from .common import Keywords, ListJson, Newer, Time, component
 
 
 class ScheduleJson(TypedDict):
@@ -128,18 +129,41 @@ class BackupKeyJson(TypedDict):
     by: str | None
 
 
-class DamageJson(TypedDict):
-    kind: str
-    name: str | None
+SafeInteger: TypeAlias = Annotated[int, Keywords(maximum=2**53)]
+
+
+class FindingJson(TypedDict):
+    kind: Literal["snapshot", "segment"]
+    name: Annotated[str, Keywords(maxLength=limits.NAME_BYTES)] | None
+    generation: SafeInteger
+    after: SafeInteger
+    revision: SafeInteger
+    found_ms: SafeInteger
+    found_by: Literal["verification", "restore test", "listing"]
+    is_missing: bool
+    lost_until: SafeInteger | None
+    lost_ms: list[SafeInteger] | None
+
+
+class DamageJson(FindingJson):
+    text: str
+
+
+class ExpectedContentsJson(TypedDict):
+    timeline: str
     generation: int
     after: int
     revision: int
-    found_ms: int
-    found_by: str
-    is_missing: bool
-    lost_until: int | None
-    lost_ms: list[int] | None
-    text: str
+    snapshot: str | None
+    findings: list[FindingJson]
+
+
+class FindingListJson(TypedDict):
+    destinations: dict[str, ExpectedContentsJson]
+
+
+class DestinationNameJson(TypedDict):
+    dest: str
 
 
 class BackupOverviewJson(TypedDict):
@@ -219,6 +243,7 @@ class VerifiedDestinationJson(TypedDict):
 class VerificationJson(TypedDict):
     ok: bool
     destinations: list[VerifiedDestinationJson]
+    warnings: NotRequired[Newer[list[str]]]
 
 
 class ArchiveVerdictJson(TypedDict):

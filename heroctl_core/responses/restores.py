@@ -101,3 +101,15 @@ class RestoreReportJson(PlanJson):
     report: str | None
     no_report: str | None
     evidence: EvidenceJson
+
+
+class ExportSummaryJson(TypedDict):
+    """The header X-Heroctl-Snapshot of an exported state."""
+
+    possible_loss: NotRequired[Newer[list[str]]]
+    name: str
+    timeline: str
+    revision: int
+    notes: list[str]
+    warnings: list[str]
+    file_key: str | None

@@ -148,7 +148,8 @@ def declare_streaming_route(
 
 def _find_response_type(function: Handler) -> object:
     hint = get_type_hints(function)["return"]
-    return hint if is_typeddict(get_origin(hint) or hint) else WrittenJson
+    is_declared = is_typeddict(get_origin(hint) or hint) or any(map(is_typeddict, get_args(hint)))
+    return hint if is_declared else WrittenJson
 
 
 def _apply_parameter_default(value: object, default: object) -> object:

@@ -13,7 +13,7 @@ from ..base.files import wrap_os_errors
 from ..catalogue.access_control.authorization import Actor
 from ..errors import NotApplied, UsageError
 from ..responses.backups import RestoreCheckJson
-from ..responses.restores import PlanJson, RestoreReportJson
+from ..responses.restores import ExportSummaryJson, PlanJson, RestoreReportJson
 from .declaration import IGNORED, declare_streaming_route, operation
 from .node_interface import ApiNode
 from .query import DESTINATION, Query, flag, integer, read_query
@@ -175,7 +175,7 @@ def restore_backup(node: ApiNode, actor: Actor, name: str, call: ApiCall) -> Jso
 
 def export_backed_up_state(
     node: ApiNode, call: ApiCall, file: Path
-) -> tuple[str, dict[str, object]]:
+) -> tuple[str, ExportSummaryJson]:
     """Write the backed-up state that the request selects to the archive `file`.
 
     The caller must already have checked the `restore` permission.

@@ -141,11 +141,6 @@ def closed(fields: Json, **keywords: object) -> Schema:
     return Schema(fields, additionalProperties=False, **keywords)
 
 
-def list_of(item: object) -> Json:
-    """Return the type of a response that lists all items without pagination."""
-    return {"kind": str, "items": [item]}
-
-
 def get_fields(schema: JsonSchema, *, optional: bool = False) -> Json:
     """Convert an object's JSON schema to a dict that maps each field name to its `Schema`.
 
