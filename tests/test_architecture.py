@@ -70,6 +70,10 @@ OFFLINE_CLI = (
 PUBLIC_MODULES = ("heroctl_core", "errors", "limits", "toolkit", "toolkit.*", "orchestration")
 # The CLI also shares these private modules with the core, because both are released together.
 SHARED_WITH_CLI = ("responses.*", "client.typed_api", "released_messages")
+# The client's methods that take a path and return untyped JSON.
+RAW_CLIENT_METHODS = ("request", "get", "download", "upload", "stream_events")
+CLIENT_EXPRESSION = re.compile(r"(client|\b(within|connect\w*)\(.*\))$")
+MAX_RAW_REQUESTS = 15
 
 # Each of these builds one object from parts in its package, which may refer back to it.
 OWNERS_OF_PARTS = (
@@ -288,6 +292,45 @@ def test_cli_does_not_use_private_attributes_of_a_client() -> None:
     private = re.compile(r"(\bclient|\bconnect\(.*\))\._[a-z]")
     users = {module for module, (_, source) in read_sources().items() if private.search(source)}
     assert [module for module in users if module.startswith("heroctl_cli.")] == []
+
+
+def find_raw_requests(source: str) -> list[int]:
+    """Return the lines that pass a path to a client, whose response mypy cannot check."""
+    return [
+        node.lineno
+        for node in ast.walk(ast.parse(source))
+        if isinstance(node, ast.Attribute)
+        and node.attr in RAW_CLIENT_METHODS
+        # Dictionaries and services also have `get`, so that one counts only on a client.
+        and (node.attr != "get" or CLIENT_EXPRESSION.search(ast.unparse(node.value)))
+    ]
+
+
+def test_cli_makes_few_raw_requests() -> None:
+    """Use a method of the client or of client/typed_api.py, so that mypy checks the keys."""
+    requests = [
+        f"{module}:{line}"
+        for module, (_, source) in read_sources().items()
+        if module.startswith("heroctl_cli.")
+        for line in find_raw_requests(source)
+    ]
+    assert len(requests) <= MAX_RAW_REQUESTS, "\n" + "\n".join(requests)
+
+
+@pytest.mark.parametrize(
+    ("line", "is_raw"),
+    [
+        ('node.request("POST", path)', True),
+        ("self.client.get(path).body", True),
+        ("client.within(5).get(path)", True),
+        ("send = client.download", True),
+        ("client.jobs.get(name)", False),
+        ('status.get("alerts")', False),
+    ],
+)
+def test_raw_request_is_counted(line: str, is_raw: bool) -> None:
+    """Calls that take a path count, but the methods of services and dictionaries do not."""
+    assert bool(find_raw_requests(line)) is is_raw
 
 
 def find_cycle(graph: Mapping[str, set[str]]) -> list[str]:

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
-from heroctl_core import build_path
+from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import ArchiveError, CommandRejected, StorageError, UsageError, WrongKey
 from heroctl_core.limits import TRANSFER_TIMEOUT_S
 from heroctl_core.toolkit.text import format_count, shell_quote
@@ -20,7 +20,13 @@ from .stored_commands import dest_option
 
 if TYPE_CHECKING:
     from heroctl_core import BackupRepository
+    from heroctl_core.responses.backups import (
+        RangeJson,
+        TimelineReportJson,
+        VerifiedDestinationJson,
+    )
 
+T = TypeVar("T")
 _VERIFY_TIMEOUT_S: Final = 24 * 3600.0  # The node sends nothing until it has read every object.
 _MAX_PROBLEMS_SHOWN: Final = 20  # This limit applies per destination.
 _EXIT_CODES: Final = {  # The first of these kinds that occurs determines the exit code.
@@ -55,7 +61,9 @@ def show_timelines(
 
         report = repository.describe_timelines(dest, TerminalReporter()).to_json()
     else:
-        report = _fetch_backup_report_from_node(addr, "GET", "timeline", dest, TRANSFER_TIMEOUT_S)
+        report = _fetch_from_node(
+            addr, "timeline", TRANSFER_TIMEOUT_S, lambda api: api.get_backup_timeline(dest)
+        )
     for warning in report["warnings"]:
         output.warn(warning)
     output.print_result(report, text=lambda: _print_restorable_ranges(report))
@@ -77,8 +85,10 @@ def verify_backups(addr: str | None, dest: str, key_files: tuple[Path, ...]) -> 
 
         report = repository.verify(dest, TerminalReporter()).to_json()
     else:
-        report = _fetch_backup_report_from_node(addr, "POST", "verify", dest, _VERIFY_TIMEOUT_S)
-    for warning in report.get("warnings", ()):  # Older nodes do not send this field.
+        report = _fetch_from_node(
+            addr, "verify", _VERIFY_TIMEOUT_S, lambda api: api.verify_backup(dest)
+        )
+    for warning in report.get("warnings", ()):
         output.warn(warning)
     output.print_result(
         report, text=lambda: _print_backup_verification_results(report["destinations"])
@@ -124,17 +134,14 @@ def _open_local_backup_repository(
     )
 
 
-def _fetch_backup_report_from_node(
-    addr: str | None, method: str, name: str, dest: str, timeout_s: float
-) -> Any:
-    path, query = build_path("backup", name), {"dest": dest}
+def _fetch_from_node(
+    addr: str | None, name: str, timeout_s: float, fetch: Callable[[TypedApi], T]
+) -> T:
     with states.connect_to_backup_reader(
         lambda: connection.connect(addr, timeout_s=timeout_s)
     ) as client:
         try:
-            if method == "GET":
-                return client.get(path, query).body
-            return client.request(method, path, query=query, body={}).body
+            return fetch(TypedApi(client))
         except CommandRejected as error:
             if error.reason != "not_found":
                 raise
@@ -145,7 +152,7 @@ def _fetch_backup_report_from_node(
             ) from error
 
 
-def _print_restorable_ranges(report: Mapping[str, Any]) -> None:
+def _print_restorable_ranges(report: TimelineReportJson) -> None:
     if not report["timelines"]:
         output.print_line("no backup was found")
     for number, entry in enumerate(report["timelines"]):
@@ -166,7 +173,7 @@ def _print_restorable_ranges(report: Mapping[str, Any]) -> None:
         output.print_line(f"conflict: {report['conflict']}")
 
 
-def _format_restorable_range_row(time_range: Mapping[str, Any]) -> list[Any]:
+def _format_restorable_range_row(time_range: RangeJson) -> list[Any]:
     revisions = "-".join(
         dict.fromkeys([str(time_range["first_revision"]), str(time_range["last_revision"])])
     )
@@ -183,7 +190,7 @@ def _format_alternative_key_ids(groups: Iterable[Sequence[str]]) -> str:
     return ", ".join(" or ".join(group) for group in groups)
 
 
-def _print_backup_verification_results(destinations: Sequence[Mapping[str, Any]]) -> None:
+def _print_backup_verification_results(destinations: Sequence[VerifiedDestinationJson]) -> None:
     for destination in destinations:
         problems = destination["problems"]
         result = format_count(len(problems), "problem") if problems else "ok"

@@ -39,10 +39,6 @@ class ExportUnsupported(UsageError):
     """The node runs release 0.5.0 or older, so it cannot select a stored state."""
 
 
-def is_export_unsupported(error: UsageError) -> bool:
-    return isinstance(error, ExportUnsupported)
-
-
 def fetch_cluster_position(connect: Connect, flush: bool) -> ClusterPosition | None:
     """Return the running cluster's position: its branch of history and current revision.
 

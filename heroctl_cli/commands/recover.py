@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
@@ -20,7 +21,7 @@ from heroctl_core.recovery.confirmation_rules import CONFIRM_COMMAND
 from heroctl_core.recovery.discovery import DiscoveringRepository
 from heroctl_core.recovery.facts import RestoreOptions, StoredEnds
 from heroctl_core.recovery.plan import RestorePlan, list_held_job_steps
-from heroctl_core.recovery.plan_json import PlanJson, serialize_plan
+from heroctl_core.recovery.plan_json import serialize_plan
 from heroctl_core.recovery.repository import RecoveredState
 from heroctl_core.recovery.shared_config import read_archived_shared_config
 from heroctl_core.recovery.stored_ends import find_stored_ends
@@ -41,6 +42,9 @@ from ..setup.node_files import add_peers
 from ..setup.node_options import NodeOptions, add_node_options
 from ..terminal import output, progress
 from ..terminal.sections import RestoreCommand
+
+if TYPE_CHECKING:
+    from heroctl_core.responses.restores import PlanJson
 
 
 @dataclass(frozen=True, slots=True)

@@ -194,8 +194,8 @@ class _Restore:
                 source = stack.enter_context(
                     states.provide_archive(requested, self.machine, connect)
                 )
-            except UsageError as error:
-                if isinstance(requested, str) or not running.is_export_unsupported(error):
+            except running.ExportUnsupported:
+                if isinstance(requested, str):
                     raise
                 with connect() as node:
                     name = running.find_snapshot_on_old_node(node, requested)

@@ -11,8 +11,7 @@ from typing import Any
 from ..base.clock import rfc3339
 from ..base.formatting import format_count, format_count_with_names, format_row_counts
 from ..catalogue.backup_records import Check
-from ..responses.restores import LossJson, MadeOfJson, RestoreReportJson
-from ..responses.restores import PlanJson as PlanJson
+from ..responses.restores import LossJson, MadeOfJson, PlanJson, RestoreReportJson
 from ..snapshot.manifest import ManifestHeader
 from .audit_report import Evidence
 from .facts import ROW_OUTCOMES, Loss

@@ -63,6 +63,7 @@ BODIES: dict[str, Any] = {
     "/v1/task-end/NAME": {"due_ms": 1, "attempt": 1, "fence": 1, "state": "done"},
     "/v1/extensions/NAME": {"payload": ""},
     "/v1/metrics": {"series": "x", "samples": []},
+    "/v1/backup/findings/NAME": {"found": [], "disproved": []},
     "/v1/backup/key-copies": {"key_id": "x"},
     "/v1/alerts/acknowledge": {"name": "x"},
     "/v1/values": {"secrets": ["x"]},
