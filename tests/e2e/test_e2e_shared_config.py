@@ -230,6 +230,7 @@ def test_unusable_destination_is_refused_and_the_working_one_stays(tmp_path: Pat
         plane.shared_config.share(taken := lost.back_up_to("taken"))
         wait_for_backup(plane, lost.folder / "taken")
     site = Site(tmp_path / "site")
+    site.write(tls={"auto": True})
     with site.open() as plane:
         before = plane.shared_config.share(site.back_up_to("far"))
         typo = site.back_up_to("typo")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 
 from shop_backups import OURS, Shop
@@ -12,7 +13,7 @@ from heroctl_core.backup.storage.factory import open_storage
 from heroctl_core.base.schedule import jitter_ms
 from heroctl_core.catalogue.backup_records import Run, RunState
 from heroctl_core.config.load import load
-from heroctl_core.config.model import Config
+from heroctl_core.config.model import Cluster, Config
 from heroctl_core.node.backup_threads import open_scheduler
 from heroctl_core.node.destinations import open_stored_backups
 from heroctl_core.raft.datadir.directory import DataDirectory
@@ -71,6 +72,7 @@ def test_retention_follows_keep(tmp_path: Path) -> None:
     usb.mkdir()
     block = f"keep: {{monthly: 3}}, storage: {{type: local, name: usb, path: {usb}}}"
     config, shop = load_backup_config(tmp_path, block), Shop(tmp_path)
+    config = replace(config, cluster=Cluster("shop"))
     storage = open_storage(config.backup.storage[0])
     *_, last_of_october, old = shop.fill(storage, [0, 1, 2, 16, 46, 47])
     with closing(DataDirectory.open(tmp_path / "data", node_name="n1", cluster_name="c")) as data:
