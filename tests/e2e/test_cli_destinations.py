@@ -108,15 +108,17 @@ def test_missing_read_permission_is_reported_once(copies: Copies, tmp_path: Path
         arguments = ("--latest", "--dry-run", "--data-dir", tmp_path / "new")
         done = heroctl("snapshot", "restore", *arguments, HEROCTL_CONFIG=str(config))
     assert done.returncode == 5 and "allow s3:GetObject for this access key" in done.stderr
-    assert done.stderr.count("trying the next destination") == 1
+    assert done.stderr.count("AccessDenied") == 1
 
 
-def test_latest_skips_damaged_archive(copies: Copies, tmp_path: Path) -> None:
+def test_latest_skips_damaged_archive_on_request(copies: Copies, tmp_path: Path) -> None:
     newer = copies.name.replace("-r", "-r9")
     (copies.server.directory / "prod" / newer).write_bytes(b"no archive")
     here = {"HEROCTL_CONFIG": str(copies.config_file)}
     arguments = ("snapshot", "restore", "--latest", "--dry-run", "--data-dir", tmp_path / "new")
-    done = heroctl(*arguments, **here)
+    refused = heroctl(*arguments, **here)
+    assert refused.returncode == 9 and f"error: {newer}" in refused.stderr
+    done = heroctl(*arguments, "--allow-older", **here)
     assert done.returncode == 0, done.stderr
     assert f"{newer} at far differs from the snapshot that was stored there" in done.stderr
     assert f"the newest snapshot is far/{copies.name}" in done.stderr
