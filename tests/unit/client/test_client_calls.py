@@ -26,7 +26,7 @@ from tests.harness.scripted_node import OK, ScriptedNode, build_problem_response
 STREAM = b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\n"
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedNode]:
     """Serve an in-memory node that has one job."""
     with serve(tmp_path_factory.mktemp("node")) as node:
@@ -34,7 +34,7 @@ def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedNode]:
         yield node
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def token(served: ServedNode) -> str:
     """Return a token with all permissions."""
     return served.token()

@@ -15,9 +15,9 @@ from tests.harness.memory_node import ServedNode, serve
 WAIT_S = 20
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedNode]:
-    """Serve one node for the whole module."""
+    """Serve one node."""
     with serve(tmp_path_factory.mktemp("node")) as node:
         node.token()
         yield node

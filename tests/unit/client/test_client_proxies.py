@@ -63,7 +63,7 @@ def server() -> Iterator[MakeServer]:
         item.close()
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedNode]:
     """Serve one node from memory."""
     with serve(tmp_path_factory.mktemp("node")) as node:

@@ -37,7 +37,7 @@ from tests.harness.polling import wait
 WAIT_S = 30
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedNode]:
     with serve(tmp_path_factory.mktemp("node")) as node:
         node.token()

@@ -75,15 +75,15 @@ QUERIES["/v1/acl/who"] = "?action=read&resource=job&name=x"
 QUERIES["/v1/lock-leases/NAME"] = f"?lease={'00' * 16}"
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedNode]:
-    """Serve one node with an administrator for the whole module."""
+    """Serve one node with an administrator."""
     with serve(tmp_path_factory.mktemp("rights"), limit=Limits()) as node:
         node.node.acl.bootstrap()
         yield node
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def token(served: ServedNode) -> str:
     """Return a token that has only the policy named `rights`."""
     served.node.acl.put_policy("rights", [])

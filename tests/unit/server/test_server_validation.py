@@ -25,7 +25,7 @@ FREE_FORM = {"spec", "status", "resources"}  # These must be maps, but their con
 WITH_BODY = [route for route in ROUTES if route.body]
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def seeded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedNode]:
     extensions = [Extension(NAME, lambda *_: {})]
     with serve(tmp_path_factory.mktemp("seeded"), extensions=extensions) as served:
