@@ -51,7 +51,7 @@ from .documents.single import (
 from .terminal import output
 
 if TYPE_CHECKING:
-    from heroctl_core.responses.resources import DocumentJson
+    from heroctl_core.responses.resources import ChangeJson, DocumentJson
 
 # Maps a column heading to a dotted field path, or to a function that computes the cell.
 Columns = Mapping[str, str | Callable[[Any], object]]
@@ -417,7 +417,7 @@ def _wait_before_reconnect(error: HeroctlError, disconnected_at_s: float, cursor
     time.sleep(_RECONNECT_DELAY_S)
 
 
-def _format_watch_event(change: dict[str, Any]) -> str:
+def _format_watch_event(change: ChangeJson) -> str:
     return f"{change['action']} {change['kind']} {change['name']}: revision {change['revision']}"
 
 

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from tempfile import TemporaryFile, gettempdir
-from typing import IO, TYPE_CHECKING, Any, BinaryIO, Final
+from typing import IO, TYPE_CHECKING, BinaryIO, Final, cast
 
 import click
 
@@ -36,7 +36,13 @@ from . import archives
 
 if TYPE_CHECKING:
     from heroctl_core.node.offline import LocalSettings
-    from heroctl_core.responses.backups import BackupRunJson, CopyJson, ScheduleJson, UploadsJson
+    from heroctl_core.responses.backups import (
+        BackupRunJson,
+        CopyJson,
+        ScheduleJson,
+        SnapshotSummaryJson,
+        UploadsJson,
+    )
 
 _POLL_S: Final = 0.25
 _START_TIMEOUT_S: Final = 30.0  # A new leader may have to be elected first.
@@ -54,7 +60,7 @@ def save_snapshot(
     upload: bool = False,
     include_uncommitted: bool = False,
     with_key: bool = False,
-) -> Mapping[str, Any]:
+) -> SnapshotSummaryJson:
     """Save a snapshot to `file` and return its summary, warning if data may be missing.
 
     If no node responds, the stopped local node's data directory is used. With `upload`, wait until
@@ -69,7 +75,7 @@ def save_snapshot(
         output.print_notice(
             f"no node is reachable: saving offline from the data directory {machine.data_dir}"
         )
-        summary: Mapping[str, Any] = _save_snapshot_from_stopped_node(
+        summary = _save_snapshot_from_stopped_node(
             machine.describe_stopped_node(),
             file,
             overwrite=overwrite,
@@ -92,17 +98,17 @@ def save_snapshot(
         output.warn(
             "no quorum: this snapshot has only one node's local state; later writes may be missing"
         )
-    if summary.get("warning"):  # Older nodes do not send this field.
-        output.warn(summary["warning"])
+    if warning := summary.get("warning"):
+        output.warn(warning)
     return summary
 
 
-def _wait_for_snapshot_uploads(client: Client, summary: Mapping[str, Any]) -> Mapping[str, Any]:
+def _wait_for_snapshot_uploads(client: Client, summary: SnapshotSummaryJson) -> SnapshotSummaryJson:
     """Wait until each backup destination has stored the snapshot or failed.
 
     Return the snapshot's `summary`, extended with the state of the copy at each destination.
     """
-    fields = dict(summary)
+    fields = summary.copy()
     name = fields.pop("run", None)
     run: UploadsJson = (
         wait_for_backup_run(client, name)
@@ -114,7 +120,7 @@ def _wait_for_snapshot_uploads(client: Client, summary: Mapping[str, Any]) -> Ma
 
 def _save_snapshot_from_running_node(
     client: Client, file: str, *, overwrite: bool, unencrypted: bool, upload: bool, with_key: bool
-) -> Mapping[str, Any]:
+) -> SnapshotSummaryJson:
     """Download a snapshot, verify it, publish it as `file`, and return its summary."""
 
     def download_snapshot(sink: IO[bytes] | AtomicFile) -> Download:
@@ -146,9 +152,10 @@ def _open_binary_stdout() -> Iterator[BinaryIO]:
         yield pipe
 
 
-def _verify_and_summarize_snapshot(download: Download, descriptor: int) -> dict[str, Any]:
+def _verify_and_summarize_snapshot(download: Download, descriptor: int) -> SnapshotSummaryJson:
     verify_download(download, descriptor)
-    return {**download.summary, "size_bytes": download.size_bytes, "sha256": download.sha256}
+    summary = cast("SnapshotSummaryJson", download.summary)
+    return {**summary, "size_bytes": download.size_bytes, "sha256": download.sha256}
 
 
 def _save_snapshot_from_stopped_node(
@@ -158,7 +165,7 @@ def _save_snapshot_from_stopped_node(
     overwrite: bool,
     encrypted: bool,
     include_uncommitted: bool,
-) -> dict[str, Any]:
+) -> SnapshotSummaryJson:
     """Save a snapshot from a stopped node's data directory and return its summary."""
     from heroctl_core.node import offline
     from heroctl_core.server import wire

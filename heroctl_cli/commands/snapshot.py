@@ -8,9 +8,8 @@ from __future__ import annotations
 
 import sys
 import time
-from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING
 
 import click
 
@@ -27,6 +26,9 @@ from .export import export_snapshot
 from .restore import restore_snapshot, undo_restore
 from .restore_object import restore_object
 from .rewrap import rewrap_archives
+
+if TYPE_CHECKING:
+    from heroctl_core.responses.backups import SnapshotSummaryJson
 
 
 @click.command("save", help="Save a snapshot of the cluster's state to FILE. Use - for stdout.")
@@ -75,7 +77,7 @@ def _save_snapshot(
         saves.check_all_copies_stored({"copies": summary["copies"], "stalled": summary["stalled"]})
 
 
-def _print_save_result(file: str, summary: Mapping[str, Any], duration_s: float) -> None:
+def _print_save_result(file: str, summary: SnapshotSummaryJson, duration_s: float) -> None:
     result = {"file": file, **summary, "duration_s": round(duration_s, 3)}
     if file == "-":  # Stdout carries the archive.
         output.print_notice(f"snapshot saved: {format_size(summary['size_bytes'])}")
@@ -85,8 +87,8 @@ def _print_save_result(file: str, summary: Mapping[str, Any], duration_s: float)
         output.print_line(f"snapshot saved: {format_size(summary['size_bytes'])}")
         output.print_line(f"included: {restores.format_resource_counts(summary['counts'])}")
         output.print_line(f"duration: {duration_s:.1f}s")
-        if summary.get("copies"):
-            saves.print_backup_copies(summary["copies"])
+        if copies := summary.get("copies"):
+            saves.print_backup_copies(copies)
 
     output.print_result(result, text=print_snapshot_summary)
 

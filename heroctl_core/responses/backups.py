@@ -330,3 +330,19 @@ class WarningsJson(TypedDict):
 
 class KeyIdJson(TypedDict):
     key_id: str
+
+
+class SnapshotSummaryJson(TypedDict):
+    """The header X-Heroctl-Snapshot of a saved snapshot, and what `snapshot save` adds to it."""
+
+    size_bytes: int
+    sha256: str
+    revision: int
+    stale: bool
+    counts: dict[str, int]
+    warning: NotRequired[Newer[str | None]]
+    file_key: NotRequired[str]
+    run: NotRequired[str | None]
+    copies: NotRequired[dict[str, CopyJson]]
+    stalled: NotRequired[str | None]
+    unapplied: NotRequired[dict[str, int | str]]

@@ -120,6 +120,15 @@ class ReadJson(TypedDict, Generic[T]):
     next: int | None
 
 
+class ChangeJson(TypedDict):
+    cursor: str
+    revision: int
+    action: Literal["put", "delete"]
+    kind: str
+    name: str
+    value: dict[str, Any]
+
+
 class ValuesJson(TypedDict):
     revision: int
     items: list[SecretJson | SettingJson]

@@ -7,12 +7,12 @@ import shutil
 from base64 import b64encode
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from ..base.files import wrap_os_errors
 from ..catalogue.access_control.authorization import Actor
 from ..errors import NotApplied, UsageError
-from ..responses.backups import RestoreCheckJson
+from ..responses.backups import RestoreCheckJson, SnapshotSummaryJson
 from ..responses.restores import ExportSummaryJson, PlanJson, RestoreReportJson
 from .declaration import IGNORED, declare_streaming_route, operation
 from .node_interface import ApiNode
@@ -99,7 +99,7 @@ TRANSFERS: Final = [
 
 def save_snapshot(
     node: ApiNode, actor: Actor, call: ApiCall, directory: Path
-) -> tuple[Path, Snapshot, dict[str, Any]]:
+) -> tuple[Path, Snapshot, SnapshotSummaryJson]:
     """Save a verified archive in `directory` and return its path, details and summary.
 
     With the `upload` flag, the archive also becomes a backup. The summary's `run` is then the name
@@ -110,9 +110,10 @@ def save_snapshot(
         actor.check("restore", "snapshot", "*")  # The key reveals every secret in the archive.
     if not call.parse_flag("upload"):
         saved = node.snapshot.save(path, encrypted=encrypted, actor=actor)
-        file_key = node.repository.read_file_key(path) if with_key else None
-        key_field = {} if file_key is None else {"file_key": b64encode(file_key).decode()}
-        return path, saved, summarize_snapshot(saved) | key_field
+        summary = summarize_snapshot(saved)
+        if with_key and (file_key := node.repository.read_file_key(path)) is not None:
+            summary["file_key"] = b64encode(file_key).decode()
+        return path, saved, summary
     if not encrypted:
         raise UsageError("an unencrypted snapshot cannot be uploaded to backup destinations")
     node.planned.check(actor)

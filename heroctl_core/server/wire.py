@@ -18,6 +18,7 @@ from ..base.request_ids import KEY_RULE, request_id_from_key
 from ..base.text import TextParseError, decode
 from ..catalogue.reads import Consistency
 from ..errors import CommandRejected, HeroctlError, UsageError
+from ..responses.backups import SnapshotSummaryJson
 from ..responses.common import ProblemJson
 
 if TYPE_CHECKING:
@@ -187,7 +188,7 @@ def build_problem_document(error: HeroctlError) -> ProblemJson:
     return document
 
 
-def summarize_snapshot(saved: Snapshot) -> dict[str, Any]:
+def summarize_snapshot(saved: Snapshot) -> SnapshotSummaryJson:
     """Return the snapshot details that are sent in the X-Heroctl-Snapshot header."""
     return {
         "size_bytes": saved.size_bytes,

@@ -8,11 +8,12 @@ import tarfile
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import jsonschema_rs
 import pytest
 import yaml
 
@@ -24,9 +25,11 @@ from heroctl_core.backup.storage.factory import open_segment_storage, open_stora
 from heroctl_core.client.wire import new_request_id
 from heroctl_core.config import model
 from heroctl_core.crypto.keys import load_key_file
-from heroctl_core.errors import HeroctlError, NotApplied
+from heroctl_core.errors import CommandRejected, HeroctlError, NotApplied, UsageError
 from heroctl_core.raft.members.membership import Configuration, MemberSpec, decode
 from heroctl_core.recovery.shared_config import read_archived_shared_config
+from heroctl_core.server import schemas
+from heroctl_core.server.routes import ROUTES
 from heroctl_core.snapshot.archive import Outline, open_archive, outline
 from heroctl_core.snapshot.change_segment import SegmentHeader
 from tests.harness.checkouts import install_pure
@@ -161,6 +164,28 @@ def is_backed_up(cluster: LocalCluster, name: str) -> bool:
     """Check whether the scheduled backup, which also had to wait, is done."""
     with cluster.nodes[name].client() as client:
         return [run["state"] for run in client.get("/v1/backup/runs").body["items"]] == ["done"]
+
+
+def test_released_node_sends_every_key_that_is_declared_as_required(
+    previous: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A key that a released node omits must be `NotRequired`, or the CLI would trust it."""
+    monkeypatch.setattr(schemas, "ALWAYS_SENT", object())  # Makes the `Newer` keys optional.
+    checked, differences = [], []
+    with run_cluster(tmp_path, previous) as cluster, cluster.nodes["node-1"].client() as client:
+        cluster.wait(lambda: is_backed_up(cluster, "node-1"), "the first backup is done")
+        client.jobs.put("web", {"replicas": 1})
+        client.secrets.put("db", "password")
+        client.request("POST", "/v1/acl/bootstrap", body={})
+        for route in ROUTES:
+            if route.method == "GET" and "{" not in route.path and callable(route.handler):
+                with suppress(CommandRejected, UsageError):  # It lacks the route, or needs a query.
+                    body = client.get(route.path).body
+                    errors = jsonschema_rs.Draft202012Validator(route.response).iter_errors(body)
+                    differences += [f"{route.path} {e.instance_path}: {e.message}" for e in errors]
+                    checked.append(route.path)
+    assert {"/v1/status", "/v1/backup/status", "/v1/backup/runs"} <= {*checked}
+    assert not differences, "\n".join(differences)
 
 
 # Requests that need schema 8, which the first release lacks.

@@ -7,10 +7,11 @@ The id of each event is its cursor, so a browser or client that reconnects repor
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Any, Final
+from typing import Final
 
 from ... import limits
 from ...errors import HeroctlError
+from ...responses.resources import ChangeJson
 from ...values.rows import Change
 from .. import documents, wire
 
@@ -51,7 +52,7 @@ def append_cursor_mark(cursor: str, mark: str) -> str:
 
 def encode_change_event(change: Change, cursor: str) -> bytes:
     """Encode a change as a `put` or `delete` event whose value is the resource's document."""
-    payload: dict[str, Any] = {
+    payload: ChangeJson = {
         "cursor": cursor,
         "revision": change.revision,
         "action": change.action,
