@@ -36,6 +36,7 @@ EXTRA_ARGUMENTS: Final[dict[str, dict[str, Any]]] = {
     "release_lock": {"lease": "00" * 16},
 }
 MORE_BODIES: Final[dict[str, Any]] = {
+    "record_backup_findings": {"found": [], "disproved": []},
     "put_ingress": {"host": "x.example.org", "job": "x", "port": 80},
     "append_metrics": {"series": "x", "samples": [[int(PINNED_TIME.timestamp()), 1.5]]},
     "transact": {"operations": [{"action": "put", "kind": "setting", "name": "y", "value": 1}]},
@@ -52,7 +53,8 @@ REFUSED: Final = {
     400: "flush_backup",
     403: "bootstrap_acl reset_acl drill force_bootstrap join_cluster resume_cluster "
     "yield_generation get_shared_config put_shared_config",
-    404: "pause_task revert_job revert_secret revert_setting restore_backup acknowledge_alerts "
+    404: "record_backup_findings "
+    "pause_task revert_job revert_secret revert_setting restore_backup acknowledge_alerts "
     "prune_backups run_task end_task get_backup_run get_task delete_task delete_cluster_member "
     "delete_backup_archive export_backup",
     409: "transfer_leader delete_job",
