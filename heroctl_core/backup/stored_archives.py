@@ -57,6 +57,7 @@ from .names import VERSION_SEPARATOR
 from .prune import DeletionResult, Retention
 from .rehearsal import refuse_in_rehearsal
 from .retention import RetentionPlan
+from .safety import read_judged_archives
 from .storage.sources import fetch_first_intact
 
 _RESPONSE_TIMEOUT_S: Final = 20.0  # A caller is waiting for the response.
@@ -182,7 +183,7 @@ class StoredBackups(Service):
             }
         )
         listings, warnings = split_results_and_errors(results)
-        snapshots = merge_listings(self._backups.archives(), listings)
+        snapshots = merge_listings(read_judged_archives(self._backups), listings)
         return SnapshotListing(
             [
                 snapshot
@@ -400,7 +401,7 @@ class StoredBackups(Service):
         check_permission(actor, "list", "backup", "*")
         members = self._replicator.status().members
         places = list_active_locations(self._destinations, (member.name for member in members))
-        archives = filter_copies(self._backups.archives(), places)
+        archives = filter_copies(read_judged_archives(self._backups), places)
         return BackupOverview(
             [
                 evaluate_3_2_1_rule(snapshot, self._destinations)
@@ -413,7 +414,7 @@ class StoredBackups(Service):
         )
 
     def _find_newest_verified_snapshot(self) -> str | None:
-        for archive in self._backups.archives():
+        for archive in read_judged_archives(self._backups):
             if any(copy.state is CopyState.OK for copy in archive.copies.values()):
                 return archive.name
         return None

@@ -259,7 +259,8 @@ class NodeBackups:
 
         It is available with or without continuous backup.
         """
-        return None if self.tested_ms is None else self._derive_safety().recovery_point
+        is_known = self._backups._recall_history() is not None
+        return self._derive_safety().recovery_point if is_known else None
 
     @property
     def lag_summary(self) -> LagSummary | None:

@@ -25,7 +25,6 @@ from ..backup.findings import (
 from ..backup.names import parse_archive_name
 from ..backup.object_metadata import matches_object_name
 from ..backup.restore_test_history import choose_destination
-from ..backup.run import format_error_for_record, record_copy
 from ..backup.safety import CHANGES_CHECK, COPY_CHECK, REPLAY_CHECK
 from ..backup.scheduling import next_test_retry_ms
 from ..backup.segments import Segments, SegmentStore, filter_segments_after_snapshot
@@ -35,7 +34,7 @@ from ..base.clock import Clock, is_future_dated
 from ..base.files import wrap_os_errors
 from ..base.formatting import format_count
 from ..base.schedule import Schedule
-from ..catalogue.backup_records import Archive, Check, Copy, CopyState, RestoreTest, Verdict
+from ..catalogue.backup_records import Archive, Check, RestoreTest, Verdict
 from ..catalogue.backups import TEST_PREFIX, Backups
 from ..errors import (
     ConfigError,
@@ -243,10 +242,9 @@ class RestoreTestRunner:
     def _download_and_verify_archive(self, archive: Archive, destination: str, path: Path) -> bool:
         """Download an archive from `destination` to `path` and return whether it is intact.
 
-        A missing or damaged copy is noted in the backup records. A damaged copy is then uploaded
-        again by the node that still has the archive.
+        Raises ObjectMissing, after recording that finding, if the copy has disappeared.
         """
-        storage, digest, now_ms = self._storages[destination], "", self._replicator.clock_ms()
+        storage, digest = self._storages[destination], ""
         try:
             # Check the size first, because a foreign object could fill the node's disk.
             if storage.head(archive.name).size_bytes == archive.size_bytes:
@@ -254,16 +252,10 @@ class RestoreTestRunner:
                     storage.get(archive.name, file, self._raise_if_closing)
                     file.seek(0)
                     digest = file_digest(file, "sha256").hexdigest()
-        except ObjectMissing as error:
-            copy = Copy(CopyState.MISSING, now_ms, error=format_error_for_record(error))
-            record_copy(self._backups, archive.name, destination, copy)
+        except ObjectMissing:
+            finding = build_finding(archive.name, 0, "restore test", is_missing=True)
+            self._record_judgement(destination, Judgement(found=(finding,)))
             raise
-        if digest != archive.sha256:
-            message = (
-                "damaged: a restore test found that this copy differs from the uploaded snapshot"
-            )
-            copy = Copy(CopyState.PENDING, now_ms, error=message)
-            record_copy(self._backups, archive.name, destination, copy)
         return digest == archive.sha256
 
     def _download_and_test_archive(

@@ -14,10 +14,11 @@ import pytest
 
 from heroctl_cli.cluster.local_cluster import find_free_ports
 from heroctl_core import Client, ControlPlane, RecoveryRequest, Rule, generate_key_file
-from heroctl_core.backup.findings import Judgement
+from heroctl_core.backup.findings import Judgement, build_finding
+from heroctl_core.backup.repair import rules
 from heroctl_core.backup.timeline_monitor import TimelineMonitor
 from heroctl_core.catalogue.backup_records import to_json
-from heroctl_core.catalogue.backups import Backups
+from heroctl_core.catalogue.backups import change_damage
 from heroctl_core.catalogue.damage import Finding
 from heroctl_core.errors import CommandRejected, Denied
 from tests.harness.polling import wait
@@ -102,6 +103,13 @@ def test_token_alone_reaches_the_exact_revision(cli: Cli, by_token: Production) 
     assert [*plane.spool_dir.glob("heroctl-*")] == []
 
 
+@pytest.fixture
+def without_repair(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep the leader from answering a finding before the test has seen it."""
+    monkeypatch.setattr(rules, "may_repair", lambda _: False)
+
+
+@pytest.mark.usefixtures("without_repair")
 @pytest.mark.parametrize("finder", ["command line", "node", "restore test"])
 @pytest.mark.parametrize("is_deleted", [False, True])
 def test_lost_newest_segment_lowers_the_status_until_it_is_disproved(
@@ -115,8 +123,6 @@ def test_lost_newest_segment_lowers_the_status_until_it_is_disproved(
     plane = production.plane
     monkeypatch.setenv("HEROCTL_CONFIG", str(production.config))
     monkeypatch.delenv("HEROCTL_DATA_DIR")
-    # No repair may answer the finding before the test has seen it.
-    monkeypatch.setattr(Backups, "put_run", lambda *_, **__: None)
 
     def is_intact() -> bool:
         if finder == "node":
@@ -142,6 +148,18 @@ def test_lost_newest_segment_lowers_the_status_until_it_is_disproved(
     segment.write_bytes(data)
     assert is_intact()
     assert not plane.backups.damage() and "you would lose nothing" in cli("status").out
+
+
+@pytest.mark.usefixtures("without_repair")
+def test_damaged_snapshot_is_not_shown_as_a_good_copy(production: Production) -> None:
+    plane = production.plane
+    (snapshot,) = wait(
+        lambda: [s for s in plane.stored.overview().snapshots if s.copies["far"] == "ok"]
+    )
+    finding = build_finding(snapshot.archive.name, 1, "verification")
+    change_damage(plane.backups, "far", lambda damage: damage.add([finding]))
+    assert plane.stored.overview().snapshots[0].copies["far"] == "failed"
+    wait(lambda: (point := plane.status().recovery_point) and point.seconds is None)
 
 
 def test_findings_need_permission_and_must_be_plausible(by_token: Production) -> None:

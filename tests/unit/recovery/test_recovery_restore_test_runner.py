@@ -12,6 +12,7 @@ import pytest
 
 from heroctl_core.backup.names import build_archive_name
 from heroctl_core.backup.object_metadata import build_archive_record
+from heroctl_core.backup.safety import read_judged_archives
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.base.schedule import Schedule
 from heroctl_core.catalogue.backup_records import (
@@ -230,8 +231,8 @@ def test_verdict_is_recorded_after_a_leader_returns(tmp_path: Path) -> None:
     ("stored", "state", "expected"),
     [
         (CONTENT, CopyState.OK, None),
-        (b"an Archive", CopyState.PENDING, "damaged: "),
-        (None, CopyState.MISSING, "near: "),
+        (b"an Archive", CopyState.FAILED, "the snapshot of revision"),
+        (None, CopyState.MISSING, "the snapshot of revision"),
     ],
 )
 def test_bad_copy_is_marked_in_the_records(
@@ -240,12 +241,13 @@ def test_bad_copy_is_marked_in_the_records(
     clock, keyring, kept = ManualClock(FOURTH), Keyring.create(), archive(near=CopyState.OK)
     replicator, near = InMemoryReplicator(clock), MemoryStorage("near")
     backups = Catalogue(replicator, lambda: keyring).backups
-    backups.change_archive(kept.name, lambda _: kept)
+    while replicator.machine.revision < kept.revision:
+        backups.change_archive(kept.name, lambda _: kept)
     if stored is not None:
         (tmp_path / "stored").write_bytes(stored)
         near.put(kept.name, tmp_path / "stored", {})
     RestoreTestRunner(replicator, backups, [near], Target(), tmp_path, clock, "n1").run(FOURTH)
-    copy = backups.archives()[0].copies["near"]
+    copy = read_judged_archives(backups)[0].copies["near"]
     assert copy.state is state
     assert (copy.error or "").startswith(expected or "") and (copy.error is None) is (
         expected is None
