@@ -1,0 +1,72 @@
+"""Tests for the limits of what self-repair may replace."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from heroctl_core.backup.findings import build_finding
+from heroctl_core.backup.names import build_archive_name
+from heroctl_core.backup.ownership import Owner
+from heroctl_core.backup.repair.rules import (
+    ClusterCondition,
+    Condition,
+    RepairFacts,
+    Step,
+    decide_repair,
+)
+from heroctl_core.backup.retention import DAY_MS
+from heroctl_core.catalogue.backup_records import Archive, Copy, CopyState
+from heroctl_core.config.retention_policy import RetentionPolicy
+
+CLUSTER_ID, NOW_MS = "a1" * 16, 1000 * DAY_MS
+CONTINUOUS, DAILY = RetentionPolicy(30, 1, changes_days=7), RetentionPolicy(30, 1)
+
+
+def make_archive(age_days: int, revision: int) -> Archive:
+    identity = CLUSTER_ID, 2, revision, NOW_MS - age_days * DAY_MS
+    name = build_archive_name("prod", *identity, "0" * 64)
+    return Archive(name, *identity, 1, "0" * 64, copies={"far": Copy(CopyState.OK, 0)})
+
+
+ARCHIVES = {age: make_archive(age, 100 - age) for age in (1, 8, 20, 40)}
+FACTS = RepairFacts(
+    "far",
+    Owner("prod", CLUSTER_ID),
+    (2, "b2"),
+    ClusterCondition(),
+    CONTINUOUS,
+    NOW_MS,
+    [*ARCHIVES.values()],
+    runs=(),
+    deleted=(),
+    listed={},
+)
+
+
+@pytest.mark.parametrize(
+    ("policy", "days_later", "ages"),
+    [(CONTINUOUS, 0, [1, 8]), (DAILY, 0, [1, 8, 20]), (CONTINUOUS, 99, [1]), (DAILY, 99, [1])],
+)
+def test_only_snapshots_in_the_window_are_replaced(
+    policy: RetentionPolicy, days_later: int, ages: list[int]
+) -> None:
+    facts = replace(FACTS, policy=policy, now_ms=NOW_MS + days_later * DAY_MS)
+    steps = {
+        age: decide_repair(build_finding(archive.name, NOW_MS, "listing"), facts, Condition.BAD)
+        for age, archive in ARCHIVES.items()
+    }
+    assert [age for age, step in steps.items() if step is Step.REPLACE] == ages
+
+
+@pytest.mark.parametrize(
+    ("generation", "revision", "step"),
+    [(2, 93, Step.REPLACE), (2, 92, Step.FORGET), (1, 93, Step.WAIT)],
+)
+def test_only_own_segments_after_the_base_snapshot_are_replaced(
+    generation: int, revision: int, step: Step
+) -> None:
+    extent = f"r{revision:012}-after-{revision - 1:012}"
+    name = f"heroctl-{CLUSTER_ID[:12]}-{extent}-g{generation}-b2-e1-{'0' * 16}.piece"
+    assert decide_repair(build_finding(name, NOW_MS, "listing"), FACTS, Condition.BAD) is step
